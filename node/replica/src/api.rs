@@ -42,5 +42,4 @@ pub use lnmux::LnmuxService;
 pub use services::{Cluster, Invoices};
 pub use webhooks::Webhooks;
 
-/// The result of a gRPC handler.
 type RpcResult<T> = Result<tonic::Response<T>, tonic::Status>;

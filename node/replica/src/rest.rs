@@ -47,7 +47,7 @@ use bytes::Bytes;
 use http::uri::PathAndQuery;
 use json::{HtmlEscaping, MessageDescriptors};
 use prost_reflect::MethodDescriptor;
-use refusal::Refusal;
+use refusal::RestError;
 use request::RequestedRpc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -144,7 +144,7 @@ impl Rest {
             Response::new(Body::empty())
         } else if self.shared.origins.refuse(&parts.headers) {
             let text = "cross-origin request refused: the origin is not listed in api.rest_cors";
-            Refusal::new(Code::PermissionDenied, text).into_response()
+            RestError::new(Code::PermissionDenied, text).into_response()
         } else if websocket::is_wanted(&parts.headers) {
             websocket::serve(self.clone(), parts).await
         } else {
@@ -159,13 +159,13 @@ impl Rest {
             return refusal::json(self.shared.openapi.clone().into());
         }
         let (body, left) = leftover::watch(body);
-        let response = self.call(&parts, body).await.unwrap_or_else(Refusal::into_response);
+        let response = self.call(&parts, body).await.unwrap_or_else(RestError::into_response);
         left.discard().await;
         response
     }
 
-    async fn call(&self, parts: &Parts, body: Body) -> Result<Response<Body>, Refusal> {
-        let patience = request::timeout(&parts.headers)?;
+    async fn call(&self, parts: &Parts, body: Body) -> Result<Response<Body>, RestError> {
+        let time_limit = request::timeout(&parts.headers)?;
         let metadata = call::metadata(&parts.headers);
         let (call, given) = match request::parse(parts, body, &self.shared.calls)? {
             RequestedRpc::Call(call, given) => (call, given),
@@ -183,7 +183,7 @@ impl Rest {
             let (headers, mut answers) = answers.await?;
             let message = answers.message().await?;
             let message = message.ok_or_else(|| {
-                Refusal::new(Code::Internal, "the gRPC service returned no response message")
+                RestError::new(Code::Internal, "the gRPC service returned no response message")
             })?;
             let mut text = String::new();
             self.shared.messages.write(&message, HtmlEscaping::Plain, &mut text);
@@ -191,11 +191,11 @@ impl Rest {
             response.headers_mut().extend(shown(&headers));
             Ok(response)
         };
-        match patience {
+        match time_limit {
             None => answered.await,
-            Some(patience) => timeout(patience.saturating_add(DEADLINE_GRACE), answered)
+            Some(time_limit) => timeout(time_limit.saturating_add(DEADLINE_GRACE), answered)
                 .await
-                .unwrap_or_else(|_| Err(Refusal::new(Code::DeadlineExceeded, "context deadline exceeded"))),
+                .unwrap_or_else(|_| Err(RestError::new(Code::DeadlineExceeded, "context deadline exceeded"))),
         }
     }
 }

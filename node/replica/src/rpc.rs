@@ -116,7 +116,6 @@ pub(crate) const LND_PACKAGES: [&str; 13] = [
     "devrpc",
 ];
 
-/// The declaration of one RPC.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rpc {
     /// The gRPC path: `/package.Service/Method`.

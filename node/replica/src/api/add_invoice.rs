@@ -22,7 +22,6 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 use tonic::{Request, Response};
 
-/// Maximum length of an idempotency key, in bytes.
 const KEY_BYTES_MAX: usize = 64;
 
 /// The source of an invoice's preimage, and whether the invoice is stored before it is paid.
@@ -59,7 +58,6 @@ pub(super) struct InvoiceParams {
 }
 
 impl Default for InvoiceParams {
-    /// Returns the parameters of a stored invoice without a description or an amount.
     fn default() -> Self {
         Self {
             origin: PreimageSource::Own,
@@ -84,11 +82,9 @@ pub(super) struct CreatedInvoice {
     pub(super) expires_at_ms: LogTimeMs,
     /// The invoice's add index, or 0 for a stateless invoice.
     pub(super) add_index: u64,
-    /// Human-readable warnings about the invoice.
     pub(super) warnings: Vec<String>,
 }
 
-/// `mux.v1.InvoiceService/AddInvoice`
 pub(super) async fn add_invoice(
     context: &Context,
     request: Request<proto::AddInvoiceRequest>,
@@ -110,7 +106,7 @@ pub(super) async fn add_invoice(
         Some(proto::add_invoice_request::What::Description(text)) => InvoiceDescription::Plain(text),
         None => InvoiceDescription::Plain(String::new()),
     };
-    let wanted = InvoiceParams {
+    let params = InvoiceParams {
         amount_msat: Msat(request.amount_msat),
         description,
         expiry_secs: request.expiry_secs,
@@ -120,18 +116,17 @@ pub(super) async fn add_invoice(
         idempotency_key: request.idempotency_key,
         ..InvoiceParams::default()
     };
-    let made = context.make(&wanted, deadline).await?;
+    let created = context.create_invoice(&params, deadline).await?;
     Ok(Response::new(proto::AddInvoiceResponse {
-        hash: bytes(&made.hash.0),
-        payment_request: made.payment_request,
-        add_index: made.add_index,
-        payment_secret: bytes(&made.secret.0),
-        expires_at_ms: made.expires_at_ms,
-        warnings: made.warnings,
+        hash: bytes(&created.hash.0),
+        payment_request: created.payment_request,
+        add_index: created.add_index,
+        payment_secret: bytes(&created.secret.0),
+        expires_at_ms: created.expires_at_ms,
+        warnings: created.warnings,
     }))
 }
 
-/// Determines the source of the preimage from the request's fields.
 fn origin(request: &proto::AddInvoiceRequest) -> Result<PreimageSource, ApiError> {
     match (request.payment_hash.as_ref(), request.preimage.as_ref()) {
         ([], []) if request.stateless => Ok(PreimageSource::Stateless),
@@ -147,29 +142,29 @@ fn origin(request: &proto::AddInvoiceRequest) -> Result<PreimageSource, ApiError
 
 impl Context {
     /// Creates an invoice, and stores it unless it is stateless.
-    pub(super) async fn make(
+    pub(super) async fn create_invoice(
         &self,
-        wanted: &InvoiceParams,
+        params: &InvoiceParams,
         deadline: Instant,
     ) -> Result<CreatedInvoice, ApiError> {
-        check_key(wanted)?;
-        let (mut spec, mut warnings) = match self.spec(wanted) {
+        check_key(params)?;
+        let (mut spec, mut warnings) = match self.spec(params) {
             // A new or lagging replica may not know any front node yet.
             Err(ApiError::Precondition(_)) => {
                 self.catch_up(deadline).await?;
-                self.spec(wanted)?
+                self.spec(params)?
             }
             spec => spec?,
         };
         let margin_blocks = self.read(|state| state.settings().margin_blocks);
-        if matches!(wanted.origin, PreimageSource::Hold(_)) {
+        if matches!(params.origin, PreimageSource::Hold(_)) {
             warnings.extend(invoice::keep_hold_time(&mut spec, margin_blocks));
         }
         warnings.extend(invoice::make_payable(&mut spec, margin_blocks));
         let now_secs = self.now_secs();
         let issued = invoice::create(&self.keys, self.config.network, &spec, now_secs, &mut rand::rng())
             .map_err(|error| ApiError::Invalid(error.to_string()))?;
-        if wanted.origin == PreimageSource::Stateless {
+        if params.origin == PreimageSource::Stateless {
             record_payment_hash(&issued.hash);
             return Ok(CreatedInvoice {
                 hash: issued.hash,
@@ -180,7 +175,7 @@ impl Context {
                 warnings,
             });
         }
-        self.store(wanted, issued, warnings, deadline).await
+        self.store(params, issued, warnings, deadline).await
     }
 
     /// Waits for a read barrier, so that this replica's state is up to date.
@@ -198,31 +193,31 @@ impl Context {
     }
 
     /// Builds the invoice's specification. Also returns warnings about its route hints.
-    fn spec(&self, wanted: &InvoiceParams) -> Result<(InvoiceSpec, Vec<String>), ApiError> {
+    fn spec(&self, params: &InvoiceParams) -> Result<(InvoiceSpec, Vec<String>), ApiError> {
         let defaults = &self.config.invoices;
-        let min_final_cltv = match wanted.min_final_cltv {
+        let min_final_cltv = match params.min_final_cltv {
             0 => defaults.min_final_cltv,
             blocks => u16::try_from(blocks)
                 .map_err(|_| ApiError::Invalid(format!("min_final_cltv of {blocks} blocks is too large")))?,
         };
         let links = (self.links)();
         let turn = self.rotation.fetch_add(1, Ordering::Relaxed);
-        let amount_msat = wanted.amount_msat;
+        let amount_msat = params.amount_msat;
         let hints::HintSelection { hints, warnings } =
             self.read(|state| hints::choose(state, &links, amount_msat, defaults.hints, turn))?;
         let spec = InvoiceSpec {
-            hash: match &wanted.origin {
+            hash: match &params.origin {
                 PreimageSource::Own => InvoiceHash::Stored,
                 PreimageSource::Stateless => InvoiceHash::Stateless,
                 PreimageSource::Hold(hash) => InvoiceHash::Hold(*hash),
                 PreimageSource::Given(preimage) => InvoiceHash::Hold(preimage.payment_hash()),
             },
             amount_msat,
-            description: wanted.description.clone(),
-            label: wanted.label,
-            expiry_s: if wanted.expiry_secs == 0 { defaults.expiry_secs } else { wanted.expiry_secs },
+            description: params.description.clone(),
+            label: params.label,
+            expiry_s: if params.expiry_secs == 0 { defaults.expiry_secs } else { params.expiry_secs },
             min_final_cltv,
-            fallback: wanted.fallback.clone(),
+            fallback: params.fallback.clone(),
             hints,
         };
         Ok((spec, warnings))
@@ -239,12 +234,12 @@ impl Context {
 
     async fn store(
         &self,
-        wanted: &InvoiceParams,
+        params: &InvoiceParams,
         issued: IssuedInvoice,
         warnings: Vec<String>,
         deadline: Instant,
     ) -> Result<CreatedInvoice, ApiError> {
-        let (description, description_hash) = described(wanted);
+        let (description, description_hash) = stored_description(params);
         let hash = issued.hash;
         let new = NewInvoice {
             hash,
@@ -254,7 +249,7 @@ impl Context {
             description: description.to_owned(),
             description_hash,
         };
-        let (command, is_own_hash) = match &wanted.origin {
+        let (command, is_own_hash) = match &params.origin {
             PreimageSource::Own | PreimageSource::Stateless => (Command::AddInvoice(Box::new(new)), true),
             PreimageSource::Hold(_) => (Command::AddInvoice(Box::new(new)), false),
             PreimageSource::Given(preimage) => {
@@ -262,14 +257,13 @@ impl Context {
                 (Command::AddInvoiceWithPreimage(Box::new(new), sealed), false)
             }
         };
-        // Without an idempotency key, a payment hash that the cluster generated is unique, so it identifies the
-        // request. A payment hash from the client may already belong to another invoice, so such a request needs a
-        // request id.
-        let request = request_id(&wanted.idempotency_key);
+        // A request id lets the state machine detect a retried command. A hash that the cluster generated is unique and
+        // serves that purpose. A hash from the client may belong to another invoice, so its command always needs an id.
+        let request = request_id(&params.idempotency_key);
         let request = if is_own_hash { request } else { request.or_else(fresh_request) };
         let stored = match self.submit(command, request, deadline).await {
             Ok(Committed { reply: Reply::InvoiceAdded { add_index }, .. }) => {
-                self.numbered(add_index, hash).await?
+                self.invoice_by_add_index(add_index, hash).await?
             }
             Ok(other) => return Err(ApiError::Internal(format!("unexpected reply {:?}", other.reply))),
             // Only this call knows the generated hash, so the existing invoice comes from an earlier attempt of this
@@ -287,15 +281,15 @@ impl Context {
             ));
         };
         let is_earlier = stored.payment_request != issued.payment_request;
-        // A hold invoice and an invoice with the matching preimage have the same payment request if they are created in
-        // the same second.
-        if !settles_alike(wanted, &stored) || (is_earlier && !is_same(wanted, &issued, &stored)) {
+        // Check `settles_alike` even if the payment requests are equal: a hold invoice and an invoice with the matching
+        // preimage get the same payment request if they are created in the same second.
+        if !settles_alike(params, &stored) || (is_earlier && !is_same(params, &issued, &stored)) {
             return Err(ApiError::Exists(
                 "the idempotency key was already used for an invoice with different parameters".into(),
             ));
         }
         let now_ms = self.now_secs().saturating_mul(1_000);
-        let warnings = match ended(&stored, now_ms).filter(|_| is_earlier) {
+        let warnings = match unpayable_reason(&stored, now_ms).filter(|_| is_earlier) {
             Some(how) => vec![format!(
                 "the idempotency key belongs to an invoice that {how}; that invoice is returned unchanged: use another key to create a new invoice"
             )],
@@ -314,7 +308,11 @@ impl Context {
 
     /// Finds the invoice with this `add_index`. A repeated idempotency key yields the first call's index, and therefore
     /// the first call's invoice.
-    async fn numbered(&self, add_index: u64, hash: PaymentHash) -> Result<Option<Invoice>, ApiError> {
+    async fn invoice_by_add_index(
+        &self,
+        add_index: u64,
+        hash: PaymentHash,
+    ) -> Result<Option<Invoice>, ApiError> {
         // Usually this call has just added the invoice.
         let own = self.consensus.state().recent_invoice(&hash);
         if let Some(own) = own.filter(|invoice| invoice.add_index == add_index) {
@@ -328,7 +326,7 @@ impl Context {
 }
 
 /// Returns the reason why the invoice can no longer be paid, if there is one.
-fn ended(invoice: &Invoice, now_ms: LogTimeMs) -> Option<&'static str> {
+fn unpayable_reason(invoice: &Invoice, now_ms: LogTimeMs) -> Option<&'static str> {
     match invoice.state {
         InvoiceState::Open if invoice.terms.expires_at_ms > now_ms => None,
         InvoiceState::Open | InvoiceState::Expired => Some("has expired"),
@@ -340,28 +338,27 @@ fn ended(invoice: &Invoice, now_ms: LogTimeMs) -> Option<&'static str> {
     }
 }
 
-/// Returns the description and description hash to store.
-fn described(wanted: &InvoiceParams) -> (&str, Option<[u8; 32]>) {
-    match &wanted.description {
+fn stored_description(params: &InvoiceParams) -> (&str, Option<[u8; 32]>) {
+    match &params.description {
         InvoiceDescription::Plain(text) => (text, None),
-        InvoiceDescription::Hash(hash) => (&wanted.memo, Some(*hash)),
+        InvoiceDescription::Hash(hash) => (&params.memo, Some(*hash)),
     }
 }
 
 /// Returns whether the stored invoice and the request agree on whether the application must supply the preimage to
 /// settle.
-fn settles_alike(wanted: &InvoiceParams, stored: &Invoice) -> bool {
-    // A preimage that was supplied with the invoice stays encrypted. A preimage from a settle call is stored in plain
-    // form.
+fn settles_alike(params: &InvoiceParams, stored: &Invoice) -> bool {
+    // A preimage that came with the invoice is stored encrypted, so it does not hash to the payment hash. One from
+    // `SettleInvoice` is stored in plain form.
     let was_given = stored.preimage.as_ref().is_some_and(|kept| kept.payment_hash() != stored.hash);
-    was_given == matches!(wanted.origin, PreimageSource::Given(_))
+    was_given == matches!(params.origin, PreimageSource::Given(_))
 }
 
 /// Returns whether the invoice stored for an idempotency key matches the current request, from which `issued` was
 /// created. Route hints and creation times are ignored.
-fn is_same(wanted: &InvoiceParams, issued: &IssuedInvoice, stored: &Invoice) -> bool {
-    let (description, description_hash) = described(wanted);
-    let is_hash_right = match &wanted.origin {
+fn is_same(params: &InvoiceParams, issued: &IssuedInvoice, stored: &Invoice) -> bool {
+    let (description, description_hash) = stored_description(params);
+    let is_hash_right = match &params.origin {
         PreimageSource::Own | PreimageSource::Stateless => true,
         PreimageSource::Hold(_) | PreimageSource::Given(_) => issued.hash == stored.hash,
     };
@@ -372,11 +369,11 @@ fn is_same(wanted: &InvoiceParams, issued: &IssuedInvoice, stored: &Invoice) -> 
         && invoice::offers_alike(&stored.payment_request, &issued.payment_request)
 }
 
-fn check_key(wanted: &InvoiceParams) -> Result<(), ApiError> {
-    if wanted.idempotency_key.len() > KEY_BYTES_MAX {
+fn check_key(params: &InvoiceParams) -> Result<(), ApiError> {
+    if params.idempotency_key.len() > KEY_BYTES_MAX {
         return Err(ApiError::Invalid(format!("idempotency_key is longer than {KEY_BYTES_MAX} bytes")));
     }
-    if wanted.origin == PreimageSource::Stateless && !wanted.idempotency_key.is_empty() {
+    if params.origin == PreimageSource::Stateless && !params.idempotency_key.is_empty() {
         return Err(ApiError::Invalid("a stateless invoice cannot have an idempotency_key".into()));
     }
     Ok(())

@@ -20,7 +20,6 @@ const QUEUE: usize = 4;
 
 pub(super) type BackupStream = ReceiverStream<Result<proto::SaveBackupResponse, Status>>;
 
-/// `mux.v1.ClusterService/SaveBackup`
 pub(super) async fn save_backup(context: &Arc<Context>, without_quorum: bool) -> RpcResult<BackupStream> {
     // The read barrier ensures that the backup contains everything that was acknowledged before the call.
     match context.consensus.read_barrier().await {
@@ -91,7 +90,6 @@ fn begin(context: &Context) -> BackupFrames {
     frames
 }
 
-/// `mux.v1.ClusterService/AcceptRestoration`
 pub(super) async fn accept_restoration(
     context: &Context,
     request: Request<proto::AcceptRestorationRequest>,

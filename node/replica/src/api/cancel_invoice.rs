@@ -11,7 +11,6 @@ use mux_raft::types::{PaymentHash, SetId};
 use muxd_lightning::invoice;
 use tonic::{Request, Response};
 
-/// `mux.v1.InvoiceService/CancelInvoice`
 pub(super) async fn cancel_invoice(
     context: &Context,
     request: Request<proto::CancelInvoiceRequest>,
@@ -50,17 +49,14 @@ fn unseen(context: &Context, request: &proto::CancelInvoiceRequest) -> Result<Co
     Ok(Command::CancelInvoice { hash: own.hash, scope })
 }
 
-/// Parses a request's `hash` field.
 pub(super) fn payment_hash(bytes: &[u8]) -> Result<PaymentHash, ApiError> {
     PaymentHash::try_from(bytes).map_err(|error| ApiError::Invalid(format!("hash: {error}")))
 }
 
-/// Parses a request's `set_id` field. Returns `None` if it is empty.
 pub(super) fn optional_set_id(bytes: &[u8]) -> Result<Option<SetId>, ApiError> {
     if bytes.is_empty() { Ok(None) } else { set_id(bytes).map(Some) }
 }
 
-/// Parses a request's required `set_id` field.
 pub(super) fn set_id(bytes: &[u8]) -> Result<SetId, ApiError> {
     SetId::try_from(bytes).map_err(|error| ApiError::Invalid(format!("set_id: {error}")))
 }

@@ -2,7 +2,7 @@
 
 use super::drain::DrainOrder;
 use super::error::ApiError;
-use super::lnd::Feed;
+use super::lnd::InvoiceEventFeed;
 use super::shared_lookup::SharedLookup;
 use crate::NodeWiring;
 use crate::config::{FrontNode, Invoices};
@@ -82,7 +82,7 @@ pub struct Context {
     /// Sends drain requests to the task that shuts this replica down. Unset if only the API runs.
     pub(super) drains: OnceLock<mpsc::Sender<DrainOrder>>,
     /// The event reader that all subscriptions of the LND-compatible API share.
-    pub(super) feed: Feed,
+    pub(super) feed: InvoiceEventFeed,
     /// Notifies subscriptions of a lost quorum. The first subscription sets it.
     pub(super) outages: OnceLock<watch::Sender<()>>,
     shared_lookup: SharedLookup,
@@ -112,7 +112,7 @@ impl Context {
             stop,
             rotation: AtomicUsize::new(0),
             drains: OnceLock::new(),
-            feed: Feed::default(),
+            feed: InvoiceEventFeed::default(),
             outages: OnceLock::new(),
             shared_lookup: SharedLookup::default(),
         })
@@ -123,7 +123,7 @@ impl Context {
     #[must_use]
     pub fn drain_orders(&self) -> mpsc::Receiver<DrainOrder> {
         let (orders_to, orders) = mpsc::channel(DRAINS_QUEUED_MAX);
-        // Ignore later calls: a second receiver would start a second shutdown.
+        // Keep the first sender if this is called again, so that only one task can start a shutdown.
         let _ = self.drains.set(orders_to);
         orders
     }
@@ -138,7 +138,6 @@ impl Context {
         Arc::clone(&self.consensus)
     }
 
-    /// Reads the applied state.
     pub(super) fn read<T>(&self, reader: impl FnOnce(&State) -> T) -> T {
         self.consensus.state().read(reader)
     }
@@ -255,7 +254,8 @@ pub(super) fn fresh_request() -> Option<RequestId> {
 
 /// Returns the call's deadline: the client's `grpc-timeout` minus a reserve, or the default timeout.
 pub(super) fn deadline(metadata: &MetadataMap) -> Instant {
-    let asked = metadata.get("grpc-timeout").and_then(|value| value.to_str().ok()).and_then(parse_timeout);
-    let wait = asked.map_or(DEADLINE_DEFAULT, |asked| asked.saturating_sub(DEADLINE_RESERVE));
+    let requested =
+        metadata.get("grpc-timeout").and_then(|value| value.to_str().ok()).and_then(parse_timeout);
+    let wait = requested.map_or(DEADLINE_DEFAULT, |requested| requested.saturating_sub(DEADLINE_RESERVE));
     Instant::now() + wait.min(DEADLINE_MAX)
 }

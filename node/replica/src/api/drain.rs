@@ -35,7 +35,6 @@ pub struct DrainReport {
     pub not_done: Vec<String>,
 }
 
-/// `mux.v1.ClusterService/Drain`
 pub(super) async fn drain(
     context: &Context,
     request: proto::DrainRequest,
@@ -49,7 +48,9 @@ pub(super) async fn drain(
     let warnings = match context.consensus.members().await {
         Ok(members) => judge_drain(&members, me, request.force).map_err(ApiError::from)?,
         Err(error) if request.force => {
-            vec![format!("drained without confirmation from the leader ({error})")]
+            vec![format!(
+                "drained without checking that the cluster keeps its quorum: the leader did not respond ({error})"
+            )]
         }
         Err(error) => {
             let text = format!(

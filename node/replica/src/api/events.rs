@@ -24,7 +24,6 @@ const QUEUE: usize = 256;
 
 pub(super) type EventStream = ReceiverStream<Result<proto::SubscribeEventsResponse, Status>>;
 
-/// `mux.v1.InvoiceService/SubscribeEvents`
 pub(super) async fn subscribe_events(
     context: &Arc<Context>,
     request: Request<proto::SubscribeEventsRequest>,

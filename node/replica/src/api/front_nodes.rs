@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response};
 
-/// Maximum number of endpoints per front node.
 const ENDPOINTS_MAX: usize = 8;
 
 /// The CLTV delta in a front node's route hints if the request has none, in blocks.
@@ -38,7 +37,6 @@ pub(super) fn list_front_nodes(context: &Context) -> Response<proto::ListFrontNo
     Response::new(proto::ListFrontNodesResponse { front_nodes })
 }
 
-/// `mux.v1.ClusterService/AddFrontNode`
 pub(super) async fn add_front_node(
     context: &Context,
     request: Request<proto::AddFrontNodeRequest>,
@@ -71,7 +69,6 @@ pub(super) async fn add_front_node(
     Ok(Response::new(proto::AddFrontNodeResponse { front_node: find(context, &node) }))
 }
 
-/// `mux.v1.ClusterService/SetFrontNodeMode`
 pub(super) async fn set_front_node_mode(
     context: &Context,
     request: Request<proto::SetFrontNodeModeRequest>,
@@ -85,11 +82,10 @@ pub(super) async fn set_front_node_mode(
         proto::FrontNodeMode::Unspecified => return Err(ApiError::Invalid("mode is required".into()).into()),
     };
     context.submit(Command::SetFrontNodeDisabled { node, disabled }, fresh_request(), deadline).await?;
-    tracing::info!(front_node = %node.short(), disabled, "front node changed");
+    tracing::info!(front_node = %node.short(), disabled, "front node enabled or disabled");
     Ok(Response::new(proto::SetFrontNodeModeResponse { front_node: find(context, &node) }))
 }
 
-/// `mux.v1.ClusterService/RemoveFrontNode`
 pub(super) async fn remove_front_node(
     context: &Context,
     request: Request<proto::RemoveFrontNodeRequest>,
@@ -152,9 +148,10 @@ fn access(request: &proto::AddFrontNodeRequest) -> Result<FrontNodeAccess, ApiEr
 
 /// Validates the requested CLTV delta. With too small a delta, HTLCs would be rejected on arrival for having too few
 /// blocks left.
-fn cltv_delta(context: &Context, asked: u32) -> Result<u16, ApiError> {
-    let delta = if asked == 0 { Ok(CLTV_DELTA_DEFAULT) } else { u16::try_from(asked) };
-    let delta = delta.map_err(|_| ApiError::Invalid(format!("cltv_delta: {asked} blocks is too large")))?;
+fn cltv_delta(context: &Context, requested: u32) -> Result<u16, ApiError> {
+    let delta = if requested == 0 { Ok(CLTV_DELTA_DEFAULT) } else { u16::try_from(requested) };
+    let delta =
+        delta.map_err(|_| ApiError::Invalid(format!("cltv_delta: {requested} blocks is too large")))?;
     let given = u32::from(delta) + u32::from(context.config.invoices.min_final_cltv);
     if given < blocks_needed(Settings::default().margin_blocks) {
         return Err(ApiError::Invalid(format!("cltv_delta: {delta} blocks is too small; the default is 80")));

@@ -17,7 +17,6 @@ use mux_raft::machine::model::FrontNode;
 use mux_raft::types::{Msat, NodePubkey};
 use muxd_lightning::invoice::Hint;
 
-/// The selected route hints, with warnings for the client.
 #[derive(Debug)]
 pub(super) struct HintSelection {
     pub(super) hints: Vec<Hint>,
@@ -44,9 +43,9 @@ pub(super) fn choose(
                 .into(),
         ));
     }
-    let has_room = |node: &NodePubkey| {
+    let has_liquidity = |node: &NodePubkey| {
         let known = links.iter().find(|link| link.node == *node).and_then(|link| link.receivable_msat);
-        known.is_none_or(|room_msat| room_msat > 0 && room_msat >= amount_msat.0)
+        known.is_none_or(|liquidity_msat| liquidity_msat > 0 && liquidity_msat >= amount_msat.0)
     };
     let is_public = |node: &NodePubkey| {
         let known = links.iter().find(|link| link.node == *node).and_then(|link| link.is_public);
@@ -56,15 +55,15 @@ pub(super) fn choose(
     let public: Vec<_> = healthy.iter().copied().filter(|front| is_public(&front.node)).collect();
     let hidden = public.is_empty() && !healthy.is_empty();
     let healthy = if hidden { healthy } else { public };
-    let roomy: Vec<_> = healthy.iter().copied().filter(|front| has_room(&front.node)).collect();
-    let mut warnings: Vec<String> = warning(&all, &healthy, &roomy).into_iter().collect();
+    let with_liquidity: Vec<_> = healthy.iter().copied().filter(|front| has_liquidity(&front.node)).collect();
+    let mut warnings: Vec<String> = warning(&all, &healthy, &with_liquidity).into_iter().collect();
     if hidden {
         warnings.push(format!(
             "no healthy front node ({}) has a public channel, as far as this replica knows: only direct peers can find a route to it",
             names(&healthy)
         ));
     }
-    let from = if roomy.is_empty() { healthy } else { roomy };
+    let from = if with_liquidity.is_empty() { healthy } else { with_liquidity };
     let mut chosen = in_turn(&from, turn);
     chosen.truncate(count);
     // No node is healthy until a new leader receives the first link reports. Prefer the nodes that were healthy until
@@ -90,7 +89,7 @@ fn names(nodes: &[&FrontNode]) -> String {
     nodes.iter().map(|front| front.alias.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-fn warning(all: &[&FrontNode], healthy: &[&FrontNode], roomy: &[&FrontNode]) -> Option<String> {
+fn warning(all: &[&FrontNode], healthy: &[&FrontNode], with_liquidity: &[&FrontNode]) -> Option<String> {
     if healthy.is_empty() {
         return Some(format!(
             "no front node is healthy now ({}): the invoice cannot be paid until a node in its route hints recovers; \
@@ -98,7 +97,7 @@ fn warning(all: &[&FrontNode], healthy: &[&FrontNode], roomy: &[&FrontNode]) -> 
             names(all)
         ));
     }
-    roomy.is_empty().then(|| {
+    with_liquidity.is_empty().then(|| {
         format!(
             "no healthy front node ({}) has a channel with enough inbound liquidity for this amount, as far as this \
              replica knows: the invoice may only be payable in several parts, or after rebalancing",
@@ -139,18 +138,10 @@ mod tests {
 
     fn link(number: u8, receivable_msat: u64, is_public: bool) -> LinkStatus {
         LinkStatus {
-            node: NodePubkey([number; 33]),
-            alias: format!("n{number}"),
             phase: LinkPhase::Up,
-            endpoint: None,
-            session: None,
-            held: 0,
-            tip: None,
             receivable_msat: Some(receivable_msat),
-            channels: None,
-            block_at_s: 0,
             is_public: Some(is_public),
-            last_error: None,
+            ..LinkStatus::new(NodePubkey([number; 33]), &format!("n{number}"))
         }
     }
 
@@ -164,10 +155,13 @@ mod tests {
         };
         assert_eq!(chosen(&[]), (vec![1, 2], String::new()), "without link status, both nodes are used");
         assert_eq!(chosen(&[link(1, 5_000, false), link(2, 5_000, true)]), (vec![2], String::new()));
-        let (named, told) = chosen(&[link(1, 5_000, false), link(2, 5_000, false)]);
-        assert!(named == [1, 2] && told.contains("(n1, n2) has a public channel"), "{told}");
-        let (named, told) = chosen(&[link(1, 5_000, false), link(2, 0, true)]);
-        assert!(named == [2] && told.contains("(n2) has a channel with enough inbound liquidity"), "{told}");
+        let (named, warning_text) = chosen(&[link(1, 5_000, false), link(2, 5_000, false)]);
+        assert!(named == [1, 2] && warning_text.contains("(n1, n2) has a public channel"), "{warning_text}");
+        let (named, warning_text) = chosen(&[link(1, 5_000, false), link(2, 0, true)]);
+        assert!(
+            named == [2] && warning_text.contains("(n2) has a channel with enough inbound liquidity"),
+            "{warning_text}"
+        );
     }
 
     #[test]

@@ -11,7 +11,6 @@ use mux_raft::machine::model::Htlc;
 use mux_raft::types::{CircuitKey, NodePubkey};
 use tonic::{Request, Response};
 
-/// `mux.v1.ClusterService/ListHtlcs`
 pub(super) async fn list_htlcs(
     context: &Context,
     request: proto::ListHtlcsRequest,
@@ -44,7 +43,6 @@ pub(super) async fn list_htlcs(
     Ok(Response::new(proto::ListHtlcsResponse { htlcs }))
 }
 
-/// `mux.v1.ClusterService/ResolveHtlc`
 pub(super) async fn resolve_htlc(
     context: &Context,
     request: Request<proto::ResolveHtlcRequest>,

@@ -21,7 +21,6 @@ const SCAN_BATCH_MIN: usize = 250;
 /// index.
 const SCAN_BATCHES_MAX: usize = 20;
 
-/// `mux.v1.InvoiceService/GetInvoice`
 pub(super) async fn get_invoice(
     context: &Context,
     request: proto::GetInvoiceRequest,
@@ -37,7 +36,6 @@ pub(super) async fn get_invoice(
     Ok(Response::new(proto::GetInvoiceResponse { invoice: Some(view::invoice(context, &found)) }))
 }
 
-/// `mux.v1.InvoiceService/ListInvoices`
 pub(super) async fn list_invoices(
     context: &Context,
     request: proto::ListInvoicesRequest,

@@ -30,7 +30,7 @@ mod version;
 mod view;
 
 pub(crate) use elsewhere::answer_elsewhere;
-pub(super) use feed::Feed;
+pub(super) use feed::InvoiceEventFeed;
 pub(crate) use payments::fail_payments;
 
 use super::RpcResult;

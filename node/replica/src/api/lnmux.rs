@@ -47,17 +47,17 @@ impl Service for LnmuxService {
     ) -> RpcResult<proto::AddInvoiceResponse> {
         let deadline = deadline(request.metadata());
         let wanted = wanted(request.into_inner())?;
-        let made = self.0.make(&wanted, deadline).await?;
+        let created = self.0.create_invoice(&wanted, deadline).await?;
         let mut preimage = bytes::Bytes::new();
         if self.0.config.return_preimage {
-            // The operator enabled this explicitly. The setting's documentation explains the risk.
-            let own = self.0.keys.secrets().preimage(&made.hash, &made.secret);
+            // Revealing the preimage before the payment lets a node on the route steal it, so the operator must opt in.
+            let own = self.0.keys.secrets().preimage(&created.hash, &created.secret);
             preimage = own.map_or_else(Default::default, |own| bytes(&own.0));
         }
         Ok(Response::new(proto::AddInvoiceResponse {
-            payment_request: made.payment_request,
+            payment_request: created.payment_request,
             preimage,
-            hash: bytes(&made.hash.0),
+            hash: bytes(&created.hash.0),
         }))
     }
 

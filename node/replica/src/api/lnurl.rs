@@ -24,8 +24,8 @@ impl Issuer for Context {
             origin,
             ..InvoiceParams::default()
         };
-        match self.make(&wanted, Instant::now() + ISSUE_TIMEOUT).await {
-            Ok(made) => Ok(made.payment_request),
+        match self.create_invoice(&wanted, Instant::now() + ISSUE_TIMEOUT).await {
+            Ok(created) => Ok(created.payment_request),
             Err(error) => {
                 tracing::debug!(%error, "could not create an invoice for a Lightning address");
                 Err(if matches!(error, ApiError::Invalid(_)) { IssueError::Amount } else { IssueError::Now })

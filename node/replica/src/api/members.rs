@@ -14,23 +14,20 @@ use tonic::{Request, Response};
 /// Delay before retrying a membership change that is not possible yet.
 const NOT_YET_PAUSE: Duration = Duration::from_millis(250);
 
-/// `mux.v1.ClusterService/FoundCluster`
 pub(super) async fn found_cluster(context: &Context) -> RpcResult<proto::FoundClusterResponse> {
     context.consensus.found().await.map_err(ApiError::from)?;
     Ok(Response::new(proto::FoundClusterResponse {}))
 }
 
-/// `mux.v1.ClusterService/ListMembers`
 pub(super) async fn list_members(context: &Context) -> RpcResult<proto::ListMembersResponse> {
     let members = context.consensus.members().await.map_err(ApiError::from)?;
-    // The leader has just returned the member list, so this barrier rarely fails. If it does, the desired members may
-    // be slightly older than that list.
+    // The leader has just responded, so this read barrier rarely fails. If it does, the response may contain an
+    // outdated list of desired members, which is acceptable.
     let _ = context.consensus.read_barrier().await;
     let members = members.into_iter().map(info).collect();
     Ok(Response::new(proto::ListMembersResponse { members, wanted: wanted(context) }))
 }
 
-/// `mux.v1.ClusterService/AddMember`
 pub(super) async fn add_member(
     context: &Context,
     request: Request<proto::AddMemberRequest>,
@@ -49,7 +46,6 @@ pub(super) async fn add_member(
     Ok(Response::new(proto::AddMemberResponse { warnings }))
 }
 
-/// `mux.v1.ClusterService/PromoteMember`
 pub(super) async fn promote_member(
     context: &Context,
     request: proto::PromoteMemberRequest,
@@ -58,7 +54,6 @@ pub(super) async fn promote_member(
     Ok(Response::new(proto::PromoteMemberResponse { warnings }))
 }
 
-/// `mux.v1.ClusterService/RemoveMember`
 pub(super) async fn remove_member(
     context: &Context,
     request: proto::RemoveMemberRequest,
@@ -104,16 +99,7 @@ fn wanted(context: &Context) -> Vec<proto::WantedMember> {
 }
 
 fn info(view: MemberView) -> proto::MemberInfo {
-    let MemberView { id, address, voter, leader, matched, lag, heard_ms, reachable, leaving } = view;
-    proto::MemberInfo {
-        id,
-        address,
-        voter,
-        leader,
-        matched_index: matched,
-        lag_entries: lag,
-        heard_ms,
-        reachable,
-        leaving,
-    }
+    let MemberView { id, address, voter, leader, heard_ms, reachable, leaving, .. } = view;
+    let (matched_index, lag_entries) = (view.matched, view.lag);
+    proto::MemberInfo { id, address, voter, leader, matched_index, lag_entries, heard_ms, reachable, leaving }
 }

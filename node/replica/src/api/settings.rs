@@ -8,7 +8,6 @@ use mux_raft::machine::model::Settings;
 use mux_raft::machine::{Command, State};
 use tonic::{Request, Response};
 
-/// `mux.v1.ClusterService/UpdateSettings`
 pub(super) async fn update_settings(
     context: &Context,
     request: Request<proto::UpdateSettingsRequest>,
@@ -40,7 +39,6 @@ pub(super) async fn update_settings(
     Ok(Response::new(proto::UpdateSettingsResponse { settings: Some(context.read(view)) }))
 }
 
-/// Converts the cluster settings to their API message.
 pub(super) fn view(state: &State) -> proto::Settings {
     let settings = state.settings();
     proto::Settings {

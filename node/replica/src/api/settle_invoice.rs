@@ -14,7 +14,6 @@ use mux_raft::types::{LogIndex, PaymentHash, Preimage, SetId};
 use tokio::time::Instant;
 use tonic::{Request, Response};
 
-/// `mux.v1.InvoiceService/SettleInvoice`
 pub(super) async fn settle_invoice(
     context: &Context,
     request: Request<proto::SettleInvoiceRequest>,
@@ -115,13 +114,13 @@ fn intent(invoice: &Invoice, attempt: u32) -> IntentStatus {
             IntentStatus::Decided(invoice.decision_index)
         } else {
             IntentStatus::Gone(format!(
-                "the HTLC set of invoice {hash} was failed; a different set was settled"
+                "the HTLC set of invoice {hash} was failed back; another payment attempt settled the invoice"
             ))
         };
     }
-    // A set that loses a part drops its settle intent, even if it becomes complete again.
-    let wished = invoice.set.as_ref().is_some_and(|set| set.settle_intent);
-    if wished && invoice.state == InvoiceState::Accepted && invoice.attempt == attempt {
+    // An HTLC set that loses a part forgets the pending settle request, even if it becomes complete again.
+    let has_intent = invoice.set.as_ref().is_some_and(|set| set.settle_intent);
+    if has_intent && invoice.state == InvoiceState::Accepted && invoice.attempt == attempt {
         return IntentStatus::Waiting;
     }
     IntentStatus::Gone(format!(

@@ -18,8 +18,8 @@ use tokio::sync::oneshot;
 /// disk.
 const BATCH_MAX: usize = 32;
 
-/// Results that are read within this interval are returned together, so that callers on one connection share a network
-/// write.
+/// Lookup results are collected for this long and then returned together, so that responses on one connection share a
+/// network write.
 const REPLY_INTERVAL: Duration = Duration::from_millis(1);
 
 type LookupResult = Result<Option<FoundInvoice>, ArchiveUnreadable>;
@@ -110,8 +110,8 @@ mod tests {
         let calls = (0..callers).map(|number| {
             let call =
                 shared.find(PaymentHash([u8::try_from(number).unwrap_or(0); 32]), &consensus, &blocking);
-            let patience = Duration::from_millis(if number == 0 { 1 } else { 1_000 });
-            async move { tokio::time::timeout(patience, call).await }
+            let limit = Duration::from_millis(if number == 0 { 1 } else { 1_000 });
+            async move { tokio::time::timeout(limit, call).await }
         });
         let answers = join_all(calls).await;
         assert!(answers[0].is_err(), "the call that started the batch was cancelled");

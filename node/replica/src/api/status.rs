@@ -42,7 +42,6 @@ pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse
     Response::new(status)
 }
 
-/// `mux.v1.ClusterService/TransferLeader`
 pub(super) async fn transfer_leader(
     context: &Context,
     request: proto::TransferLeaderRequest,

@@ -67,7 +67,6 @@ pub(super) fn collectable_msat(found: &FoundInvoice) -> Msat {
     Msat(lost.fold(found.invoice.set.as_ref().map_or(0, |set| set.sum_msat.0), u64::saturating_sub))
 }
 
-/// Converts an HTLC to the API message.
 pub(super) fn htlc(htlc: &Htlc) -> proto::HtlcInfo {
     proto::HtlcInfo {
         front_node: bytes(&htlc.key.node.0),
@@ -124,7 +123,6 @@ fn final_state(state: FinalState) -> &'static str {
     }
 }
 
-/// Converts an invoice state to the API enum.
 pub(super) fn invoice_state(state: InvoiceState) -> proto::InvoiceState {
     match state {
         InvoiceState::Open => proto::InvoiceState::Open,
@@ -179,7 +177,6 @@ pub(super) fn event(event: &Event, address: String) -> proto::SubscribeEventsRes
     }
 }
 
-/// Copies a slice into a protobuf bytes field.
 pub(super) fn bytes(of: &[u8]) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(of)
 }

@@ -30,11 +30,11 @@ pub(super) async fn want_members(
     let warnings = change_by(context, &want, deadline).await?;
     let own = context.consensus.status().borrow().id;
     let list = list(context).await?;
-    let mut go = list.unwanted(&names);
+    let mut to_remove = list.unwanted(&names);
     // Remove this replica last, so that it can finish the call.
-    go.sort_by_key(|id| *id == own);
+    to_remove.sort_by_key(|id| *id == own);
     let mut removed = Vec::new();
-    for id in go {
+    for id in to_remove {
         change_by(context, &MemberChange::Remove { id, force }, deadline).await?;
         removed.push(id);
     }
@@ -92,9 +92,9 @@ mod tests {
         let named = |names: &[&str]| by_first_id(names.iter().map(ToString::to_string).collect());
         let both = NamesBySlot::from([(1, "mux-0".to_owned()), (7, "7".to_owned())]);
         assert_eq!(named(&["7", "mux-0"]), Ok(both));
-        for (wrong, told) in [(&["1", "mux-0"], "the same replica"), (&["mux-0", "mux"], "as in mux-0")] {
+        for (wrong, expected) in [(&["1", "mux-0"], "the same replica"), (&["mux-0", "mux"], "as in mux-0")] {
             let refused = named(wrong).unwrap_err();
-            assert!(refused.to_string().contains(told), "{refused}");
+            assert!(refused.to_string().contains(expected), "{refused}");
         }
     }
 }

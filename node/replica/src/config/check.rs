@@ -190,7 +190,7 @@ impl Config {
             let remedy = "list every initial member: initial_members = { 1 = \"host:port\", ... }";
             problems.push(Problem::new("cluster.initial_members", "no members are listed", remedy));
         } else if !cluster.join && !cluster.initial_members.contains_key(&cluster.replica_id) {
-            let remedy = "add it, or set cluster.join = true for a replica that joins a running cluster";
+            let remedy = "add this replica, or set cluster.join = true if it joins a running cluster";
             let wrong = format!("replica {} is not one of the initial members", cluster.replica_id);
             problems.push(Problem::new("cluster.initial_members", wrong, remedy));
         } else if cluster.join && cluster.initial_members.contains_key(&cluster.replica_id) {
@@ -361,7 +361,7 @@ impl Config {
         // With fewer blocks, the payer's HTLC would be rejected on arrival because it expires too soon.
         let given = u32::from(node.cltv_delta) + u32::from(self.invoices.min_final_cltv);
         if given < blocks_needed(Settings::default().margin_blocks) {
-            let remedy = "raise it; 80 is the default";
+            let remedy = "raise cltv_delta; 80 is the default";
             let wrong = format!(
                 "{} blocks plus invoices.min_final_cltv is too low: HTLCs would be rejected on arrival",
                 node.cltv_delta

@@ -11,7 +11,6 @@ use std::ops::RangeInclusive;
 const GIVE_UP_AFTER_SECS: RangeInclusive<u64> = 60..=30 * 24 * 3_600;
 
 impl Config {
-    /// Returns the configured Lightning addresses.
     pub(crate) fn payees(&self) -> Payees {
         Payees::of(&self.lnurl).0
     }
@@ -20,11 +19,8 @@ impl Config {
         let secs = self.webhooks.give_up_after_secs;
         if !GIVE_UP_AFTER_SECS.contains(&secs) {
             let remedy = "use 1min to 30 days; 3 days is the default";
-            problems.push(Problem::new(
-                "webhooks.give_up_after_secs",
-                format!("{secs} seconds is out of range"),
-                remedy,
-            ));
+            let wrong = format!("{secs} seconds is out of range");
+            problems.push(Problem::new("webhooks.give_up_after_secs", wrong, remedy));
         }
         if let Some(path) = &self.webhooks.tls_ca {
             files.certificates("webhooks.tls_ca", path);
@@ -39,18 +35,12 @@ impl Config {
         let lnurl = &self.lnurl;
         if lnurl.domain.trim().is_empty() && !lnurl.names.is_empty() {
             let remedy = "set the domain that follows the @, as in \"pay.example\"";
-            warnings.push(Problem::new(
-                "lnurl.domain",
-                "the domain is empty, so no Lightning address is served",
-                remedy,
-            ));
+            let wrong = "the domain is empty, so no Lightning address is served";
+            warnings.push(Problem::new("lnurl.domain", wrong, remedy));
         } else if !lnurl.domain.trim().is_empty() && lnurl.names.is_empty() {
             let remedy = "add a block [[lnurl.names]] for each name";
-            warnings.push(Problem::new(
-                "lnurl.names",
-                "no names are configured, so no Lightning address is served",
-                remedy,
-            ));
+            let wrong = "no names are configured, so no Lightning address is served";
+            warnings.push(Problem::new("lnurl.names", wrong, remedy));
         }
     }
 }

@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 /// Name of the file that records which cluster and replica a data directory belongs to.
 const OWNER: &str = "CLUSTER";
 
-/// Path of the kernel's list of mounted file systems.
 const MOUNTS: &str = "/proc/self/mounts";
 
 impl Config {
@@ -28,7 +27,7 @@ impl Config {
                 let remedy = "stop it first, or give this replica its own directory";
                 problems.push(Problem::new("raft.data_dir", wrong, remedy));
             }
-            // Skip the other checks, because the running replica holds its own ports.
+            // A replica is running on this directory. Skip the other checks, which would find its ports in use.
             return (problems, warnings);
         }
         if let Some(made) = DataDirOwner::read(dir) {
@@ -105,7 +104,6 @@ pub(crate) struct DataDirOwner {
 }
 
 impl DataDirOwner {
-    /// Returns the cluster and replica that `config` specifies.
     pub(crate) fn of(config: &Config) -> Self {
         let Cluster { name, network, replica_id, .. } = &config.cluster;
         Self { cluster: name.clone(), network: network.name().into(), replica_id: *replica_id }
@@ -117,9 +115,6 @@ impl DataDirOwner {
     }
 
     /// Writes the owner file unless it exists. Blocks on disk I/O.
-    ///
-    /// # Errors
-    /// The file cannot be written.
     pub(crate) fn note(&self, dir: &Path) -> std::io::Result<()> {
         let path = dir.join(OWNER);
         if path.exists() {
@@ -143,7 +138,7 @@ impl DataDirOwner {
         for (key, made, now) in differing {
             if made != now {
                 let wrong = format!(
-                    "{now:?}, but raft.data_dir was created for {made:?}, and that cannot be changed"
+                    "set to {now:?}, but raft.data_dir was created for {made:?}, and that cannot be changed"
                 );
                 let remedy = "restore the previous value, or set raft.data_dir to a new directory";
                 problems.push(Problem::new(key, wrong, remedy));

@@ -40,7 +40,8 @@ impl Examined {
     /// start, so it is an error if another process uses the data directory.
     pub fn examine_machine(&mut self, starting: bool) {
         let (mut problems, warnings) = self.config.check_machine(starting);
-        // Ignore errors in the placeholder values that replaced invalid ones.
+        // Invalid values were already reported and replaced by example values. Do not report problems with those
+        // examples.
         problems.retain(|problem| !self.replaced.iter().any(|key| is_below(&problem.key, key)));
         self.problems.extend(placed(problems, &self.layers));
         self.warnings.extend(placed(warnings, &self.layers));
@@ -100,13 +101,12 @@ impl Config {
         let (layers, mut problems) = ConfigSources::read(file, overrides)?;
         let mut read = read(layers.merged()?, &example());
         problems.append(&mut read.problems);
-        read.config.settle_addresses();
-        read.config.cluster.settle_name(&mut problems);
+        read.config.normalize_addresses();
+        read.config.cluster.resolve_replica_id(&mut problems);
         read.config.resolve(file.parent().unwrap_or_else(|| Path::new(".")));
         Ok((layers, ParsedConfig { problems, ..read }))
     }
 
-    /// Resolves relative paths against `base`.
     fn resolve(&mut self, base: &Path) {
         let own = [
             &mut self.cluster.seed_file,
@@ -131,7 +131,7 @@ impl Config {
 
     /// Normalizes member and endpoint addresses, such as pasted URLs. Leaves invalid addresses unchanged for validation
     /// to report.
-    fn settle_addresses(&mut self) {
+    fn normalize_addresses(&mut self) {
         let members = self.cluster.initial_members.values_mut().map(|address| (address, None));
         let endpoints = self.front_nodes.iter_mut().flat_map(|node| &mut node.endpoints);
         let endpoints = endpoints.map(|endpoint| (&mut endpoint.address, Some(GRPC_PORT)));

@@ -9,7 +9,6 @@ use super::sections::Cluster;
 use mux_raft::types::ReplicaId;
 use muxd_common::config::Problem;
 
-/// Maximum ordinal in a replica name.
 const ORDINAL_MAX: u64 = 998;
 
 /// Maximum length of a replica name. Pod names and names in certificates must fit into a DNS label.
@@ -64,7 +63,7 @@ pub fn id_of_key(key: &str) -> Result<ReplicaId, String> {
 
 impl Cluster {
     /// Sets `replica_id` from the configured id or replica name.
-    pub(super) fn settle_name(&mut self, problems: &mut Vec<Problem>) {
+    pub(super) fn resolve_replica_id(&mut self, problems: &mut Vec<Problem>) {
         let given = Some(self.replica_id).filter(|id| *id != 0);
         let named = self.replica_name.as_deref().map(first_id);
         self.replica_id = match (given, named) {
@@ -75,18 +74,19 @@ impl Cluster {
             }
             (Some(id), Some(Ok(named))) if id != named => {
                 let wrong = format!("the name belongs to replica {named}, but cluster.replica_id is {id}");
-                problems.push(Problem::new("cluster.replica_name", wrong, "remove one of the two"));
+                problems.push(Problem::new(
+                    "cluster.replica_name",
+                    wrong,
+                    "remove cluster.replica_name or cluster.replica_id",
+                ));
                 id
             }
             (_, Some(Ok(id))) | (Some(id), None) => id,
             (None, None) => {
                 let remedy =
                     "set it to an id of 1 or more, or set a name such as cluster.replica_name = \"mux-0\"";
-                problems.push(Problem::new(
-                    "cluster.replica_id",
-                    "neither a replica id nor a replica name is set",
-                    remedy,
-                ));
+                let wrong = "neither a replica id nor a replica name is set";
+                problems.push(Problem::new("cluster.replica_id", wrong, remedy));
                 1
             }
         };
@@ -118,8 +118,8 @@ mod tests {
             "mux_1",
             "mux-0.mux",
         ] {
-            let told = first_id(wrong).unwrap_err();
-            assert!(told.contains("write") && told.contains("mux-0"), "{told}");
+            let error = first_id(wrong).unwrap_err();
+            assert!(error.contains("write") && error.contains("mux-0"), "{error}");
         }
         assert!(id_of_key("0").is_err());
     }

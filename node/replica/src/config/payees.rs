@@ -134,11 +134,8 @@ impl Payees {
             };
             match payee(&domain, name) {
                 Ok((known, _)) if by_name.contains_key(&known) => {
-                    problems.push(problem((
-                        "name",
-                        format!("{known} is listed twice"),
-                        "remove the duplicate",
-                    )));
+                    let wrong = format!("{known} is listed twice");
+                    problems.push(problem(("name", wrong, "remove the duplicate")));
                 }
                 Ok((known, payee)) => {
                     by_name.insert(known, payee);
@@ -225,11 +222,8 @@ fn payee(domain: &str, config: &LnurlName) -> Result<(String, Payee), KeyProblem
     };
     let (min, max) = (sat("min_sat", config.min_sat)?, sat("max_sat", config.max_sat)?);
     if config.comment_max > COMMENT_MAX {
-        return Err((
-            "comment_max",
-            format!("a limit of {} characters is too high", config.comment_max),
-            "use at most 150",
-        ));
+        let wrong = format!("a limit of {} characters is too high", config.comment_max);
+        return Err(("comment_max", wrong, "use at most 150"));
     }
     if config.description.chars().count() > DESCRIPTION_CHARS_MAX {
         return Err(("description", "the description is too long".into(), "use at most 500 characters"));
@@ -248,11 +242,8 @@ fn payee(domain: &str, config: &LnurlName) -> Result<(String, Payee), KeyProblem
 fn success(origin: &str, config: &LnurlName) -> Result<Option<Value>, KeyProblem> {
     let (message, url) = (config.success_message.trim(), config.success_url.trim());
     if message.chars().count() > SUCCESS_CHARS_MAX {
-        return Err((
-            "success_message",
-            "wallets accept at most 144 characters".into(),
-            "shorten the message",
-        ));
+        let wrong = "wallets accept at most 144 characters".into();
+        return Err(("success_message", wrong, "shorten the message"));
     }
     if url.is_empty() {
         return Ok((!message.is_empty()).then(|| json!({ "tag": "message", "message": message })));

@@ -10,7 +10,6 @@ use std::fmt::Write as _;
 use std::path::Path;
 use toml::{Table, Value};
 
-/// The sources of the configuration values.
 pub(super) struct ValueSources<'a> {
     pub(super) layers: &'a ConfigSources,
     /// Keys whose invalid values were replaced by the example's values.

@@ -1,8 +1,8 @@
 //! Creates the files for an additional replica of a cluster that `muxd init` created. They copy an existing replica's
 //! files, with a new id, addresses and certificate.
 
-use super::files::{Secrecy, new_dir, write_new};
-use super::pki::{Authority, api_certificate, covers};
+use super::files::{FileVisibility, new_dir, write_new};
+use super::pki::{CertificateAuthority, api_certificate, covers};
 use super::{InitError, ReplicaFiles, ReplicaPlan, file_error, render};
 use mux_raft::text_file;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +50,7 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
     let name = name.ok_or_else(|| InitError::Plan(format!("{}: cluster.name is not set", like.display())))?;
     check(replica, &table)?;
     let ca_cert = read(&dir.join("ca.pem"))?;
-    let authority = Authority::load(&ca_cert, &read(&dir.join("ca.key"))?)?;
+    let authority = CertificateAuthority::load(&ca_cert, &read(&dir.join("ca.key"))?)?;
     let raft = authority.replica_certificate(replica.id, replica.raft_hosts(hosts))?;
     let base = like.parent().unwrap_or_else(|| Path::new("."));
     let api_hosts = api_hosts(replica, hosts);
@@ -70,18 +70,18 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
         InitError::NotEmpty(dir) => InitError::Taken(dir),
         error => error,
     })?;
-    let config = write_new(&own, "muxd.toml", config(&template, replica).as_bytes(), Secrecy::Public)?;
-    write_new(&own, "seed", seed.as_bytes(), Secrecy::Secret)?;
-    write_new(&own, "ca.pem", ca_cert.as_bytes(), Secrecy::Public)?;
-    write_new(&own, "raft.pem", raft.cert.as_bytes(), Secrecy::Public)?;
-    write_new(&own, "raft.key", raft.key.as_bytes(), Secrecy::Secret)?;
-    write_new(&own, "api.pem", api.0.as_bytes(), Secrecy::Public)?;
-    write_new(&own, "api.key", api.1.as_bytes(), Secrecy::Secret)?;
-    write_new(&own, "admin.macaroon", &macaroon, Secrecy::Secret)?;
+    let config = write_new(&own, "muxd.toml", config(&template, replica).as_bytes(), FileVisibility::Public)?;
+    write_new(&own, "seed", seed.as_bytes(), FileVisibility::Secret)?;
+    write_new(&own, "ca.pem", ca_cert.as_bytes(), FileVisibility::Public)?;
+    write_new(&own, "raft.pem", raft.cert.as_bytes(), FileVisibility::Public)?;
+    write_new(&own, "raft.key", raft.key.as_bytes(), FileVisibility::Secret)?;
+    write_new(&own, "api.pem", api.0.as_bytes(), FileVisibility::Public)?;
+    write_new(&own, "api.key", api.1.as_bytes(), FileVisibility::Secret)?;
+    write_new(&own, "admin.macaroon", &macaroon, FileVisibility::Secret)?;
     for file in front_node_files(&table) {
         let from = base.join(&file);
         let content = std::fs::read(&from).map_err(file_error(&from))?;
-        write_new(&own, &file, &content, Secrecy::Secret)?;
+        write_new(&own, &file, &content, FileVisibility::Secret)?;
     }
     let data_dir = own.join("data");
     let files = ReplicaFiles { id: replica.id, dir: own, config, data_dir };

@@ -1,7 +1,7 @@
 //! Generates the files of a new cluster in memory.
 
-use super::files::Secrecy;
-use super::pki::{self, Authority};
+use super::files::FileVisibility;
+use super::pki::{self, CertificateAuthority};
 use super::{ClusterPlan, InitError, render};
 use crate::founding_order::{FILE as ORDER_FILE, new_order};
 use crate::macaroon::AdminToken;
@@ -16,20 +16,17 @@ pub(super) struct NewFile {
     /// Path relative to the cluster directory.
     pub(super) name: String,
     pub(super) content: Zeroizing<Vec<u8>>,
-    pub(super) secrecy: Secrecy,
+    pub(super) secrecy: FileVisibility,
 }
 
 /// Generates the seed, keys, certificates and configurations of a new cluster.
-///
-/// # Errors
-/// [`InitError::Certificate`]
 pub(super) fn contents(plan: &ClusterPlan) -> Result<Vec<NewFile>, InitError> {
-    use Secrecy::{Public, Secret};
+    use FileVisibility::{Public, Secret};
     let seed = ClusterSeed::generate(&mut rand::rngs::OsRng.unwrap_err());
     let keys = ClusterKeys::derive(&seed);
     let (macaroon, bakery) = (AdminToken::derive(&keys).to_file_bytes(), Bakery::new(&keys));
     let seed = seed.to_file_text();
-    let authority = Authority::new(&plan.name)?;
+    let authority = CertificateAuthority::new(&plan.name)?;
     let ca_key = Zeroizing::new(authority.key_pem());
     let api = pki::api_certificate(&plan.name, plan.api_hosts())?;
     let mut order = [0; 16];

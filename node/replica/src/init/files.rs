@@ -5,9 +5,8 @@ use std::io::Write as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-/// The read permissions of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Secrecy {
+pub(super) enum FileVisibility {
     /// Readable only by its owner: mode 0600.
     Secret,
     /// Readable by all users: mode 0644.
@@ -33,12 +32,12 @@ pub(super) fn write_new(
     dir: &Path,
     name: &str,
     content: &[u8],
-    secrecy: Secrecy,
+    secrecy: FileVisibility,
 ) -> Result<PathBuf, InitError> {
     let path = dir.join(name);
     let mode = match secrecy {
-        Secrecy::Secret => 0o600,
-        Secrecy::Public => 0o644,
+        FileVisibility::Secret => 0o600,
+        FileVisibility::Public => 0o644,
     };
     let write = || -> std::io::Result<()> {
         let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&path)?;

@@ -19,19 +19,17 @@ const AUTHORITY_DAYS: u32 = 20 * 365;
 /// exposes the expiry.
 const LEAF_DAYS: u32 = 5 * 365;
 
-/// A certificate and its private key, both PEM-encoded.
 pub(super) struct PemKeyPair {
     pub(super) cert: String,
     pub(super) key: String,
 }
 
-/// The replicas' certificate authority.
-pub(super) struct Authority {
+pub(super) struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
     cert: String,
 }
 
-impl Authority {
+impl CertificateAuthority {
     pub(super) fn new(cluster: &str) -> Result<Self, Error> {
         let params = authority_params(cluster)?;
         let key = KeyPair::generate()?;

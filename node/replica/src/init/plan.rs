@@ -79,7 +79,6 @@ impl ClusterPlan {
         }
     }
 
-    /// Validates the plan.
     pub(super) fn check(&self) -> Result<(), InitError> {
         let ids: BTreeSet<_> = self.replicas.iter().map(|replica| replica.id).collect();
         let addresses: BTreeSet<_> = self.replicas.iter().map(|replica| &replica.raft_address).collect();

@@ -123,7 +123,6 @@ fn front_node(node: &FrontNode) -> String {
     text
 }
 
-/// Quotes `text` as a TOML string.
 pub(super) fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }

@@ -57,7 +57,7 @@ pub(crate) async fn run(
         }
         let vacant = consensus.state().read(|state| vacancies.look(state, started.elapsed()));
         vacant.iter().for_each(show);
-        // Poll half as often while every stream is held.
+        // Check the assignments half as often while every interceptor stream has an owner.
         let all_held = vacant.iter().all(|vacancy| vacancy.lasts.is_zero());
         pace = config.assign.interval * if all_held { 2 } else { 1 };
         planner.observe(&status, ended.borrow().clone(), now);
@@ -65,7 +65,7 @@ pub(crate) async fn run(
         let commands = consensus.state().read(|state| planner.plan(state, &status, is_draining, now));
         for command in commands {
             if let Command::AssignLink { node, replica } = &command {
-                tracing::info!(front_node = %node.short(), ?replica, "assigning the link");
+                tracing::info!(front_node = %node.short(), ?replica, "assigning the front node's link to a replica");
             }
             propose(&*consensus, command).await;
         }

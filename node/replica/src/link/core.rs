@@ -40,7 +40,7 @@ use mux_raft::types::{BlockHeight, CircuitKey, NodePubkey, ReplicaId, SessionId}
 pub(crate) use muxd_lightning::htlc::HtlcId;
 use muxd_lightning::screen::HtlcScreener;
 pub(crate) use offers::ScreenResult;
-pub(crate) use output::{Answer, LinkOutput, ResponseAction};
+pub(crate) use output::{HtlcResponse, LinkOutput, ResponseAction};
 pub(crate) use rescue::EndangeredHtlc;
 use rescue::RescueState;
 use stall::StallGuard;
@@ -59,14 +59,10 @@ const RETRY_MS: MonoMs = 50;
 /// Delay before retrying after a rejection that may be temporary.
 const REJECTED_RETRY_MS: MonoMs = 250;
 
-/// The settings that the core needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CoreConfig {
-    /// The id of this replica.
     pub(crate) me: ReplicaId,
-    /// The public key of the front node.
     pub(crate) node: NodePubkey,
-    /// Interval between link reports.
     pub(crate) report_interval_ms: MonoMs,
     /// Number of blocks before `incoming_expiry - 16` at which a decided HTLC raises the alarm (16 is LND's own
     /// broadcast delta).
@@ -88,7 +84,6 @@ pub(crate) struct LinkCore {
     stall: StallGuard,
     tip: Option<ChainTip>,
     active_channels: Option<BTreeSet<u64>>,
-    /// Time at which `active_channels` was last updated.
     channels_at: MonoMs,
     reported_at: MonoMs,
     report_due: bool,
@@ -97,7 +92,6 @@ pub(crate) struct LinkCore {
     outputs: VecDeque<LinkOutput>,
 }
 
-/// The mode in which an interceptor stream was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StreamMode {
     /// The Raft log assigns the link to this replica.
@@ -106,11 +100,11 @@ pub(crate) enum StreamMode {
     Takeover,
     /// There is no quorum, so only responses that are safe without one are allowed.
     Degraded,
-    /// The node has not passed the preflight checks yet, so only forwards are handled.
+    /// The front node has not passed the preflight checks yet, so HTLCs for the virtual node wait and others are
+    /// resumed.
     Unchecked,
 }
 
-/// A proposal in flight.
 #[derive(Debug)]
 enum PendingProposal {
     LinkUp { stream: u64 },
@@ -143,7 +137,6 @@ impl LinkCore {
         }
     }
 
-    /// Removes and returns the oldest queued output.
     pub(crate) fn next_output(&mut self) -> Option<LinkOutput> {
         self.outputs.pop_front()
     }
@@ -203,7 +196,8 @@ impl LinkCore {
         for (id, pending) in forgotten {
             self.proposal_lost(id, pending, true, now);
         }
-        // Report immediately, because the settlement preconditions require a report in the current term.
+        // Send a link report immediately: the cluster settles only through links that have reported in the current
+        // term.
         (self.report_due, self.report_retry_at) = (true, now);
         self.pump(state, now);
     }
@@ -218,7 +212,6 @@ impl LinkCore {
         self.pump(state, now);
     }
 
-    /// Handles the result of a proposal.
     pub(crate) fn proposed(
         &mut self,
         id: u64,
@@ -276,7 +269,6 @@ impl LinkCore {
         self.pump(state, now);
     }
 
-    /// Runs the periodic checks.
     pub(crate) fn tick(&mut self, state: &State, now: MonoMs) {
         self.resume_overdue_forwards(state, now);
         self.state_changed(state, now);
@@ -288,12 +280,12 @@ impl LinkCore {
         self.stream.as_ref().and_then(|stream| stream.up).map(|up| up.session)
     }
 
-    /// Returns the number of our HTLCs that are outstanding on the stream.
+    /// Returns the number of HTLCs for the virtual node that await a response on the interceptor stream.
     pub(crate) fn held(&self) -> usize {
         self.stream.as_ref().map_or(0, |stream| stream.offers.len())
     }
 
-    /// Queues the proposals and queries that are due. Input handlers call this last.
+    /// Queues the Raft proposals and LND queries that are due. Event handlers call this as their last step.
     fn pump(&mut self, state: &State, now: MonoMs) {
         self.detect_stall(state, now);
         self.pump_verification(now);

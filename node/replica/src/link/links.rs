@@ -41,14 +41,12 @@ pub struct Links {
     tasks: TaskTracker,
 }
 
-/// A handle to one running link.
 struct RunningLink {
     front: FrontNodeConfig,
     status: Arc<RwLock<LinkStatus>>,
     stop: CancellationToken,
 }
 
-/// The dependencies that all links share.
 struct LinkDependencies {
     config: Arc<LinksConfig>,
     consensus: Arc<dyn Consensus>,
@@ -75,7 +73,7 @@ impl Links {
         Self::spawn(config, consensus, Arc::new(ScreenerAdapter(screener)), wiring)
     }
 
-    /// Starts the links with a backend-neutral screener.
+    /// Starts the links with an HTLC validator that does not depend on LND's message types.
     pub(crate) fn spawn(
         config: LinksConfig,
         consensus: Arc<dyn Consensus>,

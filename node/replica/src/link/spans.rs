@@ -1,7 +1,7 @@
 //! Tracing spans for an HTLC's delivery, validation, proposal and response. They cost nothing unless the log level or
 //! an exporter enables them.
 
-use super::core::Answer;
+use super::core::HtlcResponse;
 use mux_raft::trace::{self, TraceContext};
 use mux_raft::types::{CircuitKey, NodePubkey, PaymentHash};
 use muxd_front_node::FrontNodeConfig;
@@ -33,7 +33,7 @@ pub(super) fn proposal(htlcs: &[Span]) -> (Span, Option<TraceContext>) {
 }
 
 /// Logs a response. It uses the debug level, because there is one line per HTLC.
-pub(super) fn answered(front: &FrontNodeConfig, answer: &Answer) {
+pub(super) fn answered(front: &FrontNodeConfig, answer: &HtlcResponse) {
     if !tracing::enabled!(tracing::Level::DEBUG) {
         return;
     }

@@ -90,7 +90,7 @@ impl LinkPhase {
 }
 
 impl LinkStatus {
-    pub(super) fn new(node: NodePubkey, alias: &str) -> Self {
+    pub(crate) fn new(node: NodePubkey, alias: &str) -> Self {
         Self {
             node,
             alias: alias.to_owned(),

@@ -47,7 +47,7 @@ use parking_lot::RwLock;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use takeover::{TakeoverSchedule, knock};
+use takeover::{TakeoverSchedule, slot_retry_delay};
 use tokio::sync::{mpsc, watch as state_watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -72,7 +72,7 @@ const SCAN_ALWAYS_MAX: usize = 256;
 /// Maximum number of events taken from a queue in one loop iteration.
 const EVENTS_PER_TURN: usize = 64;
 
-/// Time after which a tip that the node has not confirmed again is no longer reported.
+/// A chain tip that LND has not confirmed for this long is left out of the link reports.
 const TIP_FRESH: Duration = Duration::from_secs(15);
 
 /// Time after which a stream counts as stable. When a stable stream ends, the backoff is reset and the stream reopens
@@ -94,7 +94,6 @@ enum CatchUpState {
     Done,
 }
 
-/// The configuration and shared handles of a supervisor.
 pub(super) struct SupervisorContext {
     pub(super) front: FrontNodeConfig,
     pub(super) config: Arc<LinksConfig>,
@@ -113,7 +112,7 @@ pub(super) struct Supervisor {
     core: LinkCore,
     channels: ChannelVerifier,
     ownership: OwnershipPolicy,
-    measure: LinkMetrics,
+    metrics: LinkMetrics,
     jobs: JobSpawner,
     client: Option<LndClient>,
     /// Whether the connected node has passed the preflight checks.
@@ -138,7 +137,7 @@ pub(super) struct Supervisor {
     /// Time of the next scheduled attempt to open, close or claim the stream.
     wake_at: Option<Instant>,
     backoff: Backoff,
-    told: LoggedErrors,
+    logged_errors: LoggedErrors,
     tip_at: Option<Instant>,
     /// Time of the last channel list, or of the connection if that is later.
     listed_at: Instant,
@@ -175,8 +174,8 @@ impl Supervisor {
             core: LinkCore::new(core_config, Arc::clone(&parts.screener)),
             channels: ChannelVerifier::default(),
             ownership: OwnershipPolicy::new(&timing),
-            told: LoggedErrors::default(),
-            measure: LinkMetrics::new(&parts.front.alias),
+            logged_errors: LoggedErrors::default(),
+            metrics: LinkMetrics::new(&parts.front.alias),
             parts,
             lock,
             jobs,
@@ -207,7 +206,7 @@ impl Supervisor {
         supervisor.work(events).await;
         supervisor.reaches(false);
         supervisor.close_stream();
-        supervisor.measure.room(InboundLiquidity::default());
+        supervisor.metrics.room(InboundLiquidity::default());
         supervisor.set_status(LinkPhase::Stopped);
     }
 
@@ -269,7 +268,10 @@ impl Supervisor {
     }
 
     /// Calls the core with the applied state and the current time.
-    fn tell<T>(&mut self, what: impl FnOnce(&mut LinkCore, &mux_raft::machine::State, MonoMs) -> T) -> T {
+    fn with_core<T>(
+        &mut self,
+        what: impl FnOnce(&mut LinkCore, &mux_raft::machine::State, MonoMs) -> T,
+    ) -> T {
         let now = self.now();
         let core = &mut self.core;
         self.parts.consensus.state().read(|state| what(core, state, now))
@@ -290,25 +292,25 @@ impl Supervisor {
         if self.scan_due && often {
             self.scan_due = false;
             self.scanned_at = Instant::now();
-            self.tell(LinkCore::applied);
+            self.with_core(LinkCore::applied);
         }
     }
 
     fn event(&mut self, event: JobResult) {
         match event {
             JobResult::Proposed { id, result } => {
-                self.tell(|core, state, now| core.proposed(id, result, state, now))
+                self.with_core(|core, state, now| core.proposed(id, result, state, now))
             }
             JobResult::Barrier { stream, passed } => {
-                self.tell(|core, state, now| core.barrier(stream, passed, state, now));
+                self.with_core(|core, state, now| core.barrier(stream, passed, state, now));
             }
             JobResult::Heard { number } => self.heard(number),
             JobResult::NotHeard { number } => self.core.not_heard(number),
-            JobResult::LookedUp { number, vetted } => {
-                self.tell(|core, state, now| core.looked_up(number, vetted, state, now));
+            JobResult::LookedUp { number, lookup_result } => {
+                self.with_core(|core, state, now| core.looked_up(number, lookup_result, state, now));
             }
             JobResult::Screened(done) => {
-                self.tell(|core, state, now| core.screened(done, state, now));
+                self.with_core(|core, state, now| core.screened(done, state, now));
             }
             JobResult::ForceCloseEnded { chan_id } => self.force_close_ended(chan_id),
             JobResult::MayClose(permitted) => {
@@ -323,19 +325,19 @@ impl Supervisor {
         }
     }
 
-    /// Completes a round trip to LND, after passing all earlier HTLC events to the core.
+    /// Reports to the core that LND has responded after a process stall, once all earlier HTLC events are passed on.
     fn heard(&mut self, number: u64) {
         while let Some(finding) = self.findings.as_mut().and_then(|(findings, _)| findings.try_recv().ok()) {
             self.finding(finding);
         }
-        self.tell(|core, state, now| core.heard(number, state, now));
+        self.with_core(|core, state, now| core.heard(number, state, now));
     }
 
     fn node_update(&mut self, node_update: NodeUpdate) {
         match node_update {
             NodeUpdate::Connected { client, is_checked } => {
                 self.parts.status.write().endpoint = Some(client.endpoint().to_owned());
-                tracing::info!(front_node = %self.parts.front.alias, endpoint = client.endpoint(), "connected");
+                tracing::info!(front_node = %self.parts.front.alias, endpoint = client.endpoint(), "connected to LND");
                 self.client = Some(*client);
                 self.is_checked = is_checked;
                 self.listed_at = Instant::now();
@@ -357,7 +359,7 @@ impl Supervisor {
                 self.set_tip(Some(tip));
             }
             NodeUpdate::Committed(chan_id, commitment) => {
-                self.tell(|core, state, now| core.committed(chan_id, &commitment, state, now));
+                self.with_core(|core, state, now| core.committed(chan_id, &commitment, state, now));
             }
             NodeUpdate::Opened(chan_id) => self.channels.saw_opening(chan_id),
             NodeUpdate::Channels { active, room, sums, is_public, listing, lifetimes, asked_at } => {
@@ -370,12 +372,12 @@ impl Supervisor {
                 status.channels = Some(sums);
                 status.is_public = Some(is_public);
                 drop(status);
-                self.measure.room(room);
-                self.tell(|core, state, now| core.channels(active, state, now));
+                self.metrics.room(room);
+                self.with_core(|core, state, now| core.channels(active, state, now));
                 if self.held_since.is_some_and(|since| since <= asked_at) {
-                    self.tell(|core, state, now| core.listed(&listing, state, now));
+                    self.with_core(|core, state, now| core.listed(&listing, state, now));
                 }
-                self.measure.not_offered(self.core.not_offered());
+                self.metrics.not_offered(self.core.not_offered());
             }
         }
     }
@@ -383,7 +385,7 @@ impl Supervisor {
     /// Clears errors and backoff after a new connection or macaroon, and checks the macaroon's permissions.
     fn admitted(&mut self) {
         self.parts.status.write().last_error = None;
-        self.told.forget();
+        self.logged_errors.forget();
         if let Some(client) = self.client.clone().filter(|_| self.parts.config.rescue.force_close) {
             self.jobs.check_close_permissions(client, self.parts.front.alias.clone());
         }
@@ -397,7 +399,7 @@ impl Supervisor {
 
     fn lost(&mut self, error: &LndError) {
         let text = error.to_string();
-        let news = self.told.is_news(&text);
+        let is_new_error = self.logged_errors.is_news(&text);
         let mut status = self.parts.status.write();
         let refused = matches!(error, LndError::Refused(_));
         status.phase = if refused { LinkPhase::Refused } else { LinkPhase::Disconnected };
@@ -407,30 +409,32 @@ impl Supervisor {
         status.last_error = Some(text);
         drop(status);
         match error {
-            LndError::Refused(refusal) if news => {
+            LndError::Refused(refusal) if is_new_error => {
                 tracing::error!(front_node = %self.parts.front.alias, %refusal, "front node refused");
             }
-            _ if news => tracing::warn!(front_node = %self.parts.front.alias, %error, "front node lost"),
+            _ if is_new_error => {
+                tracing::warn!(front_node = %self.parts.front.alias, %error, "front node lost")
+            }
             _ => {}
         }
         self.client = None;
         self.reaches(false);
-        self.measure.room(InboundLiquidity::default());
+        self.metrics.room(InboundLiquidity::default());
         self.close_stream();
     }
 
     fn set_tip(&mut self, tip: Option<ChainTip>) {
         self.parts.status.write().tip = tip;
-        self.tell(|core, state, now| core.tip(tip, state, now));
+        self.with_core(|core, state, now| core.tip(tip, state, now));
     }
 
     fn finding(&mut self, finding: HtlcUpdate) {
         match finding {
             HtlcUpdate::Event(event) => {
-                self.tell(|core, state, now| core.htlc_event(&event, state, now));
+                self.with_core(|core, state, now| core.htlc_event(&event, state, now));
             }
             HtlcUpdate::Final(htlc, outcome) => {
-                self.tell(|core, state, now| core.final_known(htlc, outcome, state, now));
+                self.with_core(|core, state, now| core.final_known(htlc, outcome, state, now));
             }
         }
     }
@@ -443,9 +447,9 @@ impl Supervisor {
         }
         self.raft = status;
         if leader_changed && self.raft.leader.is_some() {
-            self.tell(LinkCore::leader_changed);
+            self.with_core(LinkCore::leader_changed);
         }
-        self.tell(|core, state, now| core.quorum(quorum, state, now));
+        self.with_core(|core, state, now| core.quorum(quorum, state, now));
     }
 
     fn tick(&mut self) {
@@ -456,8 +460,8 @@ impl Supervisor {
         if self.client.is_some() && self.listed_at.elapsed() > CHANNELS_UNKNOWN_AFTER {
             self.channels_unknown();
         }
-        self.tell(LinkCore::tick);
-        self.measure.outstanding(self.core.held());
+        self.with_core(LinkCore::tick);
+        self.metrics.outstanding(self.core.held());
         self.verify_channels();
     }
 
@@ -469,7 +473,7 @@ impl Supervisor {
         if let Some(command) = check.command {
             self.jobs.try_propose(command);
         }
-        self.measure.unverified_channels(check.unverified);
+        self.metrics.unverified_channels(check.unverified);
         for chan_id in check.newly_unverified {
             tracing::warn!(
                 front_node = %self.parts.front.alias, chan_id,

@@ -78,9 +78,6 @@ impl Addresses {
 
     /// Maps the events' payment hashes to Lightning addresses. Omits invoices that were not created for a Lightning
     /// address.
-    ///
-    /// # Errors
-    /// Returns a message if the archive cannot be read.
     pub(crate) async fn of_events(
         self: &Arc<Self>,
         events: impl Iterator<Item = &Event>,

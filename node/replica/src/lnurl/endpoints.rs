@@ -86,7 +86,6 @@ async fn describe(State(shared): State<Arc<EndpointState>>, Path(name): Path<Str
     }
 }
 
-/// The query parameters of an invoice request.
 #[derive(Deserialize)]
 struct InvoiceQuery {
     amount: Option<String>,
@@ -97,16 +96,16 @@ async fn invoice(
     State(shared): State<Arc<EndpointState>>,
     Path(name): Path<String>,
     uri: Uri,
-    asked: Result<Query<InvoiceQuery>, axum::extract::rejection::QueryRejection>,
+    params: Result<Query<InvoiceQuery>, axum::extract::rejection::QueryRejection>,
 ) -> Response {
     let Some(payee) = shared.payees.find(&name) else { return unknown_address() };
-    let Ok(Query(asked)) = asked else {
+    let Ok(Query(params)) = params else {
         return refused("refused", StatusCode::OK, "the query parameters are invalid");
     };
     if uri.query().is_some_and(|query| query.len() > URL_BYTES_MAX) {
         return refused("refused", StatusCode::OK, "the request is too long");
     }
-    let (amount, comment) = match payee.judge(asked.amount.as_deref(), asked.comment.as_deref()) {
+    let (amount, comment) = match payee.judge(params.amount.as_deref(), params.comment.as_deref()) {
         Ok(judged) => judged,
         Err(why) => return refused("refused", StatusCode::OK, &why),
     };

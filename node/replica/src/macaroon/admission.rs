@@ -49,7 +49,7 @@ impl Admission {
 }
 
 impl MacaroonAuthorizer {
-    fn judge<T>(&self, request: &mut Request<T>) -> Result<(), tonic::Status> {
+    fn authorize<T>(&self, request: &mut Request<T>) -> Result<(), tonic::Status> {
         let path = request.uri().path();
         let RequiredAccess::Needs(style, needs) = access(path) else { return Ok(()) };
         let caller = Caller { address: address(request), now_ms: self.clock.wall_ms() };
@@ -57,8 +57,7 @@ impl MacaroonAuthorizer {
             .and_then(|bytes| self.bakery.verify(&bytes, &caller, &*self.keys))
             .and_then(|permitted| permitted.check(needs.iter().copied(), path).map(|()| permitted))
             .map_err(|refusal| refuse(&refusal, style))?;
-        // An RPC that needs no permission only reports that the cluster does not support the operation. Such a call
-        // skips the revocation check.
+        // An RPC that needs no permission, such as `SendPayment`, always fails, so it skips the revocation check.
         if let Grant::These { root_key, .. } = permitted
             && root_key != DEFAULT_ROOT_KEY
             && !needs.is_empty()
@@ -106,20 +105,20 @@ impl fmt::Debug for Admission {
 
 /// A service wrapped in the [`Admission`] layer.
 #[derive(Clone, Debug)]
-pub struct Admitted<S> {
+pub struct AdmissionService<S> {
     inner: S,
     admission: Admission,
 }
 
 impl<S> Layer<S> for Admission {
-    type Service = Admitted<S>;
+    type Service = AdmissionService<S>;
 
-    fn layer(&self, inner: S) -> Admitted<S> {
-        Admitted { inner, admission: self.clone() }
+    fn layer(&self, inner: S) -> AdmissionService<S> {
+        AdmissionService { inner, admission: self.clone() }
     }
 }
 
-impl<S, RequestBody> Service<Request<RequestBody>> for Admitted<S>
+impl<S, RequestBody> Service<Request<RequestBody>> for AdmissionService<S>
 where
     S: Service<Request<RequestBody>, Response = Response<Body>>,
 {
@@ -132,7 +131,7 @@ where
     }
 
     fn call(&mut self, mut request: Request<RequestBody>) -> Self::Future {
-        match self.admission.0.as_ref().map_or(Ok(()), |rules| rules.judge(&mut request)) {
+        match self.admission.0.as_ref().map_or(Ok(()), |rules| rules.authorize(&mut request)) {
             Ok(()) => Either::Left(self.inner.call(request)),
             Err(status) => Either::Right(ready(Ok(status.into_http()))),
         }

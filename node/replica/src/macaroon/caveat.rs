@@ -15,7 +15,6 @@ pub struct Caller {
     pub now_ms: u64,
 }
 
-/// The error for a caveat that is not satisfied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CaveatError {
     /// LND's error message.

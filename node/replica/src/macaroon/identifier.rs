@@ -38,7 +38,6 @@ pub(super) enum RootKeyId {
     Other(Vec<u8>),
 }
 
-/// The reason why an identifier cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IdentifierError {
     Version,

@@ -30,10 +30,9 @@ pub(super) enum ErrorStyle {
     Own,
 }
 
-/// The credentials that a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequiredAccess {
-    /// No macaroon.
+    /// The call needs no macaroon.
     Free,
     /// A macaroon that grants all of these permissions, or the `uri` permission for the call.
     Needs(ErrorStyle, &'static [Need]),

@@ -86,44 +86,21 @@ impl Standard {
     /// Returns the permissions, which are the same as in LND.
     #[must_use]
     pub fn permissions(self) -> Vec<Permission> {
-        let all: &[&[(&str, &str)]] = match self {
-            Self::Admin => &[READ, WRITE],
-            Self::Invoice => &[INVOICE],
-            Self::ReadOnly => &[READ],
+        let on = |entities: &[&str], action: &str| -> Vec<Permission> {
+            entities.iter().map(|entity| Permission::of((*entity, action))).collect()
         };
-        all.iter().copied().flatten().copied().map(Permission::of).collect()
+        let common = ["onchain", "offchain", "address", "message", "peers", "info", "invoices"];
+        let read = [on(&common, "read"), on(&["signer", "macaroon"], "read")].concat();
+        let read_write = |entity| [on(&[entity], "read"), on(&[entity], "write")].concat();
+        match self {
+            Self::Admin => {
+                let generate = on(&["signer", "macaroon"], "generate");
+                [read, on(&common, "write"), generate, on(&["macaroon"], "write")].concat()
+            }
+            Self::Invoice => {
+                [read_write("invoices"), read_write("address"), on(&["onchain"], "read")].concat()
+            }
+            Self::ReadOnly => read,
+        }
     }
 }
-
-const READ: &[(&str, &str)] = &[
-    ("onchain", "read"),
-    ("offchain", "read"),
-    ("address", "read"),
-    ("message", "read"),
-    ("peers", "read"),
-    ("info", "read"),
-    ("invoices", "read"),
-    ("signer", "read"),
-    ("macaroon", "read"),
-];
-
-const WRITE: &[(&str, &str)] = &[
-    ("onchain", "write"),
-    ("offchain", "write"),
-    ("address", "write"),
-    ("message", "write"),
-    ("peers", "write"),
-    ("info", "write"),
-    ("invoices", "write"),
-    ("signer", "generate"),
-    ("macaroon", "generate"),
-    ("macaroon", "write"),
-];
-
-const INVOICE: &[(&str, &str)] = &[
-    ("invoices", "read"),
-    ("invoices", "write"),
-    ("address", "read"),
-    ("address", "write"),
-    ("onchain", "read"),
-];

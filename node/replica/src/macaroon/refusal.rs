@@ -65,7 +65,6 @@ impl Refusal {
         }
     }
 
-    /// Returns the gRPC status for the client.
     pub(super) fn status(&self, style: ErrorStyle) -> Status {
         match (style, self) {
             // LND returns plain Go errors, which gRPC reports as UNKNOWN.

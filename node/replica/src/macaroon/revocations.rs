@@ -82,7 +82,7 @@ impl Revocations {
         let started = Instant::now();
         let barrier = timeout(limit, self.consensus.read_barrier()).await;
         barrier
-            .map_err(|_| "no quorum confirmed this replica's state in time")?
+            .map_err(|_| "timed out confirming with a quorum that this replica is up to date")?
             .map_err(|error| error.to_string())?;
         let mut confirmed = self.confirmed.lock();
         *confirmed = (*confirmed).max(Some(started));

@@ -1,7 +1,7 @@
 //! Makes an in-process gRPC call, which passes through the same middleware and checks as a call from the network.
 
 use super::read;
-use super::refusal::Refusal;
+use super::refusal::RestError;
 use crate::macaroon::CallerAddress;
 use axum::body::Body;
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -32,7 +32,6 @@ pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size limit for a response, in bytes. LND's gateway has the same limit.
 const ANSWER_BYTES_MAX: usize = 200 << 20;
 
-/// The input of a call.
 pub(super) enum CallInput {
     /// A message that was parsed from the URL.
     Message(DynamicMessage),
@@ -41,15 +40,11 @@ pub(super) enum CallInput {
 }
 
 /// Holds the error if the request body cannot be read or parsed.
-type BodyError = Arc<OnceLock<Refusal>>;
+type BodyError = Arc<OnceLock<RestError>>;
 
-/// The stream of a call's response messages.
 pub(super) type ResponseStream = Streaming<DynamicMessage>;
 
 /// Calls the RPC at `path`, and returns the response metadata and messages.
-///
-/// # Errors
-/// The request body is invalid, or the service returned an error.
 pub(super) async fn make(
     mut routes: Routes,
     path: PathAndQuery,
@@ -57,7 +52,7 @@ pub(super) async fn make(
     metadata: HeaderMap,
     extensions: &Extensions,
     given: CallInput,
-) -> Result<(HeaderMap, ResponseStream), Refusal> {
+) -> Result<(HeaderMap, ResponseStream), RestError> {
     let unusable = BodyError::default();
     let noted = Arc::clone(&unusable);
     let message = stream::once(async move {
@@ -93,13 +88,13 @@ pub(super) async fn make(
 }
 
 /// Calls an unserved RPC without a request message, and returns the error with which the services respond.
-pub(super) async fn call_unserved(mut routes: Routes, call: &str, metadata: HeaderMap) -> Refusal {
+pub(super) async fn call_unserved(mut routes: Routes, call: &str, metadata: HeaderMap) -> RestError {
     let path = PathAndQuery::try_from(format!("/{call}")).unwrap_or_else(|_| PathAndQuery::from_static("/"));
     let Ok(response) = routes.call(request(path, metadata, Empty::<Bytes>::new())).await;
     let status = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
     status.map_or_else(
-        || Refusal::new(Code::Unimplemented, "this call is not served here; send it to a front node"),
-        Refusal::from,
+        || RestError::new(Code::Unimplemented, "this call is not served here; send it to a front node"),
+        RestError::from,
     )
 }
 
@@ -125,21 +120,21 @@ fn framed(message: &DynamicMessage) -> Bytes {
     frame.freeze()
 }
 
-async fn read_body(body: Body, kind: MessageDescriptor) -> Result<DynamicMessage, Refusal> {
+async fn read_body(body: Body, kind: MessageDescriptor) -> Result<DynamicMessage, RestError> {
     let all = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect());
     let all = all.await.map_err(|_| {
         let text = format!("the request body did not arrive within {} seconds", BODY_TIMEOUT.as_secs());
-        Refusal::new(Code::DeadlineExceeded, text).with_http(StatusCode::REQUEST_TIMEOUT)
+        RestError::new(Code::DeadlineExceeded, text).with_http(StatusCode::REQUEST_TIMEOUT)
     })?;
     let all = all.map_err(|error| {
-        if error.is::<LengthLimitError>() { too_large() } else { Refusal::unreadable(error.to_string()) }
+        if error.is::<LengthLimitError>() { too_large() } else { RestError::unreadable(error.to_string()) }
     })?;
-    read::read(&kind, &all.to_bytes()).map_err(Refusal::unreadable)
+    read::read(&kind, &all.to_bytes()).map_err(RestError::unreadable)
 }
 
-pub(super) fn too_large() -> Refusal {
+pub(super) fn too_large() -> RestError {
     let text = format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes");
-    Refusal::new(Code::ResourceExhausted, text).with_http(StatusCode::PAYLOAD_TOO_LARGE)
+    RestError::new(Code::ResourceExhausted, text).with_http(StatusCode::PAYLOAD_TOO_LARGE)
 }
 
 /// The prefix of HTTP headers that carry gRPC metadata.

@@ -97,9 +97,9 @@ fn speaks_http2(connection: &mut TlsStream<InboundConnection>) -> bool {
     match connection.get_ref().1.alpn_protocol() {
         Some(protocol) => protocol != b"http/1.1",
         None => {
-            let said = connection.fill_buf().now_or_never().and_then(Result::ok).unwrap_or_default();
-            let heard = said.len().min(HTTP2.len());
-            said.get(..heard) == HTTP2.get(..heard)
+            let received = connection.fill_buf().now_or_never().and_then(Result::ok).unwrap_or_default();
+            let length = received.len().min(HTTP2.len());
+            received.get(..length) == HTTP2.get(..length)
         }
     }
 }

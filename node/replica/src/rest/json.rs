@@ -32,9 +32,6 @@ pub(super) enum HtmlEscaping {
 
 impl MessageDescriptors {
     /// Decodes a file descriptor set.
-    ///
-    /// # Errors
-    /// The descriptors are invalid.
     pub(super) fn new(descriptors: &[u8]) -> Result<Self, String> {
         let pool = DescriptorPool::decode(descriptors).map_err(|error| error.to_string())?;
         let in_order = |message: MessageDescriptor| {

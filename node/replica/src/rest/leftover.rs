@@ -20,22 +20,22 @@ const BYTES_MAX: usize = 4 << 20;
 /// The longest time to spend draining. A slower client may miss the response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A request body that passes its unread part to [`Leftover`] when it is dropped.
+/// A request body that passes its unread part to [`UnreadBody`] when it is dropped.
 pub(super) struct RecoverableBody {
     body: Option<Body>,
     back: Option<oneshot::Sender<Body>>,
 }
 
 /// The receiver for the unread part of a request body.
-pub(super) struct Leftover(oneshot::Receiver<Body>);
+pub(super) struct UnreadBody(oneshot::Receiver<Body>);
 
 /// Wraps a body, and returns it with the receiver for its unread part.
-pub(super) fn watch(body: Body) -> (Body, Leftover) {
+pub(super) fn watch(body: Body) -> (Body, UnreadBody) {
     let (back, left) = oneshot::channel();
-    (Body::new(RecoverableBody { body: Some(body), back: Some(back) }), Leftover(left))
+    (Body::new(RecoverableBody { body: Some(body), back: Some(back) }), UnreadBody(left))
 }
 
-impl Leftover {
+impl UnreadBody {
     /// Reads and discards the unread part, if the body was dropped before its end.
     pub(super) async fn discard(mut self) {
         let Ok(mut body) = self.0.try_recv() else { return };

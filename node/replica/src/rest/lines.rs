@@ -3,7 +3,7 @@
 use super::Rest;
 use super::call::ResponseStream;
 use super::json::HtmlEscaping;
-use super::refusal::{Refusal, json};
+use super::refusal::{RestError, json};
 use axum::body::Body;
 use axum::http::{HeaderMap, Response};
 use futures::stream;
@@ -16,7 +16,6 @@ use tokio::time::timeout;
 /// status.
 const FIRST_MESSAGE: Duration = Duration::from_secs(1);
 
-/// The state of a streaming response.
 enum StreamState {
     /// The next message has yet to be received.
     Message(ResponseStream),
@@ -29,7 +28,7 @@ impl Rest {
     /// Builds the HTTP response for a server-streaming call.
     pub(super) async fn lines(
         &self,
-        answers: Result<(HeaderMap, ResponseStream), Refusal>,
+        answers: Result<(HeaderMap, ResponseStream), RestError>,
     ) -> Response<Body> {
         let (headers, mut answers) = match answers {
             Ok(answers) => answers,
@@ -53,7 +52,7 @@ impl Rest {
                     StreamState::Message(mut answers) => match answers.message().await {
                         Ok(None) => return None,
                         Ok(Some(message)) => (rest.line(&message), StreamState::Message(answers)),
-                        Err(status) => (Refusal::from(status).line(), StreamState::Nothing),
+                        Err(status) => (RestError::from(status).line(), StreamState::Nothing),
                     },
                 };
                 Some((Ok::<_, Infallible>(line), next))
@@ -72,7 +71,7 @@ impl Rest {
     }
 }
 
-fn refused(refusal: &Refusal) -> Response<Body> {
+fn refused(refusal: &RestError) -> Response<Body> {
     let mut response = json(refusal.line().into());
     *response.status_mut() = refusal.http;
     response

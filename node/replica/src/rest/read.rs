@@ -114,7 +114,7 @@ impl<'de> Visitor<'de> for FieldVisitor<'_> {
             let entry = kind.as_message().ok_or_else(|| D::Error::custom("the field is not a map"))?;
             from.deserialize_map(MapVisitor(entry))?
         } else if self.0.is_list() {
-            from.deserialize_seq(List(&kind))?
+            from.deserialize_seq(ListVisitor(&kind))?
         } else {
             SingleValue(&kind).deserialize(from)?
         };
@@ -122,9 +122,9 @@ impl<'de> Visitor<'de> for FieldVisitor<'_> {
     }
 }
 
-struct List<'a>(&'a Kind);
+struct ListVisitor<'a>(&'a Kind);
 
-impl<'de> Visitor<'de> for List<'_> {
+impl<'de> Visitor<'de> for ListVisitor<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -213,7 +213,6 @@ impl Visitor<'_> for SingleValue<'_> {
     }
 }
 
-/// A scalar JSON value.
 #[derive(Clone, Copy, Debug)]
 enum Scalar<'a> {
     Bool(bool),

@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 
 /// A REST error: HTTP status, gRPC code and message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct RestError {
     pub(super) http: StatusCode,
     pub(super) code: Code,
     pub(super) text: String,
@@ -18,7 +18,7 @@ pub(super) struct Refusal {
 /// The non-standard HTTP status for a request that the client cancelled.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-impl Refusal {
+impl RestError {
     /// Creates an error with the HTTP status that corresponds to the gRPC code.
     pub(super) fn new(code: Code, text: impl Into<String>) -> Self {
         let http = match code {
@@ -45,7 +45,6 @@ impl Refusal {
         Self::new(Code::InvalidArgument, text)
     }
 
-    /// Replaces the HTTP status.
     pub(super) fn with_http(self, http: StatusCode) -> Self {
         Self { http, ..self }
     }
@@ -81,13 +80,12 @@ impl Refusal {
     }
 }
 
-impl From<Status> for Refusal {
+impl From<Status> for RestError {
     fn from(status: Status) -> Self {
         Self::new(status.code(), status.message())
     }
 }
 
-/// Creates a response with the JSON content type.
 pub(super) fn json(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

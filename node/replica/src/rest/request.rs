@@ -1,7 +1,7 @@
 //! Parses an HTTP request into an RPC and its input.
 
 use super::call::{BODY_BYTES_MAX, CallInput, too_large};
-use super::refusal::Refusal;
+use super::refusal::RestError;
 use super::table::{self, RouteMatch};
 use super::{Call, fields, url};
 use axum::body::Body;
@@ -15,7 +15,6 @@ use tonic::Code;
 /// The limit for the path and query together, in bytes: twice the length of the longest payment request.
 const URL_BYTES_MAX: usize = 16 << 10;
 
-/// The RPC that an HTTP request maps to.
 pub(super) enum RequestedRpc<'a> {
     /// An RPC that the replica serves, with its input.
     Call(&'a Call, CallInput),
@@ -27,18 +26,18 @@ pub(super) enum RequestedRpc<'a> {
 ///
 /// # Errors
 /// No route matches, the request is too large, or a field in the URL is invalid.
-pub(super) fn parse<'a>(parts: &Parts, body: Body, calls: &'a [Call]) -> Result<RequestedRpc<'a>, Refusal> {
+pub(super) fn parse<'a>(parts: &Parts, body: Body, calls: &'a [Call]) -> Result<RequestedRpc<'a>, RestError> {
     let query = parts.uri.query().unwrap_or_default();
     if parts.uri.path().len().saturating_add(query.len()) > URL_BYTES_MAX {
         let text = format!("the URL exceeds the limit of {URL_BYTES_MAX} bytes");
-        return Err(Refusal::unreadable(text).with_http(StatusCode::URI_TOO_LONG));
+        return Err(RestError::unreadable(text).with_http(StatusCode::URI_TOO_LONG));
     }
-    let path = url::unescape(parts.uri.path(), false).map_err(Refusal::unreadable)?;
-    let nothing = || Refusal::new(Code::NotFound, "Not Found");
+    let path = url::unescape(parts.uri.path(), false).map_err(RestError::unreadable)?;
+    let nothing = || RestError::new(Code::NotFound, "Not Found");
     let (place, in_path) = match table::find(parts.method.as_str(), &path) {
         RouteMatch::Call(place, in_path) => (place, in_path),
         RouteMatch::Unserved(call) => return Ok(RequestedRpc::Unserved(call)),
-        RouteMatch::OtherMethod => return Err(Refusal::new(Code::Unimplemented, "Method Not Allowed")),
+        RouteMatch::OtherMethod => return Err(RestError::new(Code::Unimplemented, "Method Not Allowed")),
         RouteMatch::Nothing => return Err(nothing()),
     };
     let call = calls.get(place).ok_or_else(nothing)?;
@@ -52,20 +51,17 @@ pub(super) fn parse<'a>(parts: &Parts, body: Body, calls: &'a [Call]) -> Result<
     }
     let mut message = DynamicMessage::new(kind);
     for (name, text) in &in_path {
-        fields::from_path(&mut message, name, text).map_err(Refusal::unreadable)?;
+        fields::from_path(&mut message, name, text).map_err(RestError::unreadable)?;
     }
-    fields::from_query(&mut message, query, &in_path).map_err(Refusal::unreadable)?;
+    fields::from_query(&mut message, query, &in_path).map_err(RestError::unreadable)?;
     Ok(RequestedRpc::Call(call, CallInput::Message(message)))
 }
 
 /// Returns the client's timeout from the `grpc-timeout` header.
-///
-/// # Errors
-/// The header is invalid.
-pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Refusal> {
+pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, RestError> {
     let Some(header) = headers.get("grpc-timeout") else { return Ok(None) };
     let text = header.to_str().unwrap_or_default();
-    let wrong = || Refusal::unreadable(format!("invalid grpc-timeout: {text}"));
+    let wrong = || RestError::unreadable(format!("invalid grpc-timeout: {text}"));
     let (number, unit) = text.split_at_checked(text.len().saturating_sub(1)).ok_or_else(wrong)?;
     let number: u32 = number.parse().map_err(|_| wrong())?;
     let unit = match unit {

@@ -22,7 +22,6 @@ pub(super) fn rules() -> impl Iterator<Item = RestRoute> {
     RPCS.iter().filter_map(|rpc| rpc.rest.map(|(verb, template)| rule(verb, template, rpc.name())))
 }
 
-/// The result of a route lookup.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RouteMatch {
     /// A served RPC: its index in [`rules`], and the fields captured from the path.
@@ -31,7 +30,6 @@ pub(super) enum RouteMatch {
     Unserved(&'static str),
     /// The path exists, but not for this HTTP method.
     OtherMethod,
-    /// No route has this path.
     Nothing,
 }
 

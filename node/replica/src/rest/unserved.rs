@@ -4,7 +4,6 @@
 use super::table::{RestRoute, rule};
 use crate::rpc::Verb;
 
-/// The routes of the unserved RPCs.
 pub(super) const UNSERVED: &[RestRoute] = &[
     rule(Verb::Get, "/v1/transactions", "lnrpc.Lightning/GetTransactions"),
     rule(Verb::Get, "/v1/transactions/fee", "lnrpc.Lightning/EstimateFee"),

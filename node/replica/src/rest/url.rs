@@ -1,6 +1,5 @@
 //! Decodes percent escapes and query parameters like Go's `net/url`.
 
-/// The maximum number of query parameters.
 pub(super) const PARAMETERS_MAX: usize = 100;
 
 /// Decodes percent escapes, such as `%41` to `A`. If `plus` is true, also decodes `+` to a space.
@@ -19,8 +18,8 @@ pub(super) fn unescape(text: &str, plus: bool) -> Result<String, String> {
                     hex::decode_to_slice(digits, &mut byte).ok().map(|()| byte[0])
                 });
                 let Some(byte) = byte else {
-                    let shown: String = std::iter::once('%').chain(text_of(rest).chars().take(2)).collect();
-                    return Err(format!("invalid URL escape {shown:?}"));
+                    let digits: String = String::from_utf8_lossy(rest).chars().take(2).collect();
+                    return Err(format!("invalid URL escape {:?}", format!("%{digits}")));
                 };
                 bytes.push(byte);
                 rest = rest.get(2..).unwrap_or_default();
@@ -32,14 +31,7 @@ pub(super) fn unescape(text: &str, plus: bool) -> Result<String, String> {
     String::from_utf8(bytes).map_err(|_| "the URL contains invalid UTF-8".to_owned())
 }
 
-fn text_of(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
-}
-
 /// Returns each parameter name with its values, in order of first appearance.
-///
-/// # Errors
-/// The query is malformed or has too many parameters.
 pub(super) fn parameters(query: &str) -> Result<Vec<(String, Vec<String>)>, String> {
     let mut all: Vec<(String, Vec<String>)> = Vec::new();
     for (count, one) in query.split('&').filter(|one| !one.is_empty()).enumerate() {

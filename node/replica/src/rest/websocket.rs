@@ -70,12 +70,12 @@ async fn talk(rest: Rest, parts: Parts, mut socket: WebSocket) {
         Body::empty()
     };
     let mut pings = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
-    let mut heard = Instant::now();
+    let mut last_received = Instant::now();
     let response = rest.answer_call(parts, body);
     tokio::pin!(response);
     let mut answer: Option<Body> = None;
     loop {
-        let said = tokio::select! {
+        let outgoing = tokio::select! {
             // The guard prevents polling the future after it has completed.
             response = &mut response, if answer.is_none() => {
                 answer = Some(response.into_body());
@@ -88,19 +88,19 @@ async fn talk(rest: Rest, parts: Parts, mut socket: WebSocket) {
             message = socket.recv() => match message {
                 // The request is already complete, so any further message only shows that the client is alive.
                 Some(Ok(_)) => {
-                    heard = Instant::now();
+                    last_received = Instant::now();
                     continue;
                 }
                 Some(Err(_)) | None => return,
             },
             _ = pings.tick() => {
-                if heard.elapsed() > PING_INTERVAL + PONG_TIMEOUT {
+                if last_received.elapsed() > PING_INTERVAL + PONG_TIMEOUT {
                     return;
                 }
                 Message::Ping(Bytes::from_static(PING.as_bytes()))
             }
         };
-        if !matches!(timeout(SEND_TIMEOUT, socket.send(said)).await, Ok(Ok(()))) {
+        if !matches!(timeout(SEND_TIMEOUT, socket.send(outgoing)).await, Ok(Ok(()))) {
             return;
         }
     }

@@ -173,9 +173,10 @@ impl ApiServer {
             .add_routes(rest.clone().with_services());
         let stop = CancellationToken::new();
         let stopped = stop.clone().cancelled_owned();
-        let guests = ConnectionLimiter::new("api", clients, SILENCE_MAX);
-        let (shown, patience) = (tls.clone(), HANDSHAKE_TIMEOUT);
-        let incoming = tls_incoming_until(listener, shown, guests, patience, stopped, HANDSHAKE_GRACE);
+        let limiter = ConnectionLimiter::new("api", clients, SILENCE_MAX);
+        let (shown, handshake_timeout) = (tls.clone(), HANDSHAKE_TIMEOUT);
+        let incoming =
+            tls_incoming_until(listener, shown, limiter, handshake_timeout, stopped, HANDSHAKE_GRACE);
         // `http1` is dropped with the stream of incoming connections, which stops the HTTP/1.1 connections.
         let http1 = Http1::new(rest.clone());
         let incoming = incoming.filter_map(move |connection| match connection {

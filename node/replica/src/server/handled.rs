@@ -27,7 +27,6 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(600);
 /// applications written for LND open one stream per unpaid invoice.
 pub(super) const CALLS_PER_CONNECTION: usize = 10_000;
 
-/// The tower layer that wraps a service in [`InstrumentedService`].
 #[derive(Clone, Debug)]
 pub(super) struct InstrumentLayer {
     /// Cancelled when the replica stops.
@@ -112,8 +111,8 @@ const UNREADABLE: [&str; 2] =
 /// Changes the status of an undecodable request to INVALID_ARGUMENT, because the client is at fault and a retry cannot
 /// succeed.
 fn reclassify_undecodable_request(headers: &mut http::HeaderMap) {
-    let said = headers.get("grpc-message").and_then(|said| said.to_str().ok());
-    if said.is_some_and(|said| UNREADABLE.iter().any(|known| said.starts_with(known))) {
+    let message = headers.get("grpc-message").and_then(|message| message.to_str().ok());
+    if message.is_some_and(|message| UNREADABLE.iter().any(|known| message.starts_with(known))) {
         let code = HeaderValue::from(tonic::Code::InvalidArgument as i32);
         headers.insert("grpc-status", code);
     }

@@ -34,7 +34,6 @@ const TRANSFER_MAX: Duration = Duration::from_secs(3);
 /// The time that a handover waits without a quorum, in case an election is in progress.
 const QUORUM_MAX: Duration = Duration::from_secs(3);
 
-/// The delay between attempts to transfer leadership.
 const TRANSFER_RETRY: Duration = Duration::from_millis(200);
 
 /// The configuration of a [`Node`].
@@ -136,7 +135,8 @@ impl Node {
             let api = ApiRoutes::new(Arc::clone(&context), admission).await?;
             let _webhooks = AbortOnDropHandle::new(tokio::spawn(webhook::run(dispatcher, streams.clone())));
             readiness.set_serving();
-            let housekeeping = keep_house(Arc::clone(&consensus), clock, api.clone(), Arc::clone(&readiness));
+            let housekeeping =
+                update_gauges_and_health(Arc::clone(&consensus), clock, api.clone(), Arc::clone(&readiness));
             let _housekeeping = AbortOnDropHandle::new(tokio::spawn(housekeeping));
             Ok(Self {
                 consensus,
@@ -206,7 +206,7 @@ impl Node {
         let mut not_done = Vec::new();
         let left = || deadline.saturating_duration_since(Instant::now());
         self.consensus.leave();
-        let for_links = left().saturating_sub(TRANSFER_MAX.min(left() / 2)).min(self.takers_need());
+        let for_links = left().saturating_sub(TRANSFER_MAX.min(left() / 2)).min(self.takeover_wait());
         let kept = self.links.handover_within(for_links).await;
         if !kept.is_empty() {
             let alone = if self.is_alone() { ": there is no other replica" } else { "" };
@@ -220,8 +220,7 @@ impl Node {
             tracing::warn!("{what}; any remaining replicas will take over when they detect the shutdown");
         }
         let status = self.consensus.status().borrow().clone();
-        // Omit the leader from the report if it is this replica, which is stopping, or if this replica has lost contact
-        // with it.
+        // Report no leader if it is this stopping replica, or if this replica has lost contact with it.
         let heard = status.leader.filter(|_| status.quorum);
         let leader = leader.or(heard).filter(|leader| *leader != status.id);
         DrainReport { leader, not_done }
@@ -229,7 +228,7 @@ impl Node {
 
     /// Returns how long to wait for other replicas to take over the interceptor streams. Waiting is pointless if no
     /// replica can take them over.
-    fn takers_need(&self) -> Duration {
+    fn takeover_wait(&self) -> Duration {
         if self.is_alone() {
             Duration::ZERO
         } else if self.consensus.status().borrow().quorum {
@@ -239,7 +238,6 @@ impl Node {
         }
     }
 
-    /// Returns whether the cluster has no other replica.
     fn is_alone(&self) -> bool {
         let status = self.consensus.status();
         let status = status.borrow();
@@ -256,7 +254,7 @@ impl Node {
             }
             let why = match tokio::time::timeout_at(deadline, self.consensus.transfer_leader(None)).await {
                 Ok(Ok(leader)) => {
-                    tracing::info!(leader, "leadership handed over");
+                    tracing::info!(leader, "transferred the leadership to another replica");
                     return Ok(Some(leader));
                 }
                 Ok(Err(error)) => error.to_string(),
@@ -282,7 +280,7 @@ impl Node {
 }
 
 /// Updates the gauges and the health status periodically. Never returns.
-async fn keep_house(
+async fn update_gauges_and_health(
     consensus: Arc<dyn Consensus>,
     clock: Arc<dyn Clock>,
     api: ApiRoutes,

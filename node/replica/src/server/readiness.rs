@@ -188,8 +188,8 @@ mod tests {
             raft.refusals.insert(2, "this is replica 2 of cluster ab".into());
         });
         assert_eq!(failed(&readiness), ["leader", "quorum", "peers"]);
-        let told = "[-]peers failed: replica 2 refuses: this is replica 2 of cluster ab\n";
-        assert_reports(&readiness, told);
+        let expected = "[-]peers failed: replica 2 refuses: this is replica 2 of cluster ab\n";
+        assert_reports(&readiness, expected);
         sender.send_modify(|raft| {
             raft.leader = Some(2);
             raft.quorum = true;

@@ -46,12 +46,12 @@ pub(super) struct Reloader {
 
 impl FileCheck for Reloader {
     fn look(&mut self) {
-        let news = self.reload();
+        let reloaded = self.reload();
         let ending = (self.targets.ending)();
         // The list of monitored certificates can change without any file changing: front nodes are added and removed,
         // and some have their certificates in the Raft log.
         let others = ending != self.ending;
-        if news || others || self.expiries_at.is_none_or(|at| at.elapsed() >= EXPIRY_INTERVAL) {
+        if reloaded || others || self.expiries_at.is_none_or(|at| at.elapsed() >= EXPIRY_INTERVAL) {
             self.expiries_at = Some(Instant::now());
             self.expiries.record(&ending, SystemClock::new().wall_ms());
             self.ending = ending;

@@ -3,7 +3,6 @@ use tokio::task::JoinHandle;
 
 /// A blocking check of files, which can hang if their mount hangs.
 pub(super) trait FileCheck: Send + 'static {
-    /// Checks the files once.
     fn look(&mut self);
 }
 

@@ -48,7 +48,7 @@ const HTTP_STOP_MAX: Duration = Duration::from_millis(300);
 /// The sum of the stop timeouts, plus a margin for the process to exit.
 const CLOSING_MAX: Duration = Duration::from_millis(3_900);
 
-/// The part of the grace period that is reserved for the process to exit.
+/// The forced exit happens this long before the grace period ends, so that it precedes the supervisor's SIGKILL.
 const LIMIT_RESERVE: Duration = Duration::from_millis(300);
 
 /// The reason why a replica failed to start or stopped running.
@@ -77,7 +77,7 @@ pub async fn run(config: Config, disguise: Disguise) -> Result<(), RunError> {
     let running = tokio::select! {
         biased;
         name = &mut signal => {
-            tracing::info!(signal = name, "stopped while starting");
+            tracing::info!(signal = name, "received a shutdown signal during startup: exiting");
             return Ok(());
         }
         running = Box::pin(start(config, disguise)) => running?,
@@ -155,7 +155,6 @@ async fn note_owner(config: &Config) {
     }
 }
 
-/// The components of a running replica.
 struct RunningReplica {
     config: Config,
     replica: Arc<Replica>,

@@ -94,9 +94,6 @@ fn front_node(node: &FrontNode, scid: u64) -> FrontNodeConfig {
 }
 
 /// Returns the webhook settings for a configuration.
-///
-/// # Errors
-/// The CA certificates in `webhooks.tls_ca` cannot be read.
 pub(super) fn webhooks(config: &Webhooks) -> Result<webhook::Setup, String> {
     let wrong = |path: &Path, error: String| format!("webhooks.tls_ca: {}: {error}", path.display());
     let authorities = match &config.tls_ca {

@@ -138,13 +138,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let gone = [CertificateFile { name: "api".into(), source: dir.path().join("none").into() }];
         let mut expiries = Expiries::default();
-        let mut told = Vec::new();
+        let mut warned_at = Vec::new();
         for hour in 0..49 {
             expiries.record(&gone, hour * 3_600_000);
-            told.push(expiries.warned["api"].at);
+            warned_at.push(expiries.warned["api"].at);
         }
-        told.dedup();
-        assert_eq!(told, [0, 86_400, 172_800]);
+        warned_at.dedup();
+        assert_eq!(warned_at, [0, 86_400, 172_800]);
     }
 
     #[test]

@@ -18,7 +18,6 @@ use tracing_subscriber::registry::LookupSpan;
 /// Timeout for exporting one batch, and for the final flush at shutdown.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The tracer provider, which creates and exports spans.
 pub(super) struct Provider(SdkTracerProvider);
 
 impl Provider {

@@ -92,7 +92,7 @@ fn record_node(node: &NodeSample) {
     gauge("mux_htlc_min_blocks_to_deadline", blocks_or_infinity(node.min_blocks));
     gauge("mux_htlc_unresolved", node.unresolved as f64);
     gauge("mux_htlc_unconfirmed", node.unconfirmed as f64);
-    gauge("mux_front_node_healthy", flag(node.healthy));
+    gauge("mux_front_node_healthy", u8::from(node.healthy).into());
     if let Some(height) = node.height {
         gauge("mux_front_node_block_height", height.into());
     }
@@ -162,10 +162,6 @@ fn blocks_left(state: &State, invoice: &mux_raft::machine::model::Invoice) -> Op
     let nodes = invoice.set.iter().flat_map(|set| &set.parts).map(|key| key.node);
     let height = nodes.filter_map(|node| state.height_for(&node)).max()?;
     Some(i64::from(deadline) - i64::from(height))
-}
-
-fn flag(on: bool) -> f64 {
-    f64::from(u8::from(on))
 }
 
 /// Counts invoices by lower-case state name. Includes states with a count of zero.

@@ -304,10 +304,10 @@ impl Deliveries {
         }
         // The receiver is back. Retry the events that never reached it sooner, but keep a minimum delay so that it is
         // not flooded.
-        let patience = self.rules.first_pause.saturating_mul(10);
+        let min_delay = self.rules.first_pause.saturating_mul(10);
         let absent = self.again.iter().filter_map(|(due, sequence)| {
             let waiting = self.waiting.get(sequence).filter(|waiting| waiting.is_absent)?;
-            let sooner = now.max(waiting.tried?.last.saturating_add(patience));
+            let sooner = now.max(waiting.tried?.last.saturating_add(min_delay));
             (sooner < *due).then_some((*sequence, *due, sooner))
         });
         for (sequence, due, sooner) in absent.collect::<Vec<_>>() {
@@ -320,13 +320,13 @@ impl Deliveries {
     pub fn failed(&mut self, sequence: u64, failure: Failure, now: Duration, chance: f64) -> bool {
         let Some(attempts) = self.land(sequence) else { return false };
         let pause = self.rules.pause(attempts, chance);
-        let asked = failure.retry_after.unwrap_or_default().min(self.rules.longest_pause);
+        let requested_pause = failure.retry_after.unwrap_or_default().min(self.rules.longest_pause);
         let Some(waiting) = self.waiting.get(&sequence) else { return false };
         let first = waiting.tried.map_or(now, |tried| tried.first);
         let is_last_try = waiting.is_last_try && !failure.is_absent;
         let is_over = is_last_try || now.saturating_sub(first) >= self.rules.give_up_after;
         if !is_over || !self.fits_in_checkpoint(sequence) {
-            let due = now.saturating_add(pause.max(asked));
+            let due = now.saturating_add(pause.max(requested_pause));
             let Some(waiting) = self.waiting.get_mut(&sequence) else { return false };
             waiting.stage = DeliveryStage::Again(due);
             (waiting.is_absent, waiting.is_last_try) = (failure.is_absent, false);
@@ -366,7 +366,7 @@ impl Deliveries {
         Some(waiting.change)
     }
 
-    /// Releases the next change of an invoice for sending.
+    /// Makes the invoice's next state change ready to send, after the previous one is done.
     fn advance(&mut self, invoice: &PaymentHash) {
         let Some(line) = self.lines.get_mut(invoice) else { return };
         line.pop_front();

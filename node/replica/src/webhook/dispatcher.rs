@@ -39,7 +39,6 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for proposing a checkpoint. After a timeout, the progress is proposed again.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The dispatcher's configuration and dependencies.
 pub(crate) struct Dispatcher {
     pub(crate) setup: Setup,
     pub(crate) keys: Arc<ClusterKeys>,
@@ -79,7 +78,6 @@ struct WebhookState {
     noted_at: Duration,
 }
 
-/// The result of one delivery attempt.
 struct AttemptResult {
     webhook: u64,
     sequence: u64,

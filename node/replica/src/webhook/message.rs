@@ -164,9 +164,9 @@ mod tests {
         let failed = |state| {
             event(EventKind::SetFailed { reason: FailReason::MppTimeout, amount_msat: Msat(1) }, state)
         };
-        let told = |state| Change::of(&failed(state), &BTreeMap::new());
-        assert_eq!(told(InvoiceState::Open).unwrap().state, InvoiceState::Open);
-        assert_eq!(told(InvoiceState::Canceled), None);
-        assert_eq!(told(InvoiceState::Expired), None);
+        let change_of = |state| Change::of(&failed(state), &BTreeMap::new());
+        assert_eq!(change_of(InvoiceState::Open).unwrap().state, InvoiceState::Open);
+        assert_eq!(change_of(InvoiceState::Canceled), None);
+        assert_eq!(change_of(InvoiceState::Expired), None);
     }
 }

@@ -128,7 +128,6 @@ impl Default for Sender {
     }
 }
 
-/// An open connection.
 struct Connection {
     requests: SendRequest<Full<Bytes>>,
     since: Instant,
@@ -299,11 +298,11 @@ async fn send_request(
     time_s: u64,
     idle: &Idle,
 ) -> Result<Result<StatusCode, Failure>, hyper::Error> {
-    let asked = async {
+    let sending = async {
         connection.requests.ready().await?;
         connection.requests.send_request(request).await
     };
-    let answer = match timeout(ANSWER_MAX, asked).await {
+    let answer = match timeout(ANSWER_MAX, sending).await {
         Ok(answer) => answer?,
         Err(_) => return Ok(Err(absent(format!("no answer within {} seconds", ANSWER_MAX.as_secs())))),
     };

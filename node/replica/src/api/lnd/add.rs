@@ -40,7 +40,6 @@ struct AddRequest {
     route_hints: Vec<lnrpc::RouteHint>,
 }
 
-/// `lnrpc.Lightning/AddInvoice`
 pub(super) async fn add_invoice(
     context: &Context,
     request: Request<lnrpc::Invoice>,
@@ -57,7 +56,7 @@ pub(super) async fn add_invoice(
         preimage => given(bytes_32("preimage", preimage)?)?,
     };
     let (metadata, _, invoice) = request.into_parts();
-    let asked = AddRequest {
+    let requested = AddRequest {
         origin,
         memo: invoice.memo,
         description_hash: invoice.description_hash,
@@ -68,16 +67,15 @@ pub(super) async fn add_invoice(
         cltv_expiry: invoice.cltv_expiry,
         route_hints: invoice.route_hints,
     };
-    let made = make(context, &metadata, asked).await?;
+    let created = create_invoice(context, &metadata, requested).await?;
     Ok(Response::new(lnrpc::AddInvoiceResponse {
-        r_hash: bytes(&made.hash.0),
-        payment_request: made.payment_request,
-        add_index: made.add_index,
-        payment_addr: bytes(&made.secret.0),
+        r_hash: bytes(&created.hash.0),
+        payment_request: created.payment_request,
+        add_index: created.add_index,
+        payment_addr: bytes(&created.secret.0),
     }))
 }
 
-/// `invoicesrpc.Invoices/AddHoldInvoice`
 pub(super) async fn add_hold_invoice(
     context: &Context,
     request: Request<invoicesrpc::AddHoldInvoiceRequest>,
@@ -87,7 +85,7 @@ pub(super) async fn add_hold_invoice(
     if hash == Preimage([0; 32]).payment_hash() {
         return Err(refused("cannot use hash of all-zeroes preimage").into());
     }
-    let asked = AddRequest {
+    let requested = AddRequest {
         origin: PreimageSource::Hold(hash),
         memo: invoice.memo,
         description_hash: invoice.description_hash,
@@ -98,11 +96,11 @@ pub(super) async fn add_hold_invoice(
         cltv_expiry: invoice.cltv_expiry,
         route_hints: invoice.route_hints,
     };
-    let made = make(context, &metadata, asked).await?;
+    let created = create_invoice(context, &metadata, requested).await?;
     Ok(Response::new(invoicesrpc::AddHoldInvoiceResp {
-        payment_request: made.payment_request,
-        add_index: made.add_index,
-        payment_addr: bytes(&made.secret.0),
+        payment_request: created.payment_request,
+        add_index: created.add_index,
+        payment_addr: bytes(&created.secret.0),
     }))
 }
 
@@ -114,10 +112,10 @@ fn given(preimage: [u8; 32]) -> Result<PreimageSource, LndError> {
     Ok(PreimageSource::Given(Preimage(preimage)))
 }
 
-async fn make(
+async fn create_invoice(
     context: &Context,
     metadata: &MetadataMap,
-    asked: AddRequest,
+    requested: AddRequest,
 ) -> Result<CreatedInvoice, LndError> {
     let key = match metadata.get(IDEMPOTENCY_KEY).map(|key| key.to_str()) {
         None => "",
@@ -128,33 +126,33 @@ async fn make(
             ));
         }
     };
-    let wanted = InvoiceParams { idempotency_key: key.to_owned(), ..wanted(context, asked)? };
-    Ok(context.make(&wanted, deadline(metadata)).await?)
+    let wanted = InvoiceParams { idempotency_key: key.to_owned(), ..wanted(context, requested)? };
+    Ok(context.create_invoice(&wanted, deadline(metadata)).await?)
 }
 
-fn wanted(context: &Context, asked: AddRequest) -> Result<InvoiceParams, LndError> {
-    let amount_msat = amount(asked.value, asked.value_msat)?;
-    let (description, memo) = description(asked.memo, &asked.description_hash)?;
-    let fallback = match asked.fallback_addr.as_str() {
+fn wanted(context: &Context, requested: AddRequest) -> Result<InvoiceParams, LndError> {
+    let amount_msat = amount(requested.value, requested.value_msat)?;
+    let (description, memo) = description(requested.memo, &requested.description_hash)?;
+    let fallback = match requested.fallback_addr.as_str() {
         "" => None,
         text => Some(
             FallbackAddress::parse(context.config.network, text)
                 .map_err(|error| LndError::Refused(error.to_string()))?,
         ),
     };
-    if asked.route_hints.len() > HINTS_MAX {
+    if requested.route_hints.len() > HINTS_MAX {
         return Err(refused("number of routing hints must not exceed maximum of 20"));
     }
-    if asked.route_hints.iter().any(|hint| hint.hop_hints.is_empty()) {
+    if requested.route_hints.iter().any(|hint| hint.hop_hints.is_empty()) {
         return Err(refused("number of hop hint within a route must be positive"));
     }
     Ok(InvoiceParams {
-        origin: asked.origin,
+        origin: requested.origin,
         amount_msat,
         description,
         memo,
-        expiry_secs: expiry(asked.expiry)?,
-        min_final_cltv: min_final_cltv(asked.cltv_expiry)?,
+        expiry_secs: expiry(requested.expiry)?,
+        min_final_cltv: min_final_cltv(requested.cltv_expiry)?,
         fallback,
         ..InvoiceParams::default()
     })
@@ -206,8 +204,8 @@ fn description(memo: String, hash: &[u8]) -> Result<(InvoiceDescription, String)
 fn expiry(seconds: i64) -> Result<u64, LndError> {
     let seconds = u64::try_from(seconds).unwrap_or(0);
     if seconds > EXPIRY_S_MAX {
-        let (asked, most) = (go_float(seconds), go_float(EXPIRY_S_MAX));
-        let text = format!("expiry of {asked} seconds greater than max expiry of {most} seconds");
+        let (requested, most) = (go_float(seconds), go_float(EXPIRY_S_MAX));
+        let text = format!("expiry of {requested} seconds greater than max expiry of {most} seconds");
         return Err(LndError::Refused(text));
     }
     Ok(seconds)

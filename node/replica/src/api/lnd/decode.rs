@@ -162,11 +162,11 @@ mod tests {
 
     #[test]
     fn what_is_no_invoice_of_this_network_is_refused_as_by_lnd() {
-        let told = |network, text: &str| decode(network, text).unwrap_err().to_string();
-        assert_eq!(told(Network::Regtest, DONATION), "invoice not for current active network 'regtest'");
-        assert_eq!(told(Network::Testnet, DONATION), "invoice not for current active network 'testnet3'");
-        assert!(told(Network::Mainnet, &DONATION.replace("pvjl", "pvjq")).starts_with("checksum failed"));
-        assert!(!told(Network::Mainnet, "").is_empty());
+        let error_of = |network, text: &str| decode(network, text).unwrap_err().to_string();
+        assert_eq!(error_of(Network::Regtest, DONATION), "invoice not for current active network 'regtest'");
+        assert_eq!(error_of(Network::Testnet, DONATION), "invoice not for current active network 'testnet3'");
+        assert!(error_of(Network::Mainnet, &DONATION.replace("pvjl", "pvjq")).starts_with("checksum failed"));
+        assert!(!error_of(Network::Mainnet, "").is_empty());
         // An amount of 1.5 msat, which is not a whole number of millisatoshis.
         let signed = |build: fn(RawBolt11Invoice) -> RawBolt11Invoice| {
             let raw = DONATION.parse::<SignedRawBolt11Invoice>().unwrap().raw_invoice().clone();
@@ -181,11 +181,11 @@ mod tests {
             raw.hrp.si_prefix = Some(lightning_invoice::SiPrefix::Pico);
             raw
         });
-        assert_eq!(told(Network::Mainnet, &odd), "amount 15 pBTC not expressible in msat");
+        assert_eq!(error_of(Network::Mainnet, &odd), "amount 15 pBTC not expressible in msat");
         let silent = signed(|mut raw| {
             raw.data.tagged_fields.retain(|field| !matches!(field, KnownSemantics(Description(_))));
             raw
         });
-        assert_eq!(told(Network::Mainnet, &silent), "neither description nor description hash set");
+        assert_eq!(error_of(Network::Mainnet, &silent), "neither description nor description hash set");
     }
 }

@@ -8,7 +8,6 @@ use mux_raft::machine::Command;
 use mux_raft::types::PaymentHash;
 use tonic::{Request, Response};
 
-/// `lnrpc.Lightning/DeleteCanceledInvoice`
 pub(super) async fn delete_canceled_invoice(
     context: &Context,
     request: Request<lnrpc::DelCanceledInvoiceReq>,

@@ -11,10 +11,8 @@ use tonic::{Code, Status};
 /// The reason why a call of the LND-compatible API failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum LndError {
-    /// An invoice with this payment hash already exists.
     #[error("invoice with payment hash already exists")]
     Duplicate,
-    /// A lookup did not find the invoice.
     #[error("unable to locate invoice")]
     NotFound,
     /// A call that modifies an invoice did not find it. LND uses a different status code than for a lookup.
@@ -32,7 +30,6 @@ pub(super) enum LndError {
     /// The invoice cannot be deleted, because it is not cancelled.
     #[error("invoice not canceled")]
     NotCanceled,
-    /// The request has no payment hash.
     #[error("invoice hash must be provided")]
     NoHash,
     /// The request is invalid. Returned with LND's text and the code UNKNOWN.

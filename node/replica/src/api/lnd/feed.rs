@@ -33,7 +33,6 @@ const CHANGES_QUEUED_MAX: usize = 32;
 /// Delay before a failed read of events is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// A pair of `add_index` and `settle_index` values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct InvoiceIndexes {
     pub(super) added: u64,
@@ -48,7 +47,6 @@ impl InvoiceIndexes {
     }
 }
 
-/// Selects the add index or the settle index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IndexKind {
     Added,
@@ -103,7 +101,6 @@ pub(super) struct IndexedInvoice {
     pub(super) invoice: Option<Arc<lnrpc::Invoice>>,
 }
 
-/// A state change of one invoice.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InvoiceChange {
     pub(super) sequence: u64,
@@ -112,7 +109,7 @@ pub(super) struct InvoiceChange {
 
 /// The subscribers, latest indexes and invoice caches of the shared event reader.
 #[derive(Default)]
-pub(in crate::api) struct Feed {
+pub(in crate::api) struct InvoiceEventFeed {
     listeners: Mutex<Subscribers>,
     reached: watch::Sender<InvoiceIndexes>,
     added: RwLock<InvoiceCache>,
@@ -182,7 +179,7 @@ impl Drop for InvoiceSubscriber {
     }
 }
 
-impl Feed {
+impl InvoiceEventFeed {
     /// Subscribes to the latest add and settle indexes.
     pub(super) fn follow_all(context: &Arc<Context>) -> watch::Receiver<InvoiceIndexes> {
         let mut listeners = context.feed.listeners.lock();
@@ -237,8 +234,7 @@ impl Feed {
         }
     }
 
-    /// Returns whether the reader must exit because there are no subscribers. The next subscriber then starts a new
-    /// reader.
+    /// Returns whether the event reader task must exit for lack of subscribers. The next subscriber starts a new one.
     fn ends(&self) -> bool {
         let mut listeners = self.listeners.lock();
         let is_over = listeners.single.is_empty() && self.reached.receiver_count() == 0;
@@ -279,7 +275,7 @@ impl Feed {
     }
 }
 
-/// Starts the reader unless it is already running.
+/// Starts the task that reads events for all subscribers, unless it is already running.
 fn begin(context: &Arc<Context>, listeners: &mut Subscribers) {
     if std::mem::replace(&mut listeners.is_reading, true) {
         return;
@@ -328,7 +324,7 @@ async fn pass_on(context: &Arc<Context>, after: &mut u64) -> Result<bool, ApiErr
         context.feed.notify(event);
         *after = event.sequence;
     }
-    Feed::advance(context).await?;
+    InvoiceEventFeed::advance(context).await?;
     Ok(events.len() == BATCH)
 }
 

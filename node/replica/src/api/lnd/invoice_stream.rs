@@ -7,7 +7,7 @@
 //! that invoice was added. (LND reports only the payments of later invoices, so the subscriber would miss the payment
 //! of an earlier invoice.)
 
-use super::feed::{Feed, IndexKind, IndexedInvoice, InvoiceIndexes, indexed_at_ms};
+use super::feed::{IndexKind, IndexedInvoice, InvoiceEventFeed, InvoiceIndexes, indexed_at_ms};
 use crate::api::RpcResult;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
@@ -61,14 +61,12 @@ pub(super) struct InvoiceSender {
     stop: CancellationToken,
 }
 
-/// The reason why a stream ends early.
 #[derive(Debug)]
 pub(super) enum StreamEnd {
     /// The subscriber disconnected.
     Gone,
     /// The subscriber does not read fast enough.
     Slow,
-    /// The replica is shutting down.
     Stopping,
     Failed(ApiError),
 }
@@ -84,8 +82,9 @@ impl InvoiceSender {
     pub(super) fn new(stop: &CancellationToken) -> (Self, InvoiceStream) {
         let (sender, receiver) = mpsc::channel(QUEUE);
         let final_status = Arc::<OnceLock<Status>>::default();
-        let outlet = Self { invoices: sender, final_status: Arc::clone(&final_status), stop: stop.clone() };
-        (outlet, InvoiceStream { invoices: receiver, final_status, is_over: false })
+        let subscriber =
+            Self { invoices: sender, final_status: Arc::clone(&final_status), stop: stop.clone() };
+        (subscriber, InvoiceStream { invoices: receiver, final_status, is_over: false })
     }
 
     pub(super) async fn send(&self, invoice: Arc<lnrpc::Invoice>) -> Result<(), StreamEnd> {
@@ -98,13 +97,13 @@ impl InvoiceSender {
         })
     }
 
-    /// Waits for the future `news` to complete, unless the subscriber disconnects or the replica shuts down first.
-    pub(super) async fn wait<T>(&self, news: impl Future<Output = T>) -> Result<T, StreamEnd> {
+    /// Waits for the future `update` to complete, unless the subscriber disconnects or the replica shuts down first.
+    pub(super) async fn wait<T>(&self, update: impl Future<Output = T>) -> Result<T, StreamEnd> {
         tokio::select! {
             biased;
             () = self.stop.cancelled() => Err(StreamEnd::Stopping),
             () = self.invoices.closed() => Err(StreamEnd::Gone),
-            news = news => Ok(news),
+            update = update => Ok(update),
         }
     }
 
@@ -125,7 +124,6 @@ impl InvoiceSender {
     }
 }
 
-/// `lnrpc.Lightning/SubscribeInvoices`
 pub(super) async fn subscribe_invoices(
     context: &Arc<Context>,
     request: lnrpc::InvoiceSubscription,
@@ -157,16 +155,16 @@ pub(super) async fn subscribe_invoices(
     if at.added == 0 {
         at.added = last.added;
     }
-    let (outlet, stream) = InvoiceSender::new(&context.stop);
+    let (subscriber, stream) = InvoiceSender::new(&context.stop);
     let context = Arc::clone(context);
     tokio::spawn(async move {
         let end = tokio::select! {
             biased;
-            end = deliver(&context, &mut at, last, &outlet) => end,
+            end = deliver(&context, &mut at, last, &subscriber) => end,
             error = context.quorum_lost() => StreamEnd::Failed(error),
         };
         let resume = format!("subscribe with add_index={} and settle_index={}", at.added, at.settled);
-        outlet.end(end, &resume);
+        subscriber.end(end, &resume);
     });
     Ok(Response::new(stream))
 }
@@ -203,13 +201,13 @@ async fn deliver(
     context: &Arc<Context>,
     at: &mut InvoiceIndexes,
     old: InvoiceIndexes,
-    outlet: &InvoiceSender,
+    subscriber: &InvoiceSender,
 ) -> StreamEnd {
-    let mut reached = Feed::follow_all(context);
+    let mut reached = InvoiceEventFeed::follow_all(context);
     let mut added = IndexCursor::new(IndexKind::Added, at.added, old.added);
     let mut settled = IndexCursor::new(IndexKind::Settled, at.settled, old.settled);
     loop {
-        // Read both indexes from the same snapshot.
+        // Copy the latest add index and settle index together, so that they are consistent with each other.
         let now = *reached.borrow_and_update();
         loop {
             let heads =
@@ -223,11 +221,11 @@ async fn deliver(
                 (Ok(Some(_)), _) => &mut added,
                 (Ok(None), Ok(Some(_))) => &mut settled,
             };
-            if let Err(end) = line.hand_over(outlet).await {
+            if let Err(end) = line.hand_over(subscriber).await {
                 return end;
             }
         }
-        match outlet.wait(reached.changed()).await {
+        match subscriber.wait(reached.changed()).await {
             Ok(Ok(())) => {}
             // The sender lives as long as the context, so this happens only at shutdown.
             Ok(Err(_)) => return StreamEnd::Stopping,
@@ -256,9 +254,9 @@ impl IndexCursor {
         while self.ready.is_empty() && self.at < until {
             let range = (self.at, if self.at < self.old { until.min(self.old) } else { until });
             self.ready = if self.at < self.old {
-                Feed::backlog(context, self.kind, range).await?.into()
+                InvoiceEventFeed::backlog(context, self.kind, range).await?.into()
             } else {
-                Feed::page(context, self.kind, range).await?.into()
+                InvoiceEventFeed::page(context, self.kind, range).await?.into()
             };
             if self.ready.is_empty() {
                 // Skip the indexes of invoices that are no longer stored.
@@ -268,10 +266,10 @@ impl IndexCursor {
         Ok(self.ready.front().map(|next| next.since_ms))
     }
 
-    async fn hand_over(&mut self, outlet: &InvoiceSender) -> Result<(), StreamEnd> {
+    async fn hand_over(&mut self, subscriber: &InvoiceSender) -> Result<(), StreamEnd> {
         if let Some(next) = self.ready.pop_front() {
             if let Some(invoice) = next.invoice {
-                outlet.send(invoice).await?;
+                subscriber.send(invoice).await?;
             }
             self.at = next.number;
         }
@@ -286,15 +284,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn whoever_takes_nothing_gets_what_was_queued_and_hears_how_to_go_on() {
-        let (outlet, mut stream) = InvoiceSender::new(&CancellationToken::new());
+        let (subscriber, mut stream) = InvoiceSender::new(&CancellationToken::new());
         let queued = u64::try_from(QUEUE).unwrap();
         let numbered = |add_index| Arc::new(lnrpc::Invoice { add_index, ..Default::default() });
         for add_index in 1..=queued {
-            outlet.send(numbered(add_index)).await.unwrap();
+            subscriber.send(numbered(add_index)).await.unwrap();
         }
-        let end = outlet.send(numbered(queued + 1)).await.unwrap_err();
+        let end = subscriber.send(numbered(queued + 1)).await.unwrap_err();
         assert!(matches!(end, StreamEnd::Slow), "{end:?}");
-        outlet.end(end, "go on after 64");
+        subscriber.end(end, "go on after 64");
         for add_index in 1..=queued {
             assert_eq!(stream.next().await.unwrap().unwrap().add_index, add_index);
         }

@@ -21,7 +21,6 @@ const COUNT_MAX: usize = 50_000;
 /// Number of invoices per read.
 const BATCH: usize = 1_000;
 
-/// `lnrpc.Lightning/ListInvoices`
 pub(super) async fn list_invoices(
     context: &Context,
     request: lnrpc::ListInvoiceRequest,

@@ -12,7 +12,6 @@ use mux_raft::types::{PaymentHash, PaymentSecret};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-/// `lnrpc.Lightning/LookupInvoice`
 pub(super) async fn lookup_invoice(
     context: &Context,
     request: &lnrpc::PaymentHash,

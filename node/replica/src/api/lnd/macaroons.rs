@@ -19,7 +19,7 @@ pub(super) async fn bake_macaroon(
 ) -> RpcResult<lnrpc::BakeMacaroonResponse> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
-    read_barrier(context).await?;
+    context.consensus.read_barrier().await.map_err(ApiError::from)?;
     let bakery = Bakery::new(&context.keys);
     let baked = calls::bake(&bakery, &request, &revoked(context), &rand::random())?;
     let id = request.root_key_id;
@@ -29,20 +29,18 @@ pub(super) async fn bake_macaroon(
     Ok(Response::new(lnrpc::BakeMacaroonResponse { macaroon: hex::encode(baked.to_bytes()) }))
 }
 
-/// `lnrpc.Lightning/ListMacaroonIDs`
 pub(super) async fn list_macaroon_ids(context: &Context) -> RpcResult<lnrpc::ListMacaroonIDsResponse> {
-    read_barrier(context).await?;
+    context.consensus.read_barrier().await.map_err(ApiError::from)?;
     Ok(Response::new(calls::list_ids(logged(context), &revoked(context))))
 }
 
-/// `lnrpc.Lightning/DeleteMacaroonID`
 pub(super) async fn delete_macaroon_id(
     context: &Context,
     request: Request<lnrpc::DeleteMacaroonIdRequest>,
 ) -> RpcResult<lnrpc::DeleteMacaroonIdResponse> {
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
-    read_barrier(context).await?;
+    context.consensus.read_barrier().await.map_err(ApiError::from)?;
     let deleted = calls::delete_id(&request, logged(context), &revoked(context))?;
     set_root_key(context, request.root_key_id, true, deadline).await?;
     // Wait until every replica's cached read barrier from before the revocation has expired, so that none still accepts
@@ -51,23 +49,17 @@ pub(super) async fn delete_macaroon_id(
     Ok(Response::new(lnrpc::DeleteMacaroonIdResponse { deleted }))
 }
 
-/// `lnrpc.Lightning/CheckMacaroonPermissions`
 pub(super) async fn check_macaroon_permissions(
     context: &Context,
     request: Request<lnrpc::CheckMacPermRequest>,
 ) -> RpcResult<lnrpc::CheckMacPermResponse> {
-    read_barrier(context).await?;
+    context.consensus.read_barrier().await.map_err(ApiError::from)?;
     let passed_on = request.extensions().get::<CallerAddress>().map(|caller| caller.0);
     let connection = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>();
     let connected = connection.and_then(|connection| connection.get_ref().address).map(|at| at.ip());
     let caller = Caller { address: passed_on.or(connected), now_ms: context.wiring.clock.wall_ms() };
     let bakery = Bakery::new(&context.keys);
     calls::check_permissions(&bakery, request.get_ref(), &caller, &revoked(context)).map(Response::new)
-}
-
-async fn read_barrier(context: &Context) -> Result<(), ApiError> {
-    context.consensus.read_barrier().await?;
-    Ok(())
 }
 
 async fn set_root_key(context: &Context, id: u64, revoked: bool, deadline: Instant) -> Result<(), LndError> {

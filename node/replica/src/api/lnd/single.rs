@@ -1,7 +1,7 @@
 //! The stream for one invoice: its current state, then every change until it is settled or cancelled.
 
 use super::error::bytes_32;
-use super::feed::{Feed, InvoiceSubscriber};
+use super::feed::{InvoiceEventFeed, InvoiceSubscriber};
 use super::invoice_stream::{InvoiceSender, InvoiceStream, StreamEnd};
 use super::{resolution, view};
 use crate::api::RpcResult;
@@ -20,18 +20,18 @@ pub(super) async fn subscribe_single_invoice(
 ) -> RpcResult<InvoiceStream> {
     let hash = PaymentHash(bytes_32("hash", &request.r_hash)?);
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    let (outlet, stream) = InvoiceSender::new(&context.stop);
+    let (subscriber, stream) = InvoiceSender::new(&context.stop);
     let context = Arc::clone(context);
     tokio::spawn(async move {
         // Subscribe before reading the invoice, so that no change is missed.
-        let follower = Feed::follow_one(&context, hash);
+        let follower = InvoiceEventFeed::follow_one(&context, hash);
         let delivered = tokio::select! {
             biased;
-            delivered = deliver(&context, hash, follower, &outlet) => delivered,
+            delivered = deliver(&context, hash, follower, &subscriber) => delivered,
             error = context.quorum_lost() => Err(StreamEnd::Failed(error)),
         };
         if let Err(end) = delivered {
-            outlet.end(end, "subscribe again to receive the invoice's current state");
+            subscriber.end(end, "subscribe again to receive the invoice's current state");
         }
     });
     Ok(Response::new(stream))
@@ -41,28 +41,28 @@ async fn deliver(
     context: &Context,
     hash: PaymentHash,
     mut follower: InvoiceSubscriber,
-    outlet: &InvoiceSender,
+    subscriber: &InvoiceSender,
 ) -> Result<(), StreamEnd> {
     let seen = context.read(mux_raft::machine::State::event_sequence);
     let (mut sent, mut is_decided) = (None, false);
     if let Some(found) = context.find_invoice(hash).await? {
         let invoice = view::invoice(context, &found);
         (sent, is_decided) = (Some(invoice.state()), found.invoice.state.is_decided());
-        outlet.send(Arc::new(invoice)).await?;
+        subscriber.send(Arc::new(invoice)).await?;
     }
     while !matches!(sent, Some(LndState::Settled | LndState::Canceled)) {
         if is_decided {
             drop(follower);
-            return deliver_settled(context, hash, outlet).await;
+            return deliver_settled(context, hash, subscriber).await;
         }
-        let change = outlet.wait(follower.next()).await?.ok_or(StreamEnd::Slow)?;
+        let change = subscriber.wait(follower.next()).await?.ok_or(StreamEnd::Slow)?;
         is_decided = change.state.is_decided();
         let state = view::shown(change.state);
         if change.sequence <= seen || sent == Some(state) {
             continue;
         }
         let Some(found) = context.find_invoice(hash).await? else { continue };
-        outlet.send(Arc::new(view::invoice_in_state(context, &found, state))).await?;
+        subscriber.send(Arc::new(view::invoice_in_state(context, &found, state))).await?;
         sent = Some(state);
     }
     Ok(())
@@ -72,13 +72,13 @@ async fn deliver(
 async fn deliver_settled(
     context: &Context,
     hash: PaymentHash,
-    outlet: &InvoiceSender,
+    subscriber: &InvoiceSender,
 ) -> Result<(), StreamEnd> {
-    outlet.wait(resolution::until_indexed(context, hash)).await?;
+    subscriber.wait(resolution::until_indexed(context, hash)).await?;
     let invoice = context.find_invoice(hash).await?.map(|found| view::invoice(context, &found));
     match invoice.filter(|invoice| invoice.state() == LndState::Settled) {
-        Some(invoice) => outlet.send(Arc::new(invoice)).await,
+        Some(invoice) => subscriber.send(Arc::new(invoice)).await,
         // A PARTIAL invoice stays ACCEPTED, and LND does not end the stream in that state.
-        None => outlet.wait(std::future::pending()).await,
+        None => subscriber.wait(std::future::pending()).await,
     }
 }

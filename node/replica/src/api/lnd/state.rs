@@ -14,7 +14,6 @@ const QUEUE: usize = 1;
 
 pub(super) type StateStream = ReceiverStream<Result<lnrpc::SubscribeStateResponse, Status>>;
 
-/// `lnrpc.State/GetState`
 pub(super) fn get_state(context: &Context) -> Response<lnrpc::GetStateResponse> {
     let state = state(&context.consensus.status().borrow());
     Response::new(lnrpc::GetStateResponse { state: state.into() })
@@ -26,10 +25,10 @@ pub(super) fn subscribe_state(context: &Arc<Context>) -> Response<StateStream> {
     let context = Arc::clone(context);
     tokio::spawn(async move {
         let mut status = context.consensus.status();
-        let mut told = None;
+        let mut last_sent = None;
         loop {
             let now = state(&status.borrow_and_update());
-            if told.replace(now) != Some(now) {
+            if last_sent.replace(now) != Some(now) {
                 let response = lnrpc::SubscribeStateResponse { state: now.into() };
                 if sender.send(Ok(response)).await.is_err() {
                     return;

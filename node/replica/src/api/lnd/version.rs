@@ -11,12 +11,11 @@ pub(super) fn commit() -> String {
     format!("muxd-{}", env!("CARGO_PKG_VERSION"))
 }
 
-/// `verrpc.Versioner/GetVersion`
 pub(super) fn get_version() -> verrpc::Version {
     let [app_major, app_minor, app_patch] = PARTS;
     verrpc::Version {
         commit: commit(),
-        // Left empty, because clients look the hash up in their own list of LND commits.
+        // Left empty, because clients would look up the hash in their own list of LND commits.
         commit_hash: String::new(),
         version: LND.into(),
         app_major,

@@ -34,7 +34,12 @@ pub(super) async fn wait_for_final(
         // Mark the state as seen before reading it, so that no change is missed.
         applied.mark_unchanged();
         match context.state_of(hash).await?.and_then(status) {
-            None => return Err(ApiError::NotFound(format!("no decided invoice {hash}")).into()),
+            None => {
+                return Err(ApiError::NotFound(format!(
+                    "invoice {hash} does not exist, or the cluster has not decided to settle it"
+                ))
+                .into());
+            }
             Some(proto::InvoiceStatus::SettleRequested) => {}
             Some(status) => {
                 let response = proto::WaitForInvoiceFinalStatusResponse { invoice_status: status.into() };
@@ -114,12 +119,12 @@ fn status(state: InvoiceState) -> Option<proto::InvoiceStatus> {
 fn render(context: &Context, invoice: &Invoice) -> Option<proto::Invoice> {
     let status = status(invoice.state)?;
     let whole = invoice.set.as_ref().map_or(Msat::ZERO, |set| set.total_msat);
-    let asked = invoice.terms.amount_msat;
+    let requested = invoice.terms.amount_msat;
     let preimage = view::preimage(&context.keys, invoice);
     Some(proto::Invoice {
         hash: bytes(&invoice.hash.0),
         preimage: preimage.map_or_else(Default::default, |preimage| bytes(&preimage.0)),
-        amount_msat: if asked == Msat::ZERO { whole.0 } else { asked.0 },
+        amount_msat: if requested == Msat::ZERO { whole.0 } else { requested.0 },
         status: status.into(),
         settle_requested_at: invoice.decided_at_ms / 1_000,
         finalized_at: invoice.finalized_at_ms / 1_000,

@@ -21,10 +21,10 @@ const GONE_MOVE_INTERVAL_MS: u64 = 1_000;
 /// tries the next node, which must not be moving too.
 const BETWEEN_HAND_OVERS_MS: u64 = 250;
 
-/// Maximum time that the next handover waits for an uncommitted move. Without the wait, both could commit together.
+/// Maximum time that a link handover waits for the previous one to commit. Otherwise both could take effect at once.
 const MOVING_MS: u64 = 3_000;
 
-/// Time that standbys have to claim the links of a crashed owner before the leader moves them.
+/// Time that the leader waits before it reassigns the links of a crashed owner, so that another replica can claim them.
 const CLAIM_TIME_MS: u64 = 300;
 
 /// An owner whose last link report is more recent than this counts as alive: a slow disk delays its acknowledgements,
@@ -74,12 +74,12 @@ struct LinkHistory {
     by_choice: bool,
 }
 
-/// The reason to move a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MoveReason {
     Unassigned,
     OwnerGone,
-    /// The owner does not respond to direct requests, so the cause is not a slow disk. Only the leader detects this.
+    /// The owner does not respond to the leader's requests that need no disk access, so it is stalled and not merely
+    /// slow.
     OwnerSilent,
     Draining,
     Down,
@@ -92,7 +92,6 @@ fn leaves(raft: &RaftStatus, draining: bool, id: ReplicaId) -> bool {
     raft.leaving.contains(&id) || (draining && id == raft.id)
 }
 
-/// Counts the links that a replica owns.
 fn links_of(owners: &BTreeMap<NodePubkey, Option<ReplicaId>>, id: ReplicaId) -> usize {
     if planted(Mutant::LinksPileUp) {
         return 0;
@@ -214,7 +213,8 @@ impl AssignmentPlanner {
     /// Standbys detect a crash before the leader misses acknowledgements, so one of them probably holds the stream and
     /// is about to claim the link. An owner that still reports is not down: only its disk is slow.
     fn is_just_gone(&mut self, node: NodePubkey, reason: MoveReason, now: u64) -> bool {
-        // Standbys do not claim the links of an owner whose connections are still open.
+        // Other replicas claim a link only if its owner's connections have closed. Otherwise there is no reason to
+        // wait.
         let claim_time = |owner| if self.ended.contains(&owner) { CLAIM_TIME_MS } else { 0 };
         let claim_time_ms =
             self.links.get(&node).and_then(|link| link.assigned).map_or(CLAIM_TIME_MS, claim_time);

@@ -15,10 +15,9 @@ const ALARM_AFTER: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct VacancyTracker {
     since: BTreeMap<NodePubkey, Duration>,
-    told: BTreeSet<NodePubkey>,
+    alarmed: BTreeSet<NodePubkey>,
 }
 
-/// The vacancy status of one front node's stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct StreamVacancy {
     pub(super) alias: String,
@@ -42,13 +41,13 @@ impl VacancyTracker {
         for front in state.front_nodes() {
             if is_held(front, state) {
                 self.since.remove(&front.node);
-                self.told.remove(&front.node);
+                self.alarmed.remove(&front.node);
             } else {
                 self.since.entry(front.node).or_insert(now);
             }
             let since = self.since.get(&front.node);
             let lasts = since.map_or(Duration::ZERO, |since| now.saturating_sub(*since));
-            let is_alarming = lasts >= ALARM_AFTER && self.told.insert(front.node);
+            let is_alarming = lasts >= ALARM_AFTER && self.alarmed.insert(front.node);
             all.push(StreamVacancy { alias: front.alias.clone(), lasts, is_alarming });
         }
         all

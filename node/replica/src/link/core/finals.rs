@@ -106,7 +106,8 @@ impl LinkCore {
         let ends = matches!(event.kind, HtlcEventKind::Final { .. } | HtlcEventKind::ForwardFailed);
         let was_unverified = ends && self.is_unverified(htlc);
         match event.kind {
-            // This may be the peer's timeout spend. `lnd_calls::claims` verifies it and reports the result.
+            // LND also reports "settled on chain" if the peer timed the HTLC out. `lnd_calls::claims` checks which
+            // happened.
             HtlcEventKind::Final { settled: true, offchain: false } => self.forget(htlc),
             HtlcEventKind::Final { settled, .. } => {
                 let outcome = if settled { FinalOutcome::Settled } else { FinalOutcome::Failed };
@@ -124,7 +125,7 @@ impl LinkCore {
 
     /// Handles a final resolution from an event or a lookup. Resolutions of forwards also arrive here, and are ignored.
     pub(crate) fn final_known(&mut self, htlc: HtlcId, outcome: FinalOutcome, state: &State, now: MonoMs) {
-        if !self.is_news(htlc, outcome, state) {
+        if !self.is_unrecorded(htlc, outcome, state) {
             return;
         }
         // LND has resolved the HTLC, so a response would end the stream.
@@ -133,21 +134,21 @@ impl LinkCore {
         self.pump(state, now);
     }
 
-    /// Queues the resolution of a stale HTLC that LND replayed and that still needs a response. `Unconfirmed` stands
-    /// for an on-chain result that `lnd_calls::claims` has yet to verify and report.
+    /// Queues the resolution of an already resolved HTLC that LND replayed. Skips `Unconfirmed`, which stands for an
+    /// on-chain result that `lnd_calls::claims` has yet to verify and report.
     pub(super) fn ended_before(&mut self, htlc: HtlcId, outcome: FinalOutcome, state: &State) {
-        if outcome != FinalOutcome::Unconfirmed && self.is_news(htlc, outcome, state) {
+        if outcome != FinalOutcome::Unconfirmed && self.is_unrecorded(htlc, outcome, state) {
             self.finals.add(htlc, outcome);
         }
     }
 
-    fn is_news(&self, htlc: HtlcId, outcome: FinalOutcome, state: &State) -> bool {
-        let told = |known: &Htlc| {
+    fn is_unrecorded(&self, htlc: HtlcId, outcome: FinalOutcome, state: &State) -> bool {
+        let is_recorded = |known: &Htlc| {
             let unconfirmed = known.final_state == FinalState::Unconfirmed;
             known.final_state.is_final() || (unconfirmed && outcome == FinalOutcome::Unconfirmed)
         };
         match state.htlc(&self.key(htlc)) {
-            Some(known) => !told(known),
+            Some(known) => !is_recorded(known),
             None => self.is_ours(htlc),
         }
     }
@@ -171,8 +172,8 @@ impl LinkCore {
         }
     }
 
-    /// Returns whether the HTLC is being offered or was offered from this stream, even if that entry is not applied
-    /// yet.
+    /// Returns whether this replica has proposed the HTLC to the Raft log from this stream, even if the entry is not
+    /// applied.
     fn is_ours(&self, htlc: HtlcId) -> bool {
         self.is_being_offered(htlc)
             || self
@@ -196,7 +197,7 @@ impl LinkCore {
         if under_way || !self.quorum || self.finals.due.is_empty() {
             return;
         }
-        // A resolution must not reach the Raft log before the offer of the same HTLC.
+        // An HTLC's resolution must not reach the Raft log before the `OfferHtlcs` entry that records the HTLC.
         let due: Vec<HtlcId> = self
             .finals
             .due

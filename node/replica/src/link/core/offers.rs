@@ -4,7 +4,7 @@ use super::session::is_channel_known;
 use super::stream::{OfferStage, OutstandingHtlc};
 use super::verification::StaleHtlcAction;
 use super::{
-    Answer, HtlcId, LinkCore, LinkOutput, MonoMs, PendingProposal, REJECTED_RETRY_MS, ResponseAction,
+    HtlcId, HtlcResponse, LinkCore, LinkOutput, MonoMs, PendingProposal, REJECTED_RETRY_MS, ResponseAction,
 };
 use crate::link::spans;
 use mux_raft::machine::archive::ArchivedInvoice;
@@ -18,8 +18,8 @@ use muxd_lightning::htlc::HtlcRequest;
 use muxd_lightning::screen::{ScreenContext, Screened, is_on_chain};
 use std::sync::Arc;
 
-/// Maximum number of offer batches in flight. Batches are idempotent and independent of each other. Where order matters
-/// (session before offers, offers before resolutions), the later proposal waits explicitly.
+/// Maximum number of `OfferHtlcs` proposals in flight. They are idempotent and may commit in any order. They wait for
+/// the session to start, and an HTLC's resolution waits for the proposal that contains the HTLC.
 const OFFER_BATCHES_MAX: usize = 4;
 
 /// Interval between archive lookups for an HTLC that is no longer in the in-memory state.
@@ -28,8 +28,8 @@ const LOOK_AGAIN_MS: MonoMs = 1_000;
 /// Minimum time between the delivery of an HTLC and its failure for a temporary problem in the cluster.
 pub(super) const TEMPORARY_AFTER_MS: MonoMs = 5_000;
 
-/// Time after which one of our HTLCs is failed back if it could not be offered, so that the payer can try another
-/// route. LND may need minutes to confirm that an HTLC is pending.
+/// Time after which an HTLC for the virtual node is failed back if it could not be proposed to the Raft log, so that
+/// the payer can try another route. LND may need minutes to confirm that an HTLC is pending.
 const UNOFFERED_MAX_MS: MonoMs = 60_000;
 
 /// Time after a restore from a backup during which `UNOFFERED_MAX_MS` does not apply, because the original cluster may
@@ -71,7 +71,7 @@ impl LinkCore {
                 return;
             }
             if on_chain {
-                // A RESUME would end the stream, and LND needs no response to an on-chain HTLC.
+                // LND closes the interceptor stream if an on-chain HTLC is resumed, and it needs no response.
             } else if is_new || self.stream.is_none() {
                 self.resume(htlc, is_first, request, state);
             } else {
@@ -181,8 +181,8 @@ impl LinkCore {
                     secret: invoice.secret.clone(),
                     preimage: invoice.preimage.clone(),
                 };
-                let news = offer.on_chain && !known.on_chain;
-                let again = if news { recorded_offer(known, &offer.request, state) } else { None };
+                let newly_on_chain = offer.on_chain && !known.on_chain;
+                let again = if newly_on_chain { recorded_offer(known, &offer.request, state) } else { None };
                 self.answer(htlc, action, state, now);
                 if let Some(again) = again {
                     self.settled_on_chain(known.key, again, state, now);
@@ -199,7 +199,7 @@ impl LinkCore {
                 }
             }
             Some(Verdict::Settle | Verdict::Fail(_)) => {}
-            // The resolution of this stale HTLC is being proposed.
+            // LND replayed an HTLC that is already resolved. Wait until that resolution is in the Raft log.
             None if offer.is_gone => {}
             None if stream.up.is_some() => {
                 let fresh = matches!(offer.stage, OfferStage::Waiting | OfferStage::Rejected { .. });
@@ -349,7 +349,8 @@ impl LinkCore {
                     now,
                 );
             }
-            // Only sets that were decided to settle are archived. For any other record, no response is safe.
+            // The archive holds only HTLCs that the cluster decided to settle. This record is unexpected, so do not
+            // respond.
             Some(Verdict::Fail(_)) | None => {
                 tracing::error!(circuit_key = %key, "ignoring an HTLC that is archived without a decision to settle");
             }
@@ -365,7 +366,7 @@ impl LinkCore {
             // The HTLC is in the Raft log or may still get there, so wait for its decision.
             offer.stage = OfferStage::Held;
         } else if offer.on_chain {
-            // A RESUME would end the stream.
+            // LND closes the interceptor stream if an on-chain HTLC is resumed, so send no response.
             self.forget(htlc);
         } else if let Some(unverified) = stream.unverified.get_mut(&htlc) {
             unverified.mark_as_forward(request);
@@ -375,14 +376,15 @@ impl LinkCore {
         }
     }
 
-    /// Sends the only response to this delivery. For a stale HTLC, the response may be postponed or dropped.
+    /// Responds to an intercepted HTLC, at most once. If LND has already resolved it, the response may be postponed or
+    /// dropped.
     fn answer(&mut self, htlc: HtlcId, action: ResponseAction, state: &State, now: MonoMs) {
         let offer = self.stream.as_ref().and_then(|stream| stream.offers.get(&htlc));
         let stale = offer.filter(|offer| offer.is_gone);
         match stale.map(|offer| self.stale_action(htlc, &offer.request, state)) {
             Some(StaleHtlcAction::Wait) => return,
             Some(StaleHtlcAction::Forget) => return self.forget(htlc),
-            Some(StaleHtlcAction::Answer) | None => {}
+            Some(StaleHtlcAction::Respond) | None => {}
         }
         let Some(stream) = &mut self.stream else { return };
         let Some(offer) = stream.offers.remove(&htlc) else { return };
@@ -393,7 +395,7 @@ impl LinkCore {
         let waited_ms = now.saturating_sub(offer.since);
         let OutstandingHtlc { request, span, .. } = offer;
         let at = state.applied();
-        self.outputs.push_back(LinkOutput::Send(Answer { htlc, request, action, waited_ms, at, span }));
+        self.outputs.push_back(LinkOutput::Send(HtlcResponse { htlc, request, action, waited_ms, at, span }));
     }
 
     /// Stops tracking the HTLC. It gets no response unless LND delivers it again.
@@ -423,10 +425,11 @@ impl LinkCore {
                     continue;
                 }
                 let Some(proposal) = offer.proposal.as_deref() else { continue };
-                // An offer on an inactive channel also waits for the report that lists the channel (see
-                // `is_channel_known` below). Otherwise the settlement preconditions would treat the channel as active.
+                // An HTLC on an inactive channel also waits until a link report has recorded the channel as inactive
+                // (`is_channel_known` below). Otherwise the cluster could settle as if the channel were active.
                 let waits = now < offer.retry_at || stream.unverified.contains_key(&htlc);
-                // Without a usable block height, the offer would be rejected and retried in a loop.
+                // Without a usable block height, the state machine would reject the HTLC, and it would be retried in a
+                // loop.
                 let key = CircuitKey { node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
                 let lacks_height = !can_judge && !offer.on_chain && state.htlc(&key).is_none();
                 if waits || lacks_height || !is_channel_known(active, reported, htlc.chan_id) {
@@ -458,7 +461,7 @@ impl LinkCore {
         self.proposals.values().filter(|pending| matches!(pending, PendingProposal::Offers { .. })).count()
     }
 
-    /// Handles the reply to the committed offer proposal `id` of stream `number`.
+    /// Handles the state machine's reply to the `OfferHtlcs` proposal `id`, which was made from stream `number`.
     pub(super) fn offers_done(
         &mut self,
         (id, number): (u64, u64),
@@ -521,7 +524,7 @@ impl LinkCore {
     }
 }
 
-/// Builds the offer for a replayed HTLC from its record in the state, which bypasses validation.
+/// Builds the `OfferHtlcs` item for a replayed HTLC from its record in the state, without validating it again.
 fn recorded_offer(known: &Htlc, request: &HtlcRequest, state: &State) -> Option<HtlcOffer> {
     let invoice = state.invoice(&known.hash)?;
     let set = invoice.set.as_ref().filter(|set| set.parts.contains(&known.key))?;

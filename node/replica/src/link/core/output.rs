@@ -12,14 +12,13 @@ use tracing::Span;
 #[derive(Debug)]
 pub(crate) enum LinkOutput {
     /// Send this response on the current stream.
-    Send(Answer),
+    Send(HtlcResponse),
     /// Propose a command to the Raft log, and report the result.
     Propose {
         /// The id to pass to [`super::LinkCore::proposed`].
         id: u64,
         /// The tracing spans of the HTLCs in the command.
         spans: Vec<Span>,
-        /// The command to propose.
         command: Command,
     },
     /// Wait for a read barrier, and report the result.
@@ -27,7 +26,7 @@ pub(crate) enum LinkOutput {
         /// The stream number to pass to [`super::LinkCore::barrier`].
         stream: u64,
     },
-    /// Make a round trip to LND, and report it after passing on all events that LND sent earlier.
+    /// Call LND to flush its pending events, and report back once all events sent before the response are handled.
     Hear {
         /// The query number to pass to [`super::LinkCore::heard`].
         number: u64,
@@ -39,14 +38,11 @@ pub(crate) enum LinkOutput {
         /// Whether to call `ListChannels` too. False while an earlier call is in flight; then only resolutions are
         /// looked up.
         with_list: bool,
-        /// The HTLCs and their payment hashes.
         htlcs: Vec<(HtlcId, PaymentHash)>,
     },
-    /// Raise the alarm for one of our HTLCs that is pending in LND, but that LND does not deliver.
+    /// Raise the alarm for an HTLC for the virtual node that is pending in LND, but that LND does not deliver.
     NotOffered {
-        /// The HTLC's circuit key.
         key: CircuitKey,
-        /// The HTLC's payment hash.
         hash: PaymentHash,
         /// The block height from which the sender can time the HTLC out on chain.
         incoming_expiry: BlockHeight,
@@ -57,32 +53,25 @@ pub(crate) enum LinkOutput {
     Screen {
         /// The job number to pass to [`super::LinkCore::screened`].
         number: u64,
-        /// The HTLC's channel and index.
         htlc: HtlcId,
         /// The HTLC as LND delivered it.
         request: Arc<HtlcRequest>,
         /// The policy and block height to validate against.
         context: ScreenContext,
-        /// The HTLC's tracing span.
         span: Span,
     },
     /// Raise the alarm for a decided HTLC that is about to be lost: the preimage is revealed, but LND has not received
     /// the funds.
     Alarm {
-        /// The HTLC's circuit key.
         key: CircuitKey,
-        /// The HTLC's payment hash.
         hash: PaymentHash,
         /// The block height from which the sender can time the HTLC out on chain.
         incoming_expiry: BlockHeight,
-        /// The current block height.
         height: BlockHeight,
-        /// The action that can still collect the HTLC.
         remedy: RescueRemedy,
     },
     /// Force-close this channel, so that LND claims on chain.
     ForceClose {
-        /// The channel's id.
         chan_id: u64,
         /// The endangered HTLCs. The channel stays open if LND has resolved all of them.
         htlcs: Vec<EndangeredHtlc>,
@@ -91,12 +80,10 @@ pub(crate) enum LinkOutput {
 
 /// A response to an intercepted HTLC.
 #[derive(Debug)]
-pub(crate) struct Answer {
-    /// The HTLC's channel and index.
+pub(crate) struct HtlcResponse {
     pub(crate) htlc: HtlcId,
     /// The HTLC as LND delivered it.
     pub(crate) request: Arc<HtlcRequest>,
-    /// The action that LND should take.
     pub(crate) action: ResponseAction,
     /// Time between the delivery and this response.
     pub(crate) waited_ms: MonoMs,
@@ -106,32 +93,29 @@ pub(crate) struct Answer {
     pub(crate) span: Span,
 }
 
-impl Answer {
-    /// Returns the HTLC's full circuit key.
+impl HtlcResponse {
     pub(crate) fn key(&self, node: &NodePubkey) -> CircuitKey {
         CircuitKey { node: *node, chan_id: self.htlc.chan_id, htlc_id: self.htlc.htlc_id }
     }
 }
 
-/// The action in a response to LND.
 #[derive(Debug)]
 pub(crate) enum ResponseAction {
-    /// Resume a forward.
+    /// Let LND forward an HTLC that is not for the virtual node.
     Resume,
     /// Resume a forward that may be a replay: see [`guarded_resume`](muxd_front_node::guarded_resume).
     GuardedResume,
     /// Settle the HTLC, according to the recorded decision.
     Settle {
-        /// The invoice's payment hash.
         hash: PaymentHash,
         /// The payment secret, from which the preimage is derived if the cluster generated it.
         secret: PaymentSecret,
         /// The preimage, if it is stored in the Raft log.
         preimage: Option<Preimage>,
     },
-    /// Fail the HTLC back, according to the recorded decision or because it could not be offered in time.
+    /// Fail the HTLC back, according to the recorded decision or because it could not be proposed to Raft in time.
     Fail(FailReason),
-    /// Fail a stale HTLC so that LND stops replaying it. The failure never reaches a payer.
+    /// Fail an already resolved HTLC so that LND stops replaying it. The failure never reaches a payer.
     FailStale,
     /// Fail the HTLC back because it failed the stateless validation. The Raft log does not record this.
     Reject {

@@ -221,7 +221,6 @@ impl LinkCore {
         self.propose(pending, Command::OfferHtlcs { node: self.config.node, session: up.session, offers });
     }
 
-    /// Records the channels that LND lists as open.
     pub(crate) fn open_channels(&mut self, chan_ids: BTreeSet<u64>) {
         self.rescue.open_channels = chan_ids;
     }

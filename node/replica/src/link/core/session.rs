@@ -95,8 +95,8 @@ impl LinkCore {
         self.advance_all(state, now);
     }
 
-    /// Offers the outstanding HTLCs again. An HTLC from an earlier session only counts once it is offered in the
-    /// current one.
+    /// Proposes the outstanding HTLCs to the Raft log again. An HTLC from an earlier session counts towards its payment
+    /// only after it is recorded in the current session.
     fn offer_again(&mut self) {
         let Some(stream) = &mut self.stream else { return };
         let mut again = Vec::new();
@@ -105,7 +105,7 @@ impl LinkCore {
                 OfferStage::Held | OfferStage::Proposed(_) if !offer.is_gone && offer.proposal.is_some() => {
                     again.push(*htlc);
                 }
-                // There is no offer to repeat, so process the HTLC from the start.
+                // There is no earlier proposal to repeat, so process the HTLC from the start.
                 OfferStage::Held => offer.stage = OfferStage::Waiting,
                 _ => {}
             }
@@ -127,7 +127,7 @@ impl LinkCore {
         if !due || !self.quorum || !self.stall.is_over() || self.proposals.values().any(pending) {
             return;
         }
-        // A report can satisfy the settlement preconditions, especially the first one in a term or after a long gap.
+        // A link report can make the cluster decide to settle, especially the first one in a term or after a long gap.
         // HTLCs that LND has failed in the meantime must therefore be recorded first.
         if self.has_unrecorded_resolutions(state) {
             return;
@@ -161,7 +161,7 @@ impl LinkCore {
         (session.id == up.session).then_some(&session.inactive_channels)
     }
 
-    /// Returns whether a queued offer is on an inactive channel that has not been reported as inactive yet.
+    /// Returns whether an HTLC that waits to be proposed is on an inactive channel that no link report has listed yet.
     fn has_channel_to_report(&self, state: &State) -> bool {
         let Some(stream) = &self.stream else { return false };
         let (active, reported) = (self.active_channels.as_ref(), self.reported_inactive(state));
@@ -180,10 +180,10 @@ impl LinkCore {
         if !self.stall.is_over() {
             return false;
         }
-        up.reported || self.report_is_no_news(state)
+        up.reported || self.report_is_redundant(state)
     }
 
-    fn report_is_no_news(&self, state: &State) -> bool {
+    fn report_is_redundant(&self, state: &State) -> bool {
         let recorded = state.front_node(&self.config.node).and_then(|front| front.tip);
         let (Some(tip), Some(recorded)) = (self.tip, recorded) else { return false };
         let age_ms = state.time_ms().saturating_sub(recorded.confirmed_at_ms);
@@ -222,7 +222,7 @@ impl LinkCore {
     }
 }
 
-/// Returns whether the channel is active or recorded as inactive. Only then may an HTLC on it be offered.
+/// Returns whether the channel is active, or recorded as inactive in the Raft log. Only then may its HTLCs be proposed.
 pub(super) fn is_channel_known(
     active: Option<&BTreeSet<u64>>,
     reported_inactive: Option<&BTreeSet<u64>>,

@@ -7,8 +7,8 @@
 use super::{LinkCore, LinkOutput, MonoMs};
 use mux_raft::machine::State;
 
-/// Gap between two inputs that counts as a stall. The core normally gets 10 to 20 ticks per second. The value is well
-/// below the report age that the settlement preconditions allow.
+/// A gap of this length between two events means that the process was stalled: it normally handles 10 to 20 ticks per
+/// second. The value is well below the age at which a link report is too old for settling.
 const STALL_MS: MonoMs = 1_000;
 
 /// Detects a process stall, and blocks reports and offers until the link has caught up with LND.
@@ -16,27 +16,27 @@ const STALL_MS: MonoMs = 1_000;
 pub(super) struct StallGuard {
     awake_at: MonoMs,
     /// The number of the round trip to LND that is in flight.
-    asked: Option<u64>,
+    round_trip: Option<u64>,
     /// Whether the round trip is complete, but resolutions received before it may not be in the Raft log yet.
-    telling: bool,
+    recording_resolutions: bool,
 }
 
 impl StallGuard {
-    /// Cancels the recovery. A new stream gets a new session, in which no HTLC has been offered yet.
+    /// Cancels the recovery from a stall. A new stream starts a new session, which has no HTLCs that could be outdated.
     pub(super) fn stream_changed(&mut self) {
-        self.asked = None;
-        self.telling = false;
+        self.round_trip = None;
+        self.recording_resolutions = false;
     }
 
     /// Returns whether no recovery from a stall is in progress.
     pub(super) fn is_over(&self) -> bool {
-        self.asked.is_none() && !self.telling
+        self.round_trip.is_none() && !self.recording_resolutions
     }
 }
 
 impl LinkCore {
     pub(super) fn detect_stall(&mut self, state: &State, now: MonoMs) {
-        self.stall.telling &= self.has_unrecorded_resolutions(state);
+        self.stall.recording_resolutions &= self.has_unrecorded_resolutions(state);
         let stood_ms = now.saturating_sub(std::mem::replace(&mut self.stall.awake_at, now));
         if stood_ms < STALL_MS || self.stream.is_none() {
             return;
@@ -46,24 +46,24 @@ impl LinkCore {
             "this replica was stalled; catching up with LND's events before proposing more HTLCs or link reports"
         );
         let number = self.fresh_id();
-        self.stall.asked = Some(number);
+        self.stall.round_trip = Some(number);
         self.outputs.push_back(LinkOutput::Hear { number });
     }
 
     /// Restarts a round trip to LND that failed repeatedly. Retries continue for as long as the stream is open.
     pub(crate) fn not_heard(&mut self, number: u64) {
-        if self.stall.asked == Some(number) {
+        if self.stall.round_trip == Some(number) {
             let number = self.fresh_id();
-            self.stall.asked = Some(number);
+            self.stall.round_trip = Some(number);
             self.outputs.push_back(LinkOutput::Hear { number });
         }
     }
 
     /// Completes the round trip to LND. The caller must first pass all earlier LND events to the core.
     pub(crate) fn heard(&mut self, number: u64, state: &State, now: MonoMs) {
-        if self.stall.asked == Some(number) {
-            self.stall.asked = None;
-            self.stall.telling = true;
+        if self.stall.round_trip == Some(number) {
+            self.stall.round_trip = None;
+            self.stall.recording_resolutions = true;
         }
         self.pump(state, now);
     }

@@ -34,27 +34,26 @@ pub(super) struct StreamState {
     /// The session, once this replica has applied its entry.
     pub(super) up: Option<ActiveSession>,
     pub(super) link_up_retry_at: MonoMs,
-    /// HTLCs that were delivered on this stream, may be ours, and have no response yet.
+    /// HTLCs that LND delivered on this stream, that may be for the virtual node, and that have no response yet.
     pub(super) offers: BTreeMap<HtlcId, OutstandingHtlc>,
-    /// Delivered HTLCs, both ours and forwards, that may be stale.
+    /// Intercepted HTLCs that LND has not yet confirmed as pending. They may be replays of resolved HTLCs.
     pub(super) unverified: UnverifiedHtlcs,
     /// Replayed forwards that are already resolved in LND and have no response yet.
     pub(super) stale_forwards: StaleForwards,
     pub(super) numbers: NewHtlcTracker,
-    /// The number of the lookup that has not returned any result yet.
+    /// The id of the LND query for unverified HTLCs that has not returned any result yet.
     pub(super) lookup: Option<u64>,
-    /// The number of the lookup whose `ListChannels` call is in flight. That call can take minutes.
+    /// The id of the LND query whose `ListChannels` call is in flight. That call can take minutes.
     pub(super) listing: Option<u64>,
     /// Whether a `ListChannels` call is due, because this stream has had none yet or the last one failed.
     pub(super) list_due: bool,
-    /// Earliest time for the next `ListChannels` call that no HTLC is waiting for.
+    /// Earliest time for the next background `ListChannels` call. A call that verifies an HTLC is not delayed.
     pub(super) list_retry_at: MonoMs,
     /// HTLCs that were settled or failed on this stream and are not final yet.
     pub(super) answered: BTreeSet<HtlcId>,
     /// For each pending HTLC that LND has not delivered, the number of consecutive channel lists that contained it.
     pub(super) missed: BTreeMap<HtlcId, u32>,
-    /// HTLCs to offer, oldest first. May contain HTLCs that are no longer outstanding or no longer in the `Queued`
-    /// stage.
+    /// HTLCs to propose to the Raft log, oldest first. Entries that are no longer in the `Queued` stage are skipped.
     pub(super) queue: VecDeque<HtlcId>,
 }
 
@@ -74,23 +73,21 @@ pub(super) struct OutstandingHtlc {
     pub(super) request: Arc<HtlcRequest>,
     pub(super) hash: PaymentHash,
     pub(super) on_chain: bool,
-    /// See [`NewHtlcTracker::is_first`].
     pub(super) is_first: bool,
-    /// Whether the HTLC is stale (already resolved in LND). A stale HTLC gets a response but is never offered.
+    /// Whether LND has already resolved the HTLC. It then gets a response, but is never proposed to the Raft log.
     pub(super) is_gone: bool,
     pub(super) since: MonoMs,
     pub(super) stage: OfferStage,
-    /// Whether the HTLC was ever offered from this stream. If so, only a recorded decision may fail it.
+    /// Whether the HTLC was ever proposed to Raft from this stream. If so, only a recorded decision may fail it.
     pub(super) proposed: bool,
     /// The HTLC's entry for the `OfferHtlcs` command.
     pub(super) proposal: Option<Box<HtlcOffer>>,
-    /// Earliest time for the next attempt to offer or look up the HTLC.
+    /// Earliest time for the next attempt to propose the HTLC or to look it up in the archive.
     pub(super) retry_at: MonoMs,
     /// The tracing span from the delivery to the response.
     pub(super) span: Span,
 }
 
-/// The processing stage of an outstanding HTLC.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum OfferStage {
     /// Waiting for the read barrier, the session or a block height.
@@ -141,7 +138,7 @@ impl StreamState {
         self.barrier_retry_at = now.saturating_add(super::RETRY_MS);
     }
 
-    /// Queues an outstanding HTLC to be offered, unless it is already queued.
+    /// Queues an outstanding HTLC for the next `OfferHtlcs` proposal, unless it is already queued.
     pub(super) fn enqueue(&mut self, htlc: HtlcId) {
         if let Some(offer) = self.offers.get_mut(&htlc)
             && offer.stage != OfferStage::Queued

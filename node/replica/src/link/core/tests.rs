@@ -9,7 +9,7 @@ mod verification;
 
 use super::rescue::RescueRemedy;
 use super::{
-    Answer, CoreConfig, HtlcId, HtlcStatus, LinkCore, LinkOutput, LookupResult, MonoMs, ResponseAction,
+    CoreConfig, HtlcId, HtlcResponse, HtlcStatus, LinkCore, LinkOutput, LookupResult, MonoMs, ResponseAction,
     ScreenResult, StreamMode,
 };
 use mux_raft::consensus::{Consensus as _, ProposeError};
@@ -206,7 +206,7 @@ impl CoreFixture {
         rig
     }
 
-    /// Creates a rig with an open stream and an active session.
+    /// Creates a fixture with an open stream and an active session.
     fn up() -> Self {
         let mut rig = Self::new();
         rig.open();
@@ -413,7 +413,7 @@ fn tip(height: u32) -> ChainTip {
     ChainTip { height, hash: [7; 32], synced: true }
 }
 
-fn name(answer: &Answer) -> &'static str {
+fn name(answer: &HtlcResponse) -> &'static str {
     match &answer.action {
         ResponseAction::Resume => "resume",
         ResponseAction::GuardedResume => "guard",

@@ -15,7 +15,7 @@
 //! that is still pending on the same channel. The response therefore waits until the channel has no other pending HTLC.
 
 use super::stream::OfferStage;
-use super::{Answer, HtlcId, LinkCore, LinkOutput, MonoMs, REJECTED_RETRY_MS, ResponseAction};
+use super::{HtlcId, HtlcResponse, LinkCore, LinkOutput, MonoMs, REJECTED_RETRY_MS, ResponseAction};
 use mux_raft::machine::State;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::mutant::{Mutant, planted};
@@ -55,7 +55,6 @@ pub(super) struct UnverifiedHtlc {
     /// The number of the first lookup that included the HTLC. Only results of that lookup or later ones apply to it.
     asked: Option<u64>,
     retry_at: MonoMs,
-    /// Whether the warning was logged.
     is_logged: bool,
     /// The request, if the HTLC is a forward. The requests of our HTLCs are in the stream's `offers`.
     forward: Option<Arc<HtlcRequest>>,
@@ -78,7 +77,6 @@ impl UnverifiedHtlc {
 /// The status of a delivered HTLC, according to LND.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HtlcStatus {
-    /// The HTLC is pending.
     Alive,
     /// The HTLC was resolved with this outcome.
     Ended(FinalOutcome),
@@ -94,7 +92,7 @@ pub(super) enum StaleHtlcAction {
     /// Postpone the response, because other HTLCs may be pending on the channel.
     Wait,
     /// Respond now, which cannot affect another HTLC.
-    Answer,
+    Respond,
     /// Never respond: LND has dropped the HTLC or is about to, so a response would end the stream.
     Forget,
 }
@@ -112,7 +110,6 @@ pub(crate) struct LookupResult {
 }
 
 impl LinkCore {
-    /// Marks a delivered HTLC as unverified.
     pub(super) fn mark_unverified(
         &mut self,
         htlc: HtlcId,
@@ -133,7 +130,7 @@ impl LinkCore {
         stream.unverified.insert(htlc, unverified);
     }
 
-    /// Returns whether the HTLC is unverified, in which case it must not be offered or resumed yet.
+    /// Returns whether LND has yet to confirm that the HTLC is pending. Until then, it must not be proposed or resumed.
     pub(super) fn is_unverified(&self, htlc: HtlcId) -> bool {
         self.stream.as_ref().is_some_and(|stream| stream.unverified.contains_key(&htlc))
     }
@@ -155,7 +152,8 @@ impl LinkCore {
             unverified.asked.get_or_insert(number);
             htlcs.push((*htlc, unverified.hash));
         }
-        // The first list on a stream is the baseline: an HTLC that appears only later is new.
+        // Each stream needs an initial channel list: an HTLC that is missing from it and appears later cannot be a
+        // replay.
         let list_due = with_list && (stream.list_due || is_stale) && now >= stream.list_retry_at;
         if htlcs.is_empty() && !list_due {
             return;
@@ -187,7 +185,7 @@ impl LinkCore {
         }
     }
 
-    /// Treats the HTLC as pending: resumes it if it is a forward, and otherwise lets it be offered.
+    /// Treats the HTLC as pending: resumes it if it is a forward, and otherwise lets it be proposed to the Raft log.
     fn confirm_pending(&mut self, htlc: HtlcId, state: &State, now: MonoMs) {
         let Some(stream) = &mut self.stream else { return };
         match stream.unverified.remove(&htlc) {
@@ -209,7 +207,7 @@ impl LinkCore {
     }
 
     /// Handles the result of a lookup, including a partial or failed one.
-    pub(crate) fn looked_up(&mut self, number: u64, vetted: LookupResult, state: &State, now: MonoMs) {
+    pub(crate) fn looked_up(&mut self, number: u64, lookup_result: LookupResult, state: &State, now: MonoMs) {
         let are_channels_unknown = self.are_channels_unknown(now);
         let Some(stream) = &mut self.stream else { return };
         let (is_awaited, has_list) = (stream.lookup == Some(number), stream.listing == Some(number));
@@ -219,16 +217,17 @@ impl LinkCore {
         if is_awaited {
             stream.lookup = None;
         }
-        if has_list && !vetted.is_partial {
+        if has_list && !lookup_result.is_partial {
             stream.listing = None;
-            stream.list_due |= vetted.pending.is_none();
+            stream.list_due |= lookup_result.pending.is_none();
             stream.list_retry_at = now.saturating_add(REJECTED_RETRY_MS);
         }
-        match vetted.pending {
+        match lookup_result.pending {
             Some(pending) => {
-                // Use this list if the watcher, which has a shorter timeout, has not obtained a recent one.
+                // Take the active channels from this list if the periodic `ListChannels` call, which times out sooner,
+                // is failing.
                 let active = are_channels_unknown.then(|| pending.active.clone());
-                let alive = vetted.found.iter().filter(|(_, found)| *found == HtlcStatus::Alive);
+                let alive = lookup_result.found.iter().filter(|(_, found)| *found == HtlcStatus::Alive);
                 stream.numbers.answered(pending, alive.map(|(htlc, _)| *htlc));
                 if let Some(active) = active {
                     self.set_channels(active, now);
@@ -237,7 +236,7 @@ impl LinkCore {
             None if has_list => stream.numbers.unanswered(),
             None => {}
         }
-        for (htlc, found) in vetted.found {
+        for (htlc, found) in lookup_result.found {
             self.conclude(number, htlc, found, state, now);
         }
         self.fail_stale_forwards(state);
@@ -273,7 +272,7 @@ impl LinkCore {
         let Some(unverified) = stream.unverified.remove(&htlc) else { return };
         tracing::warn!(
             circuit_key = %key, payment_hash = %unverified.hash, ?outcome,
-            "LND replayed an HTLC that is no longer pending; it is not counted or forwarded"
+            "LND replayed an HTLC that is no longer pending; it is neither counted towards a payment nor forwarded"
         );
         if let Some(request) = unverified.forward {
             stream.stale_forwards.insert(htlc, request);
@@ -285,7 +284,7 @@ impl LinkCore {
         }
     }
 
-    /// Decides whether a stale HTLC can get its response now.
+    /// Decides whether to respond now to an HTLC that LND replayed although it is already resolved.
     pub(super) fn stale_action(&self, htlc: HtlcId, request: &HtlcRequest, state: &State) -> StaleHtlcAction {
         let height = state.height_for(&self.config.node).unwrap_or(0);
         let deadline = u32::try_from(request.auto_fail_height).unwrap_or(0);
@@ -293,13 +292,13 @@ impl LinkCore {
         if height.saturating_add(DEADLINE_SLACK_BLOCKS) >= deadline {
             StaleHtlcAction::Forget
         } else if busy == Some(false) || planted(Mutant::BuriesAtOnce) {
-            StaleHtlcAction::Answer
+            StaleHtlcAction::Respond
         } else {
             StaleHtlcAction::Wait
         }
     }
 
-    /// Fails the stale forwards for which a response is now safe, and drops those that must not get one.
+    /// Fails each replayed, already resolved forward once that is safe, or drops it if it must not get a response.
     pub(super) fn fail_stale_forwards(&mut self, state: &State) {
         let stale_forwards = self.stream.iter().flat_map(|stream| &stream.stale_forwards);
         let due: Vec<_> =
@@ -308,9 +307,9 @@ impl LinkCore {
             due.into_iter().filter(|(_, stale_action)| *stale_action != StaleHtlcAction::Wait)
         {
             let request = self.stream.as_mut().and_then(|stream| stream.stale_forwards.remove(&htlc));
-            if let Some(request) = request.filter(|_| stale_action == StaleHtlcAction::Answer) {
+            if let Some(request) = request.filter(|_| stale_action == StaleHtlcAction::Respond) {
                 let (action, at) = (ResponseAction::FailStale, state.applied());
-                let answer = Answer { htlc, request, action, waited_ms: 0, at, span: Span::none() };
+                let answer = HtlcResponse { htlc, request, action, waited_ms: 0, at, span: Span::none() };
                 self.outputs.push_back(LinkOutput::Send(answer));
             }
         }
@@ -347,15 +346,13 @@ impl LinkCore {
         }
     }
 
-    /// Queues the resume of a forward.
     pub(super) fn resume(&mut self, htlc: HtlcId, is_first: bool, request: Arc<HtlcRequest>, state: &State) {
         let (action, at) = (self.resume_action(htlc, is_first), state.applied());
-        let answer = Answer { htlc, request, action, waited_ms: 0, at, span: Span::none() };
+        let answer = HtlcResponse { htlc, request, action, waited_ms: 0, at, span: Span::none() };
         self.outputs.push_back(LinkOutput::Send(answer));
     }
 }
 
-/// The unverified HTLCs of a stream.
 pub(super) type UnverifiedHtlcs = BTreeMap<HtlcId, UnverifiedHtlc>;
-/// The stale forwards of a stream that have no response yet.
+/// Forwarded HTLCs that LND replayed although they are already resolved, and that have no response yet.
 pub(super) type StaleForwards = BTreeMap<HtlcId, Arc<HtlcRequest>>;

@@ -96,13 +96,14 @@ impl ClaimVerifier<'_> {
             circuit_key = %htlc.key, payment_hash = %htlc.hash, %reason,
             "LND reports an HTLC as settled on chain, but the peer may have timed it out: the HTLC does not count as paid without proof from the chain"
         );
-        // An expired HTLC can be undecided only after a restore. Leave it in doubt, because recording an outcome would
-        // reopen an invoice that may be paid.
+        // An expired HTLC has no decision only after a restore from a backup. Report no outcome for it, because that
+        // would reopen an invoice that may be paid.
         htlc.verdict.map(|_| FinalOutcome::Unconfirmed)
     }
 
     async fn prove(&mut self, claim: &OnChainClaim) -> Result<Option<FinalOutcome>, LndError> {
-        // Read the tip after LND's record, so that the recorded spend is at this height or below.
+        // Read the chain tip after LND's resolution record, so that the spend in that record is at this height or
+        // below.
         let tip = self.blocks.client.notifier_height().await?;
         if claim.is_recorded && (tip < claim.htlc.incoming_expiry || planted(Mutant::TrustsOnChainRecord)) {
             return Ok(Some(FinalOutcome::Settled));

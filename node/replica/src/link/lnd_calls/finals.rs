@@ -26,7 +26,6 @@ const SUBSCRIBE_RETRY: Duration = Duration::from_millis(500);
 
 /// New information from LND about an HTLC.
 pub(crate) enum HtlcUpdate {
-    /// An event from LND's HTLC event stream.
     Event(HtlcEvent),
     /// A final resolution from a lookup.
     Final(HtlcId, FinalOutcome),
@@ -140,8 +139,8 @@ impl ResolutionTracker<'_> {
                     Some(resolved) => resolved,
                     None => &*resolved_channels.insert(fetch_resolved(client).await?),
                 };
-                // The record was queried before the closed channels, so query it again below. Otherwise a record that
-                // LND wrote in between would be missed.
+                // LND may have written the resolution between the lookup above and the list of closed channels, so it
+                // is looked up again below.
                 resolved.contains(&id.chan_id) || is_long_expired(htlc.incoming_expiry, height)
             };
             let record = match record {

@@ -32,7 +32,7 @@ pub(crate) async fn look_up(
             ListStatus::No { is_open: false }
         };
         let listed = channels.as_ref().map_or(unlisted, |all| listed(all, htlc, &hash));
-        let said = match listed {
+        let status = match listed {
             ListStatus::Pending => HtlcStatus::Alive,
             ListStatus::Leaving => HtlcStatus::Unclear,
             ListStatus::No { .. } if is_silent => HtlcStatus::Unclear,
@@ -49,7 +49,7 @@ pub(crate) async fn look_up(
                 }
             }
         };
-        found.push((htlc, said));
+        found.push((htlc, status));
     }
     LookupResult { pending: channels.as_deref().map(listing), is_partial: false, found }
 }
@@ -95,19 +95,23 @@ mod tests {
         let forwarded = Htlc { forwarding_channel: 9, ..htlc(4, 4, true, true) };
         let htlcs = vec![htlc(1, 1, true, true), htlc(2, 2, false, true), htlc(3, 3, true, false), forwarded];
         let channels = [Channel { chan_id: 7, active: true, pending_htlcs: htlcs, ..Channel::default() }];
-        let says = |chan_id, htlc_id, hash: u8| {
+        let status_of = |chan_id, htlc_id, hash: u8| {
             listed(&channels, HtlcId { chan_id, htlc_id }, &PaymentHash([hash; 32]))
         };
-        assert_eq!(says(7, 1, 1), ListStatus::Pending);
-        assert_eq!(says(7, 4, 4), ListStatus::Pending);
-        assert_eq!(says(7, 1, 9), ListStatus::Leaving, "a different HTLC has this index");
+        assert_eq!(status_of(7, 1, 1), ListStatus::Pending);
+        assert_eq!(status_of(7, 4, 4), ListStatus::Pending);
+        assert_eq!(status_of(7, 1, 9), ListStatus::Leaving, "a different HTLC has this index");
         assert_eq!(
-            says(7, 2, 2),
+            status_of(7, 2, 2),
             ListStatus::Leaving,
             "the peer has revoked the commitment that contained the HTLC"
         );
-        assert_eq!(says(7, 3, 3), ListStatus::No { is_open: true }, "outgoing HTLCs are numbered separately");
-        assert_eq!(says(8, 1, 1), ListStatus::No { is_open: false });
+        assert_eq!(
+            status_of(7, 3, 3),
+            ListStatus::No { is_open: true },
+            "outgoing HTLCs are numbered separately"
+        );
+        assert_eq!(status_of(8, 1, 1), ListStatus::No { is_open: false });
         let listing = listing(&channels);
         assert_eq!(listing.pending[&7].keys().collect::<Vec<_>>(), [&1, &4]);
         assert_eq!(listing.commitments[&7].incoming, [1, 2, 4]);

@@ -63,7 +63,6 @@ pub(crate) fn warn_cannot_close(alias: &str) {
     );
 }
 
-/// Warns that the macaroon lacks `AddInvoice`.
 pub(crate) fn warn_cannot_store_preimages(alias: &str) {
     tracing::warn!(
         front_node = %alias,

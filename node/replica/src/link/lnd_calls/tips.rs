@@ -19,7 +19,7 @@ const CATCHING_UP_WITHIN: Duration = Duration::from_secs(60);
 /// A node that receives blocks quickly counts as behind once more than this many have arrived since the last `GetInfo`
 /// response, even if that response said it was synced. `GetInfo` may not respond while LND catches up with thousands of
 /// blocks.
-const UNTOLD_BLOCKS_MAX: u32 = 24;
+const BLOCKS_SINCE_INFO_MAX: u32 = 24;
 
 /// Age of the last mainnet block at which an unsynced node counts as behind. At Bitcoin's block rate, such a gap occurs
 /// once in 500,000 years. With a tip that is older still, the cluster could settle HTLCs that have expired.
@@ -29,7 +29,7 @@ const OLD_BLOCK: Duration = Duration::from_secs(4 * 3_600);
 const OLD_TEST_BLOCK: Duration = Duration::from_secs(24 * 3_600);
 
 /// Networks on which blocks are mined on demand.
-const AT_WILL: [&str; 2] = ["regtest", "simnet"];
+const ON_DEMAND_NETWORKS: [&str; 2] = ["regtest", "simnet"];
 
 /// Tracks a node's chain tip and whether it is current. Pure; the caller passes the time since the link started.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub(super) struct TipTracker {
     /// Arrival times of the most recent blocks.
     blocks: VecDeque<Duration>,
     /// Number of blocks since `is_synced` was last updated.
-    untold: u32,
+    blocks_since_info: u32,
 }
 
 impl TipTracker {
@@ -50,9 +50,16 @@ impl TipTracker {
     pub(super) fn new(network: &str) -> Self {
         let old_after = match network {
             "mainnet" => Some(OLD_BLOCK),
-            network => (!AT_WILL.contains(&network)).then_some(OLD_TEST_BLOCK),
+            network => (!ON_DEMAND_NETWORKS.contains(&network)).then_some(OLD_TEST_BLOCK),
         };
-        Self { old_after, tip: None, is_synced: true, is_old: false, blocks: VecDeque::new(), untold: 0 }
+        Self {
+            old_after,
+            tip: None,
+            is_synced: true,
+            is_old: false,
+            blocks: VecDeque::new(),
+            blocks_since_info: 0,
+        }
     }
 
     /// Handles a block notification. The first notification of a subscription is the current tip.
@@ -68,7 +75,7 @@ impl TipTracker {
         // LND prints block hashes in the reverse of their byte order.
         hash.reverse();
         let block_at = Duration::from_secs(u64::try_from(info.best_header_timestamp).unwrap_or(0));
-        (self.is_synced, self.untold) = (info.synced_to_chain, 0);
+        (self.is_synced, self.blocks_since_info) = (info.synced_to_chain, 0);
         let age = unix.saturating_sub(block_at);
         self.is_old = !info.synced_to_chain && self.old_after.is_some_and(|old_after| age > old_after);
         self.seen(info.block_height, hash, now)
@@ -77,15 +84,15 @@ impl TipTracker {
     fn seen(&mut self, height: u32, hash: [u8; 32], now: Duration) -> Option<ChainTip> {
         if self.tip.is_some_and(|tip| tip.height < height) {
             self.blocks.push_back(now);
-            self.untold = self.untold.saturating_add(1);
+            self.blocks_since_info = self.blocks_since_info.saturating_add(1);
         }
         while self.blocks.len() > CATCHING_UP_BLOCKS {
             self.blocks.pop_front();
         }
         let first = self.blocks.front().filter(|_| self.blocks.len() == CATCHING_UP_BLOCKS);
         let fast = first.is_some_and(|first| now.saturating_sub(*first) < CATCHING_UP_WITHIN);
-        let is_behind =
-            (!self.is_synced && (fast || self.is_old)) || (fast && self.untold > UNTOLD_BLOCKS_MAX);
+        let is_behind = (!self.is_synced && (fast || self.is_old))
+            || (fast && self.blocks_since_info > BLOCKS_SINCE_INFO_MAX);
         self.tip = Some(ChainTip { height, hash, synced: !is_behind });
         self.tip
     }

@@ -22,7 +22,6 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
-/// Interval between liveness probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Delay before the next probe after an error.
@@ -53,26 +52,27 @@ const PENDING_CHANNELS_MAX: usize = 10_000;
 /// An update from the watcher about a front node.
 pub(crate) enum NodeUpdate {
     /// The node is connected and serves calls. `is_checked` is whether its identity is already verified.
-    Connected { client: Box<LndClient>, is_checked: bool },
+    Connected {
+        client: Box<LndClient>,
+        is_checked: bool,
+    },
     /// The node passed the preflight checks. `block_at_s` is the timestamp of its last block, in Unix seconds.
-    Checked { block_at_s: u64 },
+    Checked {
+        block_at_s: u64,
+    },
     /// The client switched to a new macaroon, which may permit calls that LND rejected before.
     Admitted,
     /// The node is unreachable or must not be used.
     Lost(LndError),
-    /// The node's current chain tip.
     Tip(ChainTip),
     /// The peer of this channel signed a new commitment.
     Committed(u64, Commitment),
     /// One event subscription reported this channel as pending and then as open.
     Opened(u64),
-    /// A new list of the node's channels.
     Channels {
         /// All ids of the active channels, including aliases.
         active: BTreeSet<u64>,
-        /// The channel counts and inbound liquidity.
         room: InboundLiquidity,
-        /// The total balances.
         sums: ChannelSums,
         /// Whether the node has an announced channel, or no channels at all.
         is_public: bool,

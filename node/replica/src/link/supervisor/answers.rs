@@ -1,6 +1,6 @@
 //! Converts the core's responses to HTLC resolutions for LND. This is the only place where a link derives preimages.
 
-use crate::link::core::{Answer, ResponseAction};
+use crate::link::core::{HtlcResponse, ResponseAction};
 use mux_raft::types::{PaymentHash, PaymentSecret, Preimage};
 use muxd_front_node::guarded_resume;
 use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, Resolution};
@@ -10,10 +10,13 @@ use muxd_lightning::screen::HtlcScreener;
 /// The preimage of a decided HTLC cannot be obtained, because the seed is different or the record is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no valid preimage for a decided HTLC: the seed is different or the invoice record is damaged")]
-pub(super) struct NoPreimage;
+pub(super) struct MissingPreimageError;
 
 /// Builds the resolution. `ResponseAction::Fail` needs slow elliptic-curve operations, so do not build it on an async thread.
-pub(super) fn response(answer: &Answer, screener: &dyn HtlcScreener) -> Result<Resolution, NoPreimage> {
+pub(super) fn response(
+    answer: &HtlcResponse,
+    screener: &dyn HtlcScreener,
+) -> Result<Resolution, MissingPreimageError> {
     let fail = |failure| HtlcAction::Fail(Some(failure));
     let action = match &answer.action {
         ResponseAction::Resume => HtlcAction::Resume(HtlcChanges::default()),
@@ -35,11 +38,11 @@ pub(super) fn preimage(
     secret: &PaymentSecret,
     stored: Option<&Preimage>,
     screener: &dyn HtlcScreener,
-) -> Result<Preimage, NoPreimage> {
+) -> Result<Preimage, MissingPreimageError> {
     let preimage = match stored {
         Some(stored) => Some(screener.callers_preimage(hash, stored)),
         None => screener.preimage(hash, secret),
     };
     // Check the preimage again, because a wrong one makes LND end the stream.
-    preimage.filter(|preimage| preimage.payment_hash() == *hash).ok_or(NoPreimage)
+    preimage.filter(|preimage| preimage.payment_hash() == *hash).ok_or(MissingPreimageError)
 }

@@ -2,7 +2,7 @@
 //! the supervisor as a [`JobResult`].
 
 use super::answers;
-use crate::link::core::{Answer, EndangeredHtlc, HtlcId, LookupResult, ScreenResult};
+use crate::link::core::{EndangeredHtlc, HtlcId, HtlcResponse, LookupResult, ScreenResult};
 use crate::link::lnd_calls::lookup;
 use crate::link::lnd_calls::rescue;
 use crate::link::spans;
@@ -31,7 +31,7 @@ const CATCH_UP_RETRY: Duration = Duration::from_millis(50);
 
 /// Time to wait for `ListChannels` before looking up resolutions without it. A stalled chain backend or a busy database
 /// can block that call for minutes, but rarely blocks resolution lookups.
-const LIST_PATIENCE: Duration = Duration::from_secs(1);
+const LIST_WAIT: Duration = Duration::from_secs(1);
 
 /// Number of consecutive attempts at the round trip to LND after a process stall.
 const HEAR_TRIES: u32 = 10;
@@ -42,29 +42,39 @@ const HEAR_PAUSE: Duration = Duration::from_secs(1);
 /// Time to wait after LND's response, so that the events that LND sent before it reach the supervisor first.
 const HEARD_AFTER: Duration = Duration::from_millis(10);
 
-/// The result of a background job.
 pub(super) enum JobResult {
-    /// A proposal completed or failed.
-    Proposed { id: u64, result: Result<Committed, ProposeError> },
-    /// A stream's read barrier passed or failed.
-    Barrier { stream: u64, passed: bool },
+    Proposed {
+        id: u64,
+        result: Result<Committed, ProposeError>,
+    },
+    Barrier {
+        stream: u64,
+        passed: bool,
+    },
     /// A round trip to LND completed.
-    Heard { number: u64 },
+    Heard {
+        number: u64,
+    },
     /// Every attempt at a round trip to LND failed or timed out.
-    NotHeard { number: u64 },
+    NotHeard {
+        number: u64,
+    },
     /// A lookup of unverified HTLCs returned a result.
-    LookedUp { number: u64, vetted: LookupResult },
+    LookedUp {
+        number: u64,
+        lookup_result: LookupResult,
+    },
     /// The stateless validation of these HTLCs completed.
     Screened(Vec<(u64, HtlcId, ScreenResult)>),
-    /// An attempt to force-close a channel ended.
-    ForceCloseEnded { chan_id: u64 },
+    ForceCloseEnded {
+        chan_id: u64,
+    },
     /// The permission check returned whether the macaroon permits closing channels.
     MayClose(bool),
     /// The catch-up read barrier passed (`true`) or failed.
     CaughtUp(bool),
 }
 
-/// An HTLC to validate.
 pub(super) struct ScreenJob {
     pub(super) number: u64,
     pub(super) htlc: HtlcId,
@@ -104,7 +114,7 @@ impl JobSpawner {
         let consensus = Arc::clone(&self.consensus);
         tokio::spawn(async move {
             if let Ok(Err(error)) = timeout(PROPOSAL_DEADLINE, consensus.propose(command, None)).await {
-                tracing::debug!(%error, "failed to propose a link command");
+                tracing::debug!(%error, "failed to propose a link transfer or a channel verification to Raft");
             }
         });
     }
@@ -161,13 +171,13 @@ impl JobSpawner {
     ) {
         let events = self.events.clone();
         let asking = tokio::spawn(async move {
-            let answer = |vetted| events.send(JobResult::LookedUp { number, vetted });
+            let answer = |lookup_result| events.send(JobResult::LookedUp { number, lookup_result });
             if !with_list {
                 let _ = answer(lookup::look_up(&client, None, &htlcs).await).await;
                 return;
             }
             let mut listing = Box::pin(client.list_channels_patiently());
-            let mut channels = timeout(LIST_PATIENCE, &mut listing).await;
+            let mut channels = timeout(LIST_WAIT, &mut listing).await;
             if channels.is_err() {
                 let ends = lookup::look_up(&client, None, &htlcs).await;
                 let _ = answer(LookupResult { is_partial: true, ..ends }).await;
@@ -198,7 +208,7 @@ impl JobSpawner {
     }
 
     /// Builds a response on a blocking thread, because that is slow, and sends it.
-    pub(super) fn answer(&self, answer: Answer, answers: Answers) {
+    pub(super) fn answer(&self, answer: HtlcResponse, answers: Answers) {
         let (screener, blocking) = (Arc::clone(&self.screener), self.blocking.clone());
         tokio::spawn(async move {
             let worded = blocking.run(Work::Screen, move || answers::response(&answer, &*screener)).await;

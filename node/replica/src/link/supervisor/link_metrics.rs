@@ -1,9 +1,8 @@
-use crate::link::core::Answer;
+use crate::link::core::HtlcResponse;
 use crate::link::lnd_calls::watch::InboundLiquidity;
 use metrics::{counter, gauge, histogram};
 use std::time::Duration;
 
-/// The metrics of one link.
 pub(super) struct LinkMetrics {
     node: String,
     opened: bool,
@@ -12,24 +11,24 @@ pub(super) struct LinkMetrics {
 
 impl LinkMetrics {
     pub(super) fn new(alias: &str) -> Self {
-        let measure = Self { node: alias.to_owned(), opened: false, outstanding: None };
-        measure.stream_up(false, None);
-        measure.room(InboundLiquidity::default());
+        let metrics = Self { node: alias.to_owned(), opened: false, outstanding: None };
+        metrics.stream_up(false, None);
+        metrics.room(InboundLiquidity::default());
         // Create the counters at zero, so that the first event shows as an increase.
         for (name, node) in
             ["mux_htlc_intercepted_total", "mux_lnd_stream_reconnects_total", "mux_htlc_rescue_alarms_total"]
-                .map(|name| (name, measure.node.clone()))
+                .map(|name| (name, metrics.node.clone()))
         {
             counter!(name, "node" => node).increment(0);
         }
-        measure
+        metrics
     }
 
     pub(super) fn intercepted(&self) {
         counter!("mux_htlc_intercepted_total", "node" => self.node.clone()).increment(1);
     }
 
-    pub(super) fn answered(&self, answer: &Answer) {
+    pub(super) fn answered(&self, answer: &HtlcResponse) {
         let (action, reason) = answer.action.labels();
         let node = self.node.clone();
         counter!("mux_htlc_verdicts_total", "node" => node, "action" => action, "reason" => reason)
@@ -48,7 +47,6 @@ impl LinkMetrics {
         }
     }
 
-    /// Records the node's channel counts and inbound liquidity.
     pub(super) fn room(&self, room: InboundLiquidity) {
         for (state, channels) in [("active", room.active), ("inactive", room.inactive)] {
             let gauge = gauge!("mux_front_node_channels", "node" => self.node.clone(), "state" => state);
@@ -80,7 +78,7 @@ impl LinkMetrics {
         counter!("mux_htlc_rescue_alarms_total", "node" => self.node.clone()).increment(1);
     }
 
-    /// Records the number of our HTLCs that await a response on this stream.
+    /// Records the number of HTLCs for the virtual node that await a response on this stream.
     pub(super) fn outstanding(&mut self, held: usize) {
         // This runs on every tick, so skip unchanged values.
         if self.outstanding.replace(held) == Some(held) {

@@ -3,7 +3,7 @@
 use super::Supervisor;
 use super::answers;
 use super::jobs::ScreenJob;
-use crate::link::core::{Answer, LinkOutput, ResponseAction};
+use crate::link::core::{HtlcResponse, LinkOutput, ResponseAction};
 use crate::link::spans;
 
 impl Supervisor {
@@ -27,7 +27,7 @@ impl Supervisor {
                     }
                 }
                 LinkOutput::NotOffered { key, hash, incoming_expiry, is_decided } => {
-                    self.measure.not_offered(self.core.not_offered());
+                    self.metrics.not_offered(self.core.not_offered());
                     let what_happens = if is_decided {
                         "it cannot be settled off chain; a force-close before its expiry is needed to claim it on chain"
                     } else {
@@ -43,7 +43,7 @@ impl Supervisor {
                     screen.push(ScreenJob { number, htlc, request, context, span });
                 }
                 LinkOutput::Alarm { key, hash, incoming_expiry, height, remedy } => {
-                    self.measure.alarm();
+                    self.metrics.alarm();
                     let remedy = remedy.text();
                     tracing::error!(
                         circuit_key = %key, payment_hash = %hash, incoming_expiry, height,
@@ -63,9 +63,9 @@ impl Supervisor {
         }
     }
 
-    fn send(&mut self, answer: Answer) {
+    fn send(&mut self, answer: HtlcResponse) {
         let Some(stream) = &self.stream else { return };
-        self.measure.answered(&answer);
+        self.metrics.answered(&answer);
         if !matches!(answer.action, ResponseAction::Resume) {
             spans::answered(&self.parts.front, &answer);
         }

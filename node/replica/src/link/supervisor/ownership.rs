@@ -19,10 +19,8 @@ pub(super) struct OwnershipPolicy {
     lost_at: Option<MonoMs>,
 }
 
-/// The desired state of the interceptor stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DesiredStreamState {
-    /// Close the stream.
     Closed,
     /// Keep the stream if it is open, but do not open it.
     Keep,

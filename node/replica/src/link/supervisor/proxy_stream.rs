@@ -46,7 +46,7 @@ impl Supervisor {
         } else if self.stream.is_none() {
             self.open_if_due();
         }
-        self.tell_claim(whose);
+        self.send_claim(whose);
         if is_held && whose.may_claim && !whose.is_assigned && !is_draining && self.core.may_claim() {
             self.claim_if_due(whose.owner);
         }
@@ -62,7 +62,7 @@ impl Supervisor {
 
     /// Sends this replica's claim to the proxy, or withdraws it. This requires an up-to-date state, because an outdated
     /// claim would take the stream from the real owner.
-    fn tell_claim(&mut self, LinkAssignment { at, is_assigned, .. }: LinkAssignment) {
+    fn send_claim(&mut self, LinkAssignment { at, is_assigned, .. }: LinkAssignment) {
         let is_current = self.raft.quorum && self.catch_up == CatchUpState::Done;
         let Some(stream) = self.stream.as_mut().filter(|_| is_current) else { return };
         let claim = match (is_assigned, stream.claimed) {
@@ -80,7 +80,7 @@ impl Supervisor {
         let at = self.held_since.map_or_else(Instant::now, |since| since + CLAIM_AFTER);
         if is_gone || Instant::now() >= at {
             tracing::info!(front_node = %self.parts.front.alias, ?owner, "claiming the link: the proxy delivers HTLCs to this replica instead of the link owner");
-            self.tell(LinkCore::claim);
+            self.with_core(LinkCore::claim);
         } else {
             self.wake_at = Some(at);
         }

@@ -46,13 +46,13 @@ impl Supervisor {
         // the leader.
         let may_follow =
             voter && !assigned && level >= CLAIMS && (self.raft.quorum || self.take_over.is_some());
-        // Before the preflight checks pass, this replica cannot handle our HTLCs. Leave the stream to the successor
-        // that the leader assigned, which may have completed them.
+        // Until the preflight checks pass, this replica cannot handle HTLCs for the virtual node. Leave the stream to
+        // the new owner that the leader assigned, which may have completed the checks.
         let follows = assigned_to.is_some_and(|to| Some(to) != owner && !self.gone.contains(&to));
         let may_follow = may_follow && (self.is_checked || !follows);
         self.watch_owner(owner.filter(|_| may_follow));
         if self.take_over.is_some() && self.core.may_claim() {
-            self.tell(LinkCore::claim);
+            self.with_core(LinkCore::claim);
         }
         // Without a quorum, no successor can start a takeover. Releasing the stream would leave LND without an
         // interceptor until the quorum returns.
@@ -116,15 +116,16 @@ impl Supervisor {
         if self.is_awaited_by(Some(successor)) {
             return Duration::ZERO;
         }
-        let says = self.raft.members.get(&successor).is_some_and(|member| member.reached.is_some());
-        // Without a session in the Raft log, the successor does not know which replica to notify.
-        if says && self.core.session().is_some() { KEEP_FOR } else { LET_GO_AFTER }
+        let announces_attempts =
+            self.raft.members.get(&successor).is_some_and(|member| member.reached.is_some());
+        // The new owner finds this replica through its session in the Raft log. Without one, no notification will come.
+        if announces_attempts && self.core.session().is_some() { KEEP_FOR } else { LET_GO_AFTER }
     }
 
     /// Asks the previous owner to release the stream, after LND refused this replica because the slot is occupied.
     pub(super) fn await_stream(&mut self) {
-        let told = self.awaits_since.is_some_and(|since| since.elapsed() < AWAIT_AGAIN);
-        if self.assigned_since.is_none() || told {
+        let notified_recently = self.awaits_since.is_some_and(|since| since.elapsed() < AWAIT_AGAIN);
+        if self.assigned_since.is_none() || notified_recently {
             return;
         }
         let node = self.parts.front.node;
@@ -141,7 +142,7 @@ impl Supervisor {
             self.wake_at = Some(self.open_at);
             return;
         }
-        self.measure.opening();
+        self.metrics.opening();
         if !client.is_shared() {
             self.empty_since.get_or_insert_with(Instant::now);
         }

@@ -8,7 +8,7 @@ impl Supervisor {
             match item {
                 StreamItem::Held => self.stream_held(),
                 StreamItem::Request(request) => {
-                    self.measure.intercepted();
+                    self.metrics.intercepted();
                     self.intercepted(request);
                 }
                 StreamItem::Ended(error) => self.stream_ended(&error),
@@ -23,7 +23,7 @@ impl Supervisor {
         let ours = self.parts.screener.may_be_ours(request.outgoing_requested_chan_id);
         match &mut self.stream {
             Some(stream) if !stream.held || (ours && !self.is_checked) => stream.set_aside(request),
-            _ => self.tell(|core, state, now| core.intercepted(request, state, now)),
+            _ => self.with_core(|core, state, now| core.intercepted(request, state, now)),
         }
     }
 
@@ -32,14 +32,14 @@ impl Supervisor {
         stream.held = true;
         self.held_since = Some(Instant::now());
         let empty_for = self.empty_since.take().map(|since| since.elapsed());
-        self.measure.stream_up(true, empty_for);
+        self.metrics.stream_up(true, empty_for);
         let in_place_of = self.take_over.as_ref().map(|take_over| take_over.owner);
         tracing::info!(
             front_node = %self.parts.front.alias, degraded = !self.raft.quorum, ?in_place_of,
             empty_ms = empty_for.map(|empty_for| empty_for.as_secs_f64() * 1e3), "acquired the interceptor stream"
         );
         self.parts.status.write().last_error = None;
-        self.told.forget();
+        self.logged_errors.forget();
         self.begin();
     }
 
@@ -50,13 +50,13 @@ impl Supervisor {
         let early = stream.take_early();
         let how = match (self.raft.quorum, self.assigned_since, &self.take_over) {
             _ if !self.is_checked => StreamMode::Unchecked,
-            // This also applies during a leader election. The claim is proposed afterwards.
+            // A takeover needs no leader: this replica proposes its claim on the link once a leader is elected.
             (_, None, Some(_)) => StreamMode::Takeover,
             (false, _, _) => StreamMode::Degraded,
             (true, _, _) => StreamMode::Assigned,
         };
         let id = RequestId(rand::random());
-        self.tell(|core, state, now| core.stream_opened(id, how, state, now));
+        self.with_core(|core, state, now| core.stream_opened(id, how, state, now));
         if self.is_checked {
             self.follow_resolutions();
         }
@@ -88,8 +88,8 @@ impl Supervisor {
             self.reaches(false);
         }
         let text = error.to_string();
-        let news = self.told.is_news(&text);
-        if news || held_for.is_some() {
+        let is_new_error = self.logged_errors.is_news(&text);
+        if is_new_error || held_for.is_some() {
             tracing::warn!(front_node = %self.parts.front.alias, %error, "interceptor stream ended");
         }
         self.parts.status.write().last_error = Some(text);
@@ -110,7 +110,7 @@ impl Supervisor {
             }
             self.await_stream();
             let since = self.assigned_since.map_or(Duration::MAX, |since| since.elapsed());
-            return now + knock(since, jitter(self.parts.config.timing.slot_retry));
+            return now + slot_retry_delay(since, jitter(self.parts.config.timing.slot_retry));
         }
         if held_for.is_some_and(|held_for| held_for >= STREAM_GOOD_AFTER) {
             self.backoff.reset();
@@ -129,8 +129,8 @@ impl Supervisor {
         self.successor = None;
         if stream.held {
             self.empty_since = (!self.is_shared()).then(Instant::now);
-            self.measure.stream_up(false, None);
-            self.tell(LinkCore::stream_closed);
+            self.metrics.stream_up(false, None);
+            self.with_core(LinkCore::stream_closed);
         }
     }
 }

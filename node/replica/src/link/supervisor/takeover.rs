@@ -15,21 +15,21 @@ use std::time::Duration;
 /// exits.
 const TRIES_MS: [u64; 7] = [0, 2, 5, 10, 20, 40, 80];
 
-/// Interval between attempts after those in `TRIES_MS`.
+/// Interval between attempts to open the stream after those in [`TRIES_MS`] have failed.
 const LATER: Duration = Duration::from_millis(250);
 
 /// Delay between the first attempts of consecutive standbys. The previous standby usually has the stream by then.
 const NEXT_STANDBY: Duration = Duration::from_millis(20);
 
 /// Initial interval between a new owner's attempts to open the stream while the previous owner is still running.
-const KNOCK: Duration = Duration::from_millis(2);
+const FAST_RETRY: Duration = Duration::from_millis(2);
 
-/// Time for which the initial interval applies. The owner has usually released the stream by then.
-const KNOCK_FOR: Duration = Duration::from_millis(60);
+/// Time for which a new owner retries every [`FAST_RETRY`]. The previous owner has usually released the stream by then.
+const FAST_RETRY_FOR: Duration = Duration::from_millis(60);
 
 /// Interval between the successor's further attempts, until `KEEP_FOR` elapses. The owner may release the stream at any
 /// moment, and the slot then stays empty until the next attempt.
-const KNOCK_ON: Duration = Duration::from_millis(25);
+const SLOW_RETRY: Duration = Duration::from_millis(25);
 
 /// Maximum time that a former owner keeps its stream while it waits for the successor's first attempt. By then, the
 /// leader has replaced a successor that cannot reach LND.
@@ -49,7 +49,6 @@ pub(super) const AWAITED_FOR: Duration = Duration::from_millis(500);
 /// The schedule of attempts to take over from one crashed owner.
 #[derive(Debug)]
 pub(super) struct TakeoverSchedule {
-    /// The crashed owner.
     pub(super) owner: ReplicaId,
     began: Duration,
     tries: usize,
@@ -74,7 +73,6 @@ impl TakeoverSchedule {
         self.began.saturating_add(after)
     }
 
-    /// Records a failed attempt.
     pub(super) fn tried(&mut self) {
         self.tries = self.tries.saturating_add(1);
     }
@@ -82,11 +80,11 @@ impl TakeoverSchedule {
 
 /// Returns the delay before an assigned successor retries an occupied slot. `since` is the time since the assignment,
 /// and `retry` is the long-term interval.
-pub(super) fn knock(since: Duration, retry: Duration) -> Duration {
-    if since < KNOCK_FOR {
-        KNOCK
+pub(super) fn slot_retry_delay(since: Duration, retry: Duration) -> Duration {
+    if since < FAST_RETRY_FOR {
+        FAST_RETRY
     } else if since < KEEP_FOR {
-        KNOCK_ON.min(retry)
+        SLOW_RETRY.min(retry)
     } else {
         retry
     }
@@ -149,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_successor_tries_often_while_the_owner_may_let_go_at_any_moment() {
-        let pause = |since| knock(ms(since), ms(150)).as_millis();
+        let pause = |since| slot_retry_delay(ms(since), ms(150)).as_millis();
         assert_eq!([0, 59, 60, 3_999, 4_000].map(pause), [2, 2, 25, 25, 150]);
     }
 

@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status};
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 type Stream<T> = BoxStream<'static, Result<T, Status>>;
 
 #[derive(Clone, Copy)]
@@ -26,11 +26,11 @@ pub(super) fn routes() -> Routes {
         .add_service(InvoicesServer::new(StubServices))
 }
 
-fn answer<T>(message: T) -> Answer<T> {
+fn answer<T>(message: T) -> RpcResult<T> {
     Ok(Response::new(message))
 }
 
-fn several<T: Send + 'static>(messages: Vec<Result<T, Status>>) -> Answer<Stream<T>> {
+fn several<T: Send + 'static>(messages: Vec<Result<T, Status>>) -> RpcResult<Stream<T>> {
     answer(stream::iter(messages).boxed())
 }
 
@@ -56,7 +56,7 @@ fn invoice(memo: &str) -> Invoice {
 
 #[tonic::async_trait]
 impl Lightning for StubServices {
-    async fn get_info(&self, request: Request<GetInfoRequest>) -> Answer<GetInfoResponse> {
+    async fn get_info(&self, request: Request<GetInfoRequest>) -> RpcResult<GetInfoResponse> {
         let mut seen: Vec<String> = ["macaroon", "other", "idempotency-key"]
             .iter()
             .filter_map(|name| Some(format!("{name}={}", request.metadata().get(*name)?.to_str().ok()?)))
@@ -78,12 +78,15 @@ impl Lightning for StubServices {
         })
     }
 
-    async fn channel_balance(&self, _: Request<ChannelBalanceRequest>) -> Answer<ChannelBalanceResponse> {
+    async fn channel_balance(&self, _: Request<ChannelBalanceRequest>) -> RpcResult<ChannelBalanceResponse> {
         let local_balance = Some(Amount { sat: 1, msat: u64::MAX });
         answer(ChannelBalanceResponse { local_balance, ..ChannelBalanceResponse::default() })
     }
 
-    async fn wallet_balance(&self, request: Request<WalletBalanceRequest>) -> Answer<WalletBalanceResponse> {
+    async fn wallet_balance(
+        &self,
+        request: Request<WalletBalanceRequest>,
+    ) -> RpcResult<WalletBalanceResponse> {
         let request = request.into_inner();
         answer(WalletBalanceResponse {
             confirmed_balance: request.min_confs.into(),
@@ -92,7 +95,7 @@ impl Lightning for StubServices {
         })
     }
 
-    async fn add_invoice(&self, request: Request<Invoice>) -> Answer<AddInvoiceResponse> {
+    async fn add_invoice(&self, request: Request<Invoice>) -> RpcResult<AddInvoiceResponse> {
         let asked = request.into_inner();
         if let Some(code) = asked.memo.strip_prefix("fail ").and_then(|code| code.parse().ok()) {
             return Err(Status::new(Code::from_i32(code), format!("told to {}", asked.memo)));
@@ -115,7 +118,7 @@ impl Lightning for StubServices {
         })
     }
 
-    async fn list_invoices(&self, request: Request<ListInvoiceRequest>) -> Answer<ListInvoiceResponse> {
+    async fn list_invoices(&self, request: Request<ListInvoiceRequest>) -> RpcResult<ListInvoiceResponse> {
         let asked = request.into_inner();
         answer(ListInvoiceResponse {
             invoices: vec![invoice(&format!("{} {}", asked.pending_only, asked.reversed))],
@@ -124,7 +127,7 @@ impl Lightning for StubServices {
         })
     }
 
-    async fn lookup_invoice(&self, request: Request<PaymentHash>) -> Answer<Invoice> {
+    async fn lookup_invoice(&self, request: Request<PaymentHash>) -> RpcResult<Invoice> {
         let asked = request.into_inner();
         #[allow(deprecated)]
         let memo = asked.r_hash_str;
@@ -136,7 +139,7 @@ impl Lightning for StubServices {
 
     type SubscribeInvoicesStream = Stream<Invoice>;
 
-    async fn subscribe_invoices(&self, request: Request<InvoiceSubscription>) -> Answer<Stream<Invoice>> {
+    async fn subscribe_invoices(&self, request: Request<InvoiceSubscription>) -> RpcResult<Stream<Invoice>> {
         let asked = request.into_inner();
         if asked.add_index == 9 {
             return Err(Status::unavailable("not at once"));
@@ -154,15 +157,15 @@ impl Lightning for StubServices {
     async fn delete_canceled_invoice(
         &self,
         request: Request<DelCanceledInvoiceReq>,
-    ) -> Answer<DelCanceledInvoiceResp> {
+    ) -> RpcResult<DelCanceledInvoiceResp> {
         answer(DelCanceledInvoiceResp { status: request.into_inner().invoice_hash })
     }
 
-    async fn decode_pay_req(&self, request: Request<PayReqString>) -> Answer<PayReq> {
+    async fn decode_pay_req(&self, request: Request<PayReqString>) -> RpcResult<PayReq> {
         answer(PayReq { description: request.into_inner().pay_req, ..PayReq::default() })
     }
 
-    async fn bake_macaroon(&self, request: Request<BakeMacaroonRequest>) -> Answer<BakeMacaroonResponse> {
+    async fn bake_macaroon(&self, request: Request<BakeMacaroonRequest>) -> RpcResult<BakeMacaroonResponse> {
         let asked = request.into_inner();
         answer(BakeMacaroonResponse {
             macaroon: format!("{} {}", asked.permissions.len(), asked.root_key_id),
@@ -172,18 +175,21 @@ impl Lightning for StubServices {
     async fn list_macaroon_i_ds(
         &self,
         _: Request<ListMacaroonIDsRequest>,
-    ) -> Answer<ListMacaroonIDsResponse> {
+    ) -> RpcResult<ListMacaroonIDsResponse> {
         answer(ListMacaroonIDsResponse { root_key_ids: vec![0, 1] })
     }
 
     async fn delete_macaroon_id(
         &self,
         request: Request<DeleteMacaroonIdRequest>,
-    ) -> Answer<DeleteMacaroonIdResponse> {
+    ) -> RpcResult<DeleteMacaroonIdResponse> {
         answer(DeleteMacaroonIdResponse { deleted: request.into_inner().root_key_id == 16 })
     }
 
-    async fn list_permissions(&self, _: Request<ListPermissionsRequest>) -> Answer<ListPermissionsResponse> {
+    async fn list_permissions(
+        &self,
+        _: Request<ListPermissionsRequest>,
+    ) -> RpcResult<ListPermissionsResponse> {
         let read = MacaroonPermission { entity: "info".into(), action: "read".into() };
         let list = |permissions| MacaroonPermissionList { permissions };
         let all = [("/b".to_owned(), list(vec![read])), ("/a".to_owned(), list(vec![]))];
@@ -193,7 +199,7 @@ impl Lightning for StubServices {
     async fn check_macaroon_permissions(
         &self,
         request: Request<CheckMacPermRequest>,
-    ) -> Answer<CheckMacPermResponse> {
+    ) -> RpcResult<CheckMacPermResponse> {
         answer(CheckMacPermResponse { valid: request.into_inner().full_method == "x" })
     }
 }
@@ -205,12 +211,12 @@ impl State for StubServices {
     async fn subscribe_state(
         &self,
         _: Request<SubscribeStateRequest>,
-    ) -> Answer<Stream<SubscribeStateResponse>> {
+    ) -> RpcResult<Stream<SubscribeStateResponse>> {
         let states = [WalletState::RpcActive as i32, 77];
         several(states.map(|state| Ok(SubscribeStateResponse { state })).into())
     }
 
-    async fn get_state(&self, _: Request<GetStateRequest>) -> Answer<GetStateResponse> {
+    async fn get_state(&self, _: Request<GetStateRequest>) -> RpcResult<GetStateResponse> {
         answer(GetStateResponse { state: WalletState::ServerActive as i32 })
     }
 }
@@ -222,26 +228,29 @@ impl Invoices for StubServices {
     async fn subscribe_single_invoice(
         &self,
         request: Request<SubscribeSingleInvoiceRequest>,
-    ) -> Answer<Stream<Invoice>> {
+    ) -> RpcResult<Stream<Invoice>> {
         several(vec![Ok(Invoice { r_hash: request.into_inner().r_hash, ..Invoice::default() })])
     }
 
-    async fn cancel_invoice(&self, request: Request<CancelInvoiceMsg>) -> Answer<CancelInvoiceResp> {
+    async fn cancel_invoice(&self, request: Request<CancelInvoiceMsg>) -> RpcResult<CancelInvoiceResp> {
         Err(Status::failed_precondition(hex::encode(request.into_inner().payment_hash)))
     }
 
-    async fn add_hold_invoice(&self, request: Request<AddHoldInvoiceRequest>) -> Answer<AddHoldInvoiceResp> {
+    async fn add_hold_invoice(
+        &self,
+        request: Request<AddHoldInvoiceRequest>,
+    ) -> RpcResult<AddHoldInvoiceResp> {
         answer(AddHoldInvoiceResp {
             payment_addr: request.into_inner().hash,
             ..AddHoldInvoiceResp::default()
         })
     }
 
-    async fn settle_invoice(&self, _: Request<SettleInvoiceMsg>) -> Answer<SettleInvoiceResp> {
+    async fn settle_invoice(&self, _: Request<SettleInvoiceMsg>) -> RpcResult<SettleInvoiceResp> {
         answer(SettleInvoiceResp {})
     }
 
-    async fn lookup_invoice_v2(&self, request: Request<LookupInvoiceMsg>) -> Answer<Invoice> {
+    async fn lookup_invoice_v2(&self, request: Request<LookupInvoiceMsg>) -> RpcResult<Invoice> {
         let asked = request.into_inner();
         let modifier = asked.lookup_modifier().as_str_name();
         let (name, r_hash, payment_addr) = match asked.invoice_ref {

@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 use tokio_stream::StreamExt as _;
 
 /// A certificate and its key, in PEM.
-type Pair = (String, String);
+type CertAndKey = (String, String);
 
 struct ReloadFixture {
     dir: TempDir,
@@ -28,7 +28,7 @@ struct ReloadFixture {
     metrics: PrometheusHandle,
 }
 
-fn pair() -> Pair {
+fn pair() -> CertAndKey {
     let key = rcgen::KeyPair::generate().unwrap();
     let cert = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).unwrap().self_signed(&key);
     (cert.unwrap().pem(), key.serialize_pem())
@@ -36,7 +36,7 @@ fn pair() -> Pair {
 
 impl ReloadFixture {
     /// Writes the API's certificate and key, and an LND certificate and macaroon, to a temporary directory.
-    fn new((cert, key): &Pair) -> Self {
+    fn new((cert, key): &CertAndKey) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         for (name, content) in
@@ -90,7 +90,7 @@ impl ReloadFixture {
     }
 
     /// Returns whether the server presents this certificate to a new connection.
-    async fn shows(&self, (cert, _): &Pair) -> bool {
+    async fn shows(&self, (cert, _): &CertAndKey) -> bool {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let patience = Duration::from_secs(20);

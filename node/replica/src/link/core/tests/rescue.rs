@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Creates a rig with a non-dust HTLC that got its SETTLE response, but whose peer does not sign the settlement.
+/// Creates a fixture with a non-dust HTLC that got its SETTLE response, but whose peer does not sign the settlement.
 fn stranded() -> CoreFixture {
     let mut rig = CoreFixture::up();
     rig.offer(with_an_output());
@@ -51,7 +51,7 @@ fn without_the_permission_an_operator_is_told_to_close_the_channel() {
     assert_eq!(rig.closed_channels, [CHANNEL]);
 }
 
-/// The rig is configured with a margin of 4 blocks, which is too small.
+/// The fixture is configured with a margin of 4 blocks, which is too small.
 #[test]
 fn a_channel_is_closed_before_lnd_can_fail_a_replay() {
     let mut rig = stranded();

@@ -44,7 +44,6 @@ impl BlockReader<'_> {
     }
 }
 
-/// The progress of the block scan for one channel.
 pub(super) struct ChannelScan {
     spends: CommitmentSpends,
     first: BlockHeight,
