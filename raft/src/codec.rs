@@ -5,7 +5,7 @@
 //! start and on every receipt. Entries carry no leader id: there is one leader per term (textbook Raft,
 //! `leader_id_std`), so the term identifies the leader.
 //!
-//! * `command`: a command as openraft carries it, encoded once and decoded when it is applied.
+//! * `command`: the command in a log entry, which stays encoded until it is applied.
 //! * `entry`: Raft log entries.
 //! * `marks`: votes and log ids.
 //! * `wire`: protobuf messages.

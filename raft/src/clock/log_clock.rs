@@ -26,7 +26,7 @@ pub struct LogClock {
     anchored_at: Duration,
     rate_ppm: i64,
     last_stamp_ms: LogTimeMs,
-    judged: bool,
+    compared: bool,
 }
 
 /// How this replica's wall clock compares with the wall clocks of all voters.
@@ -61,7 +61,7 @@ impl LogClock {
             anchored_at: now,
             rate_ppm: 0,
             last_stamp_ms: last_log_time_ms,
-            judged: false,
+            compared: false,
         }
     }
 
@@ -92,7 +92,7 @@ impl LogClock {
     pub fn stamp(&mut self, now: Duration, own_wall_ms: u64) -> Option<LogTimeMs> {
         let time_ms = self.at(now);
         let near = own_wall_ms.abs_diff(time_ms) <= STEP_MS;
-        if !near && (!self.judged || time_ms < PLAUSIBLE_MS) {
+        if !near && (!self.compared || time_ms < PLAUSIBLE_MS) {
             return None;
         }
         self.last_stamp_ms = time_ms;
@@ -126,7 +126,7 @@ impl LogClock {
         };
         self.anchor(log_ms.saturating_add(stepped_ms.unwrap_or(0)), now);
         self.rate_ppm = rate_ppm;
-        self.judged = true;
+        self.compared = true;
         let differ = others
             .iter()
             .filter(|(_, wall)| wall.is_some_and(|wall| !agree(wall, own_wall_ms)))

@@ -20,20 +20,15 @@ impl LoggedCommand {
         Ok(Self { bytes: bytes.into(), decoded: Some(Arc::new(envelope)) })
     }
 
-    /// Wraps a command that is already encoded.
     pub(crate) fn from_bytes(bytes: Bytes) -> Self {
         Self { bytes, decoded: None }
     }
 
-    /// Returns the encoded command.
     pub(crate) fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// Decodes the command.
-    ///
-    /// # Errors
-    /// Fails if the format is newer than this version supports or the bytes are not a valid command.
+    /// Decodes the command. Fails if the bytes are invalid or have a newer format than this version supports.
     pub(crate) fn decode(&self) -> Result<Arc<Envelope>, CodecError> {
         if let Some(envelope) = &self.decoded {
             return Ok(Arc::clone(envelope));

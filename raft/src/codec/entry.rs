@@ -5,7 +5,6 @@ use openraft::{BasicNode, EntryPayload, Membership};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The version of the entry layout.
 const VERSION: u8 = 1;
 /// The header size in bytes: version, kind, term and index.
 const HEADER_BYTES: usize = 1 + 1 + 8 + 8;

@@ -13,7 +13,6 @@ pub(crate) fn encode_log_id(id: Option<LogId>) -> Vec<u8> {
     bytes
 }
 
-/// Decodes a log id written by [`encode_log_id`].
 pub(crate) fn decode_log_id(bytes: &[u8]) -> Result<Option<LogId>, CodecError> {
     let content = open(bytes)?;
     if content.is_empty() {
@@ -34,7 +33,6 @@ pub(crate) fn encode_vote(vote: &Vote) -> Vec<u8> {
     bytes
 }
 
-/// Decodes a vote written by [`encode_vote`].
 pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote, CodecError> {
     let content = open(bytes)?;
     let truncated = CodecError::Truncated(bytes.len());
@@ -55,7 +53,6 @@ pub(crate) fn encode_index(index: Option<LogIndex>) -> Vec<u8> {
     bytes
 }
 
-/// Decodes a log index written by [`encode_index`].
 pub(crate) fn decode_index(bytes: &[u8]) -> Result<Option<LogIndex>, CodecError> {
     match open(bytes)? {
         [] => Ok(None),

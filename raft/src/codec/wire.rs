@@ -40,8 +40,7 @@ pub(crate) fn append_to_pb(
     })
 }
 
-/// Decodes an append request, and checks that its entries are consecutive and follow `prev_log_id`, regardless of the
-/// sender.
+/// Decodes an append request, and checks that its entries are consecutive and follow `prev_log_id`.
 pub(crate) fn append_from_pb(
     message: pb::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig>, CodecError> {

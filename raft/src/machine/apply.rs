@@ -14,7 +14,7 @@ use super::archive_reads::LoadedRecords;
 use super::command::{COMMAND_FORMAT, Command, Envelope, FINALS_PER_ENTRY_MAX, OFFERS_PER_ENTRY_MAX};
 use super::level;
 use super::model::{Event, GAP_GRACE_MS, GAP_MS, Settings};
-use super::reply::{Alarm, Applied, Rejection, Reply};
+use super::reply::{Alarm, Applied, Reply, invalid};
 use super::state::{LogPosition, State};
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
@@ -59,7 +59,7 @@ pub enum FatalApply {
     Archive(#[from] ArchiveUnreadable),
 }
 
-/// The side effects collected while one entry is applied.
+/// The side effects collected while one Raft log entry is applied.
 #[derive(Debug, Default)]
 pub(super) struct ApplyEffects {
     pub(super) nodes: BTreeSet<NodePubkey>,
@@ -73,7 +73,7 @@ pub(super) struct ApplyEffects {
 }
 
 /// The HTLC sets whose settlement preconditions must be checked again after a command.
-enum GateScope {
+enum SetsToRecheck {
     None,
     Node(NodePubkey),
     All,
@@ -184,13 +184,13 @@ impl State {
             Command::LinkDown { node, session } => self.link_down(step, *node, *session),
             Command::OfferHtlcs { node, session, offers } => {
                 if offers.len() > OFFERS_PER_ENTRY_MAX {
-                    return too_many(OFFERS_PER_ENTRY_MAX);
+                    return invalid(format!("more than {OFFERS_PER_ENTRY_MAX} in one entry"));
                 }
                 self.offer_htlcs(step, *node, *session, offers)
             }
             Command::HtlcFinals { node, finals } => {
                 if finals.len() > FINALS_PER_ENTRY_MAX {
-                    return too_many(FINALS_PER_ENTRY_MAX);
+                    return invalid(format!("more than {FINALS_PER_ENTRY_MAX} in one entry"));
                 }
                 self.htlc_finals(step, *node, finals)
             }
@@ -238,11 +238,11 @@ impl State {
 
     fn try_gates(&mut self, step: &mut ApplyEffects, command: &Command) {
         let scope = match command {
-            Command::Tick | Command::Configure(_) => GateScope::All,
+            Command::Tick | Command::Configure(_) => SetsToRecheck::All,
             Command::LinkUp { node, .. }
             | Command::ClaimLink { node, .. }
             | Command::LinkReport { node, .. }
-            | Command::HtlcFinals { node, .. } => GateScope::Node(*node),
+            | Command::HtlcFinals { node, .. } => SetsToRecheck::Node(*node),
             // `OfferHtlcs` and `SettleInvoice` check the settlement preconditions themselves, because their replies
             // report the result.
             Command::OfferHtlcs { .. }
@@ -272,18 +272,18 @@ impl State {
             | Command::NoteDeliveries { .. }
             | Command::SetSettledAtDecision { .. }
             | Command::VerifyChannels { .. }
-            | Command::RemoveDeadLetter { .. } => GateScope::None,
+            | Command::RemoveDeadLetter { .. } => SetsToRecheck::None,
         };
         match scope {
-            GateScope::None => {}
-            GateScope::Node(node) => self.decide_pending(step, Some(node)),
-            GateScope::All => self.decide_pending(step, None),
+            SetsToRecheck::None => {}
+            SetsToRecheck::Node(node) => self.decide_pending(step, Some(node)),
+            SetsToRecheck::All => self.decide_pending(step, None),
         }
     }
 
     fn configure(&mut self, settings: &Settings) -> Reply {
         if let Some(why) = unusable(settings) {
-            return Reply::Rejected(Rejection::Invalid(why.to_owned()));
+            return invalid(why);
         }
         self.pin_deadlines();
         settings.clone_into(&mut self.core.settings);
@@ -321,8 +321,4 @@ fn unusable(settings: &Settings) -> Option<&'static str> {
         return Some("timeouts must be greater than 0");
     }
     None
-}
-
-fn too_many(most: usize) -> Reply {
-    Reply::Rejected(Rejection::Invalid(format!("more than {most} in one entry")))
 }

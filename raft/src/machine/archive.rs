@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::fmt;
 
-/// The archive's "tip": the range of its records, with the rolling hash at each end.
+/// The range of record numbers in the archive, with the rolling hash before the first and after the last record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveTip {
     /// The number of the first record that has not been pruned.

@@ -12,7 +12,7 @@ use super::archive::{ArchiveLookup, ArchiveRecord, ArchiveUnreadable, ArchivedIn
 use super::command::Command;
 use super::index::TOMBSTONE_SLACK_MS;
 use super::model::InvoiceState;
-use super::reply::{Rejection, Reply};
+use super::reply::{Reply, invalid};
 use super::state::State;
 use crate::types::LogTimeMs;
 
@@ -22,7 +22,6 @@ pub(super) const INVOICES_PER_ENTRY_MAX: usize = 128;
 /// The number of events kept in memory for subscribers that are nearly up to date.
 pub(super) const EVENTS_IN_MEMORY: usize = 4_096;
 
-/// The number of events in one archive record.
 pub(super) const EVENTS_PER_RECORD: usize = 256;
 
 /// The maximum number of records that one tick prunes.
@@ -60,8 +59,7 @@ impl State {
 
     pub(super) fn set_retention(&mut self, keep_finished_ms: Option<LogTimeMs>) -> Reply {
         if keep_finished_ms.is_some_and(|keep_ms| keep_ms < KEEP_FINISHED_MIN_MS) {
-            let why = "finished invoices must be kept for an hour at least";
-            return Reply::Rejected(Rejection::Invalid(why.into()));
+            return invalid("finished invoices must be kept for an hour at least");
         }
         self.extended.keep_finished_ms = keep_finished_ms;
         Reply::Done
@@ -92,7 +90,7 @@ impl State {
             if let ArchiveRecord::Invoice(archived) = record
                 && archived.invoice.state != InvoiceState::Open
             {
-                self.forget_deleted(&archived.invoice.hash);
+                self.clients.deleted.remove(&archived.invoice.hash);
             }
         }
         for state in forgotten.into_iter().flatten() {

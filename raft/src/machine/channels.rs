@@ -4,11 +4,11 @@
 //! with channel id 0 (contractcourt/chain_watcher.go). After the next restart, LND delivers only one of the on-chain
 //! HTLCs that share that id and an index (htlcswitch/held_htlc_set.go), and the others cannot be claimed. LND's API
 //! does not show which channels are affected. A new channel therefore carries no hold invoice until a replica has
-//! verified that it is not.
+//! verified that the channel is unaffected.
 
 use super::level;
-use super::links::{invalid, unknown};
-use super::reply::Reply;
+use super::links::unknown;
+use super::reply::{Reply, invalid};
 use super::state::State;
 use crate::types::{BlockHeight, NodePubkey};
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ const ALIAS_HEIGHT: u64 = 16_000_000;
 pub(super) struct VerifiedChannels {
     /// The node's first reported height. No replica saw the opening of earlier channels, so they count as verified.
     since_height: BlockHeight,
-    /// The verified channels that confirmed later.
+    /// The ids of the verified channels that confirmed after `since_height`.
     later: BTreeSet<u64>,
 }
 

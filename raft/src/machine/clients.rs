@@ -1,10 +1,9 @@
-//! Application state other than invoices: macaroon root keys and the list of deleted invoices. Requires feature level
-//! 6.
+//! Macaroon root keys and the list of invoices that applications deleted. Requires feature level 6.
 
 use super::model::{Invoice, InvoiceState};
-use super::reply::{Rejection, Reply};
+use super::reply::{Rejection, Reply, invalid};
 use super::state::State;
-use super::webhooks::Webhooks;
+use super::webhooks::WebhookRegistry;
 use crate::types::PaymentHash;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,13 +24,13 @@ pub struct RootKey {
 
 /// The macaroon root keys, deleted invoices and webhooks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ClientState {
+pub(super) struct ApplicationData {
     pub(super) root_keys: BTreeMap<u64, RootKey>,
     pub(super) deleted: BTreeSet<PaymentHash>,
-    pub(super) webhooks: Webhooks,
+    pub(super) webhooks: WebhookRegistry,
 }
 
-impl ClientState {
+impl ApplicationData {
     pub(super) fn is_empty(&self) -> bool {
         self.root_keys.is_empty() && self.deleted.is_empty() && self.webhooks.is_empty()
     }
@@ -81,15 +80,6 @@ impl State {
         self.clients.deleted.insert(hash);
         Reply::Done
     }
-
-    /// Drops the deletion marker of an invoice whose last archive record was pruned.
-    pub(super) fn forget_deleted(&mut self, hash: &PaymentHash) {
-        self.clients.deleted.remove(hash);
-    }
-}
-
-fn invalid(why: String) -> Reply {
-    Reply::Rejected(Rejection::Invalid(why))
 }
 
 #[cfg(test)]

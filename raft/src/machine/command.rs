@@ -123,15 +123,14 @@ pub enum Command {
         set_id: Option<SetId>,
         /// The preimage of a hold invoice. It must match the hash, and is only stored while the invoice is ACCEPTED.
         preimage: Option<Preimage>,
-        /// Whether to remember the request if the settlement preconditions are not met, and to settle as soon as they
-        /// are.
+        /// Whether to remember a request that cannot be settled yet, and settle once the preconditions are met.
         keep_intent: bool,
     },
     /// Cancels an invoice, or only its accepted or incomplete HTLC set.
     CancelInvoice {
         /// The invoice's payment hash.
         hash: PaymentHash,
-        /// What to cancel.
+        /// Whether to cancel the invoice or only its HTLC set.
         scope: CancelScope,
     },
     /// Activates a feature level that every member supports, enabling its commands and rules. Requires feature level 2.
@@ -250,7 +249,7 @@ pub enum Command {
         url: String,
         /// A description for display, at most [`WEBHOOK_TEXT_BYTES_MAX`](super::WEBHOOK_TEXT_BYTES_MAX) bytes.
         description: String,
-        /// See [`Webhook::active`](super::Webhook::active).
+        /// Whether the leader delivers events to the webhook.
         active: bool,
     },
     /// Removes a webhook and stops its deliveries. Requires feature level 6.
@@ -366,7 +365,7 @@ pub struct HtlcFinal {
     pub chan_id: u64,
     /// Index of the HTLC in that channel.
     pub htlc_id: u64,
-    /// The outcome that LND reported.
+    /// Whether the HTLC was settled or failed, according to LND.
     pub outcome: FinalOutcome,
 }
 

@@ -52,14 +52,14 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn told() -> impl Strategy<Value = DeliveryCursor> {
+    fn cursor() -> impl Strategy<Value = DeliveryCursor> {
         (0..30_u64, prop::collection::btree_set(1..40_u64, 0..8))
             .prop_map(|(until, open)| DeliveryCursor { until, open })
     }
 
     proptest! {
         #[test]
-        fn together_they_have_what_either_had_in_any_order(one in told(), other in told()) {
+        fn together_they_have_what_either_had_in_any_order(one in cursor(), other in cursor()) {
             let (mut both, mut turned) = (one.clone(), other.clone());
             both.add(&other);
             turned.add(&one);

@@ -3,7 +3,7 @@
 //! An operator lists replicas by name, and they join automatically. A name identifies a member slot, so a removed name
 //! can be added again. It then joins as a new replica, because the removed replica's data can no longer be used.
 
-use super::reply::{Rejection, Reply};
+use super::reply::{Reply, invalid};
 use super::state::State;
 use crate::types::ReplicaId;
 use serde::{Deserialize, Serialize};
@@ -40,10 +40,9 @@ impl State {
         self.wanted.names.contains_key(&seat) && self.retired_replicas().contains(&self.holder_of(seat))
     }
 
-    /// Replaces the list of desired members.
     pub(super) fn want_replicas(&mut self, names: &BTreeMap<ReplicaId, String>) -> Reply {
         if names.is_empty() || names.len() > NAMES_MAX {
-            return Reply::Rejected(Rejection::Invalid(format!("from 1 to {NAMES_MAX} names are possible")));
+            return invalid(format!("from 1 to {NAMES_MAX} names are possible"));
         }
         self.wanted.names.clone_from(names);
         Reply::Done
@@ -64,6 +63,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::Rejection;
     use crate::machine::level;
     use crate::types::StoreId;
 

@@ -60,8 +60,8 @@ impl State {
 
     /// Handles an HTLC of an accepted hold invoice like a decided HTLC, because the application relies on its amount.
     fn final_of_committed(&mut self, step: &mut ApplyEffects, key: CircuitKey, outcome: FinalOutcome) {
-        let is_news = self.htlc(&key).is_some_and(|htlc| !htlc.final_state.is_final());
-        if is_news && outcome == FinalOutcome::Settled {
+        let was_open = self.htlc(&key).is_some_and(|htlc| !htlc.final_state.is_final());
+        if was_open && outcome == FinalOutcome::Settled {
             step.alarms.push(Alarm::SettledWithoutDecision(key));
         }
         self.final_of_decided(step, key, outcome);
@@ -122,13 +122,13 @@ impl State {
     /// Records that LND settled an HTLC without a settle decision. This should not happen, but LND claims every
     /// on-chain HTLC whose preimage it knows, regardless of the interceptor's response.
     fn settled_without_decision(&mut self, step: &mut ApplyEffects, key: CircuitKey) {
-        let news = self.change_htlc(&key, |htlc| {
-            let news = !is_settled(htlc.final_state);
+        let changed = self.change_htlc(&key, |htlc| {
+            let changed = !is_settled(htlc.final_state);
             htlc.final_state = FinalState::Settled;
             htlc.gone = true;
-            news.then_some(htlc.hash)
+            changed.then_some(htlc.hash)
         });
-        if let Some(hash) = news.flatten() {
+        if let Some(hash) = changed.flatten() {
             step.alarms.push(Alarm::SettledWithoutDecision(key));
             self.emit(step, hash, EventKind::HtlcFinal { key, state: FinalState::Settled });
         }
@@ -153,7 +153,7 @@ impl State {
                 self.emit(step, hash, EventKind::HtlcFinal { key, state });
                 if is_settled(state) {
                     self.change_invoice(&hash, |invoice| {
-                        // Cannot overflow: the result is at most the set's sum.
+                        // Cannot overflow: the amount received is at most the sum of the set's HTLCs.
                         let received = invoice.received_msat.0.saturating_add(amount_msat.0);
                         invoice.received_msat = Msat(received);
                     });

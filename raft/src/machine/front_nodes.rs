@@ -8,9 +8,9 @@
 use super::apply::ApplyEffects;
 use super::command::ACCESS_BYTES_MAX;
 use super::level;
-use super::links::{invalid, unknown};
+use super::links::unknown;
 use super::model::{FrontNodeAccess, FrontNodeExtra, FrontNodeMode, FrontNodePolicy, TemporaryCause};
-use super::reply::Reply;
+use super::reply::{Reply, invalid};
 use super::sets::SetFailure;
 use super::state::State;
 use crate::types::{CircuitKey, NodePubkey, PaymentHash};
@@ -36,7 +36,7 @@ impl State {
         access: &FrontNodeAccess,
     ) -> Reply {
         if let Some(why) = unusable(access) {
-            return invalid(why.to_owned());
+            return invalid(why);
         }
         if self.front_nodes().any(|other| other.alias == alias && other.node != node) {
             return invalid(format!("another front node is called {alias:?}"));

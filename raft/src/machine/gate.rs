@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 /// A report for operators on why an HTLC set cannot be settled yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GateReport {
-    /// The accepted set.
+    /// The id of the accepted HTLC set.
     pub set_id: Option<SetId>,
     /// The unmet settlement preconditions. Empty if the set can be settled.
     pub obstacles: Vec<GateObstacle>,

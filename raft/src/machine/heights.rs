@@ -31,10 +31,10 @@ use super::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, LogTimeMs, NodePubkey};
 
-/// The minimum number of fresh nodes needed to outvote and flag one of them.
+/// The minimum number of front nodes with a recent block height that is needed to flag one height as implausible.
 const NODES_TO_FLAG_MIN: usize = 3;
 
-/// The number of fresh, plausible nodes needed to overrule a higher height that was reported earlier.
+/// The number of front nodes with a recent, plausible height that is needed to overrule a stale but higher height.
 const WITNESSES_MIN: usize = 2;
 
 impl State {
@@ -47,7 +47,6 @@ impl State {
         own_height(front, self.feature_level()).max(self.index.median)
     }
 
-    /// Returns whether the node is synced and reported its tip recently.
     pub(super) fn has_fresh_height(&self, front: &FrontNode) -> bool {
         is_fresh(front, self.core.time_ms)
     }
@@ -147,16 +146,16 @@ impl State {
         let stays = self.feature_level() >= level::HEIGHTS;
         let fresh = |front: &FrontNode| front.tip.filter(|_| is_fresh(front, time_ms)).map(|tip| tip.height);
         let all: Vec<_> = self.core.front_nodes.values().filter_map(fresh).collect();
-        // Flagging a node as implausible needs three fresh nodes, but fewer are enough to keep an existing flag.
+        // Flagging a height as implausible needs recent reports from three nodes. Fewer can keep an existing flag.
         let upheld = self.core.front_nodes.values().filter(|front| !front.height_flagged).filter_map(fresh);
-        let judges = match all.len() {
+        let reference = match all.len() {
             NODES_TO_FLAG_MIN.. => upper_median(all.clone()),
             _ => upper_median(upheld.collect()).filter(|_| stays),
         };
         let can_flag = all.len() >= NODES_TO_FLAG_MIN;
         for front in self.core.front_nodes.values_mut() {
             let was_flagged = stays && front.height_flagged;
-            front.height_flagged = match (fresh(front), judges) {
+            front.height_flagged = match (fresh(front), reference) {
                 (None, _) => was_flagged,
                 (Some(_), None) => false,
                 (Some(height), Some(median)) => {

@@ -22,7 +22,7 @@ pub(super) const TOMBSTONE_SLACK_MS: LogTimeMs = 3_600_000;
 
 /// The indexes over invoices, HTLCs, requests and heights. Not stored in snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Index {
+pub(super) struct StateIndexes {
     pub(super) by_add_index: BTreeMap<u64, PaymentHash>,
     pub(super) by_decision_index: BTreeMap<u64, PaymentHash>,
     pub(super) by_settle_index: BTreeMap<u64, PaymentHash>,
@@ -32,7 +32,7 @@ pub(super) struct Index {
     pub(super) counts: BTreeMap<InvoiceState, u64>,
     /// OPEN invoices by expiry time.
     pub(super) expiries: BTreeSet<(LogTimeMs, PaymentHash)>,
-    /// Tombstones by the time at which they are pruned.
+    /// Stateless invoices that were canceled before their first HTLC, by the time at which they are pruned.
     pub(super) tombstones: BTreeSet<(LogTimeMs, PaymentHash)>,
     /// Invoices with an undecided set.
     pub(super) sets: BTreeSet<PaymentHash>,
@@ -56,15 +56,15 @@ pub(super) struct Index {
     pub(super) unexpected: BTreeSet<CircuitKey>,
     /// Deduplicated client requests, oldest first.
     pub(super) requests: BTreeSet<(LogTimeMs, RequestId)>,
-    /// The median height of the fresh, plausible front nodes.
+    /// The median of the front nodes' recent, plausible block heights.
     pub(super) median: Option<BlockHeight>,
-    /// The lowest height of the fresh, plausible front nodes.
+    /// The lowest of the front nodes' recent, plausible block heights.
     pub(super) lowest: Option<BlockHeight>,
-    /// The number of fresh, plausible front nodes.
+    /// The number of front nodes that recently reported a plausible block height.
     pub(super) plausible: usize,
 }
 
-impl Index {
+impl StateIndexes {
     /// Builds all indexes from the records, except for the heights (see `State::refresh_heights`).
     pub(super) fn of(core: &CoreState, deadlines: &PinnedDeadlines) -> Self {
         let mut index = Self::default();
@@ -205,7 +205,6 @@ impl State {
         Some(result)
     }
 
-    /// Inserts an invoice and its index entries.
     pub(super) fn insert_invoice(&mut self, invoice: Invoice) {
         self.index.add_invoice(&invoice, &self.core.settings);
         self.core.invoices.insert(invoice.hash, CopyOnWrite::new(invoice));
@@ -228,7 +227,6 @@ impl State {
         Some(htlc)
     }
 
-    /// Removes a tombstone and its index entries.
     pub(super) fn remove_tombstone(&mut self, hash: &PaymentHash) {
         if let Some(invoice) = self.core.invoices.remove(hash) {
             self.index.remove_invoice(&invoice, &self.core.settings);
@@ -251,13 +249,11 @@ impl State {
         Some(result)
     }
 
-    /// Inserts an HTLC and its index entries.
     pub(super) fn insert_htlc(&mut self, htlc: Htlc) {
         self.index.add_htlc(&htlc, self.deadlines.of(&htlc, &self.core.settings));
         self.core.htlcs.insert(htlc.key, htlc);
     }
 
-    /// Removes an HTLC and its index entries.
     pub(super) fn remove_htlc(&mut self, key: &CircuitKey) {
         if let Some(htlc) = self.core.htlcs.remove(key) {
             self.index.remove_htlc(&htlc, self.deadlines.of(&htlc, &self.core.settings));
@@ -265,7 +261,7 @@ impl State {
     }
 }
 
-/// Returns whether the invoice is in a terminal state. Tombstones do not count.
+/// Returns whether the invoice is in a terminal state, unless it is a stateless invoice that never received an HTLC.
 fn is_finished(invoice: &Invoice) -> bool {
     let ended = match invoice.state {
         InvoiceState::Settled | InvoiceState::Partial | InvoiceState::Canceled | InvoiceState::Expired => {
@@ -317,8 +313,8 @@ fn set_timer_ms(invoice: &Invoice, settings: &Settings) -> Option<LogTimeMs> {
 /// Returns whether the invoice has an accepted set that should settle as soon as it meets the settlement preconditions.
 pub(super) fn wants_decision(invoice: &Invoice, settings: &Settings) -> bool {
     let automatic = settings.auto_settle && !invoice.needs_preimage();
-    let asked = |set: &super::model::HtlcSet| set.settle_intent || automatic;
-    invoice.state == InvoiceState::Accepted && invoice.set.as_ref().is_some_and(asked)
+    let requested = |set: &super::model::HtlcSet| set.settle_intent || automatic;
+    invoice.state == InvoiceState::Accepted && invoice.set.as_ref().is_some_and(requested)
 }
 
 /// Returns the front node of each HTLC in the set, sorted and with duplicates.

@@ -6,7 +6,7 @@
 use super::apply::ApplyEffects;
 use super::command::{CancelScope, HtlcOffer, NewInvoice};
 use super::model::{DetailsCause, EventKind, Invoice, InvoiceKind, InvoiceState, InvoiceTerms};
-use super::reply::{Rejection, Reply};
+use super::reply::{Rejection, Reply, invalid};
 use super::sets::SetFailure;
 use super::state::State;
 use crate::mutant::{Mutant, planted};
@@ -169,8 +169,4 @@ fn set_refusal(invoice: &Invoice, set_id: Option<SetId>) -> Option<Rejection> {
             Some(Rejection::WrongState(invoice.state))
         }
     }
-}
-
-fn invalid(why: &str) -> Reply {
-    Reply::Rejected(Rejection::Invalid(why.to_owned()))
 }

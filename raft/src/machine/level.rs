@@ -17,7 +17,7 @@
 
 use super::apply::ApplyEffects;
 use super::command::{COMMAND_FORMAT, Command};
-use super::reply::{Rejection, Reply};
+use super::reply::{Reply, invalid};
 use super::state::State;
 
 /// The initial feature level of a cluster.
@@ -42,7 +42,7 @@ pub const CLAIMS: u16 = 4;
 /// wait.
 pub const HEIGHTS: u16 = 4;
 
-/// The feature level from which an HTLC that is in doubt after a restore blocks only its own set.
+/// The feature level from which an HTLC whose outcome is unknown after a restore delays only its own payment.
 pub const DOUBT_OF_SETS: u16 = 4;
 
 /// The feature level from which a new replica can take the member slot of a replica that lost its disk.
@@ -147,7 +147,7 @@ impl State {
     pub(super) fn raise_feature_level(&mut self, step: &mut ApplyEffects, level: u16) -> Reply {
         let now = self.feature_level();
         if level < now {
-            return Reply::Rejected(Rejection::Invalid(format!("the cluster is at feature level {now}")));
+            return invalid(format!("the cluster is at feature level {now}"));
         }
         self.extended.level = level;
         if now < REMOVAL_FAILS_SETS && level >= REMOVAL_FAILS_SETS {

@@ -7,7 +7,7 @@
 use super::apply::ApplyEffects;
 use super::command::{ChainTip, RequestId};
 use super::model::{FrontNode, FrontNodeMode, FrontNodePolicy, SESSION_FRESH_MS, Session, Tip};
-use super::reply::{Rejection, Reply};
+use super::reply::{Rejection, Reply, invalid};
 use super::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{NodePubkey, ReplicaId, SessionId};
@@ -183,7 +183,7 @@ impl State {
         Reply::Done
     }
 
-    /// Returns whether the node has a session that its owner confirmed recently and in the current term.
+    /// Returns whether the link owner confirmed the node's interceptor stream recently and in the current Raft term.
     pub(super) fn is_session_live(&self, front: &FrontNode) -> bool {
         front.session.as_ref().is_some_and(|session| {
             let heard = self.core.time_ms.saturating_sub(session.heard_at_ms) <= SESSION_FRESH_MS;
@@ -209,8 +209,4 @@ fn new_front_node(node: NodePubkey, alias: &str, policy: FrontNodePolicy) -> Fro
 
 pub(super) fn unknown(node: NodePubkey) -> Reply {
     Reply::Rejected(Rejection::UnknownFrontNode(node))
-}
-
-pub(super) fn invalid(why: String) -> Reply {
-    Reply::Rejected(Rejection::Invalid(why))
 }

@@ -4,7 +4,7 @@
 //! the same name and a new id takes over its member slot. A slot is identified by the id of the first replica that held
 //! it.
 
-use super::reply::{Rejection, Reply};
+use super::reply::{Reply, invalid};
 use super::state::State;
 use crate::types::{ReplicaId, StoreId};
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// The highest replica id that operators assign or that is derived from a name. Generated ids start above it.
 const MANUAL_ID_MAX: ReplicaId = 1_000;
 
-/// The member slots taken by replacement replicas, by replica id. Original holders are not listed.
+/// Maps the id of each replica that replaced another one to its member slot, which is the id of the original replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MemberSlots {
     taken: BTreeMap<ReplicaId, ReplicaId>,
@@ -76,12 +76,14 @@ impl State {
             return Reply::Done;
         }
         if held != former || replica < self.unused_replica_id() {
-            let text = format!("the seat of replica {seat} is not what it was: replica {holder} has it");
-            return Reply::Rejected(Rejection::Invalid(text));
+            return invalid(format!(
+                "the seat of replica {seat} is not what it was: replica {holder} has it"
+            ));
         }
         if self.retired_replicas().contains(&holder) && !self.is_open(seat) {
-            let text = format!("replica {holder} was removed, and nobody wants another one in its place");
-            return Reply::Rejected(Rejection::Invalid(text));
+            return invalid(format!(
+                "replica {holder} was removed, and nobody wants another one in its place"
+            ));
         }
         self.extended.retired_replicas.insert(holder);
         self.seats.taken.insert(replica, seat);
@@ -92,6 +94,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::Rejection;
 
     #[test]
     fn a_seat_is_taken_once_from_each_store_and_ids_never_come_back() {

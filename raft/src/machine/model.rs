@@ -83,7 +83,7 @@ pub struct InvoiceTerms {
     pub expires_at_ms: LogTimeMs,
     /// BOLT 11 `min_final_cltv_expiry_delta`.
     pub min_final_cltv: u16,
-    /// The generation of the keys that created the payment secret.
+    /// The version of the cluster's keys that encrypted the payment secret.
     pub key_epoch: u8,
 }
 
@@ -300,7 +300,7 @@ pub enum DetailsCause {
     Deadline,
     /// The application did not settle in time.
     AcceptTimeout,
-    /// Another HTLC of the set went on chain.
+    /// Another HTLC of the set went on chain because its channel was force-closed.
     SetOnChain,
     /// The HTLC was already on chain when first seen, or went on chain while undecided.
     OnChain,

@@ -85,7 +85,7 @@ pub enum Rejection {
     /// The HTLC is unknown, or an operator may not resolve it.
     #[error("HTLC {0} {1}")]
     Htlc(CircuitKey, String),
-    /// The session is not the current one.
+    /// The command refers to an interceptor session that has ended or was replaced.
     #[error("stale session")]
     StaleSession,
     /// The command's arguments are invalid.
@@ -96,17 +96,21 @@ pub enum Rejection {
     UnknownWebhook(u64),
 }
 
-/// The outcome of applying one entry: the reply, and hints about which tasks to wake. A woken task must read the state
-/// instead of relying on the hints.
+pub(super) fn invalid(why: impl Into<String>) -> Reply {
+    Reply::Rejected(Rejection::Invalid(why.into()))
+}
+
+/// The outcome of applying one Raft log entry: the reply, and a summary of what changed. Tasks that are notified of
+/// a change must read the details from the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The reply, or `None` for an entry without a command.
     pub reply: Option<Reply>,
     /// The front nodes that have a newly decided HTLC or a changed link.
     pub nodes: Vec<NodePubkey>,
-    /// Whether events were appended.
+    /// Whether the entry emitted invoice events.
     pub events: bool,
-    /// The appended events, for the log output.
+    /// The invoice events that the entry emitted, so that the caller can log them.
     pub changes: Vec<Event>,
     /// The alarms to report to operators. Every replica that applies the entry raises the same alarms.
     pub alarms: Vec<Alarm>,

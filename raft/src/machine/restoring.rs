@@ -21,7 +21,7 @@ use super::archive::{ArchiveLookup, ArchiveUnreadable, NewRecord};
 use super::command::{FinalOutcome, HtlcOffer};
 use super::level;
 use super::model::{EventKind, FinalState, GAP_GRACE_MS, Htlc, Invoice, InvoiceState, Verdict};
-use super::reply::{Rejection, Reply};
+use super::reply::{Reply, invalid};
 use super::sets::SetFailure;
 use super::state::{LogPosition, State};
 use super::stores::ReplicaStores;
@@ -192,14 +192,14 @@ impl State {
     ) {
         let Some(restored) = &self.extended.restored else { return };
         // A late outcome still counts as evidence after an operator stopped waiting for it.
-        let asked = restored.in_doubt.contains(&key) || restored.given_up.contains(&key);
+        let was_in_doubt = restored.in_doubt.contains(&key) || restored.given_up.contains(&key);
         let Some(htlc) = self.core.htlcs.get(&key) else { return };
         let hash = htlc.hash;
         let offered_since = outcome == FinalOutcome::Settled
             && self.feature_level() >= level::DOUBT_OF_SETS
             && htlc.verdict.is_none()
             && self.began_before(&hash, restored.time_ms);
-        if !asked && !offered_since {
+        if !was_in_doubt && !offered_since {
             return;
         }
         let kind = match (htlc.verdict, outcome) {
@@ -418,9 +418,7 @@ impl State {
     pub(super) fn accept_restoration(&mut self, step: &mut ApplyEffects) -> Reply {
         let waits = |restored: &&mut Restored| !restored.in_doubt.is_empty() || !restored.unheard.is_empty();
         let Some(restored) = self.extended.restored.as_mut().filter(waits) else {
-            return Reply::Rejected(Rejection::Invalid(
-                "no HTLC is in doubt, and every node was heard from".into(),
-            ));
+            return invalid("no HTLC is in doubt, and every node was heard from");
         };
         restored.given_up = std::mem::take(&mut restored.in_doubt);
         restored.unheard.clear();

@@ -18,10 +18,9 @@ use super::timers::{highest_key, lowest_key};
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, SessionId};
 use std::collections::BTreeSet;
 
-/// How long a request's reply is kept.
+/// How long the reply to a client request is kept to deduplicate retries.
 const REQUEST_KEPT_MS: LogTimeMs = 86_400_000;
 
-/// The maximum number of requests kept for deduplication.
 const REQUESTS_KEPT_MAX: usize = 65_536;
 
 impl State {

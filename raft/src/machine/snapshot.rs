@@ -12,7 +12,7 @@
 
 use super::archive_reads::LoadedRecords;
 use super::command::COMMAND_FORMAT;
-use super::index::Index;
+use super::index::StateIndexes;
 use super::level;
 use super::state::{CoreState, ExtendedState, State};
 use crate::mutant::{Mutant, planted};
@@ -24,8 +24,7 @@ const HEADER_LEN: usize = 2 + 8 + 32;
 /// The maximum length of a valid version string, in bytes.
 const VERSION_LEN_MAX: usize = 32;
 
-/// The length of the trailing CRC-32C in bytes.
-const TRAILER_LEN: usize = 4;
+const CHECKSUM_LEN: usize = 4;
 
 /// The reason why a snapshot cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,16 +70,14 @@ impl State {
             return Self { core, ..self.clone() }.encode_snapshot();
         }
         let plain = "the records are plain data";
-        let bytes = if self.feature_level() == level::FIRST {
+        let mut bytes = if self.feature_level() == level::FIRST {
             postcard::to_extend(&self.core, bytes).expect(plain)
         } else {
             let version = level::version_of(self.feature_level());
             let bytes = postcard::to_extend(&(version, &self.core, &self.extended), bytes).expect(plain);
             self.extend_with_later(bytes)
         };
-        let checksum = crc32c::crc32c(&bytes);
-        let mut bytes = bytes;
-        bytes.extend(checksum.to_le_bytes());
+        crate::codec::seal(&mut bytes);
         bytes
     }
 
@@ -115,7 +112,7 @@ impl State {
             deadlines: self.deadlines.clone(),
             settle_modes: self.settle_modes.clone(),
             channels: self.channels.clone(),
-            index: Index::default(),
+            index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }
     }
@@ -127,8 +124,8 @@ impl State {
         let mut state = self.clone();
         state.core.intents.clear();
         for invoice in state.core.invoices.values_mut() {
-            let asked = invoice.set.as_ref().is_some_and(|set| set.settle_intent);
-            if asked
+            let requested = invoice.set.as_ref().is_some_and(|set| set.settle_intent);
+            if requested
                 && !invoice.state.is_decided()
                 && let Some(set) = &mut invoice.make_mut().set
             {
@@ -145,7 +142,7 @@ impl State {
     /// Returns [`SnapshotError`] if the snapshot is truncated, damaged, malformed or from a newer version.
     pub fn decode_snapshot(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let truncated = || SnapshotError::Truncated(bytes.len());
-        let (body, trailer) = bytes.split_last_chunk::<TRAILER_LEN>().ok_or_else(truncated)?;
+        let (body, trailer) = bytes.split_last_chunk::<CHECKSUM_LEN>().ok_or_else(truncated)?;
         let (found, computed) = (u32::from_le_bytes(*trailer), crc32c::crc32c(body));
         if found != computed {
             return Err(SnapshotError::Damaged { found, computed });
@@ -164,7 +161,7 @@ impl State {
                 postcard::take_from_bytes::<(&str, CoreState, ExtendedState)>(records).map_err(malformed)?;
             ((core, extended), rest)
         };
-        let mut later = LaterSections { format, rest };
+        let mut later = SectionDecoder { format, rest };
         // The fields are decoded in this order, which is their order in the snapshot.
         let mut state = Self {
             core,
@@ -176,7 +173,7 @@ impl State {
             deadlines: later.decode(level::COMMITMENTS)?,
             settle_modes: later.decode(level::COMMITMENTS)?,
             channels: later.decode(level::VERIFIED_CHANNELS)?,
-            index: Index::default(),
+            index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         };
         if !later.rest.is_empty() {
@@ -188,18 +185,18 @@ impl State {
 
     /// Rebuilds the indexes and the derived heights from the records.
     pub(super) fn rebuild_index(&mut self) {
-        self.index = Index::of(&self.core, &self.deadlines);
+        self.index = StateIndexes::of(&self.core, &self.deadlines);
         self.refresh_heights();
     }
 }
 
-/// The undecoded sections that feature levels after 2 added to a snapshot.
-struct LaterSections<'a> {
+/// Decodes the optional sections at the end of a snapshot, which feature levels after 2 added.
+struct SectionDecoder<'a> {
     format: u16,
     rest: &'a [u8],
 }
 
-impl LaterSections<'_> {
+impl SectionDecoder<'_> {
     /// Decodes the next section, which exists from feature level `since` on. A missing section is empty.
     fn decode<T: DeserializeOwned + Default>(&mut self, since: u16) -> Result<T, SnapshotError> {
         if self.format < since || self.rest.is_empty() {

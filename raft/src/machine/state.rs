@@ -1,16 +1,16 @@
 //! The replicated state and its accessors. Only [`State::apply`] changes it.
 //!
-//! `CoreState` and the later sections hold the stored data. `Index` is derived from that data, updated with it, and
-//! rebuilt when a snapshot is decoded.
+//! `CoreState` and the later sections hold the stored data. `StateIndexes` is derived from that data, updated with it,
+//! and rebuilt when a snapshot is decoded.
 
 use super::archive::ArchiveTip;
 use super::archive_reads::LoadedRecords;
 use super::channels::VerifiedChannels;
-use super::clients::ClientState;
+use super::clients::ApplicationData;
 use super::command::RequestId;
 use super::deadlines::PinnedDeadlines;
 use super::desired_members::DesiredMembers;
-use super::index::Index;
+use super::index::StateIndexes;
 use super::level;
 use super::member_slots::MemberSlots;
 use super::model::{
@@ -48,14 +48,14 @@ pub struct State {
     /// The index of archived unpaid invoices, from feature level 5 on.
     pub(super) resting: UnpaidIndex,
     /// Macaroon root keys, deleted invoices and webhooks, from feature level 6 on.
-    pub(super) clients: ClientState,
+    pub(super) clients: ApplicationData,
     /// The pinned block deadlines of accepted sets, from feature level 7 on.
     pub(super) deadlines: PinnedDeadlines,
     /// The history of the settled-at-decision setting, oldest first, from feature level 7 on.
     pub(super) settle_modes: Vec<SettleModeChange>,
     /// The channels that may carry hold invoices, from feature level 8 on.
     pub(super) channels: BTreeMap<NodePubkey, VerifiedChannels>,
-    pub(super) index: Index,
+    pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,
 }
@@ -70,11 +70,11 @@ pub(super) struct CoreState {
     pub(super) grace_until_ms: LogTimeMs,
     pub(super) settings: Settings,
     pub(super) front_nodes: BTreeMap<NodePubkey, FrontNode>,
-    /// The ids of recent streams that had a session, newest last: see `links`.
+    /// The ids of each front node's recent interceptor streams, newest last, to detect a delayed duplicate `LinkUp`.
     pub(super) former_streams: BTreeMap<NodePubkey, VecDeque<RequestId>>,
     pub(super) invoices: BTreeMap<PaymentHash, CopyOnWrite<Invoice>>,
     pub(super) htlcs: BTreeMap<CircuitKey, Htlc>,
-    /// The preimages of pending settle requests. No accessor exposes them.
+    /// The preimages of settle requests that wait for the settlement preconditions. No accessor exposes them.
     pub(super) intents: BTreeMap<PaymentHash, Preimage>,
     pub(super) last_add_index: u64,
     pub(super) last_decision_index: u64,

@@ -4,7 +4,7 @@
 //! A replica's votes and acknowledged entries exist only on its disk, so each replica id is permanently bound to the
 //! first store that used it.
 
-use super::reply::{Rejection, Reply};
+use super::reply::{Reply, invalid};
 use super::state::{LogPosition, State};
 use crate::types::{ReplicaId, StoreId};
 use serde::{Deserialize, Serialize};
@@ -44,11 +44,7 @@ impl State {
         if enrolled == store {
             return Reply::Done;
         }
-        Reply::Rejected(Rejection::Invalid(format!(
-            "replica {replica} has store {}, not {}",
-            enrolled.short(),
-            store.short()
-        )))
+        invalid(format!("replica {replica} has store {}, not {}", enrolled.short(), store.short()))
     }
 
     /// Records the acknowledged log positions. A position never moves backwards.
@@ -64,6 +60,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::Rejection;
 
     #[test]
     fn an_id_keeps_the_store_that_first_spoke_under_it() {

@@ -31,19 +31,19 @@ const RESTING_AT_ONCE_MAX: usize = 64;
 /// The maximum number of existing invoices that one entry checks for archiving after the feature level was raised.
 const SWEPT_PER_ENTRY_MAX: usize = 64;
 
-/// The number of entries at which a chunk of [`LocationList`] is split.
+/// The number of entries at which a chunk of [`SortedLocations`] is split.
 const PIECE_LEN_MAX: usize = 512;
 
 /// The in-memory index of archived unpaid invoices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct UnpaidIndex {
-    places: LocationList,
-    sweep: Option<MigrationProgress>,
+    places: SortedLocations,
+    sweep: Option<ArchivingProgress>,
 }
 
 /// The progress of archiving the open invoices that existed before feature level 5.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct MigrationProgress {
+struct ArchivingProgress {
     after: Option<PaymentHash>,
     /// The last `add_index` at the time the feature level was raised.
     until: u64,
@@ -59,8 +59,8 @@ struct ArchiveLocation {
 
 /// A sorted list of locations in copy-on-write chunks. Cloning the state is cheap, and a change copies only one chunk.
 #[derive(Clone, Default)]
-struct LocationList {
-    /// The chunks. Each location is in the last chunk whose key is less than or equal to the location's key.
+struct SortedLocations {
+    /// The chunks, keyed by a lower bound of the `(expires_at_ms, add_index)` of their locations.
     pieces: BTreeMap<(LogTimeMs, u64), Arc<Vec<ArchiveLocation>>>,
     len: usize,
 }
@@ -68,10 +68,6 @@ struct LocationList {
 impl UnpaidIndex {
     pub(super) fn is_empty(&self) -> bool {
         self.places.len == 0 && self.sweep.is_none()
-    }
-
-    pub(super) fn count(&self) -> u64 {
-        u64::try_from(self.places.len).unwrap_or(u64::MAX)
     }
 }
 
@@ -81,7 +77,7 @@ impl ArchiveLocation {
     }
 }
 
-impl LocationList {
+impl SortedLocations {
     fn insert(&mut self, place: ArchiveLocation) {
         let key = place.key();
         self.len = self.len.saturating_add(1);
@@ -90,13 +86,12 @@ impl LocationList {
             return;
         };
         let piece = Arc::make_mut(piece);
+        let at = piece.partition_point(|other| other.key() < key);
         if piece.len() < PIECE_LEN_MAX {
-            let at = piece.partition_point(|other| other.key() < key);
             piece.insert(at, place);
             return;
         }
         // Invoices mostly arrive in order of expiry, so split a full chunk at the new entry instead of in the middle.
-        let at = piece.partition_point(|other| other.key() < key);
         let mut rest = piece.split_off(at);
         rest.insert(0, place);
         self.pieces.insert(key, Arc::new(rest));
@@ -120,23 +115,23 @@ impl LocationList {
     }
 }
 
-impl PartialEq for LocationList {
+impl PartialEq for SortedLocations {
     /// Compares the entries, ignoring the chunk boundaries.
     fn eq(&self, other: &Self) -> bool {
         self.len == other.len && self.iter().eq(other.iter())
     }
 }
 
-impl Eq for LocationList {}
+impl Eq for SortedLocations {}
 
-impl fmt::Debug for LocationList {
+impl fmt::Debug for SortedLocations {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} archive locations", self.len)
     }
 }
 
 /// Encodes each entry as a delta from the previous one, which keeps the numbers small.
-impl Serialize for LocationList {
+impl Serialize for SortedLocations {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut places = serializer.serialize_seq(Some(self.len))?;
         let mut last = ArchiveLocation { expires_at_ms: 0, add_index: 0, record: 0 };
@@ -152,18 +147,18 @@ impl Serialize for LocationList {
     }
 }
 
-impl<'de> Deserialize<'de> for LocationList {
+impl<'de> Deserialize<'de> for SortedLocations {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct DeltaVisitor;
         impl<'de> Visitor<'de> for DeltaVisitor {
-            type Value = LocationList;
+            type Value = SortedLocations;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("the locations of archived unpaid invoices")
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut differences: A) -> Result<LocationList, A::Error> {
-                let mut places = LocationList::default();
+            fn visit_seq<A: SeqAccess<'de>>(self, mut differences: A) -> Result<SortedLocations, A::Error> {
+                let mut places = SortedLocations::default();
                 let mut last = ArchiveLocation { expires_at_ms: 0, add_index: 0, record: 0 };
                 while let Some((expires, add_index, record)) =
                     differences.next_element::<(u64, i64, i64)>()?
@@ -190,7 +185,7 @@ impl State {
     /// Returns the number of open invoices that are kept in the archive.
     #[must_use]
     pub fn resting_count(&self) -> u64 {
-        self.resting.count()
+        u64::try_from(self.resting.places.len).unwrap_or(u64::MAX)
     }
 
     /// Returns whether invoices are still waiting to be expired or archived, so that the leader should propose another
@@ -203,7 +198,7 @@ impl State {
 
     /// Starts archiving the existing open invoices after the feature level was raised.
     pub(super) fn begin_sweep(&mut self) {
-        self.resting.sweep = Some(MigrationProgress { after: None, until: self.core.last_add_index });
+        self.resting.sweep = Some(ArchivingProgress { after: None, until: self.core.last_add_index });
     }
 
     /// Loads a batch of the archived unpaid invoices that this entry expires. Returns an empty list unless the entry is
@@ -272,7 +267,7 @@ impl State {
         for hash in std::mem::take(&mut step.added) {
             self.rest_one(step, &hash);
         }
-        let Some(MigrationProgress { after, until }) = self.resting.sweep else { return };
+        let Some(ArchivingProgress { after, until }) = self.resting.sweep else { return };
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let next = self.core.invoices.range((start, Bound::Unbounded)).take(SWEPT_PER_ENTRY_MAX);
         let next: Vec<_> = next.map(|(hash, invoice)| (*hash, invoice.add_index)).collect();
@@ -280,7 +275,7 @@ impl State {
         for (hash, _) in next.iter().filter(|(_, add_index)| (1..=until).contains(add_index)) {
             self.rest_one(step, hash);
         }
-        self.resting.sweep = next.last().map(|(hash, _)| MigrationProgress { after: Some(*hash), until });
+        self.resting.sweep = next.last().map(|(hash, _)| ArchivingProgress { after: Some(*hash), until });
     }
 
     fn rest_one(&mut self, step: &mut ApplyEffects, hash: &PaymentHash) {
@@ -311,8 +306,8 @@ mod tests {
     }
 
     /// Inserts locations in ascending, descending and random order, then removes every third one.
-    fn many() -> (LocationList, BTreeSet<ArchiveLocation>) {
-        let (mut places, mut expected) = (LocationList::default(), BTreeSet::new());
+    fn many() -> (SortedLocations, BTreeSet<ArchiveLocation>) {
+        let (mut places, mut expected) = (SortedLocations::default(), BTreeSet::new());
         let mut random = 1_u64;
         for add_index in 1..=20_000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -344,18 +339,18 @@ mod tests {
     fn what_is_read_is_what_was_written_however_it_was_cut() {
         let (places, expected) = many();
         let bytes = postcard::to_stdvec(&places).unwrap();
-        let read: LocationList = postcard::from_bytes(&bytes).unwrap();
+        let read: SortedLocations = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(read, places);
-        assert!(read.pieces.len() < places.pieces.len(), "densely");
+        assert!(read.pieces.len() < places.pieces.len(), "decoding packs the chunks more densely");
         assert_eq!(postcard::to_stdvec(&read).unwrap(), bytes);
         let backwards: Vec<(u64, i64, i64)> = vec![(5, 1, 0), (u64::MAX, 1, 0)];
-        assert!(postcard::from_bytes::<LocationList>(&postcard::to_stdvec(&backwards).unwrap()).is_err());
+        assert!(postcard::from_bytes::<SortedLocations>(&postcard::to_stdvec(&backwards).unwrap()).is_err());
         assert_eq!(expected.len(), read.len);
     }
 
     #[test]
     fn a_copy_shares_what_has_not_changed_since() {
-        let mut places = LocationList::default();
+        let mut places = SortedLocations::default();
         (1..=100_000).for_each(|add_index| places.insert(place(add_index, add_index)));
         let copy = places.clone();
         places.remove((500, 500)).unwrap();

@@ -2,7 +2,7 @@
 //! so that the next leader can continue. Requires feature level 6.
 
 use super::delivery_cursor::{DeliveryCursor, OPEN_EVENTS_MAX};
-use super::reply::{Rejection, Reply};
+use super::reply::{Rejection, Reply, invalid};
 use super::state::State;
 use crate::types::{LogTimeMs, PaymentHash};
 use serde::{Deserialize, Serialize};
@@ -57,12 +57,12 @@ pub struct DeadLetter {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Webhooks {
+pub(super) struct WebhookRegistry {
     all: BTreeMap<u64, Webhook>,
     last_id: u64,
 }
 
-impl Webhooks {
+impl WebhookRegistry {
     pub(super) fn is_empty(&self) -> bool {
         self.last_id == 0
     }
@@ -110,16 +110,8 @@ impl State {
         }
         webhooks.last_id = webhooks.last_id.saturating_add(1);
         let id = webhooks.last_id;
-        let webhook = Webhook {
-            id,
-            url: url.to_owned(),
-            description: description.to_owned(),
-            active,
-            created_at_ms,
-            told,
-            dead: VecDeque::new(),
-            dead_total: 0,
-        };
+        let (url, description, dead) = (url.to_owned(), description.to_owned(), VecDeque::new());
+        let webhook = Webhook { id, url, description, active, created_at_ms, told, dead, dead_total: 0 };
         webhooks.all.insert(id, webhook);
         Reply::Webhook { id }
     }
@@ -150,7 +142,7 @@ impl State {
         let Some(webhook) = self.clients.webhooks.all.get_mut(&id) else {
             return Reply::Rejected(Rejection::UnknownWebhook(id));
         };
-        // Skip complete events: another leader may already have delivered or dead-lettered the same event.
+        // Skip events that the cursor already covers: another leader may have delivered or dead-lettered them.
         for letter in dead.iter().filter(|letter| !webhook.told.has(letter.sequence)) {
             webhook.dead.push_back(letter.clone());
             webhook.dead_total = webhook.dead_total.saturating_add(1);
@@ -171,10 +163,6 @@ impl State {
         webhook.dead.retain(|letter| letter.sequence != sequence);
         Reply::Done
     }
-}
-
-fn invalid(why: String) -> Reply {
-    Reply::Rejected(Rejection::Invalid(why))
 }
 
 #[cfg(test)]

@@ -6,15 +6,13 @@ use std::sync::Arc;
 /// Extra state that the state machine mutants need.
 #[derive(Default)]
 pub(crate) struct ApplyMutantState {
-    /// The replica's local clock.
     clock: Option<Arc<dyn Clock>>,
-    /// The state before the last entry.
-    before_last: Option<State>,
+    before_last_entry: Option<State>,
 }
 
 impl ApplyMutantState {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock: Some(clock), before_last: None }
+        Self { clock: Some(clock), before_last_entry: None }
     }
 
     /// Replaces an entry's timestamp with the local wall-clock time if [`Mutant::LocalClock`] is active.
@@ -30,13 +28,13 @@ impl ApplyMutantState {
     /// Saves the state before an entry is applied if [`Mutant::SnapshotLacksLast`] is active.
     pub(crate) fn remember(&mut self, state: &State) {
         if planted(Mutant::SnapshotLacksLast) {
-            self.before_last = Some(state.clone());
+            self.before_last_entry = Some(state.clone());
         }
     }
 
     /// Returns the state to snapshot: the saved older state if [`Mutant::SnapshotLacksLast`] is active.
     pub(crate) fn in_snapshot(&mut self, state: Arc<State>) -> Arc<State> {
-        self.before_last.take().map_or(state, Arc::new)
+        self.before_last_entry.take().map_or(state, Arc::new)
     }
 }
 

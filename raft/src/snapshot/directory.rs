@@ -33,12 +33,8 @@ impl Drop for BusyGuard {
 impl SnapshotDirectory {
     /// Opens or creates the directory, removes unfinished snapshots and checks that it is writable. Blocks.
     pub(crate) fn open(path: &Path, cluster_id: [u8; 32]) -> Result<Self, SnapshotError> {
-        let this = Self {
-            path: path.to_path_buf(),
-            cluster_id,
-            unfinished: Arc::default(),
-            working: Arc::default(),
-        };
+        let this =
+            Self { path: path.into(), cluster_id, unfinished: Arc::default(), working: Arc::default() };
         let prepare = || -> io::Result<()> {
             if !path.exists() {
                 fs::create_dir_all(path)?;

@@ -87,7 +87,7 @@ impl SnapshotFile {
         state: &State,
     ) -> Result<(Self, usize), SnapshotError> {
         let body = state.encode_snapshot();
-        let origin = StateDigests { state_hash: state.chain_hash(), digest: Sha256::digest(&body).into() };
+        let digests = StateDigests { state_hash: state.chain_hash(), digest: Sha256::digest(&body).into() };
         let position = |id: &LogId| (id.leader_id.term, id.index);
         let header = SnapshotHeader {
             cluster_id,
@@ -99,7 +99,7 @@ impl SnapshotFile {
         };
         let failed = |source| SnapshotError::Io { path: path.to_path_buf(), source };
         let mut bytes =
-            postcard::to_stdvec(&(header, origin)).map_err(|error| failed(io::Error::other(error)))?;
+            postcard::to_stdvec(&(header, digests)).map_err(|error| failed(io::Error::other(error)))?;
         seal(&mut bytes);
         let length = u32::try_from(bytes.len()).map_err(|error| failed(io::Error::other(error)))?;
         let write = || -> io::Result<()> {
@@ -154,14 +154,14 @@ impl SnapshotFile {
     /// Fully verifies the snapshot and decodes the state. Blocks.
     pub(super) fn load(&self, cluster_id: &[u8; 32]) -> Result<(SnapshotMeta, State), SnapshotError> {
         let bytes = self.read_all()?;
-        let (header, origin, body) = self.split(&bytes, cluster_id)?;
+        let (header, digests, body) = self.split(&bytes, cluster_id)?;
         let found = crc32c::crc32c(body);
         if header.body_crc != found {
             let written = header.body_crc;
             return Err(self.damaged(CodecError::Checksum { written, found }));
         }
         let state = State::decode_snapshot(body).map_err(|error| self.damaged(error))?;
-        if let Some(why) = origin.and_then(|origin| origin.contradiction(body, &state)) {
+        if let Some(why) = digests.and_then(|digests| digests.contradiction(body, &state)) {
             return Err(self.damaged(why));
         }
         Ok((self.meta_of(header)?, state))
@@ -184,7 +184,7 @@ impl SnapshotFile {
         let header = open(header).map_err(|error| self.damaged(error))?;
         let malformed = |_| self.damaged(CodecError::Malformed("header"));
         let (header, rest) = postcard::take_from_bytes::<SnapshotHeader>(header).map_err(malformed)?;
-        let origin =
+        let digests =
             if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).map_err(malformed)?) };
         if &header.cluster_id != cluster_id {
             return Err(SnapshotError::Foreign(self.path.clone()));
@@ -192,7 +192,7 @@ impl SnapshotFile {
         if u64::try_from(body.len()).ok() != Some(header.body_bytes) {
             return Err(truncated());
         }
-        Ok((header, origin, body))
+        Ok((header, digests, body))
     }
 
     fn meta_of(&self, header: SnapshotHeader) -> Result<SnapshotMeta, SnapshotError> {

@@ -22,19 +22,16 @@ pub(super) struct DecidedSet {
 pub(super) fn decided(state: &State, changes: &[Event]) -> Vec<DecidedSet> {
     let settling = changes.iter().filter(|event| matches!(event.kind, EventKind::Settling { .. }));
     let sets = settling.map(|event| state.invoice(&event.hash).and_then(|invoice| invoice.set.as_ref()));
-    let told = sets.map(|set| {
-        let parts = set.map_or(0, |set| set.parts.len());
-        DecidedSet {
-            parts,
-            keys: set.iter().flat_map(|set| &set.parts).take(KEYS_LOGGED_MAX).copied().collect(),
-        }
+    let decided = sets.map(|set| DecidedSet {
+        parts: set.map_or(0, |set| set.parts.len()),
+        keys: set.iter().flat_map(|set| &set.parts).take(KEYS_LOGGED_MAX).copied().collect(),
     });
-    told.collect()
+    decided.collect()
 }
 
 /// Logs the effects of an entry. `leads` is set on the leader that appended the entry, which logs some events at a
 /// higher log level than the followers.
-pub(super) fn tell(at: LogId, leads: bool, changes: &[Event], decided: Vec<DecidedSet>) {
+pub(super) fn log_changes(at: LogId, leads: bool, changes: &[Event], decided: Vec<DecidedSet>) {
     let (term, index) = (at.leader_id.term, at.index);
     let mut decided = decided.into_iter();
     for Event { hash, kind, state, .. } in changes {
@@ -89,7 +86,7 @@ pub(super) fn tell(at: LogId, leads: bool, changes: &[Event], decided: Vec<Decid
 
 /// Logs an alarm and counts it in the metrics. This happens on every replica, and again when a replica re-applies the
 /// entry after a restart.
-pub(super) fn raise(at: LogId, alarm: Alarm) {
+pub(super) fn log_alarm(at: LogId, alarm: Alarm) {
     let (kind, key) = match alarm {
         Alarm::SettledWithoutDecision(key) => ("settled_without_decision", key),
         Alarm::DecidedPartLost(key) => ("decided_part_lost", key),

@@ -30,7 +30,7 @@ pub(crate) struct StateMachineAdapter {
     applied: Option<LogId>,
     membership: StoredMembership,
     #[cfg(feature = "mutants")]
-    wrong: crate::mutant::ApplyMutantState,
+    mutants: crate::mutant::ApplyMutantState,
 }
 
 /// A frozen copy of the state, from which a snapshot is built while new entries are applied.
@@ -43,7 +43,6 @@ pub(crate) struct StateSnapshotBuilder {
     blocking: Blocking,
 }
 
-/// A decoded entry that is ready to be applied.
 struct DecodedEntry {
     at: LogId,
     envelope: Option<Arc<Envelope>>,
@@ -67,13 +66,13 @@ impl StateMachineAdapter {
             applied: None,
             membership,
             #[cfg(feature = "mutants")]
-            wrong: Default::default(),
+            mutants: Default::default(),
         }
     }
 
     #[cfg(feature = "mutants")]
     pub(crate) fn with_mutants(self, clock: Arc<dyn crate::clock::Clock>) -> Self {
-        Self { wrong: crate::mutant::ApplyMutantState::new(clock), ..self }
+        Self { mutants: crate::mutant::ApplyMutantState::new(clock), ..self }
     }
 
     /// Decodes an entry. A command that this version does not know stops the replica, because skipping it would make
@@ -87,12 +86,12 @@ impl StateMachineAdapter {
             }
             EntryPayload::Normal(command) => {
                 let envelope = command.decode().map_err(|error| {
-                    let reason = format!("entry {log_id} cannot be applied: {error}");
+                    let reason = format!("Raft log entry {log_id} cannot be applied: {error}");
                     self.latch.trip(reason.clone());
                     io::Error::other(reason)
                 })?;
                 #[cfg(feature = "mutants")]
-                let envelope = self.wrong.at_own_time(envelope);
+                let envelope = self.mutants.at_own_time(envelope);
                 (Some(envelope), None)
             }
         };
@@ -110,7 +109,7 @@ impl StateMachineAdapter {
             for entry in &batch {
                 let at = position(entry.at);
                 #[cfg(feature = "mutants")]
-                self.wrong.remember(state);
+                self.mutants.remember(state);
                 if planted(Mutant::SkipEntry) && !results.is_empty() && results.len() + 1 == batch.len() {
                     results.push(Default::default());
                     break;
@@ -137,9 +136,9 @@ impl StateMachineAdapter {
                 self.membership = membership;
             }
             for alarm in &applied.alarms {
-                journal::raise(entry.at, *alarm);
+                journal::log_alarm(entry.at, *alarm);
             }
-            journal::tell(entry.at, entry.responder.is_some(), &applied.changes, decided);
+            journal::log_changes(entry.at, entry.responder.is_some(), &applied.changes, decided);
             if let Some(responder) = entry.responder {
                 responder.send(applied.reply);
             }
@@ -195,7 +194,7 @@ fn sync(archive: &dyn Archive, tip: &ArchiveTip) -> io::Result<()> {
     Ok(())
 }
 
-/// Appends the records that left the state to the archive. This must happen before any reader sees the new state.
+/// Archives the records that the entry removed from memory. This must happen before any reader sees the new state.
 fn keep_archived(archive: &dyn Archive, mut applied: Applied) -> Result<Applied, FatalApply> {
     let records = std::mem::take(&mut applied.archived);
     if !records.is_empty() {
@@ -247,7 +246,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     async fn get_snapshot_builder(&mut self) -> StateSnapshotBuilder {
         let state = Arc::new(self.cell.read(State::for_snapshot));
         #[cfg(feature = "mutants")]
-        let state = self.wrong.in_snapshot(state);
+        let state = self.mutants.in_snapshot(state);
         let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
         let archive = Arc::clone(self.cell.archive());
         StateSnapshotBuilder {

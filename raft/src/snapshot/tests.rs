@@ -20,7 +20,7 @@ use tempfile::TempDir;
 
 const CLUSTER_ID: [u8; 32] = [7; 32];
 
-struct Fixture {
+struct TestMachine {
     dir: TempDir,
     cell: Arc<StateCell>,
     directory: SnapshotDirectory,
@@ -28,7 +28,7 @@ struct Fixture {
     machine: StateMachineAdapter,
 }
 
-impl Fixture {
+impl TestMachine {
     fn new() -> Self {
         let dir = TempDir::new().unwrap();
         let directory = SnapshotDirectory::open(&dir.path().join("snapshots"), CLUSTER_ID).unwrap();
@@ -71,7 +71,7 @@ fn membership() -> Membership<u64, BasicNode> {
 
 #[tokio::test]
 async fn entries_are_applied_in_order_and_memberships_kept() {
-    let mut bench = Fixture::new();
+    let mut bench = TestMachine::new();
     let members = Entry { log_id: log_id(1, 1), payload: EntryPayload::Membership(membership()) };
     let mut entries = vec![members];
     entries.extend((2..300).map(|index| tick(index, COMMAND_FORMAT)));
@@ -84,7 +84,7 @@ async fn entries_are_applied_in_order_and_memberships_kept() {
 
 #[tokio::test]
 async fn a_committed_command_of_a_later_version_stops_the_replica_after_what_precedes_it() {
-    let mut bench = Fixture::new();
+    let mut bench = TestMachine::new();
     let entries = vec![
         tick(1, COMMAND_FORMAT),
         tick(2, COMMAND_FORMAT),
@@ -99,19 +99,19 @@ async fn a_committed_command_of_a_later_version_stops_the_replica_after_what_pre
 
 #[tokio::test]
 async fn a_snapshot_brings_another_replica_to_the_same_state() {
-    let mut bench = Fixture::new();
+    let mut bench = TestMachine::new();
     bench.apply((1..50).map(|index| tick(index, COMMAND_FORMAT)).collect()).await.unwrap();
     let built = bench.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     // Entries applied later do not change the snapshot.
     bench.apply(vec![tick(50, COMMAND_FORMAT)]).await.unwrap();
-    let mut other = Fixture::new();
+    let mut other = TestMachine::new();
     let path = other.dir.path().join("received");
     std::fs::write(&path, built.snapshot.read_all().unwrap()).unwrap();
     let received = SnapshotFile::open(&path).unwrap();
     other.machine.install_snapshot(&built.meta, received).await.unwrap();
     assert_eq!(other.applied(), 49);
     other.apply(vec![tick(50, COMMAND_FORMAT)]).await.unwrap();
-    let hash = |bench: &Fixture| bench.cell.read(crate::machine::State::chain_hash);
+    let hash = |bench: &TestMachine| bench.cell.read(crate::machine::State::chain_hash);
     assert_eq!(hash(&bench), hash(&other));
     // A restart finds the snapshot and can install it again.
     let current = other.machine.get_current_snapshot().await.unwrap().unwrap();
@@ -163,18 +163,18 @@ fn first_part_held() -> Vec<Entry> {
 
 #[tokio::test]
 async fn who_waits_for_a_verdict_is_woken_by_the_snapshot_that_brings_it() {
-    let verdicts = |bench: &Fixture| {
+    let verdicts = |bench: &TestMachine| {
         [0, 1].map(|htlc_id| {
             let key = CircuitKey { node: NODE, chan_id: 7, htlc_id };
             bench.cell.read(|state| state.verdict(&key))
         })
     };
-    let (mut bench, mut behind) = (Fixture::new(), Fixture::new());
+    let (mut bench, mut behind) = (TestMachine::new(), TestMachine::new());
     bench.apply(first_part_held()).await.unwrap();
     behind.apply(first_part_held()).await.unwrap();
     assert_eq!(verdicts(&behind), [None, None]);
     bench.apply(vec![entry(6, COMMAND_FORMAT, part(1))]).await.unwrap();
-    assert_eq!(verdicts(&bench), [Some(Verdict::Settle); 2], "decided while the other was away");
+    assert_eq!(verdicts(&bench), [Some(Verdict::Settle); 2], "only one replica has the decision");
     let built = bench.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     let mut watch = behind.cell.watch();
     assert!(!watch.has_changed().unwrap());
@@ -183,11 +183,11 @@ async fn who_waits_for_a_verdict_is_woken_by_the_snapshot_that_brings_it() {
     std::fs::write(&path, built.snapshot.read_all().unwrap()).unwrap();
     behind.machine.install_snapshot(&built.meta, SnapshotFile::open(&path).unwrap()).await.unwrap();
     let woken = tokio::time::timeout(Duration::from_secs(20), waiter).await;
-    assert_eq!(woken.expect("nobody was woken").unwrap().unwrap(), 6);
+    assert_eq!(woken.expect("the waiting task was not woken").unwrap().unwrap(), 6);
     assert_eq!(verdicts(&behind), [Some(Verdict::Settle); 2]);
 }
 
-fn written(bench: &Fixture, index: u64) -> SnapshotFile {
+fn written(bench: &TestMachine, index: u64) -> SnapshotFile {
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(1, index)),
         last_membership: StoredMembership::new(Some(log_id(1, 0)), membership()),
@@ -200,7 +200,7 @@ fn written(bench: &Fixture, index: u64) -> SnapshotFile {
 
 #[test]
 fn every_changed_byte_and_every_cut_of_a_snapshot_is_noticed() {
-    let bench = Fixture::new();
+    let bench = TestMachine::new();
     let bytes = written(&bench, 9).read_all().unwrap();
     let path = bench.dir.path().join("damaged");
     let verify = |content: &[u8]| {
@@ -234,13 +234,13 @@ fn joined(mut header: Vec<u8>, body: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_state_that_changed_on_its_way_is_refused_although_every_checksum_is_right() {
-    let (mut bench, mut other) = (Fixture::new(), Fixture::new());
+    let (mut bench, mut other) = (TestMachine::new(), TestMachine::new());
     bench.apply(first_part_held()).await.unwrap();
     other.apply(first_part_held()).await.unwrap();
     other.apply(vec![entry(6, COMMAND_FORMAT, part(1))]).await.unwrap();
     let (sent, changed) = (written(&bench, 9).read_all().unwrap(), written(&other, 9).read_all().unwrap());
     let ((header, body), (mut forged, other_body)) = (parts(&sent), parts(&changed));
-    assert!(joined(header.clone(), &body) == sent, "as it is written");
+    assert!(joined(header.clone(), &body) == sent, "splitting and joining preserves the file");
     let seals = header.len() - 64..;
     let path = bench.dir.path().join("received");
     let verify = |header: Vec<u8>, body: &[u8]| {
@@ -248,7 +248,7 @@ async fn a_state_that_changed_on_its_way_is_refused_although_every_checksum_is_r
         SnapshotFile::open(&path).unwrap().verify(&CLUSTER_ID).map(|_| ()).map_err(|error| error.to_string())
     };
     assert_eq!(verify(header.clone(), &body), Ok(()));
-    assert_eq!(verify(forged.clone(), &other_body), Ok(()), "the other one is a snapshot, too");
+    assert_eq!(verify(forged.clone(), &other_body), Ok(()), "the second snapshot is valid too");
     // Combine the other snapshot with the original sender's state hash and digest.
     let at = forged.len() - 64;
     forged[at..].copy_from_slice(&header[seals]);
@@ -262,7 +262,7 @@ async fn a_state_that_changed_on_its_way_is_refused_although_every_checksum_is_r
 
 #[test]
 fn the_last_snapshot_is_kept_whatever_a_crash_or_a_late_older_one_leaves() {
-    let bench = Fixture::new();
+    let bench = TestMachine::new();
     let last = |directory: &SnapshotDirectory| {
         directory.current().unwrap().unwrap().meta(&CLUSTER_ID).unwrap().last_log_id.unwrap().index
     };
@@ -270,13 +270,9 @@ fn the_last_snapshot_is_kept_whatever_a_crash_or_a_late_older_one_leaves() {
     written(&bench, 10);
     assert_eq!(last(&bench.directory), 10);
     let count = || std::fs::read_dir(bench.dir.path().join("snapshots")).unwrap().count();
-    assert_eq!(count(), 1, "older ones go");
+    assert_eq!(count(), 1, "older snapshots are deleted");
     written(&bench, 7);
-    assert_eq!(
-        last(&bench.directory),
-        10,
-        "one that was being made when a later one came does not replace it"
-    );
+    assert_eq!(last(&bench.directory), 10, "an older snapshot does not replace a newer one");
     std::fs::write(bench.directory.unfinished_path(), b"half").unwrap();
     let reopened = SnapshotDirectory::open(&bench.dir.path().join("snapshots"), CLUSTER_ID).unwrap();
     assert_eq!(last(&reopened), 10);

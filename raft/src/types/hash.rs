@@ -82,8 +82,8 @@ macro_rules! hex_newtype {
                 if deserializer.is_human_readable() {
                     String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
                 } else {
-                    struct Bytes;
-                    impl<'de> de::Visitor<'de> for Bytes {
+                    struct ByteArrayVisitor;
+                    impl<'de> de::Visitor<'de> for ByteArrayVisitor {
                         type Value = [u8; $len];
 
                         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -98,7 +98,7 @@ macro_rules! hex_newtype {
                             Ok(bytes)
                         }
                     }
-                    deserializer.deserialize_tuple($len, Bytes).map(Self)
+                    deserializer.deserialize_tuple($len, ByteArrayVisitor).map(Self)
                 }
             }
         }

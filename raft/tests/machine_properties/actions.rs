@@ -17,7 +17,7 @@ use proptest::prelude::*;
 pub const NODES: u8 = 3;
 pub const INVOICES: u8 = 12;
 
-/// A step of a history. Every action is valid regardless of the preceding ones.
+/// One step of a randomly generated test scenario. Every action is valid regardless of the preceding ones.
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Time passes without link reports.
@@ -32,51 +32,33 @@ pub enum Action {
     OddTip(u8, i32, bool),
     /// A node reports its channel inactive.
     Inactive(u8),
-    Offer {
-        node: u8,
-        invoice: u8,
-        amount: u64,
-        total: u64,
-        chan: u64,
-        blocks: u32,
-        flaw: u8,
-    },
+    /// LND delivers a new HTLC, which is invalid unless `flaw` is 0.
+    Offer { node: u8, invoice: u8, amount: u64, total: u64, chan: u64, blocks: u32, flaw: u8 },
     /// LND replays an HTLC that it holds.
-    Replay {
-        pick: usize,
-        on_chain: bool,
-    },
+    Replay { pick: usize, on_chain: bool },
     /// An HTLC from an earlier session is proposed late.
-    LateOffer {
-        pick: usize,
-    },
+    LateOffer { pick: usize },
     /// LND reports the final resolution of an HTLC.
-    End {
-        pick: usize,
-        outcome: FinalOutcome,
-    },
-    Resolve {
-        pick: usize,
-        settled: bool,
-    },
-    Settle {
-        invoice: u8,
-        keep_intent: bool,
-        right_preimage: bool,
-    },
-    Cancel {
-        invoice: u8,
-        scope: u8,
-    },
-    Add {
-        invoice: u8,
-    },
+    End { pick: usize, outcome: FinalOutcome },
+    /// An operator resolves an HTLC.
+    Resolve { pick: usize, settled: bool },
+    /// An application asks to settle an invoice.
+    Settle { invoice: u8, keep_intent: bool, right_preimage: bool },
+    /// An application cancels an invoice or its HTLC set.
+    Cancel { invoice: u8, scope: u8 },
+    /// An application adds an invoice.
+    Add { invoice: u8 },
+    /// A new leader starts a Raft term.
     Term,
+    /// A link owner opens a new interceptor stream.
     Reconnect(u8),
+    /// A front node's interceptor stream closes.
     Down(u8),
+    /// The leader assigns a front node's link to a replica.
     Assign(u8, u64),
     /// A `LinkUp` from a replica that may not be the link owner, for a stream that may be stale.
     OddUp(u8, u64, u8),
+    /// An operator changes the cluster's settings.
     Configure(u8),
     /// The previous command is repeated.
     Again,
@@ -180,7 +162,7 @@ fn of_invoice(action: &Action) -> Vec<Entry> {
             let new = NewInvoice { terms: invoice_terms(invoice), ..new };
             vec![Some(Command::AddInvoice(Box::new(new)))]
         }
-        ref other => unreachable!("not of an invoice: {other:?}"),
+        ref other => unreachable!("not an invoice action: {other:?}"),
     }
 }
 
@@ -219,7 +201,7 @@ impl Environment {
             entries.push(Some(Command::LinkUp { node, replica, stream }));
             entries.push(Some(outside.tip(number, 1, 0, true, vec![])));
         }
-        // One invoice of each stored kind exists from the start. Later actions may add the others.
+        // Try to add half of the invoices at the start. Later actions may add the others.
         for invoice in 1..=INVOICES / 2 {
             entries.extend(outside.entries(&Action::Add { invoice }, &StateView::default()));
         }
@@ -234,8 +216,8 @@ impl Environment {
 
     fn reports(&self, state: &StateView, except: u8) -> Vec<Entry> {
         let up = state.front_nodes().filter_map(|front| Some((front.node.0[0], front.session.as_ref()?.id)));
-        let told = up.filter(|(number, _)| except & (1 << number) == 0);
-        told.map(|(number, session)| Some(self.tip(number, session, 0, true, vec![]))).collect()
+        let reporting = up.filter(|(number, _)| except & (1 << number) == 0);
+        reporting.map(|(number, session)| Some(self.tip(number, session, 0, true, vec![]))).collect()
     }
 
     pub fn entries(&mut self, action: &Action, state: &StateView) -> Vec<Entry> {
@@ -321,7 +303,7 @@ impl Environment {
                 let stream = RequestId([if stream < 4 { number } else { self.next_stream }; 16]);
                 vec![Some(Command::LinkUp { node: node(number), replica, stream })]
             }
-            ref other => unreachable!("not of a link: {other:?}"),
+            ref other => unreachable!("not a link action: {other:?}"),
         }
     }
 
@@ -352,7 +334,7 @@ impl Environment {
                 let (chan_id, htlc_id) = (held.offer.chan_id, held.offer.htlc_id);
                 Command::ResolveHtlc { key: CircuitKey { node: node(held.node), chan_id, htlc_id }, settled }
             }),
-            ref other => unreachable!("not of an HTLC: {other:?}"),
+            ref other => unreachable!("not an HTLC action: {other:?}"),
         }
     }
 

@@ -1,6 +1,8 @@
 //! The effect of each command in the reference model.
 
-use super::{Cause, Link, ModelInvoice, Node, Part, ReferenceModel, details, temporary};
+use super::{
+    Cause, ModelFrontNode, ModelHtlc, ModelInvoice, ModelSession, ReferenceModel, details, temporary,
+};
 use mux_raft::machine::command::*;
 use mux_raft::machine::model::*;
 use mux_raft::types::*;
@@ -38,14 +40,14 @@ impl ReferenceModel {
             | Command::RemoveDeadLetter { .. } => {}
             Command::Configure(settings) => {
                 for part in &mut self.parts {
-                    let is_accepted = |bill: &ModelInvoice| bill.hash == part.hash && bill.state == InvoiceState::Accepted;
+                    let is_accepted = |one: &ModelInvoice| one.hash == part.hash && one.state == InvoiceState::Accepted;
                     if self.level >= 7 && self.bills.iter().any(is_accepted) {
                         part.pinned = part.deadline(self.settings.margin_blocks);
                     }
                 }
                 self.settings = settings.clone();
             }
-            Command::PutFrontNode { node, .. } => self.nodes.push(Node {
+            Command::PutFrontNode { node, .. } => self.nodes.push(ModelFrontNode {
                 node: *node,
                 assigned: None,
                 sessions_given: 0,
@@ -87,7 +89,7 @@ impl ReferenceModel {
             Command::AddInvoice(new) => {
                 let usable =
                     new.terms.kind != InvoiceKind::Stateless && self.time_ms < new.terms.expires_at_ms;
-                if usable && self.bill(&new.hash).is_none() {
+                if usable && self.invoice(&new.hash).is_none() {
                     self.bills.push(ModelInvoice::new(new.hash, &new.secret, new.terms));
                 }
             }
@@ -124,7 +126,8 @@ impl ReferenceModel {
         node.former.push(stream);
         node.sessions_given += 1;
         let id = node.sessions_given;
-        node.session = Some(Link { id, owner: replica, stream, term, heard_ms: time_ms, inactive: vec![] });
+        node.session =
+            Some(ModelSession { id, owner: replica, stream, term, heard_ms: time_ms, inactive: vec![] });
     }
 
     fn offer(&mut self, node: NodePubkey, session: u64, offer: &HtlcOffer) {
@@ -150,14 +153,14 @@ impl ReferenceModel {
         let time_ms = self.time_ms;
         let first = self.set(&offer.hash).is_empty();
         if verdict.is_none() {
-            let bill = self.bill(&offer.hash).unwrap();
+            let invoice = self.invoice(&offer.hash).unwrap();
             if first {
-                bill.attempt += 1;
-                bill.total = u128::from(offer.total_msat.0);
-                bill.started_ms = time_ms;
+                invoice.attempt += 1;
+                invoice.total = u128::from(offer.total_msat.0);
+                invoice.started_ms = time_ms;
             }
         }
-        self.parts.push(Part {
+        self.parts.push(ModelHtlc {
             key,
             hash: offer.hash,
             amount: u128::from(offer.outgoing_amount_msat.0),
@@ -191,7 +194,7 @@ impl ReferenceModel {
             return fail(Cause::TooSoon);
         }
         let time_ms = self.time_ms;
-        if self.bill(&offer.hash).is_none() {
+        if self.invoice(&offer.hash).is_none() {
             if offer.terms.kind != InvoiceKind::Stateless {
                 return fail(Cause::UnknownInvoice);
             }
@@ -203,27 +206,27 @@ impl ReferenceModel {
         let sum = self.sum(&offer.hash);
         let parts = self.set(&offer.hash).len();
         let settings = self.settings.clone();
-        let bill = self.bill(&offer.hash).unwrap();
-        if bill.secret != offer.secret || bill.terms != offer.terms {
+        let invoice = self.invoice(&offer.hash).unwrap();
+        if invoice.secret != offer.secret || invoice.terms != offer.terms {
             return fail(Cause::WrongSecret);
         }
-        match bill.state {
+        match invoice.state {
             InvoiceState::Open => {}
             InvoiceState::Expired => return fail(Cause::Expired),
             InvoiceState::Canceled => return fail(Cause::Canceled),
             _ => return fail(Cause::AlreadyPaid),
         }
         let (amount, total) = (u128::from(offer.outgoing_amount_msat.0), u128::from(offer.total_msat.0));
-        let asked = u128::from(bill.terms.amount_msat.0);
-        let base = if asked == 0 { total } else { asked };
-        let deviates = parts > 0 && total != bill.total;
+        let invoiced = u128::from(invoice.terms.amount_msat.0);
+        let base = if invoiced == 0 { total } else { invoiced };
+        let deviates = parts > 0 && total != invoice.total;
         if amount == 0 || total == 0 || total < base || total > 2 * base || deviates {
             return fail(Cause::WrongTotal);
         }
         if sum + amount > 2 * base || parts >= settings.parts_per_set_max as usize {
             return fail(Cause::TooMuch);
         }
-        let on_channel = |part: &&Part| {
+        let on_channel = |part: &&ModelHtlc| {
             part.verdict.is_none() && part.key.node == key && part.key.chan_id == offer.chan_id
         };
         if self.parts.iter().filter(on_channel).count() >= settings.held_per_channel_max as usize {
@@ -266,9 +269,9 @@ impl ReferenceModel {
                     FinalOutcome::Unconfirmed => part.unconfirmed = true,
                     FinalOutcome::FailedByLnd => {}
                 }
-                let bill = self.bill(&hash).unwrap();
-                bill.state = InvoiceState::Open;
-                bill.intent = false;
+                let invoice = self.invoice(&hash).unwrap();
+                invoice.state = InvoiceState::Open;
+                invoice.intent = false;
                 if !self.set(&hash).is_empty() {
                     self.accept_if_full(&hash);
                 }
@@ -302,27 +305,27 @@ impl ReferenceModel {
     }
 
     fn settle(&mut self, hash: &PaymentHash, preimage: Option<&Preimage>, keep_intent: bool) {
-        let Some(bill) = self.bill(hash) else { return };
-        let hold = bill.terms.kind == InvoiceKind::Hold;
+        let Some(invoice) = self.invoice(hash) else { return };
+        let hold = invoice.terms.kind == InvoiceKind::Hold;
         let allowed = preimage.map(Preimage::payment_hash) == hold.then_some(*hash);
-        if !allowed || bill.state != InvoiceState::Accepted {
+        if !allowed || invoice.state != InvoiceState::Accepted {
             return;
         }
         if self.gate(hash) {
             self.decide(hash);
         } else if keep_intent {
-            self.bill(hash).unwrap().intent = true;
+            self.invoice(hash).unwrap().intent = true;
         }
     }
 
     fn cancel(&mut self, hash: &PaymentHash, scope: &CancelScope) {
         let (time_ms, has_set) = (self.time_ms, !self.set(hash).is_empty());
-        match (scope, self.bill(hash)) {
+        match (scope, self.invoice(hash)) {
             (CancelScope::Unseen { terms, secret }, None) => {
                 if terms.kind == InvoiceKind::Stateless && time_ms < terms.expires_at_ms {
-                    let mut bill = ModelInvoice::new(*hash, secret, *terms);
-                    (bill.state, bill.tombstone) = (InvoiceState::Canceled, true);
-                    self.bills.push(bill);
+                    let mut invoice = ModelInvoice::new(*hash, secret, *terms);
+                    (invoice.state, invoice.tombstone) = (InvoiceState::Canceled, true);
+                    self.bills.push(invoice);
                 }
             }
             (_, None) => {}
@@ -331,10 +334,10 @@ impl ReferenceModel {
                     self.fail(hash, |height, _| details(height, Cause::Canceled));
                 }
             }
-            (_, Some(bill)) => {
-                if matches!(bill.state, InvoiceState::Open | InvoiceState::Accepted) {
+            (_, Some(invoice)) => {
+                if matches!(invoice.state, InvoiceState::Open | InvoiceState::Accepted) {
                     self.fail(hash, |height, _| details(height, Cause::Canceled));
-                    self.bill(hash).unwrap().state = InvoiceState::Canceled;
+                    self.invoice(hash).unwrap().state = InvoiceState::Canceled;
                 }
             }
         }

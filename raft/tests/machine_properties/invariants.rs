@@ -14,7 +14,7 @@ pub struct InvariantChecker {
     verdicts: BTreeMap<CircuitKey, Verdict>,
     /// All HTLCs that were known after the previous entry.
     htlcs: BTreeMap<CircuitKey, Htlc>,
-    /// The latest deadline that each HTLC has had while its set was accepted. From level 7 on it never advances.
+    /// The latest deadline that each HTLC has had while its set was accepted. From level 7 on it never decreases.
     accepted_deadlines: BTreeMap<CircuitKey, BlockHeight>,
     events: Vec<Event>,
     pub decisions: u64,
@@ -38,7 +38,7 @@ impl InvariantChecker {
     /// Compares the state before an entry with the state after it.
     pub fn check(&mut self, before: &StateView, after: &StateView) {
         self.events_have_no_gap(after);
-        assert!(after.time_ms() >= before.time_ms(), "time runs back");
+        assert!(after.time_ms() >= before.time_ms(), "log time went backwards");
         numbers_have_no_gap(after);
         let all = after.htlcs();
         self.remember_accepted_deadlines(before);
@@ -75,7 +75,7 @@ impl InvariantChecker {
                 // has its final resolution, or if many blocks arrive at once.
                 None => {
                     let is_over = !in_present_session(after, htlc) || is_long_expired(after, htlc);
-                    assert!(now.is_some() || is_over, "{} is lost", htlc.key);
+                    assert!(now.is_some() || is_over, "undecided HTLC {} disappeared", htlc.key);
                 }
                 Some(Verdict::Settle) => assert_eq!(now.and_then(|now| now.verdict), htlc.verdict),
                 Some(Verdict::Fail(_)) => assert!(now.is_none_or(|now| now.verdict == htlc.verdict)),
@@ -83,7 +83,7 @@ impl InvariantChecker {
         }
         for htlc in all.values() {
             let Some(verdict) = htlc.verdict else {
-                assert!(!self.verdicts.contains_key(&htlc.key), "{} had a verdict", htlc.key);
+                assert!(!self.verdicts.contains_key(&htlc.key), "{} lost its decision", htlc.key);
                 continue;
             };
             let former = *self.verdicts.entry(htlc.key).or_insert(verdict);
@@ -93,8 +93,8 @@ impl InvariantChecker {
     }
 
     fn events_have_no_gap(&mut self, after: &StateView) {
-        let news = after.events_after(self.events.len() as u64);
-        self.events.extend(news);
+        let new_events = after.events_after(self.events.len() as u64);
+        self.events.extend(new_events);
         assert_eq!(self.events.len() as u64, after.event_sequence());
         let last = self.events.last();
         assert!(last.is_none_or(|event| event.sequence == self.events.len() as u64));
@@ -174,9 +174,9 @@ fn states_only_move_forward(before: Option<&Invoice>, now: &Invoice) {
 
 fn amounts_add_up(state: &StateView, invoice: &Invoice) {
     let Some(set) = &invoice.set else { return };
-    let asked = u128::from(invoice.terms.amount_msat.0);
+    let invoiced = u128::from(invoice.terms.amount_msat.0);
     let total = u128::from(set.total_msat.0);
-    let base = if asked == 0 { total } else { asked };
+    let base = if invoiced == 0 { total } else { invoiced };
     let parts = set.parts.iter().map(|key| state.htlc(key).expect("a set's parts are known"));
     let sum: u128 = parts.map(|htlc| u128::from(htlc.outgoing_amount_msat.0)).sum();
     assert_eq!(sum, u128::from(set.sum_msat.0));
@@ -192,9 +192,11 @@ fn one_verdict_per_set(all: &BTreeMap<CircuitKey, Htlc>, invoice: &Invoice) {
     for htlc in all.values().filter(|htlc| htlc.hash == invoice.hash) {
         let in_set = parts.is_some_and(|parts| parts.contains(&htlc.key));
         match htlc.verdict {
-            Some(Verdict::Settle) => assert!(in_set && decided, "{} is settled alone", htlc.key),
-            Some(Verdict::Fail(_)) => assert!(!in_set, "{} is failed in a living set", htlc.key),
-            None => assert!(in_set && !decided, "{} waits for nothing", htlc.key),
+            Some(Verdict::Settle) => {
+                assert!(in_set && decided, "{} is settled outside a decided set", htlc.key)
+            }
+            Some(Verdict::Fail(_)) => assert!(!in_set, "{} is failed but still in its set", htlc.key),
+            None => assert!(in_set && !decided, "undecided HTLC {} is in no undecided set", htlc.key),
         }
     }
 }
@@ -202,7 +204,7 @@ fn one_verdict_per_set(all: &BTreeMap<CircuitKey, Htlc>, invoice: &Invoice) {
 fn ends_are_honest(state: &StateView, invoice: &Invoice) {
     let Some(set) = invoice.set.as_ref().filter(|_| invoice.state.is_decided()) else { return };
     let is_settled = |end| matches!(end, FinalState::Settled | FinalState::OperatorSettled);
-    let parts: Vec<_> = set.parts.iter().map(|key| state.htlc(key).expect("known")).collect();
+    let parts: Vec<_> = set.parts.iter().map(|key| state.htlc(key).expect("the record exists")).collect();
     let arrived = parts.iter().filter(|htlc| is_settled(htlc.final_state));
     let received: u64 = arrived.map(|htlc| htlc.outgoing_amount_msat.0).sum();
     assert_eq!(invoice.received_msat, Msat(received));
@@ -223,24 +225,24 @@ fn decided_only_through_an_open_gate(before: &StateView, after: &StateView, invo
     if after.feature_level() >= 7 && invoice.terms.kind == InvoiceKind::Hold {
         return;
     }
-    let set = invoice.set.as_ref().expect("decided");
+    let set = invoice.set.as_ref().expect("a decided invoice has a set");
     for key in &set.parts {
-        let htlc = after.htlc(key).expect("known");
-        let front = after.front_node(&key.node).expect("known");
-        let session = front.session.as_ref().expect("a stream");
-        let tip = front.tip.expect("a height");
-        assert_eq!(htlc.session, session.id, "offered in the present session");
+        let htlc = after.htlc(key).expect("the record exists");
+        let front = after.front_node(&key.node).expect("the record exists");
+        let session = front.session.as_ref().expect("the link has a session");
+        let tip = front.tip.expect("a height is known");
+        assert_eq!(htlc.session, session.id, "delivered in the current session");
         assert_eq!(session.confirmed_term, after.applied().term, "confirmed in this term");
-        assert!(after.time_ms() - session.heard_at_ms <= SESSION_FRESH_MS, "heard from lately");
+        assert!(after.time_ms() - session.heard_at_ms <= SESSION_FRESH_MS, "the link reported recently");
         assert!(!htlc.gone && !htlc.on_chain);
         let age_ms = after.time_ms() - tip.confirmed_at_ms;
         let certain = tip.synced && age_ms <= HEIGHT_FRESH_MS && !front.height_flagged;
         let highest = if certain {
-            after.height_for(&key.node).expect("a height").max(tip.height)
+            after.height_for(&key.node).expect("a height is known").max(tip.height)
         } else {
-            assert!(after.feature_level() >= 4, "its own height is known");
+            assert!(after.feature_level() >= 4, "below level 4, the height must be fresh");
             let guess = || {
-                assert!(tip.synced, "somebody's height is known");
+                assert!(tip.synced, "the front node is synced");
                 tip.height + u32::try_from(age_ms / 300_000).unwrap().max(6)
             };
             match (plausible(after).min(), plausible(after).count()) {
@@ -249,7 +251,7 @@ fn decided_only_through_an_open_gate(before: &StateView, after: &StateView, invo
                 (Some(lowest), _) => lowest,
             }
         };
-        assert!(highest < htlc.incoming_expiry - 22 - after.settings().margin_blocks, "in time");
+        assert!(highest < htlc.incoming_expiry - 22 - after.settings().margin_blocks, "decided too late");
         assert!(set.parts.len() == 1 || !session.inactive_channels.contains(&key.chan_id));
     }
 }

@@ -12,18 +12,18 @@ use mux_raft::types::*;
 #[path = "commands.rs"]
 mod commands;
 
-struct Node {
+struct ModelFrontNode {
     node: NodePubkey,
     assigned: Option<ReplicaId>,
     sessions_given: u64,
-    session: Option<Link>,
+    session: Option<ModelSession>,
     former: Vec<RequestId>,
     tip: Option<Tip>,
     /// Whether the node's last height was far from the other nodes' heights. Tracked from level 4 on.
     refuted: bool,
 }
 
-struct Link {
+struct ModelSession {
     id: u64,
     owner: ReplicaId,
     stream: RequestId,
@@ -32,12 +32,12 @@ struct Link {
     inactive: Vec<u64>,
 }
 
-pub struct Part {
+pub struct ModelHtlc {
     pub key: CircuitKey,
     pub hash: PaymentHash,
     amount: u128,
     expiry: BlockHeight,
-    /// The deadline that the part had, in an accepted set, when the settings last changed.
+    /// The block deadline that the HTLC had when the settings last changed, or 0 if its set was not accepted then.
     pinned: BlockHeight,
     session: u64,
     gone: bool,
@@ -47,7 +47,7 @@ pub struct Part {
     unconfirmed: bool,
 }
 
-impl Part {
+impl ModelHtlc {
     fn deadline(&self, margin: BlockHeight) -> BlockHeight {
         (self.expiry - 22 - margin).max(self.pinned)
     }
@@ -67,14 +67,15 @@ pub struct ModelInvoice {
     pub received: u128,
 }
 
+#[derive(Default)]
 pub struct ReferenceModel {
     level: u16,
     term: u64,
     time_ms: u64,
     grace_ms: u64,
     settings: Settings,
-    nodes: Vec<Node>,
-    pub parts: Vec<Part>,
+    nodes: Vec<ModelFrontNode>,
+    pub parts: Vec<ModelHtlc>,
     pub bills: Vec<ModelInvoice>,
     pub decisions: Vec<PaymentHash>,
 }
@@ -83,17 +84,7 @@ use DetailsCause as Cause;
 
 impl ReferenceModel {
     pub fn new() -> Self {
-        Self {
-            level: 1,
-            term: 0,
-            time_ms: 0,
-            grace_ms: 0,
-            settings: Settings::default(),
-            nodes: vec![],
-            parts: vec![],
-            bills: vec![],
-            decisions: vec![],
-        }
+        Self { level: 1, ..Self::default() }
     }
 
     pub fn apply(&mut self, term: u64, entry: Option<(u64, &Command)>) {
@@ -117,9 +108,7 @@ impl ReferenceModel {
         self.forget();
     }
 
-    // Heights.
-
-    fn is_fresh(&self, node: &Node) -> bool {
+    fn is_fresh(&self, node: &ModelFrontNode) -> bool {
         node.tip.is_some_and(|tip| tip.synced && self.time_ms - tip.confirmed_at_ms <= 60_000)
     }
 
@@ -127,19 +116,19 @@ impl ReferenceModel {
         self.nodes.iter().filter(|node| self.is_fresh(node)).map(|node| node.tip.unwrap().height).collect()
     }
 
-    fn first_median(&self) -> Option<u32> {
-        let mut heights = self.fresh_heights();
-        heights.sort();
-        (!heights.is_empty()).then(|| heights[heights.len() / 2])
+    /// Returns the heights of the nodes that are fresh and not flagged.
+    fn plausible_heights(&self) -> Vec<u32> {
+        let nodes = self.nodes.iter().filter(|node| self.is_fresh(node) && !self.is_flagged(node));
+        nodes.map(|node| node.tip.unwrap().height).collect()
     }
 
-    fn is_flagged(&self, node: &Node) -> bool {
+    fn is_flagged(&self, node: &ModelFrontNode) -> bool {
         if !self.is_fresh(node) {
             return node.refuted;
         }
         let is_off = |median: u32| node.tip.unwrap().height.abs_diff(median) > 6;
         if self.fresh_heights().len() > 2 {
-            return is_off(self.first_median().unwrap());
+            return is_off(upper_median(self.fresh_heights()).unwrap());
         }
         let believed = self.nodes.iter().filter(|other| self.is_fresh(other) && !other.refuted);
         let highest = believed.map(|other| other.tip.unwrap().height).max();
@@ -152,36 +141,24 @@ impl ReferenceModel {
         self.nodes.iter_mut().zip(refuted).for_each(|(node, refuted)| node.refuted = refuted);
     }
 
-    fn median(&self) -> Option<u32> {
-        let nodes = self.nodes.iter().filter(|node| self.is_fresh(node) && !self.is_flagged(node));
-        let mut heights: Vec<_> = nodes.map(|node| node.tip.unwrap().height).collect();
-        heights.sort();
-        (!heights.is_empty()).then(|| heights[heights.len() / 2])
-    }
-
     fn height(&self, key: &NodePubkey) -> Option<u32> {
         let node = self.nodes.iter().find(|node| node.node == *key)?;
         let own = node.tip.map(|tip| tip.height);
-        match (own, self.median()) {
+        match (own, upper_median(self.plausible_heights())) {
             (_, median) if self.level >= 4 && self.is_flagged(node) => median,
             (Some(own), Some(median)) => Some(own.max(median)),
             (own, median) => own.or(median),
         }
     }
 
-    /// Returns the lowest height among the nodes that are fresh and not flagged.
-    fn lowest_known(&self) -> Option<u32> {
-        let nodes = self.nodes.iter().filter(|node| self.is_fresh(node) && !self.is_flagged(node));
-        nodes.map(|node| node.tip.unwrap().height).min()
-    }
-
     /// Returns the height against which new HTLCs are validated.
-    fn accept_height(&self, node: &Node) -> Option<u32> {
+    fn accept_height(&self, node: &ModelFrontNode) -> Option<u32> {
         if self.level >= 4 {
             let own = node.tip.filter(|tip| tip.synced && !self.is_flagged(node));
-            return self.lowest_known().or_else(|| own.map(|tip| tip.height));
+            return self.plausible_heights().into_iter().min().or_else(|| own.map(|tip| tip.height));
         }
-        let known = !self.is_flagged(node) && (self.is_fresh(node) || self.median().is_some());
+        let known = !self.is_flagged(node)
+            && (self.is_fresh(node) || upper_median(self.plausible_heights()).is_some());
         if known { self.height(&node.node) } else { None }
     }
 
@@ -190,13 +167,13 @@ impl ReferenceModel {
         let node = self.nodes.iter().find(|node| node.node == *key)?;
         if self.level >= 4 {
             let own = node.tip.filter(|_| !self.is_flagged(node)).map(|tip| tip.height);
-            return self.lowest_known().max(own);
+            return self.plausible_heights().into_iter().min().max(own);
         }
         self.height(key)
     }
 
     /// Returns the height that is checked before a decision to settle.
-    fn decision_height(&self, node: &Node) -> Option<u32> {
+    fn decision_height(&self, node: &ModelFrontNode) -> Option<u32> {
         if self.is_fresh(node) && !self.is_flagged(node) {
             return self.height(&node.node);
         }
@@ -208,11 +185,11 @@ impl ReferenceModel {
             let minutes = (self.time_ms - tip.confirmed_at_ms) / 60_000;
             tip.height + u32::try_from(minutes / 5).unwrap().max(6)
         };
-        let Some(median) = self.median() else {
+        let Some(median) = upper_median(self.plausible_heights()) else {
             let seen = self.nodes.iter().filter_map(|node| node.tip.filter(|tip| tip.synced));
             return tip.map(|tip| guess(tip).max(seen.map(|tip| tip.height).max().unwrap()));
         };
-        let others = self.nodes.iter().filter(|node| self.is_fresh(node) && !self.is_flagged(node)).count();
+        let others = self.plausible_heights().len();
         match tip {
             Some(tip) if tip.height > median && (others == 1 || tip.height <= median + 6) => Some(guess(tip)),
             _ => Some(median),
@@ -226,14 +203,12 @@ impl ReferenceModel {
         heights.into_iter().min()
     }
 
-    // Sets.
-
-    fn bill(&mut self, hash: &PaymentHash) -> Option<&mut ModelInvoice> {
-        self.bills.iter_mut().find(|bill| bill.hash == *hash)
+    fn invoice(&mut self, hash: &PaymentHash) -> Option<&mut ModelInvoice> {
+        self.bills.iter_mut().find(|invoice| invoice.hash == *hash)
     }
 
     /// Returns the undecided parts of the current payment attempt.
-    fn set(&self, hash: &PaymentHash) -> Vec<&Part> {
+    fn set(&self, hash: &PaymentHash) -> Vec<&ModelHtlc> {
         self.parts.iter().filter(|part| part.hash == *hash && part.verdict.is_none()).collect()
     }
 
@@ -241,29 +216,29 @@ impl ReferenceModel {
         self.set(hash).iter().map(|part| part.amount).sum()
     }
 
-    /// Returns whether the invoice is an accepted hold invoice, which is a commitment from level 7 on.
+    /// Returns whether the invoice is an accepted hold invoice, which only a cancel or its deadline fails (level 7+).
     fn committed(&self, hash: &PaymentHash) -> bool {
-        let held = |bill: &ModelInvoice| {
-            bill.state == InvoiceState::Accepted && bill.terms.kind == InvoiceKind::Hold
+        let held = |invoice: &ModelInvoice| {
+            invoice.state == InvoiceState::Accepted && invoice.terms.kind == InvoiceKind::Hold
         };
-        self.level >= 7 && self.bills.iter().any(|bill| bill.hash == *hash && held(bill))
+        self.level >= 7 && self.bills.iter().any(|invoice| invoice.hash == *hash && held(invoice))
     }
 
     fn due(&mut self) {
         self.refute();
         let margin = self.settings.margin_blocks;
-        let hashes: Vec<_> = self.bills.iter().map(|bill| bill.hash).collect();
-        let late = |this: &Self, part: &&Part| {
+        let hashes: Vec<_> = self.bills.iter().map(|invoice| invoice.hash).collect();
+        let late = |this: &Self, part: &&ModelHtlc| {
             this.deadline_height(&part.key.node).is_some_and(|height| height >= part.deadline(margin))
         };
         for hash in &hashes {
             if self.set(hash).iter().any(|part| late(self, part)) {
                 let level = self.level;
-                let bill = self.bill(hash).unwrap();
-                let held = bill.state == InvoiceState::Accepted && bill.terms.kind == InvoiceKind::Hold;
+                let invoice = self.invoice(hash).unwrap();
+                let held = invoice.state == InvoiceState::Accepted && invoice.terms.kind == InvoiceKind::Hold;
                 self.fail(hash, |height, _| details(height, Cause::Deadline));
                 if held && level >= 6 {
-                    self.bill(hash).unwrap().state = InvoiceState::Canceled;
+                    self.invoice(hash).unwrap().state = InvoiceState::Canceled;
                 }
             }
         }
@@ -272,13 +247,14 @@ impl ReferenceModel {
                 continue;
             }
             let (time_ms, settings) = (self.time_ms, self.settings.clone());
-            let bill = self.bill(hash).unwrap();
-            let hold = bill.terms.kind == InvoiceKind::Hold;
-            let accept_due = time_ms >= bill.accepted_ms + settings.accept_timeout_ms;
-            if bill.state == InvoiceState::Open && time_ms >= bill.started_ms + settings.mpp_timeout_ms {
+            let invoice = self.invoice(hash).unwrap();
+            let hold = invoice.terms.kind == InvoiceKind::Hold;
+            let accept_due = time_ms >= invoice.accepted_ms + settings.accept_timeout_ms;
+            if invoice.state == InvoiceState::Open && time_ms >= invoice.started_ms + settings.mpp_timeout_ms
+            {
                 self.fail(hash, |_, _| FailReason::MppTimeout);
-            } else if bill.state == InvoiceState::Accepted && !hold && accept_due {
-                if settings.auto_settle || bill.intent {
+            } else if invoice.state == InvoiceState::Accepted && !hold && accept_due {
+                if settings.auto_settle || invoice.intent {
                     self.fail(hash, |_, _| temporary(TemporaryCause::GateClosed));
                 } else {
                     self.fail(hash, |height, _| details(height, Cause::AcceptTimeout));
@@ -287,10 +263,10 @@ impl ReferenceModel {
         }
         for hash in &hashes {
             let time_ms = self.time_ms;
-            let bill = self.bill(hash).unwrap();
-            if bill.state == InvoiceState::Open && time_ms >= bill.terms.expires_at_ms {
+            let invoice = self.invoice(hash).unwrap();
+            if invoice.state == InvoiceState::Open && time_ms >= invoice.terms.expires_at_ms {
                 self.fail(hash, |height, _| details(height, Cause::Expired));
-                self.bill(hash).unwrap().state = InvoiceState::Expired;
+                self.invoice(hash).unwrap().state = InvoiceState::Expired;
             }
         }
     }
@@ -303,20 +279,23 @@ impl ReferenceModel {
             part.verdict = Some(Verdict::Fail(reason(height, *key)));
         }
         let time_ms = self.time_ms;
-        let bill = self.bill(hash).unwrap();
+        let invoice = self.invoice(hash).unwrap();
         if !keys.is_empty() {
-            (bill.intent, bill.received) = (false, 0);
-            bill.state =
-                if time_ms >= bill.terms.expires_at_ms { InvoiceState::Expired } else { InvoiceState::Open };
+            (invoice.intent, invoice.received) = (false, 0);
+            invoice.state = if time_ms >= invoice.terms.expires_at_ms {
+                InvoiceState::Expired
+            } else {
+                InvoiceState::Open
+            };
         }
     }
 
     fn accept_if_full(&mut self, hash: &PaymentHash) {
         let (sum, time_ms) = (self.sum(hash), self.time_ms);
-        let bill = self.bill(hash).unwrap();
-        if bill.state == InvoiceState::Open && sum >= bill.total {
-            bill.state = InvoiceState::Accepted;
-            bill.accepted_ms = time_ms;
+        let invoice = self.invoice(hash).unwrap();
+        if invoice.state == InvoiceState::Open && sum >= invoice.total {
+            invoice.state = InvoiceState::Accepted;
+            invoice.accepted_ms = time_ms;
         }
     }
 
@@ -339,9 +318,11 @@ impl ReferenceModel {
         let mut hashes: Vec<_> = self
             .bills
             .iter()
-            .filter(|bill| bill.state == InvoiceState::Accepted)
-            .filter(|bill| bill.intent || self.settings.auto_settle && bill.terms.kind != InvoiceKind::Hold)
-            .map(|bill| bill.hash)
+            .filter(|invoice| invoice.state == InvoiceState::Accepted)
+            .filter(|invoice| {
+                invoice.intent || self.settings.auto_settle && invoice.terms.kind != InvoiceKind::Hold
+            })
+            .map(|invoice| invoice.hash)
             .filter(|hash| node.is_none_or(|node| self.set(hash).iter().any(|part| part.key.node == node)))
             .collect();
         hashes.sort();
@@ -356,26 +337,27 @@ impl ReferenceModel {
         for part in self.parts.iter_mut().filter(|part| part.hash == *hash && part.verdict.is_none()) {
             part.verdict = Some(Verdict::Settle);
         }
-        self.bill(hash).unwrap().state = InvoiceState::Settling;
+        self.invoice(hash).unwrap().state = InvoiceState::Settling;
         self.decisions.push(*hash);
         self.add_up(hash);
     }
 
     /// Sums the amount received, and finishes a decided invoice whose parts are all final.
     fn add_up(&mut self, hash: &PaymentHash) {
-        let counts = |part: &&Part| part.hash == *hash && !matches!(part.verdict, Some(Verdict::Fail(_)));
+        let counts =
+            |part: &&ModelHtlc| part.hash == *hash && !matches!(part.verdict, Some(Verdict::Fail(_)));
         let ends: Vec<_> = self.parts.iter().filter(counts).map(|part| (part.end, part.amount)).collect();
-        let bill = self.bill(hash).unwrap();
-        bill.received = ends.iter().filter(|(end, _)| *end == Some(true)).map(|(_, amount)| amount).sum();
-        if bill.state == InvoiceState::Settling && ends.iter().all(|(end, _)| end.is_some()) {
+        let invoice = self.invoice(hash).unwrap();
+        invoice.received = ends.iter().filter(|(end, _)| *end == Some(true)).map(|(_, amount)| amount).sum();
+        if invoice.state == InvoiceState::Settling && ends.iter().all(|(end, _)| end.is_some()) {
             let whole = ends.iter().all(|(end, _)| *end == Some(true));
-            bill.state = if whole { InvoiceState::Settled } else { InvoiceState::Partial };
+            invoice.state = if whole { InvoiceState::Settled } else { InvoiceState::Partial };
         }
     }
 
     fn forget(&mut self) {
         let time_ms = self.time_ms;
-        self.bills.retain(|bill| !bill.tombstone || time_ms < bill.terms.expires_at_ms + 3_600_000);
+        self.bills.retain(|invoice| !invoice.tombstone || time_ms < invoice.terms.expires_at_ms + 3_600_000);
         let parts = std::mem::take(&mut self.parts);
         let kept = parts.into_iter().filter(|part| {
             let node = self.nodes.iter().find(|node| node.node == part.key.node).unwrap();
@@ -389,8 +371,9 @@ impl ReferenceModel {
         });
         self.parts = kept.collect();
         for at in 0..self.parts.len() {
-            let over =
-                |part: &Part| self.lowest(&part.key.node).is_some_and(|height| height > part.expiry + 144);
+            let over = |part: &ModelHtlc| {
+                self.lowest(&part.key.node).is_some_and(|height| height > part.expiry + 144)
+            };
             let part = &self.parts[at];
             if part.verdict == Some(Verdict::Settle) && part.end.is_none() && over(part) {
                 self.parts[at].unconfirmed = true;
@@ -415,6 +398,11 @@ impl ModelInvoice {
             received: 0,
         }
     }
+}
+
+fn upper_median(mut heights: Vec<u32>) -> Option<u32> {
+    heights.sort();
+    heights.get(heights.len() / 2).copied()
 }
 
 fn details(height: BlockHeight, cause: Cause) -> FailReason {

@@ -33,7 +33,7 @@ impl StateView {
         let archived = || self.archive.invoice(self.state.archive_tip(), hash).unwrap();
         let known = self.state.invoice(hash).cloned();
         let was_open = |archived: ArchivedInvoice| archived.invoice.state == InvoiceState::Open;
-        assert!(known.is_none() || archived().is_none_or(was_open), "in memory and in the archive");
+        assert!(known.is_none() || archived().is_none_or(was_open), "duplicated in memory and archive");
         known.or_else(|| archived().map(|archived| archived.invoice))
     }
 
@@ -77,7 +77,7 @@ impl StateView {
         let archived = self.archived(InvoiceOrder::Added).into_iter().flat_map(|archived| archived.htlcs);
         let mut htlcs = BTreeMap::new();
         for htlc in archived.chain(known) {
-            assert!(htlcs.insert(htlc.key, htlc).is_none(), "in memory and in the archive");
+            assert!(htlcs.insert(htlc.key, htlc).is_none(), "duplicated in memory and archive");
         }
         htlcs
     }

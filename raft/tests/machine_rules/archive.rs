@@ -1,19 +1,8 @@
 //! Finished invoices and old events move from memory to the archive, and their decisions are preserved.
 
-use crate::support::*;
+use super::*;
 use mux_raft::archive::{Archive, InvoiceOrder};
 use mux_raft::machine::archive::*;
-use mux_raft::machine::command::*;
-use mux_raft::machine::level;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
-use mux_raft::machine::{FatalApply, LogPosition, State};
-
-fn raised(nodes: u8) -> MachineHarness {
-    let mut world = MachineHarness::auto(nodes);
-    assert_eq!(world.run(Command::raise_feature_level()), Reply::Done);
-    world
-}
 
 /// Returns a state in which HTLC 1 has paid invoice 1 and is final.
 fn paid() -> MachineHarness {

@@ -1,16 +1,11 @@
 //! A new channel carries the parts of a hold invoice only after a replica has verified it.
 
-use crate::support::*;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
-use mux_raft::machine::{State, level};
+use super::*;
 
 const NEW: u64 = (HEIGHT as u64 + 1) << 40;
 
 fn at_level(level: u16) -> MachineHarness {
-    let mut world = MachineHarness::new(2);
-    world.run(Command::raise_feature_level_to(level));
+    let mut world = MachineHarness::new(2).at_level(level);
     world.report_all();
     world.report(1, HEIGHT + 1);
     world.add(1, InvoiceKind::Hold, 1000);

@@ -1,10 +1,6 @@
 //! Application data in the Raft log: caller-supplied preimages, deleted invoices, root keys and webhooks.
 
-use crate::support::*;
-use mux_raft::machine::State;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
+use super::*;
 
 /// Adds invoice 1 with a caller-supplied preimage. The state machine stores the preimage as given, encrypted or not.
 fn with_preimage(mut world: MachineHarness) -> MachineHarness {
@@ -44,8 +40,7 @@ fn one_whose_application_says_nothing_is_given_back_like_a_stored_one() {
 #[test]
 fn a_hold_invoice_that_nobody_decides_before_blocks_run_short_is_cancelled() {
     for (level, end) in [(5, InvoiceState::Open), (6, InvoiceState::Canceled)] {
-        let mut world = MachineHarness::auto(1);
-        world.run(Command::raise_feature_level_to(level));
+        let mut world = MachineHarness::auto(1).at_level(level);
         world.add(1, InvoiceKind::Hold, 1000);
         world.hold(1, of_kind(InvoiceKind::Hold, offer(1, 0)));
         world.blocks(EXPIRY - 22 - Settings::default().margin_blocks);
@@ -55,8 +50,7 @@ fn a_hold_invoice_that_nobody_decides_before_blocks_run_short_is_cancelled() {
 
 #[test]
 fn only_what_ended_unpaid_can_be_deleted_and_its_hash_stays_used() {
-    let mut world = MachineHarness::auto(1);
-    world.run(Command::raise_feature_level());
+    let mut world = raised(1);
     let delete = Command::DeleteInvoice { hash: hash(1) };
     assert_eq!(world.run(delete.clone()), rejected(Rejection::UnknownInvoice(hash(1))));
     world.add(1, InvoiceKind::Stored, 1000);

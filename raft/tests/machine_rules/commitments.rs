@@ -1,11 +1,6 @@
 //! Only a cancel or the block deadline fails an accepted hold invoice, and an accepted set keeps its deadline.
 
-use crate::support::*;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
-use mux_raft::machine::{State, level};
-use mux_raft::types::*;
+use super::*;
 
 const DEADLINE: BlockHeight = EXPIRY - 28;
 
@@ -13,15 +8,9 @@ fn half() -> HtlcOffer {
     of_kind(InvoiceKind::Hold, part(1, 0, 500, 1000))
 }
 
-fn at_level(level: u16) -> MachineHarness {
-    let mut world = MachineHarness::new(2);
-    world.run(Command::raise_feature_level_to(level));
-    world
-}
-
 /// Returns a state in which hold invoice 1 is accepted, with one part at each of two front nodes.
 fn accepted_at(level: u16) -> MachineHarness {
-    let mut world = at_level(level);
+    let mut world = MachineHarness::new(2).at_level(level);
     world.add(1, InvoiceKind::Hold, 1000);
     world.hold(1, half());
     world.hold(2, half());
@@ -124,7 +113,7 @@ fn a_restore_does_not_undo_a_cancel_that_lnd_carried_out() {
 
 #[test]
 fn an_incomplete_set_is_no_commitment() {
-    let mut world = at_level(level::COMMITMENTS);
+    let mut world = MachineHarness::new(2).at_level(level::COMMITMENTS);
     world.add(1, InvoiceKind::Hold, 1000);
     world.hold(1, half());
     assert_eq!(details(world.judge(1, on_chain(half()))), DetailsCause::OnChain);
@@ -132,7 +121,7 @@ fn an_incomplete_set_is_no_commitment() {
 
 #[test]
 fn an_invoice_created_with_its_preimage_keeps_the_settlement_preconditions() {
-    let mut world = at_level(level::COMMITMENTS);
+    let mut world = MachineHarness::new(2).at_level(level::COMMITMENTS);
     world.add_waiting(1);
     world.hold(1, half());
     world.hold(2, half());

@@ -1,10 +1,6 @@
 //! Final resolutions of HTLCs.
 
-use crate::support::*;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
-use mux_raft::types::*;
+use super::*;
 
 /// Returns a state with a decided set of 400 msat at node 1 and 600 msat at node 2.
 fn settling() -> MachineHarness {
@@ -101,7 +97,7 @@ fn a_lost_part_takes_the_settle_intent_with_it() {
     world.end(1, 0, FinalOutcome::FailedByLnd);
     world.report_all();
     world.hold(1, part(1, 1, 400, 1000));
-    assert_eq!(world.state_of(1), InvoiceState::Accepted, "what was asked for is not what is there");
+    assert_eq!(world.state_of(1), InvoiceState::Accepted, "the request was for the old set");
 }
 
 #[test]
@@ -154,7 +150,7 @@ fn settled_without_decision_is_loud_kept_and_harmless() {
     world.end(2, 0, FinalOutcome::Settled);
     assert_eq!(world.alarms.len(), 2);
     world.end(2, 0, FinalOutcome::Settled);
-    assert_eq!(world.alarms.len(), 2, "reported once");
+    assert_eq!(world.alarms.len(), 2, "the alarm is raised only once");
     world.up(1, 1, 50);
     world.blocks(EXPIRY + 1000);
     let keys: Vec<_> = world.state.unexpected_settles().map(|htlc| htlc.key).collect();

@@ -1,20 +1,10 @@
 //! Front nodes added, disabled and removed at run time.
 
-use crate::support::*;
-use mux_raft::machine::State;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
+use super::*;
 
 /// Returns a state at the highest feature level.
 fn world(nodes: u8) -> MachineHarness {
-    at_level(nodes, COMMAND_FORMAT)
-}
-
-fn at_level(nodes: u8, level: u16) -> MachineHarness {
-    let mut world = MachineHarness::new(nodes);
-    assert_eq!(world.run(Command::raise_feature_level_to(level)), Reply::Done);
-    world
+    MachineHarness::new(nodes).at_level(COMMAND_FORMAT)
 }
 
 fn policy(scid: u64) -> FrontNodePolicy {
@@ -45,9 +35,9 @@ fn a_node_added_at_run_time_tells_every_replica_how_to_reach_it() {
     assert_eq!(world.run(put(9, "carol", 900)), Reply::Done);
     assert_eq!(world.state.front_node_access(&node(9)), Some(&access()));
     assert_eq!(world.state.front_node(&node(9)).unwrap().policy, policy(900));
-    assert_eq!(world.state.front_node_access(&node(1)), None, "that one is in configurations");
+    assert_eq!(world.state.front_node_access(&node(1)), None, "node 1 is only in the config files");
     let restored = State::decode_snapshot(&world.state.encode_snapshot()).unwrap();
-    assert_eq!(restored, world.state, "a snapshot has it");
+    assert_eq!(restored, world.state, "snapshots include the added node");
     assert!(is_invalid(&world.run(put(8, "carol", 901))), "aliases are unique");
     let long = FrontNodeEndpoint { address: "a:1".into(), tls_cert: "x".repeat(ACCESS_BYTES_MAX) };
     let access = FrontNodeAccess { endpoints: vec![long], ..access() };
@@ -77,13 +67,13 @@ fn a_disabled_node_gets_no_new_invoices_and_still_receives() {
 
 #[test]
 fn a_node_with_htlcs_in_doubt_is_removed_by_force_only() {
-    let mut world = at_level(2, 2);
+    let mut world = MachineHarness::new(2).at_level(2);
     world.hold(1, offer(1, 0));
     assert!(is_invalid(&world.run(remove(1, false))));
     assert!(world.state.front_node(&node(1)).is_some());
     assert_eq!(world.run(remove(1, true)), Reply::Done);
     assert!(world.state.front_node(&node(1)).is_none());
-    assert_eq!(world.state.unresolved_htlcs(&node(1)).count(), 1, "it is not forgotten");
+    assert_eq!(world.state.unresolved_htlcs(&node(1)).count(), 1, "the HTLC is kept");
     // No node replays the HTLC, so it is never settled. The other node's height triggers its deadline.
     world.settle_with(1, None, None, true);
     assert_eq!(world.verdict(1, 0), None);
@@ -91,7 +81,7 @@ fn a_node_with_htlcs_in_doubt_is_removed_by_force_only() {
     world.blocks(height);
     assert!(matches!(world.verdict(1, 0), Some(Verdict::Fail(_))));
     world.blocks(height + 200);
-    assert_eq!(world.state.htlcs_of(&node(1)).count(), 0, "forgotten once it is past its expiry");
+    assert_eq!(world.state.htlcs_of(&node(1)).count(), 0, "the HTLC is pruned after its expiry");
 }
 
 const REMOVED: Verdict = Verdict::Fail(FailReason::Temporary { cause: TemporaryCause::FrontNodeRemoved });
@@ -118,9 +108,9 @@ fn a_removal_fails_the_undecided_sets_with_a_part_there_and_no_other() {
     assert_eq!(
         (world.verdict(1, 3), world.state_of(3)),
         (Some(REMOVED), InvoiceState::Open),
-        "one collected"
+        "an incomplete set fails too"
     );
-    assert_eq!((world.verdict(2, 4), world.state_of(4)), (None, InvoiceState::Accepted), "not its");
+    assert_eq!((world.verdict(2, 4), world.state_of(4)), (None, InvoiceState::Accepted), "unaffected");
     assert_eq!(world.state_of(1), InvoiceState::Open, "payable again");
     assert_eq!(world.settle_with(1, None, None, true), rejected(Rejection::WrongState(InvoiceState::Open)));
     world.hold(2, offer(1, 10));
@@ -165,7 +155,7 @@ fn a_set_whose_invoice_expired_meanwhile_does_not_become_payable_by_a_removal() 
 
 #[test]
 fn sets_left_by_a_removal_at_level_2_fail_when_the_level_rises() {
-    let mut world = at_level(2, 2);
+    let mut world = MachineHarness::new(2).at_level(2);
     waits_for_its_gate(&mut world, 1, 1);
     assert_eq!(world.run(remove(1, true)), Reply::Done);
     assert_eq!(
@@ -187,7 +177,7 @@ fn a_removed_node_takes_no_commands_and_its_scids_stay_its_own() {
     let assign = Command::AssignLink { node: node(1), replica: Some(1) };
     assert_eq!(world.run(assign), rejected(Rejection::UnknownFrontNode(node(1))));
     let config = Command::PutFrontNode { node: node(1), alias: "a".into(), policy: policy(scid + 1000) };
-    assert!(is_invalid(&world.run(config)), "a configuration does not bring it back");
+    assert!(is_invalid(&world.run(config)), "the config file does not re-add a removed node");
     assert!(is_invalid(&world.run(put(9, "carol", scid))), "the virtual scid is never reused");
     assert_eq!(world.state.front_nodes().count(), 1);
     assert_eq!(world.state.all_front_nodes().count(), 2);
@@ -201,5 +191,5 @@ fn a_removed_node_that_comes_back_counts_its_sessions_on() {
     assert_eq!(world.run(put(1, "again", 1_000)), Reply::Done);
     world.assign(1, 1);
     assert_eq!(world.up(1, 1, 78), Reply::Session(session + 1));
-    assert!(world.state.front_node(&node(1)).unwrap().former_policies.len() == 1, "older invoices stay good");
+    assert!(world.state.front_node(&node(1)).unwrap().former_policies.len() == 1, "the old policy is kept");
 }

@@ -1,8 +1,6 @@
 //! The block height that the cluster uses when front nodes disagree.
 
-use crate::support::*;
-use mux_raft::machine::model::*;
-use mux_raft::types::*;
+use super::*;
 
 fn flagged(world: &MachineHarness) -> Vec<u8> {
     world.state.front_nodes().filter(|front| front.height_flagged).map(|front| front.node.0[0]).collect()
@@ -102,7 +100,7 @@ fn stale_and_unsynced_tips_are_not_in_the_median() {
         world.silence(1000);
         world.report(3, HEIGHT);
     }
-    assert_eq!(world.state.height_for(&node(1)), Some(HEIGHT + 3), "its own last one still counts");
+    assert_eq!(world.state.height_for(&node(1)), Some(HEIGHT + 3), "its last height still counts");
 }
 
 #[test]

@@ -1,29 +1,17 @@
 //! From level 4 on, an HTLC that is in doubt after a restore blocks only its own set, because LND may list an HTLC and
 //! never replay it.
 
-use crate::support::*;
-use mux_raft::machine::ObstacleCause;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
+use super::*;
 use mux_raft::machine::restoring::DifferenceKind;
 
 /// Returns a state that was restored half an hour after its backup, with HTLC 1 of invoice 1 in doubt indefinitely.
 fn with_doubt(mut before: impl FnMut(&mut MachineHarness)) -> MachineHarness {
-    let mut world = MachineHarness::auto(2);
-    world.run(Command::raise_feature_level());
+    let mut world = raised(2);
     world.hold(1, part(1, 1, 400, 1000));
     before(&mut world);
-    world.state.begin_anew();
-    world.term += 1;
-    world.time_ms += 1_800_000;
-    world.next_term();
-    world.run(Command::Tick);
-    for number in [1, 2] {
-        world.assign(number, 1);
-        world.up(number, 1, number + 100);
-        world.report(number, HEIGHT);
-    }
+    restore(&mut world);
+    connect(&mut world, 1);
+    connect(&mut world, 2);
     world
 }
 
@@ -38,11 +26,11 @@ fn what_lnd_never_offers_again_holds_up_its_own_set_only() {
     assert!(matches!(cancel, Reply::Rejected(Rejection::Invalid(_))), "another part may have been settled");
     world.hold(2, part(3, 1, 400, 1000));
     world.pass(9_000);
-    assert_eq!(world.verdict(2, 1), None, "it may be completed yet");
+    assert_eq!(world.verdict(2, 1), None, "the set may still be completed");
     world.pass(60_000);
     assert_eq!(world.verdict(2, 1), Some(Verdict::Fail(FailReason::MppTimeout)));
     world.pass(120_000);
-    assert_eq!((world.verdict(1, 1), world.verdict(2, 2)), (None, None), "its own set waits");
+    assert_eq!((world.verdict(1, 1), world.verdict(2, 2)), (None, None), "the set in doubt waits");
     // LND reports the HTLC's resolution at its expiry at the latest.
     world.end(1, 1, FinalOutcome::Failed);
     world.pass(70_000);
@@ -52,23 +40,14 @@ fn what_lnd_never_offers_again_holds_up_its_own_set_only() {
 /// The original cluster had decided to settle the whole set, but neither LND had received its response yet.
 #[test]
 fn a_set_from_before_the_backup_waits_for_parts_at_nodes_that_were_not_heard() {
-    let mut world = MachineHarness::auto(2);
-    world.run(Command::raise_feature_level());
+    let mut world = raised(2);
     world.hold(1, part(1, 1, 400, 1000));
-    world.state.begin_anew();
-    world.term += 1;
-    world.time_ms += 1_800_000;
-    world.next_term();
-    world.run(Command::Tick);
-    world.assign(1, 1);
-    world.up(1, 1, 101);
-    world.report(1, HEIGHT);
+    restore(&mut world);
+    connect(&mut world, 1);
     world.hold(1, part(1, 1, 400, 1000));
     world.pass(120_000);
     assert_eq!(world.verdict(1, 1), None, "node 2 may have the rest");
-    world.assign(2, 1);
-    world.up(2, 1, 102);
-    world.report(2, HEIGHT);
+    connect(&mut world, 2);
     assert_eq!(world.judge(2, part(1, 2, 600, 1000)), Verdict::Settle);
     assert_eq!(world.verdict(1, 1), Some(Verdict::Settle));
 }
@@ -107,15 +86,12 @@ fn an_htlc_that_lnd_settled_after_it_was_offered_again_proves_the_decision() {
 
 #[test]
 fn sets_that_are_certain_go_on_when_the_level_rises() {
-    let mut world = MachineHarness::auto(2);
-    world.run(Command::raise_feature_level_to(3));
+    let mut world = MachineHarness::auto(2).at_level(3);
     world.hold(1, part(1, 1, 400, 1000));
     world.state.begin_anew();
     world.term += 1;
     world.next_term();
-    world.assign(2, 1);
-    world.up(2, 1, 102);
-    world.report(2, HEIGHT);
+    connect(&mut world, 2);
     world.hold(2, offer(2, 1));
     world.pass(200_000);
     assert_eq!(world.verdict(2, 1), None, "below level 4, any HTLC in doubt blocks all sets");

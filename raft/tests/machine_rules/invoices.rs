@@ -1,10 +1,6 @@
 //! Invoices: adding, cancelling, tombstones.
 
-use crate::support::*;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
-use mux_raft::types::*;
+use super::*;
 
 fn wrong(state: InvoiceState) -> Reply {
     rejected(Rejection::WrongState(state))
@@ -111,7 +107,7 @@ fn a_tombstone_refuses_htlcs_of_an_unseen_invoice() {
     assert_eq!(world.cancel(1, unseen(1)), Reply::Done);
     assert_eq!(world.cancel(1, unseen(1)), Reply::Done);
     assert_eq!(details(world.judge(1, offer(1, 0))), DetailsCause::Canceled);
-    assert_eq!(world.state.invoices_after(0).count(), 0, "it has no number");
+    assert_eq!(world.state.invoices_after(0).count(), 0, "a tombstone has no add_index");
     assert_eq!(world.add(2, InvoiceKind::Stored, 1), Reply::InvoiceAdded { add_index: 1 }, "no gap");
 }
 

@@ -1,10 +1,8 @@
 //! Log positions, log time, state hashes, events and snapshots.
 
-use crate::support::*;
+use super::*;
+use mux_raft::machine::SnapshotError;
 use mux_raft::machine::archive::EmptyArchive;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::{FatalApply, LogPosition, Reply, SnapshotError, State};
 
 fn tick(time_ms: u64) -> Envelope {
     Envelope { format: COMMAND_FORMAT, time_ms, request_id: None, command: Command::Tick }
@@ -171,7 +169,7 @@ fn unusable_settings_are_refused() {
         Settings { accept_timeout_ms: 0, ..Settings::default() },
     ] {
         let reply = world.run(Command::Configure(settings));
-        assert!(matches!(reply, mux_raft::machine::Reply::Rejected(_)));
+        assert!(matches!(reply, Reply::Rejected(_)));
     }
 }
 

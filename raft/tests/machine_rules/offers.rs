@@ -1,10 +1,6 @@
 //! The state machine's response to an intercepted HTLC.
 
-use crate::support::*;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
-use mux_raft::types::*;
+use super::*;
 
 fn cause_of(change: impl FnOnce(&mut HtlcOffer)) -> DetailsCause {
     let mut offer = offer(1, 0);

@@ -1,17 +1,6 @@
 //! From level 4 on, a stale or unknown block height delays HTLCs instead of failing them.
 
-use crate::support::*;
-use mux_raft::machine::ObstacleCause;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
-use mux_raft::types::*;
-
-fn raised(nodes: u8) -> MachineHarness {
-    let mut world = MachineHarness::auto(nodes);
-    world.run(Command::raise_feature_level());
-    world
-}
+use super::*;
 
 /// Advances time while all links keep reporting, but the nodes in `numbers` report no height.
 fn blind(world: &mut MachineHarness, numbers: &[u8], ms: LogTimeMs) {
@@ -35,11 +24,6 @@ fn due(invoice: u8, htlc_id: u64, deadline: BlockHeight) -> HtlcOffer {
     offer
 }
 
-fn obstacle(world: &MachineHarness, invoice: u8) -> Option<ObstacleCause> {
-    let report = world.state.gate_report(&hash(invoice)).unwrap();
-    report.obstacles.first().map(|obstacle| obstacle.cause)
-}
-
 #[test]
 fn an_old_tip_counts_as_it_is_for_new_htlcs_and_with_unseen_blocks_for_the_decision() {
     for (minutes, unseen) in [(2, 6), (34, 6), (35, 7), (100, 20)] {
@@ -50,7 +34,11 @@ fn an_old_tip_counts_as_it_is_for_new_htlcs_and_with_unseen_blocks_for_the_decis
         assert_eq!(world.judge(1, due(1, 1, HEIGHT + unseen + 1)), Verdict::Settle, "{minutes} minutes");
         world.hold(1, due(2, 2, HEIGHT + unseen.max(6)));
         assert_eq!(obstacle(&world, 2), Some(ObstacleCause::Deadline), "{minutes} minutes");
-        assert_eq!(details(world.judge(1, due(3, 3, HEIGHT + 5))), DetailsCause::TooSoon, "certainly");
+        assert_eq!(
+            details(world.judge(1, due(3, 3, HEIGHT + 5))),
+            DetailsCause::TooSoon,
+            "even at the old tip"
+        );
         world.report(1, HEIGHT);
         assert_eq!(world.verdict(1, 2), Some(Verdict::Settle), "no block was found after all");
     }
@@ -79,7 +67,7 @@ fn a_single_node_that_knows_less_does_not_turn_back_the_height() {
     assert_eq!(world.settle(1), GATE_CLOSED);
     blind(&mut world, &[1, 2], 75_000);
     world.hold(2, due(2, 2, height));
-    assert_eq!(obstacle(&world, 2), Some(ObstacleCause::Deadline), "a height that anybody has seen");
+    assert_eq!(obstacle(&world, 2), Some(ObstacleCause::Deadline), "node 1's old height counts");
 }
 
 #[test]
@@ -87,7 +75,7 @@ fn a_node_that_is_far_behind_holds_what_it_gets_unless_others_know_the_height() 
     let mut world = raised(2);
     world.report_with(1, Some(HEIGHT - 2_000), false, &[]);
     assert!(world.state.can_judge(&node(1)));
-    assert_eq!(world.judge(1, due(1, 1, HEIGHT + 7)), Verdict::Settle, "by the other's height");
+    assert_eq!(world.judge(1, due(1, 1, HEIGHT + 7)), Verdict::Settle, "node 2's height is used");
     world.report_with(2, Some(HEIGHT - 1_000), false, &[]);
     assert!(!world.state.can_judge(&node(1)) && !world.state.can_judge(&node(2)));
     assert_eq!(world.offer(1, offer(2, 2)), OfferReply::Stale);
@@ -176,14 +164,14 @@ fn sets_fail_only_by_a_height_that_was_reached() {
 
     let mut world = held(2);
     world.report(2, deadline);
-    assert_eq!(world.verdict(1, 1), None, "one of two that disagree is wrong");
-    assert_eq!(obstacle(&world, 1), Some(ObstacleCause::Deadline), "and it is not known which");
+    assert_eq!(world.verdict(1, 1), None, "one of two conflicting heights fails no set");
+    assert_eq!(obstacle(&world, 1), Some(ObstacleCause::Deadline), "nor can the set settle");
     blind(&mut world, &[1], 120_000);
-    assert_eq!(world.fail_of(1, 1), DetailsCause::Deadline, "an old tip does not disagree");
+    assert_eq!(world.fail_of(1, 1), DetailsCause::Deadline, "a stale height is ignored");
 
     let mut world = held(2);
     world.report(1, deadline);
-    assert_eq!(world.fail_of(1, 1), DetailsCause::Deadline, "its LND goes by its own height");
+    assert_eq!(world.fail_of(1, 1), DetailsCause::Deadline, "the HTLC's own node is at the deadline");
 }
 
 #[test]
@@ -201,7 +189,7 @@ fn an_implausible_height_stays_so_when_one_of_those_who_refute_it_falls_silent()
     let mut world = raised(3);
     world.report(1, HEIGHT + 10_000);
     blind(&mut world, &[2], 75_000);
-    assert_eq!(world.state.height_for(&node(3)), Some(HEIGHT), "or channels of node 3 are closed by it");
+    assert_eq!(world.state.height_for(&node(3)), Some(HEIGHT), "the flagged height is ignored");
     assert_eq!(world.judge(3, due(1, 1, HEIGHT + 50)), Verdict::Settle, "payments go on");
 }
 

@@ -1,16 +1,13 @@
 //! Invoice pagination gives the same results for invoices in memory and in the archive, from any starting index.
 
-use crate::support::*;
+use super::*;
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
 use mux_raft::consensus::StateCell;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
 
 /// Returns a state with 30 invoices. Every third one is canceled and therefore archived, and invoices 10 and 11 are
 /// paid.
 fn many() -> StateCell {
-    let mut world = MachineHarness::auto(1);
-    world.run(Command::raise_feature_level());
+    let mut world = raised(1);
     for invoice in 1..=30 {
         world.add(invoice, InvoiceKind::Stored, 1000);
     }

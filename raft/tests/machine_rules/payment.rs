@@ -1,10 +1,6 @@
 //! A payment from its first part to its final resolution.
 
-use crate::support::*;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
-use mux_raft::types::*;
+use super::*;
 
 #[test]
 fn single_part_auto_settled_payment_takes_one_entry() {

@@ -1,10 +1,6 @@
 //! The settlement preconditions: when the cluster decides to settle, and when a set fails instead.
 
-use crate::support::*;
-use mux_raft::machine::ObstacleCause;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::types::*;
+use super::*;
 
 fn obstacles(world: &MachineHarness, invoice: u8) -> Vec<ObstacleCause> {
     let report = world.state.gate_report(&hash(invoice)).unwrap();
@@ -51,7 +47,7 @@ fn an_undecided_set_is_failed_at_its_first_deadline() {
         world.blocks(deadline - 1);
         assert_eq!(world.verdict(1, 0), None);
         world.report(2, deadline);
-        assert_eq!(world.fail_of(1, 0), DetailsCause::Deadline, "of two nodes the higher counts");
+        assert_eq!(world.fail_of(1, 0), DetailsCause::Deadline, "the higher of two heights counts");
         assert_eq!(world.fail_of(2, 0), DetailsCause::Deadline);
         assert_eq!(world.state_of(1), InvoiceState::Open);
     }
@@ -63,7 +59,7 @@ fn deadline_is_judged_by_the_higher_of_own_and_median_height() {
     world.hold(1, offer(1, 0));
     let deadline = EXPIRY - 22 - 6;
     world.report(2, deadline);
-    assert_eq!(world.verdict(1, 0), None, "one node alone is off the median");
+    assert_eq!(world.verdict(1, 0), None, "a single deviating height is ignored");
     world.report(3, deadline);
     assert_eq!(world.fail_of(1, 0), DetailsCause::Deadline);
     assert_eq!(world.state_of(1), InvoiceState::Open);

@@ -1,38 +1,10 @@
 //! After a restore, the state machine waits for LND's reports before it decides.
 
-use crate::support::*;
-use mux_raft::machine::State;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
+use super::*;
 use mux_raft::machine::restoring::{DifferenceKind, Restored};
-use mux_raft::types::*;
-
-/// Restores the state from its own backup as a new cluster, half an hour later. The links are not up yet.
-fn restore(world: &mut MachineHarness) {
-    let before = world.state.chain_hash();
-    world.state.begin_anew();
-    assert_ne!(world.state.chain_hash(), before, "the hash differs from the old cluster's");
-    world.term += 1;
-    world.time_ms += 3_600_000 / 2;
-    world.next_term();
-    world.run(Command::Tick);
-}
-
-fn connect(world: &mut MachineHarness, number: u8) {
-    world.assign(number, 1);
-    world.up(number, 1, number + 100);
-    world.report(number, HEIGHT);
-}
 
 fn restored(world: &MachineHarness) -> &Restored {
     world.state.restored().unwrap()
-}
-
-fn raised(nodes: u8) -> MachineHarness {
-    let mut world = MachineHarness::auto(nodes);
-    world.run(Command::raise_feature_level());
-    world
 }
 
 #[test]
@@ -49,15 +21,14 @@ fn nothing_in_doubt_means_nothing_to_wait_for() {
 
 #[test]
 fn before_level_4_nothing_is_decided_and_nothing_fails_while_any_htlc_is_in_doubt() {
-    let mut world = MachineHarness::auto(2);
-    world.run(Command::raise_feature_level_to(3));
+    let mut world = MachineHarness::auto(2).at_level(3);
     world.hold(1, part(1, 1, 400, 1000));
     restore(&mut world);
     assert!(world.state.is_reconciling());
     connect(&mut world, 2);
     world.hold(2, offer(2, 1));
     let report = world.state.gate_report(&hash(2)).unwrap();
-    assert_eq!(report.obstacles[0].cause, mux_raft::machine::ObstacleCause::Reconciling);
+    assert_eq!(report.obstacles[0].cause, ObstacleCause::Reconciling);
     let cancel = world.cancel(1, CancelScope::Invoice);
     assert!(matches!(cancel, Reply::Rejected(Rejection::Invalid(_))), "another part may have been settled");
     world.pass(200_000);
@@ -92,7 +63,7 @@ fn a_part_that_lnd_settled_proves_the_decision_for_the_rest() {
     assert_eq!(world.verdict(1, 2), Some(Verdict::Settle), "the preimage is revealed");
     assert_eq!(restored(&world).differences.len(), 1);
     assert_eq!(restored(&world).differences[0].kind, DifferenceKind::SettledSince);
-    assert!(world.alarms.is_empty(), "the decision was taken, only the backup does not know it");
+    assert!(world.alarms.is_empty(), "a decision made after the backup raises no alarm");
     // The third part arrived after the backup.
     connect(&mut world, 2);
     assert_eq!(world.judge(2, part(1, 7, 300, 1000)), Verdict::Settle);
@@ -181,7 +152,7 @@ fn a_set_in_doubt_that_goes_on_chain_waits_for_the_word_on_its_other_parts() {
         match world.verdict(2, 1) {
             Some(Verdict::Settle) => assert!(settled),
             Some(verdict) => assert_eq!((settled, details(verdict)), (false, DetailsCause::OnChain)),
-            None => panic!("decided either way"),
+            None => panic!("the HTLC must be settled or failed"),
         }
     }
 }
@@ -247,7 +218,7 @@ fn a_removal_does_not_fail_a_set_whose_other_parts_may_have_been_settled() {
     assert_eq!(
         (world.verdict(2, 1), world.verdict(3, 1)),
         (Some(removed), Some(removed)),
-        "no answer took effect"
+        "LND had settled no part, so the set fails"
     );
 }
 
@@ -340,14 +311,14 @@ fn what_goes_on_chain_unknown_to_the_backup_is_told_until_its_end_is_known() {
     };
     let mut world = raised(1);
     assert_eq!(details(world.judge(1, on_chain(offer(4, 4)))), DetailsCause::OnChain);
-    assert!(keys(&world).is_empty(), "only of a restored cluster");
+    assert!(keys(&world).is_empty(), "the list is empty before a restore");
     restore(&mut world);
     connect(&mut world, 1);
     assert_eq!(details(world.judge(1, on_chain(offer(5, 5)))), DetailsCause::OnChain);
     let mut expired = offer(6, 6);
     expired.terms.expires_at_ms = 1;
     assert_eq!(details(world.judge(1, expired)), DetailsCause::Expired, "refused, but not on chain");
-    assert_eq!(keys(&world), [5], "what the backup knew as refused was so before");
+    assert_eq!(keys(&world), [5], "HTLCs rejected before the backup are not listed");
     world.end(1, 5, FinalOutcome::Failed);
     assert!(keys(&world).is_empty());
 }
@@ -376,7 +347,7 @@ fn what_was_open_can_be_voided_and_says_so() {
     world.term += 1;
     world.next_term();
     world.run(Command::Tick);
-    assert_eq!(states(&world), expected, "also from the archive");
+    assert_eq!(states(&world), expected, "the archived invoices have the same states");
     connect(&mut world, 1);
     world.end(1, 2, FinalOutcome::Failed);
     assert_eq!(
@@ -387,7 +358,7 @@ fn what_was_open_can_be_voided_and_says_so() {
     let mut kept = MachineHarness { state: before, ..world.clone() };
     kept.state.begin_anew();
     assert_eq!(kept.state.feature_level(), COMMAND_FORMAT);
-    assert_eq!(kept.state_of(1), InvoiceState::Open, "only if it is asked for");
+    assert_eq!(kept.state_of(1), InvoiceState::Open, "a restore alone cancels no invoice");
 }
 
 #[test]
@@ -399,5 +370,5 @@ fn voiding_needs_the_level_whose_event_it_leaves() {
     assert_eq!((world.state.void_open(), world.state.feature_level()), (1, 3));
     let mut empty = MachineHarness::auto(1);
     empty.state.begin_anew();
-    assert_eq!((empty.state.void_open(), empty.state.feature_level()), (0, 2), "nothing to say");
+    assert_eq!((empty.state.void_open(), empty.state.feature_level()), (0, 2), "no event");
 }

@@ -1,8 +1,6 @@
 //! Which HTLC records and tombstones are pruned, and which must be kept.
 
-use crate::support::*;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
+use super::*;
 
 /// Returns a state with a canceled set at node 1, whose HTLC is not final.
 fn failed() -> MachineHarness {
@@ -20,7 +18,7 @@ fn a_fail_is_kept_until_six_blocks_after_expiry() {
     assert_eq!(world.fail_of(1, 0), DetailsCause::Canceled);
     world.blocks(EXPIRY + 7);
     assert_eq!(world.state.htlc(&key(1, 0)), None);
-    assert_eq!(details(world.judge(1, offer(1, 0))), DetailsCause::TooSoon, "still a fail");
+    assert_eq!(details(world.judge(1, offer(1, 0))), DetailsCause::TooSoon, "the HTLC still fails");
 }
 
 #[test]
@@ -30,7 +28,7 @@ fn a_final_fail_is_kept_until_no_repeat_of_its_offer_can_join() {
     assert_eq!(details(world.judge(1, offer(1, 0))), DetailsCause::Canceled, "a delayed repeat");
     world.down(1);
     assert_eq!(world.state.htlc(&key(1, 0)), None);
-    assert_eq!(world.offers_in(1, 1, vec![offer(1, 0)]), [mux_raft::machine::reply::OfferReply::Stale]);
+    assert_eq!(world.offers_in(1, 1, vec![offer(1, 0)]), [OfferReply::Stale]);
 }
 
 #[test]
@@ -63,7 +61,7 @@ fn a_tombstone_outlives_its_invoice() {
     assert_eq!(details(world.judge(1, offer(1, 0))), DetailsCause::Canceled);
     world.pass(3_600_000);
     assert!(world.state.invoice(&hash(1)).is_none());
-    assert_eq!(details(world.judge(1, offer(1, 1))), DetailsCause::Expired, "still a fail");
+    assert_eq!(details(world.judge(1, offer(1, 1))), DetailsCause::Expired, "the HTLC still fails");
 }
 
 #[test]

@@ -1,16 +1,6 @@
 //! Link sessions: which replica's reports about an HTLC count, and for how long.
 
-use crate::support::*;
-use mux_raft::machine::ObstacleCause;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
-use mux_raft::types::{ReplicaId, SessionId};
-
-fn obstacle(world: &MachineHarness, invoice: u8) -> Option<ObstacleCause> {
-    let report = world.state.gate_report(&hash(invoice)).unwrap();
-    report.obstacles.first().map(|obstacle| obstacle.cause)
-}
+use super::*;
 
 /// Returns a state with an accepted set of one part at node 1.
 fn accepted() -> MachineHarness {
@@ -78,7 +68,7 @@ fn a_new_term_makes_sessions_unconfirmed_until_reported() {
     assert_eq!(obstacle(&world, 1), Some(ObstacleCause::Unconfirmed));
     assert!(!world.state.is_link_live(&node(1)));
     assert_eq!(world.settle(1), GATE_CLOSED);
-    assert_eq!(world.offer(1, offer(1, 0)), OfferReply::Held, "the number is still the present one");
+    assert_eq!(world.offer(1, offer(1, 0)), OfferReply::Held, "the session is still current");
     assert_eq!(world.settle(1), GATE_CLOSED);
     world.report(1, HEIGHT);
     assert_eq!(world.settle(1), decided(1));
@@ -149,11 +139,11 @@ fn a_policy_scid_stands_for_one_policy_of_one_node() {
         policy: FrontNodePolicy { scid, fee_base_msat, fee_ppm: 0, cltv_delta: 80 },
     };
     assert!(matches!(world.run(put(1, 5)), Reply::Rejected(Rejection::Invalid(_))));
-    assert!(matches!(world.run(put(2, 0)), Reply::Rejected(Rejection::Invalid(_))), "of node 2");
+    assert!(matches!(world.run(put(2, 0)), Reply::Rejected(Rejection::Invalid(_))), "node 2 owns scid 2");
     assert_eq!(world.run(put(100, 5)), Reply::Done);
     let front = world.state.front_node(&node(1)).unwrap();
     assert_eq!(front.policy.scid, 100);
-    assert_eq!(front.policy_of(1).unwrap().fee_base_msat, 0, "the former one is honoured");
+    assert_eq!(front.policy_of(1).unwrap().fee_base_msat, 0, "the old policy stays valid");
     assert_eq!(world.run(put(1, 0)), Reply::Done);
     let front = world.state.front_node(&node(1)).unwrap();
     assert_eq!((front.policy.scid, front.former_policies.len()), (1, 1));
@@ -171,8 +161,8 @@ fn who_holds_the_stream_claims_the_link_unless_somebody_had_it_since() {
     assert_eq!(claim(&mut world, 2, 40, former), Reply::Session(former + 1));
     let front = world.state.front_node(&node(1)).unwrap();
     assert_eq!((front.assigned, front.session.as_ref().unwrap().owner), (Some(2), 2));
-    assert_eq!(claim(&mut world, 2, 40, former), Reply::Session(former + 1), "repeated");
-    assert_eq!(claim(&mut world, 3, 41, former), rejected(Rejection::StaleSession), "late");
+    assert_eq!(claim(&mut world, 2, 40, former), Reply::Session(former + 1), "a retry succeeds");
+    assert_eq!(claim(&mut world, 3, 41, former), rejected(Rejection::StaleSession), "a late claim fails");
     assert_eq!(world.up(1, 1, 1), rejected(Rejection::NotAssigned), "the former owner");
     assert_eq!(world.state.front_node(&node(1)).unwrap().assigned, Some(2));
 }

@@ -1,10 +1,6 @@
 //! Settle requests from an application.
 
-use crate::support::*;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
-use mux_raft::types::*;
+use super::*;
 
 fn hold_accepted() -> MachineHarness {
     let mut world = MachineHarness::new(1);

@@ -1,9 +1,6 @@
 //! The setting that assigns `settle_index` at the decision.
 
-use crate::support::*;
-use mux_raft::machine::State;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
+use super::*;
 
 fn pay(world: &mut MachineHarness, invoice: u8) {
     world.add(invoice, InvoiceKind::Stored, 1000);
@@ -12,8 +9,7 @@ fn pay(world: &mut MachineHarness, invoice: u8) {
 
 #[test]
 fn each_invoice_gets_one_index_across_changes_of_the_setting() {
-    let mut world = MachineHarness::auto(1);
-    world.run(Command::raise_feature_level());
+    let mut world = raised(1);
     pay(&mut world, 1);
     pay(&mut world, 2);
     world.end(1, 2, FinalOutcome::Failed);

@@ -1,21 +1,11 @@
 //! Open invoices without a payment attempt are kept in the archive instead of in memory, with no visible difference.
 
-use crate::support::*;
+use super::*;
 use mux_raft::archive::Archive as _;
-use mux_raft::machine::State;
-use mux_raft::machine::command::*;
-use mux_raft::machine::model::*;
-use mux_raft::machine::reply::*;
-
-fn at_level(level: u16) -> MachineHarness {
-    let mut world = MachineHarness::auto(1);
-    assert_eq!(world.run(Command::raise_feature_level_to(level)), Reply::Done);
-    world
-}
 
 /// Returns a state with the open invoices 1 to `count`.
 fn with_open(level: u16, count: u8) -> MachineHarness {
-    let mut world = at_level(level);
+    let mut world = MachineHarness::auto(1).at_level(level);
     for invoice in 1..=count {
         let added = world.add(invoice, InvoiceKind::Stored, 1000);
         assert_eq!(added, Reply::InvoiceAdded { add_index: u64::from(invoice) });
@@ -102,7 +92,7 @@ fn what_is_open_when_the_level_rises_goes_to_rest_but_for_what_is_being_paid() {
     let mut world = with_open(4, 150);
     world.hold(1, part(7, 1, 400, 1000));
     world.run(Command::raise_feature_level());
-    assert!((63..=64).contains(&world.state.resting_count()), "little by little");
+    assert!((63..=64).contains(&world.state.resting_count()), "invoices are archived in batches");
     let copy = State::decode_snapshot(&world.state.encode_snapshot()).unwrap();
     assert_eq!(copy, world.state);
     world.run(Command::Tick);
@@ -135,7 +125,7 @@ fn a_snapshot_has_the_place_of_each_and_goes_on_alike() {
 
 #[test]
 fn an_invoice_that_outlives_the_archive_comes_back_into_memory() {
-    let mut world = at_level(5);
+    let mut world = MachineHarness::auto(1).at_level(5);
     let mut long = new_invoice(1, InvoiceKind::Stored, 1000);
     long.terms.expires_at_ms = NOW + 10 * 3_600_000;
     world.run(Command::AddInvoice(Box::new(long)));
@@ -156,7 +146,7 @@ fn a_restoration_voids_what_rests() {
     world.state.begin_anew();
     assert_eq!(world.void_open(), 200);
     assert_eq!((world.state.resting_count(), count(&world, InvoiceState::Canceled)), (0, 200));
-    assert!((1..=200).all(|invoice| !is_in_memory(&world, invoice)), "no memory holds all at once");
+    assert!((1..=200).all(|invoice| !is_in_memory(&world, invoice)), "all are archived again");
     world.run(Command::Tick);
     assert_eq!(world.state_of(1), InvoiceState::Canceled);
 }

@@ -25,6 +25,9 @@ use tokio::time::{Instant, sleep, timeout};
 /// The timeout for waiting on a condition, in simulated time.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The time within which all replicas connect to each other.
+pub(crate) const CONNECT_TIME: Duration = Duration::from_secs(2);
+
 /// The simulated duration of a sync of the Raft log.
 const SYNC: Duration = Duration::from_millis(2);
 
@@ -65,7 +68,7 @@ impl Clock for SimulatedClock {
 
 pub(crate) struct Cluster {
     dir: TempDir,
-    pub(crate) wires: SimulatedNetwork,
+    pub(crate) net: SimulatedNetwork,
     pub(crate) snapshot: SnapshotConfig,
     pub(crate) timing: Timing,
     pub(crate) members: BTreeMap<ReplicaId, String>,
@@ -86,7 +89,7 @@ impl Cluster {
         let members: BTreeMap<_, _> = (1..=count).map(|id| (id, format!("replica-{id}:1"))).collect();
         Self {
             dir: TempDir::new().unwrap(),
-            wires: SimulatedNetwork::default(),
+            net: SimulatedNetwork::default(),
             snapshot: SnapshotConfig::default(),
             timing: Timing::default(),
             disks: members.keys().map(|id| (*id, MemoryDisk::new(u8::try_from(*id).unwrap()))).collect(),
@@ -114,17 +117,13 @@ impl Cluster {
         self.leader().await;
     }
 
-    fn data_dir(&self, id: ReplicaId) -> PathBuf {
-        self.dir.path().join(format!("replica-{id}"))
-    }
-
     pub(crate) async fn start_one(&mut self, id: ReplicaId) {
         let nowhere = PathBuf::from("/nonexistent");
         let config = ReplicaConfig {
             cluster_id: [7; 32],
             id,
             comes_back: self.named,
-            data_dir: self.data_dir(id),
+            data_dir: self.dir.path().join(format!("replica-{id}")),
             listen: "192.0.2.1:1".parse().unwrap(),
             initial_members: self.members.clone(),
             founding: self.founding.clone(),
@@ -140,7 +139,7 @@ impl Cluster {
         };
         let takes = |work| if work == Work::LogSync { SYNC } else { Duration::ZERO };
         let wiring = Wiring {
-            net: Some(self.wires.net_of(id)),
+            net: Some(self.net.net_of(id)),
             blocking: Blocking::inline(takes),
             clock: Arc::<SimulatedClock>::clone(&self.clock),
             engine: Arc::new(self.disks[&id].clone()),
@@ -148,20 +147,20 @@ impl Cluster {
             feature_level_max: self.older.get(&id).copied().unwrap_or(COMMAND_FORMAT),
             ..Wiring::default()
         };
-        self.wires.revive(id);
+        self.net.revive(id);
         let replica = Replica::start_with(config, wiring).await.unwrap();
-        self.wires.listen(&self.members[&id], replica.routes());
+        self.net.listen(&self.members[&id], replica.routes());
         self.running.insert(id, replica);
     }
 
     pub(crate) async fn stop(&mut self, id: ReplicaId) {
-        self.wires.hang_up(&self.members[&id]);
+        self.net.hang_up(&self.members[&id]);
         self.running.remove(&id).unwrap().shutdown().await;
     }
 
     /// Kills a replica abruptly. It can be restarted once the returned future has completed.
     pub(crate) fn kill(&mut self, id: ReplicaId) -> impl Future<Output = ()> + use<> {
-        self.wires.kill(id, &self.members[&id]);
+        self.net.kill(id, &self.members[&id]);
         let replica = self.running.remove(&id).unwrap();
         async move { replica.shutdown().await }
     }
@@ -252,7 +251,6 @@ impl Cluster {
     }
 }
 
-/// Waits until a condition holds.
 pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {

@@ -1,16 +1,13 @@
 //! Leader election after the leader's process has died.
 
-use crate::cluster::{Cluster, eventually, simulate};
+use crate::cluster::{CONNECT_TIME, Cluster, eventually, simulate};
 use mux_raft::types::ReplicaId;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The time within which all replicas connect to each other.
-const CONNECT_TIME: Duration = Duration::from_secs(2);
-
 /// Starts a cluster and waits until all replicas are connected. Returns it with the ids of the leader and the
 /// followers.
-async fn met(count: u64) -> (Cluster, ReplicaId, Vec<ReplicaId>) {
+async fn start_connected(count: u64) -> (Cluster, ReplicaId, Vec<ReplicaId>) {
     let cluster = Cluster::start(count).await;
     sleep(CONNECT_TIME).await;
     let leader = cluster.leader().await;
@@ -22,12 +19,12 @@ async fn met(count: u64) -> (Cluster, ReplicaId, Vec<ReplicaId>) {
 fn a_leader_whose_process_dies_is_replaced_long_before_its_lease_is_over() {
     for count in [3, 5] {
         simulate(async {
-            let (mut cluster, leader, others) = met(count).await;
+            let (mut cluster, leader, others) = start_connected(count).await;
             let term = cluster.status(leader).term;
             let dies = Instant::now();
             let ended = cluster.kill(leader);
             let next = cluster.leader().await;
-            assert!(dies.elapsed() < Duration::from_millis(100), "of {count}: {:?}", dies.elapsed());
+            assert!(dies.elapsed() < Duration::from_millis(100), "{count} replicas:  {:?}", dies.elapsed());
             assert_eq!((next, cluster.status(next).term), (others[0], term + 1), "no vote was split");
             ended.await;
             cluster.start_one(leader).await;
@@ -41,13 +38,13 @@ fn a_leader_whose_process_dies_is_replaced_long_before_its_lease_is_over() {
 #[test]
 fn who_alone_loses_its_connection_to_the_leader_calls_no_election() {
     simulate(async {
-        let (mut cluster, leader, others) = met(3).await;
+        let (mut cluster, leader, others) = start_connected(3).await;
         let (term, address) = (cluster.status(leader).term, cluster.members[&leader].clone());
-        cluster.wires.refuse(others[0], &address, true);
-        cluster.wires.break_connections(others[0], &address);
+        cluster.net.refuse(others[0], &address, true);
+        cluster.net.break_connections(others[0], &address);
         sleep(Duration::from_secs(10)).await;
         assert_eq!((cluster.leader().await, cluster.status(leader).term), (leader, term));
-        cluster.wires.refuse(others[0], &address, false);
+        cluster.net.refuse(others[0], &address, false);
         cluster.stop_all().await;
     });
 }
@@ -55,10 +52,10 @@ fn who_alone_loses_its_connection_to_the_leader_calls_no_election() {
 #[test]
 fn a_leader_that_loses_all_connections_and_takes_new_ones_stays() {
     simulate(async {
-        let (mut cluster, leader, others) = met(3).await;
+        let (mut cluster, leader, others) = start_connected(3).await;
         let term = cluster.status(leader).term;
         for other in others {
-            cluster.wires.break_connections(other, &cluster.members[&leader]);
+            cluster.net.break_connections(other, &cluster.members[&leader]);
         }
         sleep(Duration::from_secs(10)).await;
         assert_eq!((cluster.leader().await, cluster.status(leader).term), (leader, term));
@@ -69,12 +66,16 @@ fn a_leader_that_loses_all_connections_and_takes_new_ones_stays() {
 #[test]
 fn one_whose_program_is_too_old_to_say_so_has_not_lost_the_leader() {
     simulate(async {
-        let (mut cluster, leader, others) = met(3).await;
-        cluster.wires.set_old(others[1], &cluster.members[&others[1]], true);
+        let (mut cluster, leader, others) = start_connected(3).await;
+        cluster.net.set_old(others[1], &cluster.members[&others[1]], true);
         let dies = Instant::now();
         let ended = cluster.kill(leader);
         cluster.leader().await;
-        assert!(dies.elapsed() > Duration::from_millis(300), "the lease counts: {:?}", dies.elapsed());
+        assert!(
+            dies.elapsed() > Duration::from_millis(300),
+            "the lease must expire first: {:?}",
+            dies.elapsed()
+        );
         ended.await;
         cluster.stop_all().await;
     });
@@ -84,16 +85,16 @@ fn one_whose_program_is_too_old_to_say_so_has_not_lost_the_leader() {
 #[test]
 fn a_follower_that_lacks_entries_leaves_the_lead_to_one_that_has_them() {
     simulate(async {
-        let (mut cluster, leader, others) = met(3).await;
+        let (mut cluster, leader, others) = start_connected(3).await;
         let (behind, ahead) = (others[0], others[1]);
         // Block the leader's messages to one follower.
         let address = cluster.members[&behind].clone();
-        cluster.wires.refuse(leader, &address, true);
-        cluster.wires.break_connections(leader, &address);
+        cluster.net.refuse(leader, &address, true);
+        cluster.net.break_connections(leader, &address);
         let last = || cluster.status(ahead).last_log_index;
         let before = last();
         cluster.commit(leader, crate::cluster::command()).await;
-        eventually("one is ahead", || last() > before).await;
+        eventually("one follower has the new entry", || last() > before).await;
         let dies = Instant::now();
         let ended = cluster.kill(leader);
         assert_eq!(cluster.leader().await, ahead);

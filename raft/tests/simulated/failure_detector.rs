@@ -1,15 +1,12 @@
 //! Detection of replicas whose process has exited.
 
-use crate::cluster::{Cluster, eventually, simulate};
+use crate::cluster::{CONNECT_TIME, Cluster, eventually, simulate};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::replica::{BootstrapMarker, BootstrapPolicy};
 use mux_raft::types::ReplicaId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-
-/// The time within which all replicas connect to each other.
-const CONNECT_TIME: Duration = Duration::from_secs(2);
 
 fn gone(cluster: &Cluster, id: ReplicaId) -> Vec<ReplicaId> {
     cluster.running[&id].gone().borrow().iter().copied().collect()
@@ -31,7 +28,7 @@ fn a_replica_whose_process_dies_is_gone_at_once_and_back_when_it_runs_again() {
         sleep(CONNECT_TIME).await;
         assert_eq!([gone(&cluster, 1), gone(&cluster, 2)], [[3], [3]], "as long as the replica is down");
         cluster.start_one(3).await;
-        eventually("it is back", || [1, 2].iter().all(|id| gone(&cluster, *id).is_empty())).await;
+        eventually("replica 3 is up again", || [1, 2].iter().all(|id| gone(&cluster, *id).is_empty())).await;
         cluster.stop(3).await;
         eventually("a replica that shuts down gracefully is detected as down", || gone(&cluster, 1) == [3])
             .await;
@@ -46,7 +43,7 @@ fn a_connection_that_breaks_is_made_again_at_once_and_nobody_else_notices() {
         sleep(CONNECT_TIME).await;
         let (mut here, elsewhere) = (cluster.running[&1].gone(), cluster.running[&2].gone());
         let breaks = Instant::now();
-        cluster.wires.break_connections(1, &cluster.members[&3]);
+        cluster.net.break_connections(1, &cluster.members[&3]);
         here.wait_for(|gone| gone.contains(&3)).await.unwrap();
         here.wait_for(BTreeSet::is_empty).await.unwrap();
         assert!(breaks.elapsed() <= Duration::from_millis(10), "{:?}", breaks.elapsed());
@@ -66,20 +63,20 @@ fn nobody_is_missed_who_was_never_there_or_whose_program_is_too_old_to_stay() {
         }
         cluster.leader().await;
         sleep(CONNECT_TIME).await;
-        assert_eq!(gone(&cluster, 1), [0_u64; 0], "replica 3 was never there");
+        assert_eq!(gone(&cluster, 1), [0_u64; 0], "replica 3 never started");
         let address = cluster.members[&3].clone();
-        cluster.wires.set_old(3, &address, true);
+        cluster.net.set_old(3, &address, true);
         cluster.start_one(3).await;
         sleep(CONNECT_TIME).await;
         cluster.kill(3).await;
         sleep(CONNECT_TIME).await;
         assert_eq!(gone(&cluster, 1), [0_u64; 0], "an old version opens no heartbeat stream");
-        cluster.wires.set_old(3, &address, false);
+        cluster.net.set_old(3, &address, false);
         cluster.start_one(3).await;
         sleep(CONNECT_TIME).await;
         cluster.kill(3).await;
         assert_eq!(gone(&cluster, 1), [3], "a new version opens a heartbeat stream");
-        cluster.wires.set_old(3, &address, true);
+        cluster.net.set_old(3, &address, true);
         cluster.start_one(3).await;
         eventually("the old version is running again", || gone(&cluster, 1).is_empty()).await;
         cluster.stop_all().await;

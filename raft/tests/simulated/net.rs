@@ -31,14 +31,14 @@ const NEW_CALLS: [&str; 2] = ["/Stay", "/LostLeader"];
 pub(crate) struct SimulatedNetwork {
     /// The open connections, by source replica and target address.
     connections: Arc<Mutex<BTreeMap<(ReplicaId, String), CancellationToken>>>,
-    /// The pairs of source replica and target address for which new connections are refused.
-    refused: Arc<Mutex<BTreeSet<(ReplicaId, String)>>>,
+    /// Whether new connections are refused, by source replica and target address.
+    refused: Arc<Mutex<BTreeMap<(ReplicaId, String), bool>>>,
     dead: Arc<Mutex<BTreeSet<ReplicaId>>>,
     /// The replicas that run an older version, with their addresses.
     old: Arc<Mutex<BTreeMap<ReplicaId, String>>>,
     listening: Arc<Mutex<BTreeMap<String, Routes>>>,
     calls: Arc<AtomicU64>,
-    standings_take: Arc<Mutex<BTreeMap<String, Duration>>>,
+    standing_delays: Arc<Mutex<BTreeMap<String, Duration>>>,
 }
 
 impl SimulatedNetwork {
@@ -58,13 +58,7 @@ impl SimulatedNetwork {
 
     /// Sets whether new connections from a replica to an address are refused.
     pub(crate) fn refuse(&self, from: ReplicaId, address: &str, refuse: bool) {
-        let mut refused = self.refused.lock();
-        let way = (from, address.to_owned());
-        if refuse {
-            refused.insert(way)
-        } else {
-            refused.remove(&way)
-        };
+        self.refused.lock().insert((from, address.to_owned()), refuse);
     }
 
     /// Simulates a killed process: the replica can no longer send or receive anything.
@@ -105,25 +99,25 @@ impl SimulatedNetwork {
         self.calls.load(Ordering::Relaxed)
     }
 
-    /// Delays all further `Standing` calls to an address by `take`.
+    /// Delays all further `Standing` calls, which query a replica's status, to an address by `take`.
     pub(crate) fn slow_standings(&self, address: &str, take: Duration) {
-        self.standings_take.lock().insert(address.to_owned(), take);
+        self.standing_delays.lock().insert(address.to_owned(), take);
     }
 
     pub(crate) fn net_of(&self, me: ReplicaId) -> Arc<dyn Net> {
-        Arc::new(DirectNet { me, wires: self.clone() })
+        Arc::new(ChannelFactory { me, net: self.clone() })
     }
 }
 
 #[derive(Debug)]
-struct DirectNet {
+struct ChannelFactory {
     me: ReplicaId,
-    wires: SimulatedNetwork,
+    net: SimulatedNetwork,
 }
 
-impl Net for DirectNet {
+impl Net for ChannelFactory {
     fn channel(&self, _target: ReplicaId, address: &str, _lane: Lane) -> Result<PeerChannel, Status> {
-        let wire = SimulatedChannel { me: self.me, address: address.to_owned(), wires: self.wires.clone() };
+        let wire = SimulatedChannel { me: self.me, address: address.to_owned(), net: self.net.clone() };
         Ok(PeerChannel::new(wire))
     }
 }
@@ -132,7 +126,7 @@ impl Net for DirectNet {
 struct SimulatedChannel {
     me: ReplicaId,
     address: String,
-    wires: SimulatedNetwork,
+    net: SimulatedNetwork,
 }
 
 impl Service<http::Request<Body>> for SimulatedChannel {
@@ -148,14 +142,14 @@ impl Service<http::Request<Body>> for SimulatedChannel {
         request.extensions_mut().insert(CallerId(self.me));
         let this = self.clone();
         Box::pin(async move {
-            let Self { me, address, wires } = this;
-            let refused = || ChannelError::new(ConnectError("nobody listens".into()));
-            let connection = wires.connection(me, &address);
+            let Self { me, address, net } = this;
+            let refused = || ChannelError::new(ConnectError("connection refused".into()));
+            let connection = net.connection(me, &address);
             let broken = connection.clone().cancelled_owned();
             tokio::select! {
                 biased;
                 () = broken => Err(ChannelError::new(Status::unavailable("the connection broke"))),
-                response = wires.carry(me, &address, request.map(|body| BreakableBody::over(&connection, body))) => {
+                response = net.carry(me, &address, request.map(|body| BreakableBody::over(&connection, body))) => {
                     let response = response.ok_or_else(refused)?;
                     Ok(response.map(|body| BreakableBody::over(&connection, body)))
                 }
@@ -175,9 +169,9 @@ impl SimulatedNetwork {
     ) -> Option<http::Response<Body>> {
         self.calls.fetch_add(1, Ordering::Relaxed);
         let path = request.uri().path();
-        let slow = self.standings_take.lock().get(address).copied().filter(|_| path.ends_with("/Standing"));
+        let slow = self.standing_delays.lock().get(address).copied().filter(|_| path.ends_with("/Standing"));
         tokio::time::sleep(LATENCY + slow.unwrap_or_default()).await;
-        let refused = self.refused.lock().contains(&(from, address.to_owned()));
+        let refused = self.refused.lock().get(&(from, address.to_owned())) == Some(&true);
         if refused || self.dead.lock().contains(&from) {
             return None;
         }

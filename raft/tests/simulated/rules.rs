@@ -52,9 +52,12 @@ fn the_feature_level_rises_although_members_answer_late() {
     simulate(async {
         let mut cluster = Cluster::start(3).await;
         for address in cluster.members.values() {
-            cluster.wires.slow_standings(address, Duration::from_secs(2));
+            cluster.net.slow_standings(address, Duration::from_secs(2));
         }
-        assert!((1..=3).all(|id| cluster.status(id).feature_level == 1), "it is too late to see anything");
+        assert!(
+            (1..=3).all(|id| cluster.status(id).feature_level == 1),
+            "the level rose too early for this test"
+        );
         cluster.at_the_highest_level().await;
         cluster.stop_all().await;
     });
@@ -69,16 +72,16 @@ fn nobody_who_goes_back_to_an_older_program_while_others_are_waited_for_is_left_
         let leader = cluster.leader().await;
         let others: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
         let (late, back) = (others[0], others[1]);
-        cluster.wires.slow_standings(&cluster.members[&late], Duration::from_secs(3));
+        cluster.net.slow_standings(&cluster.members[&late], Duration::from_secs(3));
         sleep(Duration::from_millis(1_500)).await;
-        assert_eq!(cluster.status(leader).feature_level, 1, "it is too late to see anything");
+        assert_eq!(cluster.status(leader).feature_level, 1, "the level rose too early for this test");
         cluster.stop(back).await;
         cluster.older.insert(back, 1);
         cluster.start_one(back).await;
         let until = Instant::now() + Duration::from_secs(20);
         while Instant::now() < until {
             let level = cluster.status(leader).feature_level;
-            assert_eq!(level, 1, "replica {back} knows no higher level");
+            assert_eq!(level, 1, "replica {back} supports only level 1");
             sleep(Duration::from_millis(50)).await;
         }
         cluster.stop(back).await;
@@ -97,13 +100,17 @@ fn a_newcomer_that_is_not_there_is_refused_in_time_however_late_that_is_known() 
         cluster.at_the_highest_level().await;
         let (leader, address) = (cluster.leader().await, "nobody:1");
         for late in [Duration::ZERO, Duration::from_millis(2_900), Duration::from_secs(60)] {
-            cluster.wires.slow_standings(address, late);
-            let asked = Instant::now();
+            cluster.net.slow_standings(address, late);
+            let started = Instant::now();
             let change = MemberChange::AddLearner { id: 4, address: address.into() };
             let answer = cluster.running[&leader].change_members(change).await;
             let Err(MemberError::Refused(refusal)) = answer else { panic!("{late:?}: {answer:?}") };
             assert_eq!(refusal.kind, RefusalKind::NotYet, "{refusal:?}");
-            assert!(asked.elapsed() < Duration::from_millis(5_500), "{late:?}: after {:?}", asked.elapsed());
+            assert!(
+                started.elapsed() < Duration::from_millis(5_500),
+                "{late:?}: after {:?}",
+                started.elapsed()
+            );
         }
         cluster.stop_all().await;
     });
@@ -117,7 +124,10 @@ fn a_proposal_whose_time_is_over_is_not_written() {
         cluster.timing.propose = Duration::ZERO;
         cluster.start_all().await;
         // Wait for the leader's first entry, so that it is not mistaken for the proposal.
-        eventually("the new leader has written", || (1..=3).all(|id| cluster.status(id).applied >= 2)).await;
+        eventually("the leader's first entry is applied", || {
+            (1..=3).all(|id| cluster.status(id).applied >= 2)
+        })
+        .await;
         let leader = cluster.leader().await;
         let before = cluster.status(leader).last_log_index;
         let answer = cluster.running[&leader].propose(command(), None).await;
@@ -137,20 +147,20 @@ fn a_newcomer_catches_up_by_a_snapshot_that_names_nobody_who_is_still_there() {
         cluster.start_all().await;
         cluster.at_the_highest_level().await;
         cluster.archive(1, 0..60).await;
-        eventually("the log begins after a snapshot", || cluster.status(1).purged > 50).await;
+        eventually("the Raft log is purged after a snapshot", || cluster.status(1).purged > 50).await;
         for (leaving, joining) in [(1, 2), (2, 3)] {
             cluster.members.insert(joining, format!("replica-{joining}:1"));
             cluster.disks.insert(joining, MemoryDisk::new(u8::try_from(joining).unwrap()));
             cluster.archives.insert(joining, Arc::default());
             cluster.start_one(joining).await;
             let address = cluster.members[&joining].clone();
-            for (asked, change) in [
+            for (via, change) in [
                 (leaving, MemberChange::AddLearner { id: joining, address }),
                 (leaving, MemberChange::Promote { id: joining }),
                 (joining, MemberChange::Remove { id: leaving, force: true }),
             ] {
                 let until = Instant::now() + WAIT_TIMEOUT;
-                while let Err(error) = cluster.running[&asked].change_members(change.clone()).await {
+                while let Err(error) = cluster.running[&via].change_members(change.clone()).await {
                     assert!(Instant::now() < until, "{change:?}: {error}");
                     sleep(Duration::from_millis(100)).await;
                 }
@@ -160,7 +170,7 @@ fn a_newcomer_catches_up_by_a_snapshot_that_names_nobody_who_is_still_there() {
             cluster.stop(leaving).await;
             cluster.members.remove(&leaving);
         }
-        assert!(cluster.running[&3].archive_records_fetched() >= 20, "with the archive");
+        assert!(cluster.running[&3].archive_records_fetched() >= 20, "the archive was fetched too");
         cluster.stop_all().await;
     });
 }
@@ -228,12 +238,12 @@ fn a_replica_comes_back_with_an_empty_disk_though_the_leader_has_no_quorum_half_
         while cluster.running[&lost].comes_back_as().is_none() {
             assert!(started.elapsed() < WAIT_TIMEOUT, "{:?}", cluster.status(lost).waits);
             // Partition the leader for longer than its lease, but too briefly for an election.
-            cluster.wires.refuse(leader, &address, true);
-            cluster.wires.break_connections(leader, &address);
+            cluster.net.refuse(leader, &address, true);
+            cluster.net.break_connections(leader, &address);
             sleep(most + Duration::from_secs(1)).await;
-            assert!(!cluster.status(leader).leads, "it has no quorum");
-            cluster.wires.refuse(leader, &address, false);
-            eventually("it has one again", || cluster.status(leader).leads).await;
+            assert!(!cluster.status(leader).leads, "the partitioned leader has no quorum");
+            cluster.net.refuse(leader, &address, false);
+            eventually("the leader has a quorum again", || cluster.status(leader).leads).await;
             sleep(Duration::from_secs(1)).await;
         }
         cluster.stop_all().await;
@@ -253,14 +263,14 @@ pub(crate) async fn come_back_by_snapshot() {
     let leader = cluster.leader().await;
     cluster.archive(leader, 0..100).await;
     commit(&cluster, 1_200).await;
-    eventually("the leader's log begins after what the other has", || {
+    eventually("the leader has purged the entries that the follower needs", || {
         cluster.status(leader).purged > behind + 1_000
     })
     .await;
     cluster.start_one(lagging).await;
     cluster.converged().await;
     eventually("the replica caught up from a snapshot", || cluster.status(lagging).snapshot > behind).await;
-    assert!(cluster.running[&lagging].archive_records_fetched() >= 100, "with the archive");
+    assert!(cluster.running[&lagging].archive_records_fetched() >= 100, "the archive was fetched too");
     let ends = [lagging, leader].map(|id| cluster.running[&id].cell().archive().end().unwrap());
     assert_eq!(ends[0], ends[1]);
     cluster.stop_all().await;

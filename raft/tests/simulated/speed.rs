@@ -19,9 +19,9 @@ fn report(what: &str, commands: u64, simulated: Duration, real: Duration, calls:
 fn of_an_idle_cluster() {
     simulate(async {
         let cluster = Cluster::start(3).await;
-        let (real, calls, simulated) = (Instant::now(), cluster.wires.calls(), Duration::from_secs(600));
+        let (real, calls, simulated) = (Instant::now(), cluster.net.calls(), Duration::from_secs(600));
         sleep(simulated).await;
-        report("idle", 0, simulated, real.elapsed(), cluster.wires.calls() - calls);
+        report("idle", 0, simulated, real.elapsed(), cluster.net.calls() - calls);
     });
 }
 
@@ -30,12 +30,12 @@ fn of_an_idle_cluster() {
 fn of_a_busy_cluster() {
     simulate(async {
         let cluster = Cluster::start(3).await;
-        let (real, calls, simulated) = (Instant::now(), cluster.wires.calls(), tokio::time::Instant::now());
+        let (real, calls, simulated) = (Instant::now(), cluster.net.calls(), tokio::time::Instant::now());
         let ids: Vec<ReplicaId> = cluster.running.keys().copied().collect();
         for _ in 0..500_u64 {
             join_all(ids.iter().map(|id| cluster.commit(*id, command()))).await;
             sleep(Duration::from_millis(20)).await;
         }
-        report("busy", 1_500, simulated.elapsed(), real.elapsed(), cluster.wires.calls() - calls);
+        report("busy", 1_500, simulated.elapsed(), real.elapsed(), cluster.net.calls() - calls);
     });
 }

@@ -35,9 +35,9 @@ fn a_leader_clock_five_hours_ahead_for_a_second_moves_no_timer() {
 fn after_a_gap_time_steps_forward_only_when_a_majority_agrees() {
     let now = WALL + HOUR_MS;
     let mut clock = LogClock::new(WALL, s(0));
-    assert_eq!(clock.stamp(s(0), now), None, "not before the others are heard");
+    assert_eq!(clock.stamp(s(0), now), None, "no timestamp before the first clock comparison");
     assert_eq!(clock.judge(s(0), now, &walls(&[None, None])).stepped_ms, None);
-    assert_eq!(clock.stamp(s(0), now), Some(WALL), "goes on from the last log time");
+    assert_eq!(clock.stamp(s(0), now), Some(WALL), "continues from the last log time");
     let verdict = clock.judge(s(0), now, &walls(&[Some(now + 500), None]));
     assert_eq!(
         verdict,
@@ -67,10 +67,10 @@ fn a_small_difference_is_slewed_not_stepped() {
         let wall = WALL + ahead + second * 1_000;
         clock.judge(s(second), wall, &walls(&[Some(wall), Some(wall)]));
         let stamp = clock.stamp(s(second), wall).unwrap();
-        assert!(stamp - before <= 1_051, "faster than 5 % in second {second}");
+        assert!(stamp - before <= 1_051, "log time ran more than 5 % fast in second {second}");
         before = stamp;
     }
-    assert!(before.abs_diff(WALL + ahead + 599_000) < 100, "it arrives");
+    assert!(before.abs_diff(WALL + ahead + 599_000) < 100, "log time catches up with the wall clock");
 }
 
 #[test]
