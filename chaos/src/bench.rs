@@ -31,24 +31,24 @@ mod throughput;
 mod usage;
 
 pub use api::{ApiResults, CallStats};
-pub use args::{Arguments, Command, Options};
+pub use args::{BenchArgs, BenchOptions, Measurement};
 pub use catch_up::CatchUpResults;
 pub use clients::ClientResults;
 pub use drive::PaymentCounts;
 pub use failover::FailoverResults;
-pub use history::{GrowthSample, HistoryResults, ReplicaUsage, RestartResult};
+pub use history::{HistoryResults, ReplicaUsage, RestartResult, UsageSample};
 pub use idle::{IdleReplica, IdleResults};
 pub use invoices::InvoiceCreationStats;
 pub use latency::LatencyResults;
 pub use lost_disk::LostDiskResults;
-pub use machine::{Machine, commit, commit_time, machine_in_words};
+pub use machine::{HostInfo, commit, commit_time, machine_in_words};
 pub use open::{ExpiryResults, OpenInvoiceResults};
 pub use proxy::ProxyResults;
 pub use quantiles::Quantiles;
-pub use report::Report;
+pub use report::BenchReport;
 pub use restart::RollingRestartResults;
-pub use throughput::{SaturationResults, ThroughputResults, WindowTrial};
-pub use usage::CpuShare;
+pub use throughput::{ConcurrencyTrial, SaturationResults, ThroughputResults};
+pub use usage::CpuUsage;
 
 use crate::{child, progress::ProgressLog, signals};
 use anyhow::Result;
@@ -66,8 +66,8 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
         Some("__lndsim") => return child::lndsim(arguments.split_off(2)),
         _ => {}
     }
-    let arguments = Arguments::parse_from(arguments);
-    let command = arguments.command.unwrap_or(Command::All);
+    let arguments = BenchArgs::parse_from(arguments);
+    let command = arguments.command.unwrap_or(Measurement::All);
     let run = || {
         let runtime = tokio::runtime::Runtime::new()?;
         runtime.block_on(interruptible(command, arguments.options).boxed_local())
@@ -78,7 +78,7 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
     })
 }
 
-async fn interruptible(command: Command, options: Options) -> Result<ExitCode> {
+async fn interruptible(command: Measurement, options: BenchOptions) -> Result<ExitCode> {
     let signalled = signals::exit_code()?;
     tokio::select! {
         done = Box::pin(measure(command, &options)) => done.map(|()| ExitCode::SUCCESS),
@@ -87,45 +87,29 @@ async fn interruptible(command: Command, options: Options) -> Result<ExitCode> {
     }
 }
 
-async fn measure(command: Command, options: &Options) -> Result<()> {
+async fn measure(command: Measurement, options: &BenchOptions) -> Result<()> {
     let progress = ProgressLog::begin(
         "Benchmark: three replicas with durable writes and two simulated LND nodes, as processes.",
     );
-    let mut report = Report::new(Machine::look(&setup::data_root(options)?)?, options);
-    let all = command == Command::All;
-    if all || command == Command::Idle {
-        report.idle = Some(Box::pin(idle::measure(options, &progress)).await?);
+    let mut report = BenchReport::new(HostInfo::look(&setup::data_root(options)?)?, options);
+    macro_rules! run_if_selected {
+        ($command:ident, $field:ident, $module:ident) => {
+            if command == Measurement::All || command == Measurement::$command {
+                report.$field = Some(Box::pin($module::measure(options, &progress)).await?);
+            }
+        };
     }
-    if all || command == Command::Latency {
-        report.latency = Some(Box::pin(latency::measure(options, &progress)).await?);
-    }
-    if all || command == Command::Throughput {
-        report.throughput = Some(Box::pin(throughput::measure(options, &progress)).await?);
-    }
-    if all || command == Command::Failover {
-        report.failover = Some(Box::pin(failover::measure(options, &progress)).await?);
-    }
-    if all || command == Command::Restart {
-        report.restarts = Some(Box::pin(restart::measure(options, &progress)).await?);
-    }
-    if all || command == Command::Clients {
-        report.clients = Some(Box::pin(clients::measure(options, &progress)).await?);
-    }
-    if all || command == Command::Api {
-        report.api = Some(Box::pin(api::measure(options, &progress)).await?);
-    }
-    if all || command == Command::History {
-        report.history = Some(Box::pin(history::measure(options, &progress)).await?);
-    }
-    if all || command == Command::LostDisk {
-        report.lost_disk = Some(Box::pin(lost_disk::measure(options, &progress)).await?);
-    }
-    if all || command == Command::Open {
-        report.open = Some(Box::pin(open::measure(options, &progress)).await?);
-    }
-    if all || command == Command::Proxy {
-        report.proxy = Some(Box::pin(proxy::measure(options, &progress)).await?);
-    }
+    run_if_selected!(Idle, idle, idle);
+    run_if_selected!(Latency, latency, latency);
+    run_if_selected!(Throughput, throughput, throughput);
+    run_if_selected!(Failover, failover, failover);
+    run_if_selected!(Restart, restarts, restart);
+    run_if_selected!(Clients, clients, clients);
+    run_if_selected!(Api, api, api);
+    run_if_selected!(History, history, history);
+    run_if_selected!(LostDisk, lost_disk, lost_disk);
+    run_if_selected!(Open, open, open);
+    run_if_selected!(Proxy, proxy, proxy);
     report.print(&progress);
     if options.json {
         let json = serde_json::to_string(&report)?;

@@ -6,6 +6,7 @@
 
 pub mod bench;
 pub mod check;
+mod invoice;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 pub mod nemesis;

@@ -17,7 +17,7 @@ use crate::sim::command::ChildArgs;
 use clap::Parser;
 use hunt::MutantRunner;
 use mux_raft::mutant::Mutant;
-use report::Report;
+use report::MutantsReport;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -81,7 +81,7 @@ pub fn mutants(args: &MutantsArgs) -> ExitCode {
     );
     let chosen = if args.only.is_empty() { Mutant::ALL } else { &args.only };
     let on_disk = chosen.iter().any(|mutant| disk::concerns(*mutant));
-    let mut report = Report::new(args.seconds, args.budget_seconds, on_disk.then(|| disk::run(None)));
+    let mut report = MutantsReport::new(args.seconds, args.budget_seconds, on_disk.then(|| disk::run(None)));
     for mutant in chosen {
         let mut found = runner.hunt(*mutant);
         if disk::concerns(*mutant) {

@@ -23,13 +23,13 @@ mod verdict;
 mod waits;
 mod webhook;
 
-pub use args::{Arguments, Falsification, Network};
+pub use args::{Arguments, NetworkMode, RecordToFalsify};
 
 use crate::{demo, signals};
 use anyhow::{Result, bail};
 use clap::Parser as _;
 use futures::FutureExt as _;
-use net::Net;
+use net::TestNetwork;
 use std::{ffi::OsString, io::Read as _, process::ExitCode};
 use tokio::sync::oneshot;
 
@@ -61,7 +61,7 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
 
 async fn go(mut arguments: Arguments, further: &[OsString]) -> Result<ExitCode> {
     if let Some(run) = arguments.inside {
-        let net = Net::zones(run)?;
+        let net = TestNetwork::zones(run)?;
         if arguments.probe {
             net.try_out().await?;
             return Ok(ExitCode::SUCCESS);
@@ -85,22 +85,22 @@ async fn go(mut arguments: Arguments, further: &[OsString]) -> Result<ExitCode> 
     }
     let run = std::process::id();
     let refusal = match arguments.network {
-        Network::Loopback => "requested with --network loopback".to_owned(),
-        Network::Zones | Network::Auto => match namespaces::probe(run).await {
+        NetworkMode::Loopback => "requested with --network loopback".to_owned(),
+        NetworkMode::Zones | NetworkMode::Auto => match namespaces::probe(run).await {
             Ok(()) => return Ok(namespaces::run(run, &further).await?),
-            Err(why) if arguments.network == Network::Zones => {
+            Err(why) if arguments.network == NetworkMode::Zones => {
                 bail!("cannot create network namespaces: {why}; use --network loopback");
             }
             Err(why) => why,
         },
     };
-    interruptible(arguments, Net::loopback(), run, Some(refusal)).await
+    interruptible(arguments, TestNetwork::loopback(), run, Some(refusal)).await
 }
 
 /// Runs until completion or a signal. Dropping the run's future kills all child processes and removes the directory.
 async fn interruptible(
     arguments: Arguments,
-    net: Net,
+    net: TestNetwork,
     run: u32,
     loopback: Option<String>,
 ) -> Result<ExitCode> {

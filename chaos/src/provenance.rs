@@ -56,10 +56,10 @@ fn commit() -> String {
     let commit = bench::commit();
     let built = std::env::current_exe().and_then(std::fs::metadata).and_then(|program| program.modified());
     let built = built.ok().and_then(|built| built.duration_since(UNIX_EPOCH).ok());
-    told(commit, built.map(|built| built.as_secs()), bench::commit_time())
+    label(commit, built.map(|built| built.as_secs()), bench::commit_time())
 }
 
-fn told(commit: String, built: Option<u64>, committed: Option<u64>) -> String {
+fn label(commit: String, built: Option<u64>, committed: Option<u64>) -> String {
     match (built, committed) {
         (Some(built), Some(committed)) if built < committed => format!("before {commit}"),
         _ => commit,
@@ -99,15 +99,15 @@ mod tests {
     fn a_command_is_told_without_places_of_this_machine() {
         let words =
             ["--inside", "7", "--minutes", "3", "--previous", "/tmp/x/muxd", "--dir=/tmp/y", "--json"];
-        let told = command("nemesis".into(), words.map(OsString::from).into_iter());
-        assert_eq!(told, "nemesis --minutes 3 --previous muxd --dir=y --json");
+        let line = command("nemesis".into(), words.map(OsString::from).into_iter());
+        assert_eq!(line, "nemesis --minutes 3 --previous muxd --dir=y --json");
     }
 
     #[test]
     fn a_program_that_is_older_than_the_commit_is_not_of_it() {
-        assert_eq!(told("abc1234".into(), Some(100), Some(100)), "abc1234");
-        assert_eq!(told("abc1234".into(), Some(99), Some(100)), "before abc1234");
-        assert_eq!(told("unknown".into(), None, None), "unknown");
+        assert_eq!(label("abc1234".into(), Some(100), Some(100)), "abc1234");
+        assert_eq!(label("abc1234".into(), Some(99), Some(100)), "before abc1234");
+        assert_eq!(label("unknown".into(), None, None), "unknown");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Measures the client API: invoice creation, lookups, and event delivery to thousands of subscribers.
 
 use super::{
-    Options, invoices,
+    BenchOptions, invoices,
     quantiles::{Quantiles, micros},
     setup,
 };
@@ -21,11 +21,10 @@ use tonic::Streaming;
 /// Number of clients. Each has its own connection and one call in flight.
 const CLIENTS: usize = 64;
 
-/// Number of streams that share one connection.
 const STREAMS_PER_CONNECTION: usize = 100;
 
 /// Number of subscriptions that are opened concurrently.
-const AT_A_TIME: usize = 64;
+const CONCURRENCY: usize = 64;
 
 /// Delay between two invoice changes when each change has one subscriber.
 const BETWEEN_CHANGES: Duration = Duration::from_millis(5);
@@ -71,7 +70,7 @@ pub struct ApiResults {
     pub everything_event: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ApiResults> {
+pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<ApiResults> {
     let (invoices, lookups, subscribers, changes) =
         if options.quick { (100, 200, 20, 20) } else { (20_000, 100_000, options.clients, 2_000) };
     progress.say(format!(
@@ -100,7 +99,7 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     let sharing: Vec<_> = connections.iter().cycle().take(CLIENTS).cloned().collect();
     let (shared, _) = drive(&sharing, lookups, look_up).await?;
     let subscribers = subscribers.min(hashes.len());
-    progress.say(format!("api: {subscribers} single-invoice subscriptions, then as many to all events."));
+    progress.say(format!("api: {subscribers} single-invoice subscriptions, then the same number of subscriptions to all events."));
     let replica = &cluster.replicas[0];
     let single_event = single(replica, &hashes[..subscribers], changes.min(subscribers)).await?;
     let everything_event = everything(replica, subscribers, if options.quick { 2 } else { 20 }).await?;
@@ -163,7 +162,7 @@ async fn subscribe(
         let client = clients[number / STREAMS_PER_CONNECTION].clone();
         async move { client.events_from_now(hash).await }
     });
-    Ok(stream::iter(streams).buffered(AT_A_TIME).try_collect().await?)
+    Ok(stream::iter(streams).buffered(CONCURRENCY).try_collect().await?)
 }
 
 /// Subscribes to each invoice separately, cancels `changes` of the invoices in sequence, and measures event latency.

@@ -7,18 +7,18 @@ use std::path::PathBuf;
 /// Everything runs on loopback in a temporary directory. Without a command, all measurements run.
 #[derive(Debug, Parser)]
 #[command(name = "bench", version)]
-pub struct Arguments {
+pub struct BenchArgs {
     /// The measurement to run.
     #[command(subcommand)]
-    pub command: Option<Command>,
+    pub command: Option<Measurement>,
     /// Options for all measurements.
     #[command(flatten)]
-    pub options: Options,
+    pub options: BenchOptions,
 }
 
 /// Options that control the measurements.
 #[derive(Clone, Debug, Args)]
-pub struct Options {
+pub struct BenchOptions {
     /// Print the result as a JSON object on the last line.
     #[arg(long, global = true)]
     pub json: bool,
@@ -65,9 +65,9 @@ pub struct Options {
     pub invoices: usize,
 }
 
-/// The available measurements.
+/// The measurement that a `bench` subcommand selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Subcommand)]
-pub enum Command {
+pub enum Measurement {
     /// Measure the CPU and memory usage of idle replicas.
     Idle,
     /// Measure the time from HTLC interception to SETTLE at low load, with the leader and with a follower as link

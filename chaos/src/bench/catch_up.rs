@@ -14,8 +14,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
-/// Timeout for the whole catch-up.
-const LIMIT: Duration = Duration::from_secs(900);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Number of payments that are prepared in advance as load during the catch-up.
 const PAYMENTS_MAX: usize = 60_000;
@@ -54,7 +53,7 @@ pub(super) async fn come_back(
     let client = &client;
     let returning = async {
         cluster.restart_replica(at)?;
-        let votes = until("the wiped replica rejoins as a voter", LIMIT, || async move {
+        let votes = until("the wiped replica rejoins as a voter", CATCH_UP_TIMEOUT, || async move {
             let status = client.status().await.ok()?;
             let id = status.replica_id;
             let votes = status.members.iter().any(|member| member.id == id && member.voter);
@@ -79,38 +78,34 @@ pub(super) async fn add(
     let leader = cluster.leader().await.context("cannot add a replica: the cluster has no leader")?;
     let client = cluster.replicas[leader].client.clone();
     progress.say(format!("history: adding replica {id} under load."));
-    let adding = async { Ok(client.add_member(id, &address, LIMIT).await?) };
+    let adding = async { Ok(client.add_member(id, &address, CATCH_UP_TIMEOUT).await?) };
     let ((), measured) = under_payments(lane, (window, quick), adding).await?;
     finish(cluster, at, measured).await
 }
 
-/// Measurements up to the moment when the replica became a voter.
-struct JoinMeasurement {
-    voter_s: f64,
-    run: LoadResults,
-}
-
+/// Runs `joining` under load. Returns its result, its duration in seconds, and the results of the load.
 async fn under_payments<T>(
-    (mint, driver): (&PaymentGenerator, &mut LoadDriver),
+    (generator, driver): (&PaymentGenerator, &mut LoadDriver),
     (window, quick): (usize, bool),
     joining: impl Future<Output = Result<T>>,
-) -> Result<(T, JoinMeasurement)> {
-    let payments = mint.make(if quick { window * 2 } else { PAYMENTS_MAX }, PaymentShape::Single).await?;
+) -> Result<(T, (f64, LoadResults))> {
+    let payments =
+        generator.make(if quick { window * 2 } else { PAYMENTS_MAX }, PaymentShape::Single).await?;
     let began = Instant::now();
     let joining = async {
         let joined = joining.await?;
         anyhow::Ok((joined, began.elapsed().as_secs_f64()))
     };
-    let (run, joined) = tokio::join!(driver.run(payments, window, LIMIT), joining);
+    let (run, joined) = tokio::join!(driver.run(payments, window, CATCH_UP_TIMEOUT), joining);
     let (run, (joined, voter_s)) = (run?, joined?);
     ensure!(run.counts.failed == 0, "payments failed: {:?}", run.counts.reasons);
-    Ok((joined, JoinMeasurement { voter_s, run }))
+    Ok((joined, (voter_s, run)))
 }
 
 async fn finish(
     cluster: &mut Cluster,
     at: usize,
-    JoinMeasurement { voter_s, run }: JoinMeasurement,
+    (voter_s, run): (f64, LoadResults),
 ) -> Result<(CatchUpResults, u64, u64)> {
     cluster.wait_ready(setup::READY).await?;
     let replica = &cluster.replicas[at];

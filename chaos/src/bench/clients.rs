@@ -1,7 +1,7 @@
 //! Connects thousands of mostly idle clients to one replica and measures the effect on other clients.
 
 use super::{
-    Options, invoices,
+    BenchOptions, invoices,
     quantiles::{Quantiles, micros},
     setup,
     usage::resident_bytes,
@@ -25,7 +25,7 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 /// Number of concurrent connection attempts while the idle clients connect.
-const AT_A_TIME: usize = 32;
+const CONCURRENCY: usize = 32;
 
 /// Invoices per second that the active client creates.
 const OTHERS_PER_S: u32 = 100;
@@ -60,19 +60,21 @@ pub struct ClientResults {
     pub silent_closed: usize,
     /// Time until the last silent client was disconnected, in milliseconds.
     pub silent_ms: u64,
-    /// Number of event streams that one connection opened and never read.
+    /// Number of event streams that one client opened on its connection and never read from.
     pub unread: usize,
     /// Error of the next call on the connection with the unread streams, or `None` if the call succeeded.
     pub next_call: Option<String>,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ClientResults> {
+pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<ClientResults> {
     let (idle, burst, silent, unread, seconds) =
         if options.quick { (40, 40, 4, 10, 1) } else { (options.clients, 1_000, 200, 1_000, 10) };
     // This process holds the client end of every connection, so raise its file descriptor limit.
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-    progress.say(format!("clients: {idle} idle, {burst} in a burst and {silent} silent, on one replica."));
+    progress.say(format!(
+        "clients: connecting {idle} idle, {burst} burst and {silent} silent clients to a replica."
+    ));
     let cluster = setup::start(options, "clients").await?;
     let replica = &cluster.replicas[0];
     let pid = replica.process.pid();
@@ -127,7 +129,7 @@ async fn others(replica: &Replica, seconds: u32) -> Result<Quantiles> {
 async fn connect(replica: &Replica, count: usize) -> Result<Vec<ReplicaClient>> {
     let clients = (0..count).map(|_| setup::connect(replica)).collect::<Result<Vec<_>, _>>()?;
     let calls = stream::iter(clients).map(|client| async move { client.status().await.map(|_| client) });
-    Ok(calls.buffer_unordered(AT_A_TIME).try_collect().await?)
+    Ok(calls.buffer_unordered(CONCURRENCY).try_collect().await?)
 }
 
 async fn at_once(replica: &Replica, count: usize) -> Result<(usize, Option<String>, u64)> {

@@ -1,6 +1,6 @@
 //! Submits prepared payments to the simulated LND nodes, with a fixed number in flight, and records their latency.
 
-use super::{generator::Payment, quantiles::Quantiles};
+use super::{generator::PreparedPayment, quantiles::Quantiles};
 use crate::cluster::Cluster;
 use anyhow::{Context as _, Result, anyhow, bail};
 use mux_proto::lndsim::v1::{HtlcBatch, TaggedHtlc, Verdict, VerdictBatch, verdict::Kind};
@@ -20,18 +20,18 @@ const BATCHES_MAX: usize = 1_024;
 const DRAIN: Duration = Duration::from_secs(60);
 
 /// The stream on which HTLCs are submitted to one simulated LND.
-struct NodeStream {
+struct HtlcSubmitStream {
     batches: mpsc::Sender<HtlcBatch>,
     _reader: AbortOnDropHandle<()>,
 }
 
 /// A batch of HTLC outcomes from a simulated LND, or the error of its stream.
-type VerdictResult = Result<VerdictBatch, tonic::Status>;
+type OutcomeBatchResult = Result<VerdictBatch, tonic::Status>;
 
 /// The load generator, which submits payments and collects their outcomes.
 pub(super) struct LoadDriver {
-    lanes: Vec<NodeStream>,
-    ended: mpsc::Receiver<VerdictResult>,
+    lanes: Vec<HtlcSubmitStream>,
+    ended: mpsc::Receiver<OutcomeBatchResult>,
     next: u64,
 }
 
@@ -68,7 +68,6 @@ pub(super) struct LoadResults {
 }
 
 impl LoadResults {
-    /// Returns the settled payments per second.
     #[allow(clippy::cast_precision_loss, reason = "rates are approximate")]
     pub(super) fn rate(&self) -> f64 {
         self.counts.settled as f64 / self.elapsed.as_secs_f64().max(1e-6)
@@ -83,7 +82,6 @@ impl LoadResults {
     }
 }
 
-/// A payment in flight.
 struct PendingPayment {
     parts_left: usize,
     locked_us: u64,
@@ -113,7 +111,7 @@ impl LoadDriver {
                     }
                 }
             });
-            lanes.push(NodeStream { batches, _reader: AbortOnDropHandle::new(reader) });
+            lanes.push(HtlcSubmitStream { batches, _reader: AbortOnDropHandle::new(reader) });
         }
         Ok(Self { lanes, ended, next: 0 })
     }
@@ -121,7 +119,7 @@ impl LoadDriver {
     /// Keeps `window` payments in flight until they run out or `limit` expires, then waits for the pending ones.
     pub(super) async fn run(
         &mut self,
-        payments: impl IntoIterator<Item = Payment>,
+        payments: impl IntoIterator<Item = PreparedPayment>,
         window: usize,
         limit: Duration,
     ) -> Result<LoadResults> {
@@ -134,7 +132,7 @@ impl LoadDriver {
         loop {
             over |= began.elapsed() >= limit;
             let room = if over { 0 } else { window.saturating_sub(open.len()) };
-            let fresh: Vec<Payment> = payments.by_ref().take(room).collect();
+            let fresh: Vec<PreparedPayment> = payments.by_ref().take(room).collect();
             over |= fresh.len() < room;
             self.offer(fresh, &mut open, &mut run.counts).await?;
             if open.is_empty() {
@@ -166,7 +164,7 @@ impl LoadDriver {
 
     async fn offer(
         &mut self,
-        payments: Vec<Payment>,
+        payments: Vec<PreparedPayment>,
         open: &mut HashMap<u64, PendingPayment>,
         counts: &mut PaymentCounts,
     ) -> Result<()> {
@@ -198,7 +196,7 @@ impl LoadDriver {
     }
 
     /// Starts a payment without waiting for its outcome, which [`LoadDriver::next_ends`] returns.
-    pub(super) async fn begin(&mut self, payment: Payment) -> Result<u64> {
+    pub(super) async fn begin(&mut self, payment: PreparedPayment) -> Result<u64> {
         let tag = self.next;
         self.offer(vec![payment], &mut HashMap::new(), &mut PaymentCounts::default()).await?;
         Ok(tag)

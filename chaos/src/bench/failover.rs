@@ -5,14 +5,15 @@
 //! does not count. The payer retries every 10 ms.
 
 use super::{
-    Options,
+    BenchOptions,
     drive::{LoadDriver, unix_us},
     generator::{PaymentGenerator, PaymentShape},
-    interceptor_gaps::StreamCounts,
+    interceptor_gaps::InterceptorGapMeter,
     quantiles::Quantiles,
     setup,
 };
 use crate::{cluster::Cluster, progress::ProgressLog};
+use FailureKind::{KillBoth, KillLeader, KillOwner, StopLeader, StopOwner};
 use anyhow::{Context as _, Result, bail};
 use mux_proto::lndsim::v1::{Verdict, verdict::Kind as VerdictKind};
 use serde::Serialize;
@@ -29,7 +30,7 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
 const STOPPED_AT_LEAST: Duration = Duration::from_secs(2);
 
 /// Delay before the next failure, so that the link owners have recorded their sessions and no link is moving.
-const CALM: Duration = Duration::from_millis(500);
+const FAULT_DELAY: Duration = Duration::from_millis(500);
 
 /// The signal to send and the role of the replica that receives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,13 +42,7 @@ enum FailureKind {
     StopOwner,
 }
 
-const KINDS: [FailureKind; 5] = [
-    FailureKind::KillLeader,
-    FailureKind::KillOwner,
-    FailureKind::KillBoth,
-    FailureKind::StopLeader,
-    FailureKind::StopOwner,
-];
+const KINDS: [FailureKind; 5] = [KillLeader, KillOwner, KillBoth, StopLeader, StopOwner];
 
 impl FailureKind {
     fn name(self) -> &'static str {
@@ -92,16 +87,16 @@ pub struct FailoverResults {
     pub unheld: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<Vec<FailoverResults>> {
+pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<Vec<FailoverResults>> {
     let unknown = options.kind.iter().find(|name| KINDS.iter().all(|kind| kind.name() != **name));
     if let Some(unknown) = unknown {
         let names = KINDS.map(FailureKind::name).join(", ");
         bail!("unknown --kind {unknown}: expected one of {names}");
     }
     let mut cluster = setup::start(options, "failover").await?;
-    let mint = PaymentGenerator::open(&cluster).await?;
+    let generator = PaymentGenerator::open(&cluster).await?;
     let driver = LoadDriver::open(&cluster).await?;
-    let mut plot = FailoverScenario { cluster: &mut cluster, mint, driver };
+    let mut scenario = FailoverScenario { cluster: &mut cluster, generator, driver };
     let mut all = Vec::new();
     for kind in KINDS {
         if !options.kind.is_empty() && options.kind.iter().all(|name| name != kind.name()) {
@@ -111,7 +106,7 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
         progress.say(format!("failover: {}, {times} times.", kind.describe()));
         let (mut samples, mut unheld_us) = (Vec::new(), Vec::new());
         for number in 0..times {
-            let (answered, unheld) = plot.once(kind, number).await?;
+            let (answered, unheld) = scenario.once(kind, number).await?;
             samples.extend(answered);
             unheld_us.extend(unheld);
         }
@@ -129,7 +124,7 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
 
 struct FailoverScenario<'a> {
     cluster: &'a mut Cluster,
-    mint: PaymentGenerator,
+    generator: PaymentGenerator,
     driver: LoadDriver,
 }
 
@@ -138,8 +133,8 @@ impl FailoverScenario<'_> {
     /// settled again and the times for which front nodes had no interceptor, both in microseconds.
     async fn once(&mut self, kind: FailureKind, number: usize) -> Result<(Vec<u64>, Vec<u64>)> {
         let (victim, lanes) = self.arrange(kind, number).await?;
-        tokio::time::sleep(CALM).await;
-        let slots = StreamCounts::look(self.cluster).await?;
+        tokio::time::sleep(FAULT_DELAY).await;
+        let slots = InterceptorGapMeter::look(self.cluster).await?;
         let process = &mut self.cluster.replicas[victim].process;
         let began = Instant::now();
         let signalled_us = unix_us();
@@ -189,9 +184,9 @@ impl FailoverScenario<'_> {
         let idle = (0..self.cluster.replicas.len()).find(|at| !owners.contains(at));
         let idle = idle.context("cannot set up the failover: every replica owns a link")?;
         Ok(match kind {
-            FailureKind::KillLeader | FailureKind::StopLeader => (idle, idle, (0..owners.len()).collect()),
-            FailureKind::KillOwner | FailureKind::StopOwner => (idle, owners[lane], vec![lane]),
-            FailureKind::KillBoth => (owners[lane], owners[lane], vec![lane]),
+            KillLeader | StopLeader => (idle, idle, (0..owners.len()).collect()),
+            KillOwner | StopOwner => (idle, owners[lane], vec![lane]),
+            KillBoth => (owners[lane], owners[lane], vec![lane]),
         })
     }
 
@@ -206,7 +201,7 @@ impl FailoverScenario<'_> {
             for (at, (lane, open)) in waiting.iter_mut().enumerate() {
                 if answered[at].is_none() {
                     number += 1;
-                    let payment = self.mint.payment(number, PaymentShape::SingleAt(*lane))?;
+                    let payment = self.generator.payment(number, PaymentShape::SingleAt(*lane))?;
                     open.insert(self.driver.begin(payment).await?);
                 }
             }
@@ -254,20 +249,20 @@ mod tests {
     fn only_a_settle_of_a_payment_after_the_signal_counts_and_the_first_one() {
         let mut waiting = vec![(0, BTreeSet::from([1, 2, 3, 4])), (1, BTreeSet::from([5]))];
         let mut answered = vec![None, None];
-        let mut tell = |tag, kind: VerdictKind, added_unix_us, ended_unix_us| {
+        let mut record = |tag, kind: VerdictKind, added_unix_us, ended_unix_us| {
             let verdict =
                 Verdict { tag, kind: kind.into(), added_unix_us, ended_unix_us, ..Verdict::default() };
             note(&verdict, 100, &mut waiting, &mut answered);
             answered.clone()
         };
-        assert_eq!(tell(1, VerdictKind::Settled, 99, 150), [None, None], "locked in before the signal");
+        assert_eq!(record(1, VerdictKind::Settled, 99, 150), [None, None], "locked in before the signal");
         assert_eq!(
-            tell(2, VerdictKind::FailedByNode, 110, 111),
+            record(2, VerdictKind::FailedByNode, 110, 111),
             [None, None],
             "no interceptor was connected"
         );
-        assert_eq!(tell(3, VerdictKind::Settled, 120, 900), [Some(800), None]);
-        assert_eq!(tell(4, VerdictKind::Settled, 130, 850), [Some(750), None]);
-        assert_eq!(tell(5, VerdictKind::Settled, 130, 400), [Some(750), Some(300)]);
+        assert_eq!(record(3, VerdictKind::Settled, 120, 900), [Some(800), None]);
+        assert_eq!(record(4, VerdictKind::Settled, 130, 850), [Some(750), None]);
+        assert_eq!(record(5, VerdictKind::Settled, 130, 400), [Some(750), Some(300)]);
     }
 }

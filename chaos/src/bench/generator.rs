@@ -33,8 +33,7 @@ pub(super) const PART_MSAT: u64 = 1_000;
 /// Blocks that a payer adds to the invoice's final CLTV delta.
 const RESERVE_BLOCKS: u32 = 6;
 
-/// Expiry of the prepared invoices.
-const EXPIRY: Duration = Duration::from_secs(24 * 3600);
+const INVOICE_EXPIRY: Duration = Duration::from_secs(24 * 3600);
 
 /// How a payment is split and which front nodes its parts use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,15 +46,14 @@ pub(super) enum PaymentShape {
     Parts(usize),
 }
 
-/// A prepared HTLC.
-pub(super) struct Part {
+pub(super) struct PreparedHtlc {
     /// Index of the front node.
     pub(super) lane: usize,
     pub(super) htlc: AddHtlcRequest,
 }
 
-pub(super) struct Payment {
-    pub(super) parts: Vec<Part>,
+pub(super) struct PreparedPayment {
+    pub(super) parts: Vec<PreparedHtlc>,
 }
 
 /// A front node's route hint, and the channels through which payers reach that node.
@@ -65,7 +63,6 @@ struct FrontNodeRoute {
     channels: Vec<u64>,
 }
 
-/// A payment generator. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct PaymentGenerator {
     keys: ClusterKeys,
@@ -82,7 +79,7 @@ impl PaymentGenerator {
         let request = AddInvoiceRequest {
             amount_msat: PART_MSAT,
             what: Some(What::Description("sample".into())),
-            expiry_secs: EXPIRY.as_secs(),
+            expiry_secs: INVOICE_EXPIRY.as_secs(),
             stateless: true,
             ..AddInvoiceRequest::default()
         };
@@ -110,16 +107,16 @@ impl PaymentGenerator {
     }
 
     /// Prepares `count` payments on all cores, outside the async worker threads.
-    pub(super) async fn make(&self, count: usize, shape: PaymentShape) -> Result<Vec<Payment>> {
+    pub(super) async fn make(&self, count: usize, shape: PaymentShape) -> Result<Vec<PreparedPayment>> {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let mut jobs = Vec::new();
         // Give each job a contiguous range, so that the front nodes still alternate in the combined list.
         let share = count.div_ceil(cores).max(1);
         for first in (0..count).step_by(share) {
-            let mint = self.clone();
+            let generator = self.clone();
             let share = first..count.min(first + share);
             jobs.push(tokio::task::spawn_blocking(move || {
-                share.map(|number| mint.payment(number, shape)).collect::<Result<Vec<_>, _>>()
+                share.map(|number| generator.payment(number, shape)).collect::<Result<Vec<_>, _>>()
             }));
         }
         let mut all = Vec::with_capacity(count);
@@ -130,7 +127,7 @@ impl PaymentGenerator {
     }
 
     /// Prepares one payment. `number` selects the front nodes and channels.
-    pub(super) fn payment(&self, number: usize, shape: PaymentShape) -> Result<Payment> {
+    pub(super) fn payment(&self, number: usize, shape: PaymentShape) -> Result<PreparedPayment> {
         let parts = match shape {
             PaymentShape::Single | PaymentShape::SingleAt(_) => 1,
             PaymentShape::Parts(parts) => parts,
@@ -151,7 +148,7 @@ impl PaymentGenerator {
             };
             self.part(lane, number, hash, &secret, total_msat)
         });
-        Ok(Payment { parts: parts.collect::<Result<_, _>>()? })
+        Ok(PreparedPayment { parts: parts.collect::<Result<_, _>>()? })
     }
 
     fn part(
@@ -161,7 +158,7 @@ impl PaymentGenerator {
         hash: mux_raft::types::PaymentHash,
         secret: &PaymentSecret,
         total_msat: u64,
-    ) -> Result<Part> {
+    ) -> Result<PreparedHtlc> {
         let route = &self.routes[lane];
         let fee_msat = route.hint.fee_msat(PART_MSAT).unwrap_or(0);
         let hop = Hop {
@@ -191,7 +188,7 @@ impl PaymentGenerator {
             onion_blob: onion.packet.into(),
             ..AddHtlcRequest::default()
         };
-        Ok(Part { lane, htlc })
+        Ok(PreparedHtlc { lane, htlc })
     }
 
     /// Returns the total amount that the front nodes receive for `parts` HTLCs, including fees.

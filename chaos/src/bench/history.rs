@@ -5,7 +5,7 @@
 //! [`super::generator`].
 
 use super::{
-    Options, SaturationResults,
+    BenchOptions, SaturationResults,
     catch_up::{self, CatchUpResults},
     generator::PaymentShape,
     setup,
@@ -26,18 +26,16 @@ const CHUNK: usize = 20_000;
 /// Number of payments in flight while the history is built.
 pub(super) const WINDOW: usize = 128;
 
-/// Timeout for paying one chunk.
-const CHUNK_LIMIT: Duration = Duration::from_secs(600);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Number of samples taken while the history is built.
-const POINTS: usize = 10;
+const USAGE_SAMPLES: usize = 10;
 
 /// Highest expected payment rate, in payments per second. It determines how many payments are prepared for a
 /// measurement.
 const RATE_MAX: f64 = 6_000.0;
 
-/// Timeout for a replica's restart.
-const RESTART: Duration = Duration::from_secs(120);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Results of `bench history`.
 #[derive(Clone, Debug, Serialize)]
@@ -51,7 +49,7 @@ pub struct HistoryResults {
     /// Throughput with the full history.
     pub full: SaturationResults,
     /// Samples taken while the history was built.
-    pub growth: Vec<GrowthSample>,
+    pub growth: Vec<UsageSample>,
     /// Resource usage of each replica with the full history.
     pub replicas: Vec<ReplicaUsage>,
     /// Catch-up of an empty replica that is added to the cluster with the full history.
@@ -66,7 +64,7 @@ pub struct HistoryResults {
 
 /// A sample of resource usage at a given number of invoices.
 #[derive(Clone, Debug, Serialize)]
-pub struct GrowthSample {
+pub struct UsageSample {
     /// Number of invoices so far.
     pub invoices: usize,
     /// Resident memory of the largest replica, in bytes.
@@ -77,7 +75,7 @@ pub struct GrowthSample {
     pub payments_per_s: f64,
 }
 
-impl GrowthSample {
+impl UsageSample {
     pub(super) fn take(cluster: &Cluster, invoices: usize, payments_per_s: f64) -> Self {
         let sizes = sizes(cluster);
         let resident_bytes = sizes.iter().map(|size| size.resident_bytes).max().unwrap_or(0);
@@ -111,14 +109,14 @@ pub struct RestartResult {
     pub resident_bytes: u64,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<HistoryResults> {
+pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<HistoryResults> {
     let mut cluster = setup::start(options, "history").await?;
     setup::owners(&mut cluster).await?;
     let (invoices, seconds) = if options.quick { (500, 1) } else { (options.invoices, options.seconds) };
     let window = options.window.unwrap_or(WINDOW);
     let limit = Duration::from_secs(seconds);
     let mut bench = LoadedCluster::open(&cluster).await?;
-    progress.say(format!("history: throughput of the empty cluster, {seconds} s."));
+    progress.say(format!("history: measuring the throughput of the empty cluster for {seconds} s."));
     // Warm-up run; its result is discarded.
     bench.run(PaymentShape::Single, window, limit / 20, RATE_MAX).await?;
     let empty = bench.run(PaymentShape::Single, window, limit, RATE_MAX).await?;
@@ -126,18 +124,19 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     let began = Instant::now();
     let growth = fill(&mut bench, invoices, window, progress).await?;
     let filled_s = began.elapsed().as_secs_f64();
-    progress.say(format!("history: throughput after {invoices} invoices, {seconds} s."));
+    progress.say(format!("history: measuring the throughput after {invoices} invoices for {seconds} s."));
     let full = bench.run(PaymentShape::Single, window, limit, RATE_MAX).await?;
-    let LoadedCluster { mint, mut driver, mut settled, mut parts, .. } = bench;
+    let LoadedCluster { generator, mut driver, mut settled, mut parts, .. } = bench;
     setup::settled_everywhere(&cluster, settled).await?;
     let replicas = sizes(&cluster);
-    let lane = (&mint, &mut driver);
+    let lane = (&generator, &mut driver);
     let (catch_up, more, more_parts) =
         catch_up::add(&mut cluster, lane, (window, options.quick), progress).await?;
     settled += more;
     parts += more_parts;
     setup::settled_everywhere(&cluster, settled).await?;
-    let (received_msat, expected_msat) = (setup::received_msat(&cluster).await?, mint.received_msat(parts));
+    let (received_msat, expected_msat) =
+        (setup::received_msat(&cluster).await?, generator.received_msat(parts));
     let restarts = restart_each(&mut cluster, progress).await?;
     Ok(HistoryResults {
         invoices,
@@ -160,32 +159,37 @@ pub(super) async fn fill(
     invoices: usize,
     window: usize,
     progress: &ProgressLog,
-) -> Result<Vec<GrowthSample>> {
+) -> Result<Vec<UsageSample>> {
     let mut growth = Vec::new();
-    let (mut done, mut told, mut since) = (0, 0, Instant::now());
-    let mint = bench.mint.clone();
-    let mut ready = mint.make(CHUNK.min(invoices), PaymentShape::Single).await?;
+    let (mut done, mut sampled, mut since) = (0, 0, Instant::now());
+    let generator = bench.generator.clone();
+    let mut ready = generator.make(CHUNK.min(invoices), PaymentShape::Single).await?;
     while done < invoices {
         let paid = ready.len();
         let next = CHUNK.min(invoices - done - paid);
-        let (run, made) =
-            tokio::join!(bench.driver.run(ready, window, CHUNK_LIMIT), mint.make(next, PaymentShape::Single));
+        let (run, made) = tokio::join!(
+            bench.driver.run(ready, window, CHUNK_TIMEOUT),
+            generator.make(next, PaymentShape::Single)
+        );
         let run = run?;
         ensure!(run.counts.failed == 0, "payments failed: {:?}", run.counts.reasons);
         bench.settled += run.counts.settled;
         bench.parts += run.counts.htlcs_settled;
         done += paid;
         ready = made?;
-        if done == invoices || (done - told) * POINTS >= invoices {
-            let point =
-                GrowthSample::take(bench.cluster, done, (done - told) as f64 / since.elapsed().as_secs_f64());
+        if done == invoices || (done - sampled) * USAGE_SAMPLES >= invoices {
+            let point = UsageSample::take(
+                bench.cluster,
+                done,
+                (done - sampled) as f64 / since.elapsed().as_secs_f64(),
+            );
             progress.say(format!(
                 "history: {done} settled; the largest replica has {} MiB in memory, {} MiB on disk.",
                 point.resident_bytes >> 20,
                 point.disk_bytes >> 20
             ));
             growth.push(point);
-            (told, since) = (done, Instant::now());
+            (sampled, since) = (done, Instant::now());
         }
     }
     Ok(growth)
@@ -224,16 +228,16 @@ async fn restart(
     let applied = client.status().await?.applied_index;
     let process = &mut cluster.replicas[at].process;
     if signal == "SIGTERM" {
-        process.terminate(RESTART).await?;
+        process.terminate(RESTART_TIMEOUT).await?;
     } else {
         process.kill().await?;
     }
     let began = Instant::now();
     cluster.restart_replica(at)?;
     let name = cluster.replicas[at].name.clone();
-    let (asked, what) = (&client, format!("{name} is ready after its restart"));
-    until(&what, RESTART, || async move {
-        let status = asked.status().await.ok()?;
+    let (restarted, what) = (&client, format!("{name} is ready after its restart"));
+    until(&what, RESTART_TIMEOUT, || async move {
+        let status = restarted.status().await.ok()?;
         (status.quorum && status.applied_index >= applied).then_some(())
     })
     .await?;

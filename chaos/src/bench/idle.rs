@@ -1,6 +1,6 @@
 //! Measures the CPU and memory usage of replicas without payments.
 
-use super::{Options, setup, usage};
+use super::{BenchOptions, setup, usage};
 use crate::progress::ProgressLog;
 use anyhow::{Result, bail};
 use serde::Serialize;
@@ -9,8 +9,8 @@ use std::time::Duration;
 /// Number of simulated LND nodes: one per replica, so that every replica owns a link.
 const LNDS: u32 = 3;
 
-/// Time allowed for startup activity to finish.
-const SETTLE: Duration = Duration::from_secs(15);
+/// Delay before the measurement, so that it does not include the replicas' startup.
+const WARM_UP: Duration = Duration::from_secs(15);
 
 /// Results of `bench idle`.
 #[derive(Clone, Debug, Serialize)]
@@ -36,13 +36,13 @@ pub struct IdleReplica {
     pub resident_bytes: u64,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<IdleResults> {
+pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<IdleResults> {
     let mut cluster = setup::start_with(options, "idle", (setup::REPLICAS, LNDS)).await?;
     setup::owners(&mut cluster).await?;
     let (settle, watched) = if options.quick {
         (Duration::ZERO, Duration::from_secs(1))
     } else {
-        (SETTLE, Duration::from_secs(options.seconds))
+        (WARM_UP, Duration::from_secs(options.seconds))
     };
     tokio::time::sleep(settle).await;
     let leader = cluster.leader().await;

@@ -4,9 +4,9 @@ use crate::cluster::Cluster;
 use anyhow::Result;
 
 /// The number of interceptor streams that each node had accepted at one point in time.
-pub(super) struct StreamCounts(Vec<u64>);
+pub(super) struct InterceptorGapMeter(Vec<u64>);
 
-impl StreamCounts {
+impl InterceptorGapMeter {
     pub(super) async fn look(cluster: &Cluster) -> Result<Self> {
         let mut accepted = Vec::new();
         for lnd in &cluster.lnds {

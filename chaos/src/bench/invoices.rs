@@ -1,7 +1,7 @@
 //! Measures invoice creation through the client API.
 
 use super::{
-    Options,
+    BenchOptions,
     quantiles::{Quantiles, micros},
 };
 use crate::{cluster::Cluster, progress::ProgressLog};
@@ -14,7 +14,6 @@ use std::time::Instant;
 /// Number of concurrent calls, distributed round-robin over the replicas.
 const CALLS: usize = 32;
 
-/// Number of invoices of each kind.
 const COUNT: usize = 10_000;
 
 /// Results of creating invoices of one kind.
@@ -34,7 +33,7 @@ pub struct InvoiceCreationStats {
 
 pub(super) async fn measure(
     cluster: &Cluster,
-    options: &Options,
+    options: &BenchOptions,
     progress: &ProgressLog,
 ) -> Result<Vec<InvoiceCreationStats>> {
     let count = if options.quick { 60 } else { COUNT };

@@ -1,12 +1,12 @@
 //! Measures how long a front node waits for SETTLE, with one payment in flight.
 
 use super::{
-    Options,
+    BenchOptions,
     drive::{LoadDriver, LoadResults},
     generator::{PaymentGenerator, PaymentShape},
     quantiles::Quantiles,
     setup,
-    usage::CpuShare,
+    usage::CpuUsage,
 };
 use crate::progress::ProgressLog;
 use anyhow::{Result, bail};
@@ -14,7 +14,6 @@ use serde::Serialize;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Number of warm-up payments through each link.
 const WARM_UP: usize = 200;
 
 /// Delay between payments. It keeps the load low and avoids synchronizing with the Raft heartbeats.
@@ -35,10 +34,10 @@ pub struct LatencyResults {
     /// Total number of failed payments.
     pub failed: u64,
     /// CPU usage of each process during the measurement.
-    pub cpu: Vec<CpuShare>,
+    pub cpu: Vec<CpuUsage>,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<LatencyResults> {
+pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<LatencyResults> {
     let mut cluster = setup::start(options, "latency").await?;
     let deadline = Instant::now() + setup::READY;
     loop {
@@ -54,15 +53,15 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     }
     let samples = if options.quick { 50 } else { options.samples };
     progress.say(format!("latency: {samples} payments through each link, one at a time."));
-    let mint = PaymentGenerator::open(&cluster).await?;
+    let generator = PaymentGenerator::open(&cluster).await?;
     let mut driver = LoadDriver::open(&cluster).await?;
     let (warm_up, mut runs) = (WARM_UP.min(samples), [LoadResults::default(), LoadResults::default()]);
     for lane in [0, 1] {
-        let payments = mint.make(warm_up, PaymentShape::SingleAt(lane)).await?;
+        let payments = generator.make(warm_up, PaymentShape::SingleAt(lane)).await?;
         driver.run(payments, 1, LIMIT).await?;
     }
-    let first = mint.make(samples, PaymentShape::SingleAt(0)).await?;
-    let second = mint.make(samples, PaymentShape::SingleAt(1)).await?;
+    let first = generator.make(samples, PaymentShape::SingleAt(0)).await?;
+    let second = generator.make(samples, PaymentShape::SingleAt(1)).await?;
     let meter = setup::meter(&cluster);
     // Alternate between the links, so that noise on the machine affects both equally.
     for pair in first.into_iter().zip(second) {

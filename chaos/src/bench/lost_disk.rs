@@ -3,7 +3,7 @@
 //! A single replica builds the history, which is several times faster than with three. Two more replicas then join.
 
 use super::{
-    Options,
+    BenchOptions,
     catch_up::{self, CatchUpResults},
     history, setup,
     throughput::LoadedCluster,
@@ -17,10 +17,9 @@ use serde::Serialize;
 use std::time::Duration;
 
 /// Timeout for adding each of the two other replicas.
-const JOIN: Duration = Duration::from_secs(600);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Timeout for a graceful shutdown.
-const END: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Results of `bench lost-disk`.
 #[derive(Clone, Debug, Serialize)]
@@ -31,14 +30,14 @@ pub struct LostDiskResults {
     pub came_back: CatchUpResults,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<LostDiskResults> {
+pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<LostDiskResults> {
     let mut cluster = setup::start_with(options, "lost-disk", (1, setup::LNDS)).await?;
     let invoices = if options.quick { 500 } else { options.invoices };
     let window = options.window.unwrap_or(history::WINDOW);
     let mut bench = LoadedCluster::open(&cluster).await?;
     progress.say(format!("lost-disk: settling {invoices} invoices."));
     history::fill(&mut bench, invoices, window, progress).await?;
-    let LoadedCluster { mint, mut driver, settled, .. } = bench;
+    let LoadedCluster { generator, mut driver, settled, .. } = bench;
     progress.say("lost-disk: adding two replicas.");
     join(&mut cluster).await?;
     let leader = cluster.leader().await;
@@ -46,7 +45,7 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     let name = cluster.replicas[at].name.clone();
     progress.say(format!("lost-disk: restarting {name} with an empty disk, under load."));
     let (came_back, more, _) =
-        catch_up::come_back(&mut cluster, at, (&mint, &mut driver), (window, options.quick)).await?;
+        catch_up::come_back(&mut cluster, at, (&generator, &mut driver), (window, options.quick)).await?;
     setup::settled_everywhere(&cluster, settled + more).await?;
     Ok(LostDiskResults { invoices, came_back })
 }
@@ -57,14 +56,14 @@ async fn join(cluster: &mut Cluster) -> Result<()> {
     for id in [2, 3] {
         let (at, address) = Box::pin(cluster.start_another(id, &[])).await?;
         let replica = &mut cluster.replicas[at];
-        replica.process.terminate(END).await?;
+        replica.process.terminate(SHUTDOWN_TIMEOUT).await?;
         give_name(replica)?;
         cluster.restart_replica(at)?;
         joining.push((id, address));
     }
     // Add the replicas sequentially, because only one membership change can run at a time.
     for (id, address) in joining {
-        cluster.replicas[0].client.add_member(id, &address, JOIN).await?;
+        cluster.replicas[0].client.add_member(id, &address, JOIN_TIMEOUT).await?;
     }
     cluster.wait_ready(setup::READY).await?;
     Ok(())

@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-/// Number of writes in the disk probe.
+/// Number of synced writes with which the disk's latency is measured.
 const SYNCS: usize = 300;
 
 /// Size of one probe write, in bytes: about what one payment adds to the Raft log.
@@ -18,7 +18,7 @@ const SYNC_BYTES: usize = 4096;
 
 /// The host and the build that a benchmark ran on.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Machine {
+pub struct HostInfo {
     /// CPU model.
     pub cpu: String,
     /// Number of cores available to this process.
@@ -41,7 +41,7 @@ pub struct Machine {
     pub commit: String,
 }
 
-impl Machine {
+impl HostInfo {
     /// Inspects the host and probes the disk that holds `dir`.
     ///
     /// # Errors
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn the_disk_is_probed_and_nothing_left_there() {
         let dir = tempfile::tempdir().unwrap();
-        let machine = Machine::look(dir.path()).unwrap();
+        let machine = HostInfo::look(dir.path()).unwrap();
         assert_eq!(machine.fsync.count, SYNCS);
         assert!(machine.fsync.max_ms > 0.0 && machine.cores > 0);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);

@@ -5,9 +5,9 @@
 //! list.
 
 use super::{
-    Options,
-    history::{GrowthSample, ReplicaUsage, RestartResult, restart_each, sizes},
-    interceptor_gaps::StreamCounts,
+    BenchOptions,
+    history::{ReplicaUsage, RestartResult, UsageSample, restart_each, sizes},
+    interceptor_gaps::InterceptorGapMeter,
     invoices::{self, InvoiceCreationStats},
     quantiles::{Quantiles, micros},
     setup,
@@ -23,19 +23,18 @@ use tokio::time::MissedTickBehavior;
 const SAMPLE: usize = 20_000;
 
 /// Number of samples taken while the invoices are created.
-const POINTS: usize = 10;
+const USAGE_SAMPLES: usize = 10;
 
 /// Interval between calls: 100 calls per second.
 const CALL_EVERY: Duration = Duration::from_millis(10);
 
-/// The mass expiry test creates one expiring invoice for this many open invoices.
-const EXPIRES: usize = 10;
+/// Ratio of open invoices to the additional invoices that the benchmark lets expire at the same time.
+const OPEN_PER_EXPIRING: usize = 10;
 
 /// Timeout for the mass expiry to complete.
-const ENDS: Duration = Duration::from_secs(600);
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Number of invoices per page.
-const PAGE: u32 = 20;
+const PAGE_SIZE: u32 = 20;
 
 /// Results of `bench open`.
 #[derive(Clone, Debug, Serialize)]
@@ -49,10 +48,10 @@ pub struct OpenInvoiceResults {
     /// Invoice creation with all open invoices present.
     pub full: InvoiceCreationStats,
     /// Samples taken while the invoices were created.
-    pub growth: Vec<GrowthSample>,
+    pub growth: Vec<UsageSample>,
     /// Latency of invoice creation at 100 calls per second, measured from each call's scheduled time.
     pub calls: Quantiles,
-    /// Latency of the pages that one client read concurrently.
+    /// Latency of the `ListInvoices` calls that one client made during the invoice creation.
     pub pages: Quantiles,
     /// Results of the test in which many invoices expire at once.
     pub expiry: ExpiryResults,
@@ -77,7 +76,7 @@ pub struct ExpiryResults {
     pub calls: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<OpenInvoiceResults> {
+pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<OpenInvoiceResults> {
     let mut cluster = setup::start(options, "open").await?;
     setup::owners(&mut cluster).await?;
     let (invoices, sample, seconds) =
@@ -86,7 +85,7 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     // Warm-up run; its result is discarded.
     invoices::make(&cluster, sample / 10, false).await?;
     let empty = invoices::make(&cluster, sample, false).await?;
-    let (streams, term) = (StreamCounts::look(&cluster).await?, term(&cluster).await?);
+    let (streams, term) = (InterceptorGapMeter::look(&cluster).await?, term(&cluster).await?);
     progress.say(format!("open: creating {invoices} invoices that stay unpaid."));
     let began = Instant::now();
     let growth = fill(&cluster, invoices, progress).await?;
@@ -94,7 +93,8 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     let full = invoices::make(&cluster, sample, false).await?;
     progress.say(format!("open: 100 calls per second and random page reads for {seconds} s."));
     let (calls, pages) = call(&cluster, Duration::from_secs(seconds)).await?;
-    let expiry = expire(&cluster, invoices.div_ceil(EXPIRES), (seconds, full.per_s), progress).await?;
+    let expiry =
+        expire(&cluster, invoices.div_ceil(OPEN_PER_EXPIRING), (seconds, full.per_s), progress).await?;
     let streams_moved = streams.unheld_us(&cluster).await?.len();
     let elections = self::term(&cluster).await?.saturating_sub(term);
     let replicas = sizes(&cluster);
@@ -119,12 +119,13 @@ async fn term(cluster: &Cluster) -> Result<u64> {
     Ok(cluster.replicas[0].client.status().await?.term)
 }
 
-async fn fill(cluster: &Cluster, invoices: usize, progress: &ProgressLog) -> Result<Vec<GrowthSample>> {
+async fn fill(cluster: &Cluster, invoices: usize, progress: &ProgressLog) -> Result<Vec<UsageSample>> {
     let (mut growth, mut done) = (Vec::new(), 0);
     while done < invoices {
-        let made = invoices::make(cluster, invoices.div_ceil(POINTS).min(invoices - done), false).await?;
+        let made =
+            invoices::make(cluster, invoices.div_ceil(USAGE_SAMPLES).min(invoices - done), false).await?;
         done += made.made;
-        let point = GrowthSample::take(cluster, done, made.per_s);
+        let point = UsageSample::take(cluster, done, made.per_s);
         progress.say(format!(
             "open: {done} created, {:.0}/s; the largest replica has {} MiB in memory, {} MiB on disk.",
             made.per_s,
@@ -161,7 +162,7 @@ async fn expire(
     let (calls, _) = call(cluster, Duration::from_secs(seconds.min(20))).await?;
     let made = u64::try_from(calls.count).unwrap_or(u64::MAX);
     while open().await? > before.saturating_add(made) {
-        ensure!(moment.elapsed() <= ENDS, "invoices are still open 10 minutes after their expiry");
+        ensure!(moment.elapsed() <= EXPIRY_TIMEOUT, "invoices are still open 10 minutes after their expiry");
         tokio::time::sleep(CALL_EVERY).await;
     }
     let ended_after_s = moment.elapsed().as_secs_f64();
@@ -183,7 +184,7 @@ async fn call(cluster: &Cluster, time: Duration) -> Result<(Quantiles, Quantiles
             let after_add_index = (at >> 20) % newest.max(1) + 1;
             let request = ListInvoicesRequest {
                 after_add_index,
-                limit: PAGE,
+                limit: PAGE_SIZE,
                 newest_first: true,
                 ..ListInvoicesRequest::default()
             };

@@ -3,8 +3,8 @@
 //! latency` with and without `--proxies`.
 
 use super::{
-    Options, drive::LoadDriver, generator::PaymentGenerator, generator::PaymentShape,
-    interceptor_gaps::StreamCounts, quantiles::Quantiles, setup, usage::resident_bytes,
+    BenchOptions, drive::LoadDriver, generator::PaymentGenerator, generator::PaymentShape,
+    interceptor_gaps::InterceptorGapMeter, quantiles::Quantiles, setup, usage::resident_bytes,
 };
 use crate::{
     cluster::{Cluster, fetch, until},
@@ -19,11 +19,10 @@ const HTLCS_MAX: usize = 480;
 
 const CHANNELS: u32 = 100;
 
-/// Timeout for a graceful shutdown.
-const END_WITHIN: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay between two restarts, after the cluster is healthy.
-const CALM: Duration = Duration::from_millis(300);
+const FAULT_DELAY: Duration = Duration::from_millis(300);
 
 /// Results of `bench proxy`.
 #[derive(Clone, Debug, Serialize)]
@@ -38,32 +37,33 @@ pub struct ProxyResults {
     pub restarts: usize,
     /// Time for which LND's interceptor slot was empty during a hot restart, as measured by the node.
     pub handed_over: Quantiles,
-    /// Time for which the slot was empty when the standby took over after SIGKILL of the active process.
+    /// Time for which LND's interceptor slot was empty when the standby took over after SIGKILL of the active proxy.
     pub killed: Quantiles,
-    /// Time for which the slot was empty after SIGKILL with two `--standby peer` processes, as in the sidecar setup.
+    /// Time for which LND's interceptor slot was empty after SIGKILL of the active one of two proxies that both run
+    /// with `--standby peer`.
     pub killed_peer: Quantiles,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ProxyResults> {
+pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<ProxyResults> {
     let htlcs = if options.quick { 1_000 } else { HTLCS_MAX * CHANNELS as usize };
     let restarts = if options.quick { 2 } else { options.kills };
-    let options = Options { proxies: true, channels: CHANNELS, ..options.clone() };
+    let options = BenchOptions { proxies: true, channels: CHANNELS, ..options.clone() };
     let mut cluster = setup::start(&options, "proxy").await?;
-    let mint = PaymentGenerator::open(&cluster).await?;
+    let generator = PaymentGenerator::open(&cluster).await?;
     let mut driver = LoadDriver::open(&cluster).await?;
 
-    progress.say(format!("proxy: hot restart, {restarts} times."));
+    progress.say(format!("proxy: measuring {restarts} hot restarts."));
     let handed_over = unheld(&mut cluster, restarts, true).await?;
-    progress.say(format!("proxy: SIGKILL, and the standby takes over, {restarts} times."));
+    progress.say(format!("proxy: killing the proxy {restarts} times, so that its standby takes over."));
     let killed = unheld(&mut cluster, restarts, false).await?;
-    progress.say(format!("proxy: SIGKILL, and a peer takes over, {restarts} times."));
+    progress.say(format!("proxy: killing the active one of two `--standby peer` proxies {restarts} times."));
     for proxy in cluster.lnds.iter_mut().filter_map(|lnd| lnd.proxy.as_mut()) {
-        proxy.restart_as_peers(END_WITHIN).await?;
+        proxy.restart_as_peers(SHUTDOWN_TIMEOUT).await?;
     }
     let killed_peer = unheld(&mut cluster, restarts, false).await?;
 
     progress.say(format!("proxy: {htlcs} pending HTLCs at one node, with all replicas down."));
-    let payments = mint.make(htlcs, PaymentShape::SingleAt(0)).await?;
+    let payments = generator.make(htlcs, PaymentShape::SingleAt(0)).await?;
     for replica in &mut cluster.replicas {
         replica.process.kill().await?;
     }
@@ -86,17 +86,17 @@ async fn unheld(cluster: &mut Cluster, times: usize, hands_over: bool) -> Result
     let mut unheld = Vec::new();
     for number in 0..times {
         setup::healthy(cluster).await?;
-        tokio::time::sleep(CALM).await;
-        let slots = StreamCounts::look(cluster).await?;
+        tokio::time::sleep(FAULT_DELAY).await;
+        let slots = InterceptorGapMeter::look(cluster).await?;
         let at = number % cluster.lnds.len();
         let proxy = cluster.lnds[at].proxy.as_mut();
         let proxy = proxy.context("cannot restart the proxy: the LND node has none")?;
         if hands_over {
-            proxy.hand_over(END_WITHIN).await?;
+            proxy.hand_over(SHUTDOWN_TIMEOUT).await?;
         } else {
-            proxy.kill_active(END_WITHIN).await?;
+            proxy.kill_active(SHUTDOWN_TIMEOUT).await?;
         }
-        proxy.wait_for_standby(END_WITHIN).await?;
+        proxy.wait_for_standby(SHUTDOWN_TIMEOUT).await?;
         setup::healthy(cluster).await?;
         unheld.extend(slots.unheld_us(cluster).await?);
     }

@@ -42,7 +42,6 @@ impl Quantiles {
     }
 }
 
-/// Converts microseconds to milliseconds.
 #[allow(clippy::cast_precision_loss, reason = "2^53 µs are 285 years")]
 pub(super) fn ms(us: u64) -> f64 {
     us as f64 / 1_000.0

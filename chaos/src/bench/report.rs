@@ -1,9 +1,9 @@
 //! The benchmark report, printed as Markdown tables and as one line of JSON.
 
 use super::{
-    ApiResults, CatchUpResults, ClientResults, CpuShare, ExpiryResults, FailoverResults, GrowthSample,
-    HistoryResults, IdleResults, LatencyResults, LostDiskResults, Machine, OpenInvoiceResults, Options,
-    ProxyResults, Quantiles, RestartResult, RollingRestartResults, SaturationResults, ThroughputResults,
+    ApiResults, BenchOptions, CatchUpResults, ClientResults, CpuUsage, ExpiryResults, FailoverResults,
+    HistoryResults, HostInfo, IdleResults, LatencyResults, LostDiskResults, OpenInvoiceResults, ProxyResults,
+    Quantiles, RestartResult, RollingRestartResults, SaturationResults, ThroughputResults, UsageSample,
     setup,
 };
 use crate::progress::ProgressLog;
@@ -12,9 +12,9 @@ use serde::Serialize;
 
 /// Results of all measurements that ran.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Report {
+pub struct BenchReport {
     /// The host and the build.
-    pub machine: Machine,
+    pub machine: HostInfo,
     /// Names and descriptions of the relevant settings.
     pub settings: Vec<(&'static str, String)>,
     /// Whether `--quick` was set, in which case the figures are not meaningful.
@@ -54,8 +54,8 @@ pub struct Report {
     pub proxy: Option<ProxyResults>,
 }
 
-impl Report {
-    pub(super) fn new(machine: Machine, options: &Options) -> Self {
+impl BenchReport {
+    pub(super) fn new(machine: HostInfo, options: &BenchOptions) -> Self {
         Self { machine, settings: setup::settings(options), quick: options.quick, ..Self::default() }
     }
 
@@ -210,7 +210,7 @@ fn print_throughput(progress: &ProgressLog, throughput: &ThroughputResults) {
 pub(super) fn print_saturation(progress: &ProgressLog, name: &str, saturation: &SaturationResults) {
     let counts = &saturation.counts;
     // Unlike the payment rate, CPU time per payment does not depend on other load on the machine.
-    let us_per_payment = |share: &CpuShare| share.cores / saturation.payments_per_s.max(1e-6) * 1e6;
+    let us_per_payment = |share: &CpuUsage| share.cores / saturation.payments_per_s.max(1e-6) * 1e6;
     let cpu: Vec<String> = saturation
         .cpu
         .iter()
@@ -231,7 +231,7 @@ pub(super) fn print_saturation(progress: &ProgressLog, name: &str, saturation: &
         number(saturation.locked_to_settled.p50_ms),
         number(saturation.locked_to_settled.p99_ms),
         cpu.join(", "),
-        if tried.is_empty() { String::new() } else { format!(" Tried: {}.", tried.join("; ")) },
+        if tried.is_empty() { String::new() } else { format!(" Trials by payments in flight: {}.", tried.join("; ")) },
     ));
     for (reason, count) in &counts.reasons {
         progress.print(&format!("  {count} parts not settled: {reason}"));
@@ -252,7 +252,7 @@ fn print_failover(progress: &ProgressLog, failover: &[FailoverResults]) {
 }
 
 fn print_api(progress: &ProgressLog, api: &ApiResults) {
-    let mut all = latency_table("Applications (ms)", "n");
+    let mut all = latency_table("Client API latency (ms)", "n");
     for (what, calls) in [
         ("stored invoices", &api.stored),
         ("stateless invoices", &api.stateless),
@@ -361,7 +361,7 @@ fn print_each_restart(progress: &ProgressLog, all: &[RestartResult]) {
     progress.print(&format!("\n{restarts}"));
 }
 
-fn print_growth(progress: &ProgressLog, invoices: &str, rate: &str, points: &[GrowthSample]) {
+fn print_growth(progress: &ProgressLog, invoices: &str, rate: &str, points: &[UsageSample]) {
     let mut growth = table(&[invoices, "memory MiB", "disk MiB", rate]);
     for point in points {
         growth.add_row([

@@ -6,10 +6,10 @@
 //! failed it.
 
 use super::{
-    Options,
+    BenchOptions,
     drive::LoadDriver,
     generator::{PaymentGenerator, PaymentShape},
-    interceptor_gaps::StreamCounts,
+    interceptor_gaps::InterceptorGapMeter,
     quantiles::{Quantiles, micros},
     setup,
 };
@@ -31,19 +31,19 @@ use tokio::time::Instant;
 const PAY_EVERY: Duration = Duration::from_millis(5);
 
 /// Timeout for a replica to hand over its roles and exit.
-const END_WITHIN: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a replica is paused. It is long enough for the other replicas to take over its roles.
 const PAUSE_DURATION: Duration = Duration::from_secs(3);
 
 /// Delay between two restarts, after the cluster is healthy.
-const CALM: Duration = Duration::from_millis(500);
+const FAULT_DELAY: Duration = Duration::from_millis(500);
 
 /// Time allowed for payments that are still pending after the last restart.
 const DRAIN: Duration = Duration::from_secs(60);
 
 /// Results of `bench restart`.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct RollingRestartResults {
     /// Number of restarts.
     pub times: usize,
@@ -65,23 +65,25 @@ pub struct RollingRestartResults {
     pub failed: u64,
     /// Number of failed payments per reason.
     pub reasons: BTreeMap<String, u64>,
+    #[serde(skip)]
+    answered_us: Vec<u64>,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<RollingRestartResults> {
+pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<RollingRestartResults> {
     let mut cluster = setup::start(options, "restart").await?;
     let times = if options.quick { cluster.replicas.len() } else { options.kills };
     let signal = if options.abruptly { "SIGKILL or SIGSTOP" } else { "SIGTERM" };
     progress.say(format!("restart: {signal} to each replica in turn, {times} times, under load."));
-    let mut payers = Payers {
-        mint: PaymentGenerator::open(&cluster).await?,
+    let mut payers = RetryingPayers {
+        generator: PaymentGenerator::open(&cluster).await?,
         driver: LoadDriver::open(&cluster).await?,
         nodes: cluster.lnds.len(),
         open: HashMap::new(),
         made: 0,
-        ends: PaymentOutcomes::default(),
+        ends: RollingRestartResults::default(),
     };
     setup::healthy(&mut cluster).await?;
-    let slots = StreamCounts::look(&cluster).await?;
+    let slots = InterceptorGapMeter::look(&cluster).await?;
     let over = AtomicBool::new(false);
     let restarted = async {
         let restarted = restart_all(&mut cluster, times, options.abruptly).await;
@@ -92,26 +94,16 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
     tokio::try_join!(restarted, payers.pay_until(&over))?;
     let seconds = began.elapsed().as_secs_f64();
     let unheld = Quantiles::of(slots.unheld_us(&cluster).await?);
-    let PaymentOutcomes { payments, settled, settled_elsewhere, failed, reasons, answered_us } = payers.ends;
+    let mut results = payers.ends;
+    results.answered = Quantiles::of(std::mem::take(&mut results.answered_us));
     #[allow(clippy::cast_precision_loss, reason = "rates are approximate")]
-    let payments_per_s = payments as f64 / seconds.max(1e-6);
-    Ok(RollingRestartResults {
-        times,
-        abruptly: options.abruptly,
-        unheld,
-        answered: Quantiles::of(answered_us),
-        payments,
-        payments_per_s,
-        settled,
-        settled_elsewhere,
-        failed,
-        reasons,
-    })
+    let payments_per_s = results.payments as f64 / seconds.max(1e-6);
+    Ok(RollingRestartResults { times, abruptly: options.abruptly, unheld, payments_per_s, ..results })
 }
 
 async fn restart_all(cluster: &mut Cluster, times: usize, abruptly: bool) -> Result<()> {
     for number in 0..times {
-        tokio::time::sleep(CALM).await;
+        tokio::time::sleep(FAULT_DELAY).await;
         let at = number % cluster.replicas.len();
         if abruptly && (number / cluster.replicas.len()) % 2 == 1 {
             let process = &mut cluster.replicas[at].process;
@@ -131,21 +123,11 @@ async fn end(replica: &mut Replica, abruptly: bool) -> Result<()> {
     if abruptly {
         return Ok(replica.process.kill().await?);
     }
-    let status = replica.process.terminate(END_WITHIN).await?;
+    let status = replica.process.terminate(SHUTDOWN_TIMEOUT).await?;
     if !status.success() {
         bail!("graceful shutdown of {} failed: {status}", replica.name);
     }
     Ok(())
-}
-
-#[derive(Debug, Default)]
-struct PaymentOutcomes {
-    payments: u64,
-    settled: u64,
-    settled_elsewhere: u64,
-    failed: u64,
-    reasons: BTreeMap<String, u64>,
-    answered_us: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -155,16 +137,16 @@ struct PaymentAttempt {
     refused_by: usize,
 }
 
-struct Payers {
-    mint: PaymentGenerator,
+struct RetryingPayers {
+    generator: PaymentGenerator,
     driver: LoadDriver,
     nodes: usize,
     open: HashMap<u64, PaymentAttempt>,
     made: usize,
-    ends: PaymentOutcomes,
+    ends: RollingRestartResults,
 }
 
-impl Payers {
+impl RetryingPayers {
     async fn pay_until(&mut self, over: &AtomicBool) -> Result<()> {
         let mut next = Instant::now();
         let mut drained_by = None;
@@ -188,7 +170,8 @@ impl Payers {
             }
             while Instant::now() < next {
                 for verdict in self.driver.next_ends(next).await? {
-                    if let Some(again) = self.note(&verdict) {
+                    let Some(payment) = self.open.remove(&verdict.tag) else { continue };
+                    if let Some(again) = note(&mut self.ends, payment, self.nodes, &verdict) {
                         self.begin(again).await?;
                     }
                 }
@@ -198,21 +181,16 @@ impl Payers {
 
     async fn begin(&mut self, payment: PaymentAttempt) -> Result<()> {
         self.made += 1;
-        let made = self.mint.payment(self.made, PaymentShape::SingleAt(payment.node))?;
+        let made = self.generator.payment(self.made, PaymentShape::SingleAt(payment.node))?;
         let tag = self.driver.begin(made).await?;
         self.open.insert(tag, payment);
         Ok(())
     }
-
-    /// Records a payment's outcome. Returns the next attempt if the payment should be retried.
-    fn note(&mut self, verdict: &Verdict) -> Option<PaymentAttempt> {
-        let payment = self.open.remove(&verdict.tag)?;
-        note(&mut self.ends, payment, self.nodes, verdict)
-    }
 }
 
+/// Records a payment's outcome. Returns the next attempt if the payment should be retried.
 fn note(
-    ends: &mut PaymentOutcomes,
+    ends: &mut RollingRestartResults,
     payment: PaymentAttempt,
     nodes: usize,
     verdict: &Verdict,
@@ -242,17 +220,17 @@ mod tests {
 
     #[test]
     fn a_payment_has_failed_when_each_node_has_refused_it_or_the_payee_has() {
-        let mut ends = PaymentOutcomes::default();
-        let mut tell = |payment, kind: Kind| {
+        let mut ends = RollingRestartResults::default();
+        let mut record = |payment, kind: Kind| {
             note(&mut ends, payment, 2, &Verdict { kind: kind.into(), ..Verdict::default() })
         };
         let first = PaymentAttempt { since: Instant::now(), node: 1, refused_by: 0 };
-        assert!(tell(first, Kind::Settled).is_none());
-        let second = tell(first, Kind::FailedByNode).unwrap();
+        assert!(record(first, Kind::Settled).is_none());
+        let second = record(first, Kind::FailedByNode).unwrap();
         assert_eq!((second.node, second.refused_by), (0, 1));
-        assert!(tell(second, Kind::Settled).is_none());
-        assert!(tell(second, Kind::FailedByNode).is_none());
-        assert!(tell(first, Kind::Failed).is_none());
+        assert!(record(second, Kind::Settled).is_none());
+        assert!(record(second, Kind::FailedByNode).is_none());
+        assert!(record(first, Kind::Failed).is_none());
         assert_eq!((ends.settled, ends.settled_elsewhere, ends.failed), (2, 1, 2));
     }
 }

@@ -1,6 +1,6 @@
 //! Starts the benchmark cluster and provides helpers that all measurements share.
 
-use super::{Options, usage::CpuMeter};
+use super::{BenchOptions, usage::CpuMeter};
 use crate::cluster::{Cluster, ClusterOptions, Executable, Replica, ReplicaClient, until};
 use anyhow::{Result, bail};
 use std::{path::PathBuf, time::Duration};
@@ -8,7 +8,6 @@ use std::{path::PathBuf, time::Duration};
 /// Timeout for the cluster to reach a requested state.
 pub(super) const READY: Duration = Duration::from_secs(60);
 
-/// Default numbers of replicas and simulated LND nodes.
 pub(super) const REPLICAS: u16 = 3;
 pub(super) const LNDS: u32 = 2;
 
@@ -16,13 +15,12 @@ pub(super) const LNDS: u32 = 2;
 const SPREAD: Duration = Duration::from_secs(180);
 
 /// Starts a new cluster for the measurement `name`.
-pub(super) async fn start(options: &Options, name: &str) -> Result<Cluster> {
+pub(super) async fn start(options: &BenchOptions, name: &str) -> Result<Cluster> {
     start_with(options, name, (REPLICAS, LNDS)).await
 }
 
-/// Starts a new cluster with the given numbers of replicas and simulated LND nodes.
 pub(super) async fn start_with(
-    options: &Options,
+    options: &BenchOptions,
     name: &str,
     (replicas, lnds): (u16, u32),
 ) -> Result<Cluster> {
@@ -40,14 +38,14 @@ pub(super) async fn start_with(
 }
 
 /// Returns the directory that will hold the cluster's data, for the disk probe.
-pub(super) fn data_root(options: &Options) -> Result<PathBuf> {
+pub(super) fn data_root(options: &BenchOptions) -> Result<PathBuf> {
     let Some(dir) = &options.dir else { return Ok(std::env::temp_dir()) };
     std::fs::create_dir_all(dir)?;
     Ok(dir.clone())
 }
 
 /// Returns descriptions of the settings that affect the results.
-pub(super) fn settings(options: &Options) -> Vec<(&'static str, String)> {
+pub(super) fn settings(options: &BenchOptions) -> Vec<(&'static str, String)> {
     let timing = mux_raft::replica::Timing::default();
     vec![
         ("replicas", "3 processes, every acknowledged entry and vote flushed and fdatasynced".into()),
@@ -62,7 +60,6 @@ pub(super) fn settings(options: &Options) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Starts measuring the CPU time of every process.
 pub(super) fn meter(cluster: &Cluster) -> CpuMeter {
     let replicas = cluster.replicas.iter().map(|replica| (replica.name.clone(), replica.process.pid()));
     let lnds = cluster.lnds.iter().map(|lnd| (format!("lnd-{}", lnd.alias), lnd.process.pid()));
@@ -107,13 +104,13 @@ pub(super) async fn lead(cluster: &mut Cluster, at: usize) -> Result<()> {
             return Ok(());
         }
         let target = cluster.replicas[at].id;
-        let asked = match leader {
+        let response = match leader {
             Some(leader) => cluster.replicas[leader].client.transfer_leader(target).await.err(),
             None => None,
         };
         if tokio::time::Instant::now() >= deadline {
             let name = &cluster.replicas[at].name;
-            let why = asked.map_or_else(String::new, |error| format!(": {error}"));
+            let why = response.map_or_else(String::new, |error| format!(": {error}"));
             bail!("timed out transferring leadership to {name}{why}");
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -150,8 +147,8 @@ pub(super) async fn healthy(cluster: &mut Cluster) -> Result<()> {
     let clients: Vec<_> = cluster.replicas.iter().map(|replica| replica.client.clone()).collect();
     let clients = &clients;
     until("every replica has caught up", READY, || async move {
-        let asked = clients.iter().map(|client| client.status());
-        let all = futures::future::try_join_all(asked).await.ok()?;
+        let response = clients.iter().map(|client| client.status());
+        let all = futures::future::try_join_all(response).await.ok()?;
         let newest = all.iter().map(|status| status.commit_index).max()?;
         all.iter().all(|status| status.applied_index + 5 >= newest).then_some(())
     })

@@ -1,29 +1,28 @@
 //! Measures the maximum payment rate and the invoice creation rate.
 
 use super::{
-    Options,
+    BenchOptions,
     drive::{LoadDriver, PaymentCounts},
     generator::{PaymentGenerator, PaymentShape},
     invoices::{self, InvoiceCreationStats},
     quantiles::Quantiles,
     setup,
-    usage::CpuShare,
+    usage::CpuUsage,
 };
 use crate::{cluster::Cluster, progress::ProgressLog};
 use anyhow::Result;
 use serde::Serialize;
 use std::time::Duration;
 
-/// Number of parts of a multi-part payment.
-const PARTS: usize = 4;
+const MPP_PARTS: usize = 4;
 
 /// Window sizes (payments in flight) to try, in ascending order.
 const WINDOWS: [usize; 5] = [32, 64, 128, 256, 512];
 
-/// Duration of the trial for each window size.
+/// How long each number of payments in flight is tried.
 const TRIAL: Duration = Duration::from_secs(4);
 
-/// Highest acceptable p99 latency for a window size, in milliseconds.
+/// Highest p99 latency at which a trial's number of payments in flight may be chosen, in milliseconds.
 const P99_MAX_MS: f64 = 100.0;
 
 /// Assumed payments per second for the first trial, high enough that the prepared payments do not run out.
@@ -60,14 +59,14 @@ pub struct SaturationResults {
     /// Payment outcomes.
     pub counts: PaymentCounts,
     /// CPU usage of each process.
-    pub cpu: Vec<CpuShare>,
-    /// Results of the trials with each window size.
-    pub tried: Vec<WindowTrial>,
+    pub cpu: Vec<CpuUsage>,
+    /// Results of the short trials that determined the number of payments in flight.
+    pub tried: Vec<ConcurrencyTrial>,
 }
 
-/// Results of the trial with one window size.
+/// Results of a short trial with a fixed number of payments in flight.
 #[derive(Clone, Debug, Serialize)]
-pub struct WindowTrial {
+pub struct ConcurrencyTrial {
     /// Number of payments in flight.
     pub window: usize,
     /// Settled payments per second.
@@ -76,14 +75,14 @@ pub struct WindowTrial {
     pub p99_ms: f64,
 }
 
-pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result<ThroughputResults> {
+pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<ThroughputResults> {
     let mut cluster = setup::start(options, "throughput").await?;
     setup::owners(&mut cluster).await?;
     let mut bench = LoadedCluster::open(&cluster).await?;
     let single = bench.saturate(PaymentShape::Single, options, progress).await?;
-    let four_parts = bench.saturate(PaymentShape::Parts(PARTS), options, progress).await?;
+    let four_parts = bench.saturate(PaymentShape::Parts(MPP_PARTS), options, progress).await?;
     let (settled, parts) = (bench.settled, bench.parts);
-    let expected_msat = bench.mint.received_msat(parts);
+    let expected_msat = bench.generator.received_msat(parts);
     setup::settled_everywhere(&cluster, settled).await?;
     let received_msat = setup::received_msat(&cluster).await?;
     let invoices = invoices::measure(&cluster, options, progress).await?;
@@ -93,7 +92,7 @@ pub(super) async fn measure(options: &Options, progress: &ProgressLog) -> Result
 /// A cluster under load, with its counts of settled payments and HTLCs.
 pub(super) struct LoadedCluster<'a> {
     pub(super) cluster: &'a Cluster,
-    pub(super) mint: PaymentGenerator,
+    pub(super) generator: PaymentGenerator,
     pub(super) driver: LoadDriver,
     pub(super) settled: u64,
     pub(super) parts: u64,
@@ -101,15 +100,16 @@ pub(super) struct LoadedCluster<'a> {
 
 impl<'a> LoadedCluster<'a> {
     pub(super) async fn open(cluster: &'a Cluster) -> Result<Self> {
-        let (mint, driver) = (PaymentGenerator::open(cluster).await?, LoadDriver::open(cluster).await?);
-        Ok(Self { cluster, mint, driver, settled: 0, parts: 0 })
+        let (generator, driver) = (PaymentGenerator::open(cluster).await?, LoadDriver::open(cluster).await?);
+        Ok(Self { cluster, generator, driver, settled: 0, parts: 0 })
     }
 
-    /// Finds the window size with the highest rate at an acceptable p99 latency, then measures with it.
+    /// Finds the number of payments in flight with the highest rate at an acceptable p99 latency, then measures with
+    /// it.
     pub(super) async fn saturate(
         &mut self,
         shape: PaymentShape,
-        options: &Options,
+        options: &BenchOptions,
         progress: &ProgressLog,
     ) -> Result<SaturationResults> {
         progress.say(format!("throughput: {shape:?}, searching for the best number of payments in flight."));
@@ -132,9 +132,12 @@ impl<'a> LoadedCluster<'a> {
         let best = best.unwrap_or(&tried[0]);
         let (window, expected) = (best.window, best.payments_per_s * 1.3);
         let seconds = Duration::from_secs(if options.quick { 1 } else { options.seconds });
-        progress.say(format!("throughput: {shape:?}, {window} in flight, {} s.", seconds.as_secs()));
+        progress.say(format!(
+            "throughput: measuring {shape:?} payments, {window} in flight, for {} s.",
+            seconds.as_secs()
+        ));
         let mut result = self.run(shape, window, seconds, expected).await?;
-        let trial = |result: &SaturationResults| WindowTrial {
+        let trial = |result: &SaturationResults| ConcurrencyTrial {
             window: result.window,
             payments_per_s: result.payments_per_s,
             p99_ms: result.offered_to_settled.p99_ms,
@@ -157,7 +160,7 @@ impl<'a> LoadedCluster<'a> {
         rate: f64,
     ) -> Result<SaturationResults> {
         let count = ((rate * limit.as_secs_f64()) as usize).max(window);
-        let payments = self.mint.make(count, shape).await?;
+        let payments = self.generator.make(count, shape).await?;
         let meter = setup::meter(self.cluster);
         let run = self.driver.run(payments, window, limit).await?;
         let cpu = meter.read();

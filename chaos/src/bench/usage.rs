@@ -8,13 +8,11 @@ const TICKS_PER_S: f64 = 100.0;
 
 /// Returns the current resident memory (`VmRSS`), in bytes.
 pub(super) fn resident_bytes(pid: u32) -> u64 {
-    status_kib(pid, "VmRSS:").saturating_mul(1024)
-}
-
-fn status_kib(pid: u32, key: &str) -> u64 {
     let text = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix(key));
-    line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0)
+    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok())
+        .unwrap_or(0)
+        .saturating_mul(1024)
 }
 
 /// Returns the user and system CPU time so far, in seconds.
@@ -40,7 +38,7 @@ pub(super) fn disk_bytes(dir: &Path) -> u64 {
 
 /// CPU usage of one process during a measurement.
 #[derive(Clone, Debug, Serialize)]
-pub struct CpuShare {
+pub struct CpuUsage {
     /// Name of the process.
     pub process: String,
     /// Average number of cores used.
@@ -59,9 +57,9 @@ impl CpuMeter {
         Self { began: std::time::Instant::now(), processes }
     }
 
-    pub(super) fn read(&self) -> Vec<CpuShare> {
+    pub(super) fn read(&self) -> Vec<CpuUsage> {
         let elapsed = self.began.elapsed().as_secs_f64().max(f64::EPSILON);
-        let share = |(name, pid, before): &(String, u32, f64)| CpuShare {
+        let share = |(name, pid, before): &(String, u32, f64)| CpuUsage {
             process: name.clone(),
             cores: (cpu_seconds(*pid) - before).max(0.0) / elapsed,
         };

@@ -45,7 +45,7 @@ const BLOCKS_ENOUGH: u32 = 77;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AvailabilityIntervals {
     /// The start and end of each interval, in order.
-    stretches: Vec<(u64, u64)>,
+    intervals: Vec<(u64, u64)>,
     is_open: bool,
 }
 
@@ -53,14 +53,14 @@ impl AvailabilityIntervals {
     /// Creates a record for a node that is available from `unix_ms` on.
     #[must_use]
     pub fn since(unix_ms: u64) -> Self {
-        Self { stretches: vec![(unix_ms, u64::MAX)], is_open: true }
+        Self { intervals: vec![(unix_ms, u64::MAX)], is_open: true }
     }
 
     /// Records a sample: whether the node has been available since the previous sample.
     pub fn look(&mut self, unix_ms: u64, is_open: bool) {
-        match self.stretches.last_mut().filter(|_| self.is_open) {
+        match self.intervals.last_mut().filter(|_| self.is_open) {
             Some((_, to_ms)) if is_open => *to_ms = unix_ms,
-            _ if is_open => self.stretches.push((unix_ms, unix_ms)),
+            _ if is_open => self.intervals.push((unix_ms, unix_ms)),
             _ => {}
         }
         self.is_open = is_open;
@@ -71,13 +71,13 @@ impl AvailabilityIntervals {
         let cut = |(from, to): (u64, u64)| {
             [(from, to.min(from_ms)), (from.max(to_ms), to)].into_iter().filter(|(from, to)| from < to)
         };
-        self.stretches = std::mem::take(&mut self.stretches).into_iter().flat_map(cut).collect();
+        self.intervals = std::mem::take(&mut self.intervals).into_iter().flat_map(cut).collect();
     }
 
     /// Returns whether the node was available for the whole interval.
     #[must_use]
     pub fn cover(&self, from_ms: u64, to_ms: u64) -> bool {
-        self.stretches.iter().any(|(from, to)| *from <= from_ms && to_ms <= *to)
+        self.intervals.iter().any(|(from, to)| *from <= from_ms && to_ms <= *to)
     }
 }
 
@@ -91,7 +91,7 @@ pub struct AvailabilityCounts {
     pub settled: u64,
     /// Payments that failed because no node accepted their HTLCs.
     pub nobody_there: u64,
-    /// Payments that failed because the payer's mission control had penalized every front node.
+    /// Payments that failed because the payer avoided every front node after earlier failures (LND's mission control).
     pub remembered: u64,
     /// Payments that failed because a node was unavailable, a channel was closed, or too few blocks remained.
     pub not_open: u64,
@@ -172,7 +172,7 @@ pub fn judge(
     let on_closed = closed_hashes(lnds);
     for payment in payments.iter().filter(|payment| !payment.order.foreign) {
         let hash = payment.order.hash;
-        for failure in bad_words(payment) {
+        for failure in penalizing_failures(payment) {
             judge.judged.counts.in_bad_words += 1;
             judge.blame(format!(
                 "{hash}: the virtual node returned the penalizing failure code {:#06x}",
@@ -228,7 +228,7 @@ impl AvailabilityChecker<'_> {
     fn look_at_payment(&mut self, payment: &PaymentRecord, excused: bool) {
         let (began_ms, ended_ms) = (payment.started_unix_ms, payment.ended_unix_ms);
         let was_open = |part: &PartRecord| self.was_open(&part.front, began_ms, ended_ms.max(began_ms));
-        let had_a_way = !excused && !payment.parts.is_empty() && payment.parts.iter().all(was_open);
+        let had_route = !excused && !payment.parts.is_empty() && payment.parts.iter().all(was_open);
         let counts = &mut self.judged.counts;
         counts.right += 1;
         let end = payment.ends.first();
@@ -239,7 +239,7 @@ impl AvailabilityChecker<'_> {
                 let is_away = |way: &ExcludedRoute| matches!(way.why, ExclusionReason::Unavailable(_));
                 if ways.iter().all(is_away) { &mut counts.nobody_there } else { &mut counts.remembered }
             }
-            _ if !had_a_way => &mut counts.not_open,
+            _ if !had_route => &mut counts.not_open,
             Some(PaymentOutcome::Failed(_) | PaymentOutcome::Partial | PaymentOutcome::Undecided) | None => {
                 counts.unexcused += 1;
                 let (label, hash) = (&payment.order.label, payment.order.hash);
@@ -253,7 +253,7 @@ impl AvailabilityChecker<'_> {
 }
 
 /// Returns the failures that make a payer's node penalize the virtual node itself (see `payer::mission_control`).
-fn bad_words(payment: &PaymentRecord) -> impl Iterator<Item = &PartFailure> {
+fn penalizing_failures(payment: &PaymentRecord) -> impl Iterator<Item = &PartFailure> {
     let failures = payment.parts.iter().filter_map(|part| match &part.end {
         Some(PartOutcome::Failed(failure)) => Some(failure),
         _ => None,

@@ -13,7 +13,7 @@ pub struct ReceivedEvent {
 
 /// A violation in the events that subscribers received.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum EventFault {
+pub enum EventViolation {
     /// A subscriber received an event out of order or twice, or skipped one.
     #[error("{subscriber}: received event {got} directly after event {before}")]
     Order {
@@ -61,12 +61,12 @@ pub enum EventFault {
 /// Returns the first violation.
 pub fn check<'a>(
     subscribers: impl IntoIterator<Item = (&'a str, &'a [ReceivedEvent])>,
-) -> Result<(), EventFault> {
+) -> Result<(), EventViolation> {
     let mut known: BTreeMap<u64, &str> = BTreeMap::new();
     for (subscriber, events) in subscribers {
         for pair in events.windows(2) {
             if pair[1].sequence != pair[0].sequence + 1 {
-                return Err(EventFault::Order {
+                return Err(EventViolation::Order {
                     subscriber: subscriber.to_owned(),
                     before: pair[0].sequence,
                     got: pair[1].sequence,
@@ -76,7 +76,7 @@ pub fn check<'a>(
         for event in events {
             let first = *known.entry(event.sequence).or_insert(&event.what);
             if first != event.what {
-                return Err(EventFault::Differs {
+                return Err(EventViolation::Differs {
                     sequence: event.sequence,
                     one: first.to_owned(),
                     other: event.what.clone(),
@@ -94,15 +94,15 @@ pub fn check<'a>(
 pub fn check_all<'a>(
     subscribers: impl IntoIterator<Item = (&'a str, &'a [ReceivedEvent])> + Clone,
     newest: u64,
-) -> Result<(), EventFault> {
+) -> Result<(), EventViolation> {
     for (subscriber, events) in subscribers.clone() {
         let subscriber = || subscriber.to_owned();
         if let Some(got) = events.first().map(|event| event.sequence).filter(|got| *got != 1) {
-            return Err(EventFault::Began { subscriber: subscriber(), got });
+            return Err(EventViolation::Began { subscriber: subscriber(), got });
         }
         let last = events.last().map_or(0, |event| event.sequence);
         if last < newest {
-            return Err(EventFault::Ended { subscriber: subscriber(), last, newest });
+            return Err(EventViolation::Ended { subscriber: subscriber(), last, newest });
         }
     }
     check(subscribers)
@@ -119,7 +119,7 @@ mod tests {
             .collect()
     }
 
-    fn faults(streams: &[&[(u64, &str)]]) -> Result<(), EventFault> {
+    fn faults(streams: &[&[(u64, &str)]]) -> Result<(), EventViolation> {
         let streams: Vec<_> = streams.iter().map(|events| seen(events)).collect();
         check(streams.iter().map(|events| ("somebody", events.as_slice())))
     }
@@ -127,7 +127,10 @@ mod tests {
     #[test]
     fn events_may_begin_anywhere_and_must_be_the_same_for_all() {
         assert_eq!(faults(&[&[(4, "a"), (5, "b")], &[(5, "b"), (6, "c")], &[]]), Ok(()));
-        assert!(matches!(faults(&[&[(4, "a")], &[(4, "b")]]), Err(EventFault::Differs { sequence: 4, .. })));
+        assert!(matches!(
+            faults(&[&[(4, "a")], &[(4, "b")]]),
+            Err(EventViolation::Differs { sequence: 4, .. })
+        ));
     }
 
     #[test]
@@ -142,16 +145,22 @@ mod tests {
             Ok(()),
             "an event that is newer than `newest` is allowed"
         );
-        assert!(matches!(faults(&[(2, "b"), (3, "c")]), Err(EventFault::Began { got: 2, .. })));
-        assert!(matches!(faults(&[(1, "a"), (2, "b")]), Err(EventFault::Ended { last: 2, newest: 3, .. })));
-        assert!(matches!(faults(&[]), Err(EventFault::Ended { last: 0, newest: 3, .. })));
-        assert!(matches!(faults(&[(1, "a"), (3, "c")]), Err(EventFault::Order { before: 1, got: 3, .. })));
+        assert!(matches!(faults(&[(2, "b"), (3, "c")]), Err(EventViolation::Began { got: 2, .. })));
+        assert!(matches!(
+            faults(&[(1, "a"), (2, "b")]),
+            Err(EventViolation::Ended { last: 2, newest: 3, .. })
+        ));
+        assert!(matches!(faults(&[]), Err(EventViolation::Ended { last: 0, newest: 3, .. })));
+        assert!(matches!(
+            faults(&[(1, "a"), (3, "c")]),
+            Err(EventViolation::Order { before: 1, got: 3, .. })
+        ));
     }
 
     #[test]
     fn a_gap_a_double_and_a_step_back_are_rejected() {
         for events in [[(4, "a"), (6, "b")], [(4, "a"), (4, "a")], [(4, "a"), (3, "b")]] {
-            assert!(matches!(faults(&[&events]), Err(EventFault::Order { before: 4, .. })), "{events:?}");
+            assert!(matches!(faults(&[&events]), Err(EventViolation::Order { before: 4, .. })), "{events:?}");
         }
     }
 }

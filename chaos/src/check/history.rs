@@ -14,11 +14,11 @@ pub type InvoiceCall = Call<Action, Outcome>;
 /// The calls of all clients, by invoice. Clones share the same history.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    inner: Arc<Inner>,
+    inner: Arc<HistoryState>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct HistoryState {
     /// A logical clock that orders invocations and responses: a later event gets a higher number.
     moments: AtomicU64,
     /// The calls by invoice. `None` replaces a call that certainly had no effect.

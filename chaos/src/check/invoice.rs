@@ -44,10 +44,10 @@ pub struct InvoiceModel {
 
 /// The set of states that an invoice may be in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct StateSet(u16);
+pub struct InvoiceStates(u16);
 
-const ABSENT: StateSet = StateSet(1);
-const NONE: StateSet = StateSet(0);
+const ABSENT: InvoiceStates = InvoiceStates(1);
+const NONE: InvoiceStates = InvoiceStates(0);
 
 const ALL: [InvoiceState; 7] = [
     InvoiceState::Open,
@@ -59,7 +59,7 @@ const ALL: [InvoiceState; 7] = [
     InvoiceState::Expired,
 ];
 
-impl StateSet {
+impl InvoiceStates {
     fn of(states: &[InvoiceState]) -> Self {
         states.iter().fold(NONE, |sum, state| sum.or(Self::one(*state)))
     }
@@ -92,7 +92,7 @@ impl StateSet {
 
 impl InvoiceModel {
     /// Adds every state that payers, deadlines or LND could have moved the invoice to.
-    fn drift(self, states: StateSet) -> StateSet {
+    fn drift(self, states: InvoiceStates) -> InvoiceStates {
         use InvoiceState as S;
         let mut moves = vec![
             (S::Open, S::Accepted),
@@ -108,7 +108,11 @@ impl InvoiceModel {
         let mut reached = states;
         loop {
             let further = moves.iter().fold(reached, |reached, (from, to)| {
-                if reached.has(StateSet::one(*from)) { reached.or(StateSet::one(*to)) } else { reached }
+                if reached.has(InvoiceStates::one(*from)) {
+                    reached.or(InvoiceStates::one(*to))
+                } else {
+                    reached
+                }
             });
             if further == reached {
                 return reached;
@@ -119,37 +123,42 @@ impl InvoiceModel {
 }
 
 impl Model for InvoiceModel {
-    type State = StateSet;
+    type State = InvoiceStates;
     type Action = Action;
     type Outcome = Outcome;
 
-    fn initial(&self) -> StateSet {
-        if self.known { StateSet::one(InvoiceState::Open) } else { ABSENT }
+    fn initial(&self) -> InvoiceStates {
+        if self.known { InvoiceStates::one(InvoiceState::Open) } else { ABSENT }
     }
 
-    fn after(&self, states: &StateSet, action: &Action, outcome: Option<&Outcome>) -> Option<StateSet> {
+    fn after(
+        &self,
+        states: &InvoiceStates,
+        action: &Action,
+        outcome: Option<&Outcome>,
+    ) -> Option<InvoiceStates> {
         use InvoiceState as S;
         let states = self.drift(*states);
-        let decided = StateSet::of(&[S::Settling, S::Settled, S::Partial]);
+        let decided = InvoiceStates::of(&[S::Settling, S::Settled, S::Partial]);
         let (accepted, cancelable) =
-            (StateSet::one(S::Accepted), StateSet::of(&[S::Open, S::Accepted, S::Canceled]));
+            (InvoiceStates::one(S::Accepted), InvoiceStates::of(&[S::Open, S::Accepted, S::Canceled]));
         // The resulting states if the action succeeds, and the states in which it is rejected.
         let (done, refused) = match action {
             Action::Add => {
-                (if states.has(ABSENT) { StateSet::one(S::Open) } else { NONE }, states.without(ABSENT))
+                (if states.has(ABSENT) { InvoiceStates::one(S::Open) } else { NONE }, states.without(ABSENT))
             }
             Action::Settle => {
-                let now = if states.has(accepted) { StateSet::one(S::Settling) } else { NONE };
+                let now = if states.has(accepted) { InvoiceStates::one(S::Settling) } else { NONE };
                 (states.and(decided).or(now), states.without(decided.or(accepted)))
             }
             Action::Cancel => (
-                if states.has(cancelable) { StateSet::one(S::Canceled) } else { NONE },
+                if states.has(cancelable) { InvoiceStates::one(S::Canceled) } else { NONE },
                 states.without(cancelable),
             ),
             Action::Lookup => (NONE, states),
         };
         match (action, outcome) {
-            (Action::Lookup, Some(Outcome::Found(state))) => states.and(StateSet::one(*state)).known(),
+            (Action::Lookup, Some(Outcome::Found(state))) => states.and(InvoiceStates::one(*state)).known(),
             (Action::Lookup, Some(Outcome::NotFound)) => states.and(ABSENT).known(),
             (Action::Lookup, Some(Outcome::Done | Outcome::Refused)) => None,
             (_, Some(Outcome::Done)) => done.known(),

@@ -64,7 +64,7 @@ pub fn check<M: Model>(model: &M, calls: &[Call<M::Action, M::Outcome>]) -> Resu
         match search.events.kind(event) {
             EventKind::Invoked(call) if search.take(call, event) => at = search.events.first(),
             EventKind::Invoked(_) => at = search.events.next(event),
-            EventKind::Returned(call) => at = search.give_back(call)?,
+            EventKind::Returned(call) => at = search.backtrack(call)?,
         }
     }
     Ok(())
@@ -117,7 +117,7 @@ impl<'a, M: Model> LinearizationSearch<'a, M> {
     }
 
     /// Backtracks after reaching the response of a call that is not linearized. Returns the event to continue from.
-    fn give_back(&mut self, call: usize) -> Result<Option<usize>, NotLinearizable> {
+    fn backtrack(&mut self, call: usize) -> Result<Option<usize>, NotLinearizable> {
         if self.order.len() >= self.worst.explained {
             self.worst = NotLinearizable { call, explained: self.order.len() };
         }
@@ -212,7 +212,6 @@ impl EventList {
     }
 }
 
-/// A bit set of call indices.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct BitSet(Vec<u64>);
 

@@ -5,11 +5,11 @@ use mux_proto::mux::v1::{EventKind, InvoiceState, SubscribeEventsResponse};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The invoice changes that event subscribers received, by sequence number.
-pub type Changes = BTreeMap<u64, InvoiceChange>;
+pub type InvoiceChanges = BTreeMap<u64, InvoiceChange>;
 
 /// A violation in the deliveries to a webhook receiver.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WebhookFault {
+pub enum WebhookViolation {
     /// The receiver got a change that matches no event that subscribers received.
     #[error("delivered a change that no subscriber received: {0}")]
     Invented(InvoiceChange),
@@ -50,25 +50,29 @@ pub fn change(event: &SubscribeEventsResponse) -> Option<InvoiceChange> {
     })
 }
 
-/// Compares the deliveries with the changes that happened. `told` lists each delivery once, in order of arrival. Every
+/// Compares the deliveries with the changes that happened. `delivered` lists each delivery once, in order of arrival. Every
 /// change after event `after` up to event `newest` must have been delivered; the others are optional.
 #[must_use]
-pub fn check(happened: &Changes, (after, newest): (u64, u64), told: &[InvoiceChange]) -> Vec<WebhookFault> {
+pub fn check(
+    happened: &InvoiceChanges,
+    (after, newest): (u64, u64),
+    delivered: &[InvoiceChange],
+) -> Vec<WebhookViolation> {
     let mut faults = Vec::new();
     let mut last: BTreeMap<&str, u64> = BTreeMap::new();
-    for change in told {
+    for change in delivered {
         if happened.get(&change.sequence) != Some(change) {
-            faults.push(WebhookFault::Invented(change.clone()));
+            faults.push(WebhookViolation::Invented(change.clone()));
         }
         let before = last.insert(&change.payment_hash, change.sequence).unwrap_or(0);
         if before >= change.sequence {
-            faults.push(WebhookFault::Order { before, change: change.clone() });
+            faults.push(WebhookViolation::Order { before, change: change.clone() });
         }
     }
-    let told: BTreeSet<u64> = told.iter().map(|change| change.sequence).collect();
+    let delivered: BTreeSet<u64> = delivered.iter().map(|change| change.sequence).collect();
     let due = happened.values().filter(|change| change.sequence > after && change.sequence <= newest);
-    let missing = due.filter(|change| !told.contains(&change.sequence));
-    faults.extend(missing.cloned().map(WebhookFault::Missing));
+    let missing = due.filter(|change| !delivered.contains(&change.sequence));
+    faults.extend(missing.cloned().map(WebhookViolation::Missing));
     faults
 }
 
@@ -85,9 +89,9 @@ mod tests {
         vec![one(2, "a", "OPEN"), one(3, "b", "OPEN"), one(5, "a", "CANCELED"), one(9, "b", "EXPIRED")]
     }
 
-    fn faults(told: &[InvoiceChange]) -> Vec<WebhookFault> {
+    fn faults(delivered: &[InvoiceChange]) -> Vec<WebhookViolation> {
         let happened = all().into_iter().map(|change| (change.sequence, change)).collect();
-        check(&happened, (2, 5), told)
+        check(&happened, (2, 5), delivered)
     }
 
     #[test]
@@ -101,14 +105,15 @@ mod tests {
     #[test]
     fn what_is_missing_out_of_order_told_twice_or_invented_is_found() {
         let [first, second, third, _] = all().try_into().unwrap();
-        assert_eq!(faults(&[first.clone(), third.clone()]), [WebhookFault::Missing(second.clone())]);
-        let order = |before, change: &InvoiceChange| WebhookFault::Order { before, change: change.clone() };
+        assert_eq!(faults(&[first.clone(), third.clone()]), [WebhookViolation::Missing(second.clone())]);
+        let order =
+            |before, change: &InvoiceChange| WebhookViolation::Order { before, change: change.clone() };
         assert_eq!(faults(&[third.clone(), first.clone(), second.clone()]), [order(5, &first)]);
         assert_eq!(faults(&[second.clone(), third.clone(), third.clone()]), [order(5, &third)]);
         let other = one(3, "b", "SETTLED");
-        assert_eq!(faults(&[other.clone(), third.clone()]), [WebhookFault::Invented(other)]);
+        assert_eq!(faults(&[other.clone(), third.clone()]), [WebhookViolation::Invented(other)]);
         let nobodys = one(4, "b", "OPEN");
-        assert_eq!(faults(&[second, nobodys.clone(), third]), [WebhookFault::Invented(nobodys)]);
+        assert_eq!(faults(&[second, nobodys.clone(), third]), [WebhookViolation::Invented(nobodys)]);
     }
 
     #[test]

@@ -53,7 +53,6 @@ struct StorageReport {
     violations: Vec<String>,
 }
 
-/// Returns whether `mutant` also runs in the storage suite.
 pub(super) fn concerns(mutant: Mutant) -> bool {
     TRIED.contains(&mutant)
 }
@@ -100,8 +99,8 @@ mod tests {
 
     #[test]
     fn where_the_file_system_was_made_is_not_told() {
-        let told = "refused storage: the log in /tmp/.tmpAbc/mnt/data/log: it is damaged";
-        assert_eq!(without_place(told), "refused storage: the log in mnt/data/log: it is damaged");
+        let message = "refused storage: the log in /tmp/.tmpAbc/mnt/data/log: it is damaged";
+        assert_eq!(without_place(message), "refused storage: the log in mnt/data/log: it is damaged");
         assert_eq!(without_place("bad 1 things"), "bad 1 things");
     }
 }

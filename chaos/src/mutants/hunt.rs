@@ -15,7 +15,6 @@ enum SeedFailure {
     Error(String),
 }
 
-/// Classifies the result of one seed.
 fn problem_of(result: Result<Vec<String>, String>) -> Option<SeedFailure> {
     match result {
         Ok(violations) => violations.into_iter().next().map(SeedFailure::Violation),
@@ -24,7 +23,7 @@ fn problem_of(result: Result<Vec<String>, String>) -> Option<SeedFailure> {
 }
 
 /// The seed and the violation that exposed a mutant.
-struct Detection {
+struct MutantDetection {
     seed: u64,
     how: String,
     seconds: f64,
@@ -49,7 +48,7 @@ impl MutantRunner {
     /// Runs seeds with the mutant until one fails, then runs the same seeds without the mutant.
     pub(super) fn hunt(&self, mutant: Mutant) -> MutantResult {
         let (started, next) = (Instant::now(), AtomicU64::new(self.first_seed));
-        let caught: Mutex<Option<Detection>> = Mutex::new(None);
+        let caught: Mutex<Option<MutantDetection>> = Mutex::new(None);
         let errors = Mutex::new(BTreeMap::new());
         std::thread::scope(|scope| {
             for _ in 0..self.jobs {
@@ -69,7 +68,7 @@ impl MutantRunner {
                         let mut caught = caught.lock();
                         // If several parallel seeds detect the mutant, report the lowest.
                         if caught.as_ref().is_none_or(|other| seed < other.seed) {
-                            *caught = Some(Detection { seed, how, seconds: after.as_secs_f64() });
+                            *caught = Some(MutantDetection { seed, how, seconds: after.as_secs_f64() });
                         }
                     }
                 });
@@ -124,7 +123,6 @@ impl MutantRunner {
         (unsound, errors)
     }
 
-    /// Runs one seed and returns its problem, if any.
     fn problem(&self, seed: u64, mutant: Option<Mutant>) -> Option<SeedFailure> {
         let child = SeedProcess {
             seed,

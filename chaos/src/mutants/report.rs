@@ -57,9 +57,8 @@ impl fmt::Display for MutantResult {
     }
 }
 
-/// The test results for all mutants.
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
+pub(super) struct MutantsReport {
     run: Provenance,
     /// Simulated seconds per seed.
     seconds: u64,
@@ -69,7 +68,7 @@ pub(super) struct Report {
     sound_on_disk: Option<StorageResult>,
 }
 
-impl Report {
+impl MutantsReport {
     pub(super) fn new(seconds: u64, budget_seconds: u64, sound_on_disk: Option<StorageResult>) -> Self {
         Self { run: Provenance::here(), seconds, budget_seconds, mutants: Vec::new(), sound_on_disk }
     }
@@ -161,16 +160,16 @@ mod tests {
 
     #[test]
     fn one_with_an_error_is_told_as_that_and_is_not_good() {
-        let mut report = Report::new(30, 120, None);
+        let mut report = MutantsReport::new(30, 120, None);
         let errors = vec!["seed 1: it hangs".to_owned()];
         report.mutants.push(MutantResult { caught: false, errors, ..found("one", None) });
         assert!(report.markdown().contains("NO RESULT: seed 1: it hangs"), "{}", report.markdown());
-        assert!(!report.is_good(), "the exit code tells it");
+        assert!(!report.is_good(), "an error must fail the run");
     }
 
     #[test]
     fn the_page_counts_those_that_were_caught() {
-        let mut report = Report::new(30, 120, None);
+        let mut report = MutantsReport::new(30, 120, None);
         report.mutants.push(found("one", Some(31)));
         report.mutants.push(found("two", None));
         let page = report.markdown();

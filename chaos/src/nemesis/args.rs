@@ -29,8 +29,8 @@ pub struct Arguments {
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     pub round: u64,
     /// How to connect the processes.
-    #[arg(long, value_enum, default_value_t = Network::Auto)]
-    pub network: Network,
+    #[arg(long, value_enum, default_value_t = NetworkMode::Auto)]
+    pub network: NetworkMode,
     /// Run a `muxd proxy` next to each LND node.
     #[arg(long)]
     pub proxies: bool,
@@ -49,7 +49,7 @@ pub struct Arguments {
     pub dir: Option<PathBuf>,
     /// Falsify these observations before checking them, to test that the checkers detect it.
     #[arg(long, value_enum, value_delimiter = ',', hide = true)]
-    pub doctor: Vec<Falsification>,
+    pub doctor: Vec<RecordToFalsify>,
     /// Internal: marks a process that already runs inside the namespaces. The value is the id of the run that created
     /// them.
     #[arg(long, hide = true, value_name = "RUN")]
@@ -61,7 +61,7 @@ pub struct Arguments {
 
 /// How the processes are connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Network {
+pub enum NetworkMode {
     /// Use network namespaces if possible, otherwise loopback.
     Auto,
     /// Run each process in its own network namespace (zone), and fail if that is not possible.
@@ -72,7 +72,7 @@ pub enum Network {
 
 /// An observation that can be falsified to test a checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Falsification {
+pub enum RecordToFalsify {
     /// Add a lookup that does not find an existing invoice.
     History,
     /// Remove the settled parts from a settled payment.

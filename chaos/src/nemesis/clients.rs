@@ -38,7 +38,7 @@ use std::{
 use tokio::{sync::watch, time::Instant};
 
 /// Delay before a failed call is retried at a random replica.
-const TRY_AGAIN: Duration = Duration::from_millis(80);
+const RETRY_DELAY: Duration = Duration::from_millis(80);
 
 /// How long a client retries a call to get a definite result.
 const TRY_FOR: Duration = Duration::from_secs(20);
@@ -48,8 +48,7 @@ pub(crate) type PreimageLeaks = Arc<Mutex<Vec<String>>>;
 
 /// State shared by all clients of a round.
 #[derive(Clone)]
-pub(crate) struct Clients {
-    /// The replicas that clients can call.
+pub(crate) struct ClientContext {
     pub(crate) roster: ReplicaList,
     /// The recorded calls and their results.
     pub(crate) history: History,
@@ -59,7 +58,7 @@ pub(crate) struct Clients {
     pub(crate) preimages: Arc<Mutex<BTreeMap<PaymentHash, Preimage>>>,
     pub(crate) auto_settle: bool,
     /// Fraction of accepted HTLC sets that the application ignores.
-    pub(crate) overlooks: f64,
+    pub(crate) ignore_rate: f64,
     /// Preimages that were revealed too early. Each entry is a violation.
     pub(crate) shown: PreimageLeaks,
     /// Becomes true when the round is over and clients must not start new work.
@@ -73,7 +72,7 @@ pub(crate) enum InvoiceAction {
     Cancel,
 }
 
-impl Clients {
+impl ClientContext {
     pub(crate) fn is_over(&self) -> bool {
         *self.over.borrow()
     }
@@ -84,7 +83,6 @@ impl Clients {
         known.then(|| self.history.invoke(hash, action))
     }
 
-    /// Returns the preimage of a hold invoice.
     fn preimage_of(&self, hash: &PaymentHash) -> Option<Preimage> {
         self.preimages.lock().get(hash).cloned()
     }
@@ -99,25 +97,30 @@ impl Clients {
 
     /// Settles or cancels an invoice, retrying at random replicas until the call succeeds or is refused. Returns
     /// `false` if there was no definite result in time.
-    pub(crate) async fn insist(&self, hash: PaymentHash, deed: InvoiceAction, rng: &mut StdRng) -> bool {
+    pub(crate) async fn resolve_invoice(
+        &self,
+        hash: PaymentHash,
+        resolution: InvoiceAction,
+        rng: &mut StdRng,
+    ) -> bool {
         let deadline = Instant::now() + TRY_FOR;
         while Instant::now() < deadline {
             let client = self.roster.any(rng);
-            if self.attempt(&client, hash, deed).await {
+            if self.attempt(&client, hash, resolution).await {
                 return true;
             }
-            tokio::time::sleep(TRY_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         false
     }
 
-    async fn attempt(&self, client: &ReplicaClient, hash: PaymentHash, deed: InvoiceAction) -> bool {
-        let action = match deed {
+    async fn attempt(&self, client: &ReplicaClient, hash: PaymentHash, resolution: InvoiceAction) -> bool {
+        let action = match resolution {
             InvoiceAction::Settle => Action::Settle,
             InvoiceAction::Cancel => Action::Cancel,
         };
         let pending = self.invoke(hash, action);
-        let result = match deed {
+        let result = match resolution {
             InvoiceAction::Settle => match self.preimage_of(&hash) {
                 Some(preimage) => client.settle_with(&preimage).await.map(drop),
                 None => client.settle(hash).await.map(drop),

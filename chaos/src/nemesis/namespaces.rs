@@ -10,10 +10,9 @@ use std::{
     process::{ExitCode, ExitStatus, Stdio},
     time::Duration,
 };
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
-/// Timeout for the child's graceful shutdown.
-const END_MAX: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Options for `unshare`. `--kill-child` kills everything in the namespaces when `unshare` exits.
 const UNSHARE: [&str; 7] =
@@ -49,7 +48,12 @@ pub(super) async fn run(run: u32, arguments: &[OsString]) -> std::io::Result<Exi
     drop(parent_lives);
     let code = match interrupted {
         Err(ended) => code(ended),
-        Ok(code) => end(&mut child, code).await?,
+        Ok(code) => {
+            if tokio::time::timeout(EXIT_TIMEOUT, child.wait()).await.is_err() {
+                child.kill().await?;
+            }
+            code
+        }
     };
     // The cgroup is the only resource that the namespaces do not clean up. It remains only if the child was killed.
     let _ = std::fs::remove_dir(SlowDisk::group(run));
@@ -66,14 +70,6 @@ fn enclosed(run: u32, arguments: &[OsString]) -> Command {
     command.args(UNSHARE).arg(executable).args(["--inside", &run.to_string()]).args(arguments);
     command.stdin(Stdio::piped()).kill_on_drop(true);
     command
-}
-
-/// Waits for the child to exit after its standard input was closed, and kills it after a timeout.
-async fn end(child: &mut Child, interrupted: ExitCode) -> std::io::Result<ExitCode> {
-    if tokio::time::timeout(END_MAX, child.wait()).await.is_err() {
-        child.kill().await?;
-    }
-    Ok(interrupted)
 }
 
 fn code(status: ExitStatus) -> ExitCode {

@@ -26,8 +26,7 @@ use std::{
 use tokio::sync::watch;
 use zones::Zones;
 
-/// Size of the tmpfs that the full-disk fault fills (a "fillable file system"), in KiB. A replica needs only a fraction
-/// of it.
+/// Size of the tmpfs that the full-disk fault fills, in KiB. A replica needs only a fraction of it.
 const SMALL_KIB: u64 = 1 << 20;
 
 /// Number of attempts to shrink a file system. An attempt fails if the replica writes more between measuring and
@@ -39,12 +38,12 @@ const LEFT_KIB: u64 = 64;
 
 /// The test network, with its relays and its active faults.
 #[derive(Debug)]
-pub(crate) struct Net {
+pub(crate) struct TestNetwork {
     backend: NetworkBackend,
     faults: Mutex<NetworkFaults>,
     state: watch::Sender<ConditionMap>,
     relays: Mutex<Vec<Relay>>,
-    /// Mount points of the fillable file systems, by replica id.
+    /// Mount points of the tmpfs data directories for the full-disk fault, by replica id.
     small: Mutex<BTreeMap<u64, PathBuf>>,
 }
 
@@ -54,19 +53,13 @@ enum NetworkBackend {
     Loopback(Arc<ProcessTable>),
 }
 
-impl Net {
-    /// Creates a network of zones inside this process's own namespaces. All names include `run`.
-    ///
-    /// # Errors
-    /// Fails if this host cannot create network namespaces.
+impl TestNetwork {
+    /// Creates a network with one network namespace per process. The namespaces' names include the id `run`.
     pub(crate) fn zones(run: u32) -> std::io::Result<Self> {
         Ok(Self::on(NetworkBackend::Zones(Mutex::new(Zones::open(run)?))))
     }
 
     /// Performs each network setup step once, to test whether this host supports it.
-    ///
-    /// # Errors
-    /// Fails if any step fails.
     pub(crate) async fn try_out(&self) -> std::io::Result<()> {
         let (one, other) = (Host::Replica(1), Host::Lnd(1));
         for host in [one, other] {
@@ -92,7 +85,6 @@ impl Net {
         }
     }
 
-    /// Returns whether the network uses zones.
     pub(crate) fn has_zones(&self) -> bool {
         matches!(self.backend, NetworkBackend::Zones(_))
     }
@@ -109,13 +101,12 @@ impl Net {
     pub(crate) fn impose(
         &self,
         fault: u64,
-        ways: Vec<Direction>,
+        directions: Vec<Direction>,
         wire: NetworkCondition,
     ) -> std::io::Result<()> {
-        self.update(|faults| faults.impose(fault, ways, wire))
+        self.update(|faults| faults.impose(fault, directions, wire))
     }
 
-    /// Removes a fault's effects.
     pub(crate) fn lift(&self, fault: u64) -> std::io::Result<()> {
         self.update(|faults| faults.lift(fault))
     }
@@ -138,7 +129,7 @@ impl Net {
         self.small.lock().keys().copied().collect()
     }
 
-    /// Releases a removed replica's fillable file system, so that the next new replica gets one.
+    /// Unmounts a removed replica's tmpfs, so that the next new replica gets one for the full-disk fault.
     pub(crate) fn forget(&self, id: u64) {
         if let Some(path) = self.small.lock().remove(&id) {
             // Unmount so that the directory can be removed. On failure, the mount disappears with the namespace.
@@ -170,7 +161,7 @@ impl Net {
     }
 }
 
-impl Drop for Net {
+impl Drop for TestNetwork {
     fn drop(&mut self) {
         for path in self.small.lock().values() {
             // Unmount so that the directory can be removed. On failure, the mount disappears with the namespace.
@@ -185,7 +176,7 @@ fn used_kib(path: &Path) -> std::io::Result<u64> {
 }
 
 #[async_trait]
-impl Site for Net {
+impl Site for TestNetwork {
     async fn spot(&self, host: Host) -> std::io::Result<Placement> {
         match &self.backend {
             NetworkBackend::Zones(zones) => zones.lock().spot(host),
@@ -213,7 +204,7 @@ impl Site for Net {
 
     fn prepare(&self, host: Host, data_dir: &Path) -> std::io::Result<()> {
         let (NetworkBackend::Zones(_), Host::Replica(id)) = (&self.backend, host) else { return Ok(()) };
-        // One fillable file system is enough. The other replicas use the real disk.
+        // The full-disk fault needs only one replica on a tmpfs. The other replicas use the real disk.
         let mut small = self.small.lock();
         if small.is_empty() {
             zones::mount_small(data_dir, SMALL_KIB)?;

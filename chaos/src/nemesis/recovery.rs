@@ -32,10 +32,8 @@ const CHAIN_AFTER: Duration = Duration::from_secs(8);
 const BLOCKS: u32 = 12;
 const BLOCKS_EVERY: Duration = Duration::from_secs(2);
 
-/// Delay before a call is retried.
-const TRY_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Amount of the test payment, in msat.
 const FRESH_MSAT: u64 = 90_000;
 
 /// Turns auto-settle on or off, retrying at each replica in turn.
@@ -47,7 +45,7 @@ pub(super) async fn set_auto_settle(roster: &ReplicaList, auto_settle: bool) -> 
         match client.update_settings(settings).await {
             Ok(()) => return Ok(()),
             Err(error) if Instant::now() > deadline => return Err(error.into()),
-            Err(_) => tokio::time::sleep(TRY_AGAIN).await,
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
     Ok(())
@@ -89,7 +87,7 @@ async fn fresh(client: &ReplicaClient, payer: &Payer) -> Result<(), String> {
     let made = loop {
         match client.add_invoice(request.clone()).await {
             Ok(made) => break made,
-            Err(_) => tokio::time::sleep(TRY_AGAIN).await,
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     };
     let hash = PaymentHash::try_from(made.hash.as_ref()).map_err(|error| error.to_string())?;
@@ -100,7 +98,7 @@ async fn fresh(client: &ReplicaClient, payer: &Payer) -> Result<(), String> {
     loop {
         match client.invoice(hash).await {
             Ok(Some(invoice)) if invoice.state() == InvoiceState::Settled => return Ok(()),
-            _ => tokio::time::sleep(TRY_AGAIN).await,
+            _ => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The nemesis report, as text and as JSON.
 
-use super::{Arguments, faults::FaultKind, previous, verdict::Verdict, waits};
+use super::{Arguments, faults::FaultKind, previous, verdict::RunResults, waits};
 use crate::{demo::percentile, progress::ProgressLog, provenance::Provenance};
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use serde::Serialize;
@@ -12,9 +12,8 @@ use std::{
 /// Maximum number of violations in the text output. The JSON contains all of them.
 const SHOWN_MAX: usize = 20;
 
-/// A fault kind that this machine does not support.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct SkippedKind {
+pub(super) struct UnsupportedFault {
     pub(super) kind: FaultKind,
     pub(super) why: String,
 }
@@ -40,9 +39,8 @@ impl DurationStats {
     }
 }
 
-/// The results of a run.
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
+pub(super) struct NemesisReport {
     run: Provenance,
     seed: u64,
     /// Requested duration of fault injection, in minutes.
@@ -61,15 +59,15 @@ pub(super) struct Report {
     clocks: &'static str,
     /// Number of occurrences of each required fault kind.
     faults_by_kind: BTreeMap<FaultKind, usize>,
-    left_out: Vec<SkippedKind>,
+    left_out: Vec<UnsupportedFault>,
     /// Whether the run is conclusive: every fault kind occurred and there was activity to check.
     pub(super) counts: bool,
-    /// Percentiles and sample counts of [`Verdict::waits_ms`].
+    /// Percentiles and sample counts of [`RunResults::waits_ms`].
     failover: BTreeMap<String, DurationStats>,
     heal: Option<DurationStats>,
     dir: PathBuf,
     #[serde(flatten)]
-    pub(super) verdict: Verdict,
+    pub(super) verdict: RunResults,
 }
 
 /// Returns the command that repeats the run with the same random choices.
@@ -97,13 +95,13 @@ pub(super) fn repeat(arguments: &Arguments, zones: bool) -> String {
     text
 }
 
-impl Report {
+impl NemesisReport {
     pub(super) fn new(
         arguments: &Arguments,
         loopback: Option<String>,
         kinds: &[FaultKind],
-        left_out: Vec<SkippedKind>,
-        verdict: Verdict,
+        left_out: Vec<UnsupportedFault>,
+        verdict: RunResults,
         dir: &Path,
     ) -> Self {
         let mut faults_by_kind: BTreeMap<FaultKind, usize> = kinds.iter().map(|kind| (*kind, 0)).collect();
@@ -144,7 +142,6 @@ impl Report {
         }
     }
 
-    /// Prints the report as text.
     pub(super) fn print(&self, progress: &ProgressLog) {
         let mut table = Table::new();
         table.load_preset(UTF8_FULL_CONDENSED);
@@ -260,20 +257,20 @@ mod tests {
 
     #[test]
     fn the_command_that_does_it_again_names_the_network_that_was_used() {
-        let asked = arguments(&["--minutes", "2", "--seed", "7", "--kinds", "kill,pause"]);
+        let parsed = arguments(&["--minutes", "2", "--seed", "7", "--kinds", "kill,pause"]);
         let again = "To reproduce: cargo run --release --bin nemesis -- --minutes 2 --round 60 --seed 7 --kinds kill,pause";
-        assert_eq!(repeat(&asked, true), format!("{again} --network zones"));
-        assert_eq!(repeat(&asked, false), format!("{again} --network loopback"));
+        assert_eq!(repeat(&parsed, true), format!("{again} --network zones"));
+        assert_eq!(repeat(&parsed, false), format!("{again} --network loopback"));
     }
 
     #[test]
     fn the_minutes_are_those_that_were_run() {
         let (fault_time, mixed_versions) = (Duration::from_secs(90), Duration::from_millis(41_900));
-        let verdict = Verdict { fault_time, mixed_versions, ..Verdict::default() };
-        let asked = arguments(&["--minutes", "15"]);
-        let report = Report::new(&asked, None, &[], Vec::new(), verdict, Path::new("x"));
-        let told = serde_json::to_value(&report).unwrap();
-        assert_eq!((&told["minutes"], &told["minutes_run"]), (&15.0.into(), &1.5.into()));
-        assert_eq!(told["mixed_versions_seconds"], 41);
+        let verdict = RunResults { fault_time, mixed_versions, ..RunResults::default() };
+        let parsed = arguments(&["--minutes", "15"]);
+        let report = NemesisReport::new(&parsed, None, &[], Vec::new(), verdict, Path::new("x"));
+        let json = serde_json::to_value(&report).unwrap();
+        assert_eq!((&json["minutes"], &json["minutes_run"]), (&15.0.into(), &1.5.into()));
+        assert_eq!(json["mixed_versions_seconds"], 41);
     }
 }

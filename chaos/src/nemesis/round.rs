@@ -1,15 +1,16 @@
 //! One round: start the clients, inject faults, recover, and check the clients' observations.
 
 use super::{
-    Falsification,
+    RecordToFalsify,
     clients::{
-        Clients, PreimageLeaks, application, cases, probe, roster::ReplicaList, watcher::EventSubscriber,
+        ClientContext, PreimageLeaks, application, cases, probe, roster::ReplicaList,
+        watcher::EventSubscriber,
     },
     faults::{FaultEngine, FaultSchedule},
     recovery,
     verdict::{self, RoundResults},
     waits,
-    webhook::Webhook,
+    webhook::WebhookCheck,
 };
 use crate::{
     check::{events::ReceivedEvent, history::History},
@@ -55,20 +56,18 @@ pub(super) struct RunContext {
     pub(super) progress: ProgressLog,
     pub(super) seed: u64,
     /// `None` if the replicas run an external binary, which may not support webhooks.
-    pub(super) webhook: Option<Webhook>,
+    pub(super) webhook: Option<WebhookCheck>,
 }
 
-/// The parameters of one round.
 pub(super) struct RoundPlan {
     /// Number of the round, starting at 0.
     pub(super) number: u64,
     pub(super) auto_settle: bool,
     /// Whether faults are injected one at a time, each after payments have recovered.
     pub(super) alone: bool,
-    /// Duration of fault injection.
     pub(super) duration: Duration,
     /// Observations to falsify before they are checked.
-    pub(super) doctor: Vec<Falsification>,
+    pub(super) doctor: Vec<RecordToFalsify>,
 }
 
 impl RoundPlan {
@@ -90,13 +89,13 @@ pub(super) async fn run(
     world.progress.say(format!("Round {}: {:?} of {how}; {who}.", plan.number + 1, plan.duration));
     recovery::set_auto_settle(&world.roster, plan.auto_settle).await?;
     let (over, is_over) = watch::channel(false);
-    let clients = Clients {
+    let clients = ClientContext {
         roster: world.roster.clone(),
         history: History::default(),
         known: Arc::default(),
         preimages: Arc::default(),
         auto_settle: plan.auto_settle,
-        overlooks: 0.0,
+        ignore_rate: 0.0,
         shown: PreimageLeaks::default(),
         over: is_over,
     };
@@ -114,18 +113,18 @@ pub(super) async fn run(
     for _ in 0..PAYERS {
         work.spawn(pay(clients.clone(), load.clone(), next.clone()));
     }
-    let mut beats = Vec::new();
+    let mut settle_times = Vec::new();
     // Run the probe payers only with auto-settle, because the application's delays would distort the downtime
     // measurement.
     for (lnd, who) in engine.cluster.lnds.iter().zip(200..).filter(|_| plan.auto_settle) {
         let own = probe::SettlementTimes::default();
-        beats.push(own.clone());
+        settle_times.push(own.clone());
         work.spawn(probe::run(clients.clone(), load.payer().clone(), lnd.node, own, seed(who)));
     }
 
     let so_far = engine.happened.len();
     if plan.alone {
-        engine.inject_isolated(schedule, plan.duration, &beats).await?;
+        engine.inject_isolated(schedule, plan.duration, &settle_times).await?;
     } else {
         engine.inject(schedule, plan.duration).await?;
     }
@@ -133,11 +132,14 @@ pub(super) async fn run(
     let healed = recovery::heal(engine, world, load.payer()).await;
     over.send_replace(true);
     let mut results = RoundResults::default();
-    results.heal(healed);
+    match healed {
+        Ok(ms) => results.healed_ms = Some(ms),
+        Err(violation) => results.violations.push(violation),
+    }
     results.violations.extend(recovery::rest(engine, work).await);
     results.violations.append(&mut engine.violations);
-    let beats: Vec<_> = beats.iter().map(|beats| beats.lock().clone()).collect();
-    results.waits_ms = waits::attribute(&engine.happened[so_far..], &beats);
+    let settle_times: Vec<_> = settle_times.iter().map(|settle_times| settle_times.lock().clone()).collect();
+    results.waits_ms = waits::attribute(&engine.happened[so_far..], &settle_times);
     verdict::check_events(engine, &watchers, &plan.doctor, &mut results).await;
     drop(application);
     *watched = watchers.iter().map(|watcher| watcher.seen().last().cloned()).collect();
@@ -149,7 +151,7 @@ pub(super) async fn run(
 }
 
 fn watch_events(
-    clients: &Clients,
+    clients: &ClientContext,
     watched: &[Option<ReceivedEvent>],
     seed: u64,
 ) -> (Vec<EventSubscriber>, AbortOnDropHandle<()>) {
@@ -170,7 +172,7 @@ fn watch_events(
 }
 
 /// Makes background payments sequentially, including dishonest ones that violate the invoice's terms.
-async fn pay(clients: Clients, load: Load, next: Arc<AtomicUsize>) {
+async fn pay(clients: ClientContext, load: Load, next: Arc<AtomicUsize>) {
     while !clients.is_over() {
         let number = next.fetch_add(1, Ordering::Relaxed);
         let job = if number.is_multiple_of(FORWARD_EVERY) {

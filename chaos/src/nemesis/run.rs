@@ -1,14 +1,14 @@
 //! One nemesis run, from starting the cluster to printing the report.
 
 use super::{
-    Arguments, DOES_NOT_COUNT, Falsification, VIOLATED,
+    Arguments, DOES_NOT_COUNT, RecordToFalsify, VIOLATED,
     clients::roster::ReplicaList,
     faults::{FaultEngine, FaultKind, FaultResources, FaultSchedule, SlowDisk, UpgradePhase},
-    net::Net,
-    report::{self, Report, SkippedKind},
+    net::TestNetwork,
+    report::{self, NemesisReport, UnsupportedFault},
     round::{self, RoundPlan, RunContext},
-    verdict::{self, Verdict},
-    webhook::Webhook,
+    verdict::{self, RunResults},
+    webhook::WebhookCheck,
 };
 use crate::{
     cluster::{Cluster, ClusterOptions, Executable, StartOptions},
@@ -24,10 +24,9 @@ use std::{net::IpAddr, process::ExitCode, sync::Arc, time::Duration};
 /// run.
 const MPP_TIMEOUT_MS: u64 = 20_000;
 
-/// Executes the run and prints its report.
 pub(super) async fn run(
     arguments: Arguments,
-    net: Net,
+    net: TestNetwork,
     run: u32,
     loopback: Option<String>,
 ) -> Result<ExitCode> {
@@ -62,19 +61,19 @@ pub(super) async fn run(
     }
     let cluster = Box::pin(Cluster::start(options)).await?;
     let slow = slow_disk(run, &cluster, &mut kinds, &mut skipped);
-    let toolbox = FaultResources { previous: arguments.previous.clone(), slow };
+    let resources = FaultResources { previous: arguments.previous.clone(), slow };
     for left_out in &skipped {
         progress.print(&format!("ATTENTION: NO {}: {}.", left_out.kind.name().to_uppercase(), left_out.why));
     }
     let roster = ReplicaList::default();
     roster.set(&cluster);
     let webhook = webhook(&cluster, site.here(), &roster, &progress).await?;
-    let mut engine = FaultEngine::new(cluster, site, roster.clone(), toolbox, progress.clone());
+    let mut engine = FaultEngine::new(cluster, site, roster.clone(), resources, progress.clone());
     let world =
         RunContext { roster, ledger: Arc::new(Ledger::default()), progress: progress.clone(), seed, webhook };
     let verdict = rounds(&mut engine, &world, kinds.clone(), &arguments).await;
     let verdict = verdict.inspect_err(|_| keep(&mut engine))?;
-    let report = Report::new(&arguments, loopback, &kinds, skipped, verdict, engine.cluster.dir());
+    let report = NemesisReport::new(&arguments, loopback, &kinds, skipped, verdict, engine.cluster.dir());
     if !report.verdict.violations.is_empty() {
         keep(&mut engine);
         report.write_evidence(engine.cluster.dir())?;
@@ -97,12 +96,12 @@ async fn webhook(
     ip: IpAddr,
     roster: &ReplicaList,
     progress: &ProgressLog,
-) -> std::io::Result<Option<Webhook>> {
+) -> std::io::Result<Option<WebhookCheck>> {
     let options = cluster.options();
     if options.start_as.binary.is_some() {
         return Ok(None);
     }
-    let webhook = Webhook::start(ip, roster.clone(), progress.clone(), options.seed).await?;
+    let webhook = WebhookCheck::start(ip, roster.clone(), progress.clone(), options.seed).await?;
     if !options.start_as.is_old() {
         // Wait now, because faults would delay the feature level upgrade that webhooks need.
         webhook.wait_registered().await;
@@ -115,7 +114,7 @@ fn slow_disk(
     run: u32,
     cluster: &Cluster,
     kinds: &mut Vec<FaultKind>,
-    skipped: &mut Vec<SkippedKind>,
+    skipped: &mut Vec<UnsupportedFault>,
 ) -> Option<SlowDisk> {
     if !kinds.contains(&FaultKind::SlowDisk) {
         return None;
@@ -124,7 +123,7 @@ fn slow_disk(
         Ok(slow) => Some(slow),
         Err(error) => {
             let why = format!("block I/O throttling is not available: {error}");
-            skipped.push(SkippedKind { kind: FaultKind::SlowDisk, why });
+            skipped.push(UnsupportedFault { kind: FaultKind::SlowDisk, why });
             kinds.retain(|kind| *kind != FaultKind::SlowDisk);
             None
         }
@@ -145,7 +144,7 @@ fn older(arguments: &Arguments) -> StartOptions {
 }
 
 /// Splits the requested fault kinds into possible and skipped ones. Disk throttling is checked separately.
-fn kinds(arguments: &Arguments, net: &Net) -> Result<(Vec<FaultKind>, Vec<SkippedKind>)> {
+fn kinds(arguments: &Arguments, net: &TestNetwork) -> Result<(Vec<FaultKind>, Vec<UnsupportedFault>)> {
     let known = FaultKind::all().map(FaultKind::name).collect::<Vec<_>>().join(", ");
     let parse = |name: &String| {
         FaultKind::named(name)
@@ -156,7 +155,7 @@ fn kinds(arguments: &Arguments, net: &Net) -> Result<(Vec<FaultKind>, Vec<Skippe
         wanted = FaultKind::all().collect();
     }
     let impossible = wanted.extract_if(.., |kind| kind.needs_zones() && !net.has_zones());
-    let skip = |kind| SkippedKind { kind, why: "this fault needs a private mount namespace".into() };
+    let skip = |kind| UnsupportedFault { kind, why: "this fault needs a private mount namespace".into() };
     let skipped = impossible.map(skip).collect();
     Ok((wanted, skipped))
 }
@@ -172,7 +171,7 @@ async fn rounds(
     world: &RunContext,
     kinds: Vec<FaultKind>,
     arguments: &Arguments,
-) -> Result<Verdict> {
+) -> Result<RunResults> {
     let first = engine.cluster.replicas[0].client.clone();
     first.set_mpp_timeout(MPP_TIMEOUT_MS).await?;
     let mut schedule = FaultSchedule::new(kinds, world.seed);
@@ -180,7 +179,7 @@ async fn rounds(
         .map_err(|error| anyhow!("--minutes: {error}"))?;
     let mut left = whole;
     let longest = Duration::from_secs(arguments.round.max(1));
-    let mut verdict = Verdict::default();
+    let mut verdict = RunResults::default();
     let mut watched = Vec::new();
     let mut number = 0;
     while !left.is_zero() {
@@ -199,7 +198,7 @@ async fn rounds(
             break;
         }
     }
-    let falsify = arguments.doctor.contains(&Falsification::Ledger);
+    let falsify = arguments.doctor.contains(&RecordToFalsify::Ledger);
     verdict::reconcile(engine, world, &mut verdict, falsify).await?;
     match &world.webhook {
         Some(webhook) => {

@@ -2,8 +2,8 @@
 //! replicas.
 
 use super::{
-    Falsification, availability,
-    clients::{Clients, cases::IdempotencyViolations, watcher::EventSubscriber},
+    RecordToFalsify, availability,
+    clients::{ClientContext, cases::IdempotencyViolations, watcher::EventSubscriber},
     faults::{FaultEngine, FaultKind, FaultRecord},
     round::{RoundPlan, RunContext},
     webhook,
@@ -15,7 +15,7 @@ use crate::{
         history::InvoiceCall,
         invoice::{Action, InvoiceModel, Outcome},
         linear::NotLinearizable,
-        webhooks::Changes,
+        webhooks::InvoiceChanges,
     },
     cluster::until,
     ledger::{
@@ -53,14 +53,6 @@ pub(super) struct RoundResults {
 }
 
 impl RoundResults {
-    /// Records the recovery time, or the failure to recover.
-    pub(super) fn heal(&mut self, healed: Result<u64, Violation>) {
-        match healed {
-            Ok(ms) => self.healed_ms = Some(ms),
-            Err(violation) => self.violations.push(violation),
-        }
-    }
-
     pub(super) fn summary(&self) -> String {
         let (invoices, calls, unknown) = self.history;
         let healed =
@@ -76,7 +68,7 @@ impl RoundResults {
 
 /// The results of the whole run.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Verdict {
+pub(super) struct RunResults {
     pub(super) violations: Vec<Violation>,
     /// Non-linearizable histories, formatted as text.
     #[serde(skip)]
@@ -89,9 +81,7 @@ pub(super) struct Verdict {
     pub(super) mixed_versions: Duration,
     /// Recovery time of each round, in milliseconds.
     pub(super) healed_ms: Vec<u64>,
-    /// Number of invoices in the history.
     pub(super) invoices: usize,
-    /// Number of calls in the history.
     pub(super) calls: usize,
     /// Number of calls in the history with unknown outcome.
     pub(super) calls_unknown: usize,
@@ -108,10 +98,10 @@ pub(super) struct Verdict {
     pub(super) webhooks: webhook::DeliveryStats,
     /// Invoice changes that one subscriber received.
     #[serde(skip)]
-    pub(super) changes: Changes,
+    pub(super) changes: InvoiceChanges,
 }
 
-impl Verdict {
+impl RunResults {
     /// Returns whether there was any activity to check.
     pub(super) fn saw_something(&self) -> bool {
         self.calls > 0 && self.events > 0 && self.payments.settled > 0
@@ -139,7 +129,7 @@ impl Verdict {
 pub(super) async fn check_events(
     engine: &mut FaultEngine,
     watchers: &[EventSubscriber],
-    doctor: &[Falsification],
+    doctor: &[RecordToFalsify],
     results: &mut RoundResults,
 ) {
     let known = engine.cluster.statuses().await.iter().map(|status| status.event_sequence).max();
@@ -161,7 +151,7 @@ pub(super) async fn check_events(
         }
     }
     let mut seen: Vec<_> = watchers.iter().map(|watcher| (watcher.name(), watcher.seen())).collect();
-    if doctor.contains(&Falsification::Events)
+    if doctor.contains(&RecordToFalsify::Events)
         && let Some((_, events)) = seen.first_mut()
     {
         events.remove(events.len() / 2);
@@ -178,7 +168,7 @@ fn judge_events(
     seen: &[(&str, Vec<ReceivedEvent>)],
     from_start: &[bool],
     newest: u64,
-) -> Result<(), events::EventFault> {
+) -> Result<(), events::EventViolation> {
     let all = || seen.iter().map(|(name, events)| (*name, events.as_slice()));
     let whole: Vec<_> = all().zip(from_start).filter(|(_, from_start)| **from_start).collect();
     events::check_all(whole.into_iter().map(|(one, _)| one).collect::<Vec<_>>(), newest)?;
@@ -187,7 +177,7 @@ fn judge_events(
 
 /// Checks that the calls on each invoice are linearizable, and reports idempotency and preimage violations.
 pub(super) async fn check_history(
-    clients: &Clients,
+    clients: &ClientContext,
     doubles: &IdempotencyViolations,
     plan: &RoundPlan,
     results: &mut RoundResults,
@@ -199,7 +189,7 @@ pub(super) async fn check_history(
         results.violations.push(Violation { rule: "preimage_shown_undecided", evidence });
     }
     let history = clients.history.clone();
-    if plan.doctor.contains(&Falsification::History)
+    if plan.doctor.contains(&RecordToFalsify::History)
         && let Some(hash) = history.calls().into_keys().next()
     {
         history.invoke(hash, Action::Lookup).returned(Outcome::NotFound);
@@ -256,7 +246,7 @@ fn readable(hash: PaymentHash, stuck: NotLinearizable, calls: &[InvoiceCall]) ->
 pub(super) async fn reconcile(
     engine: &mut FaultEngine,
     world: &RunContext,
-    verdict: &mut Verdict,
+    verdict: &mut RunResults,
     falsify: bool,
 ) -> Result<()> {
     world.progress.say("Reconciling the ledgers of payers, LND nodes and replicas.");
@@ -296,10 +286,10 @@ mod tests {
         };
         let judge = |one, other| judge_events(&[("one", seen(1)), ("other", seen(2))], &[one, other], 5);
         assert_eq!(judge(true, false), Ok(()));
-        assert!(matches!(judge(true, true), Err(events::EventFault::Began { got: 2, .. })));
+        assert!(matches!(judge(true, true), Err(events::EventViolation::Began { got: 2, .. })));
         assert!(matches!(
             judge_events(&[("one", seen(1)), ("other", seen(6))], &[true, true], 5),
-            Err(events::EventFault::Ended { last: 0, .. })
+            Err(events::EventViolation::Ended { last: 0, .. })
         ));
     }
 

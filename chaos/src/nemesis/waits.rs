@@ -38,25 +38,26 @@ impl Interval {
 }
 
 /// Returns the sorted waits of one round in milliseconds, keyed by the only fault kind in effect, or by [`SEVERAL`].
-/// `beats` holds the settlement times of the probe payments through each LND node.
-pub(super) fn attribute(faults: &[FaultRecord], beats: &[Vec<u64>]) -> BTreeMap<String, Vec<u64>> {
+/// `settle_times` holds the settlement times of the probe payments through each LND node.
+pub(super) fn attribute(faults: &[FaultRecord], settle_times: &[Vec<u64>]) -> BTreeMap<String, Vec<u64>> {
     let mut waits: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     // Overlapping faults share the same wait, which must be counted only once.
-    let mut told = BTreeSet::new();
+    let mut counted = BTreeSet::new();
     for happened in faults.iter().filter(|happened| happened.kind.disturbs()) {
         let stretch = Interval::of(happened);
         let others: Vec<_> =
             faults.iter().filter(|other| other.number != happened.number).map(Interval::of).collect();
         let is_alone = !others.iter().any(|other| other.meets(stretch));
-        for (lnd, beats) in beats.iter().enumerate() {
-            let Some((began_ms, ended_ms)) = longest_wait(beats, stretch.from_ms, stretch.to_ms) else {
+        for (lnd, settle_times) in settle_times.iter().enumerate() {
+            let Some((began_ms, ended_ms)) = longest_wait(settle_times, stretch.from_ms, stretch.to_ms)
+            else {
                 continue;
             };
             let wait = Interval { from_ms: began_ms, to_ms: ended_ms };
             let is_its_own = is_alone && !others.iter().any(|other| other.meets(wait));
             if is_its_own && happened.concerns.contains(&lnd) {
                 waits.entry(happened.kind.name()).or_default().push(ended_ms - began_ms);
-            } else if !is_its_own && told.insert((lnd, began_ms)) {
+            } else if !is_its_own && counted.insert((lnd, began_ms)) {
                 waits.entry(SEVERAL.to_owned()).or_default().push(ended_ms - began_ms);
             }
         }
@@ -82,33 +83,33 @@ mod tests {
         }
     }
 
-    fn waits(faults: &[FaultRecord], beats: &[&[u64]]) -> Vec<(String, Vec<u64>)> {
-        let beats: Vec<_> = beats.iter().map(|beats| beats.to_vec()).collect();
-        attribute(faults, &beats).into_iter().collect()
+    fn waits(faults: &[FaultRecord], settle_times: &[&[u64]]) -> Vec<(String, Vec<u64>)> {
+        let settle_times: Vec<_> = settle_times.iter().map(|settle_times| settle_times.to_vec()).collect();
+        attribute(faults, &settle_times).into_iter().collect()
     }
 
     #[test]
     fn a_fault_that_is_alone_has_the_longest_wait_of_the_lnd_node_that_it_concerns_and_no_other() {
         let kill = fault(1, FaultKind::LndKill, 10_000, 10_500, &[1]);
         // The other node has a longer wait, and so does this node after the fault's effects have ended.
-        let beats: [&[u64]; 2] = [&[9_000, 16_000], &[9_900, 11_000, 11_100, 13_400, 29_000]];
+        let settle_times: [&[u64]; 2] = [&[9_000, 16_000], &[9_900, 11_000, 11_100, 13_400, 29_000]];
         assert_eq!(
-            waits(std::slice::from_ref(&kill), &beats),
+            waits(std::slice::from_ref(&kill), &settle_times),
             [("lnd-kill".into(), vec![15_600])],
             "the gap began during the fault's after-effects"
         );
-        let beats: [&[u64]; 2] = [&[9_000, 16_000], &[9_900, 11_000, 11_100, 13_400, 13_600, 29_000]];
-        assert_eq!(waits(&[kill], &beats), [("lnd-kill".into(), vec![2_300])]);
+        let settle_times: [&[u64]; 2] = [&[9_000, 16_000], &[9_900, 11_000, 11_100, 13_400, 13_600, 29_000]];
+        assert_eq!(waits(&[kill], &settle_times), [("lnd-kill".into(), vec![2_300])]);
     }
 
     #[test]
     fn a_fault_that_concerns_all_has_a_wait_of_each_and_one_that_concerns_none_has_none() {
-        let beats: [&[u64]; 2] = [&[9_900, 11_000, 20_000], &[9_800, 12_000, 20_000]];
+        let settle_times: [&[u64]; 2] = [&[9_900, 11_000, 20_000], &[9_800, 12_000, 20_000]];
         let all = fault(1, FaultKind::Outage, 10_000, 10_500, &[0, 1]);
-        assert_eq!(waits(&[all], &beats), [("outage".into(), vec![8_000, 9_000])]);
-        assert_eq!(waits(&[fault(1, FaultKind::Kill, 10_000, 10_500, &[])], &beats), []);
+        assert_eq!(waits(&[all], &settle_times), [("outage".into(), vec![8_000, 9_000])]);
+        assert_eq!(waits(&[fault(1, FaultKind::Kill, 10_000, 10_500, &[])], &settle_times), []);
         assert_eq!(
-            waits(&[fault(1, FaultKind::Block, 10_000, 10_500, &[0, 1])], &beats),
+            waits(&[fault(1, FaultKind::Block, 10_000, 10_500, &[0, 1])], &settle_times),
             [],
             "mining a block does not delay payments"
         );
@@ -116,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_wait_in_which_several_faults_are_felt_is_told_once_and_of_none_of_them() {
-        let beats: [&[u64]; 1] = [&[9_900, 20_000, 20_100]];
+        let settle_times: [&[u64]; 1] = [&[9_900, 20_000, 20_100]];
         let kill = fault(1, FaultKind::Kill, 10_000, 11_000, &[0]);
         for (other, why) in [
             (fault(2, FaultKind::Pause, 10_500, 12_000, &[0]), "at the same time"),
@@ -124,19 +125,23 @@ mod tests {
             (fault(2, FaultKind::Pause, 18_000, 19_000, &[0]), "later, but within the same gap"),
             (fault(2, FaultKind::Block, 18_000, 18_000, &[0]), "even a fault that cannot delay payments"),
         ] {
-            assert_eq!(waits(&[kill.clone(), other], &beats), [(SEVERAL.into(), vec![10_100])], "{why}");
+            assert_eq!(
+                waits(&[kill.clone(), other], &settle_times),
+                [(SEVERAL.into(), vec![10_100])],
+                "{why}"
+            );
         }
         let far = fault(2, FaultKind::Pause, 23_000, 24_000, &[0]);
-        let beats: [&[u64]; 1] = [&[9_900, 20_000, 22_500, 24_500, 28_000]];
+        let settle_times: [&[u64]; 1] = [&[9_900, 20_000, 22_500, 24_500, 28_000]];
         let apart = [("kill".into(), vec![10_100]), ("pause".into(), vec![3_500])];
-        assert_eq!(waits(&[kill, far], &beats), apart, "each fault has its own wait");
+        assert_eq!(waits(&[kill, far], &settle_times), apart, "each fault has its own wait");
     }
 
     #[test]
     fn a_fault_that_has_no_end_leaves_no_other_alone() {
-        let beats: [&[u64]; 1] = [&[90_000, 95_000]];
+        let settle_times: [&[u64]; 1] = [&[90_000, 95_000]];
         let faults =
             [fault(1, FaultKind::Replace, 10_000, 0, &[0]), fault(2, FaultKind::Kill, 91_000, 92_000, &[0])];
-        assert_eq!(waits(&faults, &beats), [(SEVERAL.into(), vec![5_000])]);
+        assert_eq!(waits(&faults, &settle_times), [(SEVERAL.into(), vec![5_000])]);
     }
 }

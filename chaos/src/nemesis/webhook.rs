@@ -3,19 +3,19 @@
 //! subscribers saw.
 
 use super::{
-    Falsification,
+    RecordToFalsify,
     clients::{
         hook::{self, RegisteredWebhook},
         roster::ReplicaList,
         watcher::EventSubscriber,
     },
     faults::FaultEngine,
-    verdict::Verdict,
+    verdict::RunResults,
 };
 use crate::{
     check::{
         events::ReceivedEvent,
-        webhooks::{self, Changes},
+        webhooks::{self, InvoiceChanges},
     },
     cluster::{WaitError, until},
     ledger::check::Violation,
@@ -42,8 +42,7 @@ const REGISTER_MAX: Duration = Duration::from_secs(30);
 /// Timeout for the remaining events to reach the receiver or a subscriber at the end of the run.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The test webhook and its receiver.
-pub(super) struct Webhook {
+pub(super) struct WebhookCheck {
     roster: ReplicaList,
     receiver: Arc<Receiver>,
     /// When set, the receiver stops rejecting and delaying deliveries.
@@ -81,11 +80,8 @@ impl fmt::Display for DeliveryStats {
     }
 }
 
-impl Webhook {
+impl WebhookCheck {
     /// Starts the receiver on `ip`, and registers the webhook in the background.
-    ///
-    /// # Errors
-    /// Fails if the receiver cannot listen.
     pub(super) async fn start(
         ip: IpAddr,
         roster: ReplicaList,
@@ -112,20 +108,20 @@ impl Webhook {
         Ok(Self { roster, receiver, is_calm, registered, _registering: registering })
     }
 
-    /// Waits for the registration in a cluster without old replicas. [`Webhook::judge`] reports a timeout.
+    /// Waits for the registration in a cluster without old replicas. [`WebhookCheck::judge`] reports a timeout.
     pub(super) async fn wait_registered(&self) {
         let mut registered = self.registered.clone();
         let _ = timeout(REGISTER_MAX, registered.wait_for(Option::is_some)).await;
     }
 
-    /// Waits for all deliveries and compares them with the event stream. `last` is the last event received by the
-    /// subscriber whose invoice changes the verdict holds.
+    /// Waits for all deliveries and compares them with the event stream. `verdict.changes` holds the invoice changes up
+    /// to the event `last`.
     pub(super) async fn judge(
         &self,
         engine: &mut FaultEngine,
         last: Option<ReceivedEvent>,
-        doctor: &[Falsification],
-        verdict: &mut Verdict,
+        doctor: &[RecordToFalsify],
+        verdict: &mut RunResults,
     ) {
         let is_any_old = engine.cluster.replicas.iter().any(|replica| replica.start_as.is_old());
         if !is_any_old {
@@ -160,8 +156,8 @@ impl Webhook {
         registered: RegisteredWebhook,
         newest: u64,
         last: Option<ReceivedEvent>,
-        doctor: &[Falsification],
-        verdict: &mut Verdict,
+        doctor: &[RecordToFalsify],
+        verdict: &mut RunResults,
     ) -> Result<(), WaitError> {
         let mut happened = std::mem::take(&mut verdict.changes);
         // Collect the events that occurred after the last round.
@@ -174,7 +170,7 @@ impl Webhook {
             verdict.violations.push(Violation { rule: "webhook_late", evidence: late.to_string() });
         }
         let mut notes = self.receiver.notes();
-        if doctor.contains(&Falsification::Webhooks) && !notes.told.is_empty() {
+        if doctor.contains(&RecordToFalsify::Webhooks) && !notes.told.is_empty() {
             notes.told.remove(notes.told.len() / 2);
         }
         // Invoices keep changing, so the receiver may be ahead of the subscriber.
@@ -208,7 +204,7 @@ impl Webhook {
     }
 }
 
-fn note(happened: &mut Changes, watcher: &EventSubscriber) {
+fn note(happened: &mut InvoiceChanges, watcher: &EventSubscriber) {
     happened.extend(watcher.changes().into_iter().map(|change| (change.sequence, change)));
 }
 

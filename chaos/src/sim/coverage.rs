@@ -25,8 +25,8 @@ macro_rules! conditions {
 
             /// Returns the condition's requirement level.
             #[must_use]
-            pub const fn need(self) -> Requirement {
-                match self { $(Self::$condition => Requirement::$need,)* }
+            pub const fn need(self) -> CoverageLevel {
+                match self { $(Self::$condition => CoverageLevel::$need,)* }
             }
         }
     };
@@ -34,7 +34,7 @@ macro_rules! conditions {
 
 /// Determines which batches of seeds must reach a coverage condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Requirement {
+pub enum CoverageLevel {
     /// Required in every batch of seeds that counts as a full test.
     Required,
     /// Rare, so required only in large batches of seeds.
@@ -187,7 +187,7 @@ impl Coverage {
 
     /// Returns the conditions at this requirement level that were never reached.
     #[must_use]
-    pub fn missing(&self, need: Requirement) -> Vec<Condition> {
+    pub fn missing(&self, need: CoverageLevel) -> Vec<Condition> {
         let counts = self.counts.lock();
         let never = |condition: &&Condition| condition.need() == need && !counts.contains_key(condition);
         Condition::ALL.iter().filter(never).copied().collect()
@@ -201,13 +201,14 @@ mod tests {
     #[test]
     fn runs_count_when_everything_required_has_happened() {
         let (all, part) = (Coverage::default(), Coverage::default());
-        for condition in Condition::ALL.iter().filter(|condition| condition.need() == Requirement::Required) {
+        for condition in Condition::ALL.iter().filter(|condition| condition.need() == CoverageLevel::Required)
+        {
             if *condition == Condition::Paused { part.met(*condition) } else { all.met(*condition) }
         }
-        assert_eq!(all.missing(Requirement::Required), [Condition::Paused]);
+        assert_eq!(all.missing(CoverageLevel::Required), [Condition::Paused]);
         all.add(&part.counts());
-        assert_eq!(all.missing(Requirement::Required), []);
-        let rare = all.missing(Requirement::InMany);
+        assert_eq!(all.missing(CoverageLevel::Required), []);
+        let rare = all.missing(CoverageLevel::InMany);
         assert!(rare.contains(&Condition::BatchTorn), "never met: {rare:?}");
     }
 }

@@ -28,7 +28,6 @@ use std::ops::RangeInclusive;
 
 const MINUTE_MS: LogTimeMs = 60_000;
 const DAY_MS: LogTimeMs = 24 * 60 * MINUTE_MS;
-/// The length of one simulation step, in milliseconds.
 const STEP_MS: LogTimeMs = 20_000;
 const BEGINS_AT_MS: LogTimeMs = 1_700_000_000_000;
 const HEIGHT: BlockHeight = 800_000;

@@ -2,7 +2,7 @@
 
 mod clock;
 
-use super::net::{Network, Port};
+use super::net::{NetEndpoint, Network};
 use super::time::SimTime;
 pub use clock::HostClock;
 use std::sync::Arc;
@@ -33,14 +33,14 @@ pub enum CrashKind {
 pub struct Host {
     id: HostId,
     network: Network,
-    process: Option<Process>,
+    process: Option<HostProcess>,
 }
 
 #[derive(Debug)]
-struct Process {
+struct HostProcess {
     runtime: Runtime,
     clock: HostClock,
-    port: Port,
+    port: NetEndpoint,
     /// The time up to which the process has run.
     reached: SimTime,
     paused: bool,
@@ -69,7 +69,7 @@ impl Host {
         &mut self,
         now: SimTime,
         wall_offset_ms: i64,
-        main: impl FnOnce(Port, HostClock) -> F,
+        main: impl FnOnce(NetEndpoint, HostClock) -> F,
     ) {
         assert!(self.process.is_none(), "host {:?} is already running", self.id);
         let threads = Arc::new(AtomicUsize::new(0));
@@ -88,10 +88,10 @@ impl Host {
             let _inside = runtime.enter();
             HostClock::new(now, Instant::now(), wall_offset_ms)
         };
-        let port = Port::new(self.id, self.network.clone(), clock.clone());
+        let port = NetEndpoint::new(self.id, self.network.clone(), clock.clone());
         self.network.host_started(self.id);
         runtime.spawn(main(port.clone(), clock.clone()));
-        self.process = Some(Process { runtime, clock, port, reached: now, paused: false, threads });
+        self.process = Some(HostProcess { runtime, clock, port, reached: now, paused: false, threads });
     }
 
     /// Returns whether the process exists, even if it is paused.
@@ -170,7 +170,7 @@ impl Host {
 
     /// Returns the process's network port, or `None` if the process is down.
     #[must_use]
-    pub fn port(&self) -> Option<&Port> {
+    pub fn port(&self) -> Option<&NetEndpoint> {
         self.process.as_ref().map(|process| &process.port)
     }
 

@@ -10,6 +10,6 @@ mod net;
 mod peer;
 mod sidecar;
 
-pub use host::{Chain, FORWARD_CHANNEL, LndHost, RunningLnd};
-pub use net::SimLnds;
+pub use host::{FORWARD_CHANNEL, LndHost, RunningLnd, SimChain};
+pub use net::SimLndConnector;
 pub use peer::{PeerQueue, SimPeer};

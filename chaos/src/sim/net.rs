@@ -1,18 +1,18 @@
 //! The simulated network, which connects the real tonic services and clients without TCP, TLS or HTTP/2.
 //!
 //! A client's [`SimChannel`] passes the request head and each body frame to the [`Network`], which lives outside all
-//! hosts and decides whether and when each one arrives. The receiving host's [`Port`] passes them to the listening
+//! hosts and decides whether and when each one arrives. The receiving host's [`NetEndpoint`] passes them to the listening
 //! service, and the response returns the same way.
 //!
 //! Connections behave as in TCP and HTTP/2. They are opened on first use, which takes a round trip and can be refused
 //! or time out. When one breaks, each end finds out as soon as it is reachable. A silent connection is closed when its
 //! keep-alive times out. Frames of one stream stay in order; different streams can be reordered unless
-//! [`Conditions::in_order`] is set.
+//! [`NetConditions::in_order`] is set.
 //!
 //! Within a stream, no message is lost, duplicated or reordered, because TCP would retransmit it, which only causes
-//! delay ([`Conditions::slow`]). Broken connections and retries do affect calls: a call can be handled and its response
-//! lost ([`Conditions::lose`]), be handled twice ([`Conditions::duplicate`]), or be handled after a later call on
-//! another connection ([`Conditions::stray`]).
+//! delay ([`NetConditions::slow`]). Broken connections and retries do affect calls: a call can be handled and its response
+//! lost ([`NetConditions::lose`]), be handled twice ([`NetConditions::duplicate`]), or be handled after a later call on
+//! another connection ([`NetConditions::stray`]).
 //!
 //! * `packet`, `conditions`, `connection`: packets, their delays and faults, and connection state.
 //! * `network`: packet delivery. Its submodule `failures` models what a breaking connection does to calls.
@@ -39,10 +39,10 @@ mod stream;
 mod vote_monitor;
 
 pub use channel::{ChannelSettings, SimChannel};
-pub use conditions::{Conditions, KeepAlive};
+pub use conditions::{KeepAlive, NetConditions};
 pub(in crate::sim) use interceptor_monitor::{SentFail, SentHtlc};
-pub use network::{Network, Traffic};
-pub use outside::SimOutside;
-pub use packet::{ConnectionId, Content, End, Packet, StreamId};
-pub use peers::RaftNet;
-pub use port::{AdmitHook, Port};
+pub use network::{Network, TrafficCounters};
+pub use outside::SimWebhookConnector;
+pub use packet::{ConnectionEnd, ConnectionId, Packet, Payload, StreamId};
+pub use peers::SimRaftConnector;
+pub use port::{CallerIdentityHook, NetEndpoint};

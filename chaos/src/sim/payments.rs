@@ -26,7 +26,7 @@ pub use webhook::RECEIVER;
 use crate::check::events;
 use crate::check::history::History;
 use crate::check::invoice::InvoiceModel;
-use crate::check::webhooks::Changes;
+use crate::check::webhooks::InvoiceChanges;
 use crate::ledger::Ledger;
 use crate::nemesis::clients::watcher::EventSubscriber;
 use crate::payer::Payer;
@@ -41,7 +41,7 @@ use webhook::WebhookReceiver;
 
 /// The state that payers and applications share with the simulation driver. Clones share the same state.
 #[derive(Clone)]
-pub struct Payments {
+pub struct PaymentWorkload {
     shared: Arc<PaymentsState>,
 }
 
@@ -53,7 +53,7 @@ struct PaymentsState {
     history: History,
     known: Arc<Mutex<BTreeSet<PaymentHash>>>,
     over: watch::Sender<bool>,
-    under_way: AtomicUsize,
+    in_flight: AtomicUsize,
     watchers: Mutex<Vec<EventSubscriber>>,
     hook: WebhookReceiver,
     books: Mutex<Option<ReplicaViews>>,
@@ -65,22 +65,22 @@ struct PaymentsState {
 }
 
 /// A guard that counts a payment as in flight until it is dropped.
-struct InFlightGuard(Payments);
+struct InFlightGuard(PaymentWorkload);
 
 impl InFlightGuard {
-    fn begin(payments: &Payments) -> Self {
-        payments.shared.under_way.fetch_add(1, Ordering::Relaxed);
+    fn begin(payments: &PaymentWorkload) -> Self {
+        payments.shared.in_flight.fetch_add(1, Ordering::Relaxed);
         Self(payments.clone())
     }
 }
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.0.shared.under_way.fetch_sub(1, Ordering::Relaxed);
+        self.0.shared.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Payments {
+impl PaymentWorkload {
     /// Creates the state for a run with no payments yet.
     #[must_use]
     pub fn new(seed: u64, plan: PaymentsConfig) -> Self {
@@ -95,7 +95,7 @@ impl Payments {
             ledger: Arc::new(ledger),
             history: History::default(),
             known: Arc::default(),
-            under_way: AtomicUsize::new(0),
+            in_flight: AtomicUsize::new(0),
             watchers: Mutex::default(),
             hook: WebhookReceiver::new(seed, over.subscribe()),
             over,
@@ -119,8 +119,8 @@ impl Payments {
 
     /// Returns the number of payments in flight.
     #[must_use]
-    pub fn under_way(&self) -> usize {
-        self.shared.under_way.load(Ordering::Relaxed)
+    pub fn in_flight(&self) -> usize {
+        self.shared.in_flight.load(Ordering::Relaxed)
     }
 
     /// Returns the payment ledger.
@@ -160,7 +160,7 @@ impl Payments {
         self.shared.hook.repeated()
     }
 
-    fn changes(&self) -> Changes {
+    fn changes(&self) -> InvoiceChanges {
         let watchers = self.shared.watchers.lock();
         let changes = watchers.iter().flat_map(EventSubscriber::changes);
         changes.map(|change| (change.sequence, change)).collect()
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn impossible_histories_are_reported() {
-        let payments = Payments::new(1, RunConfig::draw(1).payments);
+        let payments = PaymentWorkload::new(1, RunConfig::draw(1).payments);
         let (history, hash) = (&payments.shared.history, PaymentHash([1; 32]));
         let now = |action, outcome| history.answered(hash, action, history.moment(), outcome);
         now(Action::Add, Outcome::Done);
@@ -227,7 +227,7 @@ mod tests {
 
     #[tokio::test]
     async fn missed_events_are_reported() {
-        let payments = Payments::new(1, RunConfig::draw(1).payments);
+        let payments = PaymentWorkload::new(1, RunConfig::draw(1).payments);
         payments.shared.watchers.lock().push(EventSubscriber::having("one", seen(&[1, 2, 3])));
         assert_eq!(payments.check(3), Vec::<String>::new());
         payments.shared.watchers.lock().push(EventSubscriber::having("two", seen(&[1, 3])));

@@ -7,8 +7,8 @@
 
 mod kind;
 
-use super::disk::Latency;
-use super::net::Conditions;
+use super::disk::DiskLatency;
+use super::net::NetConditions;
 use super::random;
 pub use kind::FaultKind;
 use mux_raft::machine::command::COMMAND_FORMAT;
@@ -20,14 +20,14 @@ use std::time::Duration;
 /// The configuration of one run, derived from its seed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RunConfig {
-    /// The seed from which the configuration is derived.
+    /// The run's seed.
     pub seed: u64,
     /// The number of replicas, from 3 to 5.
     pub replicas: usize,
     /// The default network conditions.
-    pub network: Conditions,
+    pub network: NetConditions,
     /// The default disk latency.
-    pub disk: Latency,
+    pub disk: DiskLatency,
     /// The factor by which heartbeats and elections are slower than the production defaults.
     pub pace: u32,
     /// Whether a power cut may leave a part of a batch.
@@ -41,7 +41,7 @@ pub struct RunConfig {
     /// The background load of proposals.
     pub load: LoadConfig,
     /// The configuration of the LND nodes.
-    pub lnds: LndSetup,
+    pub lnds: SimLndConfig,
     /// The configuration of the payers.
     pub payments: PaymentsConfig,
 }
@@ -54,16 +54,16 @@ pub struct LoadConfig {
     /// The mean interval between one proposer's proposals, in milliseconds.
     pub pause_ms: u64,
     /// The number of invoices that are added at the start, are never paid, and all expire at the same time.
-    pub hoard: usize,
+    pub bulk_invoices: usize,
 }
 
 /// The number of unpaid invoices that one in ten runs adds at the start. It is far more than a single `Tick` command
 /// can expire.
-const HOARD: usize = 1_000;
+const BULK_INVOICES: usize = 1_000;
 
 /// The configuration of the LND nodes.
 #[derive(Clone, Debug, PartialEq)]
-pub struct LndSetup {
+pub struct SimLndConfig {
     /// The number of nodes, 2 or 3.
     pub nodes: usize,
     /// The initial number of channels per node, excluding the channel for forwards.
@@ -79,7 +79,7 @@ pub struct LndSetup {
     pub commitment_ms: u32,
 }
 
-impl LndSetup {
+impl SimLndConfig {
     /// Returns whether consecutive HTLCs usually share a commitment.
     #[must_use]
     pub fn locks_together(&self) -> bool {
@@ -227,7 +227,7 @@ impl RunConfig {
         let (installs, lags) = (has(FaultKind::CrashInInstall), has(FaultKind::LaggingOwner));
         let replays_ghosts = has(FaultKind::LndRestart) || has(FaultKind::ListsWait);
         let has_hostile_peer = has(FaultKind::HostilePeer);
-        let hoards = random::stream(seed, "hoard").random_bool(0.1);
+        let adds_bulk = random::stream(seed, "hoard").random_bool(0.1);
         // A proxy needs a fast connection to its node, but no simulated message is faster than one tick.
         let is_quick = *network.delay_ms.start() <= PROXIED_DELAY_MS;
         Self {
@@ -237,16 +237,16 @@ impl RunConfig {
             disk,
             pace: *pick(&mut random::stream(seed, "pace"), &PACES),
             torn_writes,
-            snapshot_every: if installs || hoards { 50 } else { snapshot_every },
+            snapshot_every: if installs || adds_bulk { 50 } else { snapshot_every },
             keep_logs: if installs { 10 } else { keep_logs },
             faults,
             load: LoadConfig {
                 clients: rng.random_range(1..=3),
                 pause_ms: *pick(rng, &LOADS_MS),
-                hoard: if hoards { HOARD } else { 0 },
+                bulk_invoices: if adds_bulk { BULK_INVOICES } else { 0 },
             },
             payments: payments(rng, (lags, replays_ghosts), blocks_jump, has_hostile_peer),
-            lnds: LndSetup {
+            lnds: SimLndConfig {
                 proxies: is_quick && random::stream(seed, "proxies").random_bool(0.6),
                 ..lnds(rng, &mut random::stream(seed, "commitments"), replays_ghosts)
             },
@@ -258,21 +258,21 @@ fn pick<'a, T>(rng: &mut StdRng, choices: &'a [T]) -> &'a T {
     &choices[rng.random_range(0..choices.len())]
 }
 
-fn network(rng: &mut StdRng) -> Conditions {
+fn network(rng: &mut StdRng) -> NetConditions {
     let least = *pick(rng, &LEAST_DELAYS_MS);
-    Conditions {
+    NetConditions {
         delay_ms: least..=least + *pick(rng, &[0, 3, 10, 30]),
         slow: *pick(rng, &[0.0, 0.0, 0.001, 0.01, 0.05]),
         slow_ms: 50..=*pick(rng, &[100, 400, 1_500]),
         duplicate: *pick(rng, &[0.0, 0.0, 0.01, 0.1]),
         in_order: rng.random_bool(0.3),
-        ..Conditions::default()
+        ..NetConditions::default()
     }
 }
 
-/// Adds lost responses and stray requests to the network conditions.
-fn mishaps(network: Conditions, rng: &mut StdRng) -> Conditions {
-    Conditions {
+/// Adds lost responses, and requests that arrive after their connection broke, to the network conditions.
+fn mishaps(network: NetConditions, rng: &mut StdRng) -> NetConditions {
+    NetConditions {
         lose: *pick(rng, &[0.0, 0.0, 0.0005, 0.005]),
         stray: *pick(rng, &[0.0, 0.0, 0.0005, 0.005]),
         stray_ms: 100..=*pick(rng, &[300, 1_000, 3_000]),
@@ -281,14 +281,14 @@ fn mishaps(network: Conditions, rng: &mut StdRng) -> Conditions {
 }
 
 /// Removes everything that can randomly delay a heartbeat, so that any election has another cause.
-fn punctual(network: Conditions, disk: Latency) -> (Conditions, Latency) {
+fn punctual(network: NetConditions, disk: DiskLatency) -> (NetConditions, DiskLatency) {
     let sync_ms = (*disk.sync_ms.start()).min(5)..=(*disk.sync_ms.end()).min(QUICK_SYNC_MS);
-    (Conditions { slow: 0.0, lose: 0.0, stray: 0.0, ..network }, Latency { sync_ms, ..disk })
+    (NetConditions { slow: 0.0, lose: 0.0, stray: 0.0, ..network }, DiskLatency { sync_ms, ..disk })
 }
 
-fn disk(rng: &mut StdRng) -> Latency {
+fn disk(rng: &mut StdRng) -> DiskLatency {
     let sync = *pick(rng, &[1, 2, 5, 20]);
-    Latency { sync_ms: sync..=sync + *pick(rng, &[0, 2, 30]), other_ms: 0..=*pick(rng, &[0, 2, 20]) }
+    DiskLatency { sync_ms: sync..=sync + *pick(rng, &[0, 2, 30]), other_ms: 0..=*pick(rng, &[0, 2, 20]) }
 }
 
 fn payments(
@@ -314,7 +314,7 @@ fn payments(
         held: weight(),
         given: weight(),
     };
-    // Add probes, so that a lagging link owner receives HTLCs that it could fail.
+    // Add invalid payments, so that a lagging link owner receives HTLCs that it could fail.
     let mix = PaymentMix { probe: mix.probe + if lags { 10 } else { 0 }, ..mix };
     // Add abandoned payments, so that the invoice is still unpaid when LND replays a resolved HTLC.
     let mix = PaymentMix { abandoned: if replays_ghosts { 5 } else { 0 }, ..mix };
@@ -327,8 +327,8 @@ fn payments(
 
 /// Draws the LND configuration. With `replays_ghosts`, commitments are batched, which makes LND replay already resolved
 /// HTLCs after a restart.
-fn lnds(rng: &mut StdRng, commitments: &mut StdRng, replays_ghosts: bool) -> LndSetup {
-    LndSetup {
+fn lnds(rng: &mut StdRng, commitments: &mut StdRng, replays_ghosts: bool) -> SimLndConfig {
+    SimLndConfig {
         nodes: rng.random_range(2..=3),
         channels: rng.random_range(1..=2),
         standbys: rng.random_bool(0.3),
@@ -367,8 +367,8 @@ mod tests {
             assert!((45..120).contains(&with), "{kind:?} is enabled in {with} of 300 seeds");
         }
         assert!(drawn.iter().any(|swarm| swarm.faults.len() <= 4));
-        let hoards = drawn.iter().filter(|swarm| swarm.load.hoard > 0).count();
-        assert!((15..60).contains(&hoards), "{hoards} of 300 seeds add unpaid invoices in bulk");
+        let adds_bulk = drawn.iter().filter(|swarm| swarm.load.bulk_invoices > 0).count();
+        assert!((15..60).contains(&adds_bulk), "{adds_bulk} of 300 seeds add unpaid invoices in bulk");
         assert!(drawn.iter().all(|swarm| swarm.payments.mix.single > 0));
     }
 }

@@ -8,10 +8,10 @@ use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
 /// A column of the trace. Column 0 is for global events, followed by the hosts in order.
-pub type Column = usize;
+pub type TraceColumn = usize;
 
 /// The column for global events such as faults and checks.
-pub const WORLD: Column = 0;
+pub const WORLD: TraceColumn = 0;
 
 const TIME_WIDTH: usize = 9;
 const COLUMN_WIDTH: usize = 38;
@@ -19,32 +19,31 @@ const COLUMN_WIDTH: usize = 38;
 /// The event trace of a run. Clones share the same trace.
 #[derive(Clone, Debug)]
 pub struct Trace {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<TraceState>>,
 }
 
-struct Inner {
+struct TraceState {
     hasher: Sha256,
     events: u64,
     columns: Vec<String>,
-    lines: VecDeque<Line>,
+    lines: VecDeque<TraceLine>,
     /// The maximum number of lines kept.
     keep: usize,
 }
 
-impl fmt::Debug for Inner {
+impl fmt::Debug for TraceState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Trace").field("events", &self.events).finish_non_exhaustive()
     }
 }
 
 #[derive(Debug)]
-struct Line {
+struct TraceLine {
     at: SimTime,
-    column: Column,
+    column: TraceColumn,
     text: String,
 }
 
-/// An adapter that feeds formatted text into the hash.
 struct HashWriter<'a>(&'a mut Sha256);
 
 impl fmt::Write for HashWriter<'_> {
@@ -54,8 +53,8 @@ impl fmt::Write for HashWriter<'_> {
     }
 }
 
-impl Inner {
-    fn begin(&mut self, at: SimTime, column: Column) {
+impl TraceState {
+    fn begin(&mut self, at: SimTime, column: TraceColumn) {
         self.events += 1;
         self.hasher.update(at.as_ms().to_be_bytes());
         self.hasher.update([u8::try_from(column).unwrap_or(u8::MAX)]);
@@ -67,12 +66,12 @@ impl Trace {
     #[must_use]
     pub fn new(hosts: impl IntoIterator<Item = String>, keep: usize) -> Self {
         let columns = std::iter::once("world".to_owned()).chain(hosts).collect();
-        let inner = Inner { hasher: Sha256::new(), events: 0, columns, lines: VecDeque::new(), keep };
+        let inner = TraceState { hasher: Sha256::new(), events: 0, columns, lines: VecDeque::new(), keep };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
     /// Records an event in the hash and as a line of text.
-    pub fn event(&self, at: SimTime, column: Column, text: fmt::Arguments<'_>) {
+    pub fn event(&self, at: SimTime, column: TraceColumn, text: fmt::Arguments<'_>) {
         let mut inner = self.inner.lock();
         inner.begin(at, column);
         // Writing to the hash cannot fail.
@@ -82,12 +81,12 @@ impl Trace {
             if inner.lines.len() >= inner.keep {
                 inner.lines.pop_front();
             }
-            inner.lines.push_back(Line { at, column, text: text.to_string() });
+            inner.lines.push_back(TraceLine { at, column, text: text.to_string() });
         }
     }
 
     /// Records an event in the hash only.
-    pub fn digest(&self, at: SimTime, column: Column, parts: &[&[u8]]) {
+    pub fn digest(&self, at: SimTime, column: TraceColumn, parts: &[&[u8]]) {
         let mut inner = self.inner.lock();
         inner.begin(at, column);
         for part in parts {
@@ -113,7 +112,7 @@ impl Trace {
     pub fn table(&self) -> String {
         let inner = self.inner.lock();
         let mut table = String::new();
-        let mut row = |time: &str, column: Column, text: &str| {
+        let mut row = |time: &str, column: TraceColumn, text: &str| {
             let _ = write!(table, "{time:>TIME_WIDTH$} ");
             for number in 0..inner.columns.len() {
                 if number == column {
@@ -145,7 +144,7 @@ mod tests {
 
     #[test]
     fn the_hash_is_of_what_happened_when_and_where_and_not_of_what_is_kept() {
-        let run = |keep: usize, at: u64, column: Column, text: &str| {
+        let run = |keep: usize, at: u64, column: TraceColumn, text: &str| {
             let trace = trace(keep);
             trace.event(SimTime::from_ms(at), column, format_args!("{text}"));
             trace.digest(SimTime::from_ms(9), 1, &[b"bytes"]);

@@ -64,9 +64,9 @@ use super::coverage::{Condition, Coverage};
 use super::day;
 use super::disk::UnsyncedWrites;
 use super::host::{CrashKind, HostClock, HostId};
-use super::lnd::{Chain, LndHost};
+use super::lnd::{LndHost, SimChain};
 use super::net::Network;
-use super::payments::{Payments, PaymentsHost, RECEIVER};
+use super::payments::{PaymentWorkload, PaymentsHost, RECEIVER};
 use super::random;
 use super::swarm::RunConfig;
 use super::time::SimTime;
@@ -78,8 +78,8 @@ use blocks::BlockSchedule;
 use bootstrap::LateMember;
 use fault_points::FaultPoints;
 pub(crate) use fault_points::needed as needed_points;
-use faults::Faults;
-use front_nodes::FrontNodeSetup;
+use faults::ActiveFaults;
+use front_nodes::FrontNodeConfig;
 use ghost_htlcs::GhostHtlcs;
 use graceful_shutdown::GracefulShutdown;
 use invariants::InvariantChecker;
@@ -94,9 +94,9 @@ use mux_raft::types::ReplicaId;
 pub use outcome::{PaymentCounts, ProposalCounts, RunOutcome};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use replica_host::{ClusterSetup, ReplicaHost};
+use replica_host::{ReplicaHost, SharedReplicaConfig};
 use schedule::FaultSchedule;
-use settlements::Settlements;
+use settlements::SettlementChecker;
 use stale_replicas::StaleTail;
 use stalling_peers::StallingPeers;
 use std::fmt::Arguments;
@@ -107,8 +107,7 @@ use takeovers::TakeoverChecker;
 
 /// The time limit for convergence after all faults have ended.
 const HEALED_WITHIN: Duration = Duration::from_secs(60);
-/// The interval between periodic checks.
-const LOOK: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A simulated cluster.
 pub struct World {
@@ -121,28 +120,28 @@ pub struct World {
     coverage: Coverage,
     hosts: Vec<ReplicaHost>,
     lnds: Vec<LndHost>,
-    chain: Chain,
+    chain: SimChain,
     blocks: BlockSchedule,
     backends: BackendFaults,
     silences: EventOutages,
     stranding: StallingPeers,
-    payments: Payments,
+    payments: PaymentWorkload,
     payers: PaymentsHost,
-    settlements: Settlements,
+    settlements: SettlementChecker,
     ghosts: GhostHtlcs,
     owners: LinkOwners,
     spread: LinkImbalance,
     leaving: GracefulShutdown,
     schedule: FaultSchedule,
-    faults: Faults,
+    faults: ActiveFaults,
     points: FaultPoints,
     replacing: ReplacementQueue,
     latecomer: LateMember,
     tail: StaleTail,
-    book: ProposalRecord,
+    proposed: ProposalRecord,
     checker: InvariantChecker,
     ways: AvailabilityTracker,
-    succession: LeaderStability,
+    stability: LeaderStability,
     takeovers: TakeoverChecker,
 }
 
@@ -158,10 +157,11 @@ impl World {
         let others = front_nodes::aliases(&swarm).map(str::to_owned).chain(["payers".to_owned()]);
         let trace = Trace::new(replicas.chain(others), keep);
         let network = Network::new(seed, swarm.network.clone(), trace.clone());
-        let (coverage, book) = (Coverage::default(), ProposalRecord::new(seed, swarm.load.clone()));
-        let chain = Chain::at(front_nodes::HEIGHT);
+        let (coverage, proposed) = (Coverage::default(), ProposalRecord::new(seed, swarm.load.clone()));
+        let chain = SimChain::at(front_nodes::HEIGHT);
         let lnds = front_nodes::nodes(&swarm, ids.len() + 1, &chain, &network);
-        let cluster = ClusterSetup::new(&ids, dir, &swarm, Arc::new(FrontNodeSetup::new(&swarm, &lnds)));
+        let cluster =
+            SharedReplicaConfig::new(&ids, dir, &swarm, Arc::new(FrontNodeConfig::new(&swarm, &lnds)));
         let hosts: Vec<ReplicaHost> =
             ids.iter().map(|id| ReplicaHost::new(*id, &cluster, &network, &swarm)).collect();
         let clients = HostId(hosts.len() + lnds.len() + 1);
@@ -172,7 +172,7 @@ impl World {
                 network.set_conditions(replica, at, Some(conditions.clone()));
             }
         }
-        let payments = Payments::new(seed, swarm.payments.clone());
+        let payments = PaymentWorkload::new(seed, swarm.payments.clone());
         let peers = lnds.iter().map(LndHost::peer).collect();
         let replicas = ids.iter().map(|id| (*id, replica_host::api_of(*id))).collect();
         network.name(&RECEIVER.to_string(), clients);
@@ -182,7 +182,7 @@ impl World {
             now: SimTime::ZERO,
             order: random::stream(seed, "order"),
             schedule: FaultSchedule::new(&swarm),
-            faults: Faults::new(seed),
+            faults: ActiveFaults::new(seed),
             points: FaultPoints::default(),
             replacing: ReplacementQueue::default(),
             latecomer: LateMember::default(),
@@ -196,9 +196,9 @@ impl World {
             network,
             trace,
             coverage,
-            settlements: Settlements::default(),
+            settlements: SettlementChecker::default(),
             ways: AvailabilityTracker::default(),
-            succession: LeaderStability::default(),
+            stability: LeaderStability::default(),
             takeovers: TakeoverChecker::default(),
             ghosts: GhostHtlcs::default(),
             owners: LinkOwners::default(),
@@ -209,7 +209,7 @@ impl World {
             chain,
             payments,
             payers,
-            book,
+            proposed,
         }
     }
 
@@ -220,7 +220,7 @@ impl World {
         for at in 0..self.lnds.len() {
             self.start_lnd(at);
         }
-        self.go_on(time);
+        self.run_for(time);
         if self.checker.is_fine() {
             self.heal();
         }
@@ -268,7 +268,7 @@ impl World {
         self.checker.look(self.now, &mut self.hosts, &self.trace, &self.coverage);
         self.end_crashed_processes();
         self.kill_leader_if_decided();
-        if self.now.is_multiple_of(LOOK) {
+        if self.now.is_multiple_of(CHECK_INTERVAL) {
             self.look_at_links();
             self.sample_availability();
             self.check_takeovers();
@@ -276,7 +276,7 @@ impl World {
         }
         self.advance_shutdown();
         self.restart_stopped_replicas();
-        for problem in self.network.take_double_votes().into_iter().chain(self.book.take_problems()) {
+        for problem in self.network.take_double_votes().into_iter().chain(self.proposed.take_problems()) {
             self.checker.violated(self.now, problem);
         }
     }
@@ -284,13 +284,13 @@ impl World {
     fn start(&mut self, at: usize) {
         let Some(host) = self.hosts.get_mut(at) else { return };
         self.trace.event(self.now, host.column(), format_args!("starts"));
-        self.succession.record_disturbance(self.now);
-        host.start(self.now, &self.book, &self.coverage);
+        self.stability.record_disturbance(self.now);
+        host.start(self.now, &self.proposed, &self.coverage);
         self.look_at_latecomer(at);
     }
 
     fn end_process(&mut self, at: usize, how: CrashKind) {
-        self.succession.record_disturbance(self.now);
+        self.stability.record_disturbance(self.now);
         self.expects_streams_to_move();
         if how == CrashKind::Killed {
             self.orphans_streams(at);
@@ -348,14 +348,14 @@ impl World {
         self.log(format_args!("all faults end"));
         self.checker.heals(self.now);
         self.undo_all();
-        self.book.stop();
+        self.proposed.stop();
         self.payments.stop();
         let deadline = self.now + HEALED_WITHIN;
         loop {
-            self.go_on(LOOK);
-            let unfinished = self.book.under_way();
+            self.run_for(CHECK_INTERVAL);
+            let unfinished = self.proposed.in_flight();
             let state = self.replacing.finished().and_then(|()| self.checker.converged(&self.hosts));
-            let state = state.and_then(|()| self.book.all_ended(&self.hosts));
+            let state = state.and_then(|()| self.proposed.all_ended(&self.hosts));
             match state {
                 _ if !self.checker.is_fine() => return,
                 Ok(()) if unfinished == 0 => break,
@@ -375,7 +375,7 @@ impl World {
             lnd.command(Command::OpenChannel(OpenChannelRequest::default()));
         }
         self.payers.pay_after_recovery(self.lnds.iter().map(LndHost::peer).collect());
-        for problem in self.book.check(&self.hosts) {
+        for problem in self.proposed.check(&self.hosts) {
             self.checker.violated(self.now, problem);
         }
     }
@@ -385,7 +385,7 @@ impl World {
         self.coverage.met_times(Condition::Duplicated, traffic.duplicated);
         self.coverage.met_times(Condition::AnswerLost, traffic.answers_lost);
         self.coverage.met_times(Condition::Overtaken, traffic.overtaken);
-        let proposals = self.book.proposals();
+        let proposals = self.proposed.proposals();
         self.coverage.met_times(Condition::UnknownOutcome, proposals.unknown);
         self.coverage.met_if(Condition::TermsPassed, self.checker.terms() > 2);
         let payments = PaymentCounts::of(&self.payments);

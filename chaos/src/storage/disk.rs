@@ -17,12 +17,11 @@ fd = os.open(sys.argv[1], os.O_RDONLY)
 fcntl.ioctl(fd, 0x8004587d, struct.pack('I', 2))
 ";
 
-/// Timeout for unmounting a busy file system.
-const UNMOUNT: Duration = Duration::from_secs(10);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A private ext4 file system on a loop device.
 #[derive(Debug)]
-pub(super) struct Disk {
+pub(super) struct LoopDisk {
     dir: TempDir,
     /// The in-memory backing file, for a disk whose writes can be made to fail.
     medium: Option<OwnedFd>,
@@ -37,13 +36,13 @@ pub(super) fn obstacle() -> Option<String> {
             return Some(format!("{program} is not installed"));
         }
     }
-    Disk::new()
-        .and_then(|_| Disk::that_can_break())
+    LoopDisk::new()
+        .and_then(|_| LoopDisk::that_can_break())
         .err()
         .map(|error| format!("cannot create a test file system: {error:#}"))
 }
 
-impl Disk {
+impl LoopDisk {
     pub(super) fn new() -> anyhow::Result<Self> {
         Self::on(None)
     }
@@ -87,13 +86,17 @@ impl Disk {
         let (broken, medium) = (self.image(), self.medium.take());
         std::fs::copy(broken, self.image())?;
         drop(medium);
-        let checked = Command::new("e2fsck").arg("-fy").arg(self.image()).output().context("e2fsck")?;
+        let checked =
+            Command::new("e2fsck").arg("-fy").arg(self.image()).output().context("cannot run e2fsck")?;
         // Exit code 1 means that e2fsck repaired errors.
-        ensure!(matches!(checked.status.code(), Some(0 | 1)), "e2fsck: {}", checked.status);
+        ensure!(
+            matches!(checked.status.code(), Some(0 | 1)),
+            "e2fsck could not repair the disk: {}",
+            checked.status
+        );
         self.mount()
     }
 
-    /// Returns the mount point.
     pub(super) fn path(&self) -> PathBuf {
         self.dir.path().join("mnt")
     }
@@ -108,7 +111,7 @@ impl Disk {
         let started = Instant::now();
         // The kernel may keep the file system busy briefly after its last user exits.
         while let Err(error) = run("umount", &[&self.path()]) {
-            ensure!(started.elapsed() < UNMOUNT, "{error:#}");
+            ensure!(started.elapsed() < UNMOUNT_TIMEOUT, "{error:#}");
             std::thread::sleep(Duration::from_millis(20));
         }
         self.mounted = false;
@@ -138,7 +141,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopDisk {
     fn drop(&mut self) {
         if self.mounted && self.unmount().is_err() {
             eprintln!("storage: {} is still mounted", self.path().display());

@@ -6,9 +6,7 @@ use std::fmt;
 /// Everything that the replica has acknowledged so far, collected from the writer processes' output.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Acknowledgements {
-    /// Numbers of the added invoices.
     pub(super) added: BTreeSet<u64>,
-    /// Numbers of the canceled invoices.
     pub(super) canceled: BTreeSet<u64>,
     /// The highest term in which the replica was leader.
     pub(super) term: u64,
@@ -89,8 +87,8 @@ mod tests {
         {
             known.take(line.to_string().parse().unwrap());
         }
-        let told: Vec<_> = known.lines().collect();
-        assert_eq!(told, [AckLine::Added(3), AckLine::Canceled(3), AckLine::Leads { term: 7 }]);
+        let summary: Vec<_> = known.lines().collect();
+        assert_eq!(summary, [AckLine::Added(3), AckLine::Canceled(3), AckLine::Leads { term: 7 }]);
         assert!("added".parse::<AckLine>().is_err() && "lost 3".parse::<AckLine>().is_err());
     }
 

@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// Chooses the next fault point. Every point gets a turn before any repeats, and points that were not reached go first
 /// in later passes.
 #[derive(Debug)]
-pub(super) struct PointSchedule {
+pub(super) struct FaultPointSchedule {
     points: &'static [&'static str],
     left: VecDeque<&'static str>,
     /// Number of times that each point was reached. Points that were never reached have no entry.
@@ -11,7 +11,7 @@ pub(super) struct PointSchedule {
     taken: usize,
 }
 
-impl PointSchedule {
+impl FaultPointSchedule {
     pub(super) fn new(points: &'static [&'static str]) -> Self {
         Self { points, left: points.iter().copied().collect(), met: BTreeMap::new(), taken: 0 }
     }
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn a_point_that_is_never_met_keeps_no_other_from_its_turn_and_is_missed() {
-        let mut turns = PointSchedule::new(&POINTS);
+        let mut turns = FaultPointSchedule::new(&POINTS);
         let mut taken = Vec::new();
         for number in 1..=7 {
             let point = turns.next();
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn one_that_is_met_later_is_not_missed() {
-        let mut turns = PointSchedule::new(&POINTS);
+        let mut turns = FaultPointSchedule::new(&POINTS);
         for _ in 0..3 {
             let point = turns.next();
             if point != "b" {

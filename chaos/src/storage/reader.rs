@@ -10,13 +10,11 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// Number of events read at a time.
-const EVENTS: usize = 1_000;
+const EVENT_PAGE_SIZE: usize = 1_000;
 
 /// Timeout for the replica to verify its archive, which is small in this suite.
 const CHECKED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Maximum number of discrepancies to print.
 const PRINTED_MAX: usize = 10;
 
 /// Verifies the data directory and prints `good`, `refused …` or `bad …`.
@@ -143,13 +141,16 @@ fn amiss(replica: &Replica, number: u64, canceled: bool) -> Result<Option<String
 fn gap(replica: &Replica) -> Result<Option<String>, String> {
     let mut last = 0;
     loop {
-        let events = replica.state().list_events(last, EVENTS).map_err(|error| error.to_string())?;
+        let events = replica.state().list_events(last, EVENT_PAGE_SIZE).map_err(|error| error.to_string())?;
         if events.is_empty() {
             return Ok(None);
         }
         for event in events {
             if event.sequence != last + 1 {
-                return Ok(Some(format!("event {} follows {last}", event.sequence)));
+                return Ok(Some(format!(
+                    "gap in the event sequence: event {} follows event {last}",
+                    event.sequence
+                )));
             }
             last = event.sequence;
         }

@@ -4,12 +4,10 @@ use comfy_table::{Table, presets::ASCII_MARKDOWN};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// The results of a run.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Report {
+pub(super) struct StorageReport {
     pub(super) run: Provenance,
     pub(super) seed: u64,
-    /// Number of rounds per kind.
     pub(super) rounds: BTreeMap<StorageFault, u64>,
     /// Number of power cuts and kills at each fault point.
     pub(super) points: BTreeMap<&'static str, u64>,
@@ -31,11 +29,11 @@ pub(super) struct Report {
     pub(super) violations: Vec<String>,
 }
 
-impl Report {
-    /// Records the reader's output (`said`) from a round that checked `acknowledgements` acknowledgements.
-    pub(super) fn looked(&mut self, acknowledgements: u64, said: &str) {
+impl StorageReport {
+    /// Records the reader's output (`reply`) from a round that checked `acknowledgements` acknowledgements.
+    pub(super) fn looked(&mut self, acknowledgements: u64, reply: &str) {
         self.looked_for += acknowledgements;
-        match said {
+        match reply {
             "good" => self.found += acknowledgements,
             other => self.violations.push(other.to_owned()),
         }
@@ -93,18 +91,18 @@ mod tests {
 
     #[test]
     fn an_acknowledgement_is_counted_once_and_each_look_for_it_too() {
-        let mut report = Report::default();
+        let mut report = StorageReport::default();
         report.looked(3, "good");
         report.looked(5, "good");
         report.acknowledged += 5;
-        let told = report.acknowledgements();
-        assert!(told.contains("5 in total") && told.contains("8 checks, 8 passed"), "{told}");
+        let summary = report.acknowledgements();
+        assert!(summary.contains("5 in total") && summary.contains("8 checks, 8 passed"), "{summary}");
         assert!(report.violations.is_empty());
     }
 
     #[test]
     fn what_was_looked_for_where_something_was_lost_is_not_told_as_found() {
-        let mut report = Report::default();
+        let mut report = StorageReport::default();
         report.looked(3, "good");
         report.looked(4, "bad 1 discrepancies: invoice 2 is lost");
         report.acknowledged += 4;

@@ -1,8 +1,8 @@
 use super::damage::{copy, inflict};
-use super::disk::Disk;
+use super::disk::LoopDisk;
 use super::ledger::Acknowledgements;
-use super::point_schedule::PointSchedule;
-use super::report::Report;
+use super::point_schedule::FaultPointSchedule;
+use super::report::StorageReport;
 use super::writer::log_of;
 use crate::provenance::Provenance;
 use anyhow::{Context as _, bail};
@@ -61,27 +61,21 @@ const SHORT_BYTES: u64 = 200_000;
 /// Maximum number of attempts to cause a short write in one round.
 const SHORT_TRIES: usize = 8;
 
-/// The odd rounds cycle through the fault kinds with this period. Positions in the cycle that have no other fault kind
-/// corrupt a file.
+/// The period with which the odd rounds cycle through the fault kinds. There are fewer kinds than that, so the
+/// remaining rounds of a cycle corrupt a file.
 const TURNS: usize = 10;
 
 /// Maximum number of corruptions per round. They are tried separately until one has an effect, because corrupting an
 /// unused byte tests nothing.
 const DAMAGED_MAX: usize = 4;
 
-/// The fault that a round injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum StorageFault {
-    /// A power cut at a random time.
     PowerAtRandom,
-    /// A power cut at a named fault point.
     PowerAtPoint,
-    /// SIGKILL at a random time.
     KillAtRandom,
-    /// SIGKILL at a named fault point.
     KillAtPoint,
-    /// The disk fills up.
     Full,
     /// The disk starts failing all writes (EIO), and is then replaced by a copy.
     Broken,
@@ -103,7 +97,6 @@ impl StorageFault {
         Self::Broken,
     ];
 
-    /// Returns the fault kind for this round number.
     fn of(round: usize) -> Self {
         // Power cuts at fault points matter most, so they take every other round. Corruption takes four in ten of the
         // remaining rounds, because there are many bytes to cover.
@@ -132,14 +125,14 @@ impl StorageFault {
 ///
 /// # Errors
 /// Fails if the run could not be executed. Misbehavior of the replica goes into the report instead.
-pub(super) fn run(rounds: usize, seed: u64) -> anyhow::Result<Report> {
+pub(super) fn run(rounds: usize, seed: u64) -> anyhow::Result<StorageReport> {
     let mut run = StorageRun {
         random: StdRng::seed_from_u64(seed),
-        report: Report { run: Provenance::here(), seed, ..Report::default() },
-        disk: Disk::new()?,
+        report: StorageReport { run: Provenance::here(), seed, ..StorageReport::default() },
+        disk: LoopDisk::new()?,
         known: Acknowledgements::default(),
         next: 0,
-        turns: PointSchedule::new(&POINTS),
+        turns: FaultPointSchedule::new(&POINTS),
     };
     for round in 0..rounds {
         if round > 0 && round.is_multiple_of(ROUNDS_PER_DISK) {
@@ -170,19 +163,19 @@ pub(super) fn run(rounds: usize, seed: u64) -> anyhow::Result<Report> {
 
 struct StorageRun {
     random: StdRng,
-    report: Report,
-    disk: Disk,
+    report: StorageReport,
+    disk: LoopDisk,
     known: Acknowledgements,
     /// The first invoice number that no writer has used.
     next: u64,
-    turns: PointSchedule,
+    turns: FaultPointSchedule,
 }
 
 impl StorageRun {
     /// Switches to an empty disk, and resets the acknowledgements and invoice numbers.
     fn new_disk(&mut self) -> anyhow::Result<()> {
         self.report.acknowledged += self.known.count() as u64;
-        (self.disk, self.known, self.next) = (Disk::new()?, Acknowledgements::default(), 0);
+        (self.disk, self.known, self.next) = (LoopDisk::new()?, Acknowledgements::default(), 0);
         Ok(())
     }
 
@@ -222,14 +215,14 @@ impl StorageRun {
     /// Causes a short write. Depending on where the log writes next, the write may be rejected entirely instead. That
     /// must be harmless too, and leads to another attempt.
     fn short(&mut self) -> anyhow::Result<String> {
-        let (before, mut told) = (self.report.short, String::new());
+        let (before, mut summary) = (self.report.short, String::new());
         for _ in 0..SHORT_TRIES {
-            told = self.short_once()?;
+            summary = self.short_once()?;
             if self.report.short > before || !self.report.violations.is_empty() {
                 break;
             }
         }
-        Ok(told)
+        Ok(summary)
     }
 
     /// Limits the file size so that one write is short and later ones are rejected. The replica must stop, and must not
@@ -270,7 +263,7 @@ impl StorageRun {
     /// Moves the data directory to a disk that then fails all writes, including those that the file system has
     /// deferred.
     fn broken(&mut self) -> anyhow::Result<String> {
-        let mut disk = Disk::that_can_break()?;
+        let mut disk = LoopDisk::that_can_break()?;
         if self.disk.path().join("data").exists() {
             copy(&self.disk.path().join("data"), &disk.path().join("data"))?;
         }
@@ -297,17 +290,17 @@ impl StorageRun {
             self.write_some()?;
         }
         copy(&data, &sound)?;
-        let mut told = String::new();
+        let mut summary = String::new();
         for _ in 0..DAMAGED_MAX {
             let what = inflict(&data, &mut self.random)?;
-            let said = self.read()?;
+            let reply = self.read()?;
             // Restore the intact copy. This also discards what the reader wrote as leader.
             copy(&sound, &data)?;
-            told = format!("{what}: {}", said.chars().take(150).collect::<String>());
-            if said != "good" {
-                match said.split_once(' ') {
+            summary = format!("{what}: {}", reply.chars().take(150).collect::<String>());
+            if reply != "good" {
+                match reply.split_once(' ') {
                     Some(("refused", why)) if !why.trim().is_empty() => self.report.refused += 1,
-                    _ => self.report.violations.push(format!("{what}: {said}")),
+                    _ => self.report.violations.push(format!("{what}: {reply}")),
                 }
                 break;
             }
@@ -317,11 +310,16 @@ impl StorageRun {
         // Flush the restored copy before the next power cut.
         self.disk.power_on()?;
         self.look()?;
-        Ok(told)
+        Ok(summary)
     }
 
     /// Waits for the writer to stop, and records a violation unless it blames the disk with one of these errors.
-    fn expect_stop(&mut self, writer: &mut Writer, fault: &str, errors: &[&str]) -> anyhow::Result<()> {
+    fn expect_stop(
+        &mut self,
+        writer: &mut WriterProcess,
+        fault: &str,
+        errors: &[&str],
+    ) -> anyhow::Result<()> {
         let stopped = writer.wait_for(&mut self.known, DETECTION_TIMEOUT, "stopped")?;
         let why = &writer.last;
         if !stopped || !errors.iter().any(|error| why.contains(error)) || !why.contains("check the disk") {
@@ -340,7 +338,7 @@ impl StorageRun {
         Ok(())
     }
 
-    fn stop(&mut self, mut writer: Writer, power: bool) -> anyhow::Result<()> {
+    fn stop(&mut self, mut writer: WriterProcess, power: bool) -> anyhow::Result<()> {
         if power {
             self.disk.cut_power()?;
             writer.read_for(&mut self.known, AFTERWARDS)?;
@@ -357,8 +355,8 @@ impl StorageRun {
 
     /// Verifies all acknowledgements and records the result.
     fn look(&mut self) -> anyhow::Result<()> {
-        let said = self.read()?;
-        self.report.looked(self.known.count() as u64, &said);
+        let reply = self.read()?;
+        self.report.looked(self.known.count() as u64, &reply);
         Ok(())
     }
 
@@ -370,18 +368,18 @@ impl StorageRun {
         let _ = stdin.write_all(lines.as_bytes());
         drop(stdin);
         let output = reader.wait_with_output()?;
-        let said = String::from_utf8_lossy(&output.stdout);
-        let said =
-            said.lines().find(|line| ["good", "bad ", "refused "].iter().any(|word| line.starts_with(word)));
-        Ok(said
+        let reply = String::from_utf8_lossy(&output.stdout);
+        let reply =
+            reply.lines().find(|line| ["good", "bad ", "refused "].iter().any(|word| line.starts_with(word)));
+        Ok(reply
             .map_or_else(|| format!("the reader exited without a result ({})", output.status), str::to_owned))
     }
 
-    fn writer(&self, further: &[&str]) -> anyhow::Result<Writer> {
+    fn writer(&self, further: &[&str]) -> anyhow::Result<WriterProcess> {
         let (dir, first) = (self.disk.path(), self.next.to_string());
         let mut arguments = vec![Path::new("write"), &dir, Path::new(&first)];
         arguments.extend(further.iter().map(Path::new));
-        Writer::new(child(&arguments)?)
+        WriterProcess::new(child(&arguments)?)
     }
 }
 
@@ -404,14 +402,13 @@ fn child(arguments: &[&Path]) -> anyhow::Result<Child> {
     command.spawn().context("cannot start a child process")
 }
 
-/// A writer process and its output.
-struct Writer {
+struct WriterProcess {
     child: Child,
     lines: Receiver<String>,
     last: String,
 }
 
-impl Writer {
+impl WriterProcess {
     fn new(mut child: Child) -> anyhow::Result<Self> {
         let stdout: ChildStdout = child.stdout.take().context("the writer process has no stdout pipe")?;
         let (sender, lines) = channel();

@@ -2,14 +2,13 @@
 
 use super::ledger::{AckLine, hash_of, text_of};
 use mux_raft::consensus::Consensus as _;
-use mux_raft::machine::command::{CancelScope, NewInvoice};
-use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
+use mux_raft::machine::command::CancelScope;
 use mux_raft::machine::{Command, Reply};
 use mux_raft::network::{Lane, Net, PeerChannel};
 use mux_raft::replica::{
     BootstrapPolicy, Replica, ReplicaConfig, SnapshotConfig, StartError, Timing, TlsPaths, Wiring,
 };
-use mux_raft::types::{Msat, PaymentSecret, ReplicaId};
+use mux_raft::types::{Msat, ReplicaId};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -21,7 +20,6 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::Status;
 
-/// Number of concurrent proposals.
 const PROPOSERS: usize = 12;
 
 /// Invoice lifetime, in milliseconds. It is long enough that nothing expires during a run.
@@ -38,7 +36,6 @@ pub(super) const SNAPSHOTS: SnapshotConfig =
 const NO_SNAPSHOTS: SnapshotConfig =
     SnapshotConfig { logs_since_last: 10_000_000, keep_logs: 10_000_000, purge_batch: 30 };
 
-/// Returns the path of the Raft log file of the replica under `dir`.
 pub(super) fn log_of(dir: &Path) -> PathBuf {
     dir.join("data/log/db")
 }
@@ -164,20 +161,9 @@ async fn propose(replica: &Replica, next: &AtomicU64) {
     loop {
         let number = next.fetch_add(1, Ordering::SeqCst);
         let expires_at_ms = replica.state().read(|state| state.time_ms()) + EXPIRES_IN_MS;
-        let invoice = NewInvoice {
-            hash: hash_of(number),
-            secret: PaymentSecret([9; 32]),
-            terms: InvoiceTerms {
-                kind: InvoiceKind::Stored,
-                amount_msat: Msat(1_000),
-                expires_at_ms: expires_at_ms / 1_000 * 1_000,
-                min_final_cltv: 80,
-                key_epoch: 0,
-            },
-            payment_request: text_of(number),
-            description: String::new(),
-            description_hash: None,
-        };
+        let expires_at_ms = expires_at_ms / 1_000 * 1_000;
+        let mut invoice = crate::invoice::stored(hash_of(number), [9; 32], Msat(1_000), expires_at_ms);
+        invoice.payment_request = text_of(number);
         let added = replica.propose(Command::AddInvoice(Box::new(invoice)), None).await;
         match added.map(|committed| committed.reply) {
             Ok(Reply::InvoiceAdded { .. }) => say(format_args!("{}", AckLine::Added(number))),

@@ -1,8 +1,8 @@
 //! A test harness that drives hosts with the toy service in the same way as the simulation does.
 
 use crate::toy::{self, CallLog, ToyService};
-use mux_chaos::sim::host::{CrashKind, Host, HostClock, HostId};
-use mux_chaos::sim::net::{ChannelSettings, Conditions, Network, Port, SimChannel};
+use mux_chaos::sim::host::{Host, HostClock, HostId};
+use mux_chaos::sim::net::{ChannelSettings, NetConditions, NetEndpoint, Network, SimChannel};
 use mux_chaos::sim::time::{SimTime, TICK};
 use mux_chaos::sim::trace::Trace;
 use mux_proto::mux::raft::v1::raft_transport_client::RaftTransportClient;
@@ -24,16 +24,16 @@ pub(crate) struct Harness {
     pub(crate) server: Host,
     pub(crate) now: SimTime,
     pub(crate) seen: CallLog,
-    told: Arc<Mutex<Vec<String>>>,
+    results: Arc<Mutex<Vec<String>>>,
 }
 
 /// Returns network conditions with a constant delay.
-pub(crate) fn fixed(delay_ms: u64) -> Conditions {
-    Conditions { delay_ms: delay_ms..=delay_ms, ..Conditions::default() }
+pub(crate) fn fixed(delay_ms: u64) -> NetConditions {
+    NetConditions { delay_ms: delay_ms..=delay_ms, ..NetConditions::default() }
 }
 
 impl Harness {
-    pub(crate) fn new(seed: u64, conditions: Conditions) -> Self {
+    pub(crate) fn new(seed: u64, conditions: NetConditions) -> Self {
         let trace = Trace::new(["client".to_owned(), "server".to_owned()], 0);
         let network = Network::new(seed, conditions, trace.clone());
         network.name(ADDRESS, SERVER);
@@ -45,7 +45,7 @@ impl Harness {
             server,
             now: SimTime::ZERO,
             seen: CallLog::default(),
-            told: Arc::default(),
+            results: Arc::default(),
         };
         bench.client.start(bench.now, 0, |_, _| async {});
         bench.start_server();
@@ -64,8 +64,7 @@ impl Harness {
         &self,
         task: impl FnOnce(Client) -> F + Send + 'static,
     ) {
-        let port = self.client.port().unwrap();
-        self.at_client_by(SimChannel::new(port.clone(), ADDRESS, ChannelSettings::REPLICAS), task);
+        self.at_client_by(self.channel(), task);
     }
 
     /// Runs a task like [`Harness::at_client`], on an existing channel.
@@ -74,10 +73,10 @@ impl Harness {
         channel: SimChannel,
         task: impl FnOnce(Client) -> F + Send + 'static,
     ) {
-        let (told, clock) = (Arc::clone(&self.told), self.client.clock().unwrap().clone());
+        let (results, clock) = (Arc::clone(&self.results), self.client.clock().unwrap().clone());
         self.client.spawn(async move {
             let text = task(Client::new(channel)).await;
-            told.lock().push(format!("{}: {text}", clock.now().as_ms()));
+            results.lock().push(format!("{}: {text}", clock.now().as_ms()));
         });
     }
 
@@ -96,29 +95,25 @@ impl Harness {
     }
 
     /// Returns the results of the client's tasks, with their times.
-    pub(crate) fn told(&self) -> Vec<String> {
-        self.told.lock().clone()
+    pub(crate) fn results(&self) -> Vec<String> {
+        self.results.lock().clone()
     }
 
     /// Returns the time and result of the client's only task.
     pub(crate) fn only(&self) -> (u64, String) {
-        let told = self.told();
-        assert_eq!(told.len(), 1, "{told:?}");
-        let (at, text) = told[0].split_once(": ").unwrap();
+        let results = self.results();
+        assert_eq!(results.len(), 1, "{results:?}");
+        let (at, text) = results[0].split_once(": ").unwrap();
         (at.parse().unwrap(), text.to_owned())
-    }
-
-    pub(crate) fn end_server(&mut self, how: CrashKind) {
-        self.server.crash(how);
     }
 }
 
 /// Starts a single host without peers.
 pub(crate) fn lone_host<F: Future<Output = ()> + Send + 'static>(
-    main: impl FnOnce(Port, HostClock) -> F,
+    main: impl FnOnce(NetEndpoint, HostClock) -> F,
 ) -> Host {
     let trace = Trace::new(["host".to_owned()], 0);
-    let mut host = Host::new(CLIENT, Network::new(1, Conditions::default(), trace));
+    let mut host = Host::new(CLIENT, Network::new(1, NetConditions::default(), trace));
     host.start(SimTime::ZERO, 0, main);
     host
 }

@@ -3,12 +3,12 @@
 use crate::bench::{Harness, fixed};
 use crate::toy;
 use futures::StreamExt as _;
-use mux_chaos::sim::net::Conditions;
+use mux_chaos::sim::net::NetConditions;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-fn varying() -> Conditions {
-    Conditions { delay_ms: 5..=80, ..Conditions::default() }
+fn varying() -> NetConditions {
+    NetConditions { delay_ms: 5..=80, ..NetConditions::default() }
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a_stream_goes_both_ways_in_order() {
 }
 
 /// Returns the numbers of the unary calls in order of arrival.
-fn arrivals(conditions: Conditions, seed: u64) -> Vec<u64> {
+fn arrivals(conditions: NetConditions, seed: u64) -> Vec<u64> {
     let mut bench = Harness::new(seed, conditions);
     let channel = bench.channel();
     for number in 0..20 {
@@ -84,7 +84,7 @@ fn arrivals(conditions: Conditions, seed: u64) -> Vec<u64> {
         });
     }
     bench.run_until(1_000);
-    assert_eq!(bench.told().len(), 20);
+    assert_eq!(bench.results().len(), 20);
     let number = |line: &String| line.rsplit_once(' ').unwrap().1.parse().unwrap();
     bench.seen.all().iter().map(number).collect()
 }
@@ -95,14 +95,14 @@ fn calls_overtake_each_other_unless_the_connection_keeps_the_order() {
     let orders: BTreeSet<Vec<u64>> = (0..5).map(|seed| arrivals(varying(), seed)).collect();
     assert!(orders.len() > 1 && !orders.contains(&sent), "{orders:?}");
     for seed in 0..5 {
-        assert_eq!(arrivals(Conditions { in_order: true, ..varying() }, seed), sent);
+        assert_eq!(arrivals(NetConditions { in_order: true, ..varying() }, seed), sent);
     }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_deliveries_and_another_seed_others() {
     let run = |seed| {
-        let mut bench = Harness::new(seed, Conditions { duplicate: 0.3, slow: 0.1, ..varying() });
+        let mut bench = Harness::new(seed, NetConditions { duplicate: 0.3, slow: 0.1, ..varying() });
         for number in 0..30 {
             bench.at_client(move |mut client| async move {
                 client.vote(toy::vote(number)).await.unwrap();
@@ -110,7 +110,7 @@ fn the_same_seed_gives_the_same_deliveries_and_another_seed_others() {
             });
         }
         bench.run_until(2_000);
-        (bench.trace.hash(), bench.trace.events(), bench.seen.all(), bench.told(), bench.network.traffic())
+        (bench.trace.hash(), bench.trace.events(), bench.seen.all(), bench.results(), bench.network.traffic())
     };
     let first = run(1);
     assert_eq!(first, run(1));
@@ -136,7 +136,7 @@ fn a_sender_waits_for_a_receiver_that_takes_nothing() {
     bench.run_until(25_000);
     let sent: usize = bench.only().1.parse().unwrap();
     let window = (2 << 20) / CHUNK;
-    assert!((window - 2..window + 3).contains(&sent), "{sent} parts were made, {window} fit the window");
+    assert!((window - 2..window + 3).contains(&sent), "{sent} chunks were sent, {window} fit the window");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::bench::{CLIENT, Harness, SERVER, fixed};
 use crate::toy;
 use mux_chaos::sim::host::{CrashKind, HostId};
-use mux_chaos::sim::net::Conditions;
+use mux_chaos::sim::net::NetConditions;
 use mux_proto::mux::raft::v1::TransferLeaderRequest;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ fn held(directions: &[(HostId, HostId)]) {
         assert!(!bench.network.passes(*from, *to));
     }
     bench.run_until(3_000);
-    assert!(bench.told().is_empty(), "not before two seconds: {:?}", bench.told());
+    assert!(bench.results().is_empty(), "not before two seconds: {:?}", bench.results());
     bench.run_until(4_100);
     let (at, text) = bench.only();
     assert!((3_000..=4_010).contains(&at), "after two to three seconds: {at}");
@@ -136,7 +136,7 @@ fn a_killed_server_ends_its_calls_at_once_and_refuses_until_it_is_back() {
         format!("{:?}, {}, {third}", first.code(), second.message().contains("refused"))
     });
     bench.run_until(500);
-    bench.end_server(CrashKind::Killed);
+    bench.server.crash(CrashKind::Killed);
     bench.run_until(1_000);
     bench.start_server();
     bench.run_until(3_000);
@@ -150,14 +150,14 @@ fn a_server_without_power_says_nothing() {
     let mut bench = Harness::new(1, fixed(5));
     hang(&bench);
     bench.run_until(500);
-    bench.end_server(CrashKind::PowerCut);
+    bench.server.crash(CrashKind::PowerCut);
     bench.run_until(2_400);
-    assert!(bench.told().is_empty());
+    assert!(bench.results().is_empty());
     bench.at_client(|mut client| async move { client.vote(toy::vote(1)).await.unwrap_err().to_string() });
     bench.run_until(5_000);
-    let told = bench.told();
-    assert!(told[0].contains("keep-alive") || told[1].contains("keep-alive"), "{told:?}");
-    assert!(told.iter().any(|line| line.contains("connecting timed out")), "{told:?}");
+    let results = bench.results();
+    assert!(results[0].contains("keep-alive") || results[1].contains("keep-alive"), "{results:?}");
+    assert!(results.iter().any(|line| line.contains("connecting timed out")), "{results:?}");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_server_that_is_back_knows_nothing_of_older_connections() {
     let mut bench = Harness::new(1, fixed(5));
     hang(&bench);
     bench.run_until(500);
-    bench.end_server(CrashKind::PowerCut);
+    bench.server.crash(CrashKind::PowerCut);
     bench.run_until(600);
     bench.start_server();
     bench.run_until(700);
@@ -181,7 +181,7 @@ fn a_killed_client_ends_its_calls_at_the_server() {
     bench.client.crash(CrashKind::Killed);
     bench.run_until(500 + 15);
     assert!(was_dropped(&bench));
-    assert!(bench.told().is_empty(), "the client must not get a result");
+    assert!(bench.results().is_empty(), "the client must not get a result");
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn a_server_that_stands_still_is_given_up_and_finds_its_connections_gone() {
 
 #[test]
 fn a_request_may_arrive_twice_and_is_answered_once() {
-    let mut bench = Harness::new(1, Conditions { duplicate: 1.0, ..fixed(5) });
+    let mut bench = Harness::new(1, NetConditions { duplicate: 1.0, ..fixed(5) });
     bench.at_client(|mut client| async move {
         let answers = [client.vote(toy::vote(1)).await.is_ok(), client.vote(toy::vote(2)).await.is_ok()];
         format!("{answers:?}")
@@ -249,7 +249,7 @@ fn heard(bench: &Harness) -> Vec<String> {
 
 #[test]
 fn an_answer_can_be_lost_after_its_request_was_heard() {
-    let mut bench = Harness::new(1, Conditions { lose: 1.0, ..fixed(5) });
+    let mut bench = Harness::new(1, NetConditions { lose: 1.0, ..fixed(5) });
     bench.at_client(|mut client| async move {
         let first = client.vote(toy::vote(1)).await.unwrap_err();
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -266,7 +266,7 @@ fn an_answer_can_be_lost_after_its_request_was_heard() {
 
 #[test]
 fn a_request_that_strays_is_heard_after_what_was_sent_over_the_next_connection() {
-    let mut bench = Harness::new(1, Conditions { stray: 1.0, stray_ms: 500..=500, ..fixed(5) });
+    let mut bench = Harness::new(1, NetConditions { stray: 1.0, stray_ms: 500..=500, ..fixed(5) });
     // The stray request is a stream message, and its caller retries.
     bench.at_client(|mut client| async move {
         let messages = |number| futures::stream::iter([toy::append(number, 10)]);
@@ -281,7 +281,7 @@ fn a_request_that_strays_is_heard_after_what_was_sent_over_the_next_connection()
     bench.run_until(400);
     assert_eq!(heard(&bench)[0], "append 2");
     assert_eq!(bench.only().1, "Unavailable, then true");
-    assert_eq!(bench.network.traffic().overtaken, 0, "not yet");
+    assert_eq!(bench.network.traffic().overtaken, 0, "the delayed request has not arrived yet");
     bench.run_until(1_000);
     assert!(heard(&bench).contains(&"append 1".to_owned()), "{:?}", heard(&bench));
     assert_eq!(bench.network.traffic().overtaken, 1);
@@ -289,7 +289,7 @@ fn a_request_that_strays_is_heard_after_what_was_sent_over_the_next_connection()
 
 #[test]
 fn a_unary_request_that_strays_is_heard_late() {
-    let mut bench = Harness::new(3, Conditions { stray: 0.5, stray_ms: 500..=500, ..fixed(5) });
+    let mut bench = Harness::new(3, NetConditions { stray: 0.5, stray_ms: 500..=500, ..fixed(5) });
     for number in 0..20 {
         bench.at_client(move |mut client| async move {
             format!("{}", client.vote(toy::vote(number)).await.is_ok())
@@ -297,7 +297,7 @@ fn a_unary_request_that_strays_is_heard_late() {
     }
     bench.run_until(1_000);
     let late = |line: &&String| line.split_once(": ").unwrap().0.parse::<u64>().unwrap() > 500;
-    let answered = bench.told().iter().filter(|line| line.ends_with("true")).count();
+    let answered = bench.results().iter().filter(|line| line.ends_with("true")).count();
     let seen = bench.seen.all();
     assert!(seen.iter().any(|line| late(&line)), "the end of a request must arrive late: {seen:?}");
     assert!(answered < seen.len(), "some handled calls must get no response: {answered} of {seen:?}");

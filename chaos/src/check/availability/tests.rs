@@ -69,7 +69,7 @@ fn a_payment_that_failed_over_open_nodes_has_no_excuse() {
     }
     let counts = judged(timeout(), &[NODE], 9_001);
     assert_eq!((counts.unexcused, counts.not_open), (0, 1), "the cluster had no time to take the stream");
-    assert_eq!(judged(timeout(), &[NODE, OTHER], 0).not_open, 1, "the other one was away");
+    assert_eq!(judged(timeout(), &[NODE, OTHER], 0).not_open, 1, "the second node was unavailable");
     assert_eq!(judged(PaymentOutcome::NotSent("down".into()), &[], 0).nobody_there, 1);
 }
 
@@ -108,19 +108,19 @@ fn late_rejections_for_lack_of_an_interceptor_are_reported() {
     };
     assert_eq!(refused(1_000, 0).counts.refused_unexcused, 0);
     assert_eq!(refused(1_001, 9_000).counts.refused_unexcused, 1);
-    assert_eq!(refused(1_001, 9_001).counts.refused_unexcused, 0, "it was not open for long enough");
+    assert_eq!(refused(1_001, 9_001).counts.refused_unexcused, 0, "the node was available too briefly");
     let judged = refused(1_001, 0);
     assert_eq!((judged.counts.unheld_ms, judged.unexcused.len()), (vec![1_001], 1));
 }
 
 #[test]
 fn penalizing_failure_codes_are_reported() {
-    let mut said = payment(PaymentOutcome::Settled, &[NODE]);
+    let mut record = payment(PaymentOutcome::Settled, &[NODE]);
     // temporary_node_failure (NODE|2).
-    said.parts[0].end = Some(PartOutcome::Failed(failure(0x2002)));
-    assert_eq!(judge(&[said.clone()], &[], &BTreeMap::new(), 1_000).counts.in_bad_words, 1);
-    said.parts[0].end = Some(PartOutcome::Failed(failure(MPP_TIMEOUT)));
-    assert_eq!(judge(&[said], &[], &BTreeMap::new(), 1_000).counts.in_bad_words, 0);
+    record.parts[0].end = Some(PartOutcome::Failed(failure(0x2002)));
+    assert_eq!(judge(&[record.clone()], &[], &BTreeMap::new(), 1_000).counts.in_bad_words, 1);
+    record.parts[0].end = Some(PartOutcome::Failed(failure(MPP_TIMEOUT)));
+    assert_eq!(judge(&[record], &[], &BTreeMap::new(), 1_000).counts.in_bad_words, 0);
 
     let failed = |speaker: Speaker, in_nodes_name: bool| {
         let answer = ClientAnswer { in_nodes_name, ..ClientAnswer::default() };
@@ -132,5 +132,5 @@ fn penalizing_failure_codes_are_reported() {
     };
     assert_eq!(failed(Speaker::FrontNode, true), 1);
     assert_eq!(failed(Speaker::VirtualNode, true), 0);
-    assert_eq!(failed(Speaker::FrontNode, false), 0, "the node's own word");
+    assert_eq!(failed(Speaker::FrontNode, false), 0, "LND failed the HTLC by itself");
 }

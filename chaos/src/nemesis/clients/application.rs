@@ -1,21 +1,20 @@
 //! The merchant application for rounds without auto-settle. For each accepted HTLC set it either settles, immediately
 //! or after a delay, or cancels the invoice.
 
-use super::{Clients, InvoiceAction};
+use super::{ClientContext, InvoiceAction};
 use mux_raft::types::PaymentHash;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use std::time::Duration;
 use tokio::{sync::mpsc, task::JoinSet};
 
-/// Maximum number of HTLC sets that are handled concurrently.
 const AT_A_TIME: usize = 64;
 
 /// Maximum delay before the application handles an HTLC set.
-const THINKS_MAX: Duration = Duration::from_secs(3);
+const HANDLING_DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// Handles accepted HTLC sets until `accepted` is closed. With auto-settle on, it still calls settle or cancel for
 /// invoices whose calls are recorded. The cluster must then either refuse the call or reach the same result.
-pub(crate) async fn run(clients: Clients, mut accepted: mpsc::Receiver<PaymentHash>, seed: u64) {
+pub(crate) async fn run(clients: ClientContext, mut accepted: mpsc::Receiver<PaymentHash>, seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut dealt = JoinSet::new();
     while let Some(hash) = accepted.recv().await {
@@ -30,16 +29,17 @@ pub(crate) async fn run(clients: Clients, mut accepted: mpsc::Receiver<PaymentHa
     }
 }
 
-async fn deal_with(clients: Clients, hash: PaymentHash, mut rng: StdRng) {
+async fn deal_with(clients: ClientContext, hash: PaymentHash, mut rng: StdRng) {
     let known = clients.known.lock().contains(&hash);
     // Always settle invoices whose calls are not recorded, because their payers expect success.
-    let deed = if known && rng.random_bool(0.15) { InvoiceAction::Cancel } else { InvoiceAction::Settle };
-    if known && rng.random_bool(clients.overlooks) {
+    let resolution =
+        if known && rng.random_bool(0.15) { InvoiceAction::Cancel } else { InvoiceAction::Settle };
+    if known && rng.random_bool(clients.ignore_rate) {
         return;
     }
     if known && rng.random_bool(0.3) {
-        tokio::time::sleep(THINKS_MAX.mul_f64(rng.random())).await;
+        tokio::time::sleep(HANDLING_DELAY_MAX.mul_f64(rng.random())).await;
     }
     // If the call does not succeed in time, the HTLC set is failed back and the payer retries.
-    clients.insist(hash, deed, &mut rng).await;
+    clients.resolve_invoice(hash, resolution, &mut rng).await;
 }

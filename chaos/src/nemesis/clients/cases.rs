@@ -1,7 +1,7 @@
 //! Invoices whose complete history is recorded. Each is created, looked up at all replicas, paid once or twice, and
 //! settled or cancelled while the payment is in flight.
 
-use super::{CallEffect, Clients, InvoiceAction, TRY_AGAIN, TRY_FOR, effect};
+use super::{CallEffect, ClientContext, InvoiceAction, RETRY_DELAY, TRY_FOR, effect};
 use crate::{
     check::invoice::{Action, Outcome},
     ledger::Expectation,
@@ -57,7 +57,7 @@ impl InvoiceScenario {
 pub(crate) type IdempotencyViolations = Arc<Mutex<Vec<String>>>;
 
 /// Runs scenarios sequentially until the round is over.
-pub(crate) async fn run(clients: Clients, payer: Payer, doubles: IdempotencyViolations, seed: u64) {
+pub(crate) async fn run(clients: ClientContext, payer: Payer, doubles: IdempotencyViolations, seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     while !clients.is_over() {
         let case = ScenarioRunner { clients: &clients, payer: &payer, doubles: &doubles };
@@ -66,7 +66,7 @@ pub(crate) async fn run(clients: Clients, payer: Payer, doubles: IdempotencyViol
 }
 
 struct ScenarioRunner<'a> {
-    clients: &'a Clients,
+    clients: &'a ClientContext,
     payer: &'a Payer,
     doubles: &'a IdempotencyViolations,
 }
@@ -116,11 +116,11 @@ impl ScenarioRunner<'_> {
                 let slow = plan("history, cancelled in flight", 3).slowly(soon / 2);
                 tokio::join!(self.pay(&slow), async {
                     tokio::time::sleep(soon).await;
-                    self.clients.insist(hash, InvoiceAction::Cancel, &mut other).await;
+                    self.clients.resolve_invoice(hash, InvoiceAction::Cancel, &mut other).await;
                 });
             }
             InvoiceScenario::PayCanceled => {
-                let certain = self.clients.insist(hash, InvoiceAction::Cancel, &mut other).await;
+                let certain = self.clients.resolve_invoice(hash, InvoiceAction::Cancel, &mut other).await;
                 let expect = if certain { Expectation::Fail } else { Expectation::Any };
                 self.pay(&plan("history, cancelled before", 1).expecting(expect)).await;
             }
@@ -154,7 +154,7 @@ impl ScenarioRunner<'_> {
             match result {
                 Ok(made) => break made,
                 Err(_) if Instant::now() >= deadline => return None,
-                Err(_) => tokio::time::sleep(TRY_AGAIN).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
         let hash = PaymentHash::try_from(made.hash.as_ref()).ok()?;
@@ -175,7 +175,7 @@ impl ScenarioRunner<'_> {
 }
 
 /// Polls the invoice at random replicas, up to [`LOOKS_MAX`] times.
-async fn look(clients: Clients, hash: PaymentHash, mut rng: StdRng) {
+async fn look(clients: ClientContext, hash: PaymentHash, mut rng: StdRng) {
     for _ in 0..LOOKS_MAX {
         let client = clients.roster.any(&mut rng);
         // A failed lookup adds nothing to the history.

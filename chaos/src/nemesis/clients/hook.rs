@@ -12,11 +12,10 @@ const SLOW: u32 = 3;
 /// Maximum number of rejections per event. The cluster's retry delay triples with each one.
 const BUSY_MAX: u32 = 2;
 
-/// Maximum delay of a slow delivery, in milliseconds.
 const SLOW_MAX_MS: u64 = 1_500;
 
 /// Delay before registration is retried. Webhooks may be unavailable while a replica runs an old version.
-const TRY_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RegisteredWebhook {
@@ -43,7 +42,7 @@ pub(crate) async fn register(
         {
             return RegisteredWebhook { id: webhook.id, after: webhook.delivered_sequence };
         }
-        tokio::time::sleep(TRY_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

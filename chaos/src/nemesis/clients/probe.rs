@@ -1,6 +1,6 @@
 //! A payer that pays continuously through one front node to measure how long payments are unavailable.
 
-use super::{Clients, invoice_request};
+use super::{ClientContext, invoice_request};
 use crate::{
     ledger::{PaymentOutcome, unix_ms},
     payer::{Payer, PaymentPlan, RetryPolicy},
@@ -15,7 +15,6 @@ use tokio::{sync::mpsc, task::JoinSet};
 /// Delay between two probe payments, which is the resolution of the measurement.
 const EVERY: Duration = Duration::from_millis(100);
 
-/// Delay between attempts of one payment.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(25);
 
 /// Number of invoices created in advance, because creation may fail while there is no leader.
@@ -27,12 +26,11 @@ const TRY_NEXT: Duration = Duration::from_millis(50);
 /// Settlement times of the probe's payments, in Unix milliseconds, ascending.
 pub(crate) type SettlementTimes = Arc<Mutex<Vec<u64>>>;
 
-/// Pays until the round is over.
 pub(crate) async fn run(
-    clients: Clients,
+    clients: ClientContext,
     payer: Payer,
     front: NodePubkey,
-    beats: SettlementTimes,
+    settle_times: SettlementTimes,
     seed: u64,
 ) {
     let mut rng = StdRng::seed_from_u64(seed);
@@ -53,13 +51,13 @@ pub(crate) async fn run(
         if let Ok(id) = payer.pay(&plan).await
             && payer.ledger().payment(id).ends.first() == Some(&PaymentOutcome::Settled)
         {
-            beats.lock().push(unix_ms());
+            settle_times.lock().push(unix_ms());
         }
         tokio::time::sleep(EVERY).await;
     }
 }
 
-async fn mint(clients: Clients, sender: mpsc::Sender<String>, mut rng: StdRng) {
+async fn mint(clients: ClientContext, sender: mpsc::Sender<String>, mut rng: StdRng) {
     loop {
         let request = AddInvoiceRequest {
             stateless: true,
@@ -78,8 +76,8 @@ async fn mint(clients: Clients, sender: mpsc::Sender<String>, mut rng: StdRng) {
 
 /// Returns the start and end of the longest gap between two settled payments that overlaps the given interval, or
 /// `None` if no gap overlaps it.
-pub(crate) fn longest_wait(beats: &[u64], from_ms: u64, to_ms: u64) -> Option<(u64, u64)> {
-    let pairs = beats.windows(2).filter(|pair| pair[0] <= to_ms && pair[1] >= from_ms);
+pub(crate) fn longest_wait(settle_times: &[u64], from_ms: u64, to_ms: u64) -> Option<(u64, u64)> {
+    let pairs = settle_times.windows(2).filter(|pair| pair[0] <= to_ms && pair[1] >= from_ms);
     pairs.map(|pair| (pair[0], pair[1])).max_by_key(|(began_ms, ended_ms)| ended_ms - began_ms)
 }
 
@@ -89,10 +87,10 @@ mod tests {
 
     #[test]
     fn a_wait_counts_if_some_of_it_lies_in_the_stretch() {
-        let beats = [100, 110, 900, 950, 2_000];
-        assert_eq!(longest_wait(&beats, 105, 120), Some((110, 900)));
-        assert_eq!(longest_wait(&beats, 910, 940), Some((900, 950)));
-        assert_eq!(longest_wait(&beats, 120, 960), Some((950, 2_000)));
-        assert_eq!(longest_wait(&beats, 2_100, 2_200), None);
+        let settle_times = [100, 110, 900, 950, 2_000];
+        assert_eq!(longest_wait(&settle_times, 105, 120), Some((110, 900)));
+        assert_eq!(longest_wait(&settle_times, 910, 940), Some((900, 950)));
+        assert_eq!(longest_wait(&settle_times, 120, 960), Some((950, 2_000)));
+        assert_eq!(longest_wait(&settle_times, 2_100, 2_200), None);
     }
 }

@@ -28,7 +28,6 @@ impl ReplicaList {
         clients[rng.random_range(0..clients.len())].1.clone()
     }
 
-    /// Returns the id and client of every replica.
     pub(crate) fn all(&self) -> Vec<(u64, ReplicaClient)> {
         self.clients.read().clone()
     }

@@ -51,7 +51,7 @@ impl EventSubscriber {
         let seen = Arc::new(Mutex::new(before.into_iter().collect()));
         let changes = Arc::default();
         let rng = StdRng::seed_from_u64(seed);
-        let watching = WatcherTask {
+        let watching = SubscriberTask {
             roster,
             rng,
             seen: Arc::clone(&seen),
@@ -67,7 +67,6 @@ impl EventSubscriber {
         &self.name
     }
 
-    /// Returns whether the subscriber requested all events from the first one.
     pub(crate) fn asked_for_all(&self) -> bool {
         self.from_start
     }
@@ -98,7 +97,7 @@ impl EventSubscriber {
     }
 }
 
-struct WatcherTask {
+struct SubscriberTask {
     roster: ReplicaList,
     rng: StdRng,
     seen: Arc<Mutex<Vec<ReceivedEvent>>>,
@@ -107,7 +106,7 @@ struct WatcherTask {
     last: u64,
 }
 
-impl WatcherTask {
+impl SubscriberTask {
     async fn run(mut self) {
         loop {
             self.follow().await;

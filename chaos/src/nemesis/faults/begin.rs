@@ -2,10 +2,10 @@
 
 use super::{
     FaultKind,
-    engine::{ActiveFault, FaultEngine, FaultRecord, FaultState, LOOK_EVERY, RestartStep},
+    engine::{ActiveFault, FaultEngine, FaultRecord, FaultState, POLL_INTERVAL, RestartStep},
     isolated::FaultTarget,
     lnd,
-    replacement::Replacement,
+    replacement::MemberReplacement,
     schedule::PlannedFault,
 };
 use crate::{
@@ -19,8 +19,8 @@ use tokio::time::Instant;
 /// Range of one-way delays, in milliseconds. The longest round trip is close to an election timeout.
 const DELAY_MS: std::ops::Range<u64> = 10..140;
 
-/// Wall-clock offsets, in milliseconds. Some are within the largest jump of log time that is accepted without
-/// confirmation by a majority, and some are far beyond it.
+/// Wall-clock offsets, in milliseconds. A leader follows a small jump of its clock on its own, but needs a majority to
+/// confirm a large one. The offsets cover both cases.
 const SKEWS_MS: [i64; 6] = [-600_000, -40_000, -5_000, 5_000, 40_000, 600_000];
 
 /// A started fault's description, target and state, or `None` if the fault is not possible now.
@@ -43,7 +43,7 @@ impl FaultEngine {
         let PlannedFault { number, kind, .. } = planned;
         self.happened.push(FaultRecord { number, kind, what, began_ms, ended_ms, concerns, hits });
         if !lies_behind {
-            let wait = if lasts.is_zero() { LOOK_EVERY } else { lasts };
+            let wait = if lasts.is_zero() { POLL_INTERVAL } else { lasts };
             self.active.push(ActiveFault { planned, due: Instant::now() + wait, stage });
         }
         Ok(true)
@@ -122,12 +122,12 @@ impl FaultEngine {
         if planned.kind == FaultKind::Partition {
             others.extend(self.lnds());
         }
-        let (ways, how): (Vec<Direction>, _) = match (planned.kind, planned.chance % 2) {
+        let (directions, how): (Vec<Direction>, _) = match (planned.kind, planned.chance % 2) {
             (FaultKind::OneWay, 0) => (others.iter().map(|other| (own, *other)).collect(), "cannot send"),
             (FaultKind::OneWay, _) => (others.iter().map(|other| (*other, own)).collect(), "cannot receive"),
             _ => (others.iter().flat_map(|other| both(own, *other)).collect(), "is isolated"),
         };
-        self.net.impose(planned.number, ways, NetworkCondition::Severed)?;
+        self.net.impose(planned.number, directions, NetworkCondition::Severed)?;
         let what = format!("{name} {how}, for {:?}", planned.lasts);
         Ok(Some((what, FaultTarget::Replica(id), FaultState::Network(Some(id)))))
     }
@@ -141,8 +141,8 @@ impl FaultEngine {
         (1..).take(self.cluster.lnds.len()).map(Host::Lnd).collect()
     }
 
-    /// Degrades the connections of one replica. Depending on the fault kind, the replica may still count towards the
-    /// quorum.
+    /// Degrades the connections of one replica. A replica that is only delayed or cut off from LND still counts toward
+    /// the quorum.
     async fn disturb(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let chance = planned.chance;
         let costs = !matches!(planned.kind, FaultKind::LndCut | FaultKind::Delay);
@@ -154,7 +154,7 @@ impl FaultEngine {
         let everybody: Vec<_> = self.others(id).into_iter().chain(lnds).collect();
         let all = || everybody.iter().flat_map(|other| both(own, *other)).collect::<Vec<_>>();
         let mut target = FaultTarget::Replica(id);
-        let (ways, wire, out, how) = match planned.kind {
+        let (directions, wire, out, how) = match planned.kind {
             FaultKind::LndCut => {
                 target = FaultTarget::Link { replica: id, lnd: lnd_at };
                 let how = format!("and {lnd} are partitioned");
@@ -167,17 +167,17 @@ impl FaultEngine {
             }
             FaultKind::HalfOpen => {
                 let other = everybody[usize::try_from(chance / 8).unwrap_or(0) % everybody.len()];
-                let way = if chance.is_multiple_of(2) { (own, other) } else { (other, own) };
+                let direction = if chance.is_multiple_of(2) { (own, other) } else { (other, own) };
                 let out = matches!(other, Host::Replica(_)).then_some(id);
                 if let Some(lnd) = self.lnds().iter().position(|lnd| *lnd == other) {
                     target = FaultTarget::Link { replica: id, lnd };
                 }
-                let how = format!("and {other}: no traffic from {} to {}", way.0, way.1);
-                (vec![way], NetworkCondition::Stalled, out, how)
+                let how = format!("and {other}: no traffic from {} to {}", direction.0, direction.1);
+                (vec![direction], NetworkCondition::Stalled, out, how)
             }
             _ => (all(), NetworkCondition::Cut, Some(id), "has all connections reset".to_owned()),
         };
-        self.net.impose(planned.number, ways, wire)?;
+        self.net.impose(planned.number, directions, wire)?;
         Ok(Some((format!("{name} {how}, for {:?}", planned.lasts), target, FaultState::Network(out))))
     }
 
@@ -195,7 +195,7 @@ impl FaultEngine {
         let in_memory = self.net.small_disks();
         let chosen = self.chosen(planned.chance, false, &in_memory).await;
         let Some((id, name)) = chosen else { return Ok(None) };
-        let (Some(slow), Some(at)) = (&self.toolbox.slow, self.place(id)) else { return Ok(None) };
+        let (Some(slow), Some(at)) = (&self.resources.slow, self.place(id)) else { return Ok(None) };
         slow.impose(planned.number, self.cluster.replicas[at].process.pid())?;
         Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), FaultState::Slow)))
     }
@@ -237,8 +237,8 @@ impl FaultEngine {
         let (_, address) = Box::pin(self.cluster.start_another(id, &[])).await?;
         // Clients may call the new replica immediately. It has no state yet and must report that.
         self.roster.set(&self.cluster);
-        let replacing = Replacement::begin(id, address, planned.chance, &self.roster);
-        Ok(Some((format!("adding replica-{id}"), FaultTarget::All, FaultState::Replacement(replacing))))
+        let replacing = MemberReplacement::begin(id, address, planned.chance, &self.roster);
+        Ok(Some((format!("adding replica-{id}"), FaultTarget::All, FaultState::MemberReplacement(replacing))))
     }
 
     async fn hit_lnd(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {

@@ -15,19 +15,18 @@ const ROOT: &str = "/sys/fs/cgroup/blkio";
 const WRITES: u64 = 25;
 const BYTES: u64 = 2 << 20;
 
-/// The system's error text for ENOSPC.
-const NO_ROOM: &str = "No space left on device";
+const ENOSPC_TEXT: &str = "No space left on device";
 
 /// Returns the contents of a log file from byte offset `bytes`.
-pub(super) fn said_since(log: &Path, bytes: u64) -> String {
+pub(super) fn log_since(log: &Path, bytes: u64) -> String {
     let all = std::fs::read(log).unwrap_or_default();
     let since = all.get(usize::try_from(bytes).unwrap_or(usize::MAX)..).unwrap_or_default();
     String::from_utf8_lossy(since).into_owned()
 }
 
 /// Returns whether this log output shows that the replica ran out of disk space.
-pub(super) fn is_to_blame(said: &str) -> bool {
-    said.contains(NO_ROOM)
+pub(super) fn logged_enospc(output: &str) -> bool {
+    output.contains(ENOSPC_TEXT)
 }
 
 /// A cgroup whose processes have throttled writes. Dropping it releases the processes and removes the cgroup.
@@ -39,7 +38,6 @@ pub(crate) struct SlowDisk {
 }
 
 impl SlowDisk {
-    /// Returns the path of a run's cgroup.
     pub(crate) fn group(run: u32) -> PathBuf {
         Path::new(ROOT).join(format!("mux-nemesis-{run}"))
     }
@@ -61,14 +59,12 @@ impl SlowDisk {
         Ok(slow)
     }
 
-    /// Starts throttling this process's writes.
     pub(crate) fn impose(&self, fault: u64, pid: u32) -> std::io::Result<()> {
         std::fs::write(self.group.join("cgroup.procs"), pid.to_string())?;
         self.slow.lock().insert(fault, pid);
         Ok(())
     }
 
-    /// Stops throttling the process of this fault.
     pub(crate) fn lift(&self, fault: u64) -> std::io::Result<()> {
         let Some(pid) = self.slow.lock().remove(&fault) else { return Ok(()) };
         match std::fs::write(Path::new(ROOT).join("cgroup.procs"), pid.to_string()) {
@@ -121,11 +117,11 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let before = "cannot go on: No space left on device (os error 28)\n";
         std::fs::write(file.path(), format!("{before}cannot go on: the state differs\n")).unwrap();
-        let said = said_since(file.path(), before.len() as u64);
-        assert_eq!(said, "cannot go on: the state differs\n");
-        assert!(!is_to_blame(&said) && is_to_blame(&said_since(file.path(), 0)));
+        let output = log_since(file.path(), before.len() as u64);
+        assert_eq!(output, "cannot go on: the state differs\n");
+        assert!(!logged_enospc(&output) && logged_enospc(&log_since(file.path(), 0)));
         assert!(
-            !is_to_blame(&said_since(Path::new("there is none"), 0)),
+            !logged_enospc(&log_since(Path::new("there is none"), 0)),
             "a missing log does not indicate a full disk"
         );
     }

@@ -3,14 +3,14 @@
 use super::{
     FaultKind,
     disk::SlowDisk,
-    replacement::Replacement,
+    replacement::MemberReplacement,
     schedule::PlannedFault,
     versions::{MixedVersionTimer, UpgradePhase},
 };
 use crate::{
     cluster::{Cluster, ClusterError},
     ledger::{check::Violation, unix_ms},
-    nemesis::{clients::roster::ReplicaList, net::Net},
+    nemesis::{clients::roster::ReplicaList, net::TestNetwork},
     progress::ProgressLog,
 };
 use serde::Serialize;
@@ -22,8 +22,7 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// Interval at which active faults are polled.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Timeout for a replica's graceful shutdown: `shutdown.grace_secs` plus a margin for a busy machine.
 const GRACE_MAX: Duration = Duration::from_secs(30);
@@ -49,7 +48,8 @@ pub(crate) struct FaultRecord {
     pub(crate) began_ms: u64,
     /// End time, in Unix milliseconds, or 0 while the fault is active.
     pub(crate) ended_ms: u64,
-    /// Indexes of the LND nodes at which this fault delays payments. Empty if other faults were active when it started.
+    /// Indexes of the LND nodes at which this fault delays payments. Empty if the fault overlapped another at its
+    /// start, because the delay then has no single cause.
     pub(crate) concerns: BTreeSet<usize>,
     /// Indexes of the LND nodes that the fault targets directly, or all of them if it targets all replicas.
     pub(crate) hits: BTreeSet<usize>,
@@ -85,7 +85,7 @@ pub(super) enum FaultState {
     /// A rolling restart of the replicas in `left`.
     Cycle { left: VecDeque<u64>, at: RestartStep },
     /// A member replacement.
-    Replacement(Replacement),
+    MemberReplacement(MemberReplacement),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,15 +108,14 @@ pub(super) struct ActiveFault {
 
 /// The fault injector. It owns the cluster and tracks the active faults.
 pub(crate) struct FaultEngine {
-    pub(super) net: Arc<Net>,
+    pub(super) net: Arc<TestNetwork>,
     pub(super) roster: ReplicaList,
-    pub(super) toolbox: FaultResources,
+    pub(super) resources: FaultResources,
     pub(super) progress: ProgressLog,
     pub(super) active: Vec<ActiveFault>,
     pub(super) next_id: u64,
     /// Whether replicas of the old version are kept or upgraded.
     pub(crate) upgrade: UpgradePhase,
-    /// Time spent with mixed versions. See [`FaultEngine::mixed_versions`].
     pub(super) side_by_side: MixedVersionTimer,
     /// Faults that are due, but whose preconditions do not hold yet.
     waiting: VecDeque<PlannedFault>,
@@ -133,19 +132,18 @@ pub(crate) struct FaultEngine {
 }
 
 impl FaultEngine {
-    /// Creates an engine for a healthy cluster.
     pub(crate) fn new(
         cluster: Cluster,
-        net: Arc<Net>,
+        net: Arc<TestNetwork>,
         roster: ReplicaList,
-        toolbox: FaultResources,
+        resources: FaultResources,
         progress: ProgressLog,
     ) -> Self {
         let next_id = cluster.replicas.iter().map(|replica| replica.id).max().unwrap_or(0) + 1;
         Self {
             net,
             roster,
-            toolbox,
+            resources,
             progress,
             active: Vec::new(),
             next_id,
@@ -168,9 +166,6 @@ impl FaultEngine {
     }
 
     /// Injects overlapping faults for `duration`. Faults that are active at the end stay active.
-    ///
-    /// # Errors
-    /// Returns [`ClusterError`] if an operation on the host fails.
     pub(crate) async fn inject(
         &mut self,
         schedule: &mut super::FaultSchedule,
@@ -186,9 +181,9 @@ impl FaultEngine {
                 next = schedule.next_fault();
                 at = Instant::now() + next.map_or(duration, |planned| planned.after);
             }
-            self.look_after().await?;
+            self.advance_faults().await?;
             self.try_waiting().await?;
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.pause_version_timer();
         Ok(())
@@ -215,9 +210,6 @@ impl FaultEngine {
     }
 
     /// Ends all faults.
-    ///
-    /// # Errors
-    /// See [`FaultEngine::inject`].
     pub(crate) async fn finish(&mut self) -> Result<(), ClusterError> {
         let now = Instant::now();
         for active in &mut self.active {
@@ -229,8 +221,8 @@ impl FaultEngine {
                 self.violate("fault_does_not_end", what.join("; "));
                 self.active.clear();
             }
-            self.look_after().await?;
-            tokio::time::sleep(LOOK_EVERY).await;
+            self.advance_faults().await?;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -241,15 +233,15 @@ impl FaultEngine {
     }
 
     /// Advances the faults that are due, and checks for replicas that exited unexpectedly.
-    pub(super) async fn look_after(&mut self) -> Result<(), ClusterError> {
+    pub(super) async fn advance_faults(&mut self) -> Result<(), ClusterError> {
         let now = Instant::now();
         let due = self.active.iter().filter(|active| active.due <= now);
         for number in due.map(|active| active.planned.number).collect::<Vec<_>>() {
             let Some(at) = self.active.iter().position(|active| active.planned.number == number) else {
                 continue;
             };
-            // Take out only this fault. The others stay in the list, because it determines which replicas must not be
-            // stopped.
+            // Remove only this fault from `self.active`. The other active faults must stay there, because they
+            // determine which replicas this step may stop.
             let mut active = self.active.remove(at);
             if self.advance(&mut active).await? {
                 self.active.push(active);
@@ -293,7 +285,7 @@ impl FaultEngine {
                 Ok(false)
             }
             FaultState::Slow => {
-                if let Some(slow) = &self.toolbox.slow {
+                if let Some(slow) = &self.resources.slow {
                     slow.lift(number)?;
                 }
                 Ok(false)
@@ -304,17 +296,16 @@ impl FaultEngine {
                 Ok(false)
             }
             FaultState::Cycle { left, at } => {
-                active.due = Instant::now() + LOOK_EVERY;
+                active.due = Instant::now() + POLL_INTERVAL;
                 self.cycle(left, at).await
             }
-            FaultState::Replacement(replacing) => {
-                active.due = Instant::now() + LOOK_EVERY;
+            FaultState::MemberReplacement(replacing) => {
+                active.due = Instant::now() + POLL_INTERVAL;
                 self.replace(replacing).await
             }
         }
     }
 
-    /// Performs one step of a rolling restart.
     async fn cycle(&mut self, left: &mut VecDeque<u64>, at: &mut RestartStep) -> Result<bool, ClusterError> {
         match *at {
             RestartStep::Between => {
@@ -387,12 +378,12 @@ impl FaultEngine {
     /// Records a violation unless the replica's log shows that the full disk caused its exit.
     fn check_full_disk_exit(&mut self, at: usize, log_from: u64) {
         let replica = &self.cluster.replicas[at];
-        let said = super::disk::said_since(replica.process.log(), log_from);
-        if !super::disk::is_to_blame(&said) {
+        let output = super::disk::log_since(replica.process.log(), log_from);
+        if !super::disk::logged_enospc(&output) {
             let evidence = format!(
                 "{} exited with a full disk but did not log ENOSPC: …\n{}",
                 replica.name,
-                last_lines(&said)
+                last_lines(&output)
             );
             self.violate("ended_for_another_reason_than_its_disk", evidence);
         }
@@ -423,7 +414,7 @@ impl FaultEngine {
                 FaultState::Dead(ids) => excused.extend(ids.iter().copied()),
                 FaultState::Full { id, .. } => excused.extend([*id]),
                 FaultState::Cycle { at: RestartStep::Ending(id, _), .. } => excused.extend([*id]),
-                FaultState::Replacement(replacing) => excused.extend(replacing.leaves()),
+                FaultState::MemberReplacement(replacing) => excused.extend(replacing.leaves()),
                 _ => {}
             }
         }

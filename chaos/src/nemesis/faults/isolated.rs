@@ -3,7 +3,7 @@
 
 use super::{
     FaultSchedule,
-    engine::{FaultEngine, LOOK_EVERY},
+    engine::{FaultEngine, POLL_INTERVAL},
 };
 use crate::{
     cluster::ClusterError,
@@ -15,14 +15,15 @@ use tokio::time::Instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultTarget {
-    /// The whole cluster.
     All,
-    /// One replica.
     Replica(u64),
     /// One LND node, by index.
     Lnd(usize),
     /// The connection between a replica and an LND node.
-    Link { replica: u64, lnd: usize },
+    Link {
+        replica: u64,
+        lnd: usize,
+    },
 }
 
 impl FaultTarget {
@@ -58,9 +59,10 @@ impl ClusterRoles {
 }
 
 /// Returns whether the probe payer of every LND node has settled a payment since the fault's after-effects ended.
-fn is_recovered(beats: &[Vec<u64>], ended_ms: u64, now_ms: u64) -> bool {
+fn is_recovered(settle_times: &[Vec<u64>], ended_ms: u64, now_ms: u64) -> bool {
     let from_ms = ended_ms.saturating_add(AFTEREFFECT_MS);
-    now_ms > from_ms && beats.iter().all(|beats| beats.last().is_some_and(|last| *last > from_ms))
+    now_ms > from_ms
+        && settle_times.iter().all(|settle_times| settle_times.last().is_some_and(|last| *last > from_ms))
 }
 
 impl FaultEngine {
@@ -81,14 +83,11 @@ impl FaultEngine {
 
     /// Works like [`FaultEngine::inject`], but starts each fault only after payments through all nodes have recovered. A
     /// fault that is not possible at its turn is skipped.
-    ///
-    /// # Errors
-    /// See [`FaultEngine::inject`].
     pub(crate) async fn inject_isolated(
         &mut self,
         schedule: &mut FaultSchedule,
         duration: Duration,
-        beats: &[SettlementTimes],
+        settle_times: &[SettlementTimes],
     ) -> Result<(), ClusterError> {
         let end = Instant::now() + duration;
         let mut next = schedule.next_isolated();
@@ -96,8 +95,9 @@ impl FaultEngine {
         while Instant::now() < end {
             self.update_version_timer();
             let last_ms = self.happened.iter().map(|one| one.ended_ms.max(one.began_ms)).max().unwrap_or(0);
-            let beats: Vec<Vec<u64>> = beats.iter().map(|beats| beats.lock().clone()).collect();
-            if !self.active.is_empty() || !is_recovered(&beats, last_ms, unix_ms()) {
+            let settle_times: Vec<Vec<u64>> =
+                settle_times.iter().map(|settle_times| settle_times.lock().clone()).collect();
+            if !self.active.is_empty() || !is_recovered(&settle_times, last_ms, unix_ms()) {
                 quiet_since = None;
             } else if let Some(planned) = next
                 && quiet_since.get_or_insert_with(Instant::now).elapsed() >= planned.after
@@ -108,8 +108,8 @@ impl FaultEngine {
                 next = schedule.next_isolated();
                 quiet_since = None;
             }
-            self.look_after().await?;
-            tokio::time::sleep(LOOK_EVERY).await;
+            self.advance_faults().await?;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.pause_version_timer();
         Ok(())
@@ -136,10 +136,10 @@ mod tests {
 
     #[test]
     fn recovery_needs_a_payment_at_every_node_after_the_aftereffects() {
-        let beats = |first, second| [vec![1, first], vec![second]];
+        let settle_times = |first, second| [vec![1, first], vec![second]];
         let felt = 10_000 + AFTEREFFECT_MS;
-        assert!(is_recovered(&beats(felt + 1, felt + 2), 10_000, felt + 3));
-        assert!(!is_recovered(&beats(felt + 1, felt), 10_000, felt + 3));
+        assert!(is_recovered(&settle_times(felt + 1, felt + 2), 10_000, felt + 3));
+        assert!(!is_recovered(&settle_times(felt + 1, felt), 10_000, felt + 3));
         assert!(!is_recovered(&[Vec::new()], 10_000, felt + 3), "no payment has settled yet");
         assert!(!is_recovered(&[], 10_000, felt), "the after-effects have not ended");
     }

@@ -11,10 +11,10 @@ use tokio_util::task::AbortOnDropHandle;
 const ADD_MAX: Duration = Duration::from_secs(30);
 
 /// Delay before a refused call is retried.
-const TRY_AGAIN: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// Timeout for a removed replica to learn of its removal and exit.
-const END_MAX: Duration = Duration::from_secs(60);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 enum ReplacementStep {
@@ -27,13 +27,13 @@ enum ReplacementStep {
 }
 
 #[derive(Debug)]
-pub(super) struct Replacement {
+pub(super) struct MemberReplacement {
     new: u64,
     chance: u64,
     step: ReplacementStep,
 }
 
-impl Replacement {
+impl MemberReplacement {
     /// Starts adding the new replica, which listens at `address`.
     pub(super) fn begin(new: u64, address: String, chance: u64, roster: &ReplicaList) -> Self {
         let roster = roster.clone();
@@ -41,7 +41,7 @@ impl Replacement {
             let mut rng = StdRng::seed_from_u64(chance);
             // The call is refused while a precondition fails, and is safe to repeat if its response was lost.
             while roster.any(&mut rng).add_member(new, &address, ADD_MAX).await.is_err() {
-                tokio::time::sleep(TRY_AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         });
         Self { new, chance, step: ReplacementStep::Adding(AbortOnDropHandle::new(adding)) }
@@ -58,7 +58,7 @@ impl Replacement {
 
 impl FaultEngine {
     /// Advances the replacement by one step. Returns `false` when it is complete.
-    pub(super) async fn replace(&mut self, replacing: &mut Replacement) -> Result<bool, ClusterError> {
+    pub(super) async fn replace(&mut self, replacing: &mut MemberReplacement) -> Result<bool, ClusterError> {
         match &replacing.step {
             ReplacementStep::Adding(adding) => {
                 if !adding.is_finished() {
@@ -84,13 +84,13 @@ impl FaultEngine {
                 let (id, since) = (*id, *since);
                 let Some(at) = self.place(id) else { return Ok(false) };
                 let runs = self.cluster.replicas[at].process.is_running();
-                if runs && since.elapsed() < END_MAX {
+                if runs && since.elapsed() < EXIT_TIMEOUT {
                     return Ok(true);
                 }
                 if runs {
                     self.violate(
                         "removed_replica_runs_on",
-                        format!("replica-{id} is still running {END_MAX:?} after its removal"),
+                        format!("replica-{id} is still running {EXIT_TIMEOUT:?} after its removal"),
                     );
                 }
                 self.cluster.forget(at);
@@ -116,7 +116,7 @@ impl FaultEngine {
         AbortOnDropHandle::new(tokio::spawn(async move {
             let mut rng = StdRng::seed_from_u64(chance);
             while roster.any(&mut rng).remove_member(id, false).await.is_err() {
-                tokio::time::sleep(TRY_AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }))
     }

@@ -7,7 +7,6 @@ use std::time::Duration;
 /// Range of the delay between the starts of two faults, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 400..3_000;
 
-/// A scheduled fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PlannedFault {
     /// Sequence number of the fault in the run, starting at 1.
@@ -15,25 +14,24 @@ pub(crate) struct PlannedFault {
     pub(crate) kind: FaultKind,
     /// Delay after the previous fault.
     pub(crate) after: Duration,
-    /// Duration of the fault.
     pub(crate) lasts: Duration,
     /// Random value for the remaining choices, such as target and direction.
     pub(crate) chance: u64,
 }
 
-/// Mask applied to the seed, so that isolated faults have their own random sequence, which does not depend on the
-/// number of overlapping faults.
+/// XOR mask for the seed of the faults that run one at a time. Their own random sequence keeps them independent of how
+/// many faults the other rounds drew.
 const ALONE: u64 = 0xa10e;
 
 /// An endless sequence of faults. Isolated faults come from a separate sequence.
 pub(crate) struct FaultSchedule {
-    together: ShuffledKinds,
-    alone: ShuffledKinds,
+    together: ShuffledFaultKinds,
+    alone: ShuffledFaultKinds,
     dealt: u64,
 }
 
 /// A shuffled sequence in which each kind occurs once before any kind repeats.
-struct ShuffledKinds {
+struct ShuffledFaultKinds {
     kinds: Vec<FaultKind>,
     left: Vec<FaultKind>,
     rng: StdRng,
@@ -45,8 +43,8 @@ impl FaultSchedule {
         // A fault that cannot delay payments does not need to run in isolation.
         let disturbing = kinds.iter().copied().filter(|kind| kind.disturbs()).collect();
         Self {
-            together: ShuffledKinds::new(kinds, seed),
-            alone: ShuffledKinds::new(disturbing, seed ^ ALONE),
+            together: ShuffledFaultKinds::new(kinds, seed),
+            alone: ShuffledFaultKinds::new(disturbing, seed ^ ALONE),
             dealt: 0,
         }
     }
@@ -66,7 +64,7 @@ impl FaultSchedule {
     }
 }
 
-impl ShuffledKinds {
+impl ShuffledFaultKinds {
     fn new(kinds: Vec<FaultKind>, seed: u64) -> Self {
         Self { kinds, left: Vec::new(), rng: StdRng::seed_from_u64(seed) }
     }

@@ -15,7 +15,7 @@ fn controlled(active: &[ActiveFault]) -> BTreeSet<u64> {
             FaultState::Cycle { at: RestartStep::Ending(id, _) | RestartStep::Starting(id), .. } => {
                 held.extend([*id]);
             }
-            FaultState::Replacement(replacing) => held.extend(replacing.leaves()),
+            FaultState::MemberReplacement(replacing) => held.extend(replacing.leaves()),
             FaultState::Network(_) | FaultState::Slow | FaultState::Limited(_) | FaultState::Cycle { .. } => {
             }
         }
@@ -47,12 +47,10 @@ fn may_end(active: &[ActiveFault], count: usize, id: u64) -> bool {
 }
 
 impl FaultEngine {
-    /// Returns whether a majority still works without replica `id`.
     pub(super) fn may_lose(&self, id: u64) -> bool {
         is_spare(&self.active, self.cluster.replicas.len(), id)
     }
 
-    /// Returns whether replica `id` may be stopped now. See [`may_end`].
     pub(super) fn may_end(&self, id: u64) -> bool {
         may_end(&self.active, self.cluster.replicas.len(), id)
     }

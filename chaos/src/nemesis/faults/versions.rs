@@ -12,7 +12,6 @@ use mux_raft::machine::level::FIRST;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
-/// The version that a replica switches to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TargetVersion {
     New,
@@ -88,7 +87,6 @@ impl FaultEngine {
         self.side_by_side.note(running.len() > 1, Instant::now());
     }
 
-    /// Stops accumulating mixed-version time while no faults are injected.
     pub(super) fn pause_version_timer(&mut self) {
         self.side_by_side.note(false, Instant::now());
     }
@@ -116,8 +114,8 @@ impl FaultEngine {
                 replica.start_as.feature_level_max = None;
                 "this version"
             }
-            TargetVersion::Old if self.toolbox.previous.is_some() => {
-                replica.start_as.binary.clone_from(&self.toolbox.previous);
+            TargetVersion::Old if self.resources.previous.is_some() => {
+                replica.start_as.binary.clone_from(&self.resources.previous);
                 "the previous binary"
             }
             TargetVersion::Old => {

@@ -33,12 +33,10 @@ pub(crate) struct NetworkFaults {
 }
 
 impl NetworkFaults {
-    /// Adds a fault's condition for the given directions.
-    pub(crate) fn impose(&mut self, fault: u64, ways: Vec<Direction>, wire: NetworkCondition) {
-        self.by_fault.insert(fault, (ways, wire));
+    pub(crate) fn impose(&mut self, fault: u64, directions: Vec<Direction>, wire: NetworkCondition) {
+        self.by_fault.insert(fault, (directions, wire));
     }
 
-    /// Removes a fault's condition.
     pub(crate) fn lift(&mut self, fault: u64) {
         self.by_fault.remove(&fault);
     }
@@ -46,9 +44,9 @@ impl NetworkFaults {
     /// Returns the worst condition of each affected direction.
     pub(crate) fn state(&self) -> BTreeMap<Direction, NetworkCondition> {
         let mut worst = BTreeMap::new();
-        for (ways, wire) in self.by_fault.values() {
-            for way in ways {
-                let known = worst.entry(*way).or_insert(*wire);
+        for (directions, wire) in self.by_fault.values() {
+            for direction in directions {
+                let known = worst.entry(*direction).or_insert(*wire);
                 *known = (*known).max(*wire);
             }
         }

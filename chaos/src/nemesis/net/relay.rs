@@ -17,7 +17,6 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-/// Size of the relay's read buffer, in bytes.
 const CHUNK: usize = 16 * 1024;
 
 /// Maximum number of chunks in flight. It is enough to transfer a snapshot with a delay of one second.
@@ -39,14 +38,12 @@ pub(crate) struct Relay {
     _accepting: AbortOnDropHandle<()>,
 }
 
-/// The two sides of a relay.
 #[derive(Clone)]
 pub(crate) struct RelayEndpoints {
     /// The host behind the relay.
     pub(crate) host: Host,
     /// The address at which that host listens.
     pub(crate) target: SocketAddr,
-    /// Identifies the callers.
     pub(crate) sources: CallerLookup,
 }
 
@@ -110,8 +107,8 @@ async fn relay(
     }
 }
 
-fn wire(state: &ConditionMap, way: Option<Direction>) -> NetworkCondition {
-    way.and_then(|way| state.get(&way).copied()).unwrap_or_default()
+fn wire(state: &ConditionMap, direction: Option<Direction>) -> NetworkCondition {
+    direction.and_then(|direction| state.get(&direction).copied()).unwrap_or_default()
 }
 
 /// Returns whether the relay must hold back data in this condition.
@@ -122,7 +119,7 @@ fn is_shut(wire: NetworkCondition) -> bool {
 async fn pump(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    way: Option<Direction>,
+    direction: Option<Direction>,
     mut state: watch::Receiver<ConditionMap>,
 ) {
     let (sender, mut queue) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS);
@@ -130,7 +127,7 @@ async fn pump(
     let read = async move {
         let mut chunk = vec![0; CHUNK];
         while let Ok(length @ 1..) = from.read(&mut chunk).await {
-            let delay = match wire(&delays.borrow(), way) {
+            let delay = match wire(&delays.borrow(), direction) {
                 NetworkCondition::Delayed(delay) => delay,
                 _ => Duration::ZERO,
             };
@@ -142,7 +139,7 @@ async fn pump(
     let write = async move {
         while let Some((due, chunk)) = queue.recv().await {
             tokio::time::sleep_until(due).await;
-            if state.wait_for(|state| !is_shut(wire(state, way))).await.is_err()
+            if state.wait_for(|state| !is_shut(wire(state, direction))).await.is_err()
                 || to.write_all(&chunk).await.is_err()
             {
                 return;

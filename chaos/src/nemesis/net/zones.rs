@@ -21,10 +21,11 @@ const NET: [u8; 2] = [10, 77];
 /// Third byte of the relays' addresses.
 const RELAYS: u8 = 255;
 
-/// The router's address, which all zones reach through their default route. No process has the number 0.
+/// The router's address, which every namespace reaches through its default route. Its third byte, 0, is not assigned to
+/// any process.
 pub(super) const HERE: Ipv4Addr = Ipv4Addr::new(NET[0], NET[1], 0, 1);
 
-/// Offset of the LND nodes' host numbers. A replica's host number is its id.
+/// The third address byte of an LND node is its number plus this offset. That of a replica is its id.
 const LNDS: u8 = 200;
 
 /// Priorities of the routing rules. Drop rules must precede the kernel's rule for local addresses, so that rule is
@@ -102,13 +103,15 @@ impl Zones {
         &mut self,
         state: impl Iterator<Item = (&'a Direction, &'a NetworkCondition)>,
     ) -> std::io::Result<()> {
-        let wanted: BTreeSet<Direction> =
-            state.filter(|(_, wire)| **wire == NetworkCondition::Severed).map(|(way, _)| *way).collect();
+        let wanted: BTreeSet<Direction> = state
+            .filter(|(_, wire)| **wire == NetworkCondition::Severed)
+            .map(|(direction, _)| *direction)
+            .collect();
         let mut lines = Vec::new();
-        for (verb, ways) in
+        for (verb, directions) in
             [("del", self.severed.difference(&wanted)), ("add", wanted.difference(&self.severed))]
         {
-            for (from, to) in ways {
+            for (from, to) in directions {
                 // Either side may have opened the connection, so drop traffic to the receiver's relay and from the
                 // sender's relay.
                 for (from, to) in [(own(*from)?, relay(*to)?), (relay(*from)?, own(*to)?)] {

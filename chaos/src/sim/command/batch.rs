@@ -4,7 +4,7 @@ use super::single::SeedReport;
 use super::{SimulateArgs, to_f64};
 use crate::check::availability;
 use crate::provenance::Provenance;
-use crate::sim::coverage::{Coverage, Requirement};
+use crate::sim::coverage::{Coverage, CoverageLevel};
 use crate::sim::swarm::FaultKind;
 use crate::sim::world::{PaymentCounts, needed_points};
 use parking_lot::Mutex;
@@ -21,7 +21,6 @@ const SEEDS_THAT_COUNT: u64 = 200;
 /// The minimum number of seeds in a batch that must also reach the rare coverage conditions.
 const SEEDS_FOR_RARE: u64 = 1_000;
 
-/// The totals over all seeds.
 #[derive(Debug, Default)]
 struct BatchTotals {
     coverage: Coverage,
@@ -43,12 +42,12 @@ struct BatchTotals {
 
 impl BatchTotals {
     /// Returns the conditions, fault points and fault kinds at this requirement level that were never reached.
-    fn missing(&self, need: Requirement) -> Vec<String> {
+    fn missing(&self, need: CoverageLevel) -> Vec<String> {
         let conditions = self.coverage.missing(need).into_iter().map(|condition| condition.text().to_owned());
         let points = needed_points(need).filter(|point| !self.points.contains_key(*point));
         let points = points.map(|point| format!("a replica died at {point}"));
         // Each seed enables only some fault kinds, so only a large batch must cover all of them.
-        let kinds = FaultKind::all().filter(|_| need == Requirement::InMany);
+        let kinds = FaultKind::all().filter(|_| need == CoverageLevel::InMany);
         let faults = kinds.filter(|kind| !self.faults.contains_key(kind));
         conditions.chain(points).chain(faults.map(|kind| format!("the fault {kind:?}"))).collect()
     }
@@ -76,7 +75,7 @@ pub(super) fn run(args: &SimulateArgs) -> ExitCode {
             });
         }
     });
-    tell(args, &sum.into_inner(), started.elapsed())
+    print_summary(args, &sum.into_inner(), started.elapsed())
 }
 
 /// Runs a seed, twice if `--twice` is set.
@@ -176,7 +175,7 @@ fn write_trace(dir: &Path, seed: u64, trace: &str) -> std::io::Result<PathBuf> {
 /// code.
 const DOES_NOT_COUNT: u8 = 5;
 
-fn tell_payments(paid: &PaymentCounts) {
+fn print_payments(paid: &PaymentCounts) {
     let PaymentCounts { begun, settled, failed, failed_unintended, partial, undecided, .. } = *paid;
     println!(
         "{begun} payments in {} HTLCs: {settled} settled, {} failed as expected, {failed_unintended} failed although \
@@ -190,7 +189,7 @@ fn tell_payments(paid: &PaymentCounts) {
     );
 }
 
-fn tell(args: &SimulateArgs, sum: &BatchTotals, took: Duration) -> ExitCode {
+fn print_summary(args: &SimulateArgs, sum: &BatchTotals, took: Duration) -> ExitCode {
     println!("\n{} seeds of {} s with faults, {} failed", sum.seeds, args.each().as_secs(), sum.failed);
     println!(
         "simulated {:.2} h in {:.1} s: {:.0} times real time per core (by CPU time)",
@@ -205,7 +204,7 @@ fn tell(args: &SimulateArgs, sum: &BatchTotals, took: Duration) -> ExitCode {
         sum.acknowledged,
         sum.healed_ms.iter().map(|(_, ms)| *ms).max().unwrap_or(0)
     );
-    tell_payments(&sum.payments);
+    print_payments(&sum.payments);
     println!("{}", sum.ways);
     println!("faults: {:?}", sum.faults);
     println!("conditions reached:");
@@ -213,7 +212,7 @@ fn tell(args: &SimulateArgs, sum: &BatchTotals, took: Duration) -> ExitCode {
         println!("  {times:>8}  {}", condition.text());
     }
     println!("crashes by fault point: {:?}", sum.points);
-    let (missing, rare) = (sum.missing(Requirement::Required), sum.missing(Requirement::InMany));
+    let (missing, rare) = (sum.missing(CoverageLevel::Required), sum.missing(CoverageLevel::InMany));
     missing.iter().for_each(|text| println!("     NEVER  {text}"));
     rare.iter().for_each(|text| println!("     NEVER  {text} (rare)"));
     let few = sum.seeds < SEEDS_THAT_COUNT;
@@ -270,8 +269,8 @@ mod tests {
         let faults = |need| {
             sum.missing(need).into_iter().filter(|text| text.starts_with("the fault ")).collect::<Vec<_>>()
         };
-        assert_eq!(faults(Requirement::InMany), ["the fault LndFails"]);
-        assert_eq!(faults(Requirement::Required), [""; 0]);
+        assert_eq!(faults(CoverageLevel::InMany), ["the fault LndFails"]);
+        assert_eq!(faults(CoverageLevel::Required), [""; 0]);
     }
 
     #[test]

@@ -6,9 +6,8 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 /// A seed counts as hung after this much real time plus its simulated duration.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// The interval for polling a child process.
-const LOOK: Duration = Duration::from_millis(5);
+const HANG_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One seed to run in a new process of the same program.
 #[derive(Clone, Debug)]
@@ -77,8 +76,8 @@ impl SeedProcess {
     }
 
     fn errors(&self) -> Stdio {
-        let told = self.trace || std::env::var_os("RUST_LOG").is_some();
-        if told { Stdio::inherit() } else { Stdio::null() }
+        let is_verbose = self.trace || std::env::var_os("RUST_LOG").is_some();
+        if is_verbose { Stdio::inherit() } else { Stdio::null() }
     }
 
     /// Runs the child process and returns its report and the output that preceded the report.
@@ -110,11 +109,11 @@ impl SeedProcess {
             let mut text = String::new();
             output.read_to_string(&mut text).map(|_| text)
         });
-        let deadline = Instant::now() + PATIENCE + self.time;
+        let deadline = Instant::now() + HANG_TIMEOUT + self.time;
         let status = loop {
             match child.try_wait() {
                 Ok(Some(status)) => break status,
-                Ok(None) if Instant::now() < deadline => std::thread::sleep(LOOK),
+                Ok(None) if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
                 Ok(None) => {
                     let _ = child.kill();
                     let _ = child.wait();

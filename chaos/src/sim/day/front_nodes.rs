@@ -18,7 +18,6 @@ const CHANGE: f64 = 0.01;
 const CLAIM_STEPS: RangeInclusive<u32> = 0..=3;
 const REPLICAS: RangeInclusive<ReplicaId> = 1..=3;
 
-/// An LND node.
 #[derive(Debug)]
 pub(super) struct FrontNodeModel {
     pub(super) node: NodePubkey,
@@ -75,8 +74,9 @@ impl DaySimulation {
             let policy = FrontNodePolicy { scid, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
             self.apply(Command::PutFrontNode { node, alias: scid.to_string(), policy });
             self.apply(Command::AssignLink { node, replica: Some(replica) });
-            let reply = self.apply(Command::LinkUp { node, replica, stream });
-            self.fronts[at].session = session_of(reply.as_ref());
+            if let Some(Reply::Session(session)) = self.apply(Command::LinkUp { node, replica, stream }) {
+                self.fronts[at].session = Some(session);
+            }
         }
     }
 
@@ -150,12 +150,5 @@ impl DaySimulation {
             Some(Reply::Session(_)) | None => {}
             Some(other) => self.wrong.push(format!("unexpected reply to a link claim: {other:?}")),
         }
-    }
-}
-
-fn session_of(reply: Option<&Reply>) -> Option<SessionId> {
-    match reply {
-        Some(Reply::Session(session)) => Some(*session),
-        _ => None,
     }
 }

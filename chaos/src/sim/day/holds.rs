@@ -15,7 +15,7 @@ const AMOUNT: Msat = Msat(1_000);
 /// HTLCs reach their deadline within a day.
 const MIN_FINAL_CLTV: u16 = 18;
 const BLOCKS: RangeInclusive<BlockHeight> = 40..=60;
-/// The number of blocks before LND's deadline at which an application settles. Negative values are late.
+/// The application settles this many blocks before LND auto-fails the HTLC. Negative values are too late.
 const SETTLED_AT: RangeInclusive<i64> = -8..=20;
 /// LND fails a held HTLC this many blocks before its expiry.
 const LND_FAILS: BlockHeight = 19;
@@ -36,7 +36,7 @@ pub(super) struct HeldPayment {
     settled_at: BlockHeight,
     /// Whether the state machine has recorded the HTLC.
     taken: bool,
-    asked: bool,
+    settle_requested: bool,
     /// Whether the HTLC was decided, either to settle or to fail.
     pub(super) decided: bool,
 }
@@ -80,7 +80,7 @@ impl DaySimulation {
             expiry,
             settled_at: BlockHeight::try_from(settled_at).unwrap_or(expiry),
             taken: false,
-            asked: false,
+            settle_requested: false,
             decided: false,
         };
         self.fronts[front].next_htlc += 1;
@@ -102,11 +102,11 @@ impl DaySimulation {
                 self.offer(hash);
             } else if hold.decided {
                 self.end(hash);
-            } else if !hold.asked && self.height >= hold.settled_at {
+            } else if !hold.settle_requested && self.height >= hold.settled_at {
                 let preimage = Some(hold.preimage.clone());
                 self.apply(Command::SettleInvoice { hash, set_id: None, preimage, keep_intent: true });
                 if let Some(hold) = self.holds.get_mut(&hash) {
-                    hold.asked = true;
+                    hold.settle_requested = true;
                     if !hold.is_preimage_given && !hold.decided {
                         self.wrong.push(format!(
                             "hold invoice {hash} was not decided when its preimage was supplied"

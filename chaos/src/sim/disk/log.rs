@@ -15,8 +15,8 @@ pub(super) struct LogDisk {
     synced: LogContents,
     /// The batches written since the last sync.
     unsynced: Vec<Vec<Change>>,
-    /// The events since the last call to `take_news`.
-    news: Vec<LogEvent>,
+    /// The events since the last call to `take_events`.
+    new_events: Vec<LogEvent>,
 }
 
 /// An event in the durable part of a Raft log.
@@ -80,7 +80,7 @@ impl LogDisk {
     }
 
     fn sync(&mut self, took: Duration) {
-        self.news.push(LogEvent::SyncTook(took));
+        self.new_events.push(LogEvent::SyncTook(took));
         for batch in std::mem::take(&mut self.unsynced) {
             self.make_durable(batch);
         }
@@ -88,20 +88,20 @@ impl LogDisk {
 
     fn make_durable(&mut self, changes: Vec<Change>) {
         self.synced.apply(&changes);
-        self.news.push(LogEvent::Synced(changes));
+        self.new_events.push(LogEvent::Synced(changes));
     }
 
     /// Erases the log and returns the ID of the store that it held.
     pub(super) fn wipe(&mut self) -> Option<StoreId> {
-        let mut news = std::mem::take(&mut self.news);
-        news.push(LogEvent::Wiped);
-        let was = std::mem::replace(self, Self { news, ..Self::default() });
+        let mut new_events = std::mem::take(&mut self.new_events);
+        new_events.push(LogEvent::Wiped);
+        let was = std::mem::replace(self, Self { new_events, ..Self::default() });
         was.owner.map(|(_, store_id)| StoreId(store_id))
     }
 
     /// Returns the events since the previous call.
-    pub(super) fn take_news(&mut self) -> Vec<LogEvent> {
-        std::mem::take(&mut self.news)
+    pub(super) fn take_events(&mut self) -> Vec<LogEvent> {
+        std::mem::take(&mut self.new_events)
     }
 
     /// Drops some unsynced batches, as the operating system may do after a failed sync.
@@ -140,7 +140,6 @@ impl LogDisk {
         written.chain(synced).max().unwrap_or(0)
     }
 
-    /// Returns whether there are unsynced writes.
     pub(super) fn is_unsynced(&self) -> bool {
         !self.unsynced.is_empty()
     }

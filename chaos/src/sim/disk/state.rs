@@ -28,7 +28,7 @@ pub(super) struct DiskState {
     pub(super) incarnation: u64,
     /// The duration of the sync in progress.
     pub(super) sync_takes: Duration,
-    latency: Latency,
+    latency: DiskLatency,
     tears: bool,
 }
 
@@ -60,14 +60,14 @@ impl DiskHealth {
 
 /// The latency of a disk, in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Latency {
+pub struct DiskLatency {
     /// The latency of a Raft log sync.
     pub sync_ms: RangeInclusive<u64>,
     /// The latency of all other operations.
     pub other_ms: RangeInclusive<u64>,
 }
 
-impl Default for Latency {
+impl Default for DiskLatency {
     fn default() -> Self {
         Self { sync_ms: 1..=3, other_ms: 0..=2 }
     }
@@ -82,7 +82,7 @@ impl SimDisk {
 
     /// Creates an empty disk. With `tears`, a power cut may leave part of a batch.
     #[must_use]
-    pub fn new(rng: StdRng, latency: Latency, tears: bool) -> Self {
+    pub fn new(rng: StdRng, latency: DiskLatency, tears: bool) -> Self {
         let state = DiskState {
             rng,
             log: LogDisk::default(),
@@ -132,13 +132,13 @@ impl SimDisk {
     }
 
     /// Sets the disk's latency.
-    pub fn set_latency(&self, latency: Latency) {
+    pub fn set_latency(&self, latency: DiskLatency) {
         self.state().latency = latency;
     }
 
     /// Returns whether the disk works and has its usual latency.
     #[must_use]
-    pub fn is_well(&self, usual: &Latency) -> bool {
+    pub fn is_well(&self, usual: &DiskLatency) -> bool {
         let state = self.state();
         state.health == DiskHealth::Works && state.latency == *usual
     }
@@ -164,8 +164,8 @@ impl SimDisk {
 
     /// Returns the events in the durable part of the Raft log since the previous call.
     #[must_use]
-    pub fn take_news(&self) -> Vec<LogEvent> {
-        self.state().log.take_news()
+    pub fn take_events(&self) -> Vec<LogEvent> {
+        self.state().log.take_events()
     }
 
     /// Returns whether the Raft log has unsynced writes.

@@ -12,7 +12,7 @@ const IDENTITY: Identity = Identity { cluster_id: [1; 32], replica: 1 };
 const SEEDS: u64 = 200;
 
 fn disk(seed: u64) -> SimDisk {
-    SimDisk::new(random::stream(seed, "disk"), Latency::default(), true)
+    SimDisk::new(random::stream(seed, "disk"), DiskLatency::default(), true)
 }
 
 fn open(disk: &SimDisk) -> (Box<dyn Engine>, StoreContents) {
@@ -43,7 +43,7 @@ fn a_kill_keeps_what_was_written() {
         engine.write(&entries(4..=5)).unwrap();
         assert_eq!(disk.process_ended(CrashKind::Killed), UnsyncedWrites::default());
         assert_eq!(indices(&open(&disk).1), [1, 2, 3, 4, 5]);
-        assert!(disk.is_unsynced(), "a power cut may still take it");
+        assert!(disk.is_unsynced(), "a power cut may still lose the write");
     }
 }
 
@@ -63,7 +63,7 @@ fn a_power_cut_keeps_what_was_synced_and_a_part_of_the_rest_in_order() {
         assert_eq!(remains.torn, last % 2 == 1);
         seen.insert(last);
     }
-    assert_eq!(seen, BTreeSet::from([2, 3, 4, 5, 6]), "each can happen");
+    assert_eq!(seen, BTreeSet::from([2, 3, 4, 5, 6]), "every prefix of the writes can survive");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn deletions_and_marks_are_lost_too() {
         let (_, loaded) = open(&disk);
         kept.insert((indices(&loaded).len(), loaded.marks.len()));
     }
-    assert_eq!(kept, BTreeSet::from([(2, 0), (2, 1), (1, 1)]), "nothing, the mark alone, both");
+    assert_eq!(kept, BTreeSet::from([(2, 0), (2, 1), (1, 1)]), "no change, only the mark, or both survive");
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn an_archive_keeps_what_was_synced_and_a_part_of_the_rest_whatever_ends_its_pro
             let (end, hash) = again.end().unwrap();
             again.check(&ArchiveTip { next: end, hash, ..ArchiveTip::default() }).unwrap();
             again.append(records(0..6)).unwrap();
-            assert_eq!(again.end().unwrap().0, 6, "it goes on from what is there");
+            assert_eq!(again.end().unwrap().0, 6, "appending resumes after the surviving records");
             seen.insert(end);
         }
         assert_eq!(seen, BTreeSet::from([2, 3, 4]));

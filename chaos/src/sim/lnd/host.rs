@@ -4,10 +4,10 @@ use crate::lndsim::core::Command;
 use crate::lndsim::{Config, ConnId, InProcessNode, MemoryJournal};
 use crate::payer::FrontPeer;
 use crate::sim::host::{CrashKind, Host, HostClock, HostId};
-use crate::sim::net::{ConnectionId, Network, Port};
-use crate::sim::swarm::LndSetup;
+use crate::sim::net::{ConnectionId, NetEndpoint, Network};
+use crate::sim::swarm::SimLndConfig;
 use crate::sim::time::SimTime;
-use crate::sim::trace::Column;
+use crate::sim::trace::TraceColumn;
 use mux_proto::lndsim::v1::{OpenChannelRequest, SetFlagsRequest, SetHeightRequest};
 use mux_raft::clock::Clock as _;
 use mux_raft::types::NodePubkey;
@@ -18,14 +18,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// The ID of each node's outgoing channel for forwards, which is funded by the node.
 pub const FORWARD_CHANNEL: u64 = (700 << 40) | (9 << 16);
 
-/// The capacity of the forwarding channel, in satoshis.
 const FORWARD_SAT: i64 = 100_000_000;
 
 /// The chain tip, which every running node sees. Clones share the same chain.
 #[derive(Clone, Debug)]
-pub struct Chain(Arc<AtomicU32>);
+pub struct SimChain(Arc<AtomicU32>);
 
-impl Chain {
+impl SimChain {
     /// Creates a chain at this height.
     #[must_use]
     pub fn at(height: u32) -> Self {
@@ -65,7 +64,7 @@ pub struct LndHost {
     seen: SeenForwards,
     commitment_ms: u32,
     starts: usize,
-    chain: Chain,
+    chain: SimChain,
     peers: PeerQueue,
     running: Arc<Mutex<Option<RunningLnd>>>,
 }
@@ -76,7 +75,13 @@ impl LndHost {
     /// # Panics
     /// Panics if the alias and seed do not hash to a valid key, which is practically impossible.
     #[must_use]
-    pub fn new(host: HostId, config: Config, like: &LndSetup, chain: Chain, network: &Network) -> Self {
+    pub fn new(
+        host: HostId,
+        config: Config,
+        like: &SimLndConfig,
+        chain: SimChain,
+        network: &Network,
+    ) -> Self {
         let (pubkey, macaroon) =
             InProcessNode::identity(&config).expect("the hash should be a valid secret key");
         let node = pubkey.parse().expect("the public key should be valid hex");
@@ -107,7 +112,6 @@ impl LndHost {
         (0..=usize::from(self.standby)).map(|at| format!("{}-{at}:10009", self.config.alias)).collect()
     }
 
-    /// Returns the listen addresses of the node's proxy.
     fn proxy(&self) -> ProxyAddresses {
         let alias = &self.config.alias;
         ProxyAddresses { cluster: format!("{alias}-proxy:10019"), other: format!("{alias}-proxy:10029") }
@@ -145,7 +149,7 @@ impl LndHost {
 
     /// Returns the node's column in the trace.
     #[must_use]
-    pub fn column(&self) -> Column {
+    pub fn column(&self) -> TraceColumn {
         self.host.id().0
     }
 
@@ -222,10 +226,8 @@ impl LndHost {
     }
 }
 
-/// Everything needed to run one process of a node.
 struct LndProcess {
     address: String,
-    /// The standby's address.
     standby: Option<String>,
     /// The addresses of the proxy that starts with the node, the node's macaroon, and the third-party interceptor's
     /// state.
@@ -233,13 +235,13 @@ struct LndProcess {
     commitment_ms: u32,
     config: Config,
     journal: MemoryJournal,
-    chain: Chain,
+    chain: SimChain,
     peers: PeerQueue,
     running: Arc<Mutex<Option<RunningLnd>>>,
 }
 
 impl LndProcess {
-    async fn run(self, port: Port, clock: HostClock) {
+    async fn run(self, port: NetEndpoint, clock: HostClock) {
         let node = InProcessNode::start(&self.config, &self.journal, clock.wall_ms());
         // An in-memory node cannot fail to start, and a panic is reported as a violation.
         let node = Arc::new(node.expect("an in-memory node should start"));

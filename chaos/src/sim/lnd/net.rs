@@ -1,4 +1,4 @@
-use crate::sim::net::{ChannelSettings, KeepAlive, Port, SimChannel};
+use crate::sim::net::{ChannelSettings, KeepAlive, NetEndpoint, SimChannel};
 use async_trait::async_trait;
 use mux_raft::network::PeerChannel;
 use muxd::lnd::{EndpointConfig, LndError, LndListener, LndNet};
@@ -17,21 +17,21 @@ const SETTINGS: ChannelSettings = ChannelSettings {
 
 /// A replica's connections to the simulated LND nodes.
 #[derive(Clone, Debug)]
-pub struct SimLnds {
-    port: Port,
+pub struct SimLndConnector {
+    port: NetEndpoint,
     macaroons: Arc<BTreeMap<PathBuf, Vec<u8>>>,
 }
 
-impl SimLnds {
+impl SimLndConnector {
     /// Creates the connector for a host. `macaroons` maps file names to their contents.
     #[must_use]
-    pub fn new(port: Port, macaroons: Arc<BTreeMap<PathBuf, Vec<u8>>>) -> Self {
+    pub fn new(port: NetEndpoint, macaroons: Arc<BTreeMap<PathBuf, Vec<u8>>>) -> Self {
         Self { port, macaroons }
     }
 }
 
 #[async_trait]
-impl LndNet for SimLnds {
+impl LndNet for SimLndConnector {
     fn listener(&self, endpoint: &EndpointConfig) -> Arc<dyn LndListener> {
         Arc::new(Listener { port: self.port.clone(), address: endpoint.address.clone() })
     }
@@ -42,7 +42,7 @@ impl LndNet for SimLnds {
 }
 
 struct Listener {
-    port: Port,
+    port: NetEndpoint,
     address: String,
 }
 

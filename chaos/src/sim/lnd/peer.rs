@@ -12,17 +12,17 @@ use tokio::sync::{Notify, oneshot};
 /// node's processes. Clones share the same queue.
 #[derive(Clone, Default)]
 pub struct PeerQueue {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<PeerQueueState>>,
     wanted: Arc<Notify>,
     ends: OutcomeRegistry,
 }
 
 #[derive(Default)]
-struct Inner {
+struct PeerQueueState {
     open: bool,
     requests: VecDeque<PeerRequest>,
     /// The number of HTLC outcomes delivered so far.
-    told: usize,
+    delivered: usize,
 }
 
 enum PeerRequest {
@@ -68,12 +68,12 @@ impl PeerQueue {
             while let Some(request) = self.next() {
                 execute(node, request);
             }
-            self.tell(node);
-            let told = self.inner.lock().told;
+            self.deliver_outcomes(node);
+            let delivered = self.inner.lock().delivered;
             tokio::select! {
                 biased;
                 () = self.wanted.notified() => {}
-                () = node.wait_for(|core| !core.outcomes_since(told).is_empty()) => {}
+                () = node.wait_for(|core| !core.outcomes_since(delivered).is_empty()) => {}
             }
         }
     }
@@ -82,12 +82,12 @@ impl PeerQueue {
         self.inner.lock().requests.pop_front()
     }
 
-    fn tell(&self, node: &InProcessNode) {
+    fn deliver_outcomes(&self, node: &InProcessNode) {
         let mut inner = self.inner.lock();
-        let news: Vec<_> = node.outcomes_since(inner.told);
-        inner.told += news.len();
+        let new_events: Vec<_> = node.outcomes_since(inner.delivered);
+        inner.delivered += new_events.len();
         drop(inner);
-        news.into_iter().for_each(|outcome| self.ends.deliver(outcome));
+        new_events.into_iter().for_each(|outcome| self.ends.deliver(outcome));
     }
 }
 

@@ -1,7 +1,7 @@
 //! The sidecars of an LND node: a proxy, and a third-party interceptor that connects to the proxy.
 
-use super::net::SimLnds;
-use crate::sim::net::Port;
+use super::net::SimLndConnector;
+use crate::sim::net::NetEndpoint;
 use mux_proto::routerrpc::router_client::RouterClient;
 use mux_proto::routerrpc::{ForwardHtlcInterceptResponse, ResolveHoldForwardAction};
 use mux_raft::network::PeerChannel;
@@ -33,7 +33,7 @@ pub(super) struct ProxyAddresses {
 
 /// Starts a proxy for the node at address `lnd`. The proxy exits with the node's process.
 pub(super) fn start(
-    port: &Port,
+    port: &NetEndpoint,
     lnd: &str,
     macaroon: Vec<u8>,
     listeners: &ProxyAddresses,
@@ -41,7 +41,7 @@ pub(super) fn start(
 ) {
     let header = hex::encode(&macaroon);
     let file = PathBuf::from("proxy.macaroon");
-    let net = SimLnds::new(port.clone(), Arc::new([(file.clone(), macaroon)].into()));
+    let net = SimLndConnector::new(port.clone(), Arc::new([(file.clone(), macaroon)].into()));
     let at = |address: &str| EndpointConfig { address: address.to_owned(), tls_cert: PathBuf::new().into() };
     let nowhere = SocketAddr::from(([192, 0, 2, 1], 1));
     let other = Interceptor { name: "other".into(), listen: nowhere, answer_within_ms: None };
@@ -65,7 +65,7 @@ pub(super) fn start(
 async fn intercept(channel: PeerChannel, macaroon: &str, seen: &SeenForwards) -> Result<(), Status> {
     let (answers, queued) = mpsc::channel(1_024);
     let mut request = Request::new(ReceiverStream::new(queued));
-    request.metadata_mut().insert("macaroon", macaroon.parse().expect("hexadecimal"));
+    request.metadata_mut().insert("macaroon", macaroon.parse().expect("hex is a valid header value"));
     let mut offers = RouterClient::new(channel).htlc_interceptor(request).await?.into_inner();
     while let Some(offer) = offers.message().await? {
         let is_on_chain = u32::try_from(offer.auto_fail_height) == Ok(offer.incoming_expiry);

@@ -1,5 +1,5 @@
-use super::packet::Content;
-use super::port::Port;
+use super::packet::Payload;
+use super::port::NetEndpoint;
 use super::stream::{StreamKey, WINDOW_BYTES, cost};
 use bytes::Bytes;
 use http_body::{Body, Frame};
@@ -13,7 +13,7 @@ pub(super) struct IncomingBody {
     frames: mpsc::UnboundedReceiver<Result<Frame<Bytes>, Status>>,
     /// The bytes consumed but not yet returned to the sender as flow-control credit.
     taken: u32,
-    port: Port,
+    port: NetEndpoint,
     key: StreamKey,
     /// The guard that cancels the call. Set only on the client side.
     _call: Option<CallGuard>,
@@ -22,7 +22,7 @@ pub(super) struct IncomingBody {
 impl IncomingBody {
     pub(super) fn new(
         frames: mpsc::UnboundedReceiver<Result<Frame<Bytes>, Status>>,
-        port: Port,
+        port: NetEndpoint,
         key: StreamKey,
         call: Option<CallGuard>,
     ) -> Self {
@@ -45,7 +45,7 @@ impl Body for IncomingBody {
             self.taken = self.taken.saturating_add(cost(data));
             if self.taken >= WINDOW_BYTES / 2 {
                 let taken = std::mem::take(&mut self.taken);
-                self.port.send(self.key, Content::Credit(taken));
+                self.port.send(self.key, Payload::Credit(taken));
             }
         }
         Poll::Ready(frame)
@@ -54,7 +54,7 @@ impl Body for IncomingBody {
 
 /// A guard that cancels a client's call if it is dropped before the call completes.
 pub(super) struct CallGuard {
-    pub(super) port: Port,
+    pub(super) port: NetEndpoint,
     pub(super) key: StreamKey,
 }
 

@@ -1,6 +1,6 @@
 use super::conditions::KeepAlive;
 use super::packet::ConnectionId;
-use super::port::{ConnectionLost, Port};
+use super::port::{ConnectionLost, NetEndpoint};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use mux_raft::network::ChannelError;
@@ -37,11 +37,11 @@ impl ChannelSettings {
 /// connection.
 #[derive(Clone)]
 pub struct SimChannel {
-    shared: Arc<Channel>,
+    shared: Arc<SimChannelInner>,
 }
 
-struct Channel {
-    port: Port,
+struct SimChannelInner {
+    port: NetEndpoint,
     address: Arc<str>,
     settings: ChannelSettings,
     state: Mutex<ConnectionState>,
@@ -64,9 +64,9 @@ impl fmt::Debug for SimChannel {
 impl SimChannel {
     /// Creates a channel from a host to an address.
     #[must_use]
-    pub fn new(port: Port, address: &str, settings: ChannelSettings) -> Self {
+    pub fn new(port: NetEndpoint, address: &str, settings: ChannelSettings) -> Self {
         let state = Mutex::new(ConnectionState::Idle);
-        Self { shared: Arc::new(Channel { port, address: address.into(), settings, state }) }
+        Self { shared: Arc::new(SimChannelInner { port, address: address.into(), settings, state }) }
     }
 
     /// Returns the connection, and connects first if necessary.
@@ -92,7 +92,7 @@ impl SimChannel {
     }
 }
 
-async fn connect(channel: Arc<Channel>) -> Result<ConnectionId, &'static str> {
+async fn connect(channel: Arc<SimChannelInner>) -> Result<ConnectionId, &'static str> {
     let settings = channel.settings;
     let (id, accepted) = channel.port.connect(&channel.address, [settings.client, settings.server]);
     match tokio::time::timeout(settings.connect_timeout, accepted).await {

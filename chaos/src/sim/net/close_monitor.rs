@@ -1,12 +1,11 @@
 use super::interceptor_monitor::{INTERCEPTOR, SIT, messages};
-use super::packet::{ConnectionId, Content, End, Packet, StreamId};
+use super::packet::{ConnectionEnd, ConnectionId, Packet, Payload, StreamId};
 use crate::sim::host::HostId;
 use mux_proto::lnrpc::CloseChannelRequest;
 use mux_proto::mux::proxy::v1::{SitRequest, sit_request};
 use prost::Message as _;
 use std::collections::BTreeSet;
 
-/// The gRPC path of LND's `CloseChannel`.
 const CLOSE: &str = "/lnrpc.Lightning/CloseChannel";
 
 /// Observes network traffic for force-closes requested by replicas that never owned the link.
@@ -27,14 +26,14 @@ impl ForceCloseMonitor {
         let call = (packet.connection, packet.stream.original());
         match &packet.content {
             // Ignore responses, and calls that a proxy relays to its own node.
-            _ if packet.to == End::Client || from == to => {}
-            Content::Request(head) if head.uri.path() == INTERCEPTOR => {
+            _ if packet.to == ConnectionEnd::Client || from == to => {}
+            Payload::Request(head) if head.uri.path() == INTERCEPTOR => {
                 self.owners.insert((from, to));
             }
-            Content::Request(head) if head.uri.path() == SIT => {
+            Payload::Request(head) if head.uri.path() == SIT => {
                 self.seats.insert(call);
             }
-            Content::Data(bytes) if self.seats.contains(&call) => {
+            Payload::Data(bytes) if self.seats.contains(&call) => {
                 let claims = |bytes| match SitRequest::decode(bytes).ok().and_then(|request| request.word) {
                     Some(sit_request::Word::Claim(at)) => at > 0,
                     _ => false,
@@ -43,10 +42,10 @@ impl ForceCloseMonitor {
                     self.owners.insert((from, to));
                 }
             }
-            Content::Request(head) if head.uri.path() == CLOSE => {
+            Payload::Request(head) if head.uri.path() == CLOSE => {
                 self.calls.insert(call);
             }
-            Content::Data(bytes) if self.calls.remove(&call) => {
+            Payload::Data(bytes) if self.calls.remove(&call) => {
                 // Replicas call `CloseChannel` without `force` only to test their macaroon's permissions.
                 let closes = |bytes| CloseChannelRequest::decode(bytes).is_ok_and(|request| request.force);
                 if messages(bytes).any(closes) && !self.owners.contains(&(from, to)) {
@@ -68,19 +67,24 @@ impl ForceCloseMonitor {
 mod tests {
     use super::*;
 
-    fn packet(connection: u64, content: Content) -> Packet {
-        Packet { connection: ConnectionId(connection), to: End::Server, stream: StreamId(1), content }
+    fn packet(connection: u64, content: Payload) -> Packet {
+        Packet {
+            connection: ConnectionId(connection),
+            to: ConnectionEnd::Server,
+            stream: StreamId(1),
+            content,
+        }
     }
 
     #[test]
     fn force_close_by_a_replica_that_never_owned_the_link_is_reported() {
         let (owner, other, lnd) = (HostId(1), HostId(2), HostId(7));
         let mut closes = ForceCloseMonitor::default();
-        closes.see((owner, lnd), &packet(1, Content::request(INTERCEPTOR)));
+        closes.see((owner, lnd), &packet(1, Payload::request(INTERCEPTOR)));
         for (by, connection, force) in [(owner, 1, true), (other, 2, false), (other, 2, true)] {
-            closes.see((by, lnd), &packet(connection, Content::request(CLOSE)));
+            closes.see((by, lnd), &packet(connection, Payload::request(CLOSE)));
             let request = CloseChannelRequest { force, ..CloseChannelRequest::default() };
-            closes.see((by, lnd), &packet(connection, Content::framed([request])));
+            closes.see((by, lnd), &packet(connection, Payload::framed([request])));
         }
         assert_eq!(closes.take_by_strangers(), [(other, lnd)]);
         assert_eq!(closes.take_by_strangers(), [], "each close is reported only once");

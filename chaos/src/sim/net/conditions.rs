@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// The delays and fault probabilities for one direction between two hosts.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Conditions {
+pub struct NetConditions {
     /// The normal message delay, in milliseconds. It is never shorter than the driver's tick.
     pub delay_ms: RangeInclusive<u64>,
     /// The probability that a message is delayed by `slow_ms` instead.
@@ -25,7 +25,7 @@ pub struct Conditions {
     pub in_order: bool,
 }
 
-impl Default for Conditions {
+impl Default for NetConditions {
     fn default() -> Self {
         Self {
             delay_ms: 5..=7,
@@ -40,7 +40,7 @@ impl Default for Conditions {
     }
 }
 
-impl Conditions {
+impl NetConditions {
     pub(super) fn delay(&self, rng: &mut StdRng) -> Duration {
         let range = if random::chance(rng, self.slow) { &self.slow_ms } else { &self.delay_ms };
         random::time_in(rng, range)
@@ -51,7 +51,7 @@ impl Conditions {
         self.slow > 0.0 && Duration::from_millis(*self.slow_ms.end()) > longer_than
     }
 
-    /// Disables lost responses and stray requests.
+    /// Stops the random loss of responses and the random late arrival of requests.
     pub(super) fn calm(&mut self) {
         (self.lose, self.stray) = (0.0, 0.0);
     }

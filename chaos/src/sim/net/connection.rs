@@ -1,5 +1,5 @@
 use super::conditions::KeepAlive;
-use super::packet::{Content, End, Packet, StreamId};
+use super::packet::{ConnectionEnd, Packet, Payload, StreamId};
 use crate::sim::host::HostId;
 use crate::sim::time::SimTime;
 use std::collections::BTreeMap;
@@ -8,10 +8,9 @@ use std::time::Duration;
 /// When a connection tracks this many streams, it forgets those that have no packets in flight.
 const STREAMS_REMEMBERED: usize = 64;
 
-/// The network's state for one connection.
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// The two hosts, indexed by [`End::index`].
+    /// The two hosts, indexed by [`ConnectionEnd::index`].
     pub(super) hosts: [HostId; 2],
     /// Whether each end still has the connection open.
     pub(super) open: [bool; 2],
@@ -19,7 +18,7 @@ pub(super) struct Connection {
     /// The time since which no round trip has been possible, and the keep-alive timeout of each end.
     pub(super) silent: Option<(SimTime, [Duration; 2])>,
     /// The send and arrival times of the last packet on each stream.
-    last: BTreeMap<(End, StreamId), LastPacket>,
+    last: BTreeMap<(ConnectionEnd, StreamId), LastPacket>,
     /// The packets of requests with at most one message so far, kept in case the request is duplicated.
     pub(super) requests: BTreeMap<StreamId, Vec<Packet>>,
 }
@@ -42,15 +41,15 @@ impl Connection {
         }
     }
 
-    pub(super) fn host(&self, end: End) -> HostId {
+    pub(super) fn host(&self, end: ConnectionEnd) -> HostId {
         self.hosts[end.index()]
     }
 
-    pub(super) fn is_open(&self, end: End) -> bool {
+    pub(super) fn is_open(&self, end: ConnectionEnd) -> bool {
         self.open[end.index()]
     }
 
-    pub(super) fn close(&mut self, end: End) {
+    pub(super) fn close(&mut self, end: ConnectionEnd) {
         self.open[end.index()] = false;
     }
 
@@ -58,7 +57,7 @@ impl Connection {
     /// packet never overtakes an earlier one on its stream, and packets sent at the same time arrive together.
     pub(super) fn arrival(
         &mut self,
-        (to, stream): (End, StreamId),
+        (to, stream): (ConnectionEnd, StreamId),
         now: SimTime,
         alone: impl FnOnce() -> SimTime,
     ) -> SimTime {
@@ -78,16 +77,16 @@ impl Connection {
     /// Returns a duplicate of a unary request's packets if `packet` completes the request and `draw` returns true.
     /// Returns no packets otherwise.
     pub(super) fn second_arrival(&mut self, packet: &Packet, draw: impl FnOnce() -> bool) -> Vec<Packet> {
-        if packet.to != End::Server || packet.stream == StreamId::NONE {
+        if packet.to != ConnectionEnd::Server || packet.stream == StreamId::NONE {
             return Vec::new();
         }
         let known = self.requests.get_mut(&packet.stream);
         match (&packet.content, known) {
-            (Content::Request(_), _) => {
+            (Payload::Request(_), _) => {
                 self.requests.insert(packet.stream, vec![packet.clone()]);
             }
-            (Content::Data(_), Some(packets)) if packets.len() == 1 => packets.push(packet.clone()),
-            (Content::Finished, Some(packets)) if packets.len() == 2 => {
+            (Payload::Data(_), Some(packets)) if packets.len() == 1 => packets.push(packet.clone()),
+            (Payload::Finished, Some(packets)) if packets.len() == 2 => {
                 let mut whole = self.requests.remove(&packet.stream).unwrap_or_default();
                 if draw() {
                     whole.push(packet.clone());
@@ -95,7 +94,7 @@ impl Connection {
                     return whole;
                 }
             }
-            (Content::Credit(_), _) => {}
+            (Payload::Credit(_), _) => {}
             _ => drop(self.requests.remove(&packet.stream)),
         }
         Vec::new()

@@ -1,4 +1,4 @@
-use super::packet::{ConnectionId, Content, End, Packet, StreamId};
+use super::packet::{ConnectionEnd, ConnectionId, Packet, Payload, StreamId};
 use crate::sim::host::HostId;
 use crate::sim::lnd::FORWARD_CHANNEL;
 use crate::sim::time::SimTime;
@@ -26,7 +26,7 @@ const KEPT_MAX: Duration = Duration::from_secs(2);
 /// the node has listed its channels.
 const KEPT_AT_FIRST_MAX: Duration = Duration::from_secs(8);
 
-/// The time for which a stream counts as new.
+/// The time after its opening for which a stream has the longer limit `KEPT_AT_FIRST_MAX`.
 const AT_FIRST: Duration = Duration::from_secs(3);
 
 /// Observes the interceptor streams and records how replicas resolve HTLCs.
@@ -92,7 +92,7 @@ impl InterceptorMonitor {
             return;
         }
         let call = (packet.connection, packet.stream.original());
-        if packet.to == End::Client {
+        if packet.to == ConnectionEnd::Client {
             if let Some((.., shared)) = self.streams.get(&call) {
                 let offers = offers(&packet.content, *shared);
                 self.offers.extend(offers.map(|offer| SentHtlc { by: from, to, htlc: htlc_of(&offer) }));
@@ -100,13 +100,13 @@ impl InterceptorMonitor {
             return;
         }
         match &packet.content {
-            Content::Request(head) if [INTERCEPTOR, SIT].contains(&head.uri.path()) => {
+            Payload::Request(head) if [INTERCEPTOR, SIT].contains(&head.uri.path()) => {
                 // A connection has at most one interceptor stream at a time.
                 self.streams.retain(|(connection, _), _| *connection != packet.connection);
                 self.streams.insert(call, (from, at, head.uri.path() == SIT));
                 self.forget(packet.connection);
             }
-            Content::Data(bytes) => {
+            Payload::Data(bytes) => {
                 let Some((by, opened, shared)) = self.streams.get(&call).copied() else { return };
                 for answer in messages(bytes).filter_map(|bytes| answer(bytes, shared)) {
                     let key = answer.incoming_circuit_key.unwrap_or_default();
@@ -127,7 +127,7 @@ impl InterceptorMonitor {
                     }
                 }
             }
-            Content::Finished | Content::Reset(_) => self.end(call),
+            Payload::Finished | Payload::Reset(_) => self.end(call),
             _ => {}
         }
     }
@@ -135,10 +135,10 @@ impl InterceptorMonitor {
     /// Inspects a packet that arrives at a host.
     pub(super) fn hear(&mut self, at: SimTime, packet: &Packet) {
         let call = (packet.connection, packet.stream.original());
-        let known = self.streams.get(&call).copied().filter(|_| packet.to == End::Client);
+        let known = self.streams.get(&call).copied().filter(|_| packet.to == ConnectionEnd::Client);
         let Some((_, opened, shared)) = known else { return };
         match &packet.content {
-            Content::Data(_) => {
+            Payload::Data(_) => {
                 for offer in offers(&packet.content, shared) {
                     let htlc = (packet.connection, htlc_of(&offer));
                     self.heard.insert(htlc, at);
@@ -148,7 +148,7 @@ impl InterceptorMonitor {
                     }
                 }
             }
-            Content::Trailers(_) | Content::Finished | Content::Reset(_) => self.end(call),
+            Payload::Trailers(_) | Payload::Finished | Payload::Reset(_) => self.end(call),
             _ => {}
         }
     }
@@ -207,8 +207,8 @@ impl InterceptorMonitor {
     }
 }
 
-fn offers(content: &Content, shared: bool) -> impl Iterator<Item = ForwardHtlcInterceptRequest> {
-    let frame: &[u8] = if let Content::Data(bytes) = content { bytes } else { &[] };
+fn offers(content: &Payload, shared: bool) -> impl Iterator<Item = ForwardHtlcInterceptRequest> {
+    let frame: &[u8] = if let Payload::Data(bytes) = content { bytes } else { &[] };
     messages(frame).filter_map(move |bytes| {
         if !shared {
             return ForwardHtlcInterceptRequest::decode(bytes).ok();
@@ -258,12 +258,12 @@ mod tests {
     use super::*;
     use mux_proto::routerrpc::CircuitKey;
 
-    fn packet(connection: u64, to: End, content: Content) -> Packet {
+    fn packet(connection: u64, to: ConnectionEnd, content: Payload) -> Packet {
         Packet { connection: ConnectionId(connection), to, stream: StreamId(1), content }
     }
 
     fn opens() -> Packet {
-        packet(1, End::Server, Content::request(INTERCEPTOR))
+        packet(1, ConnectionEnd::Server, Payload::request(INTERCEPTOR))
     }
 
     fn answer(action: ResolveHoldForwardAction, htlc_id: u64) -> ForwardHtlcInterceptResponse {
@@ -275,8 +275,8 @@ mod tests {
         }
     }
 
-    fn says(actions: &[ResolveHoldForwardAction]) -> Content {
-        Content::framed(actions.iter().map(|action| answer(*action, 5)))
+    fn says(actions: &[ResolveHoldForwardAction]) -> Payload {
+        Payload::framed(actions.iter().map(|action| answer(*action, 5)))
     }
 
     #[test]
@@ -288,28 +288,32 @@ mod tests {
         answers.see(
             (HostId(3), lnd),
             at(11),
-            &packet(2, End::Server, Content::request("/lnrpc.Lightning/GetInfo")),
+            &packet(2, ConnectionEnd::Server, Payload::request("/lnrpc.Lightning/GetInfo")),
         );
-        answers.see((replica, lnd), at(12), &packet(1, End::Server, says(&[Settle, Resume])));
-        answers.see((HostId(3), lnd), at(13), &packet(2, End::Server, says(&[Fail])));
-        answers.see((HostId(9), replica), at(14), &packet(1, End::Client, says(&[Fail])));
+        answers.see((replica, lnd), at(12), &packet(1, ConnectionEnd::Server, says(&[Settle, Resume])));
+        answers.see((HostId(3), lnd), at(13), &packet(2, ConnectionEnd::Server, says(&[Fail])));
+        answers.see((HostId(9), replica), at(14), &packet(1, ConnectionEnd::Client, says(&[Fail])));
         assert_eq!(answers.take_fails(), []);
         let hash = PaymentHash(Sha256::digest([7; 32]).into());
         assert_eq!(answers.take_settles(), [SentSettle { by: replica, hash }]);
         assert_eq!(answers.take_settles(), [], "each settle is reported only once");
         assert_eq!(answers.take_resumes(), [replica]);
         assert_eq!(answers.take_resumes(), [], "each resume is reported only once");
-        answers.see((replica, lnd), at(20), &packet(1, End::Server, says(&[Resume, Fail, Settle, Fail])));
+        answers.see(
+            (replica, lnd),
+            at(20),
+            &packet(1, ConnectionEnd::Server, says(&[Resume, Fail, Settle, Fail])),
+        );
         let expected = SentFail { by: replica, at: lnd, htlc: (4, 5), opened: at(10), waited: None };
         assert_eq!(answers.take_fails(), [expected, expected]);
         assert_eq!(answers.take_fails(), [], "each fail is reported only once");
         answers.see((replica, lnd), at(30), &opens());
-        answers.see((replica, lnd), at(31), &packet(1, End::Server, says(&[Fail])));
+        answers.see((replica, lnd), at(31), &packet(1, ConnectionEnd::Server, says(&[Fail])));
         assert_eq!(answers.take_fails(), [SentFail { opened: at(30), ..expected }]);
     }
 
-    fn offered(chan_ids: &[u64]) -> Content {
-        Content::framed((0..).zip(chan_ids).map(|(htlc_id, chan_id)| ForwardHtlcInterceptRequest {
+    fn offered(chan_ids: &[u64]) -> Payload {
+        Payload::framed((0..).zip(chan_ids).map(|(htlc_id, chan_id)| ForwardHtlcInterceptRequest {
             incoming_circuit_key: Some(CircuitKey { chan_id: 4, htlc_id }),
             outgoing_requested_chan_id: *chan_id,
             auto_fail_height: 90,
@@ -323,11 +327,12 @@ mod tests {
         let (replica, lnd, at) = (HostId(2), HostId(7), SimTime::from_ms);
         let mut answers = InterceptorMonitor::default();
         answers.see((replica, lnd), at(10), &opens());
-        let offer = packet(1, End::Client, offered(&[8]));
+        let offer = packet(1, ConnectionEnd::Client, offered(&[8]));
         answers.see((lnd, replica), at(20), &offer);
         assert_eq!(answers.take_offers(), [SentHtlc { by: lnd, to: replica, htlc: (4, 0) }]);
         answers.hear(at(25), &offer);
-        let fails = || packet(1, End::Server, Content::framed([answer(ResolveHoldForwardAction::Fail, 0)]));
+        let fails =
+            || packet(1, ConnectionEnd::Server, Payload::framed([answer(ResolveHoldForwardAction::Fail, 0)]));
         answers.see((replica, lnd), at(95), &fails());
         answers.see((replica, lnd), at(96), &fails());
         let waited: Vec<_> = answers.take_fails().iter().map(|sent| sent.waited).collect();
@@ -351,7 +356,7 @@ mod tests {
             answers.see((replica, lnd), SimTime::ZERO, &opens());
             // The second HTLC is for the virtual node, and the third is on chain.
             let offers = offered(&[FORWARD_CHANNEL, 8, FORWARD_CHANNEL]);
-            answers.hear(SimTime::ZERO + age, &packet(1, End::Client, offers));
+            answers.hear(SimTime::ZERO + age, &packet(1, ConnectionEnd::Client, offers));
             answers
         };
         let mut answers = opened_before(Duration::ZERO);
@@ -375,16 +380,16 @@ mod tests {
         assert_eq!(answers.wait(Duration::ZERO, |_| None), [], "the connection is gone");
         assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), []);
 
-        let lets_pass = |htlc_id| Content::framed([answer(ResolveHoldForwardAction::Resume, htlc_id)]);
+        let lets_pass = |htlc_id| Payload::framed([answer(ResolveHoldForwardAction::Resume, htlc_id)]);
         let mut answers = begin();
-        answers.see((replica, lnd), SimTime::ZERO, &packet(1, End::Server, lets_pass(5)));
+        answers.see((replica, lnd), SimTime::ZERO, &packet(1, ConnectionEnd::Server, lets_pass(5)));
         assert_eq!(
             answers.wait(KEPT_MAX, |_| Some(true)),
             [(4, 0)],
             "the replica resumed only the other HTLC"
         );
         answers = begin();
-        answers.see((replica, lnd), SimTime::ZERO, &packet(1, End::Server, lets_pass(0)));
+        answers.see((replica, lnd), SimTime::ZERO, &packet(1, ConnectionEnd::Server, lets_pass(0)));
         assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), []);
     }
 }

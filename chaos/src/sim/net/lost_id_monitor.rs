@@ -1,5 +1,5 @@
 use super::interceptor_monitor::PREFIX;
-use super::packet::{ConnectionId, Content, End, Packet, StreamId};
+use super::packet::{ConnectionEnd, ConnectionId, Packet, Payload, StreamId};
 use crate::sim::host::HostId;
 use mux_proto::mux::raft::v1 as pb;
 use mux_raft::types::ReplicaId;
@@ -19,7 +19,7 @@ pub(super) struct LostIdMonitor {
     /// The calls between replicas, each with whether it is a Raft call.
     calls: BTreeMap<(ConnectionId, StreamId), bool>,
     /// The target replica of each Raft call.
-    asked: BTreeMap<(ConnectionId, StreamId), ReplicaId>,
+    targets: BTreeMap<(ConnectionId, StreamId), ReplicaId>,
     problems: BTreeSet<String>,
 }
 
@@ -43,21 +43,21 @@ impl LostIdMonitor {
         }
         let call = (packet.connection, packet.stream.original());
         match (&packet.content, packet.to) {
-            (Content::Request(head), End::Server) if head.uri.path().starts_with(REPLICAS) => {
+            (Payload::Request(head), ConnectionEnd::Server) if head.uri.path().starts_with(REPLICAS) => {
                 self.calls.insert(call, head.uri.path().starts_with(RAFT));
-                self.asked.remove(&call);
+                self.targets.remove(&call);
             }
-            (Content::Data(bytes), End::Server) => {
+            (Payload::Data(bytes), ConnectionEnd::Server) => {
                 let Some(is_raft) = self.calls.get(&call).copied() else { return };
                 let begins = bytes.get(PREFIX..).and_then(|bytes| RequestPrefix::decode(bytes).ok());
                 let Some(header) = begins.and_then(|begins| begins.header) else { return };
                 if is_raft {
-                    self.asked.insert(call, header.target);
+                    self.targets.insert(call, header.target);
                 }
                 self.judge(from, header.source, "sent a request");
             }
-            (Content::Data(_), End::Client) => {
-                if let Some(target) = self.asked.get(&call).copied() {
+            (Payload::Data(_), ConnectionEnd::Client) => {
+                if let Some(target) = self.targets.get(&call).copied() {
                     self.judge(from, target, "responded");
                 }
             }
@@ -89,10 +89,11 @@ mod tests {
     ) -> Vec<String> {
         let packet = |to, content| Packet { connection: ConnectionId(1), to, stream: StreamId(1), content };
         let header = Some(pb::Header { source, target, ..pb::Header::default() });
-        speakers.see(HostId(1), &packet(End::Server, Content::request(path)));
+        speakers.see(HostId(1), &packet(ConnectionEnd::Server, Payload::request(path)));
         let asks = pb::VoteRequest { header, ..pb::VoteRequest::default() };
-        speakers.see(HostId(1), &packet(End::Server, Content::framed([asks])));
-        speakers.see(HostId(2), &packet(End::Client, Content::framed([pb::VoteResponse::default()])));
+        speakers.see(HostId(1), &packet(ConnectionEnd::Server, Payload::framed([asks])));
+        speakers
+            .see(HostId(2), &packet(ConnectionEnd::Client, Payload::framed([pb::VoteResponse::default()])));
         speakers.take_problems()
     }
 

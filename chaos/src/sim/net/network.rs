@@ -1,17 +1,17 @@
 mod failures;
 
 use super::close_monitor::ForceCloseMonitor;
-use super::conditions::{Conditions, KeepAlive};
+use super::conditions::{KeepAlive, NetConditions};
 use super::connection::Connection;
 use super::interceptor_monitor::{InterceptorMonitor, SentFail, SentHtlc, SentSettle};
 use super::lost_id_monitor::LostIdMonitor;
-use super::packet::{ConnectionId, Content, End, Packet, StreamId};
+use super::packet::{ConnectionEnd, ConnectionId, Packet, Payload, StreamId};
 use super::vote_monitor::VoteMonitor;
 use crate::sim::host::{CrashKind, HostId};
 use crate::sim::random;
 use crate::sim::time::SimTime;
 use crate::sim::trace::Trace;
-use failures::{PacketFate, StrayRequest};
+use failures::{LateRequest, PacketFate};
 use mux_raft::types::ReplicaId;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -24,12 +24,12 @@ use std::time::Duration;
 /// same network.
 #[derive(Clone, Debug)]
 pub struct Network {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<NetworkState>>,
 }
 
 /// Traffic counters since the start of the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Traffic {
+pub struct TrafficCounters {
     /// Packets delivered to a host.
     pub delivered: u64,
     /// Packets lost together with their connection.
@@ -47,18 +47,18 @@ pub struct Traffic {
 }
 
 #[derive(Debug)]
-struct Inner {
+struct NetworkState {
     now: SimTime,
     sequence: u64,
     rng: StdRng,
     trace: Trace,
-    standard: Conditions,
+    standard: NetConditions,
     /// The state of each direction, keyed by (from, to).
     links: BTreeMap<(HostId, HostId), DirectedLink>,
     hosts: BTreeMap<HostId, HostState>,
     addresses: BTreeMap<Arc<str>, HostId>,
     connections: BTreeMap<ConnectionId, Connection>,
-    traffic: Traffic,
+    traffic: TrafficCounters,
     votes: VoteMonitor,
     speakers: LostIdMonitor,
     answers: InterceptorMonitor,
@@ -66,13 +66,12 @@ struct Inner {
     /// The forwarded HTLCs that replicas held for too long.
     kept: Vec<(u64, u64)>,
     /// The requests still in flight whose callers have lost the connection.
-    strays: Vec<StrayRequest>,
+    strays: Vec<LateRequest>,
 }
 
-/// One direction between two hosts.
 #[derive(Debug, Default)]
 struct DirectedLink {
-    conditions: Option<Conditions>,
+    conditions: Option<NetConditions>,
     /// Whether traffic is blocked. Packets are queued, because TCP would keep retransmitting them.
     held: bool,
     waiting: Vec<Packet>,
@@ -82,12 +81,10 @@ struct DirectedLink {
 /// The interval for checking keep-alive timeouts. It is shorter than any such timeout.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_millis(100);
 
-/// The network's view of a host.
 #[derive(Debug, Default)]
 struct HostState {
     /// Whether the host's process exists.
     up: bool,
-    /// Whether the host's process is paused.
     paused: bool,
     /// Whether the host is powered off, so that even its operating system does not respond.
     off: bool,
@@ -97,8 +94,8 @@ struct HostState {
 impl Network {
     /// Creates a network without injected faults.
     #[must_use]
-    pub fn new(seed: u64, standard: Conditions, trace: Trace) -> Self {
-        let inner = Inner {
+    pub fn new(seed: u64, standard: NetConditions, trace: Trace) -> Self {
+        let inner = NetworkState {
             now: SimTime::ZERO,
             sequence: 0,
             rng: random::stream(seed, "network"),
@@ -108,7 +105,7 @@ impl Network {
             hosts: BTreeMap::new(),
             addresses: BTreeMap::new(),
             connections: BTreeMap::new(),
-            traffic: Traffic::default(),
+            traffic: TrafficCounters::default(),
             votes: VoteMonitor::default(),
             speakers: LostIdMonitor::default(),
             answers: InterceptorMonitor::default(),
@@ -140,20 +137,20 @@ impl Network {
 
     /// Returns the traffic counters.
     #[must_use]
-    pub fn traffic(&self) -> Traffic {
+    pub fn traffic(&self) -> TrafficCounters {
         self.inner.lock().traffic
     }
 
     /// Sets the conditions for one direction. `None` restores the default conditions.
-    pub fn set_conditions(&self, from: HostId, to: HostId, conditions: Option<Conditions>) {
+    pub fn set_conditions(&self, from: HostId, to: HostId, conditions: Option<NetConditions>) {
         self.inner.lock().links.entry((from, to)).or_default().conditions = conditions;
     }
 
-    /// Disables lost responses and stray requests in the whole network.
+    /// Stops the random loss of responses and the random late arrival of requests in the whole network.
     pub fn calm(&self) {
         let mut inner = self.inner.lock();
         inner.standard.calm();
-        inner.links.values_mut().filter_map(|link| link.conditions.as_mut()).for_each(Conditions::calm);
+        inner.links.values_mut().filter_map(|link| link.conditions.as_mut()).for_each(NetConditions::calm);
     }
 
     /// Blocks traffic in this direction. Packets in flight are queued.
@@ -167,7 +164,7 @@ impl Network {
         let comes_by_it = |packet: &Packet| {
             let connection = inner.connections.get(&packet.connection);
             connection.is_some_and(|connection| connection.host(packet.to.other()) == from)
-                && !matches!(packet.content, Content::Lost(_))
+                && !matches!(packet.content, Payload::Lost(_))
         };
         let held: Vec<_> =
             machine.inbox.iter().filter(|(_, packet)| comes_by_it(packet)).map(|(at, _)| *at).collect();
@@ -217,7 +214,7 @@ impl Network {
         let broken: Vec<ConnectionId> =
             inner.connections.iter().filter(|(_, known)| between(known)).map(|(id, _)| *id).collect();
         for id in &broken {
-            for end in [End::Client, End::Server] {
+            for end in [ConnectionEnd::Client, ConnectionEnd::Server] {
                 inner.lose(*id, end, now, "connection reset");
             }
         }
@@ -253,7 +250,7 @@ impl Network {
         for ((at, _), packet) in due {
             let open =
                 inner.connections.get(&packet.connection).is_some_and(|known| known.is_open(packet.to));
-            if open || matches!(packet.content, Content::Lost(_)) {
+            if open || matches!(packet.content, Payload::Lost(_)) {
                 inner.traffic.delivered += 1;
                 inner.look_for_overtaken(at, &packet);
                 inner.answers.hear(at, &packet);
@@ -280,8 +277,8 @@ impl Network {
         // An unknown address resolves to the caller's own host, which refuses the connection.
         let to = inner.addresses.get(address).copied().unwrap_or(from);
         inner.connections.insert(id, Connection::new(from, to, keep_alive));
-        let content = Content::Connect(Arc::clone(address), from);
-        let packet = Packet { connection: id, to: End::Server, stream: StreamId::NONE, content };
+        let content = Payload::Connect(Arc::clone(address), from);
+        let packet = Packet { connection: id, to: ConnectionEnd::Server, stream: StreamId::NONE, content };
         inner.send(from, at, packet);
         id
     }
@@ -344,7 +341,7 @@ impl Network {
         self.inner.lock().answers.take_settles()
     }
 
-    pub(super) fn close(&self, id: ConnectionId, end: End, at: SimTime) {
+    pub(super) fn close(&self, id: ConnectionId, end: ConnectionEnd, at: SimTime) {
         let mut inner = self.inner.lock();
         let Some(connection) = inner.connections.get_mut(&id) else { return };
         connection.close(end);
@@ -356,7 +353,7 @@ impl Network {
     }
 }
 
-impl Inner {
+impl NetworkState {
     fn is_held(&self, from: HostId, to: HostId) -> bool {
         self.links.get(&(from, to)).is_some_and(|link| link.held)
     }
@@ -373,7 +370,7 @@ impl Inner {
             return;
         }
         let conditions = link.conditions.as_ref().unwrap_or(&self.standard);
-        let refused = link.refuses && matches!(packet.content, Content::Connect(..));
+        let refused = link.refuses && matches!(packet.content, Payload::Connect(..));
         let rng = &mut self.rng;
         let fate = PacketFate::draw(conditions, rng, &packet);
         let stream = if conditions.in_order { StreamId::NONE } else { packet.stream };
@@ -389,7 +386,7 @@ impl Inner {
             Vec::new()
         };
         if refused {
-            let answer = Packet { to: End::Client, content: Content::Refused, ..packet };
+            let answer = Packet { to: ConnectionEnd::Client, content: Payload::Refused, ..packet };
             return self.put(from, arrives, answer);
         }
         self.put(to, arrives, packet);
@@ -409,21 +406,21 @@ impl Inner {
     }
 
     /// Closes one end of a connection immediately and notifies its host at time `at`.
-    fn lose(&mut self, id: ConnectionId, end: End, at: SimTime, why: &'static str) {
+    fn lose(&mut self, id: ConnectionId, end: ConnectionEnd, at: SimTime, why: &'static str) {
         let Some(connection) = self.connections.get_mut(&id).filter(|connection| connection.is_open(end))
         else {
             return;
         };
         connection.close(end);
         let host = connection.host(end);
-        self.traffic.broken += u64::from(end == End::Client);
-        let packet = Packet { connection: id, to: end, stream: StreamId::NONE, content: Content::Lost(why) };
+        self.traffic.broken += u64::from(end == ConnectionEnd::Client);
+        let packet = Packet { connection: id, to: end, stream: StreamId::NONE, content: Payload::Lost(why) };
         self.put(host, at, packet);
     }
 
     /// Notifies one end that the other end has closed the connection. If traffic is blocked, the keep-alive detects the
     /// loss instead.
-    fn tell_lost(&mut self, id: ConnectionId, end: End, at: SimTime, why: &'static str) {
+    fn tell_lost(&mut self, id: ConnectionId, end: ConnectionEnd, at: SimTime, why: &'static str) {
         let Some(connection) = self.connections.get(&id) else { return };
         let (from, to) = (connection.host(end.other()), connection.host(end));
         if self.is_held(from, to) {
@@ -437,7 +434,7 @@ impl Inner {
     fn host_ended(&mut self, host: HostId, how: CrashKind) {
         let machine = self.hosts.entry(host).or_default();
         (machine.up, machine.paused, machine.off) = (false, false, how == CrashKind::PowerCut);
-        let ends: Vec<(ConnectionId, End)> = self.ends_at(host);
+        let ends: Vec<(ConnectionId, ConnectionEnd)> = self.ends_at(host);
         for (id, end) in ends {
             if let Some(connection) = self.connections.get_mut(&id) {
                 connection.close(end);
@@ -448,9 +445,9 @@ impl Inner {
         }
     }
 
-    fn ends_at(&self, host: HostId) -> Vec<(ConnectionId, End)> {
+    fn ends_at(&self, host: HostId) -> Vec<(ConnectionId, ConnectionEnd)> {
         let ends = self.connections.iter().flat_map(|(id, connection)| {
-            [End::Client, End::Server].map(|end| (*id, end, connection.host(end)))
+            [ConnectionEnd::Client, ConnectionEnd::Server].map(|end| (*id, end, connection.host(end)))
         });
         ends.filter(|(_, _, at)| *at == host).map(|(id, end, _)| (id, end)).collect()
     }
@@ -460,8 +457,10 @@ impl Inner {
         let runs = |host: &HostId| hosts.get(host).is_some_and(|machine| machine.up && !machine.paused);
         let is_held = |from: HostId, to: HostId| links.get(&(from, to)).is_some_and(|link| link.held);
         let kept = answers.wait(passed, |id| {
-            let connection = connections.get(&id).filter(|connection| connection.is_open(End::Client))?;
-            let (client, server) = (connection.host(End::Client), connection.host(End::Server));
+            let connection =
+                connections.get(&id).filter(|connection| connection.is_open(ConnectionEnd::Client))?;
+            let (client, server) =
+                (connection.host(ConnectionEnd::Client), connection.host(ConnectionEnd::Server));
             // Both directions must work, because the replica may be waiting for a lookup at the node.
             let hear = !is_held(client, server) && !is_held(server, client);
             Some(runs(&client) && runs(&server) && hear)
@@ -483,11 +482,12 @@ impl Inner {
                     continue;
                 }
                 match packet.content {
-                    Content::Connect(..) => {
-                        let answer = Packet { to: End::Client, content: Content::Refused, ..packet };
+                    Payload::Connect(..) => {
+                        let answer =
+                            Packet { to: ConnectionEnd::Client, content: Payload::Refused, ..packet };
                         self.send(host, at, answer);
                     }
-                    Content::Lost(_) => {}
+                    Payload::Lost(_) => {}
                     _ => self.tell_lost(
                         packet.connection,
                         packet.to.other(),
@@ -524,7 +524,7 @@ impl Inner {
             let patience = connection.keep_alive;
             let (since, patience) =
                 *connection.silent.get_or_insert_with(|| (now, patience.map(|each| each.patience(rng))));
-            for end in [End::Client, End::Server] {
+            for end in [ConnectionEnd::Client, ConnectionEnd::Server] {
                 let awake = self.hosts.get(&connection.host(end)).is_some_and(|machine| !machine.paused);
                 if awake && connection.is_open(end) && now.since(since) >= patience[end.index()] {
                     over.push((*id, end));

@@ -1,6 +1,6 @@
 use super::channel::{ChannelSettings, SimChannel};
 use super::conditions::KeepAlive;
-use super::port::Port;
+use super::port::NetEndpoint;
 use http_body_util::BodyExt as _;
 use hyper::Request;
 use hyper::body::Incoming;
@@ -15,7 +15,7 @@ use tonic::body::Body;
 use tower::Service as _;
 
 /// Settings with a very slow keep-alive. Real webhook connections have none, because each request has its own timeout.
-const WAY: ChannelSettings = ChannelSettings {
+const SETTINGS: ChannelSettings = ChannelSettings {
     connect_timeout: Duration::from_secs(10),
     client: KeepAlive { interval: Duration::from_secs(60), timeout: Duration::from_secs(60) },
     server: KeepAlive { interval: Duration::from_secs(60), timeout: Duration::from_secs(60) },
@@ -27,10 +27,10 @@ const BUFFER_BYTES: usize = 16 << 10;
 /// A replica's connector to webhook receivers. The replica speaks real HTTP/1.1 to a local bridge, which sends the
 /// requests over the simulated network.
 #[derive(Debug)]
-pub struct SimOutside(pub Port);
+pub struct SimWebhookConnector(pub NetEndpoint);
 
 #[async_trait::async_trait]
-impl Outside for SimOutside {
+impl Outside for SimWebhookConnector {
     async fn resolve(&self, host: &str, _port: u16) -> io::Result<Vec<SocketAddr>> {
         Err(io::Error::new(
             io::ErrorKind::NotFound,
@@ -39,7 +39,7 @@ impl Outside for SimOutside {
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn ByteStream>> {
-        let channel = SimChannel::new(self.0.clone(), &address.to_string(), WAY);
+        let channel = SimChannel::new(self.0.clone(), &address.to_string(), SETTINGS);
         let (near, far) = tokio::io::duplex(BUFFER_BYTES);
         let carry = service_fn(move |request: Request<Incoming>| {
             let mut channel = channel.clone();

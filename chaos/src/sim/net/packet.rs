@@ -29,14 +29,14 @@ impl StreamId {
 
 /// One end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum End {
+pub enum ConnectionEnd {
     /// The end that opened the connection.
     Client,
     /// The end that accepted the connection.
     Server,
 }
 
-impl End {
+impl ConnectionEnd {
     pub(super) fn other(self) -> Self {
         match self {
             Self::Client => Self::Server,
@@ -54,14 +54,14 @@ impl End {
 pub struct Packet {
     pub(super) connection: ConnectionId,
     /// The receiving end.
-    pub(super) to: End,
+    pub(super) to: ConnectionEnd,
     pub(super) stream: StreamId,
-    pub(super) content: Content,
+    pub(super) content: Payload,
 }
 
 /// The payload of a packet.
 #[derive(Clone, Debug)]
-pub enum Content {
+pub enum Payload {
     /// A connection request, with the destination address and the calling host.
     Connect(Arc<str>, HostId),
     /// The server accepted the connection.
@@ -86,7 +86,7 @@ pub enum Content {
     Credit(u32),
 }
 
-impl Content {
+impl Payload {
     /// Creates the head of a request for this path.
     #[cfg(test)]
     pub(super) fn request(path: &str) -> Self {

@@ -1,5 +1,5 @@
 use super::channel::{ChannelSettings, SimChannel};
-use super::port::{AdmitHook, Port};
+use super::port::{CallerIdentityHook, NetEndpoint};
 use crate::sim::host::HostId;
 use mux_raft::network::{CallerId, Lane, Net, PeerChannel};
 use mux_raft::types::ReplicaId;
@@ -8,20 +8,22 @@ use tonic::Status;
 
 /// A replica's connections to the other replicas.
 #[derive(Clone, Debug)]
-pub struct RaftNet {
-    port: Port,
+pub struct SimRaftConnector {
+    port: NetEndpoint,
 }
 
-impl RaftNet {
+impl SimRaftConnector {
     /// Creates the connector for a host.
     #[must_use]
-    pub fn new(port: Port) -> Self {
+    pub fn new(port: NetEndpoint) -> Self {
         Self { port }
     }
 
     /// Returns a hook that identifies the calling replica by its host, in place of a TLS certificate.
     #[must_use]
-    pub fn admit(replica_on: impl Fn(HostId) -> Option<ReplicaId> + Send + Sync + 'static) -> AdmitHook {
+    pub fn admit(
+        replica_on: impl Fn(HostId) -> Option<ReplicaId> + Send + Sync + 'static,
+    ) -> CallerIdentityHook {
         Arc::new(move |host, extensions| {
             if let Some(replica) = replica_on(host) {
                 extensions.insert(CallerId(replica));
@@ -30,7 +32,7 @@ impl RaftNet {
     }
 }
 
-impl Net for RaftNet {
+impl Net for SimRaftConnector {
     /// Creates a channel. The replica calls this once per traffic class (`Lane`), so each class gets its own
     /// connection.
     fn channel(&self, _target: ReplicaId, address: &str, _lane: Lane) -> Result<PeerChannel, Status> {

@@ -1,7 +1,7 @@
 use super::body::{CallGuard, IncomingBody};
 use super::conditions::KeepAlive;
 use super::network::Network;
-use super::packet::{ConnectionId, Content, End, Packet, StreamId};
+use super::packet::{ConnectionEnd, ConnectionId, Packet, Payload, StreamId};
 use super::stream::{HeadSender, Stream, StreamKey, send_body};
 use crate::sim::host::{HostClock, HostId};
 use crate::sim::time::SimTime;
@@ -20,24 +20,24 @@ use tonic::{Code, Status};
 use tower::Service as _;
 
 /// A hook that adds the caller's identity to a request. The request already has its [`ConnectionId`].
-pub type AdmitHook = Arc<dyn Fn(HostId, &mut http::Extensions) + Send + Sync>;
+pub type CallerIdentityHook = Arc<dyn Fn(HostId, &mut http::Extensions) + Send + Sync>;
 
 /// A host's network endpoint, which lives as long as its process. Clones share the same endpoint.
 #[derive(Clone)]
-pub struct Port {
-    shared: Arc<PortInner>,
+pub struct NetEndpoint {
+    shared: Arc<NetEndpointInner>,
 }
 
-struct PortInner {
+struct NetEndpointInner {
     host: HostId,
     network: Network,
     clock: HostClock,
-    state: Mutex<PortState>,
+    state: Mutex<EndpointState>,
     cut: AtomicBool,
 }
 
 #[derive(Default)]
-struct PortState {
+struct EndpointState {
     listeners: BTreeMap<Arc<str>, Listener>,
     /// The outgoing connections that are being established.
     connecting: BTreeMap<ConnectionId, oneshot::Sender<bool>>,
@@ -57,23 +57,23 @@ pub(super) struct ConnectionLost(#[source] pub(super) Status);
 #[derive(Clone)]
 struct Listener {
     routes: Routes,
-    admit: AdmitHook,
+    admit: CallerIdentityHook,
 }
 
-impl fmt::Debug for Port {
+impl fmt::Debug for NetEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Port").field("host", &self.shared.host).finish_non_exhaustive()
     }
 }
 
-impl Port {
+impl NetEndpoint {
     pub(in crate::sim) fn new(host: HostId, network: Network, clock: HostClock) -> Self {
         let (state, cut) = (Mutex::default(), AtomicBool::new(false));
-        Self { shared: Arc::new(PortInner { host, network, clock, state, cut }) }
+        Self { shared: Arc::new(NetEndpointInner { host, network, clock, state, cut }) }
     }
 
     /// Serves `routes` at this address, which must be registered with the network.
-    pub fn listen(&self, address: &str, routes: Routes, admit: AdmitHook) {
+    pub fn listen(&self, address: &str, routes: Routes, admit: CallerIdentityHook) {
         self.shared.state.lock().listeners.insert(address.into(), Listener { routes, admit });
     }
 
@@ -85,8 +85,8 @@ impl Port {
         };
         let taken: Vec<ConnectionId> = self.shared.state.lock().taken.iter().filter_map(at_it).collect();
         for id in taken {
-            self.lost(id, End::Server, "the server stopped listening");
-            self.shared.network.close(id, End::Server, self.now());
+            self.lost(id, ConnectionEnd::Server, "the server stopped listening");
+            self.shared.network.close(id, ConnectionEnd::Server, self.now());
         }
     }
 
@@ -95,7 +95,7 @@ impl Port {
         self.shared.cut.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether [`Port::cut`] was called.
+    /// Returns whether [`NetEndpoint::cut`] was called.
     #[must_use]
     pub fn is_cut(&self) -> bool {
         self.shared.cut.load(Ordering::Relaxed)
@@ -113,7 +113,7 @@ impl Port {
         drop(state);
     }
 
-    pub(super) fn send(&self, key: StreamKey, content: Content) {
+    pub(super) fn send(&self, key: StreamKey, content: Payload) {
         if !self.is_cut() {
             self.shared.network.send(self.shared.host, self.now(), Packet::from_end(key, content));
         }
@@ -135,11 +135,10 @@ impl Port {
     pub(super) fn abandon(&self, id: ConnectionId) {
         self.shared.state.lock().connecting.remove(&id);
         if !self.is_cut() {
-            self.shared.network.close(id, End::Client, self.now());
+            self.shared.network.close(id, ConnectionEnd::Client, self.now());
         }
     }
 
-    /// Returns whether this outgoing connection is established.
     pub(super) fn is_connected(&self, id: ConnectionId) -> bool {
         self.shared.state.lock().made.contains(&id)
     }
@@ -156,9 +155,9 @@ impl Port {
         let (frames, incoming) = mpsc::unbounded_channel();
         let (key, credit) = self.open_stream(connection, frames, response)?;
         let call = CallGuard { port: self.clone(), key };
-        self.send(key, Content::Request(Box::new(head)));
+        self.send(key, Payload::Request(Box::new(head)));
         if body.is_end_stream() {
-            self.send(key, Content::Finished);
+            self.send(key, Payload::Finished);
         } else {
             let port = self.clone();
             let task = tokio::spawn(async move { send_body(&port, key, &credit, body).await });
@@ -183,7 +182,7 @@ impl Port {
             return Err(Status::unavailable("the connection was lost"));
         }
         state.last_stream += 1;
-        let key = (connection, End::Client, StreamId(state.last_stream));
+        let key = (connection, ConnectionEnd::Client, StreamId(state.last_stream));
         let stream = Stream { head: Some(response), ..Stream::new(frames) };
         let credit = Arc::clone(&stream.credit);
         state.streams.insert(key, stream);
@@ -203,7 +202,7 @@ impl Port {
             stream.fail(Code::Cancelled, "cancelled");
             // A crash also drops the tasks, but must not notify the server.
             if !self.is_cut() {
-                self.send(key, Content::Reset(Code::Cancelled));
+                self.send(key, Payload::Reset(Code::Cancelled));
             }
         }
     }
@@ -214,12 +213,12 @@ impl Port {
         let (connection, end, _) = key;
         self.note(&packet);
         match packet.content {
-            Content::Connect(address, caller) => self.take(connection, address, caller),
-            Content::Accepted => self.connected(connection, true),
-            Content::Refused => self.connected(connection, false),
-            Content::Lost(why) => self.lost(connection, end, why),
-            Content::Request(head) => self.serve(key, *head),
-            Content::Response(head) => {
+            Payload::Connect(address, caller) => self.take(connection, address, caller),
+            Payload::Accepted => self.connected(connection, true),
+            Payload::Refused => self.connected(connection, false),
+            Payload::Lost(why) => self.lost(connection, end, why),
+            Payload::Request(head) => self.serve(key, *head),
+            Payload::Response(head) => {
                 let mut state = self.shared.state.lock();
                 let waiting = state.streams.get_mut(&key).and_then(|stream| stream.head.take());
                 drop(state);
@@ -227,19 +226,19 @@ impl Port {
                     let _ = waiting.send(Ok(*head));
                 }
             }
-            Content::Data(data) => self.arrived(key, Frame::data(data)),
-            Content::Trailers(trailers) => {
+            Payload::Data(data) => self.arrived(key, Frame::data(data)),
+            Payload::Trailers(trailers) => {
                 self.arrived(key, Frame::trailers(trailers));
                 self.body_ended(key);
             }
-            Content::Finished => self.body_ended(key),
-            Content::Reset(code) => {
+            Payload::Finished => self.body_ended(key),
+            Payload::Reset(code) => {
                 let stream = self.shared.state.lock().streams.remove(&key);
                 if let Some(stream) = stream {
                     stream.fail(code, "the stream was reset");
                 }
             }
-            Content::Credit(bytes) => {
+            Payload::Credit(bytes) => {
                 if let Some(stream) = self.shared.state.lock().streams.get(&key) {
                     stream.credit.add_permits(usize::try_from(bytes).unwrap_or(0));
                 }
@@ -264,8 +263,8 @@ impl Port {
             }
             listens
         };
-        let answer = if listens { Content::Accepted } else { Content::Refused };
-        self.send((id, End::Server, StreamId::NONE), answer);
+        let answer = if listens { Payload::Accepted } else { Payload::Refused };
+        self.send((id, ConnectionEnd::Server, StreamId::NONE), answer);
     }
 
     fn connected(&self, id: ConnectionId, accepted: bool) {
@@ -278,7 +277,7 @@ impl Port {
             waiting
         };
         if !accepted {
-            self.shared.network.close(id, End::Client, self.now());
+            self.shared.network.close(id, ConnectionEnd::Client, self.now());
         }
         if let Some(waiting) = waiting {
             let _ = waiting.send(accepted);
@@ -286,12 +285,12 @@ impl Port {
     }
 
     /// Removes a lost connection and fails all of its streams.
-    fn lost(&self, id: ConnectionId, end: End, why: &str) {
+    fn lost(&self, id: ConnectionId, end: ConnectionEnd, why: &str) {
         let (waiting, streams) = {
             let mut state = self.shared.state.lock();
             match end {
-                End::Client => drop(state.made.remove(&id)),
-                End::Server => drop(state.taken.remove(&id)),
+                ConnectionEnd::Client => drop(state.made.remove(&id)),
+                ConnectionEnd::Server => drop(state.taken.remove(&id)),
             }
             let range = (id, end, StreamId(0))..=(id, end, StreamId(u32::MAX));
             let keys: Vec<StreamKey> = state.streams.range(range).map(|(key, _)| *key).collect();
@@ -306,7 +305,6 @@ impl Port {
         }
     }
 
-    /// Dispatches a request to its service.
     fn serve(&self, key: StreamKey, mut head: http::request::Parts) {
         let (connection, end, _) = key;
         let (frames, incoming) = mpsc::unbounded_channel();
@@ -317,7 +315,7 @@ impl Port {
             let known = state.taken.get(&connection).cloned();
             let listener = known
                 .and_then(|(address, caller)| Some((state.listeners.get(&address)?.clone(), caller)))
-                .filter(|_| end == End::Server);
+                .filter(|_| end == ConnectionEnd::Server);
             let Some(listener) = listener else { return };
             state.streams.insert(key, stream);
             listener
@@ -331,7 +329,7 @@ impl Port {
             let Ok(response) = routes.call(http::Request::from_parts(head, body)).await;
             let (mut head, body) = response.into_parts();
             head.extensions.clear();
-            port.send(key, Content::Response(Box::new(head)));
+            port.send(key, Payload::Response(Box::new(head)));
             send_body(&port, key, &credit, body).await;
             port.shared.state.lock().streams.remove(&key);
         });
@@ -351,14 +349,14 @@ impl Port {
         let (_, end, _) = key;
         match end {
             // The end of the response completes the call, even if part of the request was not sent.
-            End::Client => {
+            ConnectionEnd::Client => {
                 let stream = state.streams.remove(&key);
                 drop(state);
                 if let Some(task) = stream.and_then(|stream| stream.task) {
                     task.abort();
                 }
             }
-            End::Server => {
+            ConnectionEnd::Server => {
                 if let Some(stream) = state.streams.get_mut(&key) {
                     stream.body = None;
                 }

@@ -1,5 +1,5 @@
-use super::packet::{ConnectionId, Content, End, Packet, StreamId};
-use super::port::Port;
+use super::packet::{ConnectionEnd, ConnectionId, Packet, Payload, StreamId};
+use super::port::NetEndpoint;
 use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::BodyExt as _;
@@ -15,7 +15,7 @@ pub(super) const WINDOW_BYTES: u32 = 2 << 20;
 pub(super) const FRAME_BYTES: u32 = 64;
 
 /// The key of one end of a stream within a host.
-pub(super) type StreamKey = (ConnectionId, End, StreamId);
+pub(super) type StreamKey = (ConnectionId, ConnectionEnd, StreamId);
 
 /// The sender that delivers the response head to the waiting caller.
 pub(super) type HeadSender = oneshot::Sender<Result<http::response::Parts, Status>>;
@@ -57,24 +57,24 @@ impl Stream {
 }
 
 /// Sends a body frame by frame, subject to flow control. A body that fails resets the stream.
-pub(super) async fn send_body(port: &Port, key: StreamKey, credit: &Semaphore, mut body: Body) {
+pub(super) async fn send_body(port: &NetEndpoint, key: StreamKey, credit: &Semaphore, mut body: Body) {
     while let Some(frame) = body.frame().await {
         let Ok(frame) = frame else {
-            return port.send(key, Content::Reset(Code::Cancelled));
+            return port.send(key, Payload::Reset(Code::Cancelled));
         };
         match frame.into_data() {
             Ok(data) => {
                 let Ok(permit) = credit.acquire_many(cost(&data)).await else { return };
                 permit.forget();
-                port.send(key, Content::Data(data));
+                port.send(key, Payload::Data(data));
             }
             Err(frame) => {
                 let Ok(trailers) = frame.into_trailers() else { continue };
-                return port.send(key, Content::Trailers(trailers));
+                return port.send(key, Payload::Trailers(trailers));
             }
         }
     }
-    port.send(key, Content::Finished);
+    port.send(key, Payload::Finished);
 }
 
 /// Returns the number of window bytes that a frame uses.
@@ -85,7 +85,7 @@ pub(super) fn cost(data: &Bytes) -> u32 {
 
 impl Packet {
     /// Creates a packet for the other end of this stream.
-    pub(super) fn from_end((connection, end, stream): StreamKey, content: Content) -> Self {
+    pub(super) fn from_end((connection, end, stream): StreamKey, content: Payload) -> Self {
         Self { connection, to: end.other(), stream, content }
     }
 

@@ -1,11 +1,10 @@
 use super::interceptor_monitor::PREFIX;
-use super::packet::{ConnectionId, Content, End, Packet, StreamId};
+use super::packet::{ConnectionEnd, ConnectionId, Packet, Payload, StreamId};
 use mux_proto::mux::raft::v1 as pb;
 use mux_raft::types::ReplicaId;
 use prost::Message as _;
 use std::collections::BTreeMap;
 
-/// The gRPC path of Raft's vote request.
 const VOTE: &str = "/mux.raft.v1.RaftTransport/Vote";
 
 /// Observes votes on the network and detects double votes. A replica must remember its vote across any crash.
@@ -15,7 +14,6 @@ pub(super) struct VoteMonitor {
     calls: BTreeMap<(ConnectionId, StreamId), Option<ObservedVoteRequest>>,
     /// The candidate that each replica voted for, keyed by (voter, term).
     given: BTreeMap<(ReplicaId, u64), ReplicaId>,
-    /// A description of each double vote.
     doubles: Vec<String>,
 }
 
@@ -27,7 +25,6 @@ struct ObservedVoteRequest {
 }
 
 impl ObservedVoteRequest {
-    /// Decodes a vote request from a body frame.
     fn read(body: &[u8]) -> Option<Self> {
         let request = pb::VoteRequest::decode(body.get(PREFIX..)?).ok()?;
         let (header, vote) = (request.header?, request.vote?);
@@ -40,21 +37,21 @@ impl VoteMonitor {
     pub(super) fn see(&mut self, packet: &Packet) {
         let call = (packet.connection, packet.stream.original());
         match (&packet.content, packet.to) {
-            (Content::Request(head), End::Server) if head.uri.path() == VOTE => {
+            (Payload::Request(head), ConnectionEnd::Server) if head.uri.path() == VOTE => {
                 self.calls.insert(call, None);
             }
-            (Content::Data(bytes), End::Server) => {
+            (Payload::Data(bytes), ConnectionEnd::Server) => {
                 let Some(known) = self.calls.get_mut(&call) else { return };
-                let Some(asked) = ObservedVoteRequest::read(bytes) else { return };
-                *known = Some(asked);
+                let Some(observed) = ObservedVoteRequest::read(bytes) else { return };
+                *known = Some(observed);
                 // A candidate has voted for itself.
-                self.note(asked.candidate, asked);
+                self.note(observed.candidate, observed);
             }
-            (Content::Data(bytes), End::Client) => {
-                let Some(Some(asked)) = self.calls.get(&call).copied() else { return };
+            (Payload::Data(bytes), ConnectionEnd::Client) => {
+                let Some(Some(observed)) = self.calls.get(&call).copied() else { return };
                 let answer = bytes.get(PREFIX..).and_then(|bytes| pb::VoteResponse::decode(bytes).ok());
                 if answer.is_some_and(|answer| answer.granted) {
-                    self.note(asked.voter, asked);
+                    self.note(observed.voter, observed);
                 }
             }
             _ => {}
@@ -92,9 +89,9 @@ mod tests {
         let vote = Some(pb::Vote { term, node_id: candidate, committed: false });
         let asks = pb::VoteRequest { header, vote, ..pb::VoteRequest::default() };
         let answers = pb::VoteResponse { granted, ..pb::VoteResponse::default() };
-        votes.see(&packet(End::Server, Content::request(VOTE)));
-        votes.see(&packet(End::Server, Content::framed([asks])));
-        votes.see(&packet(End::Client, Content::framed([answers])));
+        votes.see(&packet(ConnectionEnd::Server, Payload::request(VOTE)));
+        votes.see(&packet(ConnectionEnd::Server, Payload::framed([asks])));
+        votes.see(&packet(ConnectionEnd::Client, Payload::framed([answers])));
     }
 
     #[test]

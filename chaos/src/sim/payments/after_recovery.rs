@@ -1,4 +1,4 @@
-use super::{InFlightGuard, Payments};
+use super::{InFlightGuard, PaymentWorkload};
 use crate::cluster::ReplicaClient;
 use crate::ledger::PaymentOutcome;
 use crate::nemesis::clients::invoice_request;
@@ -14,15 +14,14 @@ use std::time::Duration;
 const WITHIN: Duration = Duration::from_secs(60);
 
 /// The delay before retrying with a new invoice.
-const TRY_AGAIN: Duration = Duration::from_millis(150);
+const RETRY_DELAY: Duration = Duration::from_millis(150);
 
 const AMOUNT_MSAT: u64 = 90_000;
 
-/// The number of additional payments by the payers from the fault phase.
+/// The number of payments that the payers from the fault phase make after the recovery.
 const PAY_AGAIN: usize = 6;
 
-/// The retry policy for rejected HTLCs.
-const PATIENCE: RetryPolicy = RetryPolicy {
+const RETRY_POLICY: RetryPolicy = RetryPolicy {
     attempts_per_part: 12,
     backoff: Duration::from_millis(200),
     backoff_max: Duration::from_secs(1),
@@ -33,21 +32,21 @@ const PATIENCE: RetryPolicy = RetryPolicy {
 /// Pays one invoice from each replica through this node, and retries until each is settled. These payments count as in
 /// flight as soon as this function is called, even before the future is polled.
 pub(super) fn pay(
-    payments: Payments,
+    payments: PaymentWorkload,
     replicas: Vec<ReplicaClient>,
     peer: Arc<dyn FrontPeer>,
     mut rng: StdRng,
 ) -> impl Future<Output = ()> {
-    let under_way = InFlightGuard::begin(&payments);
+    let in_flight = InFlightGuard::begin(&payments);
     async move {
         let node = peer.node();
-        let payer = Payer::new(vec![peer], Arc::clone(&payments.shared.ledger), PATIENCE, rng.random());
+        let payer = Payer::new(vec![peer], Arc::clone(&payments.shared.ledger), RETRY_POLICY, rng.random());
         let mut last = String::from("no invoice was created yet");
         let settled = async {
             for replica in &replicas {
                 while let Err(why) = try_to_pay(&payer, replica).await {
                     last = why;
-                    tokio::time::sleep(TRY_AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         };
@@ -61,24 +60,24 @@ pub(super) fn pay(
                 payments.shared.problems.lock().push(text);
             }
         }
-        drop(under_way);
+        drop(in_flight);
     }
 }
 
 /// Makes further payments with the payers from the fault phase, whose mission control still holds earlier failures. The
 /// availability check evaluates these together with all other payments.
 pub(super) fn pay_again(
-    payments: Payments,
+    payments: PaymentWorkload,
     replica: ReplicaClient,
     payer: Payer,
 ) -> impl Future<Output = ()> {
-    let under_way = InFlightGuard::begin(&payments);
+    let in_flight = InFlightGuard::begin(&payments);
     async move {
         for _ in 0..PAY_AGAIN {
             // A failure to create the invoice is not a failed payment, and [`pay`] checks for it.
             let _ = try_to_pay(&payer, &replica).await;
         }
-        drop(under_way);
+        drop(in_flight);
     }
 }
 
@@ -92,7 +91,7 @@ async fn try_to_pay(payer: &Payer, replica: &ReplicaClient) -> Result<(), String
     if ends == [PaymentOutcome::Settled] { Ok(()) } else { Err(format!("{ends:?}")) }
 }
 
-impl Payments {
+impl PaymentWorkload {
     /// Returns the number of LND nodes through which payments settled after [`super::PaymentsHost::pay_after_recovery`].
     #[must_use]
     pub fn paid_after_recovery(&self) -> usize {

@@ -1,12 +1,12 @@
-use super::Payments;
+use super::PaymentWorkload;
 use super::runner::PaymentRunner;
 use super::{after_recovery, replica_views};
 use crate::cluster::ReplicaClient;
 use crate::nemesis::clients::watcher::EventSubscriber;
-use crate::nemesis::clients::{Clients, application, roster::ReplicaList};
+use crate::nemesis::clients::{ClientContext, application, roster::ReplicaList};
 use crate::payer::{FrontPeer, Payer, RetryPolicy};
 use crate::sim::host::{Host, HostId};
-use crate::sim::net::{ChannelSettings, KeepAlive, Network, Port, SimChannel};
+use crate::sim::net::{ChannelSettings, KeepAlive, NetEndpoint, Network, SimChannel};
 use crate::sim::random;
 use crate::sim::time::SimTime;
 use mux_proto::mux::v1::Settings;
@@ -30,22 +30,20 @@ const ACCEPT_TIMEOUT_MS: u64 = 12_000;
 
 /// The fraction of accepted HTLC sets that the application ignores. They are failed back, and their invoices become
 /// payable again.
-const OVERLOOKS: f64 = 0.2;
+const IGNORE_RATE: f64 = 0.2;
 
-/// The delay before retrying a failed call.
-const TRY_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The number of payers. There are several, so that payments continue when one payer's mission control has penalized
 /// the front nodes.
 const PAYERS: usize = 8;
 
-/// The maximum number of payments in flight.
-const UNDER_WAY_MAX: usize = 12;
+const IN_FLIGHT_MAX: usize = 12;
 
 /// The host of payers and applications.
 pub struct PaymentsHost {
     host: Host,
-    payments: Payments,
+    payments: PaymentWorkload,
     replicas: Vec<(u64, String)>,
 }
 
@@ -55,7 +53,7 @@ impl PaymentsHost {
     pub fn start(
         (id, network): (HostId, &Network),
         now: SimTime,
-        payments: &Payments,
+        payments: &PaymentWorkload,
         peers: Vec<Arc<dyn FrontPeer>>,
         replicas: Vec<(u64, String)>,
     ) -> Self {
@@ -83,14 +81,14 @@ impl PaymentsHost {
                 match Box::pin(attempt(client)).await {
                     Some(value) => return drop(sender.send(value)),
                     None if sender.is_closed() => return,
-                    None => tokio::time::sleep(TRY_AGAIN).await,
+                    None => tokio::time::sleep(RETRY_DELAY).await,
                 }
             }
         });
         receiver
     }
 
-    /// Starts reading all paid invoices from all replicas; see [`Payments::take_books`].
+    /// Starts reading all paid invoices from all replicas; see [`PaymentWorkload::take_replica_views`].
     pub fn request_replica_views(&self) {
         let (payments, replicas) = (self.payments.clone(), self.replicas.clone());
         let Some(port) = self.host.port().cloned() else { return };
@@ -100,7 +98,7 @@ impl PaymentsHost {
         });
     }
 
-    /// Starts payments through each of these nodes after the faults have ended; see [`Payments::paid_after_recovery`].
+    /// Starts payments through each of these nodes after the faults have ended; see [`PaymentWorkload::paid_after_recovery`].
     pub fn pay_after_recovery(&self, peers: Vec<Arc<dyn FrontPeer>>) {
         let Some(port) = self.host.port().cloned() else { return };
         let count = peers.len();
@@ -123,18 +121,17 @@ impl PaymentsHost {
 }
 
 struct PaymentsProcess {
-    payments: Payments,
+    payments: PaymentWorkload,
     peers: Vec<Arc<dyn FrontPeer>>,
     replicas: Vec<(u64, String)>,
 }
 
-/// Creates a client for the replica API at this address.
-fn client(port: &Port, address: &str) -> ReplicaClient {
+fn client(port: &NetEndpoint, address: &str) -> ReplicaClient {
     ReplicaClient::over(PeerChannel::new(SimChannel::new(port.clone(), address, API)))
 }
 
 impl PaymentsProcess {
-    async fn run(self, port: Port) {
+    async fn run(self, port: NetEndpoint) {
         let shared = Arc::clone(&self.payments.shared);
         let seed = shared.seed;
         let api = |(id, address): &(u64, String)| (*id, client(&port, address));
@@ -147,13 +144,13 @@ impl PaymentsProcess {
         shared.watchers.lock().extend([first, second]);
         let hook = shared.hook.clone();
         tokio::spawn(hook.run(port.clone(), roster.clone(), random::stream(seed, "webhook")));
-        let clients = Clients {
+        let clients = ClientContext {
             roster,
             history: shared.history.clone(),
             known: Arc::clone(&shared.known),
             preimages: Arc::default(),
             auto_settle: shared.plan.auto_settle,
-            overlooks: OVERLOOKS,
+            ignore_rate: IGNORE_RATE,
             shown: Arc::clone(&shared.problems),
             over: shared.over.subscribe(),
         };
@@ -181,7 +178,7 @@ async fn configure(roster: &ReplicaList, auto_settle: bool, rng: &mut StdRng) {
         ..Settings::default()
     };
     while roster.any(rng).update_settings(settings).await.is_err() {
-        tokio::time::sleep(TRY_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -193,7 +190,7 @@ async fn pay_until_over(runner: &PaymentRunner, rng: &mut StdRng) {
             // Payments in flight continue in their own tasks.
             return std::future::pending().await;
         }
-        if runner.payments.under_way() < UNDER_WAY_MAX {
+        if runner.payments.in_flight() < IN_FLIGHT_MAX {
             runner.begin(rng);
         }
     }

@@ -1,4 +1,4 @@
-use super::Payments;
+use super::PaymentWorkload;
 use crate::cluster::{ReplicaClient, read_all};
 use crate::ledger::ReplicaView;
 use std::collections::BTreeSet;
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 pub type ReplicaViews = Vec<ReplicaView>;
 
 /// Collects the views with linearizable reads at each replica.
-pub(super) async fn take(payments: &Payments, clients: Vec<(u64, ReplicaClient)>) {
+pub(super) async fn take(payments: &PaymentWorkload, clients: Vec<(u64, ReplicaClient)>) {
     let shared = &payments.shared;
     let paid = shared.ledger.snapshot();
     let ours = paid.iter().filter(|payment| !payment.order.foreign);
@@ -21,10 +21,10 @@ pub(super) async fn take(payments: &Payments, clients: Vec<(u64, ReplicaClient)>
     *shared.books.lock() = Some(books);
 }
 
-impl Payments {
+impl PaymentWorkload {
     /// Takes the replicas' views, if they have been collected.
     #[must_use]
-    pub fn take_books(&self) -> Option<ReplicaViews> {
+    pub fn take_replica_views(&self) -> Option<ReplicaViews> {
         self.shared.books.lock().take()
     }
 }

@@ -1,9 +1,9 @@
 use super::kind::PaymentKind;
-use super::{InFlightGuard, Payments};
+use super::{InFlightGuard, PaymentWorkload};
 use crate::check::invoice::{Action, Outcome};
 use crate::ledger::check::HOLD_LABEL;
 use crate::ledger::{Expectation, PaymentOutcome};
-use crate::nemesis::clients::{Clients, InvoiceAction};
+use crate::nemesis::clients::{ClientContext, InvoiceAction};
 use crate::payer::{Payer, PaymentDefect, PaymentPlan};
 use crate::sim::lnd;
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, InvoiceState, add_invoice_request::What};
@@ -22,7 +22,7 @@ const OPEN: f64 = 0.1;
 
 /// How long an application keeps trying to create an invoice.
 const TRY_FOR: Duration = Duration::from_secs(15);
-const TRY_AGAIN: Duration = Duration::from_millis(150);
+const RETRY_DELAY: Duration = Duration::from_millis(150);
 
 /// The expiry of an invoice that is meant to expire, in seconds.
 const SHORT_S: u64 = 2;
@@ -37,8 +37,8 @@ const EXPIRES_WITHIN: Duration = Duration::from_secs(30);
 /// Runs simulated payments. Clones share all state.
 #[derive(Clone)]
 pub(super) struct PaymentRunner {
-    pub(super) payments: Payments,
-    pub(super) clients: Clients,
+    pub(super) payments: PaymentWorkload,
+    pub(super) clients: ClientContext,
     pub(super) payer: Payer,
 }
 
@@ -47,10 +47,10 @@ impl PaymentRunner {
     pub(super) fn begin(&self, rng: &mut StdRng) {
         let kind = PaymentKind::draw(&self.payments.shared.plan.mix, rng);
         let (this, rng) = (self.clone(), StdRng::from_rng(rng));
-        let under_way = InFlightGuard::begin(&self.payments);
+        let in_flight = InFlightGuard::begin(&self.payments);
         tokio::spawn(async move {
             Box::pin(this.play(kind, rng)).await;
-            drop(under_way);
+            drop(in_flight);
         });
     }
 
@@ -149,7 +149,7 @@ impl PaymentRunner {
                     bad.expect = Some(Expectation::Any);
                 }
                 if deviation == PaymentDefect::Canceled
-                    && !self.clients.insist(hash, InvoiceAction::Cancel, rng).await
+                    && !self.clients.resolve_invoice(hash, InvoiceAction::Cancel, rng).await
                 {
                     bad.expect = Some(Expectation::Any);
                 }
@@ -166,7 +166,7 @@ impl PaymentRunner {
                 let mut other = StdRng::from_rng(rng);
                 tokio::join!(self.pay(&slow), async {
                     tokio::time::sleep(soon).await;
-                    self.clients.insist(hash, InvoiceAction::Cancel, &mut other).await;
+                    self.clients.resolve_invoice(hash, InvoiceAction::Cancel, &mut other).await;
                 });
             }
             PaymentKind::Held(parts) => self.pay(&plan(HOLD_LABEL, parts).expecting(Expectation::Any)).await,
@@ -193,7 +193,7 @@ impl PaymentRunner {
             match self.clients.roster.any(rng).add_invoice(request.clone()).await {
                 Ok(made) => break made,
                 Err(_) if Instant::now() >= deadline => return None,
-                Err(_) => tokio::time::sleep(TRY_AGAIN).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
         let hash = PaymentHash::try_from(made.hash.as_ref()).ok()?;
@@ -230,19 +230,19 @@ impl PaymentRunner {
 }
 
 /// Acts as a hold invoice's application: settles or cancels the invoice whenever it is accepted.
-async fn deal_with_held(clients: Clients, hash: PaymentHash, mut rng: StdRng) {
+async fn deal_with_held(clients: ClientContext, hash: PaymentHash, mut rng: StdRng) {
     loop {
         tokio::time::sleep(LOOK_EVERY.mul_f64(rng.random_range(0.1..1.0))).await;
         let client = clients.roster.any(&mut rng);
         if let Ok(Some(InvoiceState::Accepted)) = clients.look(&client, hash).await {
-            let deed = if rng.random_bool(0.2) { InvoiceAction::Cancel } else { InvoiceAction::Settle };
-            clients.insist(hash, deed, &mut rng).await;
+            let resolution = if rng.random_bool(0.2) { InvoiceAction::Cancel } else { InvoiceAction::Settle };
+            clients.resolve_invoice(hash, resolution, &mut rng).await;
         }
     }
 }
 
 /// Looks an invoice up repeatedly at random replicas.
-async fn look(clients: Clients, hash: PaymentHash, mut rng: StdRng) {
+async fn look(clients: ClientContext, hash: PaymentHash, mut rng: StdRng) {
     for _ in 0..LOOKS {
         let client = clients.roster.any(&mut rng);
         // A failed lookup adds nothing to the history.

@@ -1,10 +1,10 @@
 //! The simulated cluster's webhook and its receiver.
 
-use crate::check::webhooks::{self, Changes};
+use crate::check::webhooks::{self, InvoiceChanges};
 use crate::nemesis::clients::hook::{self, RegisteredWebhook};
 use crate::nemesis::clients::roster::ReplicaList;
 use crate::receiver::{DeliveryFault, Receiver};
-use crate::sim::net::Port;
+use crate::sim::net::NetEndpoint;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -33,20 +33,19 @@ impl WebhookReceiver {
     }
 
     /// Starts listening and registers the webhook, retrying until that succeeds.
-    pub(super) async fn run(self, port: Port, roster: ReplicaList, rng: StdRng) {
+    pub(super) async fn run(self, port: NetEndpoint, roster: ReplicaList, rng: StdRng) {
         port.listen(&RECEIVER.to_string(), Routes::from(self.receiver.router()), Arc::new(|_, _| ()));
         let registered = hook::register(&roster, &self.receiver, rng).await;
         *self.registered.lock() = Some(registered);
     }
 
-    /// Returns the number of duplicate deliveries.
     pub(super) fn repeated(&self) -> u64 {
         self.receiver.notes().repeated
     }
 
     /// Returns the missing and invalid deliveries up to event `newest`. The list is empty until the webhook is
     /// registered.
-    pub(super) fn faults(&self, happened: &Changes, newest: u64) -> Vec<String> {
+    pub(super) fn faults(&self, happened: &InvoiceChanges, newest: u64) -> Vec<String> {
         let Some(registered) = *self.registered.lock() else { return Vec::new() };
         let mut notes = self.receiver.notes();
         // The receiver may get a change before the subscribers do.

@@ -23,7 +23,7 @@ pub(super) struct AvailabilityTracker {
     open: BTreeMap<NodePubkey, AvailabilityIntervals>,
     /// The time until which each node may not have noticed that its client is gone.
     deaf_until: BTreeMap<NodePubkey, SimTime>,
-    /// The working majority at the previous check.
+    /// The healthy, mutually reachable majority of replicas at the previous check.
     worked: Vec<HostId>,
     counts: AvailabilityCounts,
 }
@@ -35,7 +35,6 @@ impl AvailabilityTracker {
         *known = (*known).max(until);
     }
 
-    /// Returns the results of the availability check.
     pub(super) fn into_counts(self) -> AvailabilityCounts {
         self.counts
     }

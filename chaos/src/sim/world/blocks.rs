@@ -27,8 +27,8 @@ pub(super) const STORM_EVERY: Duration = Duration::from_millis(400);
 /// the height at which it was proposed, so every new block reduces its safety margin.
 const MAYBE_DECIDED: Duration = Duration::from_secs(1);
 
-/// The chain jumps to at most this many blocks before the earliest expiry and continues in a burst. The cluster fails
-/// undecided HTLCs a few blocks later, and LND auto-fails held HTLCs when 19 blocks are left.
+/// To approach an expiry, the simulation mines at once until this many blocks remain, and then one by one. The cluster
+/// fails undecided HTLCs a few blocks later, and LND auto-fails held HTLCs when 19 blocks are left.
 const LAST: u32 = 34;
 
 /// The number of blocks that a reorganization replaces.
@@ -40,7 +40,7 @@ pub(super) struct BlockSchedule {
     mean: Duration,
     next: SimTime,
     last: SimTime,
-    /// The number of blocks left in the current burst.
+    /// The number of blocks still to be mined in quick succession (a burst).
     fast: u32,
     /// Whether scheduled mining is off, so that blocks come only from [`World::find_blocks`].
     pub(super) is_stopped: bool,
@@ -67,7 +67,7 @@ impl BlockSchedule {
         }
     }
 
-    /// Adds blocks to the current burst.
+    /// Schedules this many more blocks to be mined in quick succession.
     pub(super) fn storm(&mut self, blocks: u32) {
         self.fast += blocks;
     }
@@ -80,7 +80,6 @@ impl BlockSchedule {
 }
 
 impl World {
-    /// Mines a block if one is due.
     pub(super) fn mine_due_block(&mut self) {
         let now = self.now;
         if self.blocks.is_stopped || (now < self.blocks.next && self.blocks.fast == 0) {

@@ -27,18 +27,18 @@ fn parts<'a>(state: &'a State, event: &Event) -> Option<Vec<&'a Htlc>> {
 fn amount(state: &State, event: &Event) -> Option<String> {
     let EventKind::Settling { amount_msat, .. } = &event.kind else { return None };
     let invoice = state.invoice(&event.hash)?;
-    let (asked, announced) =
+    let (invoiced, announced) =
         (invoice.terms.amount_msat, invoice.set.as_ref().map(|set| set.total_msat).unwrap_or_default());
-    (!fits(*amount_msat, asked, announced)).then(|| {
-        format!("invoice {} was settled with {amount_msat}, but its amount is {asked} and the payer's MPP total is {announced}", event.hash)
+    (!fits(*amount_msat, invoiced, announced)).then(|| {
+        format!("invoice {} was settled with {amount_msat}, but its amount is {invoiced} and the payer's MPP total is {announced}", event.hash)
     })
 }
 
-/// Returns whether `amount` may settle an invoice. `asked` is the invoice amount (0 means any amount), and `announced`
+/// Returns whether `amount` may settle an invoice. `invoiced` is the invoice amount (0 means any amount), and `announced`
 /// is the payer's MPP total.
-fn fits(amount: Msat, asked: Msat, announced: Msat) -> bool {
-    let enough = amount.0 > 0 && amount >= asked.max(announced);
-    enough && (asked.0 == 0 || amount.0 <= asked.0.saturating_mul(2))
+fn fits(amount: Msat, invoiced: Msat, announced: Msat) -> bool {
+    let enough = amount.0 > 0 && amount >= invoiced.max(announced);
+    enough && (invoiced.0 == 0 || amount.0 <= invoiced.0.saturating_mul(2))
 }
 
 /// Checks that every part of a decided HTLC set is to be settled.
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn what_is_too_little_or_too_much_does_not_fit() {
-        for (amount, asked, announced, right) in [
+        for (amount, invoiced, announced, right) in [
             (100, 100, 100, true),
             (99, 100, 100, false),
             (200, 100, 200, true),
@@ -106,9 +106,9 @@ mod tests {
             (0, 0, 0, false),
         ] {
             assert_eq!(
-                fits(Msat(amount), Msat(asked), Msat(announced)),
+                fits(Msat(amount), Msat(invoiced), Msat(announced)),
                 right,
-                "{amount} {asked} {announced}"
+                "{amount} {invoiced} {announced}"
             );
         }
     }

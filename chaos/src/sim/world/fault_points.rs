@@ -2,7 +2,7 @@
 
 use super::World;
 use super::replica_host::ReplicaHost;
-use crate::sim::coverage::{Condition, Requirement};
+use crate::sim::coverage::{Condition, CoverageLevel};
 use crate::sim::disk::UnsyncedWrites;
 use crate::sim::host::CrashKind;
 use crate::sim::time::SimTime;
@@ -39,8 +39,8 @@ const INSTALLING: [&str; 6] =
 /// The fault points that are reached for every entry.
 const AT_EVERY_ENTRY: [&str; 7] =
     ["apply.begin", "apply.applied", "apply.answered", "log.write", "log.written", "log.synced", "log.told"];
-/// An armed point is disarmed if it is not reached within `PATIENCE`. Another point may replace it after `NOT_BEFORE`.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// An armed point is disarmed if it is not reached within `ARMED_TIMEOUT`. Another point may replace it after `NOT_BEFORE`.
+const ARMED_TIMEOUT: Duration = Duration::from_secs(20);
 const NOT_BEFORE: Duration = Duration::from_secs(2);
 
 /// The currently armed fault point and the crash counts.
@@ -77,10 +77,10 @@ fn reachable() -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns the fault points that must be reached at this requirement level.
-pub(crate) fn needed(need: Requirement) -> impl Iterator<Item = &'static str> {
+pub(crate) fn needed(need: CoverageLevel) -> impl Iterator<Item = &'static str> {
     reachable().filter(move |name| match need {
-        Requirement::Required => COMMON.contains(name),
-        Requirement::InMany => !COMMON.contains(name),
+        CoverageLevel::Required => COMMON.contains(name),
+        CoverageLevel::InMany => !COMMON.contains(name),
     })
 }
 
@@ -115,7 +115,7 @@ impl FaultPoints {
 
     /// Runs a host from `now` to `until`, and crashes it if it reaches the armed point.
     pub(super) fn step(&mut self, at: usize, host: &mut ReplicaHost, now: SimTime, until: SimTime) {
-        self.armed = self.armed.take().filter(|armed| now.since(armed.since) < PATIENCE);
+        self.armed = self.armed.take().filter(|armed| now.since(armed.since) < ARMED_TIMEOUT);
         let armed = self.armed.as_mut().filter(|armed| armed.at.is_none_or(|only| only == at));
         let (Some(armed), true) = (armed, host.is_up()) else { return host.step(now, until) };
         let died: Rc<RefCell<Option<PointCrash>>> = Rc::default();
@@ -135,7 +135,7 @@ impl FaultPoints {
                     return passes.set(passes.get() - 1);
                 }
                 let remains = disk.process_ended(armed.how);
-                port.iter().for_each(crate::sim::net::Port::cut);
+                port.iter().for_each(crate::sim::net::NetEndpoint::cut);
                 *died.borrow_mut() = Some(PointCrash { name, how: armed.how, remains });
                 // `resume_unwind` skips the panic hook, so this is not reported as a panic.
                 resume_unwind(Box::new("dead"));

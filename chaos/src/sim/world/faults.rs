@@ -3,7 +3,7 @@ use super::lnd_faults::LndFaultStep;
 use super::replica_host::RunningReplica;
 use super::stale_replicas::StaleTail;
 use crate::sim::coverage::Condition;
-use crate::sim::disk::{DiskHealth, Latency};
+use crate::sim::disk::{DiskHealth, DiskLatency};
 use crate::sim::host::{CrashKind, HostId};
 use crate::sim::random;
 use crate::sim::swarm::FaultKind;
@@ -17,9 +17,8 @@ use std::time::Duration;
 /// The time after the end of a disk fault within which a replica may still stop because of it.
 const NOTICED_WITHIN: Duration = Duration::from_secs(1);
 
-/// The active faults and their scheduled ends.
 #[derive(Debug)]
-pub(super) struct Faults {
+pub(super) struct ActiveFaults {
     pub(super) rng: StdRng,
     /// The actions that end faults, ordered by time.
     ends: BTreeMap<(SimTime, u64), FaultEnd>,
@@ -36,24 +35,22 @@ pub(super) struct Faults {
 #[derive(Debug)]
 struct IsolatedLeader {
     at: usize,
-    /// The leader's term.
     term: u64,
     /// The blocked network directions.
     links: Vec<(HostId, HostId)>,
 }
 
-/// An action that ends a fault.
 #[derive(Clone, Debug)]
 enum FaultEnd {
     Start(usize),
     Release(Vec<(HostId, HostId)>),
     Resume(usize),
-    Conditions(HostId, HostId),
+    NetConditions(HostId, HostId),
     Disk(usize),
     Lnd(LndFaultStep),
 }
 
-impl Faults {
+impl ActiveFaults {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             rng: random::stream(seed, "faults"),
@@ -80,7 +77,6 @@ impl Faults {
         self.ends_in(now, after, FaultEnd::Start(at));
     }
 
-    /// Schedules a replica's start after this delay.
     pub(super) fn starts_in(&mut self, now: SimTime, after: Duration, at: usize) {
         self.ends_in(now, after, FaultEnd::Start(at));
     }
@@ -92,7 +88,7 @@ impl Faults {
 
     /// Schedules the restoration of the default conditions for one network direction.
     pub(super) fn conditions_end_in(&mut self, now: SimTime, time: Duration, (from, to): (HostId, HostId)) {
-        self.ends_in(now, time, FaultEnd::Conditions(from, to));
+        self.ends_in(now, time, FaultEnd::NetConditions(from, to));
     }
 
     fn ends_in(&mut self, now: SimTime, time: Duration, end: FaultEnd) {
@@ -111,7 +107,6 @@ impl Faults {
 }
 
 impl World {
-    /// Starts and ends the faults that are due.
     pub(super) fn begin_and_end_faults(&mut self) {
         for end in self.faults.due(self.now) {
             self.end_fault(&end);
@@ -173,7 +168,10 @@ impl World {
                 let leader = self.leader();
                 leader.is_some() && self.pause(leader, Condition::LeaderPaused)
             }
-            FaultKind::Break => self.break_connections(),
+            FaultKind::Break => {
+                let (one, other) = self.two();
+                self.break_between(one, other)
+            }
             FaultKind::LosesLeader => self.lose_leader(),
             FaultKind::SlowLink => self.slow_link(),
             FaultKind::ClockJump => self.jump_clock(),
@@ -214,7 +212,7 @@ impl World {
                     self.hosts[*at].pause(false);
                 }
             }
-            FaultEnd::Conditions(from, to) => self.network.set_conditions(*from, *to, None),
+            FaultEnd::NetConditions(from, to) => self.network.set_conditions(*from, *to, None),
             FaultEnd::Lnd(end) => self.end_lnd_fault(end),
             FaultEnd::Disk(at) => {
                 let disk = self.hosts[*at].disk().clone();
@@ -245,7 +243,7 @@ impl World {
 
     fn end_one(&mut self, which: Option<usize>, how: CrashKind, condition: Condition) -> bool {
         let Some(at) = which.or_else(|| self.any()) else { return false };
-        if self.hosts[at].leads() && self.book.under_way() > 0 {
+        if self.hosts[at].leads() && self.proposed.in_flight() > 0 {
             self.coverage.met(Condition::DiedWithProposals);
         }
         self.coverage.met(condition);
@@ -369,11 +367,6 @@ impl World {
         self.break_between(self.hosts[leader].host_id(), self.hosts[follower].host_id())
     }
 
-    fn break_connections(&mut self) -> bool {
-        let (one, other) = self.two();
-        self.break_between(one, other)
-    }
-
     fn break_between(&self, one: HostId, other: HostId) -> bool {
         let broken = self.network.break_connections(one, other);
         self.log(format_args!("resets {broken} connections between {one:?} and {other:?}"));
@@ -390,7 +383,7 @@ impl World {
         self.network.set_conditions(one, other, Some(slow));
         self.coverage.met(Condition::SlowLink);
         let time = self.faults.time(500..=10_000);
-        self.faults.ends_in(self.now, time, FaultEnd::Conditions(one, other));
+        self.faults.ends_in(self.now, time, FaultEnd::NetConditions(one, other));
         true
     }
 
@@ -406,7 +399,7 @@ impl World {
         self.log_replica(at, format_args!("wall clock off by {offset} ms"));
         self.hosts[at].set_wall_offset_ms(offset);
         // A leader with a wrong clock transfers leadership.
-        self.succession.record_disturbance(self.now);
+        self.stability.record_disturbance(self.now);
         self.coverage.met(Condition::ClockJumped);
         true
     }
@@ -414,7 +407,7 @@ impl World {
     fn slow_disk(&mut self) -> bool {
         let Some(at) = self.any() else { return false };
         let least = self.faults.rng.random_range(20..=1_500);
-        let latency = Latency { sync_ms: least..=least * 2, other_ms: 0..=least };
+        let latency = DiskLatency { sync_ms: least..=least * 2, other_ms: 0..=least };
         self.log_replica(at, format_args!("slow disk: {least} ms"));
         self.hosts[at].disk().set_latency(latency);
         let time = self.faults.time(500..=8_000);

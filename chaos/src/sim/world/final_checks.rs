@@ -3,7 +3,7 @@
 
 use super::direct_payments::is_own;
 use super::replica_host::ReplicaHost;
-use super::{HEALED_WITHIN, LOOK, World};
+use super::{CHECK_INTERVAL, HEALED_WITHIN, World};
 use crate::ledger::{ClusterView, HtlcView, LndView, PartOutcome, PartRecord, PaymentRecord, check};
 use crate::sim::coverage::Condition;
 use crate::sim::host::HostClock;
@@ -28,7 +28,7 @@ const BLOCKS_EVERY: Duration = Duration::from_secs(2);
 const A_BLOCK_EVERY: Duration = Duration::from_millis(500);
 
 /// The time limit for reading the invoices from all replicas.
-const BOOKS_WITHIN: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time limit for subscribers to receive all events.
 const EVENTS_WITHIN: Duration = Duration::from_secs(60);
@@ -37,11 +37,11 @@ impl World {
     pub(super) fn run_final_checks(&mut self) {
         let (deadline, mut mined) = (self.now + REST_WITHIN, self.now);
         loop {
-            self.go_on(LOOK);
+            self.run_for(CHECK_INTERVAL);
             if !self.checker.is_fine() {
                 return;
             }
-            let Err(missing) = self.rests() else { break };
+            let Err(missing) = self.check_idle() else { break };
             if self.now > deadline {
                 let held = self.lnds.iter().flat_map(held_at).collect::<Vec<_>>();
                 let text = format!(
@@ -84,13 +84,13 @@ impl World {
             if self.payments.events_seen() >= newest && self.payments.told(newest) {
                 break;
             }
-            self.go_on(LOOK);
+            self.run_for(CHECK_INTERVAL);
         }
         self.coverage.met_times(Condition::ToldAgain, self.payments.told_again());
     }
 
     /// Advances the simulation without starting new faults.
-    pub(super) fn go_on(&mut self, time: Duration) {
+    pub(super) fn run_for(&mut self, time: Duration) {
         let until = self.now + time;
         while self.now < until && self.checker.is_fine() {
             self.begin_and_end_faults();
@@ -98,8 +98,8 @@ impl World {
         }
     }
 
-    fn rests(&self) -> Result<(), String> {
-        let payments = self.payments.under_way();
+    fn check_idle(&self) -> Result<(), String> {
+        let payments = self.payments.in_flight();
         if payments > 0 {
             return Err(format!("{payments} payments are in flight"));
         }
@@ -123,9 +123,9 @@ impl World {
         }
         let newest = self.hosts.iter().filter_map(|host| host.replica()).map(|seen| {
             seen.read(|state| {
-                let under_way =
+                let in_flight =
                     |state: InvoiceState| matches!(state, InvoiceState::Accepted | InvoiceState::Settling);
-                let busy = state.invoices_after(0).find(|invoice| under_way(invoice.state));
+                let busy = state.invoices_after(0).find(|invoice| in_flight(invoice.state));
                 // LND may have resolved all parts of an incomplete HTLC set without the cluster knowing yet.
                 let busy = busy.or_else(|| state.undecided_sets().next());
                 (
@@ -167,7 +167,7 @@ impl World {
     /// parts stays ACCEPTED until its block deadline.
     fn only_lost_holds_are_left(&self) -> bool {
         let has_hold = |state: &State| state.accepted_sets().any(|invoice| state.is_committed(&invoice.hash));
-        self.payments.under_way() == 0 && self.ahead().is_some_and(|seen| seen.read(has_hold))
+        self.payments.in_flight() == 0 && self.ahead().is_some_and(|seen| seen.read(has_hold))
     }
 
     /// Returns whether any closed channel is not fully resolved yet.
@@ -183,19 +183,19 @@ impl World {
     /// the comparison could not be made.
     fn compare_records(&mut self) -> Option<u64> {
         self.payers.request_replica_views();
-        let deadline = self.now + BOOKS_WITHIN;
+        let deadline = self.now + READ_TIMEOUT;
         let books = loop {
-            self.go_on(LOOK);
+            self.run_for(CHECK_INTERVAL);
             if !self.checker.is_fine() {
                 return None;
             }
-            if let Some(books) = self.payments.take_books() {
+            if let Some(books) = self.payments.take_replica_views() {
                 break books;
             }
             if self.now > deadline {
                 self.checker.violated(
                     self.now,
-                    format!("could not read the invoices from all replicas within {BOOKS_WITHIN:?}"),
+                    format!("could not read the invoices from all replicas within {READ_TIMEOUT:?}"),
                 );
                 return None;
             }
@@ -216,7 +216,7 @@ impl World {
         self.coverage.met_times(Condition::FailedAndClaimed, claimed);
         let mut told = BTreeSet::new();
         for violation in check::check(&payments, &view) {
-            self.tell_of(&violation.evidence, (&payments, &view), &mut told);
+            self.trace_invoice(&violation.evidence, (&payments, &view), &mut told);
             self.checker.violated(self.now, format!("{}: {}", violation.rule, violation.evidence));
         }
         newest
@@ -237,12 +237,12 @@ impl World {
                 return None;
             }
             // Check every tick, because on a slow network the applied indices are equal only briefly.
-            self.go_on(self.swarm.tick());
+            self.run_for(self.swarm.tick());
         }
     }
 
     /// Writes everything known about the invoice in a violation to the trace, for debugging.
-    fn tell_of(
+    fn trace_invoice(
         &self,
         evidence: &str,
         (payments, view): (&[PaymentRecord], &ClusterView),
@@ -314,7 +314,7 @@ fn held_at(lnd: &LndHost) -> Vec<String> {
             (htlc.offers, htlc.answers.len(), htlc.outcome.is_some(), htlc.never_offered_again),
         );
         format!(
-            "{} {}/{} of {}: {stage:?}, offers, answers, outcome, forgotten {seen:?}",
+            "{} {}/{} of {}: {stage:?}, (deliveries, responses, resolved, never replayed) = {seen:?}",
             lnd.alias(),
             htlc.chan_id,
             htlc.htlc_id,
@@ -366,7 +366,7 @@ fn leave_out_claimed(
     u64::try_from(claimed.len()).unwrap_or(u64::MAX)
 }
 
-/// The number of events by which subscribers may lag in [`World::rests`].
+/// The number of events by which subscribers may lag in [`World::check_idle`].
 const EVENTS_BEHIND_MAX: u64 = 3;
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use super::link_balance::BALANCE_AFTER;
 use super::stalling_peers::MARGIN;
 use crate::lndsim::Config as LndConfig;
 use crate::sim::host::HostId;
-use crate::sim::lnd::{Chain, LndHost};
-use crate::sim::net::{Conditions, Network};
+use crate::sim::lnd::{LndHost, SimChain};
+use crate::sim::net::{NetConditions, Network};
 use crate::sim::random;
 use crate::sim::swarm::{FaultKind, RunConfig};
 use muxd::config::Config;
@@ -16,15 +16,13 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The chain height at the start of a run.
 pub(super) const HEIGHT: u32 = 800_000;
 
-/// The aliases of the LND nodes.
 const ALIASES: [&str; 3] = ["alice", "bob", "carol"];
 
 /// The front node configuration and the cluster keys that all replicas share.
 #[derive(Clone, Debug)]
-pub(super) struct FrontNodeSetup {
+pub(super) struct FrontNodeConfig {
     pub(super) config: NodeConfig,
     pub(super) keys: Arc<ClusterKeys>,
     /// The macaroons, by file name.
@@ -36,7 +34,7 @@ pub(super) fn aliases(swarm: &RunConfig) -> impl Iterator<Item = &'static str> {
 }
 
 /// Creates the LND nodes, not yet started, with host IDs from `first` on.
-pub(super) fn nodes(swarm: &RunConfig, first: usize, chain: &Chain, network: &Network) -> Vec<LndHost> {
+pub(super) fn nodes(swarm: &RunConfig, first: usize, chain: &SimChain, network: &Network) -> Vec<LndHost> {
     let nodes = aliases(swarm).zip(first..).map(|(alias, host)| {
         let config = LndConfig {
             seed: swarm.seed,
@@ -46,7 +44,7 @@ pub(super) fn nodes(swarm: &RunConfig, first: usize, chain: &Chain, network: &Ne
         };
         // Connections to sidecars have a constant delay, so LND's messages stay in order across connections.
         let least = *swarm.network.delay_ms.start();
-        let near = Conditions { delay_ms: least..=least, slow: 0.0, ..of_lnds(swarm) };
+        let near = NetConditions { delay_ms: least..=least, slow: 0.0, ..of_lnds(swarm) };
         network.set_conditions(HostId(host), HostId(host), Some(near));
         LndHost::new(HostId(host), config, &swarm.lnds, chain.clone(), network)
     });
@@ -54,17 +52,17 @@ pub(super) fn nodes(swarm: &RunConfig, first: usize, chain: &Chain, network: &Ne
 }
 
 /// Returns the network conditions between a client and a replica: one plain, ordered TCP connection.
-pub(super) fn of_clients(swarm: &RunConfig) -> Conditions {
-    Conditions { duplicate: 0.0, in_order: true, ..swarm.network.clone() }
+pub(super) fn of_clients(swarm: &RunConfig) -> NetConditions {
+    NetConditions { duplicate: 0.0, in_order: true, ..swarm.network.clone() }
 }
 
 /// Returns the network conditions between an LND node and a replica. They are those of a client, except that only
 /// explicit faults break connections.
-pub(super) fn of_lnds(swarm: &RunConfig) -> Conditions {
-    Conditions { lose: 0.0, stray: 0.0, ..of_clients(swarm) }
+pub(super) fn of_lnds(swarm: &RunConfig) -> NetConditions {
+    NetConditions { lose: 0.0, stray: 0.0, ..of_clients(swarm) }
 }
 
-impl FrontNodeSetup {
+impl FrontNodeConfig {
     /// Builds the configuration for these nodes.
     ///
     /// # Panics

@@ -30,18 +30,18 @@ struct StoppingReplica {
     /// The front nodes whose links the replica still owns.
     links: BTreeSet<NodePubkey>,
     /// The time of the last link transfer, and the leader at that time.
-    given: Option<(SimTime, Leader)>,
+    given: Option<(SimTime, LeaderAndTerm)>,
     /// The current leader, and the time at which it was first seen.
-    under: (Leader, SimTime),
+    under: (LeaderAndTerm, SimTime),
 }
 
 /// The leader's ID and term, if there is a leader.
-pub(super) type Leader = Option<(ReplicaId, u64)>;
+pub(super) type LeaderAndTerm = Option<(ReplicaId, u64)>;
 
 impl StoppingReplica {
     /// Records the links that the replica still owns. Returns true on a violation: the same leader moved several links
     /// without a pause.
-    fn keeps(&mut self, now: SimTime, links: BTreeSet<NodePubkey>, leader: Leader) -> bool {
+    fn keeps(&mut self, now: SimTime, links: BTreeSet<NodePubkey>, leader: LeaderAndTerm) -> bool {
         let given = self.links.difference(&links).count();
         self.links = links;
         if self.under.0 != leader {
@@ -80,7 +80,7 @@ impl World {
     pub(super) fn advance_shutdown(&mut self) {
         let Some(mut leaver) = self.leaving.0.take() else { return };
         // The shutdown may also transfer leadership.
-        self.succession.record_disturbance(self.now);
+        self.stability.record_disturbance(self.now);
         let host = &self.hosts[leaver.at];
         if !host.is_up() || host.id() != leaver.id {
             return;
@@ -115,8 +115,7 @@ impl World {
         })
     }
 
-    /// Returns the current leader's ID and term.
-    pub(super) fn leading(&self) -> Leader {
+    pub(super) fn leading(&self) -> LeaderAndTerm {
         let leader: &ReplicaHost = &self.hosts[self.leader()?];
         Some((leader.id(), leader.replica()?.status.borrow().term))
     }

@@ -1,6 +1,6 @@
 use super::logs::LogChecker;
 use super::replica_host::{ReplicaHost, RunningReplica};
-use super::wall_clocks::WallClocks;
+use super::wall_clocks::LogTimeChecker;
 use crate::sim::coverage::{Condition, Coverage};
 use crate::sim::disk::LogEvent;
 use crate::sim::panics;
@@ -15,12 +15,11 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// Checks the replicas' invariants after every tick, and collects all violations of a run.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct InvariantChecker {
     replicas: Vec<ObservedStatus>,
     logs: LogChecker,
-    clocks: WallClocks,
-    /// The maximum election timeout.
+    clocks: LogTimeChecker,
     election: Duration,
     leaders: BTreeMap<u64, ReplicaId>,
     /// The state hash at each index, and the first replica that was observed with it.
@@ -48,13 +47,9 @@ impl InvariantChecker {
         Self {
             replicas: vec![ObservedStatus::default(); replicas],
             logs: LogChecker::new(replicas),
-            clocks: WallClocks::new(replicas),
+            clocks: LogTimeChecker::new(replicas),
             election,
-            leaders: BTreeMap::new(),
-            states: BTreeMap::new(),
-            healing_since: None,
-            healed_in_ms: None,
-            violations: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -80,12 +75,10 @@ impl InvariantChecker {
         self.states.last_key_value().map_or(0, |(index, _)| *index)
     }
 
-    /// Returns the earliest time at which a committed entry in this range became durable.
     pub(super) fn first_durable(&self, entries: RangeInclusive<LogIndex>) -> Option<SimTime> {
         self.logs.first_durable(entries)
     }
 
-    /// Returns whether a replica's log allows it to vote; see [`LogChecker::may_vote`].
     pub(super) fn may_vote(&self, at: usize) -> bool {
         self.logs.may_vote(at)
     }
@@ -95,7 +88,6 @@ impl InvariantChecker {
         (0..self.replicas.len()).all(|at| self.may_vote(at))
     }
 
-    /// Returns the state after replaying the Raft log from its first entry up to this one.
     pub(super) fn replay(&self, upto: LogPosition) -> Result<State, String> {
         self.logs.replay(upto)
     }
@@ -141,11 +133,11 @@ impl InvariantChecker {
             self.violated(now, format!("a task panicked: {panic}"));
         }
         for (at, host) in hosts.iter().enumerate() {
-            let news = host.disk().take_news();
+            let new_events = host.disk().take_events();
             let is_slow = |one: &&LogEvent| matches!(one, LogEvent::SyncTook(took) if *took > self.election);
-            let slow = news.iter().filter(is_slow).count();
+            let slow = new_events.iter().filter(is_slow).count();
             coverage.met_times(Condition::DiskSlow, u64::try_from(slow).unwrap_or(u64::MAX));
-            self.logs.look_at(now, at, host.id(), news);
+            self.logs.look_at(now, at, host.id(), new_events);
             self.clocks.shows(at, host.wall_offset_ms());
         }
         for (at, host) in hosts.iter_mut().enumerate() {

@@ -36,7 +36,7 @@ impl World {
         }
         let leading = self.leader().map(|at| &self.hosts[at]);
         let leading = leading.and_then(|host| Some((host.host_id(), host.replica()?.status.borrow().term)));
-        let before = self.succession.leader;
+        let before = self.stability.leader;
         // A leader with a wrong clock transfers leadership, even if the clock was wrong before its election.
         let is_right =
             |leader: HostId| self.replica_at(leader).is_some_and(|host| host.wall_offset_ms() == 0);
@@ -44,21 +44,21 @@ impl World {
         let is_well = before.is_some_and(|(leader, _)| majority.contains(&leader) && is_right(leader))
             && majority.len() == self.hosts.len();
         if !is_well {
-            self.succession.record_disturbance(self.now);
+            self.stability.record_disturbance(self.now);
         }
         let (Some((leader, term)), Some((now_leads, new_term))) = (before, leading) else {
-            self.succession.leader = leading.or(before);
+            self.stability.leader = leading.or(before);
             return;
         };
-        if new_term > term && self.now.since(self.succession.calm_since) > CALM {
+        if new_term > term && self.now.since(self.stability.calm_since) > CALM {
             let text = format!(
                 "{now_leads:?} became leader in term {new_term} although {leader:?}, the leader of term {term}, was healthy"
             );
             self.checker.violated(self.now, text);
         }
         if new_term > term {
-            self.succession.record_disturbance(self.now);
+            self.stability.record_disturbance(self.now);
         }
-        self.succession.leader = leading;
+        self.stability.leader = leading;
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that links stay evenly spread over the replicas, so that losing one replica affects few links.
 
 use super::World;
-use super::graceful_shutdown::Leader;
+use super::graceful_shutdown::LeaderAndTerm;
 use crate::sim::time::SimTime;
 use mux_raft::machine::State;
 use mux_raft::types::{NodePubkey, ReplicaId};
@@ -32,7 +32,7 @@ impl LinkImbalance {
     fn look(
         &mut self,
         now: SimTime,
-        leader: Leader,
+        leader: LeaderAndTerm,
         replicas: &[ReplicaId],
         owners: LinkAssignment,
     ) -> Option<SimTime> {
@@ -53,7 +53,6 @@ fn is_uneven(replicas: &[ReplicaId], owners: &LinkAssignment) -> bool {
 }
 
 impl World {
-    /// Checks the number of links per replica.
     pub(super) fn check_link_balance(&mut self) {
         let leader = self.leading().filter(|_| self.nobody_seems_gone());
         let owners = |state: &State| state.front_nodes().map(|front| (front.node, front.assigned)).collect();

@@ -34,18 +34,18 @@ struct ObservedLink {
     node: NodePubkey,
     /// The ID of the latest session. Session IDs only increase.
     last_session: SessionId,
-    session: Option<Session>,
+    session: Option<ObservedSession>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Session {
+struct ObservedSession {
     confirmed_term: u64,
     heard_at_ms: LogTimeMs,
 }
 
 impl ObservedLink {
     fn of(front: &FrontNode) -> Self {
-        let session = front.session.as_ref().map(|session| Session {
+        let session = front.session.as_ref().map(|session| ObservedSession {
             confirmed_term: session.confirmed_term,
             heard_at_ms: session.heard_at_ms,
         });
@@ -54,12 +54,10 @@ impl ObservedLink {
 }
 
 impl LinksSnapshot {
-    /// Returns the applied index at which the links were recorded.
     pub(super) const fn applied(&self) -> LogIndex {
         self.applied
     }
 
-    /// Updates the recorded links from a state.
     fn look(&mut self, state: &State) {
         let applied = state.applied();
         if applied.index == self.applied {
@@ -103,11 +101,11 @@ pub(super) struct LinkFindings {
 }
 
 /// Checks the links of HTLC sets that were completed or decided, and updates `links` to this state.
-pub(super) fn look_at_gates(links: &mut LinksSnapshot, state: &State, news: &[Event]) -> LinkFindings {
+pub(super) fn look_at_gates(links: &mut LinksSnapshot, state: &State, new_events: &[Event]) -> LinkFindings {
     let mut gates = LinkFindings::default();
     let concerns =
         |event: &Event| matches!(event.kind, EventKind::Accepted { .. } | EventKind::Settling { .. });
-    if !news.iter().any(concerns) {
+    if !new_events.iter().any(concerns) {
         links.look(state);
         return gates;
     }
@@ -115,9 +113,9 @@ pub(super) fn look_at_gates(links: &mut LinksSnapshot, state: &State, news: &[Ev
     links.look(state);
     let decided = |hash: &PaymentHash| {
         let settles = |event: &Event| event.hash == *hash && matches!(event.kind, EventKind::Settling { .. });
-        news.iter().any(settles)
+        new_events.iter().any(settles)
     };
-    for event in news.iter().filter(|event| concerns(event)) {
+    for event in new_events.iter().filter(|event| concerns(event)) {
         let set = state.invoice(&event.hash).and_then(|invoice| invoice.set.as_ref());
         let parts = || set.iter().flat_map(|set| &set.parts);
         if matches!(event.kind, EventKind::Accepted { .. }) {
@@ -169,7 +167,7 @@ impl World {
             // Skip a replica that has just crashed.
             let Some((id, seen)) = by.and_then(|host| Some((host.id(), host.replica()?))) else { continue };
             let applied = seen.read(|state| state.applied().index);
-            let known = self.book.reaches_before(sent.opened);
+            let known = self.proposed.reaches_before(sent.opened);
             if applied < known {
                 let opened = sent.opened;
                 let text = format!(
@@ -259,7 +257,8 @@ mod tests {
     const OTHER: NodePubkey = NodePubkey([3; 33]);
 
     fn links(term: u64, last_session: SessionId, session: Option<(u64, LogTimeMs)>) -> LinksSnapshot {
-        let session = session.map(|(confirmed_term, heard_at_ms)| Session { confirmed_term, heard_at_ms });
+        let session =
+            session.map(|(confirmed_term, heard_at_ms)| ObservedSession { confirmed_term, heard_at_ms });
         LinksSnapshot { applied: 9, term, links: vec![ObservedLink { node: NODE, last_session, session }] }
     }
 

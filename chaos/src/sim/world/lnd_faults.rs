@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The delay before retrying a command for an LND node that is down.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The time within which both ends detect a stalled connection (LND's `grpc.server-ping-time` and
 /// `grpc.server-ping-timeout`).
@@ -37,13 +37,11 @@ const LAST_BLOCKS: u32 = 20;
 /// A scheduled step that continues or ends a fault of the LND node with this index.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LndFaultStep {
-    /// Starts the node's process.
     Start(usize),
     /// A hostile peer makes the node replay a forward.
     ReplayForward(usize),
-    /// The hostile peer cooperates again.
+    /// The peer that withheld its revocation settles forwards and revokes normally again.
     ReleaseForwards(usize),
-    /// Resumes the paused node.
     Resume(usize),
     /// The node loses the responses that it has not committed, and then works normally.
     Forget(usize),
@@ -51,9 +49,8 @@ pub(super) enum LndFaultStep {
     Cut(usize, u64),
     /// The node sends final HTLC events again.
     Tell(usize),
-    /// The node's peers sign again.
+    /// The node's channel peers sign commitments again.
     Sign(usize),
-    /// Resumes the node's chain backend.
     Backend(usize),
     /// The node lists its channels again.
     Lists(usize),
@@ -67,7 +64,6 @@ pub(super) struct EventOutages(Vec<EventOutage>);
 
 #[derive(Debug)]
 struct EventOutage {
-    /// The index of the node.
     at: usize,
     from_ms: u64,
     /// The end of the interval, or `None` if the node is still dropping events.
@@ -168,7 +164,7 @@ impl World {
             | LndFaultStep::Tell(at)
                 if self.lnds[at].running().is_none() =>
             {
-                self.faults.lnd_ends_in(self.now, ASK_AGAIN, *end)
+                self.faults.lnd_ends_in(self.now, RETRY_DELAY, *end)
             }
             LndFaultStep::Start(at) => {
                 if !self.lnds[at].is_up() {
@@ -213,7 +209,7 @@ impl World {
             LndFaultStep::Forget(at) => {
                 let Some(node) = self.lnds[at].running() else {
                     // Retry later, because the node would restart with the fault still active.
-                    return self.faults.lnd_ends_in(self.now, ASK_AGAIN, LndFaultStep::Forget(at));
+                    return self.faults.lnd_ends_in(self.now, RETRY_DELAY, LndFaultStep::Forget(at));
                 };
                 let closed = self.faults.rng.random_bool(0.4) && self.force_close(at, &node);
                 if !closed {
@@ -405,7 +401,8 @@ impl World {
         hurries
     }
 
-    /// Fails the first eligible HTLC, if that fault is armed.
+    /// If the `LndFails` fault is waiting, makes LND fail the first undecided HTLC that is one block from its auto-fail
+    /// height.
     pub(super) fn fail_one_when_asked(&mut self) {
         if self.blocks.fails_one {
             self.blocks.fails_one = !(0..self.lnds.len()).any(|at| self.fail_one(at));

@@ -2,17 +2,17 @@ use super::outcome::ProposalCounts;
 use super::reads::AcknowledgedIndices;
 use super::replica_host::ReplicaHost;
 use crate::sim::coverage::{Condition, Coverage};
-use crate::sim::net::Port;
+use crate::sim::net::NetEndpoint;
 use crate::sim::random;
 use crate::sim::swarm::LoadConfig;
 use crate::sim::time::SimTime;
 use mux_raft::archive::Archive;
 use mux_raft::consensus::{Committed, Consensus as _, ProposeError};
-use mux_raft::machine::command::{CancelScope, NewInvoice};
-use mux_raft::machine::model::{Invoice, InvoiceKind, InvoiceState, InvoiceTerms};
+use mux_raft::machine::command::CancelScope;
+use mux_raft::machine::model::{Invoice, InvoiceState};
 use mux_raft::machine::{Command, Rejection, Reply, RequestId, State};
 use mux_raft::replica::Replica;
-use mux_raft::types::{LogIndex, LogTimeMs, Msat, PaymentHash, PaymentSecret};
+use mux_raft::types::{LogIndex, LogTimeMs, Msat, PaymentHash};
 use parking_lot::Mutex;
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -20,12 +20,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The delay before retrying a failed proposal.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// The end of the initial phase that adds unpaid invoices in bulk. They all expire together at `HOARD_EXPIRES_S`.
-const HOARDED_UNTIL: SimTime = SimTime::from_ms(15_000);
-const HOARD_EXPIRES_S: u64 = 20;
+/// The end of the initial phase that adds unpaid invoices in bulk. They all expire together at `BULK_EXPIRY_S`.
+const BULK_PHASE_END: SimTime = SimTime::from_ms(15_000);
+const BULK_EXPIRY_S: u64 = 20;
 
 /// The record of the background load's proposals and their results. It outlives all processes. Clones share the same
 /// record.
@@ -33,15 +32,15 @@ const HOARD_EXPIRES_S: u64 = 20;
 pub(super) struct ProposalRecord {
     seed: u64,
     load: LoadConfig,
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<ProposalRecordState>>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct ProposalRecordState {
     stopped: bool,
     clients: u64,
     invoices: u64,
-    under_way: u64,
+    in_flight: u64,
     proposals: ProposalCounts,
     /// The invoices whose creation was acknowledged.
     added: BTreeMap<PaymentHash, AddedInvoice>,
@@ -79,15 +78,15 @@ impl AddedInvoice {
 struct InFlightGuard(ProposalRecord);
 
 impl InFlightGuard {
-    fn begin(book: &ProposalRecord) -> Self {
-        book.inner.lock().under_way += 1;
-        Self(book.clone())
+    fn begin(proposed: &ProposalRecord) -> Self {
+        proposed.inner.lock().in_flight += 1;
+        Self(proposed.clone())
     }
 }
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.0.inner.lock().under_way -= 1;
+        self.0.inner.lock().in_flight -= 1;
     }
 }
 
@@ -101,8 +100,8 @@ impl ProposalRecord {
         self.inner.lock().stopped = true;
     }
 
-    pub(super) fn under_way(&self) -> u64 {
-        self.inner.lock().under_way
+    pub(super) fn in_flight(&self) -> u64 {
+        self.inner.lock().in_flight
     }
 
     pub(super) fn proposals(&self) -> ProposalCounts {
@@ -110,7 +109,7 @@ impl ProposalRecord {
     }
 
     /// Starts the load clients in a replica's process.
-    pub(super) fn begin(&self, replica: &Arc<Replica>, port: &Port, coverage: &Coverage) {
+    pub(super) fn begin(&self, replica: &Arc<Replica>, port: &NetEndpoint, coverage: &Coverage) {
         for _ in 0..self.load.clients {
             let number = {
                 let mut inner = self.inner.lock();
@@ -118,7 +117,7 @@ impl ProposalRecord {
                 inner.clients
             };
             let client = LoadClient {
-                book: self.clone(),
+                proposed: self.clone(),
                 replica: Arc::clone(replica),
                 port: port.clone(),
                 coverage: coverage.clone(),
@@ -138,7 +137,6 @@ impl ProposalRecord {
         self.inner.lock().stopped
     }
 
-    /// Records a violation.
     pub(super) fn wrong(&self, text: String) {
         self.inner.lock().problems.push(text);
     }
@@ -153,7 +151,6 @@ impl ProposalRecord {
         self.inner.lock().reaches.before(began)
     }
 
-    /// Records an acknowledged command.
     fn acknowledged(&self, at: SimTime, id: RequestId, committed: &Committed) {
         let mut inner = self.inner.lock();
         inner.proposals.acknowledged += 1;
@@ -168,9 +165,9 @@ impl ProposalRecord {
     }
 
     /// Returns whether the initial bulk phase needs more invoices.
-    fn hoards(&self) -> bool {
+    fn adds_bulk(&self) -> bool {
         let inner = self.inner.lock();
-        !inner.stopped && inner.added.len() < self.load.hoard
+        !inner.stopped && inner.added.len() < self.load.bulk_invoices
     }
 
     fn canceled(&self, hash: &PaymentHash) {
@@ -226,24 +223,24 @@ fn find(state: &State, archive: &dyn Archive, hash: &PaymentHash) -> Option<Invo
 
 /// A client that generates background load inside a replica's process.
 pub(super) struct LoadClient {
-    pub(super) book: ProposalRecord,
+    pub(super) proposed: ProposalRecord,
     pub(super) replica: Arc<Replica>,
-    pub(super) port: Port,
+    pub(super) port: NetEndpoint,
     pub(super) coverage: Coverage,
     rng: StdRng,
 }
 
 impl LoadClient {
     async fn run(mut self) {
-        while self.port.now() < HOARDED_UNTIL && self.book.hoards() {
-            if self.add(HOARD_EXPIRES_S).await.is_none() {
+        while self.port.now() < BULK_PHASE_END && self.proposed.adds_bulk() {
+            if self.add(BULK_EXPIRY_S).await.is_none() {
                 tokio::time::sleep(RETRY).await;
             }
         }
         loop {
-            let pause = random::interval(&mut self.rng, Duration::from_millis(self.book.load.pause_ms));
+            let pause = random::interval(&mut self.rng, Duration::from_millis(self.proposed.load.pause_ms));
             tokio::time::sleep(pause).await;
-            if self.book.is_stopped() {
+            if self.proposed.is_stopped() {
                 return;
             }
             if self.rng.random_bool(0.3) {
@@ -259,7 +256,7 @@ impl LoadClient {
                 let command = Command::CancelInvoice { hash, scope: CancelScope::Invoice };
                 let canceled = self.commit(command).await;
                 if canceled.is_some_and(|committed| committed.reply == Reply::Done) {
-                    self.book.canceled(&hash);
+                    self.proposed.canceled(&hash);
                 }
             }
         }
@@ -268,34 +265,23 @@ impl LoadClient {
     /// Adds an invoice that expires `expires_s` seconds after the start of the run. Returns `None` unless the invoice
     /// was acknowledged.
     async fn add(&mut self, expires_s: u64) -> Option<PaymentHash> {
-        let number = self.book.next_invoice();
+        let number = self.proposed.next_invoice();
         let mut hash = [0; 32];
         hash[..8].copy_from_slice(&number.to_be_bytes());
         let hash = PaymentHash(hash);
         let expires_at_ms = (1_700_000_000 + expires_s) * 1000;
-        let invoice = NewInvoice {
-            hash,
-            secret: PaymentSecret(self.rng.random()),
-            terms: InvoiceTerms {
-                kind: InvoiceKind::Stored,
-                amount_msat: Msat(self.rng.random_range(0..1_000_000)),
-                expires_at_ms,
-                min_final_cltv: 80,
-                key_epoch: 0,
-            },
-            payment_request: "lnbc".repeat(self.rng.random_range(1..60)),
-            description: String::new(),
-            description_hash: None,
-        };
+        let (secret, amount) = (self.rng.random(), Msat(self.rng.random_range(0..1_000_000)));
+        let mut invoice = crate::invoice::stored(hash, secret, amount, expires_at_ms);
+        invoice.payment_request = "lnbc".repeat(self.rng.random_range(1..60));
         let committed = self.commit(Command::AddInvoice(Box::new(invoice))).await?;
         match committed.reply {
             Reply::InvoiceAdded { add_index: number } => {
                 let added = AddedInvoice { number, expires_at_ms, is_canceled: false };
-                self.book.inner.lock().added.insert(hash, added);
+                self.proposed.inner.lock().added.insert(hash, added);
                 Some(hash)
             }
             Reply::Rejected(Rejection::InvoiceExists(_)) => {
-                self.book
+                self.proposed
                     .wrong(format!("invoice {hash} was added only once, but was rejected as a duplicate"));
                 None
             }
@@ -311,14 +297,14 @@ impl LoadClient {
             let id = self.replica.status().borrow().id;
             let text =
                 format!("replica {id} acknowledged entry {index} but has applied only up to {applied}");
-            self.book.wrong(text);
+            self.proposed.wrong(text);
         }
     }
 
     /// Proposes a command with a fixed request ID, and retries until it is known to be committed or known not to be.
     async fn commit(&mut self, command: Command) -> Option<Committed> {
         let id = RequestId(self.rng.random());
-        let _under_way = InFlightGuard::begin(&self.book);
+        let _under_way = InFlightGuard::begin(&self.proposed);
         let mut doubtful = false;
         loop {
             let result = self.replica.propose(command.clone(), Some(id)).await;
@@ -332,20 +318,20 @@ impl LoadClient {
                         self.coverage.met(Condition::CommittedByFollower);
                     }
                     self.check_applied(&committed);
-                    self.book.acknowledged(self.port.now(), id, &committed);
+                    self.proposed.acknowledged(self.port.now(), id, &committed);
                     return Some(committed);
                 }
                 Err(ProposeError::Unknown(_)) => {
                     doubtful = true;
-                    self.book.inner.lock().proposals.unknown += 1;
+                    self.proposed.inner.lock().proposals.unknown += 1;
                 }
                 Err(ProposeError::Unavailable(_)) if doubtful => {}
                 Err(ProposeError::Unavailable(_)) => {
-                    self.book.inner.lock().proposals.unavailable += 1;
+                    self.proposed.inner.lock().proposals.unavailable += 1;
                     return None;
                 }
                 Err(ProposeError::Fatal(_)) => {
-                    self.book.inner.lock().proposals.abandoned += 1;
+                    self.proposed.inner.lock().proposals.abandoned += 1;
                     return None;
                 }
             }

@@ -15,7 +15,7 @@ mod replay;
 use crate::sim::disk::LogEvent;
 use crate::sim::time::SimTime;
 use bytes::Bytes;
-use disk::LogView;
+use disk::DurableLog;
 use mux_raft::machine::LogPosition;
 use mux_raft::store::{Change, InspectedEntry, InspectedMark};
 use mux_raft::types::{LogIndex, ReplicaId};
@@ -28,9 +28,9 @@ type Voters = Vec<BTreeSet<ReplicaId>>;
 /// The durable contents of all Raft logs, and the checks on them.
 #[derive(Debug, Default)]
 pub(super) struct LogChecker {
-    disks: Vec<LogView>,
+    disks: Vec<DurableLog>,
     /// The last contents of wiped disks. Their acknowledgements may have counted toward a quorum before the wipe.
-    lost: Vec<LogView>,
+    lost: Vec<DurableLog>,
     /// Every entry that was ever durable on any disk, with the term of its predecessor if known.
     entries: BTreeMap<(LogIndex, u64), (Bytes, Option<u64>)>,
     /// The time at which each entry first became durable.
@@ -45,7 +45,6 @@ pub(super) struct LogChecker {
     problems: Vec<String>,
 }
 
-/// The facts known about a committed entry.
 #[derive(Clone, Copy, Debug)]
 struct CommittedEntry {
     /// The entry's term, or `None` if the entry survives only in snapshots.
@@ -84,13 +83,13 @@ fn is_quorum<'a>(
     sets.all(|set| set.iter().filter(|id| has(**id)).count() * 2 > set.len())
 }
 
-fn words(at: LogPosition) -> String {
+fn describe(at: LogPosition) -> String {
     format!("entry {} of term {}", at.index, at.term)
 }
 
 impl LogChecker {
     pub(super) fn new(replicas: usize) -> Self {
-        Self { disks: vec![LogView::default(); replicas], ..Self::default() }
+        Self { disks: vec![DurableLog::default(); replicas], ..Self::default() }
     }
 
     /// Returns the violations since the previous call.
@@ -103,22 +102,21 @@ impl LogChecker {
         self.disks.get(at).map_or(0, |disk| disk.vote.term)
     }
 
-    /// Returns whether a replica's log allows it to vote.
     pub(super) fn may_vote(&self, at: usize) -> bool {
-        self.disks.get(at).is_some_and(LogView::may_vote)
+        self.disks.get(at).is_some_and(DurableLog::may_vote)
     }
 
     /// Applies and checks the new events of a replica's disk.
-    pub(super) fn look_at(&mut self, now: SimTime, at: usize, id: ReplicaId, news: Vec<LogEvent>) {
+    pub(super) fn look_at(&mut self, now: SimTime, at: usize, id: ReplicaId, new_events: Vec<LogEvent>) {
         self.now = now;
         let Some(mut disk) = self.disks.get_mut(at).map(std::mem::take) else { return };
         if disk.id == 0 {
             disk.id = id;
         }
-        for news in news {
-            match news {
+        for new_events in new_events {
+            match new_events {
                 LogEvent::SyncTook(_) => {}
-                LogEvent::Wiped => self.lost.push(std::mem::replace(&mut disk, LogView::of(id))),
+                LogEvent::Wiped => self.lost.push(std::mem::replace(&mut disk, DurableLog::of(id))),
                 LogEvent::Synced(changes) => {
                     for change in changes {
                         let noted = DecodedChange::read(change).and_then(|noted| self.note(&mut disk, noted));
@@ -134,13 +132,13 @@ impl LogChecker {
         self.disks[at] = disk;
     }
 
-    fn note(&mut self, disk: &mut LogView, noted: DecodedChange) -> Result<(), String> {
+    fn note(&mut self, disk: &mut DurableLog, noted: DecodedChange) -> Result<(), String> {
         match noted {
             DecodedChange::Entry(entry, bytes) => self.put(disk, entry, bytes),
             DecodedChange::Deleted(index) => match disk.delete(index) {
                 Some(term) if self.committed_at(index) == Some(term) => Err(format!(
                     "{} was deleted although it is committed",
-                    words(LogPosition { term, index })
+                    describe(LogPosition { term, index })
                 )),
                 _ => Ok(()),
             },
@@ -162,7 +160,7 @@ impl LogChecker {
 
     fn put(
         &mut self,
-        disk: &mut LogView,
+        disk: &mut DurableLog,
         InspectedEntry { at, voters }: InspectedEntry,
         bytes: Bytes,
     ) -> Result<(), String> {
@@ -171,19 +169,19 @@ impl LogChecker {
             && committed < at.term
             && known_in < at.term
         {
-            return Err(format!("{} replaced a committed entry of term {committed}", words(at)));
+            return Err(format!("{} replaced a committed entry of term {committed}", describe(at)));
         }
         self.voters.extend(voters.map(|voters| ((at.index, at.term), voters)));
         self.since.entry((at.index, at.term)).or_insert(self.now);
         let (first, term_before) =
             self.entries.entry((at.index, at.term)).or_insert_with(|| (bytes.clone(), before));
         if *first != bytes {
-            return Err(format!("{} differs from its copy in another log", words(at)));
+            return Err(format!("{} differs from its copy in another log", describe(at)));
         }
         match (*term_before, before) {
             (Some(theirs), Some(here)) if theirs != here => Err(format!(
                 "{} follows an entry of term {here} in this log, but an entry of term {theirs} in another log",
-                words(at)
+                describe(at)
             )),
             (None, Some(here)) => {
                 *term_before = Some(here);
@@ -239,7 +237,7 @@ impl LogChecker {
             let term = self.term_at_a_quorum(next).map_err(|have| {
                 format!(
                     "replica {id} reports {} as committed, but entry {next} is durable only on {have}",
-                    words(at)
+                    describe(at)
                 )
             })?;
             // If only snapshots have the entry, take its term from the report.
@@ -250,7 +248,7 @@ impl LogChecker {
         match self.committed_at(at.index) {
             Some(term) if term != at.term => Err(format!(
                 "replica {id} reports {} as committed, but the committed entry at that index has term {term}",
-                words(at)
+                describe(at)
             )),
             _ => Ok(()),
         }
@@ -260,26 +258,26 @@ impl LogChecker {
     /// snapshot.
     fn term_at_a_quorum(&self, index: LogIndex) -> Result<Option<u64>, String> {
         let terms: BTreeSet<u64> = self.all_disks().filter_map(|disk| disk.term_at(index)).collect();
-        let durable = |has: &dyn Fn(&LogView, u64) -> bool| {
+        let durable = |has: &dyn Fn(&DurableLog, u64) -> bool| {
             terms.iter().copied().find(|term| self.is_durable((index, *term), |disk| has(disk, *term)))
         };
         if let Some(term) = durable(&|disk, term| disk.term_at(index) == Some(term)) {
             return Ok(Some(term));
         }
-        let in_snapshots = |disk: &LogView| disk.has_purged(index);
+        let in_snapshots = |disk: &DurableLog| disk.has_purged(index);
         if self.is_durable((index, u64::MAX), in_snapshots)
             || durable(&|disk, term| disk.has(index, term)).is_some()
         {
             return Ok(None);
         }
-        let has = |disk: &LogView| disk.term_at(index).map(|term| format!("{} (term {term})", disk.id));
+        let has = |disk: &DurableLog| disk.term_at(index).map(|term| format!("{} (term {term})", disk.id));
         let have: Vec<String> = self.all_disks().filter_map(has).collect();
         Err(format!("[{}]", have.join(", ")))
     }
 
     /// Returns whether an entry is durable on a quorum of any membership that may have applied when it was committed:
     /// the last one up to the entry, or a later one that was already in the leader's log.
-    fn is_durable(&self, (index, term): (LogIndex, u64), has: impl Fn(&LogView) -> bool) -> bool {
+    fn is_durable(&self, (index, term): (LogIndex, u64), has: impl Fn(&DurableLog) -> bool) -> bool {
         let has = |id| self.all_disks().any(|disk| disk.id == id && has(disk));
         let own = self.voters.get(&(index, term));
         let earlier =
@@ -292,7 +290,7 @@ impl LogChecker {
         own.is_none() && earlier().is_some_and(|voters| is_quorum(voters.last().into_iter(), has))
     }
 
-    fn all_disks(&self) -> impl Iterator<Item = &LogView> {
+    fn all_disks(&self) -> impl Iterator<Item = &DurableLog> {
         self.disks.iter().chain(&self.lost)
     }
 
@@ -317,7 +315,7 @@ impl LogChecker {
         let voted = |id| self.all_disks().any(|disk| disk.id == id && disk.vote.term >= term);
         let elected = self.electors(disk, term).is_none_or(|voters| is_quorum(voters.iter(), voted));
         if let Some(missing) = missing {
-            let missing = words(missing);
+            let missing = describe(missing);
             self.problems
                 .push(format!("replica {id} is leader in term {term} but lacks the committed {missing}"));
         }
@@ -328,7 +326,7 @@ impl LogChecker {
     }
 
     /// Returns the voters that elected this log's replica: the last membership in its log before `term`.
-    fn electors(&self, disk: &LogView, term: u64) -> Option<&Voters> {
+    fn electors(&self, disk: &DurableLog, term: u64) -> Option<&Voters> {
         let in_it = |(index, of): (LogIndex, u64)| {
             disk.term_at(index) == Some(of) || (disk.has_purged(index) && self.is_committed((index, of)))
         };

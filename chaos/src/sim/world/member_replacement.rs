@@ -7,6 +7,7 @@ use super::replica_host::ReplicaHost;
 use crate::sim::coverage::Condition;
 use crate::sim::host::CrashKind;
 use crate::sim::time::SimTime;
+use ReplacementStep::{Add, BeRefused, ComeBack, Leave, Linger, Promote, Remove};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::members::{MemberChange, MemberError, RefusalKind};
 use mux_raft::types::{ReplicaId, StoreId};
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The delay before the simulated operator retries a rejected membership change.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Part of the stop reason of a replica that detects that it lost its disk.
 const REFUSED: &str = "must join under a new id";
 /// Part of the stop reason when the loss is detected after the replica has written to its new disk.
@@ -35,9 +36,8 @@ const LINGERS_MS: std::ops::RangeInclusive<u64> = 0..=5_000;
 /// committed entries could be lost.
 #[derive(Debug, Default)]
 pub(super) struct ReplacementQueue {
-    /// Whether the fault phase is over.
     pub(super) is_calm: bool,
-    queue: VecDeque<Replacement>,
+    queue: VecDeque<MemberReplacement>,
     /// The number of IDs assigned in addition to those of the initial members.
     given: u64,
     /// The replicas that lost their disks and were accepted as new under their old IDs.
@@ -45,7 +45,7 @@ pub(super) struct ReplacementQueue {
 }
 
 #[derive(Debug)]
-pub(super) struct Replacement {
+pub(super) struct MemberReplacement {
     pub(super) at: usize,
     pub(super) old: ReplicaId,
     new: ReplicaId,
@@ -53,15 +53,15 @@ pub(super) struct Replacement {
     next_try: SimTime,
     /// Whether the Raft log had recorded the lost store, so that no other store can use its replica ID.
     enrolled: bool,
-    /// Whether the replica was removed before it rejoins.
+    /// Whether the replica was removed from the cluster while healthy, instead of losing its disk.
     was_removed: bool,
     /// The time at which a rejoining replica loses its disk again, unless it is a voter by then.
     pub(super) again_at: Option<SimTime>,
     /// The result slot of the pending membership change. It stays empty if the replica that handles the change crashes.
-    asked: Option<ResultSlot>,
+    pending: Option<PendingMemberChange>,
 }
 
-impl Replacement {
+impl MemberReplacement {
     fn begin(
         at: usize,
         (old, new): (ReplicaId, ReplicaId),
@@ -69,7 +69,7 @@ impl Replacement {
         next_try: SimTime,
     ) -> Self {
         let (enrolled, was_removed) = (false, false);
-        Self { at, old, new, step, next_try, enrolled, was_removed, again_at: None, asked: None }
+        Self { at, old, new, step, next_try, enrolled, was_removed, again_at: None, pending: None }
     }
 }
 
@@ -88,7 +88,7 @@ enum ReplacementStep {
     Remove,
 }
 
-type ResultSlot = Arc<Mutex<Option<Result<(), String>>>>;
+type PendingMemberChange = Arc<Mutex<Option<Result<(), String>>>>;
 
 /// Returns whether `reason` is an expected stop reason after a disk loss.
 ///
@@ -105,12 +105,12 @@ fn is_lost_disk_reason(reason: &str, at_once: bool, was_taken_back: bool, lost: 
 
 impl ReplacementQueue {
     /// Returns the active replacement if it is this replica rejoining by name.
-    pub(super) fn returns(&mut self, at: usize) -> Option<&mut Replacement> {
-        self.queue.front_mut().filter(|now| now.at == at && now.step == ReplacementStep::ComeBack)
+    pub(super) fn returns(&mut self, at: usize) -> Option<&mut MemberReplacement> {
+        self.queue.front_mut().filter(|now| now.at == at && now.step == ComeBack)
     }
 
     fn expects_refusal(&self, at: usize) -> bool {
-        self.queue.front().is_some_and(|now| now.at == at && now.step == ReplacementStep::BeRefused)
+        self.queue.front().is_some_and(|now| now.at == at && now.step == BeRefused)
     }
 
     /// Stops further disk losses.
@@ -147,10 +147,9 @@ impl World {
         let mut running = self.hosts.iter().filter_map(ReplicaHost::replica);
         let enrolled = running.any(|seen| seen.read(|state| state.store_of(old).is_some()));
         self.lose_disk(at);
-        let (step, next_try) =
-            (if named { ReplacementStep::ComeBack } else { ReplacementStep::BeRefused }, self.now);
-        let begun = Replacement::begin(at, (old, new), step, next_try);
-        self.replacing.queue.push_back(Replacement { enrolled, ..begun });
+        let (step, next_try) = (if named { ComeBack } else { BeRefused }, self.now);
+        let begun = MemberReplacement::begin(at, (old, new), step, next_try);
+        self.replacing.queue.push_back(MemberReplacement { enrolled, ..begun });
         true
     }
 
@@ -179,15 +178,14 @@ impl World {
         leaving.truncate(all.saturating_sub(3).max(1));
         for at in leaving {
             let (old, new, next_try) = (self.hosts[at].id(), self.next_id(), self.now);
-            let step = ReplacementStep::Leave;
+            let step = Leave;
             self.log_replica(at, format_args!("is scheduled for removal"));
-            let begun = Replacement::begin(at, (old, new), step, next_try);
-            self.replacing.queue.push_back(Replacement { was_removed: true, ..begun });
+            let begun = MemberReplacement::begin(at, (old, new), step, next_try);
+            self.replacing.queue.push_back(MemberReplacement { was_removed: true, ..begun });
         }
         true
     }
 
-    /// Returns an unused replica ID.
     fn next_id(&mut self) -> ReplicaId {
         self.replacing.given += 1;
         u64::try_from(self.hosts.len()).unwrap_or(u64::MAX) + self.replacing.given
@@ -207,11 +205,11 @@ impl World {
         let old = self.hosts[at].id();
         self.replacing.taken_back.remove(&old);
         if !self.replacing.expects_refusal(at) {
-            let (new, step, next_try) = (self.next_id(), ReplacementStep::BeRefused, self.now);
-            self.replacing.queue.push_front(Replacement::begin(at, (old, new), step, next_try));
+            let (new, step, next_try) = (self.next_id(), BeRefused, self.now);
+            self.replacing.queue.push_front(MemberReplacement::begin(at, (old, new), step, next_try));
         }
         let Some(now) = self.replacing.queue.front_mut() else { return };
-        (now.step, now.next_try) = (ReplacementStep::Add, self.now);
+        (now.step, now.next_try) = (Add, self.now);
         let new = now.new;
         self.coverage.met(Condition::WipedRefused);
         self.begin_as(at, new);
@@ -227,16 +225,13 @@ impl World {
     pub(super) fn advance_replacement(&mut self) {
         let Some(mut now) = self.replacing.queue.pop_front() else { return };
         let done = match now.step {
-            ReplacementStep::BeRefused => self.was_taken_back(&now),
-            ReplacementStep::ComeBack => self.has_come_back(&mut now),
-            ReplacementStep::Linger => self.end_if_removed(&mut now),
-            ReplacementStep::Leave
-            | ReplacementStep::Add
-            | ReplacementStep::Promote
-            | ReplacementStep::Remove => self.change_members(&mut now),
+            BeRefused => self.was_taken_back(&now),
+            ComeBack => self.has_come_back(&mut now),
+            Linger => self.end_if_removed(&mut now),
+            Leave | Add | Promote | Remove => self.change_members(&mut now),
         };
-        let others_leave = self.replacing.queue.iter().any(|other| other.step == ReplacementStep::Leave);
-        if now.step == ReplacementStep::Add && now.asked.is_none() && others_leave {
+        let others_leave = self.replacing.queue.iter().any(|other| other.step == Leave);
+        if now.step == Add && now.pending.is_none() && others_leave {
             // Remove all the selected replicas before any of them rejoins.
             self.replacing.queue.push_back(now);
         } else if !done {
@@ -247,7 +242,7 @@ impl World {
     /// Returns whether the replica with the empty disk participates under its old ID. Until the Raft log records its
     /// store (before feature level 2, or just after a cluster or member starts), a replica that no peer remembers is
     /// accepted as new. This is safe because it votes only after it has caught up with the leader.
-    fn was_taken_back(&mut self, now: &Replacement) -> bool {
+    fn was_taken_back(&mut self, now: &MemberReplacement) -> bool {
         let Some(seen) = self.hosts[now.at].replica() else { return false };
         let index = seen.read(|state| state.applied().index);
         if index > 0 {
@@ -262,7 +257,7 @@ impl World {
     }
 
     /// Kills a removed replica once its delay has passed, and restarts it under a new ID.
-    fn end_if_removed(&mut self, now: &mut Replacement) -> bool {
+    fn end_if_removed(&mut self, now: &mut MemberReplacement) -> bool {
         if self.now < now.next_try {
             return false;
         }
@@ -272,37 +267,35 @@ impl World {
             self.end_process(at, CrashKind::Killed);
         }
         self.checker.wiped(at);
-        (now.step, now.next_try) = (ReplacementStep::Add, self.now);
+        (now.step, now.next_try) = (Add, self.now);
         self.begin_as(at, new);
         false
     }
 
-    fn change_members(&mut self, now: &mut Replacement) -> bool {
-        let answer = now.asked.as_ref().map(|asked| (asked.lock().take(), Arc::strong_count(asked)));
+    fn change_members(&mut self, now: &mut MemberReplacement) -> bool {
+        let answer = now.pending.as_ref().map(|pending| (pending.lock().take(), Arc::strong_count(pending)));
         match answer {
             // The request is still pending.
             Some((None, owners)) if owners > 1 => return false,
             Some((Some(Ok(())), _)) => {
-                now.asked = None;
+                now.pending = None;
                 let id = now.new;
                 self.log_replica(
                     now.at,
                     format_args!("replica {id}: membership step {:?} completed", now.step),
                 );
                 now.step = match now.step {
-                    ReplacementStep::Leave | ReplacementStep::Linger => {
+                    Leave | Linger => {
                         now.next_try = self.now + self.faults.time(LINGERS_MS);
-                        ReplacementStep::Linger
+                        Linger
                     }
-                    ReplacementStep::BeRefused | ReplacementStep::ComeBack | ReplacementStep::Add => {
-                        ReplacementStep::Promote
-                    }
-                    ReplacementStep::Promote if now.was_removed => {
+                    BeRefused | ComeBack | Add => Promote,
+                    Promote if now.was_removed => {
                         self.coverage.met(Condition::Regrown);
                         return true;
                     }
-                    ReplacementStep::Promote => ReplacementStep::Remove,
-                    ReplacementStep::Remove => {
+                    Promote => Remove,
+                    Remove => {
                         self.coverage.met(Condition::Replaced);
                         return true;
                     }
@@ -310,12 +303,12 @@ impl World {
             }
             // The request was rejected, or the replica that handled it has crashed.
             Some((Some(Err(_)) | None, _)) => {
-                now.asked = None;
-                now.next_try = self.now + ASK_AGAIN;
+                now.pending = None;
+                now.next_try = self.now + RETRY_DELAY;
             }
             None => {}
         }
-        if now.asked.is_none() && now.step != ReplacementStep::Linger && self.now >= now.next_try {
+        if now.pending.is_none() && now.step != Linger && self.now >= now.next_try {
             self.ask(now);
         }
         false
@@ -323,16 +316,15 @@ impl World {
 
     /// Sends the membership change to a running replica. It prefers one that knows a leader, because any other would
     /// wait until its timeout.
-    fn ask(&mut self, now: &mut Replacement) {
+    fn ask(&mut self, now: &mut MemberReplacement) {
         let change = match now.step {
-            ReplacementStep::BeRefused | ReplacementStep::ComeBack | ReplacementStep::Linger => return,
-            ReplacementStep::Leave => MemberChange::Remove { id: now.old, force: true },
-            ReplacementStep::Add => {
+            BeRefused | ComeBack | Linger => return,
+            Leave | Remove => MemberChange::Remove { id: now.old, force: true },
+            Add => {
                 let address = self.hosts[now.at].address();
                 MemberChange::AddLearner { id: now.new, address }
             }
-            ReplacementStep::Promote => MemberChange::Promote { id: now.new },
-            ReplacementStep::Remove => MemberChange::Remove { id: now.old, force: true },
+            Promote => MemberChange::Promote { id: now.new },
         };
         let running: Vec<usize> = (0..self.hosts.len())
             .filter(|at| *at != now.at && self.hosts[*at].replica().is_some() && !self.hosts[*at].is_paused())
@@ -346,18 +338,18 @@ impl World {
         let running = if knowing.is_empty() { others } else { knowing };
         let host = &self.hosts[running[self.faults.rng.random_range(0..running.len())]];
         let Some(replica) = host.replica().map(|seen| Arc::clone(&seen.replica)) else { return };
-        let answer = ResultSlot::default();
-        let told = Arc::clone(&answer);
+        let answer = PendingMemberChange::default();
+        let slot = Arc::clone(&answer);
         host.spawn(async move {
             let removal = matches!(change, MemberChange::Remove { .. });
-            *told.lock() = Some(match replica.change_members(change).await {
+            *slot.lock() = Some(match replica.change_members(change).await {
                 Ok(_) => Ok(()),
                 // An earlier call removed the replica, but its response was lost.
                 Err(MemberError::Refused(no)) if removal && no.kind == RefusalKind::NotFound => Ok(()),
                 Err(error) => Err(error.to_string()),
             });
         });
-        now.asked = Some(answer);
+        now.pending = Some(answer);
     }
 }
 

@@ -1,7 +1,7 @@
 use crate::check::availability;
 use crate::sim::coverage::CoverageCounts;
-use crate::sim::net::Traffic;
-use crate::sim::payments::Payments;
+use crate::sim::net::TrafficCounters;
+use crate::sim::payments::PaymentWorkload;
 use crate::sim::swarm::FaultKind;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ pub struct RunOutcome {
     /// The results of the availability check.
     pub ways: availability::AvailabilityCounts,
     /// The network traffic counters.
-    pub traffic: Traffic,
+    pub traffic: TrafficCounters,
     /// The number of injected faults by kind.
     pub faults: BTreeMap<FaultKind, u64>,
     /// The number of replica crashes at each fault point.
@@ -70,7 +70,7 @@ pub struct PaymentCounts {
 }
 
 impl PaymentCounts {
-    pub(super) fn of(payments: &Payments) -> Self {
+    pub(super) fn of(payments: &PaymentWorkload) -> Self {
         let totals = payments.ledger().totals();
         Self {
             begun: totals.payments,
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn every_payment_is_in_exactly_one_of_the_counts() {
-        let payments = Payments::new(1, RunConfig::draw(1).payments);
+        let payments = PaymentWorkload::new(1, RunConfig::draw(1).payments);
         let begin = |expect, foreign| {
             let hash = PaymentHash([1; 32]);
             let label = String::new();

@@ -1,7 +1,7 @@
 use super::load::LoadClient;
 use crate::sim::coverage::Condition;
 use crate::sim::time::SimTime;
-use mux_raft::consensus::Consensus as _;
+use mux_raft::consensus::{Consensus as _, RaftStatus};
 use mux_raft::types::LogIndex;
 use std::collections::BTreeMap;
 
@@ -35,17 +35,13 @@ impl LoadClient {
             return;
         }
         let applied = self.replica.state().read(|state| state.applied().index);
-        let (id, leads) = {
-            let status = self.replica.status();
-            let status = status.borrow();
-            (status.id, status.leads)
-        };
+        let RaftStatus { id, leads, .. } = *self.replica.status().borrow();
         if !leads {
             self.coverage.met(Condition::ReadByFollower);
         }
-        let acknowledged = self.book.reaches_before(began);
+        let acknowledged = self.proposed.reaches_before(began);
         if index.min(applied) < acknowledged {
-            self.book.wrong(format!(
+            self.proposed.wrong(format!(
                 "stale read at replica {id}: it started at {began} and saw entries up to {}, but entry {acknowledged} was \
                  acknowledged earlier",
                 index.min(applied)

@@ -4,7 +4,7 @@
 //! It must never use its former ID again: see [`Network::silence`](crate::sim::net::Network::silence).
 
 use super::World;
-use super::member_replacement::Replacement;
+use super::member_replacement::MemberReplacement;
 use crate::sim::coverage::Condition;
 use crate::sim::host::CrashKind;
 use mux_raft::consensus::RaftStatus;
@@ -46,7 +46,7 @@ impl World {
     }
 
     /// Returns whether the replica has replaced its former ID as a voter. Until then, it may lose its disk again.
-    pub(super) fn has_come_back(&mut self, now: &mut Replacement) -> bool {
+    pub(super) fn has_come_back(&mut self, now: &mut MemberReplacement) -> bool {
         let votes = self.votes_again(now);
         self.coverage.met_if(Condition::CameBack, votes);
         if !votes && self.hosts[now.at].is_up() && now.again_at.is_some_and(|at| self.now >= at) {
@@ -57,7 +57,7 @@ impl World {
         votes
     }
 
-    fn votes_again(&self, now: &Replacement) -> bool {
+    fn votes_again(&self, now: &MemberReplacement) -> bool {
         let id = self.hosts[now.at].id();
         let Some(seen) = self.leader().and_then(|leader| self.hosts[leader].replica()) else { return false };
         let status = seen.status.borrow();

@@ -1,16 +1,16 @@
 use super::fault_points::PointCrash;
-use super::front_nodes::FrontNodeSetup;
+use super::front_nodes::FrontNodeConfig;
 use super::load::ProposalRecord;
 use crate::sim::coverage::Coverage;
 use crate::sim::disk::{SimDisk, UnsyncedWrites};
 use crate::sim::host::{CrashKind, Host, HostClock, HostId};
-use crate::sim::lnd::SimLnds;
-use crate::sim::net::{Network, Port, RaftNet, SimOutside};
+use crate::sim::lnd::SimLndConnector;
+use crate::sim::net::{NetEndpoint, Network, SimRaftConnector, SimWebhookConnector};
 use crate::sim::payments::RECEIVER;
 use crate::sim::random;
 use crate::sim::swarm::{FaultKind, RunConfig};
 use crate::sim::time::SimTime;
-use crate::sim::trace::Column;
+use crate::sim::trace::TraceColumn;
 use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::machine::State;
 use mux_raft::replica::{
@@ -36,9 +36,8 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 /// The maximum delay between webhook delivery attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// The configuration that all replicas share.
 #[derive(Clone, Debug)]
-pub(super) struct ClusterSetup {
+pub(super) struct SharedReplicaConfig {
     /// The initial members and their addresses.
     members: BTreeMap<ReplicaId, String>,
     /// The current replica ID on each host.
@@ -47,11 +46,16 @@ pub(super) struct ClusterSetup {
     snapshot: SnapshotConfig,
     timing: Timing,
     founding: BootstrapPolicy,
-    fronts: Arc<FrontNodeSetup>,
+    fronts: Arc<FrontNodeConfig>,
 }
 
-impl ClusterSetup {
-    pub(super) fn new(ids: &[ReplicaId], dir: &Path, swarm: &RunConfig, fronts: Arc<FrontNodeSetup>) -> Self {
+impl SharedReplicaConfig {
+    pub(super) fn new(
+        ids: &[ReplicaId],
+        dir: &Path,
+        swarm: &RunConfig,
+        fronts: Arc<FrontNodeConfig>,
+    ) -> Self {
         let members = ids.iter().map(|id| (*id, address_of(*id))).collect();
         let snapshot = SnapshotConfig {
             logs_since_last: swarm.snapshot_every,
@@ -144,21 +148,20 @@ pub(super) struct ReplicaHost {
     met: VerifiedNodes,
     /// The stores that the replica has lost.
     lost: Vec<StoreId>,
-    cluster: ClusterSetup,
+    cluster: SharedReplicaConfig,
     /// The members listed in the replica's configuration.
     initial_members: BTreeMap<ReplicaId, String>,
     wall_offset_ms: i64,
     /// The highest feature level that the replica's version supports, initially and now.
     levels: (u16, u16),
-    /// The lifecycle state of the replica in the current process.
-    life: Arc<Mutex<Lifecycle>>,
+    life: Arc<Mutex<ReplicaPhase>>,
     seen: Option<RunningReplica>,
     /// A crash at a fault point that has not been cleaned up yet.
     died: Option<PointCrash>,
 }
 
 #[derive(Default)]
-enum Lifecycle {
+enum ReplicaPhase {
     #[default]
     Starting,
     Running(Arc<Replica>, Links, Arc<Notify>),
@@ -183,7 +186,12 @@ impl RunningReplica {
 }
 
 impl ReplicaHost {
-    pub(super) fn new(id: ReplicaId, cluster: &ClusterSetup, network: &Network, swarm: &RunConfig) -> Self {
+    pub(super) fn new(
+        id: ReplicaId,
+        cluster: &SharedReplicaConfig,
+        network: &Network,
+        swarm: &RunConfig,
+    ) -> Self {
         let host = host_of(id);
         network.name(&address_of(id), host);
         network.name(&api_of(id), host);
@@ -221,7 +229,7 @@ impl ReplicaHost {
         self.host.id()
     }
 
-    pub(super) fn column(&self) -> Column {
+    pub(super) fn column(&self) -> TraceColumn {
         self.host.id().0
     }
 
@@ -233,17 +241,14 @@ impl ReplicaHost {
         self.host.is_up()
     }
 
-    /// Returns the process's network port, or `None` if the process is down.
-    pub(super) fn port(&self) -> Option<Port> {
+    pub(super) fn port(&self) -> Option<NetEndpoint> {
         self.host.port().cloned()
     }
 
-    /// Returns the replica's Raft address.
     pub(super) fn address(&self) -> String {
         address_of(self.id)
     }
 
-    /// Returns the highest feature level that the replica's version supports.
     pub(super) fn feature_level_max(&self) -> u16 {
         self.levels.1
     }
@@ -300,7 +305,6 @@ impl ReplicaHost {
         self.died = Some(died);
     }
 
-    /// Takes the crash recorded by [`ReplicaHost::died`].
     pub(super) fn take_died(&mut self) -> Option<PointCrash> {
         self.died.take()
     }
@@ -327,7 +331,7 @@ impl ReplicaHost {
     }
 
     /// Starts a process from the disk's contents.
-    pub(super) fn start(&mut self, now: SimTime, book: &ProposalRecord, coverage: &Coverage) {
+    pub(super) fn start(&mut self, now: SimTime, proposed: &ProposalRecord, coverage: &Coverage) {
         if let Some(id) = self.given_id() {
             self.is_now(id);
         }
@@ -343,7 +347,7 @@ impl ReplicaHost {
             api: api_of(ReplicaId::try_from(self.host.id().0).unwrap_or(self.id)),
             disk: self.disk.clone(),
             met: self.met.clone(),
-            book: book.clone(),
+            proposed: proposed.clone(),
             coverage: coverage.clone(),
         };
         self.host.start(now, self.wall_offset_ms, |port, clock| start.run(port, clock, life));
@@ -369,16 +373,16 @@ impl ReplicaHost {
             return None;
         }
         let mut life = self.life.lock();
-        let Lifecycle::Stopped(reason) = &mut *life else { return None };
+        let ReplicaPhase::Stopped(reason) = &mut *life else { return None };
         let reason = std::mem::take(reason);
-        *life = Lifecycle::Starting;
+        *life = ReplicaPhase::Starting;
         Some(reason)
     }
 
     /// Returns the running replica, and fetches its handles on first use.
     pub(super) fn seen(&mut self) -> Option<&mut RunningReplica> {
         if self.seen.is_none()
-            && let Lifecycle::Running(replica, links, leave) = &*self.life.lock()
+            && let ReplicaPhase::Running(replica, links, leave) = &*self.life.lock()
         {
             let (replica, links, leave) = (Arc::clone(replica), links.clone(), Arc::clone(leave));
             let (mut status, mut applied) = (replica.status(), replica.cell().watch());
@@ -389,7 +393,6 @@ impl ReplicaHost {
         self.seen.as_mut()
     }
 
-    /// Starts a graceful shutdown.
     pub(super) fn leave(&self) {
         if let Some(seen) = &self.seen {
             seen.leave.notify_one();
@@ -398,7 +401,7 @@ impl ReplicaHost {
 
     /// Returns whether the handover has finished or timed out, so that the process can be ended.
     pub(super) fn has_left(&self) -> bool {
-        matches!(*self.life.lock(), Lifecycle::Left)
+        matches!(*self.life.lock(), ReplicaPhase::Left)
     }
 
     /// Returns the running replica, if its handles have already been fetched.
@@ -416,30 +419,34 @@ impl ReplicaHost {
     }
 }
 
-/// Everything needed to run one process of a replica.
 struct ReplicaProcess {
     id: ReplicaId,
     config: ReplicaConfig,
     running: Arc<Mutex<BTreeMap<HostId, ReplicaId>>>,
     feature_level_max: u16,
-    fronts: Arc<FrontNodeSetup>,
+    fronts: Arc<FrontNodeConfig>,
     api: String,
     disk: SimDisk,
     met: VerifiedNodes,
-    book: ProposalRecord,
+    proposed: ProposalRecord,
     coverage: Coverage,
 }
 
 impl ReplicaProcess {
-    async fn run(self, port: Port, clock: HostClock, life: Arc<Mutex<Lifecycle>>) {
+    async fn run(self, port: NetEndpoint, clock: HostClock, life: Arc<Mutex<ReplicaPhase>>) {
         let end = self.serve(port, clock, &life).await;
-        *life.lock() = end.unwrap_or_else(Lifecycle::Stopped);
+        *life.lock() = end.unwrap_or_else(ReplicaPhase::Stopped);
     }
 
-    async fn serve(self, port: Port, clock: HostClock, life: &Mutex<Lifecycle>) -> Result<Lifecycle, String> {
+    async fn serve(
+        self,
+        port: NetEndpoint,
+        clock: HostClock,
+        life: &Mutex<ReplicaPhase>,
+    ) -> Result<ReplicaPhase, String> {
         let (id, seat) = (self.id, self.config.id);
         let wiring = Wiring {
-            net: Some(Arc::new(RaftNet::new(port.clone()))),
+            net: Some(Arc::new(SimRaftConnector::new(port.clone()))),
             blocking: self.disk.blocking(),
             clock: Arc::new(clock.clone()),
             engine: self.disk.engine(),
@@ -449,14 +456,14 @@ impl ReplicaProcess {
         };
         let replica = Replica::start_with(self.config, wiring).await;
         let replica = replica.map_err(|error| format!("cannot start the replica: {error}"))?;
-        let admit = RaftNet::admit(move |host| self.running.lock().get(&host).copied());
+        let admit = SimRaftConnector::admit(move |host| self.running.lock().get(&host).copied());
         port.listen(&address_of(seat), replica.routes(), Arc::clone(&admit));
         if id != seat {
             port.listen(&address_of(id), replica.routes(), admit);
         }
         let webhooks = webhooks(&port).map_err(|error| format!("cannot set up webhooks: {error}"))?;
         let wiring = NodeWiring {
-            lnd: Arc::new(SimLnds::new(port.clone(), Arc::clone(&self.fronts.macaroons))),
+            lnd: Arc::new(SimLndConnector::new(port.clone(), Arc::clone(&self.fronts.macaroons))),
             met: self.met,
             blocking: self.disk.blocking(),
             clock: Arc::new(clock),
@@ -469,16 +476,16 @@ impl ReplicaProcess {
             Box::pin(node).await.map_err(|error| format!("cannot start the links and API: {error}"))?;
         port.listen(&self.api, node.routes(), Arc::new(|_, _| ()));
         let leave = Arc::new(Notify::new());
-        *life.lock() = Lifecycle::Running(Arc::clone(&replica), node.links(), Arc::clone(&leave));
-        self.book.begin(&replica, &port, &self.coverage);
+        *life.lock() = ReplicaPhase::Running(Arc::clone(&replica), node.links(), Arc::clone(&leave));
+        self.proposed.begin(&replica, &port, &self.coverage);
         let leaves = async {
             leave.notified().await;
             node.hand_over(Instant::now() + HAND_OVER_MAX).await
         };
         let end = tokio::select! {
             biased;
-            reason = replica.stopped() => Lifecycle::Stopped(reason),
-            _ = leaves => Lifecycle::Left,
+            reason = replica.stopped() => ReplicaPhase::Stopped(reason),
+            _ = leaves => ReplicaPhase::Left,
         };
         drop(node);
         Ok(end)
@@ -486,12 +493,9 @@ impl ReplicaProcess {
 }
 
 /// Sets up webhooks that may reach only the simulated receiver.
-///
-/// # Errors
-/// Does not fail for any seed.
-fn webhooks(port: &Port) -> Result<webhook::Setup, String> {
+fn webhooks(port: &NetEndpoint) -> Result<webhook::Setup, String> {
     let receiver = RECEIVER.ip().to_string().parse().map_err(|error: NoNetwork| error.to_string())?;
-    let sender = Sender::new(Allowed(vec![receiver]), None, Arc::new(SimOutside(port.clone())))?;
+    let sender = Sender::new(Allowed(vec![receiver]), None, Arc::new(SimWebhookConnector(port.clone())))?;
     // Limit the backoff, so that pending deliveries complete soon after the faults end.
     let rules = DeliveryPolicy { longest_pause: PAUSE_MAX, ..DeliveryPolicy::default() };
     Ok(webhook::Setup { sender: Arc::new(sender), rules })

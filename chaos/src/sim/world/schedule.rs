@@ -43,7 +43,6 @@ impl FaultSchedule {
         due
     }
 
-    /// Cancels all future faults.
     pub(super) fn stop(&mut self) {
         self.next.clear();
     }

@@ -8,25 +8,25 @@ use std::collections::BTreeMap;
 /// The times at which each open HTLC set started and was accepted. A set that lost a part keeps its original times,
 /// which makes the check more lenient.
 #[derive(Debug, Default)]
-pub(super) struct SetTimeouts(BTreeMap<PaymentHash, SetTimes>);
+pub(super) struct SetTimeoutChecker(BTreeMap<PaymentHash, HtlcSetTimestamps>);
 
 #[derive(Debug, Default)]
-struct SetTimes {
+struct HtlcSetTimestamps {
     joined_ms: LogTimeMs,
     accepted_ms: Option<LogTimeMs>,
 }
 
-impl SetTimeouts {
+impl SetTimeoutChecker {
     /// Returns a violation for each HTLC set that these events fail too early.
-    pub(super) fn look_at(&mut self, state: &State, news: &[Event]) -> Vec<String> {
-        news.iter().filter_map(|event| self.see(event, state.settings())).collect()
+    pub(super) fn look_at(&mut self, state: &State, new_events: &[Event]) -> Vec<String> {
+        new_events.iter().filter_map(|event| self.see(event, state.settings())).collect()
     }
 
     fn see(&mut self, event: &Event, settings: &Settings) -> Option<String> {
         let (hash, now_ms) = (event.hash, event.time_ms);
         match &event.kind {
             EventKind::HtlcJoined { .. } => {
-                self.0.entry(hash).or_insert(SetTimes { joined_ms: now_ms, accepted_ms: None });
+                self.0.entry(hash).or_insert(HtlcSetTimestamps { joined_ms: now_ms, accepted_ms: None });
                 None
             }
             EventKind::Accepted { .. } => {
@@ -101,7 +101,7 @@ mod tests {
             (vec![joined(1_000), failed(9_000, mpp), joined(9_500), failed(17_000, mpp)], true),
             (vec![failed(1_000, mpp)], false),
         ] {
-            let mut patience = SetTimeouts::default();
+            let mut patience = SetTimeoutChecker::default();
             let found: Vec<String> =
                 events.iter().filter_map(|event| patience.see(event, &settings)).collect();
             assert_eq!(!found.is_empty(), wrong, "{events:?}: {found:?}");

@@ -3,7 +3,7 @@
 
 use super::direct_payments::is_own;
 use super::link_guarantees::{LinkFindings, LinksSnapshot, look_at_gates};
-use super::set_timeouts::SetTimeouts;
+use super::set_timeouts::SetTimeoutChecker;
 use super::{World, decisions};
 use crate::ledger::{LndView, PaymentOutcome, PaymentRecord};
 use crate::sim::coverage::{Condition, Coverage};
@@ -21,7 +21,7 @@ const PROPOSED_WITHIN_MS: u64 = 3_000;
 
 /// The HTLC sets and decisions observed so far.
 #[derive(Debug, Default)]
-pub(super) struct Settlements {
+pub(super) struct SettlementChecker {
     /// The sequence number of the last event that any replica has applied.
     sequence: u64,
     /// The index of the last entry that any replica has applied.
@@ -29,7 +29,7 @@ pub(super) struct Settlements {
     /// The undecided HTLC set of each invoice.
     sets: BTreeMap<PaymentHash, HtlcSet>,
     /// The settle decisions that at least one replica has applied.
-    decided: BTreeMap<PaymentHash, Decision>,
+    decided: BTreeMap<PaymentHash, SettleDecision>,
     /// The decided invoices that are not final yet.
     open: BTreeSet<PaymentHash>,
     /// The invoices whose preimage was sent to an LND node.
@@ -42,13 +42,13 @@ pub(super) struct Settlements {
     outcomes: Vec<usize>,
     /// The links at the previous check, by replica.
     pub(super) links: Vec<LinksSnapshot>,
-    patience: SetTimeouts,
+    timeouts: SetTimeoutChecker,
 }
 
 /// A settle decision: when it was first applied, its event's sequence number, and the range of entries that contains
 /// it.
 #[derive(Clone, Debug)]
-struct Decision {
+struct SettleDecision {
     at: SimTime,
     sequence: u64,
     entries: RangeInclusive<LogIndex>,
@@ -67,7 +67,7 @@ impl HtlcSet {
     }
 }
 
-impl Settlements {
+impl SettlementChecker {
     /// Returns the decision time of each decided HTLC set that is not final yet.
     pub(super) fn undone(&self) -> impl Iterator<Item = SimTime> + '_ {
         self.open.iter().filter_map(|hash| self.decided_at(hash))
@@ -132,7 +132,7 @@ impl Settlements {
                 if set.nodes() > 1 {
                     met.push(Condition::SetOverNodes);
                 }
-                let decided = Decision { at: now, sequence: event.sequence, entries };
+                let decided = SettleDecision { at: now, sequence: event.sequence, entries };
                 if self.decided.insert(event.hash, decided).is_some() {
                     wrong = Some(format!("two HTLC sets of invoice {} were decided", event.hash));
                 }
@@ -247,29 +247,29 @@ impl World {
             let column = host.column();
             let Some(seen) = host.seen() else { continue };
             let known = self.settlements.sequence;
-            let Settlements { links, patience, .. } = &mut self.settlements;
+            let SettlementChecker { links, timeouts, .. } = &mut self.settlements;
             let links = &mut links[at];
             let known_up_to = links.applied();
-            let (applied, news, LinkFindings { wrong: unheld, met }, decided) = seen.read(|state| {
-                let news: Vec<Event> = if state.event_sequence() <= known {
+            let (applied, new_events, LinkFindings { wrong: unheld, met }, decided) = seen.read(|state| {
+                let new_events: Vec<Event> = if state.event_sequence() <= known {
                     Vec::new()
                 } else {
                     state.events_after(known).cloned().collect()
                 };
-                let gates = look_at_gates(links, state, &news);
+                let gates = look_at_gates(links, state, &new_events);
                 let mut decided: Vec<String> =
-                    news.iter().flat_map(|event| decisions::look_at(state, event)).collect();
-                decided.extend(patience.look_at(state, &news));
+                    new_events.iter().flat_map(|event| decisions::look_at(state, event)).collect();
+                decided.extend(timeouts.look_at(state, &new_events));
                 if state.applied().index != known_up_to {
                     decided.extend(decisions::overdue(state));
                 }
                 let by = |event: Event| (decisions::entry_of(state, &event), event);
-                (state.applied().index, news.into_iter().map(by).collect::<Vec<_>>(), gates, decided)
+                (state.applied().index, new_events.into_iter().map(by).collect::<Vec<_>>(), gates, decided)
             });
             wrong.extend(unheld);
             wrong.extend(decided);
             met.into_iter().for_each(|condition| self.coverage.met(condition));
-            for (by, event) in news {
+            for (by, event) in new_events {
                 self.trace.digest(self.now, column, &[b"event", &event.sequence.to_be_bytes()]);
                 if matches!(event.kind, EventKind::Settling { .. } | EventKind::Partial { .. }) {
                     let what = format_args!("{:?} of {}", event.kind, event.hash);
@@ -304,9 +304,9 @@ impl World {
         self.settlements.outcomes.resize(self.lnds.len(), 0);
         for (lnd, known) in self.lnds.iter().zip(&mut self.settlements.outcomes) {
             let Some(node) = lnd.running() else { continue };
-            let news = node.outcomes_since(*known);
-            *known += news.len();
-            for told in news {
+            let new_events = node.outcomes_since(*known);
+            *known += new_events.len();
+            for told in new_events {
                 let settled = matches!(told.result, Some(outcome::Result::SettledPreimage(_)));
                 self.trace.event(
                     self.now,

@@ -19,7 +19,7 @@ const ELECTED_WITHIN: Duration = Duration::from_secs(5);
 /// The time to wait for the former leader to hear from the new one.
 const REPLACED_WITHIN: Duration = Duration::from_secs(3);
 
-/// The stale-tail fault in progress, if any.
+/// The progress of the fault that isolates a leader so that its uncommitted entries are overwritten, if it is active.
 #[derive(Debug, Default)]
 pub(super) struct StaleTail(Option<StaleTailProgress>);
 
@@ -30,12 +30,12 @@ struct StaleTailProgress {
     /// The term in which it was the leader.
     term: u64,
     links: Vec<(HostId, HostId)>,
-    step: TailStep,
+    step: StaleTailStep,
     until: SimTime,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TailStep {
+enum StaleTailStep {
     /// The leader is isolated, so its new entries are not replicated.
     CutOff,
     /// The former leader is reconnected, with a log that ends at `end`.
@@ -70,12 +70,12 @@ impl World {
         self.log(format_args!("the leader is isolated with {proposals} uncommitted proposals"));
         links.iter().for_each(|(from, to)| self.network.hold(*from, *to));
         let until = self.now + ELECTED_WITHIN;
-        self.tail.0 = Some(StaleTailProgress { at, term, links, step: TailStep::CutOff, until });
+        self.tail.0 = Some(StaleTailProgress { at, term, links, step: StaleTailStep::CutOff, until });
         true
     }
 
-    /// Advances the stale-tail fault: reconnects the former leader once there is a new one, and crashes it once it
-    /// starts to follow.
+    /// Reconnects the isolated former leader once there is a new one, and crashes it while its uncommitted entries are
+    /// being overwritten.
     pub(super) fn advance_stale_tail(&mut self) {
         let Some(mut tail) = self.tail.0.take() else { return };
         let log = self.hosts[tail.at].replica().map(|seen| {
@@ -87,34 +87,34 @@ impl World {
             return self.let_pass(&tail);
         };
         match tail.step {
-            TailStep::CutOff => {
+            StaleTailStep::CutOff => {
                 if self.hosts.iter().any(|host| host.leads_after(tail.term)) {
                     self.let_pass(&tail);
                     self.log_replica(tail.at, format_args!("reconnects with entries up to {end}"));
-                    (tail.step, tail.until) = (TailStep::Back { end }, self.now + REPLACED_WITHIN);
+                    (tail.step, tail.until) = (StaleTailStep::Back { end }, self.now + REPLACED_WITHIN);
                 }
             }
-            TailStep::Back { end: before } if term > tail.term && end > before => return,
-            TailStep::Back { end: before } if term > tail.term && end < before => {
+            StaleTailStep::Back { end: before } if term > tail.term && end > before => return,
+            StaleTailStep::Back { end: before } if term > tail.term && end < before => {
                 self.log_replica(tail.at, format_args!("log truncated from index {before} to {end}"));
                 // Crash now, or after the replica has acknowledged some of the replacement entries.
                 let wait = self.faults.time(0..=60);
-                (tail.step, tail.until) = (TailStep::Replaced, self.now + wait);
+                (tail.step, tail.until) = (StaleTailStep::Replaced, self.now + wait);
                 if wait.is_zero() {
                     return self.crash_former_leader(tail.at);
                 }
             }
-            TailStep::Back { .. } => {}
-            TailStep::Replaced if self.now + Duration::from_millis(5) >= tail.until => {
+            StaleTailStep::Back { .. } => {}
+            StaleTailStep::Replaced if self.now + Duration::from_millis(5) >= tail.until => {
                 return self.crash_former_leader(tail.at);
             }
-            TailStep::Replaced => {}
+            StaleTailStep::Replaced => {}
         }
         self.tail.0 = Some(tail);
     }
 
     fn let_pass(&self, tail: &StaleTailProgress) {
-        if tail.step == TailStep::CutOff {
+        if tail.step == StaleTailStep::CutOff {
             tail.links.iter().for_each(|(from, to)| self.network.release(*from, *to));
         }
     }

@@ -17,8 +17,8 @@ use std::collections::BTreeSet;
 /// The chain jumps to this many blocks before the earliest expiry, which is still too early for the cluster to fail any
 /// HTLC.
 const SAFE: u32 = 45;
-/// After the jump, blocks are mined one at a time until this many remain before the expiry. LND force-closes when 16
-/// remain, and the cluster must force-close [`MARGIN`] blocks earlier.
+/// Blocks are mined one at a time from [`SAFE`] blocks before the expiry until this many remain. LND force-closes when
+/// 16 remain, and the cluster must force-close [`MARGIN`] blocks earlier.
 const LEFT: u32 = 27;
 /// `links.rescue_margin_blocks` in runs with this fault.
 pub(super) const MARGIN: u32 = 12;

@@ -5,7 +5,7 @@
 //! The hash that is compared after each entry ([`State::chain_hash`]) covers only commands and their effects, not the
 //! whole state.
 
-use super::{HEALED_WITHIN, LOOK, World};
+use super::{CHECK_INTERVAL, HEALED_WITHIN, World};
 use crate::sim::host::CrashKind;
 use mux_raft::machine::State;
 use mux_raft::types::{LogIndex, ReplicaId};
@@ -45,7 +45,7 @@ impl World {
         self.start(at);
         let deadline = self.now + HEALED_WITHIN;
         while self.checker.is_fine() {
-            self.go_on(LOOK);
+            self.run_for(CHECK_INTERVAL);
             let now = self.applied_by(at).filter(|index| *index >= before);
             let with = |index| {
                 (0..self.hosts.len()).any(|other| other != at && self.applied_by(other) == Some(index))
@@ -135,13 +135,13 @@ mod tests {
 
     #[test]
     fn states_that_differ_after_the_same_entry_are_noticed() {
-        let told = |states: &[(ReplicaId, StateDigest)]| differing(states.iter().copied());
+        let reported = |states: &[(ReplicaId, StateDigest)]| differing(states.iter().copied());
         let same = [(1, after(5, 1, 5_000)), (2, after(4, 1, 5_000)), (3, after(5, 1, 5_000))];
-        assert_eq!(told(&same), Vec::<String>::new());
+        assert_eq!(reported(&same), Vec::<String>::new());
         let differ = "the states of replicas 1 and 3 differ after entry 5";
-        assert_eq!(told(&[same[0], same[1], (3, after(5, 1, 5_001))]), [differ], "the log time differs");
+        assert_eq!(reported(&[same[0], same[1], (3, after(5, 1, 5_001))]), [differ], "the log time differs");
         assert_eq!(
-            told(&[same[0], same[1], (3, after(5, 2, 5_000))]),
+            reported(&[same[0], same[1], (3, after(5, 2, 5_000))]),
             [differ],
             "the stored request ID differs"
         );

@@ -14,7 +14,7 @@
 mod service;
 mod tactics;
 
-use super::{LOOK, World};
+use super::{CHECK_INTERVAL, World};
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
 use crate::sim::host::CrashKind;
@@ -40,7 +40,6 @@ const FEE_SPIKE_SHARE: f64 = 0.2;
 /// The time that the cluster has to react to a block after seeing it, with the default timers.
 const REACTION: Duration = Duration::from_secs(1);
 
-/// The timeout for each wait in the swap phase.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Blocks are mined one at a time once the HTLCs are this many blocks from expiry.
@@ -156,7 +155,7 @@ impl World {
                 self.lnds[at].command(*command);
             }
         }
-        self.go_on(LOOK * 3);
+        self.run_for(CHECK_INTERVAL * 3);
         Ok(())
     }
 
@@ -181,7 +180,7 @@ impl World {
 
     fn let_cluster_react(&mut self) -> Result<(), String> {
         self.wait_until_ready()?;
-        self.go_on(REACTION * self.swarm.pace);
+        self.run_for(REACTION * self.swarm.pace);
         Ok(())
     }
 
@@ -206,7 +205,7 @@ impl World {
             if let Some(result) = poll(self) {
                 return Ok(result);
             }
-            self.go_on(LOOK);
+            self.run_for(CHECK_INTERVAL);
         }
         Err(format!("swap phase: timed out after {TIMEOUT:?} waiting for {what}"))
     }

@@ -7,22 +7,21 @@ use mux_raft::types::LogTimeMs;
 /// Two clocks count as agreeing if they differ by at most this many milliseconds. Log time may therefore follow a clock
 /// that is this far ahead of the rest of the majority.
 const AGREE_MS: i64 = 10_000;
-/// Log time slews toward a nearby clock by at most 1/`SLEW` of the elapsed time.
+/// Log time gradually corrects a small difference from the leader's clock, by at most 1/`SLEW` of the elapsed time.
 const SLEW: u64 = 20;
 /// The allowance for message delays and ticks, in milliseconds.
 const LATE_MS: i64 = 1_000;
 
 /// The largest offsets that the replicas' wall clocks have had.
-#[derive(Debug)]
-pub(super) struct WallClocks {
+#[derive(Debug, Default)]
+pub(super) struct LogTimeChecker {
     /// The furthest that each replica's clock has been ahead, in milliseconds.
     ahead_ms: Vec<i64>,
     /// The smallest number of voters so far.
     voters: usize,
 }
 
-impl WallClocks {
-    /// Creates the record with all clocks correct.
+impl LogTimeChecker {
     pub(super) fn new(replicas: usize) -> Self {
         Self { ahead_ms: vec![0; replicas], voters: replicas }
     }
@@ -34,7 +33,6 @@ impl WallClocks {
         }
     }
 
-    /// Records the current number of voters.
     pub(super) fn votes(&mut self, voters: usize) {
         if voters > 0 {
             self.voters = voters.min(self.voters);
@@ -72,13 +70,13 @@ mod tests {
     fn a_clock_that_is_wrong_alone_moves_nothing_and_a_majority_does() {
         let now = SimTime::ZERO + Duration::from_secs(20);
         let log_time = |ahead_ms: u64| HostClock::wall_at(now) + ahead_ms;
-        let mut clocks = WallClocks::new(3);
+        let mut clocks = LogTimeChecker::new(3);
         clocks.shows(0, 3_600_000);
         clocks.shows(1, -3_600_000);
         // The bound is 10 s of clock disagreement, 1 s for messages, and a twentieth of 20 s of slew.
         assert_eq!(clocks.judge(now, log_time(12_000)), None);
-        let told = clocks.judge(now, log_time(12_001)).unwrap();
-        assert!(told.starts_with("log time is 12001 ms ahead"), "{told}");
+        let reported = clocks.judge(now, log_time(12_001)).unwrap();
+        assert!(reported.starts_with("log time is 12001 ms ahead"), "{reported}");
         clocks.shows(2, 60_000);
         clocks.shows(2, 0);
         assert_eq!(clocks.judge(now, log_time(72_000)), None, "two of three were ahead");

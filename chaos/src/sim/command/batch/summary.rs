@@ -4,7 +4,7 @@ use super::BatchTotals;
 use crate::check::availability;
 use crate::provenance::Provenance;
 use crate::sim::command::{SimulateArgs, to_f64};
-use crate::sim::coverage::Requirement;
+use crate::sim::coverage::CoverageLevel;
 use crate::sim::swarm::FaultKind;
 use crate::sim::world::PaymentCounts;
 use serde::Serialize;
@@ -16,7 +16,6 @@ pub(super) struct SeedViolation {
     pub(super) evidence: String,
 }
 
-/// The seed whose cluster took longest to recover.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct SlowestRecovery {
     seed: u64,
@@ -65,7 +64,7 @@ pub(super) struct JsonSummary<'a> {
 
 impl<'a> JsonSummary<'a> {
     pub(super) fn new(args: &SimulateArgs, sum: &'a BatchTotals, counts: bool) -> Self {
-        let missing = [Requirement::Required, Requirement::InMany].map(|need| sum.missing(need)).concat();
+        let missing = [CoverageLevel::Required, CoverageLevel::InMany].map(|need| sum.missing(need)).concat();
         let mut healed_ms: Vec<u64> = sum.healed_ms.iter().map(|(_, ms)| *ms).collect();
         healed_ms.sort_unstable();
         Self {

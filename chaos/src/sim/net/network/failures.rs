@@ -1,13 +1,13 @@
 //! The effects of a breaking connection on calls in flight.
 //!
 //! TCP prevents loss, duplication and reordering within a connection. However, a caller that loses its connection does
-//! not know which calls were handled. A response may have been lost ([`Conditions::lose`]), or a request may still be
-//! in flight and arrive after a retry or a later request on the next connection ([`Conditions::stray`]).
+//! not know which calls were handled. A response may have been lost ([`NetConditions::lose`]), or a request may still be
+//! in flight and arrive after a retry or a later request on the next connection ([`NetConditions::stray`]).
 
-use super::Inner;
+use super::NetworkState;
 use crate::sim::host::HostId;
-use crate::sim::net::conditions::Conditions;
-use crate::sim::net::packet::{ConnectionId, Content, End, Packet};
+use crate::sim::net::conditions::NetConditions;
+use crate::sim::net::packet::{ConnectionEnd, ConnectionId, Packet, Payload};
 use crate::sim::random;
 use crate::sim::time::SimTime;
 use rand::rngs::StdRng;
@@ -16,7 +16,6 @@ use std::time::Duration;
 /// The randomly chosen result of sending a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PacketFate {
-    /// The packet arrives normally.
     Arrives,
     /// The packet is lost and its connection breaks.
     Lost,
@@ -25,15 +24,17 @@ pub(super) enum PacketFate {
 }
 
 impl PacketFate {
-    pub(super) fn draw(conditions: &Conditions, rng: &mut StdRng, packet: &Packet) -> Self {
+    pub(super) fn draw(conditions: &NetConditions, rng: &mut StdRng, packet: &Packet) -> Self {
         // Duplicated requests and their responses are never lost or delayed, because no caller waits for them.
         if packet.stream != packet.stream.original() {
             return Self::Arrives;
         }
         match (packet.to, &packet.content) {
-            (End::Client, Content::Data(_)) if random::chance(rng, conditions.lose) => Self::Lost,
+            (ConnectionEnd::Client, Payload::Data(_)) if random::chance(rng, conditions.lose) => Self::Lost,
             // Delay a stream message, or the end of a unary request, without which the request is not handled.
-            (End::Server, Content::Data(_) | Content::Finished) if random::chance(rng, conditions.stray) => {
+            (ConnectionEnd::Server, Payload::Data(_) | Payload::Finished)
+                if random::chance(rng, conditions.stray) =>
+            {
                 Self::Strays(random::time_in(rng, &conditions.stray_ms))
             }
             _ => Self::Arrives,
@@ -43,7 +44,7 @@ impl PacketFate {
 
 /// A request that is still in flight after its caller lost the connection.
 #[derive(Debug)]
-pub(super) struct StrayRequest {
+pub(super) struct LateRequest {
     connection: ConnectionId,
     /// The calling host and the called host.
     between: (HostId, HostId),
@@ -54,10 +55,10 @@ pub(super) struct StrayRequest {
     overtaken: bool,
 }
 
-impl Inner {
+impl NetworkState {
     /// Drops a response that was due at `arrives` and breaks the connection at both ends.
     pub(super) fn lose_answer(&mut self, id: ConnectionId, at: SimTime, arrives: SimTime) {
-        let waits = self.connections.get(&id).filter(|connection| connection.is_open(End::Client));
+        let waits = self.connections.get(&id).filter(|connection| connection.is_open(ConnectionEnd::Client));
         let Some([client, server]) = waits.map(|connection| connection.hosts) else { return };
         self.traffic.answers_lost += 1;
         self.traffic.lost += 1;
@@ -66,8 +67,8 @@ impl Inner {
             server.0,
             format_args!("drops a response to {client:?} and resets the connection"),
         );
-        self.lose(id, End::Client, arrives, "connection reset: the response was lost");
-        self.tell_lost(id, End::Server, at, "connection reset: the response was lost");
+        self.lose(id, ConnectionEnd::Client, arrives, "connection reset: the response was lost");
+        self.tell_lost(id, ConnectionEnd::Server, at, "connection reset: the response was lost");
     }
 
     /// Delays a request by `longer` and breaks the connection at the caller's end.
@@ -85,7 +86,7 @@ impl Inner {
             from.0,
             format_args!("loses its connection to {to:?}; a request arrives {longer:?} late"),
         );
-        self.strays.push(StrayRequest {
+        self.strays.push(LateRequest {
             connection,
             between,
             last_connection: self.sequence,
@@ -94,18 +95,23 @@ impl Inner {
         });
         self.put(to, late, packet);
         // The server's keep-alive detects the loss later.
-        self.lose(connection, End::Client, arrives, "connection reset: the request is still in flight");
+        self.lose(
+            connection,
+            ConnectionEnd::Client,
+            arrives,
+            "connection reset: the request is still in flight",
+        );
     }
 
     /// Inspects an arriving packet, and counts the delayed requests that a later request from the same caller has
     /// overtaken.
     pub(super) fn look_for_overtaken(&mut self, at: SimTime, packet: &Packet) {
-        if self.strays.is_empty() || packet.to != End::Server {
+        if self.strays.is_empty() || packet.to != ConnectionEnd::Server {
             return;
         }
         let Some(connection) = self.connections.get(&packet.connection) else { return };
         let between: (HostId, HostId) = connection.hosts.into();
-        let asks = matches!(packet.content, Content::Data(_) | Content::Finished);
+        let asks = matches!(packet.content, Payload::Data(_) | Payload::Finished);
         let mut overtaken = 0;
         self.strays.retain_mut(|stray| {
             if stray.connection == packet.connection && stray.arrives == at {
@@ -119,7 +125,7 @@ impl Inner {
         self.traffic.overtaken += overtaken;
     }
 
-    /// Forgets the stray requests that were dropped because their destination was down.
+    /// Forgets the delayed requests that never arrived because their destination was down.
     pub(super) fn forget_strays(&mut self) {
         let now = self.now;
         self.strays.retain(|stray| stray.arrives >= now);

@@ -58,7 +58,7 @@ fn left_of(htlc: HtlcEntry, is_decided: bool, htlcs: Vec<HtlcView>) -> (usize, u
     let mut payments = vec![payment(4), payment(5)];
     let out = leave_out_claimed(&mut view, &mut payments, |_| is_decided);
     let parts: usize = payments.iter().map(|payment| payment.parts.len()).sum();
-    assert_eq!(parts, if out == 0 { 4 } else { 1 }, "of what is left");
+    assert_eq!(parts, if out == 0 { 4 } else { 1 }, "number of remaining payment parts");
     (view.lnds[0].htlcs.len(), payments.len(), out)
 }
 
@@ -71,7 +71,7 @@ fn only_what_lnd_claims_on_chain_by_a_preimage_of_another_set_is_left_out() {
         htlc.answers[0].action = "SETTLE".into();
         htlc
     };
-    assert_eq!(left(with_settle(), true), (1, 2, 0), "it is the cluster's word");
+    assert_eq!(left(with_settle(), true), (1, 2, 0), "the cluster sent the SETTLE");
     let named = HtlcView {
         front: NODE.0.to_vec(),
         chan_id: 1,
@@ -79,7 +79,7 @@ fn only_what_lnd_claims_on_chain_by_a_preimage_of_another_set_is_left_out() {
         verdict: "settle".into(),
         final_state: "settled".into(),
     };
-    assert_eq!(left_of(claimed(), true, vec![named.clone()]), (1, 2, 0), "the decision names it");
+    assert_eq!(left_of(claimed(), true, vec![named.clone()]), (1, 2, 0), "the decision includes the HTLC");
     let failed = HtlcView { verdict: "fail".into(), ..named };
     assert_eq!(left_of(claimed(), true, vec![failed]), (0, 1, 1));
     let end = |change: fn(&mut FinalResolution)| {
@@ -87,11 +87,7 @@ fn only_what_lnd_claims_on_chain_by_a_preimage_of_another_set_is_left_out() {
         htlc.r#final.as_mut().into_iter().for_each(change);
         htlc
     };
-    assert_eq!(
-        left(end(|end| end.offchain = true), true),
-        (1, 2, 0),
-        "off the chain LND does what it is told"
-    );
+    assert_eq!(left(end(|end| end.offchain = true), true), (1, 2, 0), "off-chain settles are not excluded");
     assert_eq!(left(end(|end| end.settled = false), true), (1, 2, 0), "nothing was claimed");
 }
 
@@ -103,5 +99,5 @@ fn parts_wait_for_blocks_with_the_one_that_lnd_has_forgotten() {
         ..HtlcEntry::default()
     };
     assert!(blocks_alone_end(&[part(1, true), part(1, false), part(2, true)]));
-    assert!(!blocks_alone_end(&[part(1, true), part(2, false)]), "the cluster has to answer this one");
+    assert!(!blocks_alone_end(&[part(1, true), part(2, false)]), "the cluster must resolve payment 2");
 }

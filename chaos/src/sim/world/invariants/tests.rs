@@ -19,7 +19,7 @@ fn watch() -> InvariantChecker {
 }
 
 /// Returns the violations after a replica has reported these statuses in order.
-fn told(statuses: &[RaftStatus]) -> Vec<String> {
+fn reported(statuses: &[RaftStatus]) -> Vec<String> {
     let (mut watch, mut known) = (watch(), ObservedStatus::default());
     for status in statuses {
         watch.look_at_status(SimTime::ZERO, (0, 1), status, &mut known);
@@ -30,11 +30,11 @@ fn told(statuses: &[RaftStatus]) -> Vec<String> {
 #[test]
 fn a_replica_does_not_go_back_and_its_log_is_in_order() {
     let nothing: [String; 0] = [];
-    assert_eq!(told(&[status(), RaftStatus { committed: 40, ..status() }]), nothing);
+    assert_eq!(reported(&[status(), RaftStatus { committed: 40, ..status() }]), nothing);
     assert_eq!(
-        told(&[status(), RaftStatus::default()]),
+        reported(&[status(), RaftStatus::default()]),
         nothing,
-        "a process that has just begun says nothing"
+        "the empty status after a start is ignored"
     );
     for (next, wrong) in [
         (RaftStatus { term: 3, ..status() }, "replica 1 regressed from term 4 to 3"),
@@ -44,8 +44,8 @@ fn a_replica_does_not_go_back_and_its_log_is_in_order() {
         (RaftStatus { snapshot: 31, ..status() }, "snapshot 31, committed 30"),
         (RaftStatus { purged: 21, ..status() }, "purged 21, snapshot 20"),
     ] {
-        let told = told(&[status(), next]);
-        assert!(told.len() == 1 && told[0].contains(wrong), "{wrong}: {told:?}");
+        let reported = reported(&[status(), next]);
+        assert!(reported.len() == 1 && reported[0].contains(wrong), "{wrong}: {reported:?}");
     }
 }
 

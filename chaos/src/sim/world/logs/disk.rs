@@ -1,4 +1,4 @@
-use super::words;
+use super::describe;
 use mux_raft::machine::LogPosition;
 use mux_raft::store::InspectedVote;
 use mux_raft::types::{LogIndex, ReplicaId};
@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 
 /// The durable part of one replica's Raft log.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LogView {
-    /// The replica that owns the log.
+pub(super) struct DurableLog {
     pub(super) id: ReplicaId,
     pub(super) vote: InspectedVote,
     /// Whether the replica is new and has not caught up yet.
@@ -18,7 +17,7 @@ pub(super) struct LogView {
     terms: BTreeMap<LogIndex, u64>,
 }
 
-impl LogView {
+impl DurableLog {
     pub(super) fn of(id: ReplicaId) -> Self {
         Self { id, ..Self::default() }
     }
@@ -27,7 +26,6 @@ impl LogView {
         !self.learns && (self.purged.is_some() || !self.terms.is_empty())
     }
 
-    /// Returns the term of the entry at this index, if the log has it.
     pub(super) fn term_at(&self, index: LogIndex) -> Option<u64> {
         self.terms.get(&index).copied()
     }
@@ -44,7 +42,7 @@ impl LogView {
 
     /// Records and checks a durable entry. Returns the term of the previous entry, if known.
     pub(super) fn put(&mut self, at: LogPosition) -> Result<Option<u64>, String> {
-        let entry = words(at);
+        let entry = describe(at);
         let before = at.index.checked_sub(1);
         let before = before.and_then(|index| match self.purged {
             Some(purged) if purged.index == index => Some(purged.term),
@@ -72,7 +70,6 @@ impl LogView {
         self.terms.remove(&index)
     }
 
-    /// Purges all entries up to this one.
     pub(super) fn purge(&mut self, upto: LogPosition) -> Result<(), String> {
         if let Some(purged) = self.purged.filter(|purged| purged.index > upto.index) {
             return Err(format!("the purge index regressed from {} to {}", purged.index, upto.index));

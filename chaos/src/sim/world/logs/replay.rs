@@ -3,7 +3,7 @@
 
 mod numbers;
 
-use super::{LogChecker, words};
+use super::{LogChecker, describe};
 use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::machine::{LogPosition, State};
 use mux_raft::store::InspectedEntry;
@@ -15,7 +15,7 @@ impl LogChecker {
         let (mut state, archive, mut numbers) =
             (State::default(), MemoryArchive::default(), SequenceNumbers::default());
         for at in self.leading_to(upto)? {
-            let wrong = |why: &dyn std::fmt::Display| format!("cannot replay {}: {why}", words(at));
+            let wrong = |why: &dyn std::fmt::Display| format!("cannot replay {}: {why}", describe(at));
             let (bytes, _) =
                 self.entries.get(&(at.index, at.term)).ok_or_else(|| wrong(&"the entry is in no log"))?;
             let command = InspectedEntry::command(bytes).map_err(|error| wrong(&error))?;
@@ -33,13 +33,15 @@ impl LogChecker {
         let (mut line, mut next) = (Vec::new(), Some(upto));
         while let Some(at) = next {
             let before = self.entries.get(&(at.index, at.term)).map(|(_, term_before)| *term_before);
-            let before = before.ok_or_else(|| format!("{} was never in any log", words(at)))?;
+            let before = before.ok_or_else(|| format!("{} was never in any log", describe(at)))?;
             line.push(at);
             next = before.map(|term| LogPosition { term, index: at.index.saturating_sub(1) });
         }
         line.reverse();
         match line.first() {
-            Some(first) if first.index > 0 => Err(format!("the predecessor of {} is unknown", words(*first))),
+            Some(first) if first.index > 0 => {
+                Err(format!("the predecessor of {} is unknown", describe(*first)))
+            }
             _ => Ok(line),
         }
     }

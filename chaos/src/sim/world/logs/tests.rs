@@ -107,9 +107,9 @@ fn what_is_committed_is_durable_at_a_quorum_of_those_who_vote() {
     logs.durable(4, [members(0, 0, &[&[1, 2, 3]]), vote(1, 1, true), entry(1, 1), entry(1, 2)]);
     logs.durable(4, [entry(1, 3)]);
     logs.durable(1, [entry(1, 3)]);
-    let told = logs.hears(1, 1, 3);
+    let reported = logs.hears(1, 1, 3);
     let expected = "replica 1 reports entry 3 of term 1 as committed, but entry 3 is durable only on [1 (term 1), 4 (term 1)]";
-    assert_eq!(told, [expected], "one that only learns does not count");
+    assert_eq!(reported, [expected], "a learner does not count toward the quorum");
     logs.durable(2, [entry(1, 2), entry(1, 3)]);
     assert_eq!(logs.hears(1, 1, 3), NOTHING);
     // The other replicas committed a different entry at this index.
@@ -131,7 +131,7 @@ fn an_entry_is_as_old_as_its_first_copy_and_one_that_was_replaced_does_not_count
     logs.now = SimTime::from_ms(30);
     logs.durable(1, [vote(2, 3, true), entry(2, 3), entry(2, 4)]);
     logs.durable(3, [entry(2, 4)]);
-    assert_eq!(logs.first_durable(3..=4), None, "nobody says that they are committed");
+    assert_eq!(logs.first_durable(3..=4), None, "no replica has reported the commit yet");
     assert_eq!(logs.hears(3, 2, 4), NOTHING);
     assert_eq!(logs.first_durable(3..=4), Some(SimTime::from_ms(20)));
     assert_eq!(logs.first_durable(4..=4), Some(SimTime::from_ms(30)));
@@ -153,7 +153,7 @@ fn two_sets_must_both_agree_until_both_have_agreed_to_the_second() {
     [1, 2, 4].into_iter().for_each(|id| logs.durable(id, [joint()]));
     assert_eq!(logs.hears(1, 1, 3), NOTHING);
     [1, 2].into_iter().for_each(|id| logs.durable(id, [entry(1, 4)]));
-    assert_eq!(logs.hears(1, 1, 4).len(), 1, "two of four");
+    assert_eq!(logs.hears(1, 1, 4).len(), 1, "two of four voters are no quorum");
     logs.durable(4, [entry(1, 4)]);
     assert_eq!(logs.hears(1, 1, 4), NOTHING);
 }
@@ -200,11 +200,7 @@ fn a_log_has_no_holes_goes_forward_and_keeps_what_is_committed() {
         problem(vec![entry(2, 3)]),
         ["entry 3 of term 2 was synced to disk before the vote of its term"]
     );
-    assert_eq!(
-        problem(vec![vote(2, 1, true), entry(2, 3), entry(1, 4)]).len(),
-        1,
-        "an earlier term after it"
-    );
+    assert_eq!(problem(vec![vote(2, 1, true), entry(2, 3), entry(1, 4)]).len(), 1, "the term decreases");
     let not_cut = vec![entry(1, 3), entry(1, 4), vote(2, 1, true), entry(2, 3)];
     assert_eq!(problem(not_cut).len(), 1, "the end of the old tail is still there");
     let cut = vec![
@@ -257,10 +253,10 @@ fn a_mark_that_calls_another_entry_committed_is_noticed() {
     assert_eq!(logs.take_problems(), NOTHING);
     logs.durable(2, [DecodedChange::Mark(InspectedMark::Committed(Some(at(1, 3))))]);
     logs.look_at_committed();
-    assert_eq!(logs.take_problems().len(), 1, "nobody has it");
+    assert_eq!(logs.take_problems().len(), 1, "no disk has the committed entry");
     logs.durable(2, [purged(0, 2)]);
     logs.look_at_committed();
-    assert_eq!(logs.take_problems().len(), 1, "it is of another term");
+    assert_eq!(logs.take_problems().len(), 1, "the purged entry has the wrong term");
 }
 
 #[test]
@@ -292,7 +288,7 @@ fn votes_do_not_go_back() {
         logs.take_problems().is_empty()
     };
     assert!(follows(vote(3, 1, false), vote(4, 2, false)));
-    assert!(follows(vote(3, 1, false), vote(3, 2, true)), "another was elected");
+    assert!(follows(vote(3, 1, false), vote(3, 2, true)), "another candidate won the election");
     assert!(follows(vote(3, 1, true), vote(3, 1, true)));
     assert!(!follows(vote(3, 1, false), vote(2, 1, false)), "an earlier term");
     assert!(!follows(vote(3, 1, false), vote(3, 2, false)), "two candidates in a term");

@@ -23,7 +23,7 @@ fn partial() -> EventKind {
 
 /// Returns the violations in this sequence of events for one invoice.
 fn wrong(kinds: &[EventKind]) -> Vec<String> {
-    let mut settlements = Settlements::default();
+    let mut settlements = SettlementChecker::default();
     let see = |(kind, sequence): (&EventKind, u64)| {
         let event = Event { sequence, time_ms: 0, hash: HASH, state: InvoiceState::Open, kind: kind.clone() };
         settlements.see(SimTime::ZERO, sequence..=sequence, &event).1
@@ -60,7 +60,7 @@ fn an_invoice_is_decided_once_and_settled_after_that_and_never_failed() {
 
 #[test]
 fn a_preimage_is_sent_by_those_who_have_applied_its_decision() {
-    let mut settlements = Settlements::default();
+    let mut settlements = SettlementChecker::default();
     assert!(settlements.tells(HASH, 9).is_some_and(|wrong| wrong.contains("without a settle decision")));
     let event =
         Event { sequence: 5, time_ms: 0, hash: HASH, state: InvoiceState::Settling, kind: settling() };

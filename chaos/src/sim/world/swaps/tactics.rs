@@ -22,7 +22,7 @@ const DUST_MSAT: u64 = 100_000;
 const REPLAY_FAILS: BlockHeight = 21;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tactic {
+enum PayerTactic {
     Honest,
     /// The payer force-closes the channel before the service settles.
     ForceClose,
@@ -42,7 +42,7 @@ enum Tactic {
 /// One HTLC of a swap.
 #[derive(Debug)]
 pub(super) struct SwapPart {
-    tactic: Tactic,
+    tactic: PayerTactic,
     pub(super) lnd: usize,
     pub(super) chan_id: u64,
     pub(super) htlc_id: u64,
@@ -59,22 +59,22 @@ impl SwapPart {
     ) {
         let (chan_id, height) = (self.chan_id, rng.random_range(heights));
         let command = match self.tactic {
-            Tactic::Honest => return,
-            Tactic::HideFromReplay => return script.restart(height, self.lnd),
-            Tactic::ForceClose => {
+            PayerTactic::Honest => return,
+            PayerTactic::HideFromReplay => return script.restart(height, self.lnd),
+            PayerTactic::ForceClose => {
                 let commitment = Commitment::RemoteLatest.into();
                 Command::ForceClose(ForceCloseRequest { chan_id, commitment, wait_for_block: true })
             }
-            Tactic::Disconnect => Command::PeerDisconnect(ChannelRef { chan_id }),
-            Tactic::Stall => self.stage_limit(if rng.random() { Stage::Sent } else { Stage::Signed }),
-            Tactic::Bork => Command::PeerBorks(ChannelRef { chan_id }),
+            PayerTactic::Disconnect => Command::PeerDisconnect(ChannelRef { chan_id }),
+            PayerTactic::Stall => self.stage_limit(if rng.random() { Stage::Sent } else { Stage::Signed }),
+            PayerTactic::Bork => Command::PeerBorks(ChannelRef { chan_id }),
         };
         script.add(height, self.step(command));
     }
 
     /// Schedules the payer's reconnect. LND may restart first and lose the settle response.
     pub(super) fn after_settle(&self, script: &mut SwapSchedule, settled_at: BlockHeight, rng: &mut StdRng) {
-        if !matches!(self.tactic, Tactic::Disconnect | Tactic::Stall) {
+        if !matches!(self.tactic, PayerTactic::Disconnect | PayerTactic::Stall) {
             return;
         }
         let channel = ChannelRef { chan_id: self.chan_id };
@@ -122,7 +122,7 @@ impl World {
         amount_msat: u64,
         rng: &mut StdRng,
     ) -> Result<SwapPart, String> {
-        use Tactic::{Bork, Disconnect, ForceClose, HideFromReplay, Honest, Stall};
+        use PayerTactic::{Bork, Disconnect, ForceClose, HideFromReplay, Honest, Stall};
         let tactic = *[Honest, ForceClose, Disconnect, Stall, Bork, HideFromReplay]
             .choose(rng)
             .expect("the list is not empty");

@@ -50,26 +50,11 @@ fn next(last: &mut u64, what: &str, number: u64, event: &Event) -> Result<(), St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mux_raft::machine::command::NewInvoice;
-    use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
     use mux_raft::machine::{Applied, Command, Envelope, LogPosition};
-    use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
+    use mux_raft::types::{Msat, PaymentHash};
 
     fn add(state: &mut State, number: u8) -> Applied {
-        let new = NewInvoice {
-            hash: PaymentHash([number; 32]),
-            secret: PaymentSecret([number; 32]),
-            terms: InvoiceTerms {
-                kind: InvoiceKind::Stored,
-                amount_msat: Msat(1_000),
-                expires_at_ms: 60_000,
-                min_final_cltv: 80,
-                key_epoch: 0,
-            },
-            payment_request: String::new(),
-            description: String::new(),
-            description_hash: None,
-        };
+        let new = crate::invoice::stored(PaymentHash([number; 32]), [number; 32], Msat(1_000), 60_000);
         let at = LogPosition { term: 1, index: u64::from(number) };
         let command = Command::AddInvoice(Box::new(new));
         let envelope = Envelope { format: command.level(), time_ms: 1_000, request_id: None, command };
@@ -87,7 +72,7 @@ mod tests {
         assert_eq!(look(&[0, 1, 2]), Ok(()));
         assert!(look(&[0, 2]).unwrap_err().starts_with("event 3 is out of sequence after 1"));
         let mut numbers = SequenceNumbers { event: 1, ..SequenceNumbers::default() };
-        let told = numbers.look(&state, &archive, &events[1]).unwrap_err();
-        assert!(told.starts_with("add_index 2 is out of sequence after 0"), "{told}");
+        let reported = numbers.look(&state, &archive, &events[1]).unwrap_err();
+        assert!(reported.starts_with("add_index 2 is out of sequence after 0"), "{reported}");
     }
 }
