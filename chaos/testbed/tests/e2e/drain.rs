@@ -18,7 +18,16 @@ const SHORT: u64 = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_with_links_is_drained_while_payments_go_on() {
-    let mut world = TestCluster::start(|_| {}).await;
+    drain_the_leader(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drain_behind_proxies_completes() {
+    drain_the_leader(true).await;
+}
+
+async fn drain_the_leader(lnd_proxies: bool) {
+    let mut world = TestCluster::start(|options| options.lnd_proxies = lnd_proxies).await;
     let leader = lead_at_alice(&mut world).await;
     let id = world.cluster.replicas[leader].id;
     let load = BackgroundPayments::start(&world);

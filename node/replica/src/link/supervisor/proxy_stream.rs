@@ -41,7 +41,8 @@ impl Supervisor {
             self.ask_caught_up();
         }
         // A draining replica keeps its stream until the proxy has switched to another replica.
-        if !is_voter || (is_draining && !whose.is_assigned && !is_held) {
+        let needs_no_stream = !is_voter || (is_draining && !whose.is_assigned && !is_held);
+        if needs_no_stream {
             self.close_stream();
         } else if self.stream.is_none() {
             self.open_if_due();
@@ -56,6 +57,7 @@ impl Supervisor {
             Some(stream) if stream.held && !self.raft.quorum => LinkPhase::Degraded,
             Some(stream) if stream.held => LinkPhase::Joining,
             Some(_) if !whose.is_assigned => LinkPhase::Standby,
+            None if needs_no_stream => LinkPhase::Standby,
             Some(_) | None => LinkPhase::Opening,
         });
     }
