@@ -3,7 +3,7 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Bounds of the polling interval. It is a tenth of the time waited so far, so that a long wait costs little CPU time.
+/// Bounds of the polling interval. It is a twentieth of the time waited so far, so that a long wait costs little CPU time.
 const INTERVAL_MIN: Duration = Duration::from_millis(20);
 const INTERVAL_MAX: Duration = Duration::from_millis(200);
 
@@ -42,6 +42,6 @@ where
         if Instant::now() >= deadline {
             return Err(WaitError { what: what.to_owned(), within, because: String::new() });
         }
-        tokio::time::sleep((began.elapsed() / 10).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
+        tokio::time::sleep((began.elapsed() / 20).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
     }
 }
