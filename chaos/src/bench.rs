@@ -54,7 +54,7 @@ use crate::{child, progress::ProgressLog, signals};
 use anyhow::Result;
 use clap::Parser as _;
 use futures::FutureExt as _;
-use muxd::cli::Disguise;
+use muxd::cli::TestOverrides;
 use std::{ffi::OsString, process::ExitCode};
 
 /// Runs the benchmark with the given command line. The first argument is the program name.
@@ -62,7 +62,7 @@ use std::{ffi::OsString, process::ExitCode};
 pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
     // Replica and LND child processes run this executable too. Dispatch them before parsing the benchmark's arguments.
     match arguments.get(1).and_then(|first| first.to_str()) {
-        Some("__muxd") => return child::muxd(arguments.split_off(2), Disguise::default()),
+        Some("__muxd") => return child::muxd(arguments.split_off(2), TestOverrides::default()),
         Some("__lndsim") => return child::lndsim(arguments.split_off(2)),
         _ => {}
     }

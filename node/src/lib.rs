@@ -12,8 +12,9 @@ pub use muxd_replica::{
 /// The configuration of a replica.
 pub mod config {
     pub use muxd_replica::config::{
-        Api, ApiAuth, Cluster, Config, ConfigError, EXAMPLE, Endpoint, Examined, FrontNode, Invoices, Links,
-        Lnmux, Lnurl, LnurlName, Log, LogFormat, Metrics, Otlp, Problem, Raft, Shutdown, Telemetry, Webhooks,
+        Api, ApiAuth, CheckedConfig, CheckedConfig as Examined, Cluster, Config, ConfigError, EXAMPLE,
+        Endpoint, FrontNode, Invoices, Links, Lnmux, Lnurl, LnurlName, Log, LogFormat, Metrics, Otlp,
+        Problem, Raft, Shutdown, Telemetry, Webhooks,
     };
 }
 
@@ -83,7 +84,7 @@ pub mod screen {
 /// Starts, runs and stops a replica.
 pub mod server {
     pub use muxd_replica::server::{
-        ApiRoutes, ApiServer, ApiTls, Check, HttpServer, Node, NodeConfig, NodeEnd, Readiness, RunError,
-        Work, replica_config, router, run,
+        ApiRoutes, ApiServer, ApiTls, CallClass, CallClass as Work, Check, HttpServer, Node, NodeConfig,
+        NodeEnd, Readiness, RunError, replica_config, router, run,
     };
 }

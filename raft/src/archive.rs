@@ -24,7 +24,7 @@ pub use memory::MemoryArchive;
 pub use reading::{FoundInvoice, InvoicePage};
 
 use crate::damage::JOIN_ANEW;
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{ArchiveLookup, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord};
 use crate::machine::model::Event;
 use crate::types::PaymentHash;
@@ -43,7 +43,7 @@ pub trait OpenArchive: Send + Sync + 'static {
         &self,
         dir: &Path,
         cluster_id: &[u8; 32],
-        latch: Latch,
+        latch: FatalErrorLatch,
     ) -> Result<Arc<dyn Archive>, ArchiveOpenError>;
 }
 

@@ -22,6 +22,10 @@ mod writer;
 
 pub use format::{BackupHeader, BackupLabel};
 pub use reader::{BackupError, BackupSummary, inspect};
-pub use restore::{Restoration, RestoreError, RestorePlan, restore_new_cluster};
+pub use restore::{RestoreError, RestorePlan, RestoreSummary, restore_new_cluster};
 pub(crate) use staging::is_unfinished;
 pub use writer::BackupFrames;
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::RestoreSummary as Restoration;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// A category of blocking work. A simulation assigns a duration to each category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Work {
+pub enum BlockingWork {
     /// Opening the files in the data directory.
     Open,
     /// Syncing a batch of the Raft log. The simulated delay falls between
@@ -30,16 +30,16 @@ pub enum Work {
     Screen,
 }
 
-type DurationFn = Arc<dyn Fn(Work) -> Duration + Send + Sync>;
+type DurationFn = Arc<dyn Fn(BlockingWork) -> Duration + Send + Sync>;
 
 /// The strategy by which a replica runs blocking work: on threads or inline.
 #[derive(Clone, Default)]
-pub struct Blocking {
+pub struct BlockingRunner {
     /// The simulated duration of each kind of work. `None` if work runs on threads.
     inline: Option<DurationFn>,
 }
 
-impl Blocking {
+impl BlockingRunner {
     /// Runs work on threads, as in production. The Raft log has its own thread; all other work uses tokio's blocking
     /// pool.
     #[must_use]
@@ -50,7 +50,7 @@ impl Blocking {
     /// Runs work in the calling task, after sleeping for the duration that `takes` returns (on tokio's clock, which has
     /// millisecond resolution). The Raft log writer becomes a task. For single-threaded simulations.
     #[must_use]
-    pub fn inline(takes: impl Fn(Work) -> Duration + Send + Sync + 'static) -> Self {
+    pub fn inline(takes: impl Fn(BlockingWork) -> Duration + Send + Sync + 'static) -> Self {
         Self { inline: Some(Arc::new(takes)) }
     }
 
@@ -61,7 +61,7 @@ impl Blocking {
 
     /// Sleeps for the simulated duration of work that the caller runs next in the same task. Does nothing when work
     /// runs on threads.
-    pub(crate) async fn pass(&self, work: Work) {
+    pub(crate) async fn pass(&self, work: BlockingWork) {
         if let Some(takes) = &self.inline {
             let time = takes(work);
             if !time.is_zero() {
@@ -77,7 +77,7 @@ impl Blocking {
     /// See [`WorkFailed`].
     pub async fn run<T: Send + 'static>(
         &self,
-        work: Work,
+        work: BlockingWork,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, WorkFailed> {
         if !self.is_inline() {
@@ -89,7 +89,7 @@ impl Blocking {
     }
 }
 
-impl fmt::Debug for Blocking {
+impl fmt::Debug for BlockingRunner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_inline() { "inline" } else { "on threads" })
     }
@@ -100,6 +100,10 @@ impl fmt::Debug for Blocking {
 #[error("{0}")]
 pub struct WorkFailed(String);
 
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::{BlockingRunner as Blocking, BlockingWork as Work};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -108,26 +112,30 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn inline_work_takes_the_time_that_is_said_and_no_thread() {
-        let blocking =
-            Blocking::inline(|work| Duration::from_millis(if work == Work::Archive { 7 } else { 0 }));
+        let blocking = BlockingRunner::inline(|work| {
+            Duration::from_millis(if work == BlockingWork::Archive { 7 } else { 0 })
+        });
         let (started, here) = (Instant::now(), thread::current().id());
-        assert_eq!(blocking.run(Work::Archive, move || thread::current().id()).await.unwrap(), here);
+        assert_eq!(blocking.run(BlockingWork::Archive, move || thread::current().id()).await.unwrap(), here);
         assert_eq!(started.elapsed(), Duration::from_millis(7));
-        blocking.run(Work::Snapshot, || ()).await.unwrap();
+        blocking.run(BlockingWork::Snapshot, || ()).await.unwrap();
         assert_eq!(started.elapsed(), Duration::from_millis(7));
     }
 
     #[tokio::test]
     async fn on_threads_no_task_waits_for_the_work() {
         let here = thread::current().id();
-        let there = Blocking::on_threads().run(Work::Archive, move || thread::current().id()).await.unwrap();
+        let there = BlockingRunner::on_threads()
+            .run(BlockingWork::Archive, move || thread::current().id())
+            .await
+            .unwrap();
         assert_ne!(there, here);
     }
 
     #[tokio::test]
     async fn work_that_panics_is_reported_wherever_it_runs() {
-        for blocking in [Blocking::on_threads(), Blocking::inline(|_| Duration::ZERO)] {
-            let failed = blocking.run(Work::Open, || panic!("a damaged file")).await.unwrap_err();
+        for blocking in [BlockingRunner::on_threads(), BlockingRunner::inline(|_| Duration::ZERO)] {
+            let failed = blocking.run(BlockingWork::Open, || panic!("a damaged file")).await.unwrap_err();
             assert!(failed.to_string().contains("panicked"), "{failed}");
         }
     }

@@ -7,7 +7,7 @@
 mod log_clock;
 mod offset_clock;
 
-pub use log_clock::{Agreement, ClockComparison, LogClock};
+pub use log_clock::{ClockAgreement, ClockComparison, LogClock};
 pub use offset_clock::OffsetClock;
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -54,3 +54,7 @@ impl Clock for SystemClock {
 /// The former name of [`ClockComparison`].
 #[deprecated(since = "0.7.0", note = "renamed to `ClockComparison`")]
 pub type Judgement = ClockComparison;
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::ClockAgreement as Agreement;

@@ -189,7 +189,7 @@ pub struct Member {
     /// Whether the member is a voter (`false`: a learner).
     pub voter: bool,
     /// The software version that the member last reported to this replica.
-    pub program: Option<Program>,
+    pub program: Option<SoftwareVersion>,
     /// The front nodes that the member last reported it can reach. `None` if it has not reported yet or its version is
     /// too old. A member that reports this also supports [`Consensus::await_stream`].
     pub reached: Option<BTreeSet<NodePubkey>>,
@@ -205,14 +205,14 @@ impl Member {
 
 /// The software version that a replica runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Program {
+pub struct SoftwareVersion {
     /// The `muxd` version. Empty if the replica is too old to report it.
     pub version: String,
     /// The highest feature level that the replica supports.
     pub feature_level_max: u16,
 }
 
-impl std::fmt::Display for Program {
+impl std::fmt::Display for SoftwareVersion {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.version.as_str() {
             "" => f.write_str("muxd older than 0.2.0"),
@@ -283,3 +283,7 @@ impl StateCell {
 /// The former name of [`TakeoverRequests`].
 #[deprecated(since = "0.7.0", note = "renamed to `TakeoverRequests`")]
 pub type Awaited = TakeoverRequests;
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::SoftwareVersion as Program;

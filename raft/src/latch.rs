@@ -3,11 +3,11 @@ use tokio::sync::watch;
 
 /// Records the fatal error that stops the replica. Only the first error is kept, and all clones share it.
 #[derive(Clone, Debug)]
-pub struct Latch {
+pub struct FatalErrorLatch {
     reason: Arc<watch::Sender<Option<String>>>,
 }
 
-impl Latch {
+impl FatalErrorLatch {
     pub(crate) fn new() -> Self {
         Self { reason: Arc::new(watch::channel(None).0) }
     }

@@ -4,7 +4,7 @@
 //! Tests can simulate the failures of a real cluster: loss of quorum, and an unknown outcome for an entry that was
 //! committed.
 
-use crate::consensus::{Committed, Consensus, Member, Program, ProposeError, RaftStatus, StateCell};
+use crate::consensus::{Committed, Consensus, Member, ProposeError, RaftStatus, SoftwareVersion, StateCell};
 use crate::machine::command::COMMAND_FORMAT;
 use crate::machine::{Command, Envelope, LogPosition, Reply, RequestId, level};
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberList, MemberView, judge, not_there};
@@ -49,7 +49,7 @@ impl LocalConsensus {
     #[must_use]
     pub fn new(id: ReplicaId, time_ms: LogTimeMs) -> Self {
         let program =
-            Program { version: env!("CARGO_PKG_VERSION").into(), feature_level_max: COMMAND_FORMAT };
+            SoftwareVersion { version: env!("CARGO_PKG_VERSION").into(), feature_level_max: COMMAND_FORMAT };
         let member = Member { address: "local".into(), voter: true, program: Some(program), reached: None };
         let members = BTreeMap::from([(id, member)]);
         let (status, _) = watch::channel(RaftStatus {

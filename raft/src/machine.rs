@@ -83,7 +83,7 @@ pub use command::{Command, Envelope, RequestId};
 pub use delivery_cursor::{DeliveryCursor, OPEN_EVENTS_MAX};
 pub use desired_members::{NAME_LENGTH_MAX, NAMES_MAX};
 pub use gate::{GateObstacle, GateReport, ObstacleCause};
-pub use reply::{Alarm, Applied, Rejection, Reply};
+pub use reply::{Alarm, ApplyOutcome, Rejection, Reply};
 pub use snapshot::SnapshotError;
 pub use state::{LogPosition, State};
 pub use webhooks::{
@@ -94,3 +94,7 @@ pub use webhooks::{
 /// The former name of [`DeliveryCursor`].
 #[deprecated(since = "0.7.0", note = "renamed to `DeliveryCursor`")]
 pub type Told = DeliveryCursor;
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::ApplyOutcome as Applied;

@@ -39,8 +39,10 @@ pub(crate) use archive_fetch::ArchiveFetcher;
 pub(crate) use archive_source::ArchiveTransferService;
 pub(crate) use guard::{CallerAuth, PeerGuard};
 pub(crate) use identity::StoreIdRegistry;
-pub use inbound::{Call, Calls, ConnectionLimiter, InboundConnection, InboundConnectionInfo};
-pub use net::{CallerId, ChannelError, Lane, Net, PeerChannel};
+pub use inbound::{
+    ConnectionLimiter, InFlightCallGuard, InFlightCalls, InboundConnection, InboundConnectionInfo,
+};
+pub use net::{CallerId, ChannelError, PeerChannel, PeerNetwork, TrafficClass};
 pub(crate) use participation::{ParticipationGate, ParticipationLevel};
 pub use partitions::Partitions;
 pub(crate) use peers::PeerConnections;
@@ -63,3 +65,7 @@ pub type Guest = InboundConnection;
 /// The former name of [`InboundConnectionInfo`].
 #[deprecated(since = "0.7.0", note = "renamed to `InboundConnectionInfo`")]
 pub type GuestInfo = InboundConnectionInfo;
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::{InFlightCallGuard as Call, InFlightCalls as Calls, PeerNetwork as Net, TrafficClass as Lane};

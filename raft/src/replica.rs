@@ -38,14 +38,15 @@ mod upgrade;
 use crate::beat::Ticker;
 use crate::consensus::{Committed, Consensus, ProposeError, RaftStatus, StateCell, TakeoverRequests};
 pub use crate::damage::blame;
-pub use crate::latch::Latch;
+pub use crate::latch::FatalErrorLatch;
 use crate::machine::{Command, RequestId};
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberView};
 use crate::network::{ParticipationLevel, TlsMaterial};
 use crate::snapshot::SnapshotDirectory;
 use crate::types::{LogIndex, NodePubkey, ReplicaId};
 pub use config::{
-    BootstrapMarker, BootstrapPolicy, ReplicaConfig, SnapshotConfig, StartError, Timing, TlsPaths, Wiring,
+    BootstrapMarker, BootstrapPolicy, ReplicaConfig, ReplicaDependencies, SnapshotConfig, StartError, Timing,
+    TlsPaths,
 };
 use core::ReplicaCore;
 use futures::future::{BoxFuture, FutureExt as _};
@@ -82,7 +83,7 @@ impl Replica {
     /// # Errors
     /// See [`StartError`].
     pub async fn start(config: ReplicaConfig) -> Result<Arc<Self>, StartError> {
-        Self::start_with(config, Wiring::default()).await
+        Self::start_with(config, ReplicaDependencies::default()).await
     }
 
     /// Returns the new id that the cluster assigned, if this replica started with an empty disk and took over its
@@ -113,7 +114,7 @@ impl Replica {
     // that it calls and spawns: the whole replica and openraft.
     pub fn start_with(
         config: ReplicaConfig,
-        wiring: Wiring,
+        wiring: ReplicaDependencies,
     ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
         Box::pin(async move {
             let started = Box::pin(startup::start(config, wiring)).await?;
@@ -148,7 +149,7 @@ impl Replica {
         self.tls.as_ref().map_or(Ok(false), |tls| tls.reload().map_err(|error| error.to_string()))
     }
 
-    /// Returns the gRPC services for other replicas, to be served by a custom [`Wiring::net`]. Each request must carry
+    /// Returns the gRPC services for other replicas, to be served by a custom [`ReplicaDependencies::net`]. Each request must carry
     /// a [`CallerId`](crate::network::CallerId). The routes keep the replica's components alive, so stop calling them
     /// and drop them when the replica stops.
     #[must_use]
@@ -333,3 +334,7 @@ pub type Founding = BootstrapPolicy;
 /// The former name of [`BootstrapMarker`].
 #[deprecated(since = "0.7.0", note = "renamed to `BootstrapMarker`")]
 pub type FoundingOrder = BootstrapMarker;
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::{FatalErrorLatch as Latch, ReplicaDependencies as Wiring};

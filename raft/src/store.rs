@@ -10,7 +10,7 @@ mod inspect;
 mod sled;
 
 pub use self::sled::SledEngine;
-pub use engine::{Change, Engine, EngineError, Identity, Mark, OpenEngine, Record, StoreContents};
+pub use engine::{Change, Engine, EngineError, Mark, OpenEngine, Record, StoreContents, StoreOwner};
 #[cfg(any(test, feature = "faults"))]
 pub use inspect::{InspectedEntry, InspectedMark, InspectedVote, written};
 
@@ -22,3 +22,7 @@ pub type Loaded = StoreContents;
 #[cfg(any(test, feature = "faults"))]
 #[deprecated(since = "0.7.0", note = "renamed to `InspectedEntry`")]
 pub type Inspected = InspectedEntry;
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::StoreOwner as Identity;

@@ -13,7 +13,7 @@ const UTF_8_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
 /// The error for a file that is neither UTF-8 nor UTF-16 text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} is neither UTF-8 nor UTF-16 text")]
-pub struct NotText {
+pub struct TextEncodingError {
     /// The number of the first invalid line, starting at 1.
     pub line: usize,
 }
@@ -21,8 +21,8 @@ pub struct NotText {
 /// Decodes a file's contents and removes any byte-order mark.
 ///
 /// # Errors
-/// [`NotText`] if the file has another encoding or is binary.
-pub fn text(file: &[u8]) -> Result<Cow<'_, str>, NotText> {
+/// [`TextEncodingError`] if the file has another encoding or is binary.
+pub fn text(file: &[u8]) -> Result<Cow<'_, str>, TextEncodingError> {
     match file {
         [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
@@ -84,26 +84,36 @@ fn in_lines(text: &str) -> Option<String> {
     (!blocks.is_empty()).then_some(blocks)
 }
 
-fn utf_8(file: &[u8]) -> Result<Cow<'_, str>, NotText> {
+fn utf_8(file: &[u8]) -> Result<Cow<'_, str>, TextEncodingError> {
     let sound = |error: std::str::Utf8Error| file.get(..error.valid_up_to()).unwrap_or_default();
-    std::str::from_utf8(file).map(Cow::Borrowed).map_err(|error| NotText { line: lines(sound(error)) })
+    std::str::from_utf8(file)
+        .map(Cow::Borrowed)
+        .map_err(|error| TextEncodingError { line: lines(sound(error)) })
 }
 
 fn lines(text: &[u8]) -> usize {
     text.split(|byte| *byte == b'\n').count()
 }
 
-fn utf_16(file: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, NotText> {
+fn utf_16(file: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, TextEncodingError> {
     let (pairs, odd) = file.as_chunks::<2>();
     let mut text = String::with_capacity(file.len());
     for c in char::decode_utf16(pairs.iter().copied().map(unit)) {
         match c {
             Ok(c) if c != '\0' => text.push(c),
-            _ => return Err(NotText { line: lines(text.as_bytes()) }),
+            _ => return Err(TextEncodingError { line: lines(text.as_bytes()) }),
         }
     }
-    if odd.is_empty() { Ok(Cow::Owned(text)) } else { Err(NotText { line: lines(text.as_bytes()) }) }
+    if odd.is_empty() {
+        Ok(Cow::Owned(text))
+    } else {
+        Err(TextEncodingError { line: lines(text.as_bytes()) })
+    }
 }
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::TextEncodingError as NotText;
 
 #[cfg(test)]
 mod tests {
@@ -113,8 +123,12 @@ mod tests {
 
     #[test]
     fn another_encoding_is_told_with_its_line() {
-        assert_eq!(text(b"name = 1\nalias = \"Caf\xe9\"\n"), Err(NotText { line: 2 }));
-        assert_eq!(text(b"\xff\xfea\0\n\0b"), Err(NotText { line: 2 }), "the last UTF-16 unit is truncated");
+        assert_eq!(text(b"name = 1\nalias = \"Caf\xe9\"\n"), Err(TextEncodingError { line: 2 }));
+        assert_eq!(
+            text(b"\xff\xfea\0\n\0b"),
+            Err(TextEncodingError { line: 2 }),
+            "the last UTF-16 unit is truncated"
+        );
         assert_eq!(
             text(b"\x02\x01\x00"),
             Ok("\u{2}\u{1}\0".into()),

@@ -45,7 +45,7 @@ mod voided;
 #[path = "log_fixtures/write.rs"]
 mod write;
 
-use actions::Environment;
+use actions::ScenarioGenerator;
 use cluster::{Cluster, eventually};
 use files::{Checkpoint, RawEntry, directory, read_log, read_marks, unpack};
 use mux_raft::archive::{Archive as _, MemoryArchive};

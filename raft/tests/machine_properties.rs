@@ -14,12 +14,12 @@ mod state_view;
 #[path = "machine_support/mod.rs"]
 mod support;
 
-use actions::{Action, Entry, Environment};
+use actions::{Entry, ScenarioGenerator, ScenarioStep};
 use invariants::InvariantChecker;
 use mux_raft::archive::{Archive as _, InvoiceOrder};
 use mux_raft::machine::command::{Command, Envelope};
 use mux_raft::machine::model::{InvoiceState, Verdict};
-use mux_raft::machine::{Applied, LogPosition, State};
+use mux_raft::machine::{ApplyOutcome, LogPosition, State};
 use mux_raft::types::CircuitKey;
 use parking_lot::Mutex;
 use proptest::prelude::*;
@@ -33,7 +33,7 @@ const CASES: u32 = 200;
 
 /// Two replicas, the reference model and the invariant checker, which all process the same entries.
 struct History {
-    outside: Environment,
+    outside: ScenarioGenerator,
     state: StateView,
     /// A second replica with its own archive, which is restored from snapshots along the way.
     twin: StateView,
@@ -45,7 +45,7 @@ struct History {
 
 impl History {
     fn new() -> Self {
-        let (outside, entries) = Environment::new();
+        let (outside, entries) = ScenarioGenerator::new();
         let mut history = Self {
             outside,
             state: StateView::default(),
@@ -58,8 +58,8 @@ impl History {
         history
     }
 
-    fn run(&mut self, action: &Action) {
-        if matches!(action, Action::Snapshot) {
+    fn run(&mut self, action: &ScenarioStep) {
+        if matches!(action, ScenarioStep::Snapshot) {
             self.twin.state = State::decode_snapshot(&self.twin.encode_snapshot()).unwrap();
             self.twin.archive.check(self.twin.archive_tip()).unwrap();
         }
@@ -94,7 +94,7 @@ impl History {
 
     fn compare(&self, envelope: Option<&Envelope>) {
         let after = || format!("after {envelope:?}");
-        for bill in &self.reference.bills {
+        for bill in &self.reference.invoices {
             let invoice = self.state.invoice(&bill.hash).unwrap();
             // An archived unpaid invoice expires at one of the next ticks, not at every entry.
             let rests = self.state.state.invoice(&bill.hash).is_none() && invoice.state == InvoiceState::Open;
@@ -104,7 +104,7 @@ impl History {
             assert_eq!(ours, (bill.state, bill.attempt, bill.received), "{}", after());
         }
         let total: u64 = self.state.invoice_counts().values().sum();
-        assert_eq!(total, self.reference.bills.len() as u64);
+        assert_eq!(total, self.reference.invoices.len() as u64);
         let ours: BTreeMap<_, _> =
             self.state.htlcs().into_iter().map(|(key, htlc)| (key, htlc.verdict)).collect();
         let theirs: BTreeMap<_, _> =
@@ -126,7 +126,7 @@ fn asks_archive(seen: &StateView, envelope: &Envelope) -> bool {
 }
 
 /// Applies an entry, and appends the records that it produces to the archive.
-fn apply(seen: &mut StateView, at: LogPosition, envelope: Option<&Envelope>) -> Applied {
+fn apply(seen: &mut StateView, at: LogPosition, envelope: Option<&Envelope>) -> ApplyOutcome {
     let applied = seen.state.apply(at, envelope, seen.archive.as_ref()).unwrap();
     seen.archive.append(applied.archived.clone()).unwrap();
     applied

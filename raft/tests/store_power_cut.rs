@@ -10,7 +10,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "these are tests")]
 
-use mux_raft::store::{Change, Engine, Identity, Mark, OpenEngine as _, Record, SledEngine, StoreContents};
+use mux_raft::store::{Change, Engine, Mark, OpenEngine as _, Record, SledEngine, StoreContents, StoreOwner};
 use rand::{Rng as _, SeedableRng as _};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
 
-const IDENTITY: Identity = Identity { cluster_id: [7; 32], replica: 1 };
+const IDENTITY: StoreOwner = StoreOwner { cluster_id: [7; 32], replica: 1 };
 const DIR_VARIABLE: &str = "MUX_POWER_CUT_DIR";
 const BATCH_VARIABLE: &str = "MUX_POWER_CUT_BATCH";
 /// The child keeps this many entries and purges the rest.

@@ -8,8 +8,8 @@ use crate::{
     cluster::Cluster,
     payer::{
         FrontPeer as _,
-        invoice::{Hint, PayableInvoice},
-        onion::{self, Hop, PartTerms},
+        invoice::{InvoiceRouteHint, PayableInvoice},
+        onion::{self, HintedHop, PartTerms},
     },
 };
 use anyhow::{Result, anyhow};
@@ -59,7 +59,7 @@ pub(super) struct PreparedPayment {
 /// A front node's route hint, and the channels through which payers reach that node.
 #[derive(Clone)]
 struct FrontNodeRoute {
-    hint: Hint,
+    hint: InvoiceRouteHint,
     channels: Vec<u64>,
 }
 
@@ -161,7 +161,7 @@ impl PaymentGenerator {
     ) -> Result<PreparedHtlc> {
         let route = &self.routes[lane];
         let fee_msat = route.hint.fee_msat(PART_MSAT).unwrap_or(0);
-        let hop = Hop {
+        let hop = HintedHop {
             front: route.hint.front,
             payee: self.payee,
             scid: route.hint.scid,

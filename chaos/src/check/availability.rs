@@ -23,7 +23,7 @@
 //! throughout, if its channel was closed, or if too few blocks remained before expiry.
 
 use crate::ledger::{
-    ExcludedRoute, ExclusionReason, Expectation, FailureSource, LndView, PartFailure, PartOutcome,
+    ExcludedRoute, ExclusionReason, ExpectedOutcome, FailureSource, LndView, PartFailure, PartOutcome,
     PartRecord, PaymentOutcome, PaymentRecord,
 };
 use crate::payer::{INCORRECT_DETAILS, MPP_TIMEOUT};
@@ -179,7 +179,7 @@ pub fn judge(
                 failure.code
             ));
         }
-        if payment.order.expect == Expectation::Settle {
+        if payment.order.expect == ExpectedOutcome::Settle {
             let excused = on_closed.contains(hash.0.as_slice()) || blocks_ran_out(payment, lnds);
             judge.look_at_payment(payment, excused);
         }

@@ -11,7 +11,7 @@ mod zones;
 
 pub(crate) use conditions::{Direction, NetworkCondition, both};
 
-use crate::cluster::{Host, Placement, Site};
+use crate::cluster::{Host, Placement, ProcessEnvironment};
 use async_trait::async_trait;
 use conditions::NetworkFaults;
 use parking_lot::Mutex;
@@ -176,7 +176,7 @@ fn used_kib(path: &Path) -> std::io::Result<u64> {
 }
 
 #[async_trait]
-impl Site for TestNetwork {
+impl ProcessEnvironment for TestNetwork {
     async fn spot(&self, host: Host) -> std::io::Result<Placement> {
         match &self.backend {
             NetworkBackend::Zones(zones) => zones.lock().spot(host),

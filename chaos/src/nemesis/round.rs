@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     check::{events::ReceivedEvent, history::History},
-    demo::{JobMix, Load, LoadJob},
+    demo::{LoadGenerator, LoadMix, LoadPaymentKind},
     ledger::Ledger,
     payer::RetryPolicy,
     progress::ProgressLog,
@@ -100,7 +100,8 @@ pub(super) async fn run(
         over: is_over,
     };
     let seed = |who| plan.seed(world, who);
-    let load = Load::new(&engine.cluster, world.ledger.clone(), RetryPolicy::default(), seed(1)).await?;
+    let load =
+        LoadGenerator::new(&engine.cluster, world.ledger.clone(), RetryPolicy::default(), seed(1)).await?;
     let load = load.remembering(PEOPLE);
     let (watchers, application) = watch_events(&clients, watched, seed(2));
     let mut work = JoinSet::new();
@@ -172,13 +173,13 @@ fn watch_events(
 }
 
 /// Makes background payments sequentially, including dishonest ones that violate the invoice's terms.
-async fn pay(clients: ClientContext, load: Load, next: Arc<AtomicUsize>) {
+async fn pay(clients: ClientContext, load: LoadGenerator, next: Arc<AtomicUsize>) {
     while !clients.is_over() {
         let number = next.fetch_add(1, Ordering::Relaxed);
         let job = if number.is_multiple_of(FORWARD_EVERY) {
-            LoadJob::Forward
+            LoadPaymentKind::Forward
         } else {
-            JobMix { honest: false }.job(number)
+            LoadMix { honest: false }.job(number)
         };
         // Invoice creation can fail while the cluster has no quorum. That does not count as a payment.
         let _ = load.run(job).await;

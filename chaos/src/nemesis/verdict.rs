@@ -19,7 +19,7 @@ use crate::{
     },
     cluster::until,
     ledger::{
-        PartOutcome, PaymentOutcome, Totals,
+        PartOutcome, PaymentOutcome, PaymentTotals,
         check::{Violation, check},
     },
     receiver::InvoiceChange,
@@ -87,7 +87,7 @@ pub(super) struct RunResults {
     pub(super) calls_unknown: usize,
     /// Number of events that each subscriber received.
     pub(super) events: usize,
-    pub(super) payments: Totals,
+    pub(super) payments: PaymentTotals,
     pub(super) faults: Vec<FaultRecord>,
     /// Number of skipped faults per kind. See [`FaultEngine::skipped`].
     pub(super) left_out_turns: BTreeMap<FaultKind, u64>,

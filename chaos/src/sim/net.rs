@@ -18,7 +18,7 @@
 //! * `network`: packet delivery. Its submodule `failures` models what a breaking connection does to calls.
 //! * `port`, `stream`, `body`: a host's endpoint, one call on it, and an incoming body.
 //! * `channel`: the client side.
-//! * `peers`: the replicas' [`mux_raft::network::Net`].
+//! * `peers`: the replicas' [`mux_raft::network::PeerNetwork`].
 //! * `outside`: the replicas' connections to webhook receivers.
 //! * `vote_monitor`, `lost_id_monitor`, `interceptor_monitor`, `close_monitor`: check the traffic for double votes, the
 //!   use of lost replica IDs, HTLC resolutions and force-closes.

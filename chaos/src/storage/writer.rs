@@ -4,9 +4,10 @@ use super::ledger::{AckLine, hash_of, text_of};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::CancelScope;
 use mux_raft::machine::{Command, Reply};
-use mux_raft::network::{Lane, Net, PeerChannel};
+use mux_raft::network::{PeerChannel, PeerNetwork, TrafficClass};
 use mux_raft::replica::{
-    BootstrapPolicy, Replica, ReplicaConfig, SnapshotConfig, StartError, Timing, TlsPaths, Wiring,
+    BootstrapPolicy, Replica, ReplicaConfig, ReplicaDependencies, SnapshotConfig, StartError, Timing,
+    TlsPaths,
 };
 use mux_raft::types::{Msat, ReplicaId};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
@@ -44,8 +45,8 @@ pub(super) fn log_of(dir: &Path) -> PathBuf {
 #[derive(Debug)]
 struct NoPeers;
 
-impl Net for NoPeers {
-    fn channel(&self, target: ReplicaId, _: &str, _: Lane) -> Result<PeerChannel, Status> {
+impl PeerNetwork for NoPeers {
+    fn channel(&self, target: ReplicaId, _: &str, _: TrafficClass) -> Result<PeerChannel, Status> {
         Err(Status::unavailable(format!("there is no replica {target}")))
     }
 }
@@ -71,7 +72,11 @@ pub(super) async fn start(dir: &Path, snapshot: SnapshotConfig) -> Result<Arc<Re
         snapshot,
         wall_offset_ms: 0,
     };
-    Replica::start_with(config, Wiring { net: Some(Arc::new(NoPeers)), ..Wiring::default() }).await
+    Replica::start_with(
+        config,
+        ReplicaDependencies { net: Some(Arc::new(NoPeers)), ..ReplicaDependencies::default() },
+    )
+    .await
 }
 
 /// Waits until the replica is leader, and returns the term.

@@ -2,11 +2,11 @@
 //! own executable, so their binaries need not be built.
 
 use crate::{cluster::die_with_parent, lndsim};
-use muxd::cli::Disguise;
+use muxd::cli::TestOverrides;
 use std::{ffi::OsString, process::ExitCode};
 
 /// Runs `muxd` for `<executable> __muxd ...`, optionally emulating an older version or clock skew.
-pub fn muxd(arguments: Vec<OsString>, disguise: Disguise) -> ExitCode {
+pub fn muxd(arguments: Vec<OsString>, disguise: TestOverrides) -> ExitCode {
     child("muxd", arguments, |arguments| muxd::cli::main_as(arguments, disguise))
 }
 

@@ -35,7 +35,7 @@ pub use quiesce::{InvoiceReads, read_all};
 pub use reads::InvoiceCreator;
 pub use relay::{RelayState, TcpRelay};
 pub use replica::{Replica, StartOptions};
-pub use site::{Host, Loopback, Placement, Site};
+pub use site::{Host, Loopback, Placement, ProcessEnvironment};
 pub use wait::{WaitError, until};
 
 use crate::payer::PeerError;
@@ -228,7 +228,7 @@ async fn plan(
 /// Plans one replica with its Raft, API and metrics ports. Also returns its placement and the address at which its
 /// peers reach it.
 async fn place(
-    site: &dyn Site,
+    site: &dyn ProcessEnvironment,
     id: u64,
     ports: &[SocketAddr],
 ) -> Result<(ReplicaPlan, (Placement, SocketAddr)), ClusterError> {

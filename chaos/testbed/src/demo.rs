@@ -14,16 +14,16 @@ mod shop;
 
 pub use args::{Arguments, Command, DemoOptions, PayOptions, ShopOptions};
 pub use failover::{ReplicaKill, failover_ms, percentile};
-pub use load::{JobMix, Load, LoadJob};
+pub use load::{LoadGenerator, LoadMix, LoadPaymentKind};
 
 use crate::{
     child,
     cluster::{Cluster, ClusterError, ClusterOptions, Executable},
-    ledger::{Totals, check::Violation},
+    ledger::{PaymentTotals, check::Violation},
     progress::ProgressLog,
 };
 use futures::{FutureExt as _, future::LocalBoxFuture};
-use muxd::cli::Disguise;
+use muxd::cli::TestOverrides;
 use std::{process::ExitCode, time::Duration};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -54,7 +54,7 @@ pub enum DemoError {
 #[derive(Debug)]
 pub struct DemoResult {
     /// Payment counts by outcome.
-    pub totals: Totals,
+    pub totals: PaymentTotals,
     /// The replicas that were killed with SIGKILL.
     pub kills: Vec<ReplicaKill>,
     /// Milliseconds from each kill to the next settle or fail at each affected front node, sorted.
@@ -70,9 +70,9 @@ pub struct DemoResult {
 pub fn main(arguments: Arguments) -> ExitCode {
     match arguments.command {
         Some(Command::Muxd { feature_level_max, wall_offset_ms, arguments }) => {
-            let default = Disguise::default();
+            let default = TestOverrides::default();
             let feature_level_max = feature_level_max.unwrap_or(default.feature_level_max);
-            child::muxd(arguments, Disguise { feature_level_max, wall_offset_ms })
+            child::muxd(arguments, TestOverrides { feature_level_max, wall_offset_ms })
         }
         Some(Command::Muxcli { arguments }) => child::muxcli(arguments),
         Some(Command::Lndsim { arguments }) => child::lndsim(arguments),

@@ -36,7 +36,7 @@ pub type PaymentId = usize;
 /// The expected outcome of a payment on a correct cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Expectation {
+pub enum ExpectedOutcome {
     /// The payment should settle. A failure loses a sale, but no money.
     Settle,
     /// The payment must fail with this BOLT 4 code from the virtual node.
@@ -148,7 +148,7 @@ pub struct PaymentSpec {
     /// The total amount that the payer sends.
     pub total_msat: u64,
     /// The expected outcome.
-    pub expect: Expectation,
+    pub expect: ExpectedOutcome,
     /// Whether the cluster acknowledged the invoice as stored, in which case lookups must find it.
     pub stored: bool,
     /// Whether this is a forwarded HTLC that is not for the virtual node. The cluster must resume it.
@@ -260,7 +260,7 @@ impl Ledger {
     pub fn expects_settle(&self, hash: &[u8]) -> bool {
         let honest = |payment: &PaymentRecord| {
             payment.order.hash.0 == hash
-                && payment.order.expect == Expectation::Settle
+                && payment.order.expect == ExpectedOutcome::Settle
                 && !payment.order.foreign
         };
         self.payments.lock().iter().any(honest)
@@ -280,8 +280,8 @@ impl Ledger {
 
     /// Counts the payments by outcome.
     #[must_use]
-    pub fn totals(&self) -> Totals {
-        let mut totals = Totals::default();
+    pub fn totals(&self) -> PaymentTotals {
+        let mut totals = PaymentTotals::default();
         for payment in self.payments.lock().iter() {
             totals.add(payment);
         }
@@ -291,7 +291,7 @@ impl Ledger {
 
 /// Payment counts by outcome. `settled + failed + partial + undecided = payments`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Totals {
+pub struct PaymentTotals {
     /// Number of payments started.
     pub payments: u64,
     /// Number of settled payments.
@@ -314,7 +314,7 @@ pub struct Totals {
     pub forwards_passed: u64,
 }
 
-impl Totals {
+impl PaymentTotals {
     fn add(&mut self, payment: &PaymentRecord) {
         if payment.order.foreign {
             self.forwards += 1;
@@ -328,7 +328,7 @@ impl Totals {
             Some(PaymentOutcome::Settled) => self.settled += 1,
             Some(PaymentOutcome::Failed(_) | PaymentOutcome::NotSent(_) | PaymentOutcome::NoRoute(_)) => {
                 self.failed += 1;
-                if payment.order.expect == Expectation::Settle {
+                if payment.order.expect == ExpectedOutcome::Settle {
                     self.failed_unintended += 1;
                 }
             }

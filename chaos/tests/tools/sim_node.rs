@@ -17,11 +17,11 @@ use mux_proto::{
 };
 use mux_raft::{
     archive::MemoryArchive,
-    blocking::{Blocking, Work},
+    blocking::{BlockingRunner, BlockingWork},
     clock::Clock as _,
     consensus::Consensus,
     network::PeerChannel,
-    replica::{Replica, Wiring},
+    replica::{Replica, ReplicaDependencies},
 };
 use muxd::{
     NodeWiring,
@@ -97,15 +97,15 @@ impl SingleReplicaFixture {
         let lnds: Vec<Lnd> = ALIASES.iter().map(|alias| Lnd::start(alias, (&wires, clock))).collect();
         let keys = Arc::new(ClusterKeys::derive(&ClusterSeed::from_bytes([9; 32])));
         let config = configuration(&lnds, dir.path());
-        let takes = |work| if work == Work::LogSync { SYNC } else { Duration::ZERO };
-        let blocking = Blocking::inline(takes);
-        let wiring = Wiring {
+        let takes = |work| if work == BlockingWork::LogSync { SYNC } else { Duration::ZERO };
+        let blocking = BlockingRunner::inline(takes);
+        let wiring = ReplicaDependencies {
             net: Some(Arc::new(NoPeers)),
             blocking: blocking.clone(),
             clock: Arc::new(clock),
             engine: Arc::new(MemoryLog::default()),
             archive: Arc::new(Arc::new(MemoryArchive::default())),
-            ..Wiring::default()
+            ..ReplicaDependencies::default()
         };
         let replica = Replica::start_with(replica_config(&config, &keys), wiring).await.unwrap();
         let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;

@@ -21,8 +21,8 @@ use muxd_replica::init::{
     API_PORT, AddReplica, ClusterPlan, METRICS_PORT, ReplicaPlan, SecretName, add_replica, next_steps,
     next_steps_of_added, write_cluster,
 };
-pub use muxd_replica::server::Disguise;
 use muxd_replica::server::RunError;
+pub use muxd_replica::server::TestOverrides;
 use muxd_replica::telemetry;
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -199,7 +199,7 @@ pub fn definition() -> clap::Command {
 /// Runs `muxd` with `arguments`, which start with the program name. `--version` prints `version`.
 #[must_use]
 pub fn main(arguments: impl IntoIterator<Item = OsString>, version: &'static str) -> ExitCode {
-    dispatch(parse(arguments, version), Disguise::default())
+    dispatch(parse(arguments, version), TestOverrides::default())
 }
 
 /// Parses a command line like [`Parser::try_parse_from`], with a version string that the caller supplies.
@@ -213,11 +213,11 @@ pub(crate) fn parse<Program: Parser>(
 
 /// Runs `muxd` like [`main`], with the test overrides in `disguise`.
 #[must_use]
-pub fn main_as(arguments: impl IntoIterator<Item = OsString>, disguise: Disguise) -> ExitCode {
+pub fn main_as(arguments: impl IntoIterator<Item = OsString>, disguise: TestOverrides) -> ExitCode {
     dispatch(Cli::try_parse_from(arguments), disguise)
 }
 
-fn dispatch(cli: Result<Cli, clap::Error>, disguise: Disguise) -> ExitCode {
+fn dispatch(cli: Result<Cli, clap::Error>, disguise: TestOverrides) -> ExitCode {
     let cli = match cli {
         Ok(cli) => cli,
         Err(error) => {
@@ -244,7 +244,7 @@ fn dispatch(cli: Result<Cli, clap::Error>, disguise: Disguise) -> ExitCode {
     outcome.map_or_else(|why| usage_error(&why), |()| ExitCode::SUCCESS)
 }
 
-fn run(args: &ConfigArgs, disguise: Disguise) -> ExitCode {
+fn run(args: &ConfigArgs, disguise: TestOverrides) -> ExitCode {
     let mut examined = match Config::examine(&args.config, &args.overrides) {
         Ok(examined) => examined,
         Err(error) => return usage_error(&error.to_string()),
@@ -416,3 +416,7 @@ fn create_replica_files(args: &AddReplicaArgs) -> Result<(), String> {
     print!("{}", next_steps_of_added(&added));
     Ok(())
 }
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::TestOverrides as Disguise;

@@ -43,7 +43,7 @@ pub struct Stream {
     /// The events from the stream.
     pub items: mpsc::Receiver<StreamItem>,
     /// The sender for responses.
-    pub answers: Answers,
+    pub answers: AnswerSender,
     /// Whether LND has granted the interceptor slot.
     pub held: bool,
     /// The value last sent to a proxy to claim the cluster's HTLCs: the Raft log index at which this replica became the
@@ -63,12 +63,12 @@ enum OutboundMessage {
 
 /// The sending side of an interceptor stream.
 #[derive(Clone)]
-pub struct Answers {
+pub struct AnswerSender {
     queue: mpsc::Sender<OutboundMessage>,
     overflow: CancellationToken,
 }
 
-impl Answers {
+impl AnswerSender {
     /// Queues a response. A full queue closes the stream, because a dropped response would never be sent again on it.
     /// LND replays the HTLC on the next stream.
     pub fn send(&self, response: Resolution) {
@@ -120,7 +120,7 @@ impl Stream {
         });
         Self {
             items,
-            answers: Answers { queue, overflow },
+            answers: AnswerSender { queue, overflow },
             held: false,
             claimed: 0,
             early: Vec::new(),
@@ -250,7 +250,7 @@ mod tests {
     #[test]
     fn an_answer_that_finds_no_room_ends_the_stream() {
         let (queue, mut written) = mpsc::channel(1);
-        let answers = Answers { queue, overflow: CancellationToken::new() };
+        let answers = AnswerSender { queue, overflow: CancellationToken::new() };
         answers.send(Resolution::new(HtlcId { chan_id: 1, htlc_id: 2 }, HtlcAction::Fail(None)));
         assert!(!answers.overflow.is_cancelled());
         answers.claim(3);

@@ -15,7 +15,7 @@ pub struct Network(IpNet);
 #[error(
     "{0:?} is not an IP address or range: expected a value such as \"10.0.0.0/8\", \"fd00::/8\" or \"192.168.1.5\""
 )]
-pub struct NoNetwork(String);
+pub struct IpRangeParseError(String);
 
 impl Network {
     /// Returns whether the range contains `address`. An IPv4 range never contains an IPv6 address, and vice versa.
@@ -26,18 +26,18 @@ impl Network {
 }
 
 impl FromStr for Network {
-    type Err = NoNetwork;
+    type Err = IpRangeParseError;
 
     /// Parses a range and ignores its host bits: `10.1.2.3/8` is `10.0.0.0/8`. Unlike `ipnet`'s parser, accepts spaces, brackets
     /// and a single address.
-    fn from_str(text: &str) -> Result<Self, NoNetwork> {
+    fn from_str(text: &str) -> Result<Self, IpRangeParseError> {
         let parse = || {
             let (address, prefix) = text.split_once('/').map_or((text, None), |(a, p)| (a, Some(p)));
             let address: IpAddr = address.trim().trim_matches(['[', ']']).parse().ok()?;
             let Some(prefix) = prefix else { return Some(address.into()) };
             IpNet::new(address, prefix.trim().parse().ok()?).ok()
         };
-        parse().map(|network| Self(network.trunc())).ok_or_else(|| NoNetwork(text.to_owned()))
+        parse().map(|network| Self(network.trunc())).ok_or_else(|| IpRangeParseError(text.to_owned()))
     }
 }
 

@@ -1,7 +1,7 @@
 //! `muxd restore --new-cluster`: creates the data directory of a new cluster's first replica from a backup.
 
 use crate::config::Config;
-use mux_raft::backup::{Restoration, RestorePlan, inspect, restore_new_cluster};
+use mux_raft::backup::{RestorePlan, RestoreSummary, inspect, restore_new_cluster};
 use mux_raft::machine::State;
 use mux_raft::machine::level::{VOIDED, version_of};
 use muxd_common::time::format_ms;
@@ -78,7 +78,7 @@ pub fn restore(
     Ok(next_steps(config_path, config, &restoration))
 }
 
-fn next_steps(config_path: &Path, config: &Config, restoration: &Restoration) -> String {
+fn next_steps(config_path: &Path, config: &Config, restoration: &RestoreSummary) -> String {
     let (header, cluster) = (&restoration.backup.header, &config.cluster);
     let mut text = format!(
         "restored entry {} of cluster {:?} into {} as replica {} of the new cluster {:?}\n\n\

@@ -3,19 +3,19 @@
 //! Metric labels, macaroon permissions and REST routes are derived from [`RPCS`]. To add an RPC, add one row.
 
 /// A macaroon permission, as entity and action.
-pub type Need = (&'static str, &'static str);
+pub type RequiredPermission = (&'static str, &'static str);
 
-const ANY_MACAROON: &[Need] = &[];
-const INFO: &[Need] = &[("info", "read")];
-const READ_INVOICES: &[Need] = &[("invoices", "read")];
-const WRITE_INVOICES: &[Need] = &[("invoices", "write")];
-const ONCHAIN: &[Need] = &[("onchain", "read")];
-const OFFCHAIN: &[Need] = &[("offchain", "read")];
-const READ_MACAROONS: &[Need] = &[("macaroon", "read")];
-const WRITE_MACAROONS: &[Need] = &[("macaroon", "write")];
-const BAKE_MACAROONS: &[Need] = &[("macaroon", "generate")];
+const ANY_MACAROON: &[RequiredPermission] = &[];
+const INFO: &[RequiredPermission] = &[("info", "read")];
+const READ_INVOICES: &[RequiredPermission] = &[("invoices", "read")];
+const WRITE_INVOICES: &[RequiredPermission] = &[("invoices", "write")];
+const ONCHAIN: &[RequiredPermission] = &[("onchain", "read")];
+const OFFCHAIN: &[RequiredPermission] = &[("offchain", "read")];
+const READ_MACAROONS: &[RequiredPermission] = &[("macaroon", "read")];
+const WRITE_MACAROONS: &[RequiredPermission] = &[("macaroon", "write")];
+const BAKE_MACAROONS: &[RequiredPermission] = &[("macaroon", "generate")];
 /// The permissions for RPCs that can stop the cluster or cost money. Only an administrator's macaroon has both.
-pub(crate) const OPERATE: &[Need] = &[("info", "write"), ("offchain", "write")];
+pub(crate) const OPERATE: &[RequiredPermission] = &[("info", "write"), ("offchain", "write")];
 
 /// Every RPC that a replica serves, except gRPC health checks and reflection.
 pub(crate) const RPCS: &[Rpc] = &[
@@ -121,7 +121,7 @@ pub(crate) struct Rpc {
     /// The gRPC path: `/package.Service/Method`.
     pub(crate) path: &'static str,
     /// The permissions that the caller's macaroon must grant, or `None` if no macaroon is required.
-    pub(crate) permissions: Option<&'static [Need]>,
+    pub(crate) permissions: Option<&'static [RequiredPermission]>,
     /// False if the RPC can succeed without a quorum, at least with some arguments.
     pub(crate) needs_quorum: bool,
     /// The HTTP method and path template of the REST route, if there is one. `{field}` stands for a request field.
@@ -129,7 +129,7 @@ pub(crate) struct Rpc {
 }
 
 /// Declares an RPC that requires a macaroon with all of `permissions`.
-const fn rpc(path: &'static str, permissions: &'static [Need]) -> Rpc {
+const fn rpc(path: &'static str, permissions: &'static [RequiredPermission]) -> Rpc {
     Rpc { path, permissions: Some(permissions), needs_quorum: true, rest: None }
 }
 

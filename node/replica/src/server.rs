@@ -21,12 +21,12 @@ mod reloading;
 mod run;
 mod settings;
 
-pub use disguise::Disguise;
+pub use disguise::TestOverrides;
 pub use grpc::{ApiRoutes, ApiServer};
 pub use http::router;
 pub use muxd_common::http::HttpServer;
 pub use muxd_common::tls::ApiTls;
 pub use node::{Node, NodeConfig, NodeEnd};
-pub use readiness::{Check, Readiness, Work};
+pub use readiness::{CallClass, Check, Readiness};
 pub use run::{RunError, run};
 pub use settings::replica as replica_config;

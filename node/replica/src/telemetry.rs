@@ -16,8 +16,8 @@ mod process;
 mod sampler;
 mod subscriber;
 
-pub use catalogue::{CATALOGUE, Kind, Metric, describe, install_metrics, markdown};
-pub use certificates::{CertificateFile, Expiries};
+pub use catalogue::{CATALOGUE, Metric, MetricKind, describe, install_metrics, markdown};
+pub use certificates::{CertificateFile, ExpiryMonitor};
 pub use muxd_common::logs::{ending, init_lines};
 pub use panic::exit_on_panic;
 pub use process::{record_disk, record_process};
@@ -27,3 +27,7 @@ pub use subscriber::{Telemetry, init_logs};
 
 /// Exit code after a fatal error (`EX_SOFTWARE` in sysexits.h).
 pub const EXIT_FATAL: i32 = 70;
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::{ExpiryMonitor as Expiries, MetricKind as Kind};

@@ -5,7 +5,7 @@
 //!
 //! * [`Deliveries`]: the delivery and retry schedule. It performs no I/O; time and randomness are arguments.
 //! * [`Message`], [`SigningKey`]: the payload, and the signature that proves that it comes from this cluster.
-//! * [`Allowed`], [`Target`]: the permitted destinations. By default, these are public addresses over TLS, so that a
+//! * [`AllowedNetworks`], [`Target`]: the permitted destinations. By default, these are public addresses over TLS, so that a
 //!   client that may register webhooks cannot reach the replica's internal network.
 //! * [`Sender`]: makes one delivery attempt.
 //! * [`run`]: the dispatcher task on the leader.
@@ -18,20 +18,20 @@ mod message;
 mod sender;
 mod target;
 
-pub use crate::ip_network::{Network, NoNetwork};
-pub use allowed::Allowed;
+pub use crate::ip_network::{IpRangeParseError, Network};
+pub use allowed::AllowedNetworks;
 pub use deliveries::{DeadLetteredEvent, Deliveries, DeliveryPolicy, Failure, Progress};
 pub(crate) use dispatcher::{Dispatcher, run};
 pub use key::SigningKey;
 pub use message::{Change, Message};
-pub use sender::{ByteStream, Idle, Outside, ResolveError, Sender, SystemNetwork};
-pub use target::{NoTarget, Target};
+pub use sender::{ByteStream, ConnectionPool, ResolveError, Sender, SystemNetwork, WebhookNetwork};
+pub use target::{Target, WebhookUrlError};
 
 use std::sync::Arc;
 
 /// A replica's webhook configuration. Clones share the sender.
 #[derive(Clone, Debug, Default)]
-pub struct Setup {
+pub struct WebhookConfig {
     /// The HTTP client for deliveries.
     pub sender: Arc<Sender>,
     /// The retry policy and concurrency limits.
@@ -49,3 +49,10 @@ pub type GivenUp = DeadLetteredEvent;
 /// The former name of [`ResolveError`].
 #[deprecated(since = "0.7.0", note = "renamed to `ResolveError`")]
 pub type NoAddress = ResolveError;
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::{
+    AllowedNetworks as Allowed, ConnectionPool as Idle, IpRangeParseError as NoNetwork,
+    WebhookConfig as Setup, WebhookNetwork as Outside, WebhookUrlError as NoTarget,
+};

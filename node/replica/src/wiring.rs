@@ -1,5 +1,5 @@
 use crate::webhook;
-use mux_raft::blocking::Blocking;
+use mux_raft::blocking::BlockingRunner;
 use mux_raft::clock::{Clock, SystemClock};
 use muxd_front_node::{LndNet, TlsNet, VerifiedNodes};
 use std::sync::Arc;
@@ -12,11 +12,11 @@ pub struct NodeWiring {
     /// The front nodes that have already been verified.
     pub met: VerifiedNodes,
     /// The executor for blocking work, which must never wait for the network.
-    pub blocking: Blocking,
+    pub blocking: BlockingRunner,
     /// The wall clock for invoice timestamps.
     pub clock: Arc<dyn Clock>,
     /// The setup for delivering webhooks.
-    pub webhooks: webhook::Setup,
+    pub webhooks: webhook::WebhookConfig,
 }
 
 impl Default for NodeWiring {
@@ -24,9 +24,9 @@ impl Default for NodeWiring {
         Self {
             lnd: Arc::new(TlsNet),
             met: VerifiedNodes::default(),
-            blocking: Blocking::on_threads(),
+            blocking: BlockingRunner::on_threads(),
             clock: Arc::new(SystemClock::new()),
-            webhooks: webhook::Setup::default(),
+            webhooks: webhook::WebhookConfig::default(),
         }
     }
 }

@@ -30,7 +30,7 @@ mod writer;
 use super::bounds::ArchiveBounds;
 use super::records::{events_in, invoice_in};
 use super::{Archive, InvoiceOrder, OpenArchive, missing, other};
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
@@ -71,7 +71,7 @@ impl OpenArchive for DiskArchives {
         &self,
         dir: &Path,
         cluster_id: &[u8; 32],
-        latch: Latch,
+        latch: FatalErrorLatch,
     ) -> Result<Arc<dyn Archive>, ArchiveOpenError> {
         Ok(Arc::new(DiskArchive::open(dir, cluster_id, latch)?))
     }
@@ -93,7 +93,11 @@ enum RecordLocation {
 impl DiskArchive {
     /// Opens the archive in this directory, or creates an empty one. Blocks. Later I/O errors stop the replica through
     /// `latch`.
-    pub(crate) fn open(dir: &Path, cluster_id: &[u8; 32], latch: Latch) -> Result<Self, ArchiveOpenError> {
+    pub(crate) fn open(
+        dir: &Path,
+        cluster_id: &[u8; 32],
+        latch: FatalErrorLatch,
+    ) -> Result<Self, ArchiveOpenError> {
         let failed = |error: StoreError| match error {
             StoreError::Foreign => {
                 ArchiveOpenError::Foreign(format!("the archive {} cannot be used: {error}", dir.display()))

@@ -1,7 +1,7 @@
 use super::bounds::ArchiveBounds;
 use super::records::{RecordMap, events_in, invoice_in};
 use super::{Archive, ArchiveOpenError, InvoiceOrder, OpenArchive, missing, other};
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
@@ -49,7 +49,7 @@ impl OpenArchive for Arc<MemoryArchive> {
         &self,
         _dir: &Path,
         _cluster_id: &[u8; 32],
-        _latch: Latch,
+        _latch: FatalErrorLatch,
     ) -> Result<Arc<dyn Archive>, ArchiveOpenError> {
         Ok(Self::clone(self) as Arc<dyn Archive>)
     }

@@ -2,14 +2,14 @@ use super::reader::{self, BackupError, BackupSummary};
 use super::staging::StagingDirectory;
 use crate::archive::{Archive as _, DiskArchive};
 use crate::codec::marks;
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::machine::State;
 use crate::machine::archive::ArchiveUnreadable;
 use crate::machine::model::InvoiceState;
 use crate::raft_types::{SnapshotMeta, StoredMembership, log_id, vote};
 use crate::replica::directory::DataDirectory;
 use crate::snapshot::{SnapshotDirectory, SnapshotFile};
-use crate::store::{Change, Identity, Mark, OpenEngine as _, SledEngine};
+use crate::store::{Change, Mark, OpenEngine as _, SledEngine, StoreOwner};
 use crate::types::ReplicaId;
 use openraft::{BasicNode, Membership};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ pub struct RestorePlan {
 
 /// The result of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Restoration {
+pub struct RestoreSummary {
     /// The contents of the backup, before the restore changed them.
     pub backup: BackupSummary,
     /// The number of HTLCs that the new cluster must check with LND before it decides them.
@@ -66,7 +66,7 @@ pub enum RestoreError {
 ///
 /// # Errors
 /// See [`RestoreError`]. A failed restore changes nothing.
-pub fn restore_new_cluster(plan: &RestorePlan) -> Result<Restoration, RestoreError> {
+pub fn restore_new_cluster(plan: &RestorePlan) -> Result<RestoreSummary, RestoreError> {
     // Verify the whole backup before writing anything.
     let backup = reader::inspect(&plan.backup)?;
     if backup.header.cluster_id == plan.cluster_id {
@@ -89,7 +89,7 @@ pub fn restore_new_cluster(plan: &RestorePlan) -> Result<Restoration, RestoreErr
     staging.finish()?;
     let open = state.invoice_counts().get(&InvoiceState::Open).copied().unwrap_or(0);
     let in_doubt = state.restored().map_or(0, |restored| restored.asked);
-    Ok(Restoration { backup, in_doubt, open, voided })
+    Ok(RestoreSummary { backup, in_doubt, open, voided })
 }
 
 /// Writes the archive, snapshot and Raft log into `dir`. Returns the number of canceled invoices.
@@ -108,7 +108,7 @@ fn fill(plan: &RestorePlan, dir: &Path, state: &mut State) -> Result<u64, Restor
     let (file, _) =
         SnapshotFile::write(&snapshots.unfinished_path(), plan.cluster_id, &meta, state).map_err(failed)?;
     snapshots.keep(&file, &meta).map_err(failed)?;
-    let identity = Identity { cluster_id: plan.cluster_id, replica: plan.replica };
+    let identity = StoreOwner { cluster_id: plan.cluster_id, replica: plan.replica };
     let (mut engine, _) = SledEngine::opener().open(&directory.log(), identity).map_err(failed)?;
     let mark = marks::encode_log_id(Some(last));
     // Store a vote, so that the replica's next term is higher than that of its last entry.
@@ -125,7 +125,7 @@ fn fill(plan: &RestorePlan, dir: &Path, state: &mut State) -> Result<u64, Restor
 /// Writes the backup's records to a new archive, and cancels open invoices if requested. Returns the number of canceled
 /// invoices.
 fn fill_archive(plan: &RestorePlan, dir: &Path, state: &mut State) -> Result<u64, RestoreError> {
-    let archive = DiskArchive::open(dir, &plan.cluster_id, Latch::new()).map_err(failed)?;
+    let archive = DiskArchive::open(dir, &plan.cluster_id, FatalErrorLatch::new()).map_err(failed)?;
     let begins = *state.archive_tip();
     archive.start_at(begins.first, begins.first_hash).map_err(failed)?;
     let append = |records| archive.wait_for_room().and_then(|()| archive.append(records));

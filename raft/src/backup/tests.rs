@@ -1,7 +1,7 @@
 use super::*;
 use crate::archive::{Archive, ArchiveOpenError, DiskArchive, MemoryArchive};
 use crate::consensus::{Consensus as _, StateCell};
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::local::LocalConsensus;
 use crate::machine::archive::{ArchiveTip, NewRecord};
 use crate::machine::command::{CancelScope, NewInvoice};
@@ -215,7 +215,7 @@ fn a_backup_from_which_retention_deletes_ends_with_an_error_or_is_whole() {
     let log = log_of(110, 20_000);
     let in_memory = deleted_at_every_piece(&log, |_| Ok(Arc::new(MemoryArchive::default())));
     let on_disk = deleted_at_every_piece(&log, |dir| {
-        Ok(Arc::new(DiskArchive::open(dir, &[9; 32], Latch::new())?) as Arc<dyn Archive>)
+        Ok(Arc::new(DiskArchive::open(dir, &[9; 32], FatalErrorLatch::new())?) as Arc<dyn Archive>)
     });
     println!("whole: {in_memory:?}");
     // The frames are the magic, the header, a small state, 3.3 MB of records (the first half is pruned) and the end

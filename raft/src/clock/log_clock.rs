@@ -31,7 +31,7 @@ pub struct LogClock {
 
 /// How this replica's wall clock compares with the wall clocks of all voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Agreement {
+pub enum ClockAgreement {
     /// A majority of the voters' clocks agree, including this replica's.
     Majority,
     /// A majority of the clocks agree with each other but not with this replica's. Its clock is wrong and it should not
@@ -45,7 +45,7 @@ pub enum Agreement {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClockComparison {
     /// Whether this replica's clock agrees with a majority.
-    pub agreement: Agreement,
+    pub agreement: ClockAgreement,
     /// The size of the step in milliseconds, if log time was stepped forward.
     pub stepped_ms: Option<u64>,
     /// Replicas whose wall clocks differ from this replica's.
@@ -107,19 +107,22 @@ impl LogClock {
         own_wall_ms: u64,
         others: &BTreeMap<ReplicaId, Option<u64>>,
     ) -> ClockComparison {
-        let agreement =
-            if planted(Mutant::TimeOfOne) { Agreement::Majority } else { agreement(own_wall_ms, others) };
+        let agreement = if planted(Mutant::TimeOfOne) {
+            ClockAgreement::Majority
+        } else {
+            agreement(own_wall_ms, others)
+        };
         let log_ms = self.at(now);
         let behind_ms = own_wall_ms.saturating_sub(log_ms);
         let ahead_ms = log_ms.saturating_sub(own_wall_ms);
         let mut stepped_ms = None;
         let small = behind_ms.max(ahead_ms) <= STEP_MS;
         let rate_ppm = match agreement {
-            Agreement::Outvoted => 0,
-            Agreement::Majority | Agreement::Unknown if small => slew_ppm(behind_ms, ahead_ms),
-            Agreement::Unknown => 0,
-            Agreement::Majority if ahead_ms > 0 => WAIT_PPM,
-            Agreement::Majority => {
+            ClockAgreement::Outvoted => 0,
+            ClockAgreement::Majority | ClockAgreement::Unknown if small => slew_ppm(behind_ms, ahead_ms),
+            ClockAgreement::Unknown => 0,
+            ClockAgreement::Majority if ahead_ms > 0 => WAIT_PPM,
+            ClockAgreement::Majority => {
                 stepped_ms = Some(behind_ms);
                 0
             }
@@ -145,17 +148,17 @@ fn agree(one_ms: u64, other_ms: u64) -> bool {
     one_ms.abs_diff(other_ms) <= AGREE_MS
 }
 
-fn agreement(own_ms: u64, others: &BTreeMap<ReplicaId, Option<u64>>) -> Agreement {
+fn agreement(own_ms: u64, others: &BTreeMap<ReplicaId, Option<u64>>) -> ClockAgreement {
     let voters = others.len().saturating_add(1);
     let majority = voters / 2 + 1;
     let known: Vec<u64> = others.values().flatten().copied().chain([own_ms]).collect();
     let agreeing = |with: u64| known.iter().filter(|wall| agree(**wall, with)).count();
     if agreeing(own_ms) >= majority {
-        Agreement::Majority
+        ClockAgreement::Majority
     } else if known.iter().any(|wall| !agree(*wall, own_ms) && agreeing(*wall) >= majority) {
-        Agreement::Outvoted
+        ClockAgreement::Outvoted
     } else {
-        Agreement::Unknown
+        ClockAgreement::Unknown
     }
 }
 

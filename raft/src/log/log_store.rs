@@ -1,13 +1,13 @@
 use super::memory::InMemoryLog;
 use super::writer::{LogWriter, PendingMetadataWrites, WriterJob};
-use crate::blocking::Blocking;
+use crate::blocking::BlockingRunner;
 use crate::codec::{entry, marks};
 use crate::fault;
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::machine::LogPosition;
 use crate::mutant::{Mutant, planted};
 use crate::raft_types::{Entry, LogId, TypeConfig, Vote, position};
-use crate::store::{EngineError, Identity, Mark, OpenEngine, Record};
+use crate::store::{EngineError, Mark, OpenEngine, Record, StoreOwner};
 use crate::types::{LogIndex, StoreId};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
@@ -38,9 +38,9 @@ impl LogStore {
     pub(crate) fn open(
         opener: &dyn OpenEngine,
         dir: &Path,
-        identity: Identity,
-        latch: Latch,
-        blocking: &Blocking,
+        identity: StoreOwner,
+        latch: FatalErrorLatch,
+        blocking: &BlockingRunner,
     ) -> Result<Self, EngineError> {
         let (mut engine, loaded) = opener.open(dir, identity)?;
         // A killed process may have left writes that it never synced. This process reads them like any other data and

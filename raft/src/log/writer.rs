@@ -1,9 +1,9 @@
 use super::memory::RemovedEntry;
-use crate::blocking::{Blocking, Work};
+use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::codec::marks;
 use crate::damage::CHECK_DISK;
 use crate::fault;
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::mutant::{Mutant, planted};
 use crate::raft_types::{LogId, TypeConfig};
 use crate::store::{Change, Engine, EngineError, Mark, Record};
@@ -98,8 +98,8 @@ pub(super) struct LogWriter {
     urgent: PendingMetadataWrites,
     /// The commit position that has not been written yet; see [`WriterJob::Committed`].
     committed: Option<LogId>,
-    latch: Latch,
-    blocking: Blocking,
+    latch: FatalErrorLatch,
+    blocking: BlockingRunner,
     /// The log directory, for error messages.
     dir: PathBuf,
     batch: WriteBatch,
@@ -145,8 +145,8 @@ impl LogWriter {
         engine: Box<dyn Engine>,
         (jobs, urgent): (mpsc::Receiver<WriterJob>, PendingMetadataWrites),
         garbage: Vec<RemovedEntry>,
-        (latch, dir): (Latch, PathBuf),
-        blocking: Blocking,
+        (latch, dir): (FatalErrorLatch, PathBuf),
+        blocking: BlockingRunner,
     ) -> Self {
         let (engine, batch, garbage) = (Some(engine), WriteBatch::default(), garbage.into());
         let cut = VecDeque::new();
@@ -317,7 +317,7 @@ impl LogWriter {
         if planted(Mutant::AckBeforeSync) {
             std::mem::take(&mut self.batch.waiting).into_iter().for_each(|waiting| waiting.notify(Ok(())));
         }
-        self.blocking.pass(Work::LogSync).await;
+        self.blocking.pass(BlockingWork::LogSync).await;
         let started = Instant::now();
         engine.sync()?;
         fault::point("log.synced");

@@ -14,7 +14,7 @@ use super::archive_reads::LoadedRecords;
 use super::command::{COMMAND_FORMAT, Command, Envelope, FINALS_PER_ENTRY_MAX, OFFERS_PER_ENTRY_MAX};
 use super::level;
 use super::model::{Event, GAP_GRACE_MS, GAP_MS, Settings};
-use super::reply::{Alarm, Applied, Reply, invalid};
+use super::reply::{Alarm, ApplyOutcome, Reply, invalid};
 use super::state::{LogPosition, State};
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
@@ -91,7 +91,7 @@ impl State {
         at: LogPosition,
         entry: Option<&Envelope>,
         archive: &dyn ArchiveLookup,
-    ) -> Result<Applied, FatalApply> {
+    ) -> Result<ApplyOutcome, FatalApply> {
         self.check_applicable(at, entry)?;
         self.recalled =
             entry.map_or(Ok(LoadedRecords::default()), |envelope| self.recall(envelope, archive))?;
@@ -117,7 +117,7 @@ impl State {
         self.extend_chain_hash(reply.as_ref(), &step.emitted);
         let nodes = step.nodes.into_iter().collect();
         let ApplyEffects { events, emitted: changes, alarms, archived, .. } = step;
-        Ok(Applied { reply, nodes, events, changes, alarms, archived })
+        Ok(ApplyOutcome { reply, nodes, events, changes, alarms, archived })
     }
 
     fn check_applicable(&self, at: LogPosition, entry: Option<&Envelope>) -> Result<(), FatalApply> {

@@ -103,7 +103,7 @@ pub(super) fn invalid(why: impl Into<String>) -> Reply {
 /// The outcome of applying one Raft log entry: the reply, and a summary of what changed. Tasks that are notified of
 /// a change must read the details from the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct ApplyOutcome {
     /// The reply, or `None` for an entry without a command.
     pub reply: Option<Reply>,
     /// The front nodes that have a newly decided HTLC or a changed link.
@@ -131,3 +131,7 @@ pub enum Alarm {
     /// A reported outcome contradicts the recorded final resolution, which is kept.
     ContradictingFinal(CircuitKey),
 }
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::ApplyOutcome as Applied;

@@ -32,7 +32,7 @@ use std::collections::BTreeSet;
 
 /// The progress and findings of the reconciliation after a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restored {
+pub struct RestoreStatus {
     /// The last entry in the backup.
     pub at: LogPosition,
     /// Log time of the backup.
@@ -42,7 +42,7 @@ pub struct Restored {
     /// HTLCs still in doubt.
     pub in_doubt: BTreeSet<CircuitKey>,
     /// The differences between LND's reports and the backup.
-    pub differences: Vec<Difference>,
+    pub differences: Vec<BackupDifference>,
     /// The HTLCs that were still in doubt when an operator stopped the wait.
     pub given_up: BTreeSet<CircuitKey>,
     /// The invoices whose settle decision was inferred from LND's reports.
@@ -59,7 +59,7 @@ pub struct Restored {
 
 /// An HTLC whose outcome in LND differs from its state in the backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Difference {
+pub struct BackupDifference {
     /// The HTLC.
     pub key: CircuitKey,
     /// The payment hash of the invoice that the HTLC paid or tried to pay.
@@ -85,7 +85,7 @@ pub enum DifferenceKind {
 impl State {
     /// Returns the status of the restore, if this cluster was restored from a backup.
     #[must_use]
-    pub fn restored(&self) -> Option<&Restored> {
+    pub fn restored(&self) -> Option<&RestoreStatus> {
         self.extended.restored.as_ref()
     }
 
@@ -126,7 +126,7 @@ impl State {
         let asked = u64::try_from(in_doubt.len()).unwrap_or(u64::MAX);
         let (at, time_ms) = (self.core.applied, self.core.time_ms);
         self.extended.restored =
-            Some(Restored { at, time_ms, asked, in_doubt, unheard, ..Restored::default() });
+            Some(RestoreStatus { at, time_ms, asked, in_doubt, unheard, ..RestoreStatus::default() });
         // Change the hash so that this state is never mistaken for that of the original cluster.
         let mut hasher = Sha256::new_with_prefix(b"restored");
         hasher.update(self.core.chain_hash);
@@ -210,7 +210,7 @@ impl State {
             _ => return,
         };
         if let Some(restored) = &mut self.extended.restored {
-            restored.differences.push(Difference { key, hash, kind });
+            restored.differences.push(BackupDifference { key, hash, kind });
         }
         if kind == DifferenceKind::SettledSince {
             self.decide_by_proof(step, hash);
@@ -416,7 +416,8 @@ impl State {
 
     /// Stops waiting for LND's reports, at an operator's request.
     pub(super) fn accept_restoration(&mut self, step: &mut ApplyEffects) -> Reply {
-        let waits = |restored: &&mut Restored| !restored.in_doubt.is_empty() || !restored.unheard.is_empty();
+        let waits =
+            |restored: &&mut RestoreStatus| !restored.in_doubt.is_empty() || !restored.unheard.is_empty();
         let Some(restored) = self.extended.restored.as_mut().filter(waits) else {
             return invalid("no HTLC is in doubt, and every node was heard from");
         };
@@ -427,3 +428,7 @@ impl State {
         Reply::Done
     }
 }
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::{BackupDifference as Difference, RestoreStatus as Restored};

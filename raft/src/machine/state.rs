@@ -17,7 +17,7 @@ use super::model::{
     Event, FrontNode, FrontNodeExtra, FrontNodeMode, Htlc, Invoice, InvoiceState, Settings, Verdict,
 };
 use super::reply::Reply;
-use super::restoring::Restored;
+use super::restoring::RestoreStatus;
 use super::settle_index::SettleModeChange;
 use super::shared::CopyOnWrite;
 use super::stores::ReplicaStores;
@@ -95,7 +95,7 @@ pub(super) struct ExtendedState {
     pub(super) archived_counts: BTreeMap<InvoiceState, u64>,
     /// The retention period for finished invoices. `None` keeps them forever.
     pub(super) keep_finished_ms: Option<LogTimeMs>,
-    pub(super) restored: Option<Restored>,
+    pub(super) restored: Option<RestoreStatus>,
     pub(super) stores: ReplicaStores,
     /// Front nodes that were added, disabled or removed at run time.
     pub(super) front_nodes: BTreeMap<NodePubkey, FrontNodeExtra>,

@@ -1,8 +1,8 @@
 use super::MESSAGE_BYTES_MAX;
-use super::net::Lane;
+use super::net::TrafficClass;
 use super::peers::PeerConnections;
 use crate::archive::Archive;
-use crate::blocking::Work;
+use crate::blocking::BlockingWork;
 use crate::consensus::StateCell;
 use crate::fault;
 use crate::machine::archive::{ArchiveTip, NewRecord, roll};
@@ -133,7 +133,7 @@ impl ArchiveFetcher {
         until: u64,
     ) -> Result<Streaming<pb::ArchiveChunk>, Status> {
         self.peers.check_link(source)?;
-        let channel = self.peers.channel(source, address, Lane::Snapshot)?;
+        let channel = self.peers.channel(source, address, TrafficClass::Snapshot)?;
         let mut client = ArchiveTransferClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let request = pb::FetchArchiveRequest {
             header: Some(self.peers.header(source)),
@@ -151,7 +151,7 @@ impl ArchiveFetcher {
         let archive = Arc::clone(self.cell.archive());
         let blocking = self.peers.blocking();
         blocking
-            .run(Work::Archive, move || work(archive.as_ref()))
+            .run(BlockingWork::Archive, move || work(archive.as_ref()))
             .await
             .map_err(|error| Status::internal(error.to_string()))?
             .map_err(|error| Status::data_loss(error.0))

@@ -1,6 +1,6 @@
 use super::guard::PeerGuard;
 use crate::archive::Archive;
-use crate::blocking::{Blocking, Work};
+use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::machine::ArchiveUnreadable;
 use crate::types::ReplicaId;
 use futures::stream::BoxStream;
@@ -18,7 +18,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub(crate) struct ArchiveTransferService {
     pub(crate) archive: Arc<dyn Archive>,
     pub(crate) guard: PeerGuard,
-    pub(crate) blocking: Blocking,
+    pub(crate) blocking: BlockingRunner,
 }
 
 /// An archive transfer in progress. Each chunk is read only when the receiver is ready for it.
@@ -40,7 +40,7 @@ impl OutgoingArchiveTransfer {
         }
         self.source.guard.check_link(self.receiver)?;
         let (archive, first, until) = (Arc::clone(&self.source.archive), self.next, self.until);
-        let read = self.source.blocking.run(Work::Archive, move || {
+        let read = self.source.blocking.run(BlockingWork::Archive, move || {
             let records = archive.chunk(first, until, CHUNK_BYTES)?;
             let next = first.saturating_add(u64::try_from(records.len()).unwrap_or(u64::MAX));
             Ok((archive.hash_before(next)?, next, records))
@@ -72,7 +72,7 @@ impl ArchiveTransfer for ArchiveTransferService {
         let (archive, from) = (Arc::clone(&self.archive), message.from);
         let known = self
             .blocking
-            .run(Work::Archive, move || archive.hash_before(from))
+            .run(BlockingWork::Archive, move || archive.hash_before(from))
             .await
             .map_err(|error| Status::internal(error.to_string()))?
             .map_err(|error| absent(&error))?;

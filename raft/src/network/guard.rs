@@ -164,15 +164,20 @@ impl PeerGuard {
 mod tests {
     use super::*;
     use crate::consensus::StateCell;
-    use crate::latch::Latch;
+    use crate::latch::FatalErrorLatch;
     use crate::network::tls::test_files;
     use tonic::Code;
 
     const CLUSTER: [u8; 32] = [7; 32];
 
     fn stores(id: ReplicaId) -> StoreIdRegistry {
-        StoreIdRegistry::new((id, id), StoreId([1; 16]), Arc::new(StateCell::default()), Latch::new())
-            .unwrap()
+        StoreIdRegistry::new(
+            (id, id),
+            StoreId([1; 16]),
+            Arc::new(StateCell::default()),
+            FatalErrorLatch::new(),
+        )
+        .unwrap()
     }
 
     /// Returns replica 1's result for a message that claims to come from replica 2 and carries the caller id `named`.

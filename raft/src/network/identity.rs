@@ -1,5 +1,5 @@
 use crate::consensus::StateCell;
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::mutant::{Mutant, planted};
 use crate::types::{ReplicaId, StoreId};
 use mux_proto::mux::raft::v1 as pb;
@@ -40,7 +40,7 @@ struct RegistryState {
     own: StoreId,
     run: ProcessId,
     cell: Arc<StateCell>,
-    latch: Latch,
+    latch: FatalErrorLatch,
     /// Whether message headers carry this process's random id ([`ProcessId`]); see [`StoreIdRegistry::introduce`].
     introduced: AtomicBool,
     runs: Mutex<BTreeMap<ReplicaId, ProcessHistory>>,
@@ -86,7 +86,7 @@ impl StoreIdRegistry {
         (id, seat): (ReplicaId, ReplicaId),
         own: StoreId,
         cell: Arc<StateCell>,
-        latch: Latch,
+        latch: FatalErrorLatch,
     ) -> Result<Self, rand::rand_core::OsError> {
         let mut run = [0; 16];
         OsRng.try_fill_bytes(&mut run)?;

@@ -106,7 +106,7 @@ impl ConnectionLimiter {
         let _ = tcp.set_nodelay(true);
         metrics::gauge!("mux_connections", "listener" => self.listener).set(self.count() as f64);
         let heard = Instant::now();
-        let about = InboundConnectionInfo { address: tcp.peer_addr().ok(), calls: Calls::default() };
+        let about = InboundConnectionInfo { address: tcp.peer_addr().ok(), calls: InFlightCalls::default() };
         let slot = ConnectionSlot { limiter: self.clone(), permit: Some(slot) };
         let waking = Box::pin(sleep_until(heard + self.silence));
         InboundConnection { tcp, about, heard, waking, waits_in_silence: false, slot }
@@ -172,14 +172,14 @@ pub struct InboundConnectionInfo {
     /// The peer's address, if the operating system reports it.
     pub address: Option<SocketAddr>,
     /// The calls in flight on the connection.
-    pub calls: Calls,
+    pub calls: InFlightCalls,
 }
 
 /// Counts the calls in flight on one connection.
 #[derive(Clone, Debug, Default)]
-pub struct Calls(Arc<AtomicUsize>);
+pub struct InFlightCalls(Arc<AtomicUsize>);
 
-impl Calls {
+impl InFlightCalls {
     /// Returns a weak handle that identifies the connection and stays valid as long as the connection exists.
     #[must_use]
     pub fn connection(&self) -> Weak<AtomicUsize> {
@@ -194,18 +194,18 @@ impl Calls {
 
     /// Counts a call until the returned guard is dropped. Returns `None` if `max` calls are already in flight.
     #[must_use]
-    pub fn begin(&self, max: usize) -> Option<Call> {
+    pub fn begin(&self, max: usize) -> Option<InFlightCallGuard> {
         let one_more = |calls: usize| (calls < max).then(|| calls.saturating_add(1));
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
-        Some(Call(Arc::clone(&self.0)))
+        Some(InFlightCallGuard(Arc::clone(&self.0)))
     }
 }
 
-/// A guard that counts one call as in flight; see [`Calls::begin`].
+/// A guard that counts one call as in flight; see [`InFlightCalls::begin`].
 #[derive(Debug)]
-pub struct Call(Arc<AtomicUsize>);
+pub struct InFlightCallGuard(Arc<AtomicUsize>);
 
-impl Drop for Call {
+impl Drop for InFlightCallGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -350,7 +350,7 @@ mod tests {
 
     #[test]
     fn calls_are_counted_while_they_are_under_way() {
-        let calls = Calls::default();
+        let calls = InFlightCalls::default();
         let first = calls.begin(2);
         let second = calls.begin(2);
         assert!(first.is_some() && second.is_some() && calls.begin(2).is_none());

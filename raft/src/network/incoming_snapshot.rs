@@ -1,7 +1,7 @@
-use crate::blocking::{Blocking, Work};
+use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::damage::CHECK_DISK;
 use crate::fault;
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::snapshot::{SnapshotDirectory, SnapshotFile};
 use mux_proto::mux::raft::v1 as pb;
 use std::fs::File;
@@ -20,15 +20,15 @@ pub(super) struct IncomingSnapshot {
     path: PathBuf,
     taken: bool,
     file: Arc<File>,
-    blocking: Blocking,
-    latch: Latch,
+    blocking: BlockingRunner,
+    latch: FatalErrorLatch,
 }
 
 impl IncomingSnapshot {
     pub(super) async fn create(
         directory: &SnapshotDirectory,
-        blocking: Blocking,
-        latch: Latch,
+        blocking: BlockingRunner,
+        latch: FatalErrorLatch,
     ) -> Result<Self, Status> {
         let path = directory.unfinished_path();
         let create = {
@@ -90,20 +90,20 @@ impl Drop for IncomingSnapshot {
 }
 
 async fn on_disk<T: Send + 'static>(
-    blocking: &Blocking,
-    (latch, path): (&Latch, &Path),
+    blocking: &BlockingRunner,
+    (latch, path): (&FatalErrorLatch, &Path),
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
-    let done = blocking.run(Work::SnapshotPart, work).await;
+    let done = blocking.run(BlockingWork::SnapshotPart, work).await;
     done.map_err(io::Error::other).flatten().map_err(|error| failed(latch, path, &error))
 }
 
 /// Stops the replica because of a disk error.
-fn failed(latch: &Latch, path: &Path, error: &io::Error) -> Status {
+fn failed(latch: &FatalErrorLatch, path: &Path, error: &io::Error) -> Status {
     stop(latch, format!("{}: {error}: {CHECK_DISK}", path.display()))
 }
 
-fn stop(latch: &Latch, reason: impl std::fmt::Display) -> Status {
+fn stop(latch: &FatalErrorLatch, reason: impl std::fmt::Display) -> Status {
     let reason = format!("failed to store a received snapshot: {reason}");
     latch.trip(reason.clone());
     Status::internal(reason)

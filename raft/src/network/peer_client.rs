@@ -1,9 +1,9 @@
 use super::MESSAGE_BYTES_MAX;
 use super::append_stream::{AppendStream, STALL};
 use super::heartbeat_stream::HeartbeatStream;
-use super::net::{Lane, PeerChannel};
+use super::net::{PeerChannel, TrafficClass};
 use super::peers::PeerConnections;
-use crate::blocking::Work;
+use crate::blocking::BlockingWork;
 use crate::codec::{CodecError, wire};
 use crate::raft_types::{Snapshot, TypeConfig, Vote};
 use crate::snapshot::SnapshotFile;
@@ -39,14 +39,19 @@ pub(crate) struct PeerClient {
     peers: PeerConnections,
     target: ReplicaId,
     address: String,
-    lane: Lane,
+    lane: TrafficClass,
     heartbeats: bool,
     /// The open heartbeat stream, kept between heartbeats.
     heartbeat_stream: Option<HeartbeatStream>,
 }
 
 impl PeerClient {
-    pub(super) fn new(peers: PeerConnections, target: ReplicaId, address: String, lane: Lane) -> Self {
+    pub(super) fn new(
+        peers: PeerConnections,
+        target: ReplicaId,
+        address: String,
+        lane: TrafficClass,
+    ) -> Self {
         Self { peers, target, address, lane, heartbeats: false, heartbeat_stream: None }
     }
 
@@ -135,7 +140,7 @@ impl PeerClient {
         snapshot: SnapshotFile,
     ) -> Result<pb::SnapshotResponse, Status> {
         let mut client = self.client()?;
-        let read = self.peers.blocking().run(Work::Snapshot, move || snapshot.read_all());
+        let read = self.peers.blocking().run(BlockingWork::Snapshot, move || snapshot.read_all());
         let bytes = read
             .await
             .map_err(|error| Status::internal(error.to_string()))?

@@ -1,8 +1,8 @@
 use super::identity::StoreIdRegistry;
-use super::net::{Lane, Net, PeerChannel};
+use super::net::{PeerChannel, PeerNetwork, TrafficClass};
 use super::partitions::Partitions;
 use super::peer_client::PeerClient;
-use crate::blocking::Blocking;
+use crate::blocking::BlockingRunner;
 use crate::raft_types::TypeConfig;
 use crate::types::ReplicaId;
 use mux_proto::mux::raft::v1 as pb;
@@ -26,7 +26,7 @@ pub(crate) struct PeerConnections {
 #[derive(Debug)]
 struct CachedChannel {
     address: String,
-    /// The value of [`Net::generation`] when the channel was created.
+    /// The value of [`PeerNetwork::generation`] when the channel was created.
     generation: u64,
     channel: PeerChannel,
 }
@@ -35,11 +35,11 @@ struct CachedChannel {
 struct PeerConnectionState {
     id: ReplicaId,
     cluster_id: [u8; 32],
-    net: Arc<dyn Net>,
-    blocking: Blocking,
+    net: Arc<dyn PeerNetwork>,
+    blocking: BlockingRunner,
     partitions: Partitions,
     stores: StoreIdRegistry,
-    channels: Mutex<BTreeMap<(ReplicaId, Lane), CachedChannel>>,
+    channels: Mutex<BTreeMap<(ReplicaId, TrafficClass), CachedChannel>>,
     /// The errors of each peer since its last response. Each is logged only once.
     errors: Mutex<BTreeMap<ReplicaId, BTreeSet<String>>>,
     /// This replica's address (empty while unknown), and whether it comes from the configuration rather than the Raft
@@ -60,8 +60,8 @@ impl PeerConnections {
     pub(crate) fn new(
         id: ReplicaId,
         cluster_id: [u8; 32],
-        net: Arc<dyn Net>,
-        blocking: Blocking,
+        net: Arc<dyn PeerNetwork>,
+        blocking: BlockingRunner,
         (partitions, stores): (Partitions, StoreIdRegistry),
     ) -> Self {
         Self {
@@ -110,7 +110,7 @@ impl PeerConnections {
 
     /// Creates an uncached channel to exactly this address, to probe whether the peer is there.
     pub(crate) fn trial(&self, target: ReplicaId, address: &str) -> Result<PeerChannel, Status> {
-        self.inner.net.channel(self.inner.stores.seat_of(target), address, Lane::Main)
+        self.inner.net.channel(self.inner.stores.seat_of(target), address, TrafficClass::Main)
     }
 
     pub(crate) fn set_address(&self, address: &str, configured: bool) {
@@ -121,7 +121,7 @@ impl PeerConnections {
         known.1 = configured;
     }
 
-    pub(crate) fn blocking(&self) -> &Blocking {
+    pub(crate) fn blocking(&self) -> &BlockingRunner {
         &self.inner.blocking
     }
 
@@ -149,7 +149,7 @@ impl PeerConnections {
         &self,
         target: ReplicaId,
         address: &str,
-        lane: Lane,
+        lane: TrafficClass,
     ) -> Result<PeerChannel, Status> {
         let address = self.best_address(target, address);
         let generation = self.inner.net.generation();
@@ -250,15 +250,15 @@ impl RaftNetworkFactory<TypeConfig> for PeerConnections {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> PeerClient {
-        PeerClient::new(self.clone(), target, node.addr.clone(), Lane::Main)
+        PeerClient::new(self.clone(), target, node.addr.clone(), TrafficClass::Main)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> PeerClient {
-        PeerClient::new(self.clone(), target, node.addr.clone(), Lane::Main).for_heartbeats()
+        PeerClient::new(self.clone(), target, node.addr.clone(), TrafficClass::Main).for_heartbeats()
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> PeerClient {
-        PeerClient::new(self.clone(), target, node.addr.clone(), Lane::Snapshot)
+        PeerClient::new(self.clone(), target, node.addr.clone(), TrafficClass::Snapshot)
     }
 }
 
@@ -266,7 +266,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerConnections {
 mod tests {
     use super::*;
     use crate::consensus::StateCell;
-    use crate::latch::Latch;
+    use crate::latch::FatalErrorLatch;
     use crate::network::ConnectionLimiter;
     use crate::network::tls::{TlsMaterial, test_files};
     use crate::network::tls_listener::tls_incoming;
@@ -345,16 +345,25 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let mut kinds = serve(listener, &tls);
-        let stores =
-            StoreIdRegistry::new((1, 1), StoreId([1; 16]), Arc::new(StateCell::default()), Latch::new())
-                .unwrap();
+        let stores = StoreIdRegistry::new(
+            (1, 1),
+            StoreId([1; 16]),
+            Arc::new(StateCell::default()),
+            FatalErrorLatch::new(),
+        )
+        .unwrap();
         let net = Arc::new(TlsNet::new(Arc::clone(&tls)));
-        let peers =
-            PeerConnections::new(1, [0; 32], net, Blocking::on_threads(), (Partitions::default(), stores));
+        let peers = PeerConnections::new(
+            1,
+            [0; 32],
+            net,
+            BlockingRunner::on_threads(),
+            (Partitions::default(), stores),
+        );
         let next = async |kinds: &mut mpsc::Receiver<HandshakeKind>| {
             let deadline = tokio::time::Instant::now() + PATIENCE;
             loop {
-                let channel = peers.channel(1, &address, Lane::Main).unwrap();
+                let channel = peers.channel(1, &address, TrafficClass::Main).unwrap();
                 let call = tokio::spawn(async move {
                     // The call fails because the server closes the connection.
                     let _ = RaftTransportClient::new(channel).append(pb::AppendRequest::default()).await;

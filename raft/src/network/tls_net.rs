@@ -1,4 +1,4 @@
-use super::net::{ChannelError, Lane, Net, PeerChannel};
+use super::net::{ChannelError, PeerChannel, PeerNetwork, TrafficClass};
 use super::tls::TlsMaterial;
 use crate::types::ReplicaId;
 use std::sync::Arc;
@@ -27,9 +27,9 @@ impl TlsNet {
     }
 }
 
-impl Net for TlsNet {
+impl PeerNetwork for TlsNet {
     /// Creates a new connection on every call, so that snapshots and other traffic never share one.
-    fn channel(&self, target: ReplicaId, address: &str, _lane: Lane) -> Result<PeerChannel, Status> {
+    fn channel(&self, target: ReplicaId, address: &str, _lane: TrafficClass) -> Result<PeerChannel, Status> {
         let wrong = |error: tonic::transport::Error| {
             Status::unavailable(format!("replica {target} at {address:?}: {error}"))
         };

@@ -2,10 +2,10 @@ use super::archive_fetch::ArchiveFetcher;
 use super::guard::{CallerCredentials, PeerGuard};
 use super::incoming_snapshot::IncomingSnapshot;
 use super::participation::ParticipationGate;
-use crate::blocking::{Blocking, Work};
+use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::codec::{CodecError, wire};
 use crate::fault;
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::raft_types::{Raft, Snapshot, TypeConfig};
 use crate::snapshot::{SnapshotDirectory, SnapshotError};
 use crate::types::ReplicaId;
@@ -63,11 +63,11 @@ pub(crate) struct RaftService {
     pub(crate) raft: Raft,
     pub(crate) guard: PeerGuard,
     pub(crate) snapshots: SnapshotDirectory,
-    pub(crate) blocking: Blocking,
+    pub(crate) blocking: BlockingRunner,
     pub(crate) archives: ArchiveFetcher,
     pub(crate) heard: Arc<LeaderContact>,
     pub(crate) participation: ParticipationGate,
-    pub(crate) latch: Latch,
+    pub(crate) latch: FatalErrorLatch,
 }
 
 /// The receiving side of a replication stream. Passes requests to openraft and records the error that ended the stream.
@@ -220,7 +220,7 @@ impl RaftTransport for RaftService {
             IncomingSnapshot::create(&self.snapshots, self.blocking.clone(), self.latch.clone()).await?;
         let snapshot = incoming.receive(first, &mut chunks).await?;
         let (file, cluster_id) = (snapshot.clone(), *self.snapshots.cluster_id());
-        let verified = self.blocking.run(Work::Snapshot, move || file.verify(&cluster_id));
+        let verified = self.blocking.run(BlockingWork::Snapshot, move || file.verify(&cluster_id));
         let (meta, tip) = verified
             .await
             .map_err(|error| Status::internal(error.to_string()))?

@@ -1,13 +1,13 @@
 //! The settings that a replica is started with.
 //!
-//! [`ReplicaConfig`] is plain data that the binary fills from its configuration. [`Wiring`] holds the components that
+//! [`ReplicaConfig`] is plain data that the binary fills from its configuration. [`ReplicaDependencies`] holds the components that
 //! tests and simulations replace (listener, network, clocks, partitions, disks).
 
 use crate::archive::{DiskArchives, OpenArchive};
-use crate::blocking::Blocking;
+use crate::blocking::BlockingRunner;
 use crate::clock::{Clock, SystemClock};
 use crate::machine::command::COMMAND_FORMAT;
-use crate::network::{Net, Partitions};
+use crate::network::{Partitions, PeerNetwork};
 use crate::store::{OpenEngine, SledEngine};
 use crate::types::ReplicaId;
 use std::collections::BTreeMap;
@@ -147,16 +147,16 @@ impl Default for SnapshotConfig {
 }
 
 /// The components that tests and simulations replace. A whole replica runs on one thread of a paused runtime if it has
-/// a custom [`Wiring::net`], inline [`Wiring::blocking`], an in-memory engine and archive, and a clock that follows
+/// a custom [`ReplicaDependencies::net`], inline [`ReplicaDependencies::blocking`], an in-memory engine and archive, and a clock that follows
 /// tokio's.
-pub struct Wiring {
+pub struct ReplicaDependencies {
     /// An already bound listener instead of [`ReplicaConfig::listen`].
     pub listener: Option<std::net::TcpListener>,
     /// A custom transport instead of TCP with TLS. If set, the replica binds no listener and reads no certificates, and
     /// the transport must pass incoming requests to [`Replica::routes`](super::Replica::routes).
-    pub net: Option<Arc<dyn Net>>,
+    pub net: Option<Arc<dyn PeerNetwork>>,
     /// The strategy for running blocking work.
-    pub blocking: Blocking,
+    pub blocking: BlockingRunner,
     /// Wall clock and monotonic clock; [`ReplicaConfig::wall_offset_ms`] is added to the wall clock.
     pub clock: Arc<dyn Clock>,
     /// Simulated network partitions between replicas.
@@ -170,12 +170,12 @@ pub struct Wiring {
     pub feature_level_max: u16,
 }
 
-impl Default for Wiring {
+impl Default for ReplicaDependencies {
     fn default() -> Self {
         Self {
             listener: None,
             net: None,
-            blocking: Blocking::on_threads(),
+            blocking: BlockingRunner::on_threads(),
             clock: Arc::new(SystemClock::new()),
             partitions: Partitions::default(),
             engine: Arc::new(SledEngine::opener()),

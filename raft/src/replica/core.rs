@@ -8,7 +8,7 @@ use super::read::ReadIndexError;
 use super::read_rounds::ReadBatcher;
 use crate::beat::Ticker;
 use crate::consensus::{ProposeError, RaftStatus, StateCell, TakeoverRequests};
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::log::LogStore;
 use crate::network::{LeaderContact, ParticipationGate, PeerConnections};
 use crate::raft_types::{Raft, TypeConfig};
@@ -48,7 +48,7 @@ pub(crate) struct ReplicaCore {
     pub(crate) peers: PeerConnections,
     pub(crate) heard: Arc<LeaderContact>,
     pub(crate) participation: ParticipationGate,
-    pub(crate) latch: Latch,
+    pub(crate) latch: FatalErrorLatch,
     pub(crate) time: LogTimeKeeper,
     pub(crate) known_peers: KnownPeers,
     pub(crate) confirmed: AcknowledgedPositions,
@@ -98,7 +98,7 @@ pub(crate) struct ReplicaComponents {
     pub(crate) cell: Arc<StateCell>,
     pub(crate) peers: PeerConnections,
     pub(crate) participation: ParticipationGate,
-    pub(crate) latch: Latch,
+    pub(crate) latch: FatalErrorLatch,
     pub(crate) time: LogTimeKeeper,
     pub(crate) feature_level_max: u16,
 }

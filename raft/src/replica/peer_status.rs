@@ -4,7 +4,7 @@
 //! These responses decide whether a replica is admitted, whether it was removed, and when the feature level is raised.
 
 use super::core::ReplicaCore;
-use crate::consensus::Program;
+use crate::consensus::SoftwareVersion;
 use crate::machine::level;
 use crate::network::{ParticipationLevel, PeerChannel};
 use crate::types::{NodePubkey, ReplicaId, StoreId};
@@ -30,7 +30,7 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// The latest information that each member reported about itself.
 #[derive(Debug)]
 pub(crate) struct KnownPeers {
-    own: (ReplicaId, Program),
+    own: (ReplicaId, SoftwareVersion),
     /// The front nodes that this replica can reach.
     own_reached: Mutex<BTreeSet<NodePubkey>>,
     reported: Mutex<BTreeMap<ReplicaId, PeerInfo>>,
@@ -41,7 +41,7 @@ pub(crate) struct KnownPeers {
 /// The version and the reachable front nodes that a member reported.
 #[derive(Debug)]
 struct PeerInfo {
-    program: Program,
+    program: SoftwareVersion,
     /// The front nodes that the member can reach. `None` if its version is too old to report them.
     reached: Option<BTreeSet<NodePubkey>>,
 }
@@ -57,7 +57,7 @@ impl PeerInfo {
 
 impl KnownPeers {
     pub(super) fn new(id: ReplicaId, feature_level_max: u16) -> Self {
-        let program = Program { version: env!("CARGO_PKG_VERSION").into(), feature_level_max };
+        let program = SoftwareVersion { version: env!("CARGO_PKG_VERSION").into(), feature_level_max };
         Self {
             own: (id, program),
             own_reached: Mutex::default(),
@@ -70,7 +70,7 @@ impl KnownPeers {
         self.own.1.feature_level_max
     }
 
-    pub(super) fn program_of(&self, id: ReplicaId) -> Option<Program> {
+    pub(super) fn program_of(&self, id: ReplicaId) -> Option<SoftwareVersion> {
         if id == self.own.0 {
             return Some(self.own.1.clone());
         }
@@ -129,9 +129,9 @@ impl KnownPeers {
 }
 
 /// Extracts the software version from a status. A replica that reports no feature level predates feature levels.
-pub(super) fn program(status: &PeerStatus) -> Program {
+pub(super) fn program(status: &PeerStatus) -> SoftwareVersion {
     let known = u16::try_from(status.feature_level_max).unwrap_or(u16::MAX);
-    Program { version: status.version.clone(), feature_level_max: known.max(level::FIRST) }
+    SoftwareVersion { version: status.version.clone(), feature_level_max: known.max(level::FIRST) }
 }
 
 /// Returns the leaders that the statuses report, with their addresses.

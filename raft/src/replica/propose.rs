@@ -4,7 +4,7 @@ use crate::consensus::{Committed, ProposeError};
 use crate::machine::command::COMMAND_FORMAT;
 use crate::machine::{Command, Envelope, LogPosition, Reply, RequestId};
 use crate::mutant::{Mutant, planted};
-use crate::network::{Lane, MESSAGE_BYTES_MAX, PeerChannel};
+use crate::network::{MESSAGE_BYTES_MAX, PeerChannel, TrafficClass};
 use crate::raft_types::{TypeConfig, position};
 use crate::trace;
 use crate::trace_step;
@@ -286,7 +286,7 @@ impl ReplicaCore {
         address: &str,
     ) -> Result<LeaderGatewayClient<PeerChannel>, Status> {
         self.peers.check_link(peer)?;
-        let channel = self.peers.channel(peer, address, Lane::Main)?;
+        let channel = self.peers.channel(peer, address, TrafficClass::Main)?;
         Ok(LeaderGatewayClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))

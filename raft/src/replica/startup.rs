@@ -1,24 +1,24 @@
-use super::config::{ReplicaConfig, StartError, Wiring};
+use super::config::{ReplicaConfig, ReplicaDependencies, StartError};
 use super::core::{ReplicaComponents, ReplicaCore, raft_config};
 use super::directory::DataDirectory;
 use super::gateway::LeaderGatewayService;
 use super::leadership::LogTimeKeeper;
 use crate::archive::{Archive, ArchiveOpenError};
-use crate::blocking::{Blocking, Work};
+use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::clock::OffsetClock;
 use crate::consensus::StateCell;
 use crate::damage::{CHECK_DISK, JOIN_ANEW, OpenPanicContext};
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::log::LogStore;
 use crate::machine::State;
 use crate::network::{
     ArchiveFetcher, ArchiveTransferService, CallerAuth, ConnectionLimiter, HANDSHAKE_TIMEOUT,
-    MESSAGE_BYTES_MAX, Net, ParticipationGate, ParticipationLevel, PeerConnections, PeerGuard, RaftService,
-    StoreIdRegistry, TlsMaterial, TlsNet, tls_incoming,
+    MESSAGE_BYTES_MAX, ParticipationGate, ParticipationLevel, PeerConnections, PeerGuard, PeerNetwork,
+    RaftService, StoreIdRegistry, TlsMaterial, TlsNet, tls_incoming,
 };
 use crate::raft_types::Raft;
 use crate::snapshot::{SnapshotDirectory, SnapshotError, StateMachineAdapter};
-use crate::store::{EngineError, Identity};
+use crate::store::{EngineError, StoreOwner};
 use crate::types::ReplicaId;
 use mux_proto::mux::raft::v1::archive_transfer_server::ArchiveTransferServer;
 use mux_proto::mux::raft::v1::leader_gateway_server::LeaderGatewayServer;
@@ -65,9 +65,12 @@ struct OpenedStorage {
 }
 
 /// Opens the storage, recovers the state and starts serving the Raft listener.
-pub(super) async fn start(config: ReplicaConfig, mut wiring: Wiring) -> Result<StartedReplica, StartError> {
+pub(super) async fn start(
+    config: ReplicaConfig,
+    mut wiring: ReplicaDependencies,
+) -> Result<StartedReplica, StartError> {
     check(&config)?;
-    let (latch, blocking) = (Latch::new(), wiring.blocking.clone());
+    let (latch, blocking) = (FatalErrorLatch::new(), wiring.blocking.clone());
     let listener = wiring.net.is_none().then(|| bind(&config, wiring.listener.take())).transpose()?;
     let OpenedStorage { directory, id, log, snapshots, archive, tls } =
         open(&config, &wiring, latch.clone()).await?;
@@ -127,7 +130,7 @@ fn stores(
     config: &ReplicaConfig,
     id: ReplicaId,
     log: &LogStore,
-    (cell, latch): (&Arc<StateCell>, &Latch),
+    (cell, latch): (&Arc<StateCell>, &FatalErrorLatch),
 ) -> Result<StoreIdRegistry, StartError> {
     let stores = StoreIdRegistry::new((id, config.id), log.id(), Arc::clone(cell), latch.clone())
         .map_err(|error| StartError::Storage(format!("failed to generate random bytes: {error}")))?;
@@ -140,14 +143,14 @@ fn stores(
 /// Reconciles the Raft log with the latest snapshot. openraft assumes that the two are consistent.
 async fn continue_from_snapshot(
     config: &ReplicaConfig,
-    blocking: &Blocking,
+    blocking: &BlockingRunner,
     log: &LogStore,
     snapshots: &SnapshotDirectory,
 ) -> Result<(), StartError> {
     let (snapshots, cluster_id) = (snapshots.clone(), config.cluster_id);
     // Ignore errors here: a damaged snapshot is reported when its state is loaded.
     let last = move || snapshots.current().ok()??.meta(&cluster_id).ok()?.last_log_id;
-    let last = blocking.run(Work::Open, last).await.ok().flatten();
+    let last = blocking.run(BlockingWork::Open, last).await.ok().flatten();
     match last {
         Some(last) => log.continue_from(last).await.map_err(|error| StartError::Storage(error.to_string())),
         None => Ok(()),
@@ -156,9 +159,9 @@ async fn continue_from_snapshot(
 
 /// Returns the custom network, or else TCP with TLS, together with its method of identifying callers.
 fn net(
-    given: Option<Arc<dyn Net>>,
+    given: Option<Arc<dyn PeerNetwork>>,
     tls: Option<&Arc<TlsMaterial>>,
-) -> Result<(Arc<dyn Net>, CallerAuth), StartError> {
+) -> Result<(Arc<dyn PeerNetwork>, CallerAuth), StartError> {
     match (given, tls) {
         (Some(net), _) => Ok((net, CallerAuth::ByNet)),
         (None, Some(tls)) => {
@@ -206,12 +209,16 @@ fn bind(config: &ReplicaConfig, bound: Option<std::net::TcpListener>) -> Result<
 
 /// Opens the files in the data directory. Runs as a separate job, because the storage engines may panic on damaged
 /// files.
-async fn open(config: &ReplicaConfig, wiring: &Wiring, latch: Latch) -> Result<OpenedStorage, StartError> {
+async fn open(
+    config: &ReplicaConfig,
+    wiring: &ReplicaDependencies,
+    latch: FatalErrorLatch,
+) -> Result<OpenedStorage, StartError> {
     let dir = config.data_dir.clone();
     let (config, blocking) = (config.clone(), wiring.blocking.clone());
     let (engine, archive) = (Arc::clone(&wiring.engine), Arc::clone(&wiring.archive));
     let with_tls = wiring.net.is_none();
-    let opened = wiring.blocking.run(Work::Open, move || {
+    let opened = wiring.blocking.run(BlockingWork::Open, move || {
         let tls = if with_tls {
             let tls = TlsMaterial::load(&config.tls, config.id);
             Some(Arc::new(tls.map_err(|error| StartError::Config(error.to_string()))?))
@@ -222,7 +229,7 @@ async fn open(config: &ReplicaConfig, wiring: &Wiring, latch: Latch) -> Result<O
         let id = directory.given_id()?.filter(|_| config.comes_back).unwrap_or(config.id);
         let _opening = OpenPanicContext::begin(&config.data_dir);
         let wrong = |reason: String| StartError::WrongStore { path: config.data_dir.clone(), reason };
-        let identity = Identity { cluster_id: config.cluster_id, replica: config.id };
+        let identity = StoreOwner { cluster_id: config.cluster_id, replica: config.id };
         let log = LogStore::open(engine.as_ref(), &directory.log(), identity, latch.clone(), &blocking)
             .map_err(|error| match error {
                 EngineError::Foreign(reason) => wrong(reason),
@@ -265,8 +272,8 @@ fn log_unusable(dir: &Path, error: &EngineError) -> String {
 }
 
 /// Flushes the archive's queued records and closes its file, even if other references to it remain.
-pub(super) async fn close(archive: Arc<dyn Archive>, blocking: &Blocking) {
-    if blocking.run(Work::Close, move || archive.close()).await.is_err() {
+pub(super) async fn close(archive: Arc<dyn Archive>, blocking: &BlockingRunner) {
+    if blocking.run(BlockingWork::Close, move || archive.close()).await.is_err() {
         tracing::error!("failed to close the archive");
     }
 }
@@ -304,7 +311,7 @@ fn serve(
     listener: TcpListener,
     tls: &TlsMaterial,
     routes: Routes,
-    latch: Latch,
+    latch: FatalErrorLatch,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
     let limiter = ConnectionLimiter::new("raft", CONNECTIONS_MAX, SILENCE_MAX);

@@ -2,11 +2,11 @@ use super::directory::SnapshotDirectory;
 use super::file::SnapshotFile;
 use super::journal::{self, DecidedSet};
 use crate::archive::Archive;
-use crate::blocking::{Blocking, Work};
+use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::consensus::StateCell;
 use crate::fault;
-use crate::latch::Latch;
-use crate::machine::{Applied, ArchiveTip, ArchiveUnreadable, Envelope, FatalApply, State};
+use crate::latch::FatalErrorLatch;
+use crate::machine::{ApplyOutcome, ArchiveTip, ArchiveUnreadable, Envelope, FatalApply, State};
 use crate::mutant::{Mutant, planted};
 use crate::raft_types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, position};
 use futures::{FutureExt as _, Stream, StreamExt as _};
@@ -25,8 +25,8 @@ const APPLY_BATCH_MAX: usize = 64;
 pub(crate) struct StateMachineAdapter {
     cell: Arc<StateCell>,
     directory: SnapshotDirectory,
-    blocking: Blocking,
-    latch: Latch,
+    blocking: BlockingRunner,
+    latch: FatalErrorLatch,
     applied: Option<LogId>,
     membership: StoredMembership,
     #[cfg(feature = "mutants")]
@@ -40,7 +40,7 @@ pub(crate) struct StateSnapshotBuilder {
     archive: Arc<dyn Archive>,
     meta: SnapshotMeta,
     directory: SnapshotDirectory,
-    blocking: Blocking,
+    blocking: BlockingRunner,
 }
 
 struct DecodedEntry {
@@ -54,8 +54,8 @@ impl StateMachineAdapter {
     pub(crate) fn new(
         cell: Arc<StateCell>,
         directory: SnapshotDirectory,
-        blocking: Blocking,
-        latch: Latch,
+        blocking: BlockingRunner,
+        latch: FatalErrorLatch,
     ) -> Self {
         let membership = StoredMembership::default();
         Self {
@@ -102,7 +102,7 @@ impl StateMachineAdapter {
     fn apply_batch(&mut self, batch: Vec<DecodedEntry>) -> Result<(), FatalApply> {
         let started = Instant::now();
         let mut failure = None;
-        let mut results: Vec<(Applied, Vec<DecidedSet>)> = Vec::with_capacity(batch.len());
+        let mut results: Vec<(ApplyOutcome, Vec<DecidedSet>)> = Vec::with_capacity(batch.len());
         let archive = Arc::clone(self.cell.archive());
         fault::point("apply.begin");
         self.cell.write(|state| {
@@ -155,7 +155,8 @@ impl StateMachineAdapter {
         if archive.has_room().map_err(failed)? {
             return Ok(());
         }
-        let waited = self.blocking.run(Work::Archive, move || archive.wait_for_room().map_err(failed));
+        let waited =
+            self.blocking.run(BlockingWork::Archive, move || archive.wait_for_room().map_err(failed));
         waited.await.map_err(io::Error::other).flatten()
     }
 
@@ -164,7 +165,8 @@ impl StateMachineAdapter {
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let result = self.blocking.run(Work::Snapshot, work).await.map_err(io::Error::other).flatten();
+        let result =
+            self.blocking.run(BlockingWork::Snapshot, work).await.map_err(io::Error::other).flatten();
         if let Err(error) = &result {
             self.latch.trip(format!("snapshot storage failed: {error}"));
         }
@@ -195,7 +197,7 @@ fn sync(archive: &dyn Archive, tip: &ArchiveTip) -> io::Result<()> {
 }
 
 /// Archives the records that the entry removed from memory. This must happen before any reader sees the new state.
-fn keep_archived(archive: &dyn Archive, mut applied: Applied) -> Result<Applied, FatalApply> {
+fn keep_archived(archive: &dyn Archive, mut applied: ApplyOutcome) -> Result<ApplyOutcome, FatalApply> {
     let records = std::mem::take(&mut applied.archived);
     if !records.is_empty() {
         archive.append(records)?;
@@ -306,7 +308,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
         let (state, meta, directory) = (Arc::clone(&self.state), self.meta.clone(), self.directory.clone());
         let archive = Arc::clone(&self.archive);
         let work = directory.work();
-        let built = self.blocking.run(Work::Snapshot, move || {
+        let built = self.blocking.run(BlockingWork::Snapshot, move || {
             let _work = work;
             let started = Instant::now();
             let tip = state.archive_tip();

@@ -1,10 +1,10 @@
 use super::directory::SnapshotDirectory;
 use super::file::{SnapshotError, SnapshotFile};
 use super::machine::StateMachineAdapter;
-use crate::blocking::Blocking;
+use crate::blocking::BlockingRunner;
 use crate::codec::LoggedCommand;
 use crate::consensus::StateCell;
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::machine::command::{COMMAND_FORMAT, ChainTip, HtlcOffer};
 use crate::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms, Verdict};
 use crate::machine::{Command, Envelope, RequestId};
@@ -24,7 +24,7 @@ struct TestMachine {
     dir: TempDir,
     cell: Arc<StateCell>,
     directory: SnapshotDirectory,
-    latch: Latch,
+    latch: FatalErrorLatch,
     machine: StateMachineAdapter,
 }
 
@@ -32,11 +32,11 @@ impl TestMachine {
     fn new() -> Self {
         let dir = TempDir::new().unwrap();
         let directory = SnapshotDirectory::open(&dir.path().join("snapshots"), CLUSTER_ID).unwrap();
-        let (cell, latch) = (Arc::new(StateCell::default()), Latch::new());
+        let (cell, latch) = (Arc::new(StateCell::default()), FatalErrorLatch::new());
         let machine = StateMachineAdapter::new(
             Arc::clone(&cell),
             directory.clone(),
-            Blocking::on_threads(),
+            BlockingRunner::on_threads(),
             latch.clone(),
         );
         Self { dir, cell, directory, latch, machine }

@@ -27,12 +27,13 @@ pub trait OpenEngine: Send + Sync + 'static {
     ///
     /// # Errors
     /// See [`EngineError`].
-    fn open(&self, dir: &Path, identity: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError>;
+    fn open(&self, dir: &Path, identity: StoreOwner)
+    -> Result<(Box<dyn Engine>, StoreContents), EngineError>;
 }
 
 /// The cluster and replica that own a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct StoreOwner {
     /// The cluster's id.
     pub cluster_id: [u8; 32],
     /// The replica's id.

@@ -2,7 +2,7 @@
 
 mod watermark;
 
-use super::engine::{Change, Engine, EngineError, Identity, Mark, OpenEngine, Record, StoreContents};
+use super::engine::{Change, Engine, EngineError, Mark, OpenEngine, Record, StoreContents, StoreOwner};
 use crate::codec;
 use crate::types::{LogIndex, ReplicaId, differ_in_name_only};
 use rand::TryRngCore as _;
@@ -69,7 +69,7 @@ impl SledEngine {
         SledOpener
     }
 
-    fn open(dir: &Path, identity: Identity) -> Result<(Self, StoreContents), EngineError> {
+    fn open(dir: &Path, identity: StoreOwner) -> Result<(Self, StoreContents), EngineError> {
         let existed = dir.join("db").exists();
         if existed {
             remove_unfinished_snapshots(dir)?;
@@ -95,7 +95,7 @@ impl SledEngine {
     }
 
     /// Writes the owner and a random store id into a new store. Returns the id of the new or existing store.
-    fn pin(&mut self, dir: &Path, identity: Identity) -> Result<[u8; 16], EngineError> {
+    fn pin(&mut self, dir: &Path, identity: StoreOwner) -> Result<[u8; 16], EngineError> {
         if let Some(store_id) = check_owner(&self.tree, dir, identity)? {
             return Ok(store_id);
         }
@@ -144,7 +144,11 @@ impl SledEngine {
 }
 
 impl OpenEngine for SledOpener {
-    fn open(&self, dir: &Path, identity: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
+    fn open(
+        &self,
+        dir: &Path,
+        identity: StoreOwner,
+    ) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
         let (engine, loaded) = SledEngine::open(dir, identity)?;
         Ok((Box::new(engine), loaded))
     }
@@ -196,7 +200,7 @@ fn written_by(change: &Change) -> usize {
 }
 
 /// Checks that the store belongs to `identity` and returns its id, or `None` if the store is new.
-fn check_owner(tree: &sled::Tree, dir: &Path, identity: Identity) -> Result<Option<[u8; 16]>, EngineError> {
+fn check_owner(tree: &sled::Tree, dir: &Path, identity: StoreOwner) -> Result<Option<[u8; 16]>, EngineError> {
     let Some(bytes) = tree.get(IDENTITY_KEY).map_err(broken("reading the store's identity"))? else {
         return Ok(None);
     };
@@ -264,7 +268,7 @@ fn parse_key(key: &[u8]) -> Result<(LogIndex, u16), EngineError> {
 }
 
 /// `version u8 | cluster id | replica u64 | store id | CRC-32C`.
-fn encode_identity(identity: &Identity, store_id: &[u8; 16]) -> Vec<u8> {
+fn encode_identity(identity: &StoreOwner, store_id: &[u8; 16]) -> Vec<u8> {
     let mut bytes = vec![IDENTITY_VERSION];
     bytes.extend_from_slice(&identity.cluster_id);
     bytes.extend_from_slice(&identity.replica.to_le_bytes());
@@ -273,7 +277,7 @@ fn encode_identity(identity: &Identity, store_id: &[u8; 16]) -> Vec<u8> {
     bytes
 }
 
-fn decode_identity(bytes: &[u8]) -> Result<(Identity, [u8; 16]), EngineError> {
+fn decode_identity(bytes: &[u8]) -> Result<(StoreOwner, [u8; 16]), EngineError> {
     let damaged = || EngineError::Damaged("the identity record is malformed".into());
     let content = codec::open(bytes)
         .map_err(|error| EngineError::Damaged(format!("invalid identity record: {error}")))?;
@@ -286,10 +290,10 @@ fn decode_identity(bytes: &[u8]) -> Result<(Identity, [u8; 16]), EngineError> {
     let (cluster_id, rest) = rest.split_first_chunk::<32>().ok_or_else(damaged)?;
     let (replica, rest) = rest.split_first_chunk::<8>().ok_or_else(damaged)?;
     let store_id = <[u8; 16]>::try_from(rest).map_err(|_| damaged())?;
-    Ok((Identity { cluster_id: *cluster_id, replica: u64::from_le_bytes(*replica) }, store_id))
+    Ok((StoreOwner { cluster_id: *cluster_id, replica: u64::from_le_bytes(*replica) }, store_id))
 }
 
-fn foreign(dir: &Path, found: &Identity, wanted: &Identity) -> EngineError {
+fn foreign(dir: &Path, found: &StoreOwner, wanted: &StoreOwner) -> EngineError {
     if found.replica == wanted.replica && differ_in_name_only(&found.cluster_id, &wanted.cluster_id) {
         return EngineError::Foreign(format!(
             "the store in {} belongs to replica {} of a cluster with the same seed but another name or network: the name \

@@ -1,11 +1,12 @@
 //! Writes the fixtures of the current feature level.
 
-use crate::actions::{Action, INVOICES};
+use crate::actions::{INVOICES, ScenarioStep};
 use crate::cluster::Cluster;
 use crate::files::{Checkpoint, RawEntry, directory, pack, write_log, write_marks};
 use crate::state_view::StateView;
 use crate::{
-    CLUSTER, Environment, FixtureReplayer, actions, commands_of_clients, current_commands, slow, support,
+    CLUSTER, FixtureReplayer, ScenarioGenerator, actions, commands_of_clients, current_commands, slow,
+    support,
 };
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::{COMMAND_FORMAT, FinalOutcome, HtlcFinal, HtlcOffer};
@@ -56,7 +57,7 @@ fn write_the_missing_removal() {
 /// the action generator does.
 pub(crate) fn history() -> FixtureReplayer {
     let mut machine = FixtureReplayer::default();
-    let (mut outside, first) = Environment::new();
+    let (mut outside, first) = ScenarioGenerator::new();
     let mut runner = TestRunner::new_with_rng(
         Config::default(),
         TestRng::from_seed(RngAlgorithm::ChaCha, b"the fixtures of a feature level."),
@@ -153,7 +154,7 @@ fn commands_of_holds(state: &State) -> Vec<Command> {
 /// Generates a short history in which removing a front node fails HTLC sets, which level 3's `log.bin` lacks.
 pub(crate) fn removal() -> FixtureReplayer {
     let mut machine = FixtureReplayer::default();
-    let (mut outside, first) = Environment::new();
+    let (mut outside, first) = ScenarioGenerator::new();
     for entry in first {
         append(&mut machine, &outside, entry);
     }
@@ -164,7 +165,7 @@ pub(crate) fn removal() -> FixtureReplayer {
     machine
 }
 
-fn act(machine: &mut FixtureReplayer, outside: &mut Environment, action: &Action) {
+fn act(machine: &mut FixtureReplayer, outside: &mut ScenarioGenerator, action: &ScenarioStep) {
     let seen = StateView { state: machine.state.clone(), archive: Arc::clone(&machine.archive) };
     for entry in outside.entries(action, &seen) {
         append(machine, outside, entry);
@@ -172,20 +173,20 @@ fn act(machine: &mut FixtureReplayer, outside: &mut Environment, action: &Action
 }
 
 /// Creates undecided sets with parts at one front node, at another, and at both, and then removes one of the nodes.
-fn remove_under_sets(machine: &mut FixtureReplayer, outside: &mut Environment) {
+fn remove_under_sets(machine: &mut FixtureReplayer, outside: &mut ScenarioGenerator) {
     let (removed, stays) = (1, 2);
-    act(machine, outside, &Action::Configure(0));
+    act(machine, outside, &ScenarioStep::Configure(0));
     for node in [removed, stays] {
-        act(machine, outside, &Action::Assign(node, 1));
-        act(machine, outside, &Action::Reconnect(node));
+        act(machine, outside, &ScenarioStep::Assign(node, 1));
+        act(machine, outside, &ScenarioStep::Reconnect(node));
     }
-    act(machine, outside, &Action::Report(1));
+    act(machine, outside, &ScenarioStep::Report(1));
     for (invoice, nodes) in
         (1..=INVOICES).zip([vec![removed], vec![stays], vec![removed, stays]].iter().cycle())
     {
         for node in nodes.iter().copied() {
             let (amount, total, chan, blocks, flaw) = (300, 1_000, 1, 160, 0);
-            act(machine, outside, &Action::Offer { node, invoice, amount, total, chan, blocks, flaw });
+            act(machine, outside, &ScenarioStep::Offer { node, invoice, amount, total, chan, blocks, flaw });
         }
     }
     let undecided = machine.state.undecided_sets().count();
@@ -204,7 +205,7 @@ pub(crate) fn failed_with_a_node(state: &State, after: u64) -> usize {
     state.events_after(after).filter(failed).count()
 }
 
-fn append(machine: &mut FixtureReplayer, outside: &Environment, command: Option<Command>) {
+fn append(machine: &mut FixtureReplayer, outside: &ScenarioGenerator, command: Option<Command>) {
     let index = machine.state.applied().index + 1;
     let at = LogPosition { term: outside.term, index };
     // Some entries repeat an earlier request id.

@@ -19,7 +19,7 @@ pub const INVOICES: u8 = 12;
 
 /// One step of a randomly generated test scenario. Every action is valid regardless of the preceding ones.
 #[derive(Clone, Debug)]
-pub enum Action {
+pub enum ScenarioStep {
     /// Time passes without link reports.
     Tick(u64),
     /// Time passes; every link reports the chain's height.
@@ -66,11 +66,11 @@ pub enum Action {
     Snapshot,
 }
 
-pub fn actions() -> impl Strategy<Value = Vec<Action>> {
+pub fn actions() -> impl Strategy<Value = Vec<ScenarioStep>> {
     prop::collection::vec(action(), 1..150)
 }
 
-fn action() -> impl Strategy<Value = Action> {
+fn action() -> impl Strategy<Value = ScenarioStep> {
     let node = 1..=NODES;
     let invoice = prop_oneof![2 => 1..=4_u8, 1 => 1..=INVOICES];
     let outcome = prop_oneof![
@@ -85,7 +85,7 @@ fn action() -> impl Strategy<Value = Action> {
     let blocks = prop_oneof![6 => Just(160_u32), 1 => 30..60_u32];
     let flaw = prop_oneof![20 => Just(0_u8), 1 => 1..5_u8];
     let offer = (node.clone(), invoice.clone(), amount, total, 1..3_u64, blocks, flaw).prop_map(
-        |(node, invoice, amount, total, chan, blocks, flaw)| Action::Offer {
+        |(node, invoice, amount, total, chan, blocks, flaw)| ScenarioStep::Offer {
             node,
             invoice,
             amount,
@@ -97,36 +97,36 @@ fn action() -> impl Strategy<Value = Action> {
     );
     let pick = any::<usize>();
     let links = prop_oneof![
-        2 => Just(Action::Term),
-        3 => node.clone().prop_map(Action::Reconnect),
-        2 => node.clone().prop_map(Action::Down),
-        1 => (node.clone(), 1..3_u64).prop_map(|(node, replica)| Action::Assign(node, replica)),
-        1 => (node.clone(), 1..3_u64, 0..8_u8).prop_map(|(node, replica, s)| Action::OddUp(node, replica, s)),
-        1 => (node.clone(), -30..30_i32, any::<bool>()).prop_map(|(node, by, s)| Action::OddTip(node, by, s)),
-        1 => node.prop_map(Action::Inactive),
+        2 => Just(ScenarioStep::Term),
+        3 => node.clone().prop_map(ScenarioStep::Reconnect),
+        2 => node.clone().prop_map(ScenarioStep::Down),
+        1 => (node.clone(), 1..3_u64).prop_map(|(node, replica)| ScenarioStep::Assign(node, replica)),
+        1 => (node.clone(), 1..3_u64, 0..8_u8).prop_map(|(node, replica, s)| ScenarioStep::OddUp(node, replica, s)),
+        1 => (node.clone(), -30..30_i32, any::<bool>()).prop_map(|(node, by, s)| ScenarioStep::OddTip(node, by, s)),
+        1 => node.prop_map(ScenarioStep::Inactive),
     ];
     let clients = prop_oneof![
         3 => (invoice.clone(), any::<bool>(), prop::bool::weighted(0.9))
-            .prop_map(|(invoice, keep_intent, right_preimage)| Action::Settle {
+            .prop_map(|(invoice, keep_intent, right_preimage)| ScenarioStep::Settle {
                 invoice, keep_intent, right_preimage }),
-        2 => (invoice.clone(), 0..4_u8).prop_map(|(invoice, scope)| Action::Cancel { invoice, scope }),
-        1 => invoice.prop_map(|invoice| Action::Add { invoice }),
-        1 => (0..4_u8).prop_map(Action::Configure),
+        2 => (invoice.clone(), 0..4_u8).prop_map(|(invoice, scope)| ScenarioStep::Cancel { invoice, scope }),
+        1 => invoice.prop_map(|invoice| ScenarioStep::Add { invoice }),
+        1 => (0..4_u8).prop_map(ScenarioStep::Configure),
     ];
     prop_oneof![
-        2 => time.clone().prop_map(Action::Tick),
-        8 => time.prop_map(Action::Report),
-        2 => prop_oneof![9 => 1..70_000_u64, 1 => 70_000..4_000_000_u64].prop_map(Action::Blind),
-        2 => (1..40_u32, 0..8_u8).prop_map(|(blocks, lag)| Action::Blocks(blocks, lag)),
+        2 => time.clone().prop_map(ScenarioStep::Tick),
+        8 => time.prop_map(ScenarioStep::Report),
+        2 => prop_oneof![9 => 1..70_000_u64, 1 => 70_000..4_000_000_u64].prop_map(ScenarioStep::Blind),
+        2 => (1..40_u32, 0..8_u8).prop_map(|(blocks, lag)| ScenarioStep::Blocks(blocks, lag)),
         14 => offer,
-        4 => (pick, prop::bool::weighted(0.1)).prop_map(|(pick, on_chain)| Action::Replay { pick, on_chain }),
-        1 => pick.prop_map(|pick| Action::LateOffer { pick }),
-        7 => (pick, outcome).prop_map(|(pick, outcome)| Action::End { pick, outcome }),
-        1 => (pick, any::<bool>()).prop_map(|(pick, settled)| Action::Resolve { pick, settled }),
+        4 => (pick, prop::bool::weighted(0.1)).prop_map(|(pick, on_chain)| ScenarioStep::Replay { pick, on_chain }),
+        1 => pick.prop_map(|pick| ScenarioStep::LateOffer { pick }),
+        7 => (pick, outcome).prop_map(|(pick, outcome)| ScenarioStep::End { pick, outcome }),
+        1 => (pick, any::<bool>()).prop_map(|(pick, settled)| ScenarioStep::Resolve { pick, settled }),
         6 => links,
         5 => clients,
-        1 => Just(Action::Again),
-        1 => Just(Action::Snapshot),
+        1 => Just(ScenarioStep::Again),
+        1 => Just(ScenarioStep::Snapshot),
     ]
 }
 
@@ -140,15 +140,15 @@ struct HeldHtlc {
 }
 
 /// Returns the entries for an application's request.
-fn of_invoice(action: &Action) -> Vec<Entry> {
+fn of_invoice(action: &ScenarioStep) -> Vec<Entry> {
     match *action {
-        Action::Settle { invoice, keep_intent, right_preimage } => {
+        ScenarioStep::Settle { invoice, keep_intent, right_preimage } => {
             let preimage = (kind_of(invoice) == InvoiceKind::Hold)
                 .then(|| preimage(if right_preimage { invoice } else { 99 }));
             let hash = hash(invoice);
             vec![Some(Command::SettleInvoice { hash, set_id: None, preimage, keep_intent })]
         }
-        Action::Cancel { invoice, scope } => {
+        ScenarioStep::Cancel { invoice, scope } => {
             let terms = invoice_terms(invoice);
             let scope = match scope {
                 0 => CancelScope::Invoice,
@@ -157,7 +157,7 @@ fn of_invoice(action: &Action) -> Vec<Entry> {
             };
             vec![Some(Command::CancelInvoice { hash: hash(invoice), scope })]
         }
-        Action::Add { invoice } => {
+        ScenarioStep::Add { invoice } => {
             let new = new_invoice(invoice, kind_of(invoice), 0);
             let new = NewInvoice { terms: invoice_terms(invoice), ..new };
             vec![Some(Command::AddInvoice(Box::new(new)))]
@@ -167,7 +167,7 @@ fn of_invoice(action: &Action) -> Vec<Entry> {
 }
 
 /// The environment of the state machine, which turns actions into log entries.
-pub struct Environment {
+pub struct ScenarioGenerator {
     pub term: u64,
     pub time_ms: u64,
     height: u32,
@@ -180,7 +180,7 @@ pub struct Environment {
 /// A log entry. `None` is a new leader's first entry.
 pub type Entry = Option<Command>;
 
-impl Environment {
+impl ScenarioGenerator {
     pub fn new() -> (Self, Vec<Entry>) {
         let mut outside = Self {
             term: 1,
@@ -191,7 +191,7 @@ impl Environment {
             held: vec![],
             last: None,
         };
-        let mut entries = outside.entries(&Action::Configure(0), &StateView::default());
+        let mut entries = outside.entries(&ScenarioStep::Configure(0), &StateView::default());
         for number in 1..=NODES {
             let policy =
                 FrontNodePolicy { scid: u64::from(number), fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
@@ -203,7 +203,7 @@ impl Environment {
         }
         // Try to add half of the invoices at the start. Later actions may add the others.
         for invoice in 1..=INVOICES / 2 {
-            entries.extend(outside.entries(&Action::Add { invoice }, &StateView::default()));
+            entries.extend(outside.entries(&ScenarioStep::Add { invoice }, &StateView::default()));
         }
         (outside, entries)
     }
@@ -220,7 +220,7 @@ impl Environment {
         reporting.map(|(number, session)| Some(self.tip(number, session, 0, true, vec![]))).collect()
     }
 
-    pub fn entries(&mut self, action: &Action, state: &StateView) -> Vec<Entry> {
+    pub fn entries(&mut self, action: &ScenarioStep, state: &StateView) -> Vec<Entry> {
         let entries = self.interpret(action, state);
         if let Some(Some(command)) = entries.last() {
             self.last = Some(command.clone());
@@ -228,19 +228,19 @@ impl Environment {
         entries
     }
 
-    fn interpret(&mut self, action: &Action, state: &StateView) -> Vec<Entry> {
+    fn interpret(&mut self, action: &ScenarioStep, state: &StateView) -> Vec<Entry> {
         match *action {
-            Action::Tick(ms) => {
+            ScenarioStep::Tick(ms) => {
                 self.time_ms += ms;
                 vec![Some(Command::Tick)]
             }
-            Action::Report(ms) => {
+            ScenarioStep::Report(ms) => {
                 self.time_ms += ms;
                 let mut entries = self.reports(state, 0);
                 entries.push(Some(Command::Tick));
                 entries
             }
-            Action::Blind(ms) => {
+            ScenarioStep::Blind(ms) => {
                 self.time_ms += ms;
                 let mut entries = self.reports(state, 0);
                 for entry in entries.iter_mut().flatten() {
@@ -251,41 +251,43 @@ impl Environment {
                 entries.push(Some(Command::Tick));
                 entries
             }
-            Action::Blocks(count, lag) => {
+            ScenarioStep::Blocks(count, lag) => {
                 self.height += count;
                 self.reports(state, lag << 1)
             }
-            Action::Term => {
+            ScenarioStep::Term => {
                 self.term += 1;
                 vec![None]
             }
-            Action::Configure(kind) => vec![Some(Command::Configure(settings(kind)))],
-            Action::Again => self.last.clone().into_iter().map(Some).collect(),
-            Action::Snapshot => vec![],
-            Action::OddTip(..)
-            | Action::Inactive(_)
-            | Action::Reconnect(_)
-            | Action::Down(_)
-            | Action::Assign(..)
-            | Action::OddUp(..) => self.of_link(action, state),
-            Action::Offer { .. }
-            | Action::Replay { .. }
-            | Action::LateOffer { .. }
-            | Action::End { .. }
-            | Action::Resolve { .. } => self.of_htlc(action, state),
-            Action::Settle { .. } | Action::Cancel { .. } | Action::Add { .. } => of_invoice(action),
+            ScenarioStep::Configure(kind) => vec![Some(Command::Configure(settings(kind)))],
+            ScenarioStep::Again => self.last.clone().into_iter().map(Some).collect(),
+            ScenarioStep::Snapshot => vec![],
+            ScenarioStep::OddTip(..)
+            | ScenarioStep::Inactive(_)
+            | ScenarioStep::Reconnect(_)
+            | ScenarioStep::Down(_)
+            | ScenarioStep::Assign(..)
+            | ScenarioStep::OddUp(..) => self.of_link(action, state),
+            ScenarioStep::Offer { .. }
+            | ScenarioStep::Replay { .. }
+            | ScenarioStep::LateOffer { .. }
+            | ScenarioStep::End { .. }
+            | ScenarioStep::Resolve { .. } => self.of_htlc(action, state),
+            ScenarioStep::Settle { .. } | ScenarioStep::Cancel { .. } | ScenarioStep::Add { .. } => {
+                of_invoice(action)
+            }
         }
     }
 
-    fn of_link(&mut self, action: &Action, state: &StateView) -> Vec<Entry> {
+    fn of_link(&mut self, action: &ScenarioStep, state: &StateView) -> Vec<Entry> {
         let session = |number: u8| state.front_node(&node(number)).map_or(0, |front| front.last_session);
         let owner = |number: u8| state.front_node(&node(number)).and_then(|front| front.assigned);
         match *action {
-            Action::OddTip(number, by, synced) => {
+            ScenarioStep::OddTip(number, by, synced) => {
                 vec![Some(self.tip(number, session(number), by, synced, vec![]))]
             }
-            Action::Inactive(number) => vec![Some(self.tip(number, session(number), 0, true, vec![1]))],
-            Action::Reconnect(number) => {
+            ScenarioStep::Inactive(number) => vec![Some(self.tip(number, session(number), 0, true, vec![1]))],
+            ScenarioStep::Reconnect(number) => {
                 self.next_stream = self.next_stream.wrapping_add(1).max(100);
                 let stream = RequestId([self.next_stream; 16]);
                 let Some(replica) = owner(number) else { return vec![] };
@@ -293,13 +295,13 @@ impl Environment {
                 let up = Command::LinkUp { node: node(number), replica, stream };
                 vec![Some(up), Some(self.tip(number, next, 0, true, vec![]))]
             }
-            Action::Down(number) => {
+            ScenarioStep::Down(number) => {
                 vec![Some(Command::LinkDown { node: node(number), session: session(number) })]
             }
-            Action::Assign(number, replica) => {
+            ScenarioStep::Assign(number, replica) => {
                 vec![Some(Command::AssignLink { node: node(number), replica: Some(replica) })]
             }
-            Action::OddUp(number, replica, stream) => {
+            ScenarioStep::OddUp(number, replica, stream) => {
                 let stream = RequestId([if stream < 4 { number } else { self.next_stream }; 16]);
                 vec![Some(Command::LinkUp { node: node(number), replica, stream })]
             }
@@ -307,15 +309,15 @@ impl Environment {
         }
     }
 
-    fn of_htlc(&mut self, action: &Action, state: &StateView) -> Vec<Entry> {
+    fn of_htlc(&mut self, action: &ScenarioStep, state: &StateView) -> Vec<Entry> {
         match *action {
-            Action::Offer { node: number, invoice, amount, total, chan, blocks, flaw } => {
+            ScenarioStep::Offer { node: number, invoice, amount, total, chan, blocks, flaw } => {
                 let mut offer = self.new_offer((invoice, amount, total), chan, blocks);
                 spoil(&mut offer, flaw);
                 self.held.push(HeldHtlc { node: number, session: 0, offer: offer.clone(), dead: false });
                 vec![self.offer(state, self.held.len() - 1, offer)]
             }
-            Action::Replay { pick, on_chain: from_chain } => {
+            ScenarioStep::Replay { pick, on_chain: from_chain } => {
                 let live: Vec<_> = (0..self.held.len()).filter(|at| !self.held[*at].dead).collect();
                 if live.is_empty() {
                     return vec![];
@@ -325,12 +327,12 @@ impl Environment {
                 let offer = if from_chain { on_chain(offer) } else { offer };
                 vec![self.offer(state, at, offer)]
             }
-            Action::LateOffer { pick } => self.picked(pick, |held| {
+            ScenarioStep::LateOffer { pick } => self.picked(pick, |held| {
                 let (node, session, offers) = (node(held.node), held.session, vec![held.offer.clone()]);
                 Command::OfferHtlcs { node, session, offers }
             }),
-            Action::End { pick, outcome } => self.end(pick, outcome, state),
-            Action::Resolve { pick, settled } => self.picked(pick, |held| {
+            ScenarioStep::End { pick, outcome } => self.end(pick, outcome, state),
+            ScenarioStep::Resolve { pick, settled } => self.picked(pick, |held| {
                 let (chan_id, htlc_id) = (held.offer.chan_id, held.offer.htlc_id);
                 Command::ResolveHtlc { key: CircuitKey { node: node(held.node), chan_id, htlc_id }, settled }
             }),

@@ -41,7 +41,7 @@ impl ReferenceModel {
             Command::Configure(settings) => {
                 for part in &mut self.parts {
                     let is_accepted = |one: &ModelInvoice| one.hash == part.hash && one.state == InvoiceState::Accepted;
-                    if self.level >= 7 && self.bills.iter().any(is_accepted) {
+                    if self.level >= 7 && self.invoices.iter().any(is_accepted) {
                         part.pinned = part.deadline(self.settings.margin_blocks);
                     }
                 }
@@ -90,7 +90,7 @@ impl ReferenceModel {
                 let usable =
                     new.terms.kind != InvoiceKind::Stateless && self.time_ms < new.terms.expires_at_ms;
                 if usable && self.invoice(&new.hash).is_none() {
-                    self.bills.push(ModelInvoice::new(new.hash, &new.secret, new.terms));
+                    self.invoices.push(ModelInvoice::new(new.hash, &new.secret, new.terms));
                 }
             }
             Command::SettleInvoice { hash, set_id: _, preimage, keep_intent } => {
@@ -201,7 +201,7 @@ impl ReferenceModel {
             if time_ms >= offer.terms.expires_at_ms {
                 return fail(Cause::Expired);
             }
-            self.bills.push(ModelInvoice::new(offer.hash, &offer.secret, offer.terms));
+            self.invoices.push(ModelInvoice::new(offer.hash, &offer.secret, offer.terms));
         }
         let sum = self.sum(&offer.hash);
         let parts = self.set(&offer.hash).len();
@@ -325,7 +325,7 @@ impl ReferenceModel {
                 if terms.kind == InvoiceKind::Stateless && time_ms < terms.expires_at_ms {
                     let mut invoice = ModelInvoice::new(*hash, secret, *terms);
                     (invoice.state, invoice.tombstone) = (InvoiceState::Canceled, true);
-                    self.bills.push(invoice);
+                    self.invoices.push(invoice);
                 }
             }
             (_, None) => {}

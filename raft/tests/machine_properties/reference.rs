@@ -76,7 +76,7 @@ pub struct ReferenceModel {
     settings: Settings,
     nodes: Vec<ModelFrontNode>,
     pub parts: Vec<ModelHtlc>,
-    pub bills: Vec<ModelInvoice>,
+    pub invoices: Vec<ModelInvoice>,
     pub decisions: Vec<PaymentHash>,
 }
 
@@ -204,7 +204,7 @@ impl ReferenceModel {
     }
 
     fn invoice(&mut self, hash: &PaymentHash) -> Option<&mut ModelInvoice> {
-        self.bills.iter_mut().find(|invoice| invoice.hash == *hash)
+        self.invoices.iter_mut().find(|invoice| invoice.hash == *hash)
     }
 
     /// Returns the undecided parts of the current payment attempt.
@@ -221,13 +221,13 @@ impl ReferenceModel {
         let held = |invoice: &ModelInvoice| {
             invoice.state == InvoiceState::Accepted && invoice.terms.kind == InvoiceKind::Hold
         };
-        self.level >= 7 && self.bills.iter().any(|invoice| invoice.hash == *hash && held(invoice))
+        self.level >= 7 && self.invoices.iter().any(|invoice| invoice.hash == *hash && held(invoice))
     }
 
     fn due(&mut self) {
         self.refute();
         let margin = self.settings.margin_blocks;
-        let hashes: Vec<_> = self.bills.iter().map(|invoice| invoice.hash).collect();
+        let hashes: Vec<_> = self.invoices.iter().map(|invoice| invoice.hash).collect();
         let late = |this: &Self, part: &&ModelHtlc| {
             this.deadline_height(&part.key.node).is_some_and(|height| height >= part.deadline(margin))
         };
@@ -316,7 +316,7 @@ impl ReferenceModel {
 
     fn try_all(&mut self, node: Option<NodePubkey>) {
         let mut hashes: Vec<_> = self
-            .bills
+            .invoices
             .iter()
             .filter(|invoice| invoice.state == InvoiceState::Accepted)
             .filter(|invoice| {
@@ -357,7 +357,8 @@ impl ReferenceModel {
 
     fn forget(&mut self) {
         let time_ms = self.time_ms;
-        self.bills.retain(|invoice| !invoice.tombstone || time_ms < invoice.terms.expires_at_ms + 3_600_000);
+        self.invoices
+            .retain(|invoice| !invoice.tombstone || time_ms < invoice.terms.expires_at_ms + 3_600_000);
         let parts = std::mem::take(&mut self.parts);
         let kept = parts.into_iter().filter(|part| {
             let node = self.nodes.iter().find(|node| node.node == part.key.node).unwrap();

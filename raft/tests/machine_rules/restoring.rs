@@ -1,9 +1,9 @@
 //! After a restore, the state machine waits for LND's reports before it decides.
 
 use super::*;
-use mux_raft::machine::restoring::{DifferenceKind, Restored};
+use mux_raft::machine::restoring::{DifferenceKind, RestoreStatus};
 
-fn restored(world: &MachineHarness) -> &Restored {
+fn restored(world: &MachineHarness) -> &RestoreStatus {
     world.state.restored().unwrap()
 }
 

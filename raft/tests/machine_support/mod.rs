@@ -139,7 +139,7 @@ impl MachineHarness {
         self.report(number, HEIGHT);
     }
 
-    pub fn try_apply(&mut self, entry: Option<Envelope>) -> Result<Applied, FatalApply> {
+    pub fn try_apply(&mut self, entry: Option<Envelope>) -> Result<ApplyOutcome, FatalApply> {
         let index = self.state.applied().index + 1;
         let at = LogPosition { term: self.term, index };
         let applied = self.state.apply(at, entry.as_ref(), self.archive.as_ref())?;

@@ -7,7 +7,8 @@ use mux_raft::machine::{Command, Reply, RequestId};
 use mux_raft::members::{MemberChange, MemberError, RefusalKind};
 use mux_raft::network::Partitions;
 use mux_raft::replica::{
-    BootstrapPolicy, Replica, ReplicaConfig, SnapshotConfig, StartError, Timing, TlsPaths, Wiring,
+    BootstrapPolicy, Replica, ReplicaConfig, ReplicaDependencies, SnapshotConfig, StartError, Timing,
+    TlsPaths,
 };
 use mux_raft::store::OpenEngine;
 use mux_raft::types::{NodePubkey, ReplicaId};
@@ -206,12 +207,12 @@ impl Cluster {
         Replica::start_with(self.configs[&id].clone(), self.wiring(id)).await
     }
 
-    fn wiring(&mut self, id: ReplicaId) -> Wiring {
-        let mut wiring = Wiring {
+    fn wiring(&mut self, id: ReplicaId) -> ReplicaDependencies {
+        let mut wiring = ReplicaDependencies {
             listener: self.reserved.remove(&id),
             clock: Arc::new(self.clocks[&id].clone()),
             partitions: self.partitions.clone(),
-            ..Wiring::default()
+            ..ReplicaDependencies::default()
         };
         if let Some(engine) = self.engines.get(&id) {
             wiring.engine = Arc::clone(engine);

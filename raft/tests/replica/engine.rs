@@ -1,6 +1,6 @@
 //! The real storage engine with fault injection.
 
-use mux_raft::store::{Change, Engine, EngineError, Identity, OpenEngine, SledEngine, StoreContents};
+use mux_raft::store::{Change, Engine, EngineError, OpenEngine, SledEngine, StoreContents, StoreOwner};
 use parking_lot::{Condvar, Mutex};
 use std::path::Path;
 use std::sync::Arc;
@@ -49,7 +49,11 @@ impl FaultInjector {
 }
 
 impl OpenEngine for FaultInjector {
-    fn open(&self, dir: &Path, identity: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
+    fn open(
+        &self,
+        dir: &Path,
+        identity: StoreOwner,
+    ) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
         let (inner, loaded) = SledEngine::opener().open(dir, identity)?;
         Ok((Box::new(FaultyEngine { inner, faults: self.clone() }), loaded))
     }

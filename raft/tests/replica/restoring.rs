@@ -1,7 +1,7 @@
 //! A complete replica that runs on a data directory restored from a backup.
 
 use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
-use mux_raft::backup::{BackupFrames, BackupLabel, Restoration, RestorePlan, restore_new_cluster};
+use mux_raft::backup::{BackupFrames, BackupLabel, RestorePlan, RestoreSummary, restore_new_cluster};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::NewInvoice;
 use mux_raft::machine::model::{InvoiceKind, InvoiceState, InvoiceTerms};
@@ -10,7 +10,7 @@ use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
 use std::path::PathBuf;
 
 /// Restores a backup into the data directory from which replica 1 starts a new cluster.
-pub(crate) fn restore(cluster: &mut Cluster, backup: PathBuf, void_open: bool) -> Restoration {
+pub(crate) fn restore(cluster: &mut Cluster, backup: PathBuf, void_open: bool) -> RestoreSummary {
     let config = cluster.configs.get_mut(&1).unwrap();
     config.cluster_id = [0xee; 32];
     config.data_dir = config.data_dir.with_extension("restored");

@@ -3,13 +3,15 @@
 use crate::disk::MemoryDisk;
 use crate::net::SimulatedNetwork;
 use mux_raft::archive::MemoryArchive;
-use mux_raft::blocking::{Blocking, Work};
+use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::clock::Clock;
 use mux_raft::consensus::{Committed, Consensus as _, RaftStatus};
 use mux_raft::machine::Command;
 use mux_raft::machine::command::{COMMAND_FORMAT, CancelScope, NewInvoice};
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
-use mux_raft::replica::{BootstrapPolicy, Replica, ReplicaConfig, SnapshotConfig, Timing, TlsPaths, Wiring};
+use mux_raft::replica::{
+    BootstrapPolicy, Replica, ReplicaConfig, ReplicaDependencies, SnapshotConfig, Timing, TlsPaths,
+};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret, ReplicaId};
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -137,15 +139,15 @@ impl Cluster {
             snapshot: self.snapshot,
             wall_offset_ms: 0,
         };
-        let takes = |work| if work == Work::LogSync { SYNC } else { Duration::ZERO };
-        let wiring = Wiring {
+        let takes = |work| if work == BlockingWork::LogSync { SYNC } else { Duration::ZERO };
+        let wiring = ReplicaDependencies {
             net: Some(self.net.net_of(id)),
-            blocking: Blocking::inline(takes),
+            blocking: BlockingRunner::inline(takes),
             clock: Arc::<SimulatedClock>::clone(&self.clock),
             engine: Arc::new(self.disks[&id].clone()),
             archive: Arc::new(Arc::clone(&self.archives[&id])),
             feature_level_max: self.older.get(&id).copied().unwrap_or(COMMAND_FORMAT),
-            ..Wiring::default()
+            ..ReplicaDependencies::default()
         };
         self.net.revive(id);
         let replica = Replica::start_with(config, wiring).await.unwrap();

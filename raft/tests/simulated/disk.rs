@@ -1,6 +1,6 @@
 //! An in-memory disk for the Raft log, which survives restarts of its replica.
 
-use mux_raft::store::{Change, Engine, EngineError, Identity, Mark, OpenEngine, Record, StoreContents};
+use mux_raft::store::{Change, Engine, EngineError, Mark, OpenEngine, Record, StoreContents, StoreOwner};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -32,7 +32,7 @@ impl MemoryDisk {
 }
 
 impl OpenEngine for MemoryDisk {
-    fn open(&self, _: &Path, _: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
+    fn open(&self, _: &Path, _: StoreOwner) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
         let content = self.content.lock();
         let loaded = StoreContents {
             store_id: self.id,

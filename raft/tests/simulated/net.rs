@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body::Frame;
-use mux_raft::network::{CallerId, ChannelError, Lane, Net, PeerChannel};
+use mux_raft::network::{CallerId, ChannelError, PeerChannel, PeerNetwork, TrafficClass};
 use mux_raft::types::ReplicaId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,7 +104,7 @@ impl SimulatedNetwork {
         self.standing_delays.lock().insert(address.to_owned(), take);
     }
 
-    pub(crate) fn net_of(&self, me: ReplicaId) -> Arc<dyn Net> {
+    pub(crate) fn net_of(&self, me: ReplicaId) -> Arc<dyn PeerNetwork> {
         Arc::new(ChannelFactory { me, net: self.clone() })
     }
 }
@@ -115,8 +115,8 @@ struct ChannelFactory {
     net: SimulatedNetwork,
 }
 
-impl Net for ChannelFactory {
-    fn channel(&self, _target: ReplicaId, address: &str, _lane: Lane) -> Result<PeerChannel, Status> {
+impl PeerNetwork for ChannelFactory {
+    fn channel(&self, _target: ReplicaId, address: &str, _lane: TrafficClass) -> Result<PeerChannel, Status> {
         let wire = SimulatedChannel { me: self.me, address: address.to_owned(), net: self.net.clone() };
         Ok(PeerChannel::new(wire))
     }

@@ -17,7 +17,7 @@ fn payment(end: PaymentOutcome, over: &[NodePubkey]) -> PaymentRecord {
         label: "test".into(),
         hash: HASH,
         total_msat: 1,
-        expect: Expectation::Settle,
+        expect: ExpectedOutcome::Settle,
         stored: true,
         foreign: false,
     };

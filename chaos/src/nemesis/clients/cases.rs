@@ -4,7 +4,7 @@
 use super::{CallEffect, ClientContext, InvoiceAction, RETRY_DELAY, TRY_FOR, effect};
 use crate::{
     check::invoice::{Action, Outcome},
-    ledger::Expectation,
+    ledger::ExpectedOutcome,
     payer::{Payer, PaymentPlan},
 };
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, add_invoice_request::What};
@@ -97,7 +97,7 @@ impl ScenarioRunner<'_> {
     ) {
         // The application may cancel in any scenario, so any payment outcome is acceptable.
         let plan = |label: &str, parts| {
-            PaymentPlan::new(label, invoice.payment_request.clone(), parts).expecting(Expectation::Any)
+            PaymentPlan::new(label, invoice.payment_request.clone(), parts).expecting(ExpectedOutcome::Any)
         };
         let soon = Duration::from_millis(rng.random_range(0..1_500));
         let mut other = StdRng::from_rng(rng);
@@ -121,7 +121,7 @@ impl ScenarioRunner<'_> {
             }
             InvoiceScenario::PayCanceled => {
                 let certain = self.clients.resolve_invoice(hash, InvoiceAction::Cancel, &mut other).await;
-                let expect = if certain { Expectation::Fail } else { Expectation::Any };
+                let expect = if certain { ExpectedOutcome::Fail } else { ExpectedOutcome::Any };
                 self.pay(&plan("history, cancelled before", 1).expecting(expect)).await;
             }
         }

@@ -4,7 +4,7 @@ use mux_raft::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
 use mux_raft::machine::model::Event;
-use mux_raft::replica::Latch;
+use mux_raft::replica::FatalErrorLatch;
 use mux_raft::types::{CircuitKey, PaymentHash};
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -63,7 +63,7 @@ impl OpenArchive for ArchiveOpener {
         &self,
         _dir: &Path,
         cluster_id: &[u8; 32],
-        _latch: Latch,
+        _latch: FatalErrorLatch,
     ) -> Result<Arc<dyn Archive>, ArchiveOpenError> {
         self.archive_of(cluster_id)
     }

@@ -1,6 +1,6 @@
 use super::state::{DiskHealth, SimDisk};
 use crate::sim::random;
-use mux_raft::store::{Change, Engine, EngineError, Identity, Mark, OpenEngine, Record, StoreContents};
+use mux_raft::store::{Change, Engine, EngineError, Mark, OpenEngine, Record, StoreContents, StoreOwner};
 use mux_raft::types::StoreId;
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The on-disk content of a Raft log.
 #[derive(Debug, Default)]
 pub(super) struct LogDisk {
-    owner: Option<(Identity, [u8; 16])>,
+    owner: Option<(StoreOwner, [u8; 16])>,
     synced: LogContents,
     /// The batches written since the last sync.
     unsynced: Vec<Vec<Change>>,
@@ -61,7 +61,7 @@ impl LogContents {
 
 impl LogDisk {
     /// Returns what a process reads when it opens the log: all writes, synced or not.
-    fn open(&mut self, identity: Identity, rng: &mut StdRng) -> Result<StoreContents, EngineError> {
+    fn open(&mut self, identity: StoreOwner, rng: &mut StdRng) -> Result<StoreContents, EngineError> {
         let (owner, store_id) = *self.owner.get_or_insert_with(|| (identity, rng.random()));
         if owner != identity {
             return Err(EngineError::Foreign(format!("the store belongs to replica {}", owner.replica)));
@@ -152,7 +152,7 @@ struct LogEngine {
 }
 
 impl OpenEngine for SimDisk {
-    fn open(&self, _: &Path, identity: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
+    fn open(&self, _: &Path, identity: StoreOwner) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
         let mut state = self.state();
         if let Some(reason) = state.failure(state.incarnation) {
             return Err(EngineError::Io { doing: "opening", reason });

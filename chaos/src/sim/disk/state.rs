@@ -3,7 +3,7 @@ use super::log::{LogDisk, LogEvent, UnsyncedWrites};
 use crate::sim::host::CrashKind;
 use crate::sim::random;
 use mux_raft::archive::OpenArchive;
-use mux_raft::blocking::{Blocking, Work};
+use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::store::OpenEngine;
 use mux_raft::types::StoreId;
 use parking_lot::{Mutex, MutexGuard};
@@ -110,17 +110,18 @@ impl SimDisk {
 
     /// Returns an executor for blocking work that adds this disk's latency.
     #[must_use]
-    pub fn blocking(&self) -> Blocking {
+    pub fn blocking(&self) -> BlockingRunner {
         let disk = self.clone();
-        Blocking::inline(move |work| disk.takes(work))
+        BlockingRunner::inline(move |work| disk.takes(work))
     }
 
-    fn takes(&self, work: Work) -> Duration {
+    fn takes(&self, work: BlockingWork) -> Duration {
         let mut state = self.state();
         let state = &mut *state;
-        let range = if work == Work::LogSync { &state.latency.sync_ms } else { &state.latency.other_ms };
+        let range =
+            if work == BlockingWork::LogSync { &state.latency.sync_ms } else { &state.latency.other_ms };
         let time = random::time_in(&mut state.rng, range);
-        if work == Work::LogSync {
+        if work == BlockingWork::LogSync {
             state.sync_takes = time;
         }
         time

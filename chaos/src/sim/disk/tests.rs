@@ -3,11 +3,11 @@ use super::*;
 use crate::sim::host::CrashKind;
 use crate::sim::random;
 use mux_raft::machine::archive::{ArchiveRecord, ArchiveTip, NewRecord, roll};
-use mux_raft::store::{Change, Engine, EngineError, Identity, Mark, Record, StoreContents};
+use mux_raft::store::{Change, Engine, EngineError, Mark, Record, StoreContents, StoreOwner};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-const IDENTITY: Identity = Identity { cluster_id: [1; 32], replica: 1 };
+const IDENTITY: StoreOwner = StoreOwner { cluster_id: [1; 32], replica: 1 };
 /// Enough seeds for every random outcome to occur.
 const SEEDS: u64 = 200;
 
@@ -126,7 +126,7 @@ fn a_store_is_its_owners_and_keeps_its_name() {
     let first = open(&disk).1.store_id;
     disk.process_ended(CrashKind::PowerCut);
     assert_eq!(open(&disk).1.store_id, first);
-    let other = Identity { replica: 2, ..IDENTITY };
+    let other = StoreOwner { replica: 2, ..IDENTITY };
     let refused = disk.engine().open(Path::new("unused"), other).err().unwrap();
     assert!(matches!(refused, EngineError::Foreign(_)), "{refused}");
 }

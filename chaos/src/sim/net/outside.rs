@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use muxd::webhook::{ByteStream, Outside};
+use muxd::webhook::{ByteStream, WebhookNetwork};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -30,7 +30,7 @@ const BUFFER_BYTES: usize = 16 << 10;
 pub struct SimWebhookConnector(pub NetEndpoint);
 
 #[async_trait::async_trait]
-impl Outside for SimWebhookConnector {
+impl WebhookNetwork for SimWebhookConnector {
     async fn resolve(&self, host: &str, _port: u16) -> io::Result<Vec<SocketAddr>> {
         Err(io::Error::new(
             io::ErrorKind::NotFound,

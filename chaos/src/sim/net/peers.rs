@@ -1,7 +1,7 @@
 use super::channel::{ChannelSettings, SimChannel};
 use super::port::{CallerIdentityHook, NetEndpoint};
 use crate::sim::host::HostId;
-use mux_raft::network::{CallerId, Lane, Net, PeerChannel};
+use mux_raft::network::{CallerId, PeerChannel, PeerNetwork, TrafficClass};
 use mux_raft::types::ReplicaId;
 use std::sync::Arc;
 use tonic::Status;
@@ -32,10 +32,10 @@ impl SimRaftConnector {
     }
 }
 
-impl Net for SimRaftConnector {
-    /// Creates a channel. The replica calls this once per traffic class (`Lane`), so each class gets its own
+impl PeerNetwork for SimRaftConnector {
+    /// Creates a channel. The replica calls this once per traffic class (`TrafficClass`), so each class gets its own
     /// connection.
-    fn channel(&self, _target: ReplicaId, address: &str, _lane: Lane) -> Result<PeerChannel, Status> {
+    fn channel(&self, _target: ReplicaId, address: &str, _lane: TrafficClass) -> Result<PeerChannel, Status> {
         Ok(PeerChannel::new(SimChannel::new(self.port.clone(), address, ChannelSettings::REPLICAS)))
     }
 }

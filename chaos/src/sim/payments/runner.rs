@@ -2,7 +2,7 @@ use super::kind::PaymentKind;
 use super::{InFlightGuard, PaymentWorkload};
 use crate::check::invoice::{Action, Outcome};
 use crate::ledger::check::HOLD_LABEL;
-use crate::ledger::{Expectation, PaymentOutcome};
+use crate::ledger::{ExpectedOutcome, PaymentOutcome};
 use crate::nemesis::clients::{ClientContext, InvoiceAction};
 use crate::payer::{Payer, PaymentDefect, PaymentPlan};
 use crate::sim::lnd;
@@ -114,7 +114,7 @@ impl PaymentRunner {
                 self.pay(&plan(label, parts).of(amount).slowly(soon / 8)).await;
             }
             PaymentKind::TwoPhase(parts) => {
-                self.pay(&plan("two-phase", parts).expecting(Expectation::Any)).await
+                self.pay(&plan("two-phase", parts).expecting(ExpectedOutcome::Any)).await
             }
             PaymentKind::Stateless(parts) => self.pay(&plan("stateless", parts).of(amount).stateless()).await,
             PaymentKind::Overpaid => {
@@ -123,7 +123,7 @@ impl PaymentRunner {
             }
             PaymentKind::Twice => {
                 // Each payer sends one part, because parts from two payers could combine into one HTLC set.
-                let either = |label| plan(label, 1).expecting(Expectation::Any);
+                let either = |label| plan(label, 1).expecting(ExpectedOutcome::Any);
                 let (one, other) = (either("first of two"), either("second of two"));
                 tokio::join!(self.pay(&one), async {
                     tokio::time::sleep(soon / 8).await;
@@ -135,7 +135,7 @@ impl PaymentRunner {
                 let paid = self.payer.ledger().payment(first).ends == [PaymentOutcome::Settled];
                 let mut again = plan("paid again", 1).deviating(PaymentDefect::AlreadyPaid);
                 // If the first payment did not settle, the second one may.
-                again.expect = (!paid).then_some(Expectation::Any);
+                again.expect = (!paid).then_some(ExpectedOutcome::Any);
                 self.pay(&again).await;
             }
             PaymentKind::Probe(deviation) => {
@@ -143,33 +143,35 @@ impl PaymentRunner {
                 let mut bad = plan("probe", parts).deviating(deviation);
                 if deviation == PaymentDefect::Incomplete {
                     // A block deadline or an LND node may fail the HTLCs before the MPP timeout does.
-                    bad.expect = Some(Expectation::Fail);
+                    bad.expect = Some(ExpectedOutcome::Fail);
                 }
                 if deviation == PaymentDefect::TooSoon && self.payments.shared.plan.blocks_jump {
-                    bad.expect = Some(Expectation::Any);
+                    bad.expect = Some(ExpectedOutcome::Any);
                 }
                 if deviation == PaymentDefect::Canceled
                     && !self.clients.resolve_invoice(hash, InvoiceAction::Cancel, rng).await
                 {
-                    bad.expect = Some(Expectation::Any);
+                    bad.expect = Some(ExpectedOutcome::Any);
                 }
                 self.pay(&bad).await;
             }
             PaymentKind::Expired => {
                 let certain = self.passes(invoice.expires_at_ms, rng).await;
                 let mut late = plan("expired", 1).deviating(PaymentDefect::Expired);
-                late.expect = (!certain).then_some(Expectation::Any);
+                late.expect = (!certain).then_some(ExpectedOutcome::Any);
                 self.pay(&late).await;
             }
             PaymentKind::Canceled => {
-                let slow = plan("cancelled in flight", 3).slowly(soon / 2).expecting(Expectation::Any);
+                let slow = plan("cancelled in flight", 3).slowly(soon / 2).expecting(ExpectedOutcome::Any);
                 let mut other = StdRng::from_rng(rng);
                 tokio::join!(self.pay(&slow), async {
                     tokio::time::sleep(soon).await;
                     self.clients.resolve_invoice(hash, InvoiceAction::Cancel, &mut other).await;
                 });
             }
-            PaymentKind::Held(parts) => self.pay(&plan(HOLD_LABEL, parts).expecting(Expectation::Any)).await,
+            PaymentKind::Held(parts) => {
+                self.pay(&plan(HOLD_LABEL, parts).expecting(ExpectedOutcome::Any)).await
+            }
             PaymentKind::Given(parts) => self.pay(&plan("given", parts)).await,
             PaymentKind::Forward => {}
         }

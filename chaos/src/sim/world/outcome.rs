@@ -119,7 +119,7 @@ pub struct ProposalCounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ledger::{Expectation, FailureSource, PartFailure, PaymentOutcome, PaymentSpec};
+    use crate::ledger::{ExpectedOutcome, FailureSource, PartFailure, PaymentOutcome, PaymentSpec};
     use crate::sim::swarm::RunConfig;
     use mux_raft::types::PaymentHash;
 
@@ -140,21 +140,21 @@ mod tests {
         };
         let not_sent = || PaymentOutcome::NotSent("nobody takes it".into());
         for (expect, end) in [
-            (Expectation::Settle, PaymentOutcome::Settled),
-            (Expectation::Any, PaymentOutcome::Settled),
-            (Expectation::Settle, failed()),
-            (Expectation::Settle, not_sent()),
-            (Expectation::Fail, failed()),
-            (Expectation::Any, not_sent()),
-            (Expectation::FailWith(15), failed()),
-            (Expectation::Settle, PaymentOutcome::Partial),
-            (Expectation::Settle, PaymentOutcome::Undecided),
+            (ExpectedOutcome::Settle, PaymentOutcome::Settled),
+            (ExpectedOutcome::Any, PaymentOutcome::Settled),
+            (ExpectedOutcome::Settle, failed()),
+            (ExpectedOutcome::Settle, not_sent()),
+            (ExpectedOutcome::Fail, failed()),
+            (ExpectedOutcome::Any, not_sent()),
+            (ExpectedOutcome::FailWith(15), failed()),
+            (ExpectedOutcome::Settle, PaymentOutcome::Partial),
+            (ExpectedOutcome::Settle, PaymentOutcome::Undecided),
         ] {
             payments.ledger().end(begin(expect, false), end);
         }
-        begin(Expectation::Settle, false);
-        payments.ledger().end(begin(Expectation::Settle, true), PaymentOutcome::Settled);
-        payments.ledger().end(begin(Expectation::Settle, true), failed());
+        begin(ExpectedOutcome::Settle, false);
+        payments.ledger().end(begin(ExpectedOutcome::Settle, true), PaymentOutcome::Settled);
+        payments.ledger().end(begin(ExpectedOutcome::Settle, true), failed());
 
         let mut counts = PaymentCounts::of(&payments);
         counts.add(&counts.clone());

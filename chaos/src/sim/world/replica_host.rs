@@ -14,14 +14,15 @@ use crate::sim::trace::TraceColumn;
 use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::machine::State;
 use mux_raft::replica::{
-    BootstrapMarker, BootstrapPolicy, Replica, ReplicaConfig, SnapshotConfig, Timing, TlsPaths, Wiring,
+    BootstrapMarker, BootstrapPolicy, Replica, ReplicaConfig, ReplicaDependencies, SnapshotConfig, Timing,
+    TlsPaths,
 };
 use mux_raft::types::{LogIndex, ReplicaId, StoreId};
 use muxd::NodeWiring;
 use muxd::link::Links;
 use muxd::lnd::VerifiedNodes;
 use muxd::server::{Node, Readiness};
-use muxd::webhook::{self, Allowed, DeliveryPolicy, NoNetwork, Sender};
+use muxd::webhook::{self, AllowedNetworks, DeliveryPolicy, IpRangeParseError, Sender};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -445,14 +446,14 @@ impl ReplicaProcess {
         life: &Mutex<ReplicaPhase>,
     ) -> Result<ReplicaPhase, String> {
         let (id, seat) = (self.id, self.config.id);
-        let wiring = Wiring {
+        let wiring = ReplicaDependencies {
             net: Some(Arc::new(SimRaftConnector::new(port.clone()))),
             blocking: self.disk.blocking(),
             clock: Arc::new(clock.clone()),
             engine: self.disk.engine(),
             archive: self.disk.archive(),
             feature_level_max: self.feature_level_max,
-            ..Wiring::default()
+            ..ReplicaDependencies::default()
         };
         let replica = Replica::start_with(self.config, wiring).await;
         let replica = replica.map_err(|error| format!("cannot start the replica: {error}"))?;
@@ -493,10 +494,11 @@ impl ReplicaProcess {
 }
 
 /// Sets up webhooks that may reach only the simulated receiver.
-fn webhooks(port: &NetEndpoint) -> Result<webhook::Setup, String> {
-    let receiver = RECEIVER.ip().to_string().parse().map_err(|error: NoNetwork| error.to_string())?;
-    let sender = Sender::new(Allowed(vec![receiver]), None, Arc::new(SimWebhookConnector(port.clone())))?;
+fn webhooks(port: &NetEndpoint) -> Result<webhook::WebhookConfig, String> {
+    let receiver = RECEIVER.ip().to_string().parse().map_err(|error: IpRangeParseError| error.to_string())?;
+    let sender =
+        Sender::new(AllowedNetworks(vec![receiver]), None, Arc::new(SimWebhookConnector(port.clone())))?;
     // Limit the backoff, so that pending deliveries complete soon after the faults end.
     let rules = DeliveryPolicy { longest_pause: PAUSE_MAX, ..DeliveryPolicy::default() };
-    Ok(webhook::Setup { sender: Arc::new(sender), rules })
+    Ok(webhook::WebhookConfig { sender: Arc::new(sender), rules })
 }

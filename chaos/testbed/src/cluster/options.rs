@@ -1,6 +1,6 @@
 //! Options for starting a cluster.
 
-use super::{Executable, Loopback, Site, StartOptions};
+use super::{Executable, Loopback, ProcessEnvironment, StartOptions};
 use std::{path::PathBuf, sync::Arc};
 
 /// The size, location and non-default settings of a cluster.
@@ -35,7 +35,7 @@ pub struct ClusterOptions {
     /// The version and clock offset of the replicas, until they are [upgraded](super::Cluster::upgrade_replica).
     pub start_as: StartOptions,
     /// Where the processes run, and the network between them.
-    pub site: Arc<dyn Site>,
+    pub site: Arc<dyn ProcessEnvironment>,
     /// Load-test mode: the LND nodes keep no journal, and the payer does not subscribe to individual outcomes.
     pub for_load: bool,
 }

@@ -1,6 +1,8 @@
 //! One replica: its process, addresses and API client.
 
-use super::{ClusterError, Executable, Host, Placement, Process, ProcessError, ReplicaClient, Site};
+use super::{
+    ClusterError, Executable, Host, Placement, Process, ProcessEnvironment, ProcessError, ReplicaClient,
+};
 use muxd::init::{ReplicaFiles, ReplicaPlan};
 use std::{
     ffi::OsString,
@@ -53,7 +55,7 @@ pub struct Replica {
     config: PathBuf,
     logs: PathBuf,
     spot: Placement,
-    site: Arc<dyn Site>,
+    site: Arc<dyn ProcessEnvironment>,
 }
 
 pub(super) struct ReplicaSetup {
@@ -61,7 +63,7 @@ pub(super) struct ReplicaSetup {
     pub(super) files: ReplicaFiles,
     pub(super) reached: SocketAddr,
     pub(super) spot: Placement,
-    pub(super) site: Arc<dyn Site>,
+    pub(super) site: Arc<dyn ProcessEnvironment>,
 }
 
 impl Replica {

@@ -49,7 +49,7 @@ impl Placement {
 
 /// Decides where a cluster's processes run and provides the network between them.
 #[async_trait]
-pub trait Site: fmt::Debug + Send + Sync {
+pub trait ProcessEnvironment: fmt::Debug + Send + Sync {
     /// Returns where this process should run.
     ///
     /// # Errors
@@ -72,12 +72,12 @@ pub trait Site: fmt::Debug + Send + Sync {
     fn started(&self, host: Host, pid: u32);
 }
 
-/// The default [`Site`]: all processes connect directly on loopback.
+/// The default [`ProcessEnvironment`]: all processes connect directly on loopback.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Loopback;
 
 #[async_trait]
-impl Site for Loopback {
+impl ProcessEnvironment for Loopback {
     async fn spot(&self, _host: Host) -> std::io::Result<Placement> {
         Ok(Placement::here())
     }

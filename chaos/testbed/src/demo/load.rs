@@ -4,7 +4,7 @@
 use super::DemoError;
 use crate::{
     cluster::{Cluster, ClusterError, InvoiceCreator, ReplicaClient, until},
-    ledger::{Expectation, Ledger, PaymentOutcome},
+    ledger::{ExpectedOutcome, Ledger, PaymentOutcome},
     payer::{FrontPeer, Payer, PaymentDefect, PaymentPlan, RetryPolicy},
 };
 use mux_proto::{
@@ -32,7 +32,7 @@ const INSIST_EVERY: Duration = Duration::from_millis(20);
 
 /// The kind of one payment that the load generator sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LoadJob {
+pub enum LoadPaymentKind {
     /// A valid payment.
     Pay {
         /// Whether the invoice is stored rather than stateless.
@@ -50,12 +50,12 @@ pub enum LoadJob {
 
 /// Chooses the kind of each payment from its sequence number, so that all kinds are spread evenly over the run.
 #[derive(Clone, Copy, Debug)]
-pub struct JobMix {
+pub struct LoadMix {
     /// Whether to leave out invalid payments.
     pub honest: bool,
 }
 
-impl JobMix {
+impl LoadMix {
     const CHEATS: [PaymentDefect; 9] = [
         PaymentDefect::WrongSecret,
         PaymentDefect::TooLittle,
@@ -70,8 +70,8 @@ impl JobMix {
 
     /// Returns the kind of payment to send for this sequence number.
     #[must_use]
-    pub fn job(self, number: usize) -> LoadJob {
-        let pay = |stored, open_amount, parts| LoadJob::Pay { stored, open_amount, parts };
+    pub fn job(self, number: usize) -> LoadPaymentKind {
+        let pay = |stored, open_amount, parts| LoadPaymentKind::Pay { stored, open_amount, parts };
         match number % 10 {
             0 | 6 => pay(true, false, 2),
             1 => pay(true, false, 1),
@@ -79,7 +79,7 @@ impl JobMix {
             3 => pay(true, false, 4),
             4 => pay(true, true, 2),
             5 => pay(false, false, 3),
-            7 if !self.honest => LoadJob::Cheat(Self::CHEATS[number / 10 % Self::CHEATS.len()]),
+            7 if !self.honest => LoadPaymentKind::Cheat(Self::CHEATS[number / 10 % Self::CHEATS.len()]),
             8 => pay(false, true, 1),
             _ => pay(true, false, 1),
         }
@@ -88,7 +88,7 @@ impl JobMix {
 
 /// Generates load by creating invoices on a cluster and paying them. Cheap to clone.
 #[derive(Clone)]
-pub struct Load {
+pub struct LoadGenerator {
     payer: Payer,
     merchant: InvoiceCreator,
     /// Clients of all replicas. Any of them can cancel an invoice.
@@ -98,7 +98,7 @@ pub struct Load {
     rng: Arc<parking_lot::Mutex<StdRng>>,
 }
 
-impl Load {
+impl LoadGenerator {
     /// Opens the outgoing channels for forwarded HTLCs and connects the payer.
     ///
     /// # Errors
@@ -147,11 +147,11 @@ impl Load {
     ///
     /// # Errors
     /// [`DemoError`] if no invoice could be created. A failed payment is not an error.
-    pub async fn run(&self, job: LoadJob) -> Result<(), DemoError> {
+    pub async fn run(&self, job: LoadPaymentKind) -> Result<(), DemoError> {
         match job {
-            LoadJob::Pay { stored, open_amount, parts } => self.pay(stored, open_amount, parts).await,
-            LoadJob::Cheat(deviation) => self.cheat(deviation).await,
-            LoadJob::Forward => {
+            LoadPaymentKind::Pay { stored, open_amount, parts } => self.pay(stored, open_amount, parts).await,
+            LoadPaymentKind::Cheat(deviation) => self.cheat(deviation).await,
+            LoadPaymentKind::Forward => {
                 let peer = self.rng.lock().random_range(0..self.forward_channels.len());
                 self.forward_through(peer).await;
                 Ok(())
@@ -236,7 +236,7 @@ impl Load {
                 // If the first payment did not succeed in time, the invoice is still unpaid, so the second payment may
                 // succeed.
                 if self.payer.ledger().payment(first).ends != [PaymentOutcome::Settled] {
-                    expect = Some(Expectation::Any);
+                    expect = Some(ExpectedOutcome::Any);
                 }
             }
             PaymentDefect::Canceled => self.cancel(&invoice).await?,

@@ -3,7 +3,7 @@
 use super::{
     DemoError, DemoOptions, DemoResult,
     failover::{ReplicaKill, failover_ms},
-    load::{JobMix, Load, LoadJob},
+    load::{LoadGenerator, LoadMix, LoadPaymentKind},
 };
 use crate::{
     cluster::Cluster,
@@ -34,7 +34,7 @@ pub(super) async fn run(
 ) -> Result<DemoResult, DemoError> {
     print_roles(cluster, progress).await;
     let ledger = Arc::new(Ledger::default());
-    let load = Load::new(cluster, ledger.clone(), RetryPolicy::default(), options.seed).await?;
+    let load = LoadGenerator::new(cluster, ledger.clone(), RetryPolicy::default(), options.seed).await?;
     let mut scenario = DemoScenario { cluster, load, ledger, progress, next: 0, kills: Vec::new() };
     if options.payments > 0 {
         let third = options.payments / 3;
@@ -74,7 +74,7 @@ enum KillTarget {
 
 struct DemoScenario<'a> {
     cluster: &'a mut Cluster,
-    load: Load,
+    load: LoadGenerator,
     ledger: Arc<Ledger>,
     progress: &'a ProgressLog,
     next: usize,
@@ -142,14 +142,15 @@ impl DemoScenario<'_> {
         let slots = Arc::new(Semaphore::new(CONCURRENT.saturating_sub(running.len()).max(1)));
         let mut left = payments;
         while left > 0 {
-            let job = JobMix { honest: false }.job(self.next);
+            let job = LoadMix { honest: false }.job(self.next);
             // Paying an invoice twice counts as two payments.
-            let cost = if job == LoadJob::Cheat(crate::payer::PaymentDefect::AlreadyPaid) { 2 } else { 1 };
-            let job = if cost > left { JobMix { honest: true }.job(self.next) } else { job };
+            let cost =
+                if job == LoadPaymentKind::Cheat(crate::payer::PaymentDefect::AlreadyPaid) { 2 } else { 1 };
+            let job = if cost > left { LoadMix { honest: true }.job(self.next) } else { job };
             left -= cost.min(left);
             if self.next.is_multiple_of(5) {
                 let load = self.load.clone();
-                running.spawn(async move { load.run(LoadJob::Forward).await });
+                running.spawn(async move { load.run(LoadPaymentKind::Forward).await });
             }
             self.next += 1;
             let load = self.load.clone();

@@ -6,7 +6,7 @@ use super::{
     failure::{self, Action},
     part,
 };
-use crate::ledger::{Expectation, PartOutcome, PaymentId, PaymentOutcome, PaymentSpec};
+use crate::ledger::{ExpectedOutcome, PartOutcome, PaymentId, PaymentOutcome, PaymentSpec};
 use mux_raft::types::{PaymentHash, Preimage};
 use rand::RngCore as _;
 use tokio::time::Instant;
@@ -26,7 +26,7 @@ pub(super) async fn pay(payer: &Payer, peer: usize, outgoing_chan_id: u64, amoun
         label: "not for us".into(),
         hash,
         total_msat: amount_msat,
-        expect: Expectation::Settle,
+        expect: ExpectedOutcome::Settle,
         stored: false,
         foreign: true,
     });

@@ -17,7 +17,7 @@ pub enum InvoiceError {
 
 /// A route hint: one hop from a front node to the payee.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hint {
+pub struct InvoiceRouteHint {
     /// The front node.
     pub front: NodePubkey,
     /// Virtual short channel id.
@@ -30,7 +30,7 @@ pub struct Hint {
     pub cltv_delta: u16,
 }
 
-impl Hint {
+impl InvoiceRouteHint {
     /// Returns the front node's fee for forwarding `amount_msat`, or `None` on overflow.
     #[must_use]
     pub fn fee_msat(&self, amount_msat: u64) -> Option<u64> {
@@ -54,7 +54,7 @@ pub struct PayableInvoice {
     /// Whether the payee accepts multi-part payments.
     pub multi_part: bool,
     /// The route hints, most preferred first.
-    pub hints: Vec<Hint>,
+    pub hints: Vec<InvoiceRouteHint>,
     /// The expiry time, measured from the Unix epoch.
     pub expires_at: Duration,
 }
@@ -67,12 +67,12 @@ impl PayableInvoice {
     pub fn parse(text: &str) -> Result<Self, InvoiceError> {
         let invoice =
             Bolt11Invoice::from_str(text).map_err(|error| InvoiceError::Parse(format!("{error:?}")))?;
-        let hints: Vec<Hint> = invoice
+        let hints: Vec<InvoiceRouteHint> = invoice
             .route_hints()
             .iter()
             .filter(|hint| hint.0.len() == 1)
             .map(|hint| &hint.0[0])
-            .map(|hop| Hint {
+            .map(|hop| InvoiceRouteHint {
                 front: NodePubkey(hop.src_node_id.serialize()),
                 scid: hop.short_channel_id,
                 fee_base_msat: hop.fees.base_msat,

@@ -45,7 +45,7 @@ pub enum OnionError {
 
 /// The last hop, from a front node to the virtual node, as the invoice's hint describes it.
 #[derive(Clone, Debug)]
-pub struct Hop {
+pub struct HintedHop {
     /// The front node.
     pub front: NodePubkey,
     /// The virtual node: the invoice's signer.
@@ -101,7 +101,7 @@ pub struct HopSecrets(pub [[u8; 32]; 2]);
 ///
 /// # Errors
 /// [`OnionError`] if the route or the amounts cannot be encoded in an onion.
-pub fn build(hop: &Hop, terms: &PartTerms) -> Result<BuiltOnion, OnionError> {
+pub fn build(hop: &HintedHop, terms: &PartTerms) -> Result<BuiltOnion, OnionError> {
     let front = PublicKey::from_slice(&hop.front.0)?;
     let payee = PublicKey::from_slice(&hop.payee.0)?;
     let session_key = SecretKey::new(&mut secp256k1::rand::thread_rng());
@@ -129,7 +129,7 @@ pub fn build(hop: &Hop, terms: &PartTerms) -> Result<BuiltOnion, OnionError> {
 ///
 /// # Errors
 /// [`OnionError`] if the route or the amounts cannot be encoded in an onion.
-pub fn build_last_hop(hop: &Hop, terms: &PartTerms) -> Result<LastHopOnion, OnionError> {
+pub fn build_last_hop(hop: &HintedHop, terms: &PartTerms) -> Result<LastHopOnion, OnionError> {
     let payee = PublicKey::from_slice(&hop.payee.0)?;
     let session_key = SecretKey::new(&mut secp256k1::rand::thread_rng());
     let hops = vec![route_hop(payee, hop.scid, terms.amount_msat, terms.final_cltv)];
@@ -342,7 +342,7 @@ mod tests {
     fn front_node_is_told_what_the_hint_says() {
         let (_, front) = key(1);
         let (_, payee) = key(2);
-        let hop = Hop { front, payee, scid: 9_000_000 << 40, fee_msat: 7, cltv_delta: 80 };
+        let hop = HintedHop { front, payee, scid: 9_000_000 << 40, fee_msat: 7, cltv_delta: 80 };
         let built = build(&hop, &terms()).unwrap();
         assert_eq!(built.outgoing_amount_msat, 40_000);
         assert_eq!(built.incoming_amount_msat, 40_007);
@@ -356,7 +356,7 @@ mod tests {
     fn virtual_node_can_open_the_last_layer_with_its_own_key() {
         let (_, front) = key(1);
         let (payee_key, payee) = key(2);
-        let hop = Hop { front, payee, scid: 9_000_000 << 40, fee_msat: 0, cltv_delta: 80 };
+        let hop = HintedHop { front, payee, scid: 9_000_000 << 40, fee_msat: 0, cltv_delta: 80 };
         let built = build(&hop, &terms()).unwrap();
         let packet = OnionPacket::read(&mut built.packet.as_slice()).unwrap();
         let secret = SharedSecret::new(&packet.public_key.unwrap(), &payee_key).secret_bytes();
@@ -370,7 +370,7 @@ mod tests {
     fn a_packet_for_the_last_hop_alone_says_the_same_to_the_virtual_node() {
         let (_, front) = key(1);
         let (payee_key, payee) = key(2);
-        let hop = Hop { front, payee, scid: 9_000_000 << 40, fee_msat: 7, cltv_delta: 80 };
+        let hop = HintedHop { front, payee, scid: 9_000_000 << 40, fee_msat: 7, cltv_delta: 80 };
         let open = |packet: &[u8]| {
             let packet = OnionPacket::read(&mut &*packet).unwrap();
             let secret = SharedSecret::new(&packet.public_key.unwrap(), &payee_key).secret_bytes();
@@ -386,7 +386,7 @@ mod tests {
     fn broken_mac_is_refused() {
         let (_, front) = key(1);
         let (payee_key, payee) = key(2);
-        let hop = Hop { front, payee, scid: 9_000_000 << 40, fee_msat: 0, cltv_delta: 80 };
+        let hop = HintedHop { front, payee, scid: 9_000_000 << 40, fee_msat: 0, cltv_delta: 80 };
         let mut built = build(&hop, &terms()).unwrap();
         built.packet[100] ^= 1;
         let packet = OnionPacket::read(&mut built.packet.as_slice()).unwrap();

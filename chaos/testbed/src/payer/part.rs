@@ -78,7 +78,7 @@ async fn try_send(
     let fee_msat = hint
         .fee_msat(piece.amount_msat)
         .ok_or_else(|| PeerError::Refused("the routing fee overflows".into()))?;
-    let hop = onion::Hop {
+    let hop = onion::HintedHop {
         front: hint.front,
         payee: route.payee,
         scid: hint.scid,

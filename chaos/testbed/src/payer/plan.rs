@@ -2,9 +2,9 @@
 
 use super::{
     INCORRECT_DETAILS, MPP_TIMEOUT, Payer,
-    invoice::{Hint, InvoiceError, PayableInvoice},
+    invoice::{InvoiceError, InvoiceRouteHint, PayableInvoice},
 };
-use crate::ledger::{Expectation, PaymentSpec};
+use crate::ledger::{ExpectedOutcome, PaymentSpec};
 use mux_raft::types::{NodePubkey, PaymentHash, PaymentSecret};
 use rand::{Rng as _, RngCore};
 use std::time::Duration;
@@ -43,9 +43,9 @@ pub enum PaymentDefect {
 impl PaymentDefect {
     /// Returns the expected outcome on a correct cluster.
     #[must_use]
-    pub fn expectation(self) -> Expectation {
+    pub fn expectation(self) -> ExpectedOutcome {
         match self {
-            Self::None => Expectation::Settle,
+            Self::None => ExpectedOutcome::Settle,
             Self::WrongSecret
             | Self::UnknownHash
             | Self::TooLittle
@@ -53,9 +53,9 @@ impl PaymentDefect {
             | Self::Expired
             | Self::AlreadyPaid
             | Self::Canceled
-            | Self::TooSoon => Expectation::FailWith(INCORRECT_DETAILS),
-            Self::Incomplete => Expectation::FailWith(MPP_TIMEOUT),
-            Self::Underfunded => Expectation::Fail,
+            | Self::TooSoon => ExpectedOutcome::FailWith(INCORRECT_DETAILS),
+            Self::Incomplete => ExpectedOutcome::FailWith(MPP_TIMEOUT),
+            Self::Underfunded => ExpectedOutcome::Fail,
         }
     }
 }
@@ -74,7 +74,7 @@ pub struct PaymentPlan {
     /// The deliberate error, if any.
     pub deviation: PaymentDefect,
     /// The expected outcome. `None` derives it from `deviation`.
-    pub expect: Option<Expectation>,
+    pub expect: Option<ExpectedOutcome>,
     /// Whether the cluster acknowledged the invoice as stored.
     pub stored: bool,
     /// If set, the only front node to pay through.
@@ -137,12 +137,12 @@ impl PaymentPlan {
 
     /// Overrides the expected outcome.
     #[must_use]
-    pub fn expecting(mut self, expect: Expectation) -> Self {
+    pub fn expecting(mut self, expect: ExpectedOutcome) -> Self {
         self.expect = Some(expect);
         self
     }
 
-    fn reaches(&self, payer: &Payer, hint: &Hint) -> bool {
+    fn reaches(&self, payer: &Payer, hint: &InvoiceRouteHint) -> bool {
         self.only_through.is_none_or(|front| front == hint.front) && payer.peer_of(hint.front).is_some()
     }
 
@@ -221,7 +221,7 @@ pub(super) struct PaymentParams {
     pub(super) final_cltv: u32,
     pub(super) total_msat: u64,
     pub(super) amounts: Vec<u64>,
-    pub(super) hints: Vec<Hint>,
+    pub(super) hints: Vec<InvoiceRouteHint>,
     pub(super) underfunded: bool,
     /// Whether the payee accepts multi-part payments.
     pub(super) multi_part: bool,

@@ -1,7 +1,7 @@
 //! Tests of the payer against scripted front nodes.
 
 use super::*;
-use crate::ledger::{Expectation, FailureSource, PaymentOutcome};
+use crate::ledger::{ExpectedOutcome, FailureSource, PaymentOutcome};
 use lightning_invoice::PaymentSecret as InvoiceSecret;
 use lightning_invoice::{Currency, InvoiceBuilder, RouteHint, RouteHintHop, RoutingFees};
 use mux_raft::types::Preimage;
@@ -191,7 +191,7 @@ async fn deviating_payers_say_what_must_happen() {
     let prepare =
         |deviation| PaymentPlan::new("bad", text.clone(), 1).deviating(deviation).prepare(&payer).unwrap();
     let (order, route) = prepare(PaymentDefect::TooLittle);
-    assert_eq!((order.expect, route.total_msat), (Expectation::FailWith(INCORRECT_DETAILS), 5_000));
+    assert_eq!((order.expect, route.total_msat), (ExpectedOutcome::FailWith(INCORRECT_DETAILS), 5_000));
     let (_, honest) = prepare(PaymentDefect::None);
     let (_, wrong) = prepare(PaymentDefect::WrongSecret);
     assert!(wrong.secret != honest.secret && wrong.hash == honest.hash);

@@ -7,8 +7,8 @@
 use crate::support::cluster_permit;
 use mux_testbed::{
     cluster::{Cluster, ClusterOptions, Executable, RandomFaultInjector},
-    demo::{JobMix, Load, LoadJob},
-    ledger::{Expectation, Ledger, PaymentOutcome, PaymentRecord, check::check},
+    demo::{LoadGenerator, LoadMix, LoadPaymentKind},
+    ledger::{ExpectedOutcome, Ledger, PaymentOutcome, PaymentRecord, check::check},
     payer::RetryPolicy,
 };
 use std::{
@@ -45,7 +45,7 @@ async fn chaos_leaves_every_payment_with_one_end_and_the_books_in_agreement() {
     let mut cluster = Cluster::start(options).await.unwrap();
     cluster.replicas[0].client.set_mpp_timeout(20_000).await.unwrap();
     let ledger = Arc::new(Ledger::default());
-    let load = Load::new(&cluster, ledger.clone(), RetryPolicy::default(), seed).await.unwrap();
+    let load = LoadGenerator::new(&cluster, ledger.clone(), RetryPolicy::default(), seed).await.unwrap();
 
     let over = Arc::new(AtomicBool::new(false));
     let next = Arc::new(AtomicUsize::new(0));
@@ -84,7 +84,7 @@ async fn chaos_leaves_every_payment_with_one_end_and_the_books_in_agreement() {
 /// Prints the durations of valid payments. A long tail is worth investigating even if the test passes.
 fn tell_durations(payments: &[PaymentRecord]) {
     let mut honest: Vec<_> =
-        payments.iter().filter(|payment| payment.order.expect == Expectation::Settle).collect();
+        payments.iter().filter(|payment| payment.order.expect == ExpectedOutcome::Settle).collect();
     honest.sort_by_key(|payment| std::cmp::Reverse(payment.ended_unix_ms - payment.started_unix_ms));
     for payment in honest.iter().take(3) {
         println!("{} ms: {payment:?}", payment.ended_unix_ms - payment.started_unix_ms);
@@ -98,11 +98,14 @@ fn tell_durations(payments: &[PaymentRecord]) {
 }
 
 /// Makes one payment after another until `over` is set.
-async fn pay(load: Load, next: Arc<AtomicUsize>, over: Arc<AtomicBool>) {
+async fn pay(load: LoadGenerator, next: Arc<AtomicUsize>, over: Arc<AtomicBool>) {
     while !over.load(Ordering::Relaxed) {
         let number = next.fetch_add(1, Ordering::Relaxed);
-        let job =
-            if number.is_multiple_of(7) { LoadJob::Forward } else { JobMix { honest: false }.job(number) };
+        let job = if number.is_multiple_of(7) {
+            LoadPaymentKind::Forward
+        } else {
+            LoadMix { honest: false }.job(number)
+        };
         // Creating the invoice can fail while the cluster has no quorum. That does not count as a payment.
         if let Err(error) = load.run(job).await {
             println!("not paid: {error}");

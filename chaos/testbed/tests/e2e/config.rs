@@ -6,7 +6,7 @@ use mux_proto::mux::v1::{FrontNodeStatus, InvoiceState, Settings};
 use mux_raft::types::NodePubkey;
 use mux_testbed::{
     cluster::{ReplicaClient, fetch, until},
-    ledger::{Expectation, PartOutcome},
+    ledger::{ExpectedOutcome, PartOutcome},
     payer::{MPP_TIMEOUT, PaymentPlan, RetryPolicy},
 };
 use muxd::muxcli::{self, Cli, Failure};
@@ -99,7 +99,7 @@ async fn a_forced_removal_refuses_the_payment_that_waits_there_as_a_whole() {
 
     world.step("a payment through all three nodes waits for the application to settle it");
     let (text, hash) = world.invoice(600_000).await;
-    let plan = PaymentPlan::new("held", text, 3).expecting(Expectation::Any);
+    let plan = PaymentPlan::new("held", text, 3).expecting(ExpectedOutcome::Any);
     let payer =
         world.load.payer().with_patience(RetryPolicy { attempts_per_part: 1, ..RetryPolicy::default() });
     let paying = tokio::spawn(async move { payer.pay(&plan).await.unwrap() });

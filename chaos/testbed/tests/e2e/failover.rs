@@ -7,7 +7,7 @@ use mux_proto::{
 };
 use mux_testbed::{
     cluster::{RelayState, until},
-    demo::LoadJob,
+    demo::LoadPaymentKind,
     payer::PaymentPlan,
 };
 use std::time::Duration;
@@ -111,6 +111,6 @@ async fn orderly(world: &mut TestCluster, at: usize, lnd: usize) {
 fn spawn_job(world: &TestCluster) -> tokio::task::JoinHandle<()> {
     let load = world.load.clone();
     tokio::spawn(async move {
-        load.run(LoadJob::Pay { stored: true, open_amount: false, parts: 2 }).await.unwrap();
+        load.run(LoadPaymentKind::Pay { stored: true, open_amount: false, parts: 2 }).await.unwrap();
     })
 }

@@ -11,7 +11,7 @@ use mux_proto::{
 use mux_raft::{machine::model::SESSION_FRESH_MS, types::PaymentHash};
 use mux_testbed::{
     cluster::{RelayState, until},
-    ledger::{Expectation, PaymentRecord},
+    ledger::{ExpectedOutcome, PaymentRecord},
     payer::PaymentPlan,
 };
 use std::time::Duration;
@@ -109,7 +109,7 @@ async fn stood_still(world: &mut TestCluster) {
 async fn dust(world: &mut TestCluster) -> (PaymentHash, JoinHandle<PaymentRecord>) {
     let alice = world.cluster.lnds[ALICE].node;
     let (text, hash) = world.invoice(300_000).await;
-    let plan = PaymentPlan::new("dust", text, 1).only_through(alice).expecting(Expectation::Any);
+    let plan = PaymentPlan::new("dust", text, 1).only_through(alice).expecting(ExpectedOutcome::Any);
     let paying = world.begin(plan);
     world.wait_state(hash, InvoiceState::Accepted).await;
     (hash, paying)
@@ -201,7 +201,7 @@ async fn undecided_on_chain(world: &mut TestCluster) {
     let (text, hash) = world.invoice(600_000_000).await;
     let mut half = PaymentPlan::new("half, then on chain", text, 2).only_through(alice);
     half.deviation = mux_testbed::payer::PaymentDefect::Incomplete;
-    half.expect = Some(mux_testbed::ledger::Expectation::Fail);
+    half.expect = Some(mux_testbed::ledger::ExpectedOutcome::Fail);
     let paying = world.begin(half);
     let held = world.wait_htlc(ALICE, hash, |htlc| htlc.offers > 0).await;
     close(world, held.chan_id).await;

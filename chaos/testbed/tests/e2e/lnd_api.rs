@@ -10,7 +10,7 @@ use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::types::Preimage;
 use mux_testbed::{
     cluster::{ReplicaClient, until},
-    ledger::Expectation,
+    ledger::ExpectedOutcome,
     payer::{INCORRECT_DETAILS, PaymentPlan},
 };
 use muxd::macaroon::Standard;
@@ -41,7 +41,7 @@ async fn an_application_of_lnd_holds_settles_cancels_and_resumes() {
     let preimage = Preimage([2; 32]);
     let text = hold(&world, 1, &preimage).await;
     let mut changes = follow_one(&world, 2, &preimage).await;
-    let expected = Expectation::FailWith(INCORRECT_DETAILS);
+    let expected = ExpectedOutcome::FailWith(INCORRECT_DETAILS);
     let paying = world.begin(PaymentPlan::new("cancelled", text, 2).expecting(expected));
     assert_eq!((next(&mut changes).await.state(), next(&mut changes).await.state()), (Open, Accepted));
     let hash = preimage.payment_hash().0.to_vec();

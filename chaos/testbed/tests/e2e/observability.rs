@@ -10,11 +10,11 @@ use mux_proto::mux::v1::{
 };
 use mux_testbed::{
     cluster::{fetch, until},
-    demo::LoadJob,
-    ledger::Expectation,
+    demo::LoadPaymentKind,
+    ledger::ExpectedOutcome,
     payer::{PaymentDefect, PaymentPlan},
 };
-use muxd::telemetry::{CATALOGUE, Kind};
+use muxd::telemetry::{CATALOGUE, MetricKind};
 use opentelemetry_proto::tonic::{
     common::v1::{KeyValue, any_value::Value},
     trace::v1::Span,
@@ -117,7 +117,7 @@ async fn one_call_is_found_in_the_logs_of_the_replicas_that_served_it_and_a_paym
     until("every metric is exported", SOON, || async {
         let seen = world.shown().await;
         let mut asked =
-            CATALOGUE.iter().filter(|metric| metric.kind != Kind::Counter).map(|metric| metric.name);
+            CATALOGUE.iter().filter(|metric| metric.kind != MetricKind::Counter).map(|metric| metric.name);
         let silent = |name: &str| SILENT.iter().any(|silent| name.starts_with(silent));
         asked.all(|name| seen.contains(name) || silent(name)).then_some(())
     })
@@ -246,14 +246,14 @@ async fn at_the_most_talkative_level_no_secret_is_told() {
             .await;
     world.step("payments that settle, stored and stateless");
     for stored in [true, false] {
-        world.load.run(LoadJob::Pay { stored, open_amount: false, parts: 2 }).await.unwrap();
+        world.load.run(LoadPaymentKind::Pay { stored, open_amount: false, parts: 2 }).await.unwrap();
     }
     world.step("an invoice that is cancelled, and payments that fail");
     let (text, hash) = world.invoice(70_000).await;
     world.cluster.replicas[1].client.cancel(hash, "").await.unwrap();
-    world.pay(PaymentPlan::new("cancelled", text, 1).expecting(Expectation::Any)).await;
-    world.load.run(LoadJob::Cheat(PaymentDefect::WrongSecret)).await.unwrap();
-    world.load.run(LoadJob::Cheat(PaymentDefect::AlreadyPaid)).await.unwrap();
+    world.pay(PaymentPlan::new("cancelled", text, 1).expecting(ExpectedOutcome::Any)).await;
+    world.load.run(LoadPaymentKind::Cheat(PaymentDefect::WrongSecret)).await.unwrap();
+    world.load.run(LoadPaymentKind::Cheat(PaymentDefect::AlreadyPaid)).await.unwrap();
 
     world.step("every replica wrote debug output, and it contains no secret");
     for at in 0..3 {

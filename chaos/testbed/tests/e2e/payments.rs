@@ -3,8 +3,8 @@
 use crate::support::{ALICE, BOB, TestCluster};
 use mux_proto::mux::v1::InvoiceState;
 use mux_testbed::{
-    demo::LoadJob,
-    ledger::{Expectation, FailureSource, PartFailure, PaymentOutcome, PaymentRecord},
+    demo::LoadPaymentKind,
+    ledger::{ExpectedOutcome, FailureSource, PartFailure, PaymentOutcome, PaymentRecord},
     payer::{FrontPeer as _, INCORRECT_DETAILS, MPP_TIMEOUT, PaymentDefect, PaymentPlan, RetryPolicy},
 };
 
@@ -26,7 +26,7 @@ async fn payers_get_what_the_invoice_promises_and_the_right_failure_otherwise() 
     for stored in [true, false] {
         for open_amount in [true, false] {
             for parts in [1, 3] {
-                world.load.run(LoadJob::Pay { stored, open_amount, parts }).await.unwrap();
+                world.load.run(LoadPaymentKind::Pay { stored, open_amount, parts }).await.unwrap();
             }
         }
     }
@@ -38,7 +38,7 @@ async fn payers_get_what_the_invoice_promises_and_the_right_failure_otherwise() 
 
     world.step("forwarded HTLCs are resumed");
     for _ in 0..5 {
-        world.load.run(LoadJob::Forward).await.unwrap();
+        world.load.run(LoadPaymentKind::Forward).await.unwrap();
     }
 
     world.step("invalid payments all get the same failure, with amount and height");
@@ -60,7 +60,7 @@ async fn payers_get_what_the_invoice_promises_and_the_right_failure_otherwise() 
         PaymentDefect::Canceled,
         PaymentDefect::Underfunded,
     ] {
-        world.load.run(LoadJob::Cheat(cheat)).await.unwrap();
+        world.load.run(LoadPaymentKind::Cheat(cheat)).await.unwrap();
         let record = world.ledger.snapshot().pop().unwrap();
         assert_eq!(failure(&record).source, FailureSource::VirtualNode, "{cheat:?} {record:?}");
     }
@@ -106,7 +106,7 @@ async fn incorrect_details(world: &TestCluster, record: &PaymentRecord) -> PartF
 
 async fn two_payers(world: &TestCluster) {
     let (text, _) = world.invoice(300_000).await;
-    let plan = |label: &str| PaymentPlan::new(label, text.clone(), 1).expecting(Expectation::Any);
+    let plan = |label: &str| PaymentPlan::new(label, text.clone(), 1).expecting(ExpectedOutcome::Any);
     let (first, second) = tokio::join!(world.pay(plan("first payer")), world.pay(plan("second payer")));
     let settled = |record: &PaymentRecord| record.ends == [PaymentOutcome::Settled];
     assert!(settled(&first) != settled(&second), "{first:?} {second:?}");

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use mux_chaos::lndsim::ConnId;
 use mux_raft::{
     clock::Clock,
-    network::{ChannelError, Lane, Net, PeerChannel},
-    store::{Change, Engine, EngineError, Identity, Mark, OpenEngine, Record, StoreContents},
+    network::{ChannelError, PeerChannel, PeerNetwork, TrafficClass},
+    store::{Change, Engine, EngineError, Mark, OpenEngine, Record, StoreContents, StoreOwner},
     types::ReplicaId,
 };
 use muxd::lnd::{EndpointConfig, LndError, LndListener, LndNet};
@@ -140,8 +140,8 @@ impl LndListener for MemoryListener {
 #[derive(Debug)]
 pub struct NoPeers;
 
-impl Net for NoPeers {
-    fn channel(&self, target: ReplicaId, _: &str, _: Lane) -> Result<PeerChannel, Status> {
+impl PeerNetwork for NoPeers {
+    fn channel(&self, target: ReplicaId, _: &str, _: TrafficClass) -> Result<PeerChannel, Status> {
         Err(Status::unavailable(format!("there is no replica {target}")))
     }
 }
@@ -177,7 +177,7 @@ struct LogContents {
 }
 
 impl OpenEngine for MemoryLog {
-    fn open(&self, _: &Path, _: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
+    fn open(&self, _: &Path, _: StoreOwner) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
         let content = self.0.lock();
         let records = content.records.values().cloned().collect();
         let marks = content.marks.iter().map(|(mark, bytes)| (*mark, bytes.clone())).collect();

@@ -12,7 +12,7 @@ use super::{
 use crate::routing::{ClientId, HtlcRouter, RouterOutput, SharedRequest};
 use crate::telemetry::ProxyMetrics;
 use bytes::Bytes;
-use muxd_front_node::stream::{Answers, Stream, StreamItem};
+use muxd_front_node::stream::{AnswerSender, Stream, StreamItem};
 use muxd_front_node::{LndClient, LndError, LocalLnd, LoggedErrors, Refusal};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
@@ -268,7 +268,7 @@ impl SlotTask {
     }
 
     /// Sends the router's pending outputs without blocking.
-    fn send(&mut self, answers: Option<&Answers>) {
+    fn send(&mut self, answers: Option<&AnswerSender>) {
         loop {
             let outputs = self.router.take_outputs();
             if outputs.is_empty() {

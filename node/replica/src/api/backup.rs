@@ -6,9 +6,9 @@ use super::error::ApiError;
 use super::view::bytes;
 use mux_proto::mux::v1 as proto;
 use mux_raft::backup::{BackupFrames, BackupLabel};
-use mux_raft::blocking::Work;
+use mux_raft::blocking::BlockingWork;
 use mux_raft::machine::model::Htlc;
-use mux_raft::machine::restoring::{Difference, DifferenceKind, Restored};
+use mux_raft::machine::restoring::{BackupDifference, DifferenceKind, RestoreStatus};
 use mux_raft::machine::{Command, State};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -40,14 +40,14 @@ pub(super) async fn save_backup(context: &Arc<Context>, without_quorum: bool) ->
     tokio::spawn(async move {
         let blocking = &context.wiring.blocking;
         let begun = Arc::clone(&context);
-        let Ok(mut frames) = blocking.run(Work::Archive, move || begin(&begun)).await else { return };
+        let Ok(mut frames) = blocking.run(BlockingWork::Archive, move || begin(&begun)).await else { return };
         loop {
             let next = move || {
                 let frame = frames.next();
                 (frames, frame)
             };
             // If the read panics, the stream ends without its final chunk, which the client detects.
-            let Ok((rest, frame)) = blocking.run(Work::Archive, next).await else { return };
+            let Ok((rest, frame)) = blocking.run(BlockingWork::Archive, next).await else { return };
             let Some(frame) = frame else { return record_backup_saved(context.wiring.clock.wall_ms()) };
             frames = rest;
             let piece = match frame {
@@ -106,7 +106,7 @@ pub(super) async fn accept_restoration(
 
 /// Returns the restore section of the cluster status, if the cluster was restored from a backup.
 pub(super) fn restoration(state: &State) -> Option<proto::RestorationStatus> {
-    let Restored { at, time_ms, asked, in_doubt, differences, given_up, .. } = state.restored()?;
+    let RestoreStatus { at, time_ms, asked, in_doubt, differences, given_up, .. } = state.restored()?;
     Some(proto::RestorationStatus {
         backup_index: at.index,
         backup_log_time_ms: *time_ms,
@@ -131,7 +131,7 @@ fn on_chain(htlc: &Htlc) -> proto::RestorationDifference {
     }
 }
 
-fn difference(difference: &Difference) -> proto::RestorationDifference {
+fn difference(difference: &BackupDifference) -> proto::RestorationDifference {
     let what = match difference.kind {
         DifferenceKind::SettledSince => "settled after the backup; the decision is recorded again",
         DifferenceKind::FailedSince => "failed after the backup",

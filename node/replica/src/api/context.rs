@@ -11,7 +11,7 @@ use crate::link::LinkStatus;
 use crate::lnurl::{Addresses, Payees};
 use mux_proto::mux::v1::Consistency;
 use mux_raft::archive::FoundInvoice;
-use mux_raft::blocking::Work;
+use mux_raft::blocking::BlockingWork;
 use mux_raft::consensus::{Committed, Consensus, ProposeError, StateCell};
 use mux_raft::machine::model::{Event, InvoiceState};
 use mux_raft::machine::{ArchiveUnreadable, Command, Reply, RequestId, State};
@@ -148,7 +148,7 @@ impl Context {
         reader: impl FnOnce(&StateCell) -> Result<T, ArchiveUnreadable> + Send + 'static,
     ) -> Result<T, ApiError> {
         let consensus = Arc::clone(&self.consensus);
-        let read = self.wiring.blocking.run(Work::Archive, move || reader(consensus.state())).await;
+        let read = self.wiring.blocking.run(BlockingWork::Archive, move || reader(consensus.state())).await;
         let read =
             read.map_err(|error| ApiError::Internal(format!("could not read the archive: {error}")))?;
         read.map_err(|error| ApiError::Internal(error.to_string()))

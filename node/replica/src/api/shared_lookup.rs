@@ -5,7 +5,7 @@
 
 use super::error::ApiError;
 use mux_raft::archive::FoundInvoice;
-use mux_raft::blocking::{Blocking, Work};
+use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::ArchiveUnreadable;
 use mux_raft::types::PaymentHash;
@@ -39,7 +39,7 @@ impl SharedLookup {
         &self,
         hash: PaymentHash,
         consensus: &Arc<dyn Consensus>,
-        blocking: &Blocking,
+        blocking: &BlockingRunner,
     ) -> Result<Option<FoundInvoice>, ApiError> {
         let (answer_to, answer) = oneshot::channel();
         let begins_batch = {
@@ -56,9 +56,9 @@ impl SharedLookup {
         read.map_err(|error| ApiError::Internal(error.to_string()))
     }
 
-    async fn read_batch(self, consensus: Arc<dyn Consensus>, blocking: Blocking) {
+    async fn read_batch(self, consensus: Arc<dyn Consensus>, blocking: BlockingRunner) {
         let waiting = Arc::clone(&self.waiting);
-        let read = blocking.run(Work::Archive, move || {
+        let read = blocking.run(BlockingWork::Archive, move || {
             let batch: Vec<_> = {
                 let mut waiting = waiting.lock();
                 let count = waiting.len().min(BATCH_MAX);
@@ -101,7 +101,7 @@ mod tests {
     async fn batches(callers: usize) -> usize {
         let batches = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&batches);
-        let blocking = Blocking::inline(move |_| {
+        let blocking = BlockingRunner::inline(move |_| {
             count.fetch_add(1, Ordering::Relaxed);
             Duration::from_millis(5)
         });

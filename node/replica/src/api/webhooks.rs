@@ -4,7 +4,7 @@ use super::RpcResult;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::view::bytes;
-use crate::webhook::{Change, Idle, Message, SigningKey, Target};
+use crate::webhook::{Change, ConnectionPool, Message, SigningKey, Target};
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::webhook_service_server::WebhookService;
 use mux_raft::machine::{Command, Rejection, Reply, Webhook};
@@ -185,7 +185,8 @@ impl Context {
             .map_err(|error| ApiError::Precondition(format!("the webhook's URL is invalid: {error}")))?;
         let (key, now_s) = (SigningKey::of(&self.keys, webhook.id), self.wiring.clock.wall_ms() / 1_000);
         let started = Instant::now();
-        let sent = self.wiring.webhooks.sender.send(&target, &key, message, now_s, &Idle::default()).await;
+        let sent =
+            self.wiring.webhooks.sender.send(&target, &key, message, now_s, &ConnectionPool::default()).await;
         let duration_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let error = sent.err().map(|failure| failure.error);
         Ok(proto::Attempt { delivered: error.is_none(), error: error.unwrap_or_default(), duration_ms })

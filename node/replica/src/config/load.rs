@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// A loaded configuration with its errors and warnings.
-pub struct Examined {
+pub struct CheckedConfig {
     /// The configuration. Do not use it unless `problems` is empty.
     pub config: Config,
     /// Errors that make the configuration unusable.
@@ -25,7 +25,7 @@ pub struct Examined {
     replaced: BTreeSet<String>,
 }
 
-impl Examined {
+impl CheckedConfig {
     /// Renders the effective configuration as TOML, with the source of each value. Secrets are masked, and invalid
     /// values are marked in comments.
     #[must_use]
@@ -73,7 +73,7 @@ impl Config {
     ///
     /// # Errors
     /// [`ConfigError`] if the file is missing or is not valid TOML.
-    pub fn examine(file: &Path, overrides: &[String]) -> Result<Examined, ConfigError> {
+    pub fn examine(file: &Path, overrides: &[String]) -> Result<CheckedConfig, ConfigError> {
         let (layers, ParsedConfig { config, mut problems, replaced }) = Self::layered(file, overrides)?;
         let sound = |problem: &Problem| !replaced.iter().any(|key| is_below(&problem.key, key));
         let (wrong, warnings) = config.check();
@@ -82,7 +82,7 @@ impl Config {
         let mut warnings = placed(warnings.into_iter().filter(sound).collect(), &layers);
         let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
         warnings.extend(misnamed(variables, &keys_of("", &example())));
-        Ok(Examined { config, problems, warnings, file: file.to_owned(), layers, replaced })
+        Ok(CheckedConfig { config, problems, warnings, file: file.to_owned(), layers, replaced })
     }
 
     /// Loads a configuration like [`Config::load`], but does not validate the values or the files that it refers to.

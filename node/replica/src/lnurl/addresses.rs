@@ -6,7 +6,7 @@
 //! label.
 
 use crate::config::payees::Payees;
-use mux_raft::blocking::{Blocking, Work};
+use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::model::{Event, Invoice, InvoiceKind};
 use mux_raft::types::PaymentHash;
@@ -82,7 +82,7 @@ impl Addresses {
         self: &Arc<Self>,
         events: impl Iterator<Item = &Event>,
         consensus: &Arc<dyn Consensus>,
-        blocking: &Blocking,
+        blocking: &BlockingRunner,
     ) -> Result<BTreeMap<PaymentHash, String>, String> {
         if self.by_label.is_empty() {
             return Ok(BTreeMap::new());
@@ -113,7 +113,8 @@ impl Addresses {
                 let find = |hash| consensus.state().find_invoice(hash);
                 wanted.iter().map(find).collect::<Result<Vec<_>, _>>()
             };
-            let archived = blocking.run(Work::Archive, read).await.map_err(|error| error.to_string())?;
+            let archived =
+                blocking.run(BlockingWork::Archive, read).await.map_err(|error| error.to_string())?;
             found.extend(archived.map_err(|error| error.to_string())?.into_iter().flatten());
         }
         if !found.is_empty() {
@@ -208,7 +209,7 @@ mod tests {
         local.commit(Command::AddInvoice(Box::new(new)), None);
         let events: Vec<_> = local.state().read(|state| state.events_after(0).cloned().collect());
         let consensus: Arc<dyn Consensus> = Arc::new(local);
-        let blocking = Blocking::inline(|_| panic!("an invoice in memory needs no blocking thread"));
+        let blocking = BlockingRunner::inline(|_| panic!("an invoice in memory needs no blocking thread"));
         let found = Arc::new(addresses(&["shop"])).of_events(events.iter(), &consensus, &blocking).await;
         assert_eq!(found, Ok(BTreeMap::from([(hash, address.to_owned())])));
     }

@@ -2,12 +2,12 @@
 
 use crate::rpc::{self, LND_PACKAGES, OPERATE, RPCS};
 
-pub use crate::rpc::Need;
+pub use crate::rpc::RequiredPermission;
 
 /// The path and permissions of every RPC that requires at least one permission.
-pub const METHODS: &[(&str, &[Need])] = {
-    const PADDED: ([(&str, &[Need]); RPCS.len()], usize) = {
-        let mut methods: [(&str, &[Need]); RPCS.len()] = [("", &[]); RPCS.len()];
+pub const METHODS: &[(&str, &[RequiredPermission])] = {
+    const PADDED: ([(&str, &[RequiredPermission]); RPCS.len()], usize) = {
+        let mut methods: [(&str, &[RequiredPermission]); RPCS.len()] = [("", &[]); RPCS.len()];
         let (mut row, mut count) = (0, 0);
         while row < RPCS.len() {
             if let Some(permissions @ [_, ..]) = RPCS[row].permissions {
@@ -35,7 +35,7 @@ pub(super) enum RequiredAccess {
     /// The call needs no macaroon.
     Free,
     /// A macaroon that grants all of these permissions, or the `uri` permission for the call.
-    Needs(ErrorStyle, &'static [Need]),
+    Needs(ErrorStyle, &'static [RequiredPermission]),
 }
 
 /// Returns the credentials required for any path. A method of our own services that is missing from the RPC table requires an
@@ -58,3 +58,7 @@ pub(super) fn access(path: &str) -> RequiredAccess {
         (None, ErrorStyle::Own) => RequiredAccess::Needs(style, OPERATE),
     }
 }
+
+// Former names, which released programs may use.
+#[doc(hidden)]
+pub use self::RequiredPermission as Need;

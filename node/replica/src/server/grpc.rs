@@ -1,7 +1,7 @@
 //! Assembles the client API's gRPC services and runs their listener.
 
 use super::handled::InstrumentLayer;
-use super::readiness::Work;
+use super::readiness::CallClass;
 use crate::api::{
     Cluster, Context, Invoices, LndServices, LnmuxService, Webhooks, answer_elsewhere, fail_payments,
 };
@@ -49,16 +49,16 @@ const STREAMS_PER_CONNECTION: u32 = 11_000;
 
 /// The service names for `grpc.health.v1`, with the readiness that each requires. The empty name stands for the whole
 /// server, and `without-quorum` for all calls that need no quorum.
-const HEALTH_NAMES: [(&str, Work); 8] = [
-    ("", Work::Any),
-    ("lnmux.Service", Work::Any),
-    ("mux.v1.InvoiceService", Work::Any),
-    ("mux.v1.WebhookService", Work::Any),
-    ("lnrpc.Lightning", Work::Any),
-    ("invoicesrpc.Invoices", Work::Any),
+const HEALTH_NAMES: [(&str, CallClass); 8] = [
+    ("", CallClass::Any),
+    ("lnmux.Service", CallClass::Any),
+    ("mux.v1.InvoiceService", CallClass::Any),
+    ("mux.v1.WebhookService", CallClass::Any),
+    ("lnrpc.Lightning", CallClass::Any),
+    ("invoicesrpc.Invoices", CallClass::Any),
     // Operators query the cluster status when there is no quorum.
-    ("mux.v1.ClusterService", Work::WithoutQuorum),
-    ("without-quorum", Work::WithoutQuorum),
+    ("mux.v1.ClusterService", CallClass::WithoutQuorum),
+    ("without-quorum", CallClass::WithoutQuorum),
 ];
 
 /// Returns the gRPC reflection service. It is built once per process, because parsing the descriptors takes
@@ -131,7 +131,7 @@ impl ApiRoutes {
     }
 
     /// Updates the statuses that `grpc.health.v1` reports.
-    pub async fn set_ready(&self, is_ready_for: impl Fn(Work) -> bool) {
+    pub async fn set_ready(&self, is_ready_for: impl Fn(CallClass) -> bool) {
         for (name, work) in HEALTH_NAMES {
             let status = if is_ready_for(work) { ServingStatus::Serving } else { ServingStatus::NotServing };
             self.health.set_service_status(name, status).await;

@@ -4,7 +4,7 @@ use crate::rpc::{self, Rpc};
 use axum::body::Body;
 use http::HeaderValue;
 use http_body_util::BodyExt as _;
-use mux_raft::network::{Call, InboundConnectionInfo};
+use mux_raft::network::{InFlightCallGuard, InboundConnectionInfo};
 use mux_raft::trace::{self, TraceContext};
 use mux_raft::trace_step;
 use std::future::Future;
@@ -120,7 +120,9 @@ fn reclassify_undecodable_request(headers: &mut http::HeaderMap) {
 
 /// Reserves one of the connection's call slots, or fails if all are taken. Returns `None` if the request has no
 /// connection info.
-fn reserve_call_slot<RequestBody>(request: &http::Request<RequestBody>) -> Result<Option<Call>, ()> {
+fn reserve_call_slot<RequestBody>(
+    request: &http::Request<RequestBody>,
+) -> Result<Option<InFlightCallGuard>, ()> {
     let Some(connection) = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>() else {
         return Ok(None);
     };

@@ -4,7 +4,7 @@
 //! every replica. `/readyz` reports whether the replica should receive traffic, and `/readyz/without-quorum` whether it
 //! can serve the calls that need no quorum.
 
-use super::readiness::{Readiness, Work};
+use super::readiness::{CallClass, Readiness};
 use axum::Router;
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
@@ -42,14 +42,14 @@ async fn livez(State(shared): State<ProbeState>) -> Response {
 }
 
 async fn readyz(State(shared): State<ProbeState>, RawQuery(query): RawQuery) -> Response {
-    ready_page(&shared.readiness, Work::Any, query)
+    ready_page(&shared.readiness, CallClass::Any, query)
 }
 
 async fn readyz_without_quorum(State(shared): State<ProbeState>, RawQuery(query): RawQuery) -> Response {
-    ready_page(&shared.readiness, Work::WithoutQuorum, query)
+    ready_page(&shared.readiness, CallClass::WithoutQuorum, query)
 }
 
-fn ready_page(readiness: &Readiness, work: Work, query: Option<String>) -> Response {
+fn ready_page(readiness: &Readiness, work: CallClass, query: Option<String>) -> Response {
     let ready = readiness.is_ready_for(work);
     let verbose = query.is_some_and(|query| query.split('&').any(|one| one.starts_with("verbose")));
     let code = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

@@ -1,7 +1,7 @@
 //! The parts of a replica that run on top of consensus, without listeners, files or signals.
 
 use super::grpc::ApiRoutes;
-use super::readiness::{Readiness, Work};
+use super::readiness::{CallClass, Readiness};
 use super::settings;
 use crate::NodeWiring;
 use crate::api::{ApiConfig, Context, DrainOrder, DrainReport, LinkView};
@@ -294,7 +294,7 @@ async fn update_gauges_and_health(
         sampler.sample(|reader| cell.read(|state| reader(state)), clock.wall_ms());
         let in_doubt = cell.read(|state| state.restored().map_or(0, |restored| restored.in_doubt.len()));
         readiness.set_in_doubt(u64::try_from(in_doubt).unwrap_or(u64::MAX));
-        let ready = readiness.is_ready_for(Work::Any);
+        let ready = readiness.is_ready_for(CallClass::Any);
         metrics::gauge!("mux_ready").set(f64::from(u8::from(ready)));
         api.set_ready(|work| readiness.is_ready_for(work)).await;
     }

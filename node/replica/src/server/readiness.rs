@@ -10,7 +10,7 @@ const APPLY_LAG_MAX: u64 = 1_000;
 
 /// The class of calls that readiness is checked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub enum CallClass {
     /// All calls.
     Any,
     /// The calls that need no quorum: status, stale reads and stateless invoices. They must stay available when the
@@ -18,7 +18,7 @@ pub enum Work {
     WithoutQuorum,
 }
 
-impl Work {
+impl CallClass {
     /// Returns whether these calls can be served even if `check` fails.
     fn does_without(self, check: &str) -> bool {
         self == Self::WithoutQuorum
@@ -76,16 +76,16 @@ impl Readiness {
 
     /// Returns whether all checks that `work` requires pass.
     #[must_use]
-    pub fn is_ready_for(&self, work: Work) -> bool {
+    pub fn is_ready_for(&self, work: CallClass) -> bool {
         self.checks_for(work).iter().all(|check| check.ok)
     }
 
     /// Returns the results of all checks that `work` requires.
     #[must_use]
-    pub fn checks_for(&self, work: Work) -> Vec<Check> {
+    pub fn checks_for(&self, work: CallClass) -> Vec<Check> {
         let mut checks: Vec<Check> =
             self.checks().into_iter().filter(|check| !work.does_without(check.name)).collect();
-        if work == Work::WithoutQuorum {
+        if work == CallClass::WithoutQuorum {
             let applied = self.raft.get().map_or(0, |raft| raft.borrow().applied);
             checks.push(check("state", applied > 0, format!("applied the Raft log up to entry {applied}")));
         }
@@ -143,7 +143,7 @@ impl Readiness {
 
     /// Formats the checks for operators, in the style of Kubernetes' verbose probe output.
     #[must_use]
-    pub fn text(&self, work: Work) -> String {
+    pub fn text(&self, work: CallClass) -> String {
         let mut text = String::new();
         for Check { name, ok, seen } in self.checks_for(work) {
             let sign = if ok { '+' } else { '-' };
@@ -166,13 +166,13 @@ mod tests {
     use super::*;
 
     fn failed(readiness: &Readiness) -> Vec<&'static str> {
-        let checks = readiness.checks_for(Work::Any);
+        let checks = readiness.checks_for(CallClass::Any);
         checks.into_iter().filter(|check| !check.ok).map(|check| check.name).collect()
     }
 
     #[track_caller]
     fn assert_reports(readiness: &Readiness, line: &str) {
-        let text = readiness.text(Work::Any);
+        let text = readiness.text(CallClass::Any);
         assert!(text.contains(line), "{text}");
     }
 
@@ -194,8 +194,8 @@ mod tests {
             raft.leader = Some(2);
             raft.quorum = true;
         });
-        assert!(readiness.is_ready_for(Work::Any));
-        assert!(readiness.text(Work::Any).ends_with("\nready\n"));
+        assert!(readiness.is_ready_for(CallClass::Any));
+        assert!(readiness.text(CallClass::Any).ends_with("\nready\n"));
         sender.send_modify(|raft| raft.quorum = false);
         assert_eq!(
             failed(&readiness),
@@ -233,16 +233,19 @@ mod tests {
         let (sender, receiver) = watch::channel(RaftStatus::default());
         readiness.watch_raft(receiver);
         readiness.set_serving();
-        assert!(!readiness.is_ready_for(Work::WithoutQuorum), "the replica has not applied any entry yet");
+        assert!(
+            !readiness.is_ready_for(CallClass::WithoutQuorum),
+            "the replica has not applied any entry yet"
+        );
         sender.send_modify(|raft| (raft.applied, raft.committed) = (1, APPLY_LAG_MAX * 2));
-        assert!(readiness.is_ready_for(Work::WithoutQuorum) && !readiness.is_ready_for(Work::Any));
+        assert!(readiness.is_ready_for(CallClass::WithoutQuorum) && !readiness.is_ready_for(CallClass::Any));
         sender.send_modify(|raft| raft.waits = Some("start the others".into()));
-        assert!(readiness.text(Work::Any).contains("[-]admitted failed: start the others"));
+        assert!(readiness.text(CallClass::Any).contains("[-]admitted failed: start the others"));
         sender.send_modify(|raft| raft.removed = Some("replica 3 was removed".into()));
-        assert!(!readiness.is_ready_for(Work::WithoutQuorum));
+        assert!(!readiness.is_ready_for(CallClass::WithoutQuorum));
         sender.send_modify(|raft| raft.removed = None);
-        assert!(readiness.is_ready_for(Work::WithoutQuorum));
+        assert!(readiness.is_ready_for(CallClass::WithoutQuorum));
         readiness.drain();
-        assert!(!readiness.is_ready_for(Work::WithoutQuorum));
+        assert!(!readiness.is_ready_for(CallClass::WithoutQuorum));
     }
 }

@@ -6,7 +6,7 @@
 
 use super::ApiTls;
 use super::reloading::FileCheck;
-use crate::telemetry::{CertificateFile, Expiries};
+use crate::telemetry::{CertificateFile, ExpiryMonitor};
 use mux_raft::clock::{Clock as _, SystemClock};
 use mux_raft::network::ServerTls;
 use muxd_front_node::{CertificateSource, FrontNodeConfig, PinnedCertificates};
@@ -38,7 +38,7 @@ pub(super) struct Reloader {
     targets: ReloadTargets,
     /// The latest digest of each set of files, valid or not.
     seen: BTreeMap<String, [u8; 32]>,
-    expiries: Expiries,
+    expiries: ExpiryMonitor,
     expiries_at: Option<Instant>,
     /// The certificates whose expiry was last recorded.
     ending: Vec<CertificateFile>,
@@ -65,7 +65,7 @@ impl Reloader {
         Self {
             targets,
             seen: BTreeMap::new(),
-            expiries: Expiries::default(),
+            expiries: ExpiryMonitor::default(),
             expiries_at: None,
             ending: Vec::new(),
         }

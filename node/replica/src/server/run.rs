@@ -1,7 +1,7 @@
 //! Runs a replica process, from its configuration to its shutdown.
 
 use super::ApiTls;
-use super::Disguise;
+use super::TestOverrides;
 use super::grpc::ApiServer;
 use super::node::{Node, NodeConfig, NodeEnd};
 use super::open_files;
@@ -19,7 +19,7 @@ use crate::shutdown::{self, step};
 use crate::telemetry::{self, EXIT_FATAL};
 use mux_raft::clock::{Clock, OffsetClock, SystemClock};
 use mux_raft::consensus::Consensus;
-use mux_raft::replica::{Replica, StartError, Wiring};
+use mux_raft::replica::{Replica, ReplicaDependencies, StartError};
 use muxd_front_node::VerifiedNodes;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use std::net::SocketAddr;
@@ -69,7 +69,7 @@ pub enum RunError {
 ///
 /// # Errors
 /// The replica failed to start, hit a fatal error or must be restarted: see [`RunError`].
-pub async fn run(config: Config, disguise: Disguise) -> Result<(), RunError> {
+pub async fn run(config: Config, disguise: TestOverrides) -> Result<(), RunError> {
     // Install the signal handlers first, so that from here on a signal causes a graceful shutdown.
     let signal = shutdown::on_signal().map_err(|error| RunError::Fatal(error.to_string()))?;
     let mut signal = Box::pin(signal);
@@ -85,7 +85,7 @@ pub async fn run(config: Config, disguise: Disguise) -> Result<(), RunError> {
     running.until(signal, hangup).await
 }
 
-async fn start(config: Config, disguise: Disguise) -> Result<RunningReplica, RunError> {
+async fn start(config: Config, disguise: TestOverrides) -> Result<RunningReplica, RunError> {
     let metrics = telemetry::install_metrics().map_err(RunError::Fatal)?;
     let seed =
         ClusterSeed::load(&config.cluster.seed_file).map_err(|error| RunError::Config(error.to_string()))?;
@@ -107,7 +107,11 @@ async fn start(config: Config, disguise: Disguise) -> Result<RunningReplica, Run
     let clock: Arc<dyn Clock> =
         Arc::new(OffsetClock::new(Arc::new(SystemClock::new()), disguise.wall_offset_ms));
     let feature_level_max = disguise.feature_level_max;
-    let wiring = Wiring { feature_level_max, clock: Arc::clone(&clock), ..Wiring::default() };
+    let wiring = ReplicaDependencies {
+        feature_level_max,
+        clock: Arc::clone(&clock),
+        ..ReplicaDependencies::default()
+    };
     let replica =
         Replica::start_with(settings::replica(&config, &keys), wiring).await.map_err(start_error)?;
     note_owner(&config).await;

@@ -4,7 +4,7 @@ use crate::config::{Config, FrontNode, Webhooks};
 use crate::founding_order::{ENDED, founding};
 use crate::link::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
 use crate::telemetry::CertificateFile;
-use crate::webhook::{self, Allowed, DeliveryPolicy, Sender, SystemNetwork};
+use crate::webhook::{self, AllowedNetworks, DeliveryPolicy, Sender, SystemNetwork};
 use mux_raft::machine::model::FrontNodePolicy;
 use mux_raft::replica::{ReplicaConfig, SnapshotConfig, Timing, TlsPaths};
 use mux_raft::text_file::read_pem;
@@ -94,16 +94,17 @@ fn front_node(node: &FrontNode, scid: u64) -> FrontNodeConfig {
 }
 
 /// Returns the webhook settings for a configuration.
-pub(super) fn webhooks(config: &Webhooks) -> Result<webhook::Setup, String> {
+pub(super) fn webhooks(config: &Webhooks) -> Result<webhook::WebhookConfig, String> {
     let wrong = |path: &Path, error: String| format!("webhooks.tls_ca: {}: {error}", path.display());
     let authorities = match &config.tls_ca {
         Some(path) => Some(read_pem(path).map_err(|error| wrong(path, error.to_string()))?),
         None => None,
     };
-    let sender = Sender::new(Allowed(config.allow.clone()), authorities.as_deref(), Arc::new(SystemNetwork))
-        .map_err(|error| wrong(config.tls_ca.as_deref().unwrap_or_else(|| Path::new("")), error))?;
+    let sender =
+        Sender::new(AllowedNetworks(config.allow.clone()), authorities.as_deref(), Arc::new(SystemNetwork))
+            .map_err(|error| wrong(config.tls_ca.as_deref().unwrap_or_else(|| Path::new("")), error))?;
     let give_up_after = Duration::from_secs(config.give_up_after_secs);
-    Ok(webhook::Setup {
+    Ok(webhook::WebhookConfig {
         sender: Arc::new(sender),
         rules: DeliveryPolicy { give_up_after, ..DeliveryPolicy::default() },
     })

@@ -19,7 +19,7 @@ const ANSWER_BUCKETS: [f64; 14] =
 
 /// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum MetricKind {
     /// A value that only increases until the process exits.
     Counter,
     /// A current value that can go up and down.
@@ -34,7 +34,7 @@ pub struct Metric {
     /// The metric name. Starts with `mux_`, or with `process_` for the standard process metrics.
     pub name: &'static str,
     /// The Prometheus type.
-    pub kind: Kind,
+    pub kind: MetricKind,
     /// The unit, `seconds` or `bytes`. `None` if the name states what is counted.
     pub unit: Option<Unit>,
     /// Label names. Each label has a bounded set of values.
@@ -64,7 +64,8 @@ pub fn install_metrics() -> Result<PrometheusHandle, String> {
 
 /// Initializes counters with known labels to zero. Otherwise PromQL's `increase()` would miss the first event.
 fn begin_at_zero() {
-    for Metric { name, labels, values, .. } in CATALOGUE.iter().filter(|metric| metric.kind == Kind::Counter)
+    for Metric { name, labels, values, .. } in
+        CATALOGUE.iter().filter(|metric| metric.kind == MetricKind::Counter)
     {
         match labels {
             [] => counter!(*name).increment(0),
@@ -78,12 +79,12 @@ fn begin_at_zero() {
 pub fn describe() {
     for Metric { name, kind, unit, help, .. } in CATALOGUE {
         match (kind, unit) {
-            (Kind::Counter, Some(unit)) => describe_counter!(*name, *unit, *help),
-            (Kind::Counter, None) => describe_counter!(*name, *help),
-            (Kind::Gauge, Some(unit)) => describe_gauge!(*name, *unit, *help),
-            (Kind::Gauge, None) => describe_gauge!(*name, *help),
-            (Kind::Histogram, Some(unit)) => describe_histogram!(*name, *unit, *help),
-            (Kind::Histogram, None) => describe_histogram!(*name, *help),
+            (MetricKind::Counter, Some(unit)) => describe_counter!(*name, *unit, *help),
+            (MetricKind::Counter, None) => describe_counter!(*name, *help),
+            (MetricKind::Gauge, Some(unit)) => describe_gauge!(*name, *unit, *help),
+            (MetricKind::Gauge, None) => describe_gauge!(*name, *help),
+            (MetricKind::Histogram, Some(unit)) => describe_histogram!(*name, *unit, *help),
+            (MetricKind::Histogram, None) => describe_histogram!(*name, *help),
         }
     }
 }

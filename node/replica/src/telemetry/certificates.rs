@@ -19,7 +19,7 @@ const DAY_S: i64 = 86_400;
 /// Monitors certificate expiry. Warns once a day per certificate, and again as soon as a certificate is replaced by
 /// another that needs a warning.
 #[derive(Debug, Default)]
-pub struct Expiries {
+pub struct ExpiryMonitor {
     warned: BTreeMap<String, LastWarning>,
     /// Labels that were exported. The recorder cannot remove a series.
     exported: BTreeSet<String>,
@@ -32,7 +32,7 @@ struct LastWarning {
     end: Option<i64>,
 }
 
-impl Expiries {
+impl ExpiryMonitor {
     /// Sets `mux_certificate_expiry_timestamp_seconds` for each certificate, and warns about those that expire soon.
     /// Rereads the files on every call, because certificates are rotated while the replica runs. The certificate of a
     /// removed front node gets the value +Inf, so that its expiry alert resolves.
@@ -137,7 +137,7 @@ mod tests {
     fn it_is_told_once_a_day() {
         let dir = tempfile::tempdir().unwrap();
         let gone = [CertificateFile { name: "api".into(), source: dir.path().join("none").into() }];
-        let mut expiries = Expiries::default();
+        let mut expiries = ExpiryMonitor::default();
         let mut warned_at = Vec::new();
         for hour in 0..49 {
             expiries.record(&gone, hour * 3_600_000);
@@ -152,7 +152,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("api.pem");
         let file = [CertificateFile { name: "api".into(), source: path.clone().into() }];
-        let mut expiries = Expiries::default();
+        let mut expiries = ExpiryMonitor::default();
         let key = rcgen::KeyPair::generate().unwrap();
         let mut ends = Vec::new();
         for year in [2_020, 2_021] {

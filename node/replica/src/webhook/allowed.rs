@@ -70,9 +70,9 @@ fn is_public(address: IpAddr) -> bool {
 
 /// The networks in `webhooks.allow`, which may receive webhooks even if they are private or use plain HTTP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Allowed(pub Vec<Network>);
+pub struct AllowedNetworks(pub Vec<Network>);
 
-impl Allowed {
+impl AllowedNetworks {
     /// Checks whether a webhook may be sent to `address`.
     ///
     /// # Errors
@@ -103,7 +103,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn may(allow: &[&str], address: &str, is_encrypted: bool) -> bool {
-        let allowed = Allowed(allow.iter().map(|network| network.parse().unwrap()).collect());
+        let allowed = AllowedNetworks(allow.iter().map(|network| network.parse().unwrap()).collect());
         allowed.judge(address.parse().unwrap(), is_encrypted).is_ok()
     }
 
@@ -189,12 +189,12 @@ mod tests {
         #[test]
         fn dressing_up_helps_nobody(bits: u32) {
             let v4 = Ipv4Addr::from(bits);
-            let plain = Allowed::default().judge(v4.into(), true).is_ok();
+            let plain = AllowedNetworks::default().judge(v4.into(), true).is_ok();
             let translated = Ipv6Addr::from((0x64_ff9b_u128 << 96) | u128::from(bits));
             for dressed in [v4.to_ipv6_mapped(), translated] {
-                prop_assert_eq!(Allowed::default().judge(dressed.into(), true).is_ok(), plain);
+                prop_assert_eq!(AllowedNetworks::default().judge(dressed.into(), true).is_ok(), plain);
             }
-            prop_assert!(Allowed::default().judge(v4.to_ipv6_compatible().into(), true).is_err());
+            prop_assert!(AllowedNetworks::default().judge(v4.to_ipv6_compatible().into(), true).is_err());
         }
     }
 }

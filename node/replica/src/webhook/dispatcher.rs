@@ -4,14 +4,14 @@
 //! The dispatcher only reads state and proposes commands. An unresponsive receiver ties up only its own few
 //! connections. A paused webhook keeps its delivery cursor.
 
-use super::Setup;
+use super::WebhookConfig;
 use super::deliveries::{Deliveries, Failure, Progress};
 use super::key::SigningKey;
 use super::message::{Change, Message};
-use super::sender::Idle;
+use super::sender::ConnectionPool;
 use super::target::Target;
 use crate::lnurl::Addresses;
-use mux_raft::blocking::{Blocking, Work};
+use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::clock::Clock;
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::model::Event;
@@ -40,12 +40,12 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Dispatcher {
-    pub(crate) setup: Setup,
+    pub(crate) setup: WebhookConfig,
     pub(crate) keys: Arc<ClusterKeys>,
     pub(crate) addresses: Arc<Addresses>,
     pub(crate) consensus: Arc<dyn Consensus>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) blocking: Blocking,
+    pub(crate) blocking: BlockingRunner,
 }
 
 /// Runs the dispatcher until `stop` is cancelled. It is idle unless this replica is the leader.
@@ -73,7 +73,7 @@ struct WebhookState {
     /// The parsed URL, or `None` if an older version registered a URL that this version cannot parse.
     target: Option<Arc<Target>>,
     key: SigningKey,
-    idle: Arc<Idle>,
+    idle: Arc<ConnectionPool>,
     deliveries: Deliveries,
     noted_at: Duration,
 }
@@ -199,8 +199,10 @@ impl Dispatcher {
             return Ok(events);
         }
         let consensus = Arc::clone(&self.consensus);
-        let read =
-            self.blocking.run(Work::Archive, move || consensus.state().list_events(after, BATCH)).await;
+        let read = self
+            .blocking
+            .run(BlockingWork::Archive, move || consensus.state().list_events(after, BATCH))
+            .await;
         read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 

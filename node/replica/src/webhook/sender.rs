@@ -3,7 +3,7 @@
 //! The sender resolves the host name, validates the address, and connects to exactly that address, which prevents DNS
 //! rebinding. It does not follow redirects, and ignores the response body.
 
-use super::allowed::Allowed;
+use super::allowed::AllowedNetworks;
 use super::deliveries::Failure;
 use super::key::SigningKey;
 use super::message::Message;
@@ -57,7 +57,7 @@ const ADDRESSES_MAX: usize = 4;
 
 /// The network through which webhook receivers are reached.
 #[async_trait::async_trait]
-pub trait Outside: fmt::Debug + Send + Sync + 'static {
+pub trait WebhookNetwork: fmt::Debug + Send + Sync + 'static {
     /// Resolves a host name to addresses, in the order in which to try them.
     ///
     /// # Errors
@@ -81,7 +81,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}
 pub struct SystemNetwork;
 
 #[async_trait::async_trait]
-impl Outside for SystemNetwork {
+impl WebhookNetwork for SystemNetwork {
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         Ok(tokio::net::lookup_host((host, port)).await?.collect())
     }
@@ -106,8 +106,8 @@ pub struct ResolveError {
 
 /// The HTTP client for webhook deliveries.
 pub struct Sender {
-    allowed: Allowed,
-    outside: Arc<dyn Outside>,
+    allowed: AllowedNetworks,
+    outside: Arc<dyn WebhookNetwork>,
     tls: TlsConnector,
 }
 
@@ -123,7 +123,7 @@ impl fmt::Debug for Sender {
 impl Default for Sender {
     /// Returns a sender that connects only to public addresses.
     fn default() -> Self {
-        Self::new(Allowed::default(), None, Arc::new(SystemNetwork))
+        Self::new(AllowedNetworks::default(), None, Arc::new(SystemNetwork))
             .expect("the built-in root certificates are valid")
     }
 }
@@ -136,15 +136,15 @@ struct Connection {
 
 /// The pool of idle connections for one webhook.
 #[derive(Default)]
-pub struct Idle(Mutex<Vec<Connection>>);
+pub struct ConnectionPool(Mutex<Vec<Connection>>);
 
-impl fmt::Debug for Idle {
+impl fmt::Debug for ConnectionPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Idle({})", self.0.lock().len())
     }
 }
 
-impl Idle {
+impl ConnectionPool {
     fn take(&self) -> Option<Connection> {
         let mut idle = self.0.lock();
         idle.retain(|one| !one.requests.is_closed() && one.since.elapsed() < CONNECTION_AGE_MAX);
@@ -165,9 +165,9 @@ impl Sender {
     /// # Errors
     /// Fails if `authorities` contains no certificate or an invalid one.
     pub fn new(
-        allowed: Allowed,
+        allowed: AllowedNetworks,
         authorities: Option<&[u8]>,
-        outside: Arc<dyn Outside>,
+        outside: Arc<dyn WebhookNetwork>,
     ) -> Result<Self, String> {
         let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
         if let Some(pem) = authorities {
@@ -230,7 +230,7 @@ impl Sender {
         key: &SigningKey,
         message: &Message,
         time_s: u64,
-        idle: &Idle,
+        idle: &ConnectionPool,
     ) -> Result<StatusCode, Failure> {
         let request = || {
             Request::post(&target.path)
@@ -296,7 +296,7 @@ async fn send_request(
     mut connection: Connection,
     request: Request<Full<Bytes>>,
     time_s: u64,
-    idle: &Idle,
+    idle: &ConnectionPool,
 ) -> Result<Result<StatusCode, Failure>, hyper::Error> {
     let sending = async {
         connection.requests.ready().await?;

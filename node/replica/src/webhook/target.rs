@@ -24,44 +24,46 @@ pub struct Target {
 /// The error for an invalid webhook URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}: use a URL like https://shop.example/payments")]
-pub struct NoTarget(&'static str);
+pub struct WebhookUrlError(&'static str);
 
 impl Target {
     /// Parses a URL that a user entered. The scheme defaults to `https://`.
     ///
     /// # Errors
     /// Fails if the URL is invalid. The error does not include the URL, which may contain a secret.
-    pub fn parse(text: &str) -> Result<Self, NoTarget> {
+    pub fn parse(text: &str) -> Result<Self, WebhookUrlError> {
         let text = text.trim().trim_matches(['<', '>', '"', '\'']);
         if text.is_empty() {
-            return Err(NoTarget("the URL is empty"));
+            return Err(WebhookUrlError("the URL is empty"));
         }
         if !text.is_ascii() {
-            return Err(NoTarget(
+            return Err(WebhookUrlError(
                 "the URL contains non-ASCII characters (write an international domain in Punycode, as in xn--caf-dma.example)",
             ));
         }
         if text.contains('#') {
-            return Err(NoTarget("the URL must not have a # fragment, which is never sent to the server"));
+            return Err(WebhookUrlError(
+                "the URL must not have a # fragment, which is never sent to the server",
+            ));
         }
         let (scheme, rest) = text.split_once("://").unwrap_or(("https", text));
         let is_encrypted = match scheme.to_ascii_lowercase().as_str() {
             "https" => true,
             "http" => false,
-            _ => return Err(NoTarget("the URL must start with https:// or http://")),
+            _ => return Err(WebhookUrlError("the URL must start with https:// or http://")),
         };
         let uri: Uri = format!("{}://{rest}", if is_encrypted { "https" } else { "http" })
             .parse()
-            .map_err(|_| NoTarget("the URL is malformed"))?;
-        let authority = uri.authority().ok_or(NoTarget("the URL has no host"))?;
+            .map_err(|_| WebhookUrlError("the URL is malformed"))?;
+        let authority = uri.authority().ok_or(WebhookUrlError("the URL has no host"))?;
         if authority.as_str().contains('@') {
-            return Err(NoTarget(
+            return Err(WebhookUrlError(
                 "the URL must not contain a user name or password (deliveries are signed instead)",
             ));
         }
         let host = authority.host().trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
         if host.is_empty() {
-            return Err(NoTarget("the URL has no host"));
+            return Err(WebhookUrlError("the URL has no host"));
         }
         // Parse the port here, because the `http` crate treats an invalid port as absent.
         let port = match authority.as_str().rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
@@ -69,7 +71,7 @@ impl Target {
             None | Some((_, "")) => 80,
             Some((_, port)) => match port.parse() {
                 Ok(port) if port > 0 => port,
-                _ => return Err(NoTarget("the port must be a number from 1 to 65535")),
+                _ => return Err(WebhookUrlError("the port must be a number from 1 to 65535")),
             },
         };
         let path = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();

@@ -4,7 +4,7 @@ use mux_proto::lnmux::service_client::ServiceClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
 use mux_proto::mux::v1::{GetStatusRequest, SubscribeEventsRequest};
-use muxd::server::Work;
+use muxd::server::CallClass;
 use tonic::{Code, Request};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -58,7 +58,7 @@ async fn health_says_whether_the_replica_is_ready() {
     let mut health = HealthClient::new(server.channel().await);
     let without_quorum = ["mux.v1.ClusterService", "without-quorum"];
     for (ready, quorum) in [(false, false), (true, false), (true, true)] {
-        server.routes.set_ready(|work| ready && (quorum || work == Work::WithoutQuorum)).await;
+        server.routes.set_ready(|work| ready && (quorum || work == CallClass::WithoutQuorum)).await;
         for name in ["", "lnmux.Service", "mux.v1.InvoiceService"].into_iter().chain(without_quorum) {
             let serves = ready && (quorum || without_quorum.contains(&name));
             let expected = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };

@@ -27,7 +27,7 @@ use muxd::lnurl::{self, Issuer, Payees};
 use muxd::macaroon::{Admission, Bakery};
 use muxd::rest::Origins;
 use muxd::server::{ApiRoutes, ApiServer, ApiTls};
-use muxd::webhook::{self, Allowed, Sender, SystemNetwork};
+use muxd::webhook::{self, AllowedNetworks, Sender, SystemNetwork};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
@@ -370,10 +370,10 @@ impl Server {
 }
 
 /// Returns a webhook setup that allows loopback, where the test receivers listen.
-fn to_loopback() -> webhook::Setup {
-    let allowed = Allowed(vec!["127.0.0.1".parse().unwrap()]);
+fn to_loopback() -> webhook::WebhookConfig {
+    let allowed = AllowedNetworks(vec!["127.0.0.1".parse().unwrap()]);
     let sender = Sender::new(allowed, None, Arc::new(SystemNetwork)).unwrap();
-    webhook::Setup { sender: Arc::new(sender), ..webhook::Setup::default() }
+    webhook::WebhookConfig { sender: Arc::new(sender), ..webhook::WebhookConfig::default() }
 }
 
 pub(crate) fn front_node(number: u8) -> NodePubkey {

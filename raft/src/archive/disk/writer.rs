@@ -5,7 +5,7 @@ use super::queue::WriteQueue;
 use super::store::{ArchiveDatabase, StoreChanges};
 use crate::damage::FilePanicContext;
 use crate::fault;
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::machine::archive::ArchiveUnreadable;
 use parking_lot::{Condvar, Mutex, RwLock};
 use std::path::Path;
@@ -40,7 +40,7 @@ pub(super) struct SharedArchiveState {
     pub(super) done: Condvar,
     /// Whether all records that were in the file when it was opened have passed the integrity check.
     pub(super) checked: AtomicBool,
-    latch: Latch,
+    latch: FatalErrorLatch,
     file: Arc<Path>,
 }
 
@@ -54,7 +54,7 @@ enum WriterTask {
 }
 
 impl SharedArchiveState {
-    pub(super) fn new(store: ArchiveDatabase, queue: WriteQueue, latch: Latch) -> Self {
+    pub(super) fn new(store: ArchiveDatabase, queue: WriteQueue, latch: FatalErrorLatch) -> Self {
         Self {
             file: Arc::clone(store.path()),
             store: RwLock::new(Some(store)),
@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn nothing_waits_for_a_disk_that_takes_long_to_take_the_note_of_its_damage() {
         let dir = tempfile::TempDir::new().unwrap();
-        let (store, latch) = (ArchiveDatabase::open(dir.path(), &[7; 32]).unwrap(), Latch::new());
+        let (store, latch) = (ArchiveDatabase::open(dir.path(), &[7; 32]).unwrap(), FatalErrorLatch::new());
         let shared = SharedArchiveState::new(store, WriteQueue::default(), latch.clone());
         // A write to a FIFO blocks until a reader opens it.
         let note = dir.path().join("damaged");

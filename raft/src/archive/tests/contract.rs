@@ -1,6 +1,6 @@
 use super::generator::{RecordGenerator, hash, invoice, key};
 use crate::archive::{Archive, DiskArchive, InvoiceOrder, MemoryArchive};
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{ArchiveRecord, ArchiveTip, ArchivedInvoice};
 use crate::machine::model::InvoiceState;
 use std::thread::sleep;
@@ -13,7 +13,7 @@ fn on_both(rule: impl Fn(&dyn Archive, &dyn Fn(u64))) {
     rule(&MemoryArchive::default(), &|_| {});
     for write_out in [false, true] {
         let dir = TempDir::new().unwrap();
-        let latch = Latch::new();
+        let latch = FatalErrorLatch::new();
         let archive = DiskArchive::open(&dir.path().join("archive"), &[7; 32], latch.clone()).unwrap();
         rule(&archive, &|next| {
             if write_out {

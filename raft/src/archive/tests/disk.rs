@@ -1,6 +1,6 @@
 use super::generator::{RecordGenerator, hash, invoice};
 use crate::archive::{Archive as _, ArchiveOpenError, DiskArchive};
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{ArchiveLookup as _, ArchiveRecord};
 use crate::types::{CircuitKey, NodePubkey};
 use sha2::{Digest as _, Sha256};
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 const CLUSTER_ID: [u8; 32] = [7; 32];
 
 fn open(dir: &Path) -> Result<DiskArchive, ArchiveOpenError> {
-    DiskArchive::open(dir, &CLUSTER_ID, Latch::new())
+    DiskArchive::open(dir, &CLUSTER_ID, FatalErrorLatch::new())
 }
 
 fn file(dir: &Path) -> PathBuf {
@@ -91,7 +91,7 @@ fn a_hole_and_where_it_ends_survive_a_restart() {
 fn an_archive_of_another_cluster_is_refused() {
     let dir = TempDir::new().unwrap();
     drop(open(dir.path()).unwrap());
-    let error = DiskArchive::open(dir.path(), &[8; 32], Latch::new()).unwrap_err();
+    let error = DiskArchive::open(dir.path(), &[8; 32], FatalErrorLatch::new()).unwrap_err();
     assert!(matches!(error, ArchiveOpenError::Foreign(_)));
     assert!(error.to_string().contains("another cluster"), "{error}");
 }
@@ -123,7 +123,7 @@ fn a_damaged_record_is_noticed_when_it_is_read_and_stops_the_replica() {
         bytes[at] ^= 1;
     }
     fs::write(file(dir.path()), bytes).unwrap();
-    let latch = Latch::new();
+    let latch = FatalErrorLatch::new();
     // The damage may already be detected on opening, which verifies the last record.
     let noticed = match DiskArchive::open(dir.path(), &CLUSTER_ID, latch.clone()) {
         Err(error) => error.to_string(),
@@ -149,7 +149,7 @@ fn noticed(change: impl FnOnce(&redb::WriteTransaction)) -> String {
     change(&transaction);
     transaction.commit().unwrap();
     drop(database);
-    let latch = Latch::new();
+    let latch = FatalErrorLatch::new();
     let archive = DiskArchive::open(dir.path(), &CLUSTER_ID, latch.clone()).unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
     while latch.reason().is_none() {
@@ -228,7 +228,7 @@ fn what_is_whole_passes_the_check_also_while_it_is_written_and_forgotten() {
     let mut maker = RecordGenerator::default();
     archive.append(maker.make(5_000)).unwrap();
     drop(archive);
-    let latch = Latch::new();
+    let latch = FatalErrorLatch::new();
     let archive = DiskArchive::open(dir.path(), &CLUSTER_ID, latch.clone()).unwrap();
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut first = 0;

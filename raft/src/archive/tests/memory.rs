@@ -1,6 +1,6 @@
 use super::generator::{RecordGenerator, hash, invoice};
 use crate::archive::{Archive as _, MemoryArchive, OpenArchive as _};
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::machine::ArchiveLookup as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ fn a_power_cut_brings_back_the_hole_that_was_filled_since() {
 fn it_is_opened_again_with_what_it_had() {
     let (archive, mut maker) = (Arc::new(MemoryArchive::default()), RecordGenerator::default());
     for count in [3, 4] {
-        let opened = archive.open(Path::new("unused"), &[7; 32], Latch::new()).unwrap();
+        let opened = archive.open(Path::new("unused"), &[7; 32], FatalErrorLatch::new()).unwrap();
         opened.append(maker.make(count)).unwrap();
         opened.close();
     }

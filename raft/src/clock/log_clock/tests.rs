@@ -19,14 +19,14 @@ fn a_leader_clock_five_hours_ahead_for_a_second_moves_no_timer() {
         clock.judge(s(1), WALL + 1_000, &walls(&[Some(WALL + 1_000), Some(WALL + 1_000)]));
         let wrong = (WALL + 2_000).saturating_add_signed(jump);
         let verdict = clock.judge(s(2), wrong, &walls(&[Some(WALL + 2_000), Some(WALL + 2_000)]));
-        assert_eq!(verdict.agreement, Agreement::Outvoted);
+        assert_eq!(verdict.agreement, ClockAgreement::Outvoted);
         assert_eq!(verdict.stepped_ms, None);
         assert_eq!(verdict.differ, vec![2, 3]);
         let stamped = clock.stamp(s(3), wrong + 1_000).unwrap();
         assert!(stamped.abs_diff(WALL + 3_000) < 10, "{}", stamped - WALL);
         // The wrong clock is also ignored when the other replicas do not respond.
         let verdict = clock.judge(s(3), wrong + 1_000, &walls(&[None, None]));
-        assert_eq!(verdict.agreement, Agreement::Unknown);
+        assert_eq!(verdict.agreement, ClockAgreement::Unknown);
         assert!(clock.stamp(s(4), wrong + 2_000).unwrap().abs_diff(WALL + 4_000) < 10);
     }
 }
@@ -41,7 +41,7 @@ fn after_a_gap_time_steps_forward_only_when_a_majority_agrees() {
     let verdict = clock.judge(s(0), now, &walls(&[Some(now + 500), None]));
     assert_eq!(
         verdict,
-        ClockComparison { agreement: Agreement::Majority, stepped_ms: Some(HOUR_MS), differ: vec![] }
+        ClockComparison { agreement: ClockAgreement::Majority, stepped_ms: Some(HOUR_MS), differ: vec![] }
     );
     assert_eq!(clock.stamp(s(0), now), Some(now));
 }

@@ -1,10 +1,10 @@
-use crate::blocking::Blocking;
+use crate::blocking::BlockingRunner;
 use crate::consensus::StateCell;
-use crate::latch::Latch;
+use crate::latch::FatalErrorLatch;
 use crate::log::LogStore;
 use crate::raft_types::TypeConfig;
 use crate::snapshot::{SnapshotDirectory, StateMachineAdapter};
-use crate::store::{Identity, SledEngine};
+use crate::store::{SledEngine, StoreOwner};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use std::sync::Arc;
@@ -18,9 +18,9 @@ struct DiskStoreBuilder;
 impl StoreBuilder<TypeConfig, LogStore, StateMachineAdapter, TempDir> for DiskStoreBuilder {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachineAdapter), StorageError<TypeConfig>> {
         let dir = TempDir::new().unwrap();
-        let latch = Latch::new();
-        let identity = Identity { cluster_id: CLUSTER_ID, replica: 1 };
-        let (opener, blocking) = (SledEngine::opener(), Blocking::on_threads());
+        let latch = FatalErrorLatch::new();
+        let identity = StoreOwner { cluster_id: CLUSTER_ID, replica: 1 };
+        let (opener, blocking) = (SledEngine::opener(), BlockingRunner::on_threads());
         let path = dir.path().join("log");
         let log = LogStore::open(&opener, &path, identity, latch.clone(), &blocking).unwrap();
         let snapshots = SnapshotDirectory::open(&dir.path().join("snapshots"), CLUSTER_ID).unwrap();

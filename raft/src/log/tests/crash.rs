@@ -2,7 +2,7 @@
 //! every acknowledged entry.
 
 use super::fake_engine::{EngineCall, FailureMode, FakeEngine, append, content};
-use crate::blocking::Blocking;
+use crate::blocking::BlockingRunner;
 use crate::codec::marks;
 use crate::log::LogStore;
 use crate::log::memory::{InMemoryLog, LogLoadError};
@@ -199,7 +199,7 @@ async fn what_is_read_at_the_start_is_durable_before_anything_is_said_of_it() {
     assert_eq!(engine.syncs(), 1);
     log.close().await;
     engine.set_failure_mode(FailureMode::FailsToSync);
-    assert!(engine.try_open(&Blocking::on_threads()).is_err());
+    assert!(engine.try_open(&BlockingRunner::on_threads()).is_err());
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
-use crate::blocking::Blocking;
-use crate::latch::Latch;
+use crate::blocking::BlockingRunner;
+use crate::latch::FatalErrorLatch;
 use crate::log::LogStore;
 use crate::raft_types::{Entry, TypeConfig, log_id};
-use crate::store::{Change, Engine, EngineError, Identity, Mark, OpenEngine, Record, StoreContents};
+use crate::store::{Change, Engine, EngineError, Mark, OpenEngine, Record, StoreContents, StoreOwner};
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage as _};
 use openraft::type_config::TypeConfigExt as _;
@@ -76,17 +76,20 @@ impl FakeEngine {
         self.steps().iter().filter(|step| **step == EngineCall::Sync).count()
     }
 
-    pub(super) fn open(&self) -> (LogStore, Latch) {
-        self.open_with(&Blocking::on_threads())
+    pub(super) fn open(&self) -> (LogStore, FatalErrorLatch) {
+        self.open_with(&BlockingRunner::on_threads())
     }
 
-    pub(super) fn open_with(&self, blocking: &Blocking) -> (LogStore, Latch) {
+    pub(super) fn open_with(&self, blocking: &BlockingRunner) -> (LogStore, FatalErrorLatch) {
         self.try_open(blocking).unwrap()
     }
 
-    pub(super) fn try_open(&self, blocking: &Blocking) -> Result<(LogStore, Latch), EngineError> {
-        let latch = Latch::new();
-        let identity = Identity { cluster_id: [7; 32], replica: 1 };
+    pub(super) fn try_open(
+        &self,
+        blocking: &BlockingRunner,
+    ) -> Result<(LogStore, FatalErrorLatch), EngineError> {
+        let latch = FatalErrorLatch::new();
+        let identity = StoreOwner { cluster_id: [7; 32], replica: 1 };
         Ok((LogStore::open(self, Path::new("unused"), identity, latch.clone(), blocking)?, latch))
     }
 }
@@ -117,7 +120,7 @@ pub(super) fn content(steps: &[EngineCall]) -> StoreContents {
 }
 
 impl OpenEngine for FakeEngine {
-    fn open(&self, _: &Path, _: Identity) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
+    fn open(&self, _: &Path, _: StoreOwner) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
         Ok((Box::new(self.clone()), content(&self.steps())))
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of the Raft log without a writer thread, as in a simulation.
 
 use super::fake_engine::{EngineCall, FailureMode, FakeEngine, append};
-use crate::blocking::{Blocking, Work};
+use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::raft_types::{log_id, vote};
 use openraft::storage::RaftLogStorage as _;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 const SYNC: Duration = Duration::from_millis(10);
 
-fn slow_disk() -> Blocking {
-    Blocking::inline(|work| if work == Work::LogSync { SYNC } else { Duration::ZERO })
+fn slow_disk() -> BlockingRunner {
+    BlockingRunner::inline(|work| if work == BlockingWork::LogSync { SYNC } else { Duration::ZERO })
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,5 @@
 use super::unresponsive;
-use crate::clock::{Agreement, ClockComparison};
+use crate::clock::{ClockAgreement, ClockComparison};
 use crate::machine::{Command, State, level};
 use crate::replica::core::ReplicaCore;
 use crate::types::ReplicaId;
@@ -169,24 +169,24 @@ async fn compare_once(core: &ReplicaCore, term: u64, logged: &mut LoggedClockSke
     }
     let is_new = logged.should_log(&judgement);
     match judgement.agreement {
-        Agreement::Majority | Agreement::Unknown if !is_new => {}
-        Agreement::Majority | Agreement::Unknown if judgement.differ.is_empty() => {
+        ClockAgreement::Majority | ClockAgreement::Unknown if !is_new => {}
+        ClockAgreement::Majority | ClockAgreement::Unknown if judgement.differ.is_empty() => {
             tracing::info!("the replicas' wall clocks agree again");
         }
-        Agreement::Majority => {
+        ClockAgreement::Majority => {
             tracing::error!(
                 replicas = ?judgement.differ,
                 "wall clocks are wrong on these replicas: log time does not follow them; correct them (check NTP)"
             );
         }
-        Agreement::Unknown => {
+        ClockAgreement::Unknown => {
             tracing::error!(
                 replicas = ?judgement.differ,
                 "wall clocks differ and no majority agrees: log time follows this leader's monotonic clock; correct \
                  the clocks (check NTP)"
             );
         }
-        Agreement::Outvoted => {
+        ClockAgreement::Outvoted => {
             tracing::error!(
                 outvoted,
                 "this leader's wall clock is wrong: it differs from a majority of the replicas, so leadership will move; \

@@ -1,4 +1,4 @@
-use crate::clock::{Agreement, Clock, ClockComparison, LogClock};
+use crate::clock::{Clock, ClockAgreement, ClockComparison, LogClock};
 use crate::types::{LogTimeMs, ReplicaId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -55,8 +55,8 @@ impl LogTimeKeeper {
         current.clock.observe(applied_ms, now);
         let judgement = current.clock.judge(now, wall_ms, others);
         current.outvoted = match judgement.agreement {
-            Agreement::Outvoted => current.outvoted.saturating_add(1),
-            Agreement::Majority | Agreement::Unknown => 0,
+            ClockAgreement::Outvoted => current.outvoted.saturating_add(1),
+            ClockAgreement::Majority | ClockAgreement::Unknown => 0,
         };
         (judgement, current.outvoted)
     }

@@ -1,4 +1,4 @@
-use crate::blocking::Work;
+use crate::blocking::BlockingWork;
 use crate::machine::{State, level};
 use crate::replica::core::ReplicaCore;
 use crate::replica::peer_status::{PeerStatus, ask};
@@ -60,7 +60,7 @@ impl ReplicaCore {
     /// Marks the data directory for quarantine at the next start and stops the replica. Nothing is deleted.
     async fn restart_empty(&self) {
         let (dir, id) = (self.data_dir.clone(), self.id);
-        let noted = self.peers.blocking().run(Work::Open, move || set_aside_at_start(&dir, id)).await;
+        let noted = self.peers.blocking().run(BlockingWork::Open, move || set_aside_at_start(&dir, id)).await;
         let reason = match noted.map_err(std::io::Error::other).flatten() {
             Ok(()) => {
                 // Cannot fail: this is the only place that sets the value.

@@ -65,7 +65,8 @@ impl ReplicaCore {
 
     async fn restart_as(&self, id: ReplicaId) -> io::Error {
         let dir = self.data_dir.clone();
-        let given = self.peers.blocking().run(crate::blocking::Work::Open, move || give_id(&dir, id)).await;
+        let given =
+            self.peers.blocking().run(crate::blocking::BlockingWork::Open, move || give_id(&dir, id)).await;
         match given.map_err(io::Error::other).flatten() {
             Ok(()) => {
                 // Cannot fail: this is the only place that sets the value.

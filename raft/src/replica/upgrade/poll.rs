@@ -1,4 +1,4 @@
-use crate::consensus::Program;
+use crate::consensus::SoftwareVersion;
 use crate::replica::core::ReplicaCore;
 use crate::replica::peer_status::program;
 use crate::types::{ReplicaId, StoreId};
@@ -14,7 +14,7 @@ pub(super) const FRESH: Duration = Duration::from_secs(1);
 
 /// The version and store id of each member that responded.
 pub(super) type VersionReports = BTreeMap<ReplicaId, VersionReport>;
-pub(super) type VersionReport = (Program, Option<StoreId>);
+pub(super) type VersionReport = (SoftwareVersion, Option<StoreId>);
 
 /// The result of the most recently sent query that has completed, for each member.
 #[derive(Debug, Default)]
@@ -93,7 +93,8 @@ mod tests {
     use super::*;
 
     fn heard(question: u32, at: Instant, level: Option<u16>) -> VersionPollResult {
-        let answer = level.map(|level| (Program { version: String::new(), feature_level_max: level }, None));
+        let answer =
+            level.map(|level| (SoftwareVersion { version: String::new(), feature_level_max: level }, None));
         VersionPollResult { question, at, answer }
     }
 

@@ -4,7 +4,7 @@ use tempfile::TempDir;
 /// sled's segment size in bytes (0.34, `Config::segment_size`).
 const SEGMENT_BYTES: usize = 512 << 10;
 
-const IDENTITY: Identity = Identity { cluster_id: [7; 32], replica: 1 };
+const IDENTITY: StoreOwner = StoreOwner { cluster_id: [7; 32], replica: 1 };
 
 fn put(index: LogIndex, len: usize) -> Change {
     let bytes: Vec<u8> = (0..len).map(|at| (at as u64 ^ index) as u8).collect();
@@ -65,7 +65,7 @@ fn in_one_batch_the_later_change_to_an_entry_wins() {
 fn a_store_of_another_cluster_or_replica_is_refused() {
     let dir = TempDir::new().unwrap();
     drop(reopen(&dir));
-    for other in [Identity { cluster_id: [8; 32], ..IDENTITY }, Identity { replica: 2, ..IDENTITY }] {
+    for other in [StoreOwner { cluster_id: [8; 32], ..IDENTITY }, StoreOwner { replica: 2, ..IDENTITY }] {
         let error = SledEngine::open(&dir.path().join("log"), other).unwrap_err();
         assert!(matches!(error, EngineError::Foreign(_)), "{error}");
         assert!(error.to_string().contains("belongs to replica 1 of cluster 0707"), "{error}");

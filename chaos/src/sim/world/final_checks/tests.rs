@@ -1,5 +1,5 @@
 use super::*;
-use crate::ledger::{Expectation, InvoiceView, PartOutcome, PaymentSpec, ReplicaView};
+use crate::ledger::{ExpectedOutcome, InvoiceView, PartOutcome, PaymentSpec, ReplicaView};
 use mux_proto::lndsim::v1::{ClientAnswer, FinalResolution};
 use mux_raft::types::{NodePubkey, PaymentHash};
 
@@ -33,7 +33,7 @@ fn left_of(htlc: HtlcEntry, is_decided: bool, htlcs: Vec<HtlcView>) -> (usize, u
         label: "paid again".into(),
         hash: HASH,
         total_msat: 1,
-        expect: Expectation::Fail,
+        expect: ExpectedOutcome::Fail,
         stored: true,
         foreign: false,
     };

@@ -4,7 +4,7 @@
 use super::service::AMOUNT_MSAT;
 use super::{SwapAction, SwapSchedule, World};
 use crate::lndsim::core::Command;
-use crate::payer::invoice::{Hint, PayableInvoice};
+use crate::payer::invoice::{InvoiceRouteHint, PayableInvoice};
 use crate::payer::onion;
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, AddHtlcsRequest, ChannelRef, ForceCloseRequest, OpenChannelRequest, SetStageLimitRequest,
@@ -161,12 +161,12 @@ impl World {
     fn htlc_for(
         &self,
         invoice: &PayableInvoice,
-        hint: &Hint,
+        hint: &InvoiceRouteHint,
         amount_msat: u64,
     ) -> Result<AddHtlcRequest, String> {
-        let Hint { front, scid, cltv_delta, .. } = *hint;
+        let InvoiceRouteHint { front, scid, cltv_delta, .. } = *hint;
         let fee_msat = hint.fee_msat(amount_msat).ok_or("the fee overflows")?;
-        let hop = onion::Hop { front, payee: invoice.payee, scid, fee_msat, cltv_delta };
+        let hop = onion::HintedHop { front, payee: invoice.payee, scid, fee_msat, cltv_delta };
         let terms = onion::PartTerms {
             amount_msat,
             total_msat: AMOUNT_MSAT,

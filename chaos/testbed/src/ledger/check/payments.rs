@@ -1,7 +1,7 @@
 //! Rules about payments as the payer sees them.
 
 use super::CheckContext;
-use crate::ledger::{Expectation, FailureSource, PartOutcome, PaymentOutcome, PaymentRecord};
+use crate::ledger::{ExpectedOutcome, FailureSource, PartOutcome, PaymentOutcome, PaymentRecord};
 use crate::payer::MPP_TIMEOUT;
 use mux_raft::types::PaymentHash;
 use std::collections::BTreeMap;
@@ -51,12 +51,12 @@ pub(super) fn outcomes_are_as_expected(cx: &mut CheckContext<'_>) {
         match (payment.order.expect, end) {
             // If LND failed a part without notifying the cluster, the cluster counted both that part and the payer's
             // retry, which can complete the set.
-            (Expectation::Fail | Expectation::FailWith(_), PaymentOutcome::Settled | PaymentOutcome::Partial)
+            (ExpectedOutcome::Fail | ExpectedOutcome::FailWith(_), PaymentOutcome::Settled | PaymentOutcome::Partial)
                 if !lost_a_part(cx, &payment.order.hash) =>
             {
                 cx.report("bad_payment_was_settled", what);
             }
-            (Expectation::FailWith(code), PaymentOutcome::Failed(failure))
+            (ExpectedOutcome::FailWith(code), PaymentOutcome::Failed(failure))
                 // If the cluster is temporarily unable to validate a payment, it fails the payment back with
                 // `mpp_timeout`, whether it is valid or not.
                 if failure.source == FailureSource::VirtualNode && ![code, MPP_TIMEOUT].contains(&failure.code) =>
@@ -66,7 +66,7 @@ pub(super) fn outcomes_are_as_expected(cx: &mut CheckContext<'_>) {
             (_, PaymentOutcome::Failed(failure)) if failure.source == FailureSource::Unreadable => {
                 cx.report("unreadable_failure", what);
             }
-            (Expectation::Settle | Expectation::Any, PaymentOutcome::Partial)
+            (ExpectedOutcome::Settle | ExpectedOutcome::Any, PaymentOutcome::Partial)
                 if !lost_a_part(cx, &payment.order.hash) =>
             {
                 cx.report("partial_payment", format!("{what}: {:?}", payment.parts));
@@ -82,7 +82,7 @@ pub(super) fn outcomes_are_as_expected(cx: &mut CheckContext<'_>) {
 /// part was closed.
 pub(super) fn honest_payments_are_taken(cx: &mut CheckContext<'_>) {
     let honest =
-        |payment: &&PaymentRecord| payment.order.expect == Expectation::Settle && !payment.order.foreign;
+        |payment: &&PaymentRecord| payment.order.expect == ExpectedOutcome::Settle && !payment.order.foreign;
     for payment in cx.payments.iter().filter(honest) {
         let entries = cx.htlcs(&payment.order.hash);
         if entries.iter().any(|(_, entry)| entry.closing_unix_ms > 0) {

@@ -2,7 +2,7 @@
 
 use super::{Violation, check};
 use crate::ledger::{
-    ClusterView, Expectation, FailureSource, HtlcView, InvoiceView, LndView, PartFailure, PartOutcome,
+    ClusterView, ExpectedOutcome, FailureSource, HtlcView, InvoiceView, LndView, PartFailure, PartOutcome,
     PartRecord, PaymentOutcome, PaymentRecord, PaymentSpec, ReplicaView,
 };
 use mux_proto::{
@@ -87,7 +87,7 @@ fn balanced() -> (Vec<PaymentRecord>, ClusterView) {
             label: "two parts".into(),
             hash: HASH,
             total_msat: 300,
-            expect: Expectation::Settle,
+            expect: ExpectedOutcome::Settle,
             stored: true,
             foreign: false,
         },
@@ -150,13 +150,13 @@ fn every_payment_has_exactly_one_end() {
 
 #[test]
 fn bad_payment_must_fail_in_the_right_voice() {
-    assert_breaks("bad_payment_was_settled", |payment, _| payment.order.expect = Expectation::Fail);
+    assert_breaks("bad_payment_was_settled", |payment, _| payment.order.expect = ExpectedOutcome::Fail);
     assert_breaks("wrong_failure", |payment, _| {
-        payment.order.expect = Expectation::FailWith(0x400f);
+        payment.order.expect = ExpectedOutcome::FailWith(0x400f);
         payment.ends = vec![PaymentOutcome::Failed(failure(FailureSource::VirtualNode, 0x2002))];
     });
     let (mut payments, view) = balanced();
-    payments[0].order.expect = Expectation::FailWith(0x400f);
+    payments[0].order.expect = ExpectedOutcome::FailWith(0x400f);
     payments[0].ends = vec![PaymentOutcome::Failed(failure(FailureSource::VirtualNode, 23))];
     assert!(
         !rules(&check(&payments, &view)).contains(&"wrong_failure"),
@@ -200,7 +200,7 @@ fn an_honest_payment_is_refused_only_when_blocks_have_come() {
         match excuse {
             1 => view.lnds[1].htlcs[0].outgoing_expiry = 170,
             2 => view.lnds[1].htlcs[0].closing_unix_ms = 1,
-            3 => payments[0].order.expect = Expectation::Any,
+            3 => payments[0].order.expect = ExpectedOutcome::Any,
             4 => payments[0].parts.iter_mut().for_each(|part| part.ended_unix_ms += 1_000),
             _ => {}
         }

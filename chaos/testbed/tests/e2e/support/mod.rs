@@ -11,9 +11,9 @@ use mux_proto::{
 use mux_raft::types::PaymentHash;
 use mux_testbed::{
     cluster::{Cluster, ClusterOptions, CommandOutput, Executable, until},
-    demo::Load,
+    demo::LoadGenerator,
     ledger::{
-        Expectation, Ledger, LndView, PaymentOutcome, PaymentRecord,
+        ExpectedOutcome, Ledger, LndView, PaymentOutcome, PaymentRecord,
         check::{Violation, check},
     },
     payer::{PaymentPlan, RetryPolicy},
@@ -55,7 +55,7 @@ pub async fn cluster_permit() -> SemaphorePermit<'static> {
 /// A running cluster, with a payer and the ledger of its payments.
 pub struct TestCluster {
     pub cluster: Cluster,
-    pub load: Load,
+    pub load: LoadGenerator,
     pub ledger: Arc<Ledger>,
     began: std::time::Instant,
     _permit: SemaphorePermit<'static>,
@@ -74,13 +74,14 @@ impl TestCluster {
             cluster.wait_newest_level(SOON).await.unwrap();
         }
         let ledger = Arc::new(Ledger::default());
-        let load = Load::new(&cluster, ledger.clone(), RetryPolicy::default(), 1).await.unwrap();
+        let load = LoadGenerator::new(&cluster, ledger.clone(), RetryPolicy::default(), 1).await.unwrap();
         Self { cluster, load, ledger, began, _permit: permit }
     }
 
     /// Reconnects the load generator to the current set of replicas.
     pub async fn reload(&mut self) {
-        self.load = Load::new(&self.cluster, self.ledger.clone(), RetryPolicy::default(), 2).await.unwrap();
+        self.load =
+            LoadGenerator::new(&self.cluster, self.ledger.clone(), RetryPolicy::default(), 2).await.unwrap();
     }
 
     /// Prints the next step of the test, to show where a failure happened.
@@ -257,7 +258,7 @@ impl TestCluster {
         }
         for payment in &payments {
             let settled = payment.ends == [PaymentOutcome::Settled];
-            assert!(payment.order.expect != Expectation::Settle || settled, "{payment:?}");
+            assert!(payment.order.expect != ExpectedOutcome::Settle || settled, "{payment:?}");
         }
     }
 }

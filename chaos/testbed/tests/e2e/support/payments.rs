@@ -1,7 +1,7 @@
 //! Background payments that run during a test.
 
 use super::{SOON, TestCluster};
-use mux_testbed::demo::LoadJob;
+use mux_testbed::demo::LoadPaymentKind;
 use std::time::Duration;
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
@@ -26,7 +26,7 @@ impl BackgroundPayments {
         let load = world.load.clone();
         let task = tokio::spawn(async move {
             for paid in 1.. {
-                load.run(LoadJob::Pay { stored: true, open_amount: false, parts: 2 }).await.unwrap();
+                load.run(LoadPaymentKind::Pay { stored: true, open_amount: false, parts: 2 }).await.unwrap();
                 count.send_replace(paid);
                 // No pause follows an awaited payment, so the test's next step meets a payment in flight.
                 let _ = timeout(pause, target.wait_for(|target| paid <= *target)).await;

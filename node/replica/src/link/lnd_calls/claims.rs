@@ -14,7 +14,7 @@ mod spends;
 
 use super::finals::HtlcUpdate;
 use bitcoin::OutPoint;
-use mux_raft::blocking::Blocking;
+use mux_raft::blocking::BlockingRunner;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::model::{FinalState, Htlc};
 use mux_raft::mutant::{Mutant, planted};
@@ -43,7 +43,7 @@ pub(super) struct OnChainClaim {
 /// for LND's chain backend.
 pub(super) async fn verify(
     client: &LndClient,
-    blocking: &Blocking,
+    blocking: &BlockingRunner,
     mut published: watch::Receiver<Vec<OnChainClaim>>,
     findings: &mpsc::Sender<HtlcUpdate>,
 ) {

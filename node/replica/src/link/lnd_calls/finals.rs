@@ -8,7 +8,7 @@ use super::claims::{self, OnChainClaim};
 use crate::link::core::HtlcId;
 use bitcoin::OutPoint;
 use mux_proto::lnrpc::{Channel, LookupHtlcResolutionResponse};
-use mux_raft::blocking::Blocking;
+use mux_raft::blocking::BlockingRunner;
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::model::{Htlc, UNCONFIRMED_AFTER_BLOCKS, Verdict};
@@ -35,7 +35,7 @@ pub(crate) enum HtlcUpdate {
 pub(crate) async fn follow(
     client: LndClient,
     consensus: Arc<dyn Consensus>,
-    blocking: Blocking,
+    blocking: BlockingRunner,
     node: NodePubkey,
     interval: Duration,
     findings: mpsc::Sender<HtlcUpdate>,

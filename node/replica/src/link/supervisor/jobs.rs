@@ -6,14 +6,14 @@ use crate::link::core::{EndangeredHtlc, HtlcId, HtlcResponse, LookupResult, Scre
 use crate::link::lnd_calls::lookup;
 use crate::link::lnd_calls::rescue;
 use crate::link::spans;
-use mux_raft::blocking::{Blocking, Work};
+use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::consensus::{Committed, Consensus, ProposeError};
 use mux_raft::fault;
 use mux_raft::machine::Command;
 use mux_raft::trace;
 use mux_raft::types::{CircuitKey, NodePubkey, PaymentHash, ReplicaId};
 use muxd_front_node::LndClient;
-use muxd_front_node::stream::Answers;
+use muxd_front_node::stream::AnswerSender;
 use muxd_lightning::htlc::HtlcRequest;
 use muxd_lightning::screen::{HtlcScreener, ScreenContext};
 use std::sync::Arc;
@@ -87,7 +87,7 @@ pub(super) struct ScreenJob {
 pub(super) struct JobSpawner {
     pub(super) consensus: Arc<dyn Consensus>,
     pub(super) screener: Arc<dyn HtlcScreener>,
-    pub(super) blocking: Blocking,
+    pub(super) blocking: BlockingRunner,
     pub(super) events: mpsc::Sender<JobResult>,
     /// The lookup that calls `ListChannels`, which can take minutes. A new one aborts the lookup of an earlier stream.
     pub(super) listing: Option<AbortOnDropHandle<()>>,
@@ -196,8 +196,9 @@ impl JobSpawner {
         let (screener, consensus) = (Arc::clone(&self.screener), Arc::clone(&self.consensus));
         let (blocking, events) = (self.blocking.clone(), self.events.clone());
         tokio::spawn(async move {
-            let screening =
-                blocking.run(Work::Screen, move || screen_all(node, jobs, &*screener, &*consensus)).await;
+            let screening = blocking
+                .run(BlockingWork::Screen, move || screen_all(node, jobs, &*screener, &*consensus))
+                .await;
             // If the job panicked, its HTLCs get no response. LND replays them on the next stream.
             if let Ok(done) = screening {
                 fault::point("offer.screened");
@@ -208,10 +209,11 @@ impl JobSpawner {
     }
 
     /// Builds a response on a blocking thread, because that is slow, and sends it.
-    pub(super) fn answer(&self, answer: HtlcResponse, answers: Answers) {
+    pub(super) fn answer(&self, answer: HtlcResponse, answers: AnswerSender) {
         let (screener, blocking) = (Arc::clone(&self.screener), self.blocking.clone());
         tokio::spawn(async move {
-            let worded = blocking.run(Work::Screen, move || answers::response(&answer, &*screener)).await;
+            let worded =
+                blocking.run(BlockingWork::Screen, move || answers::response(&answer, &*screener)).await;
             if let Ok(Ok(response)) = worded {
                 fault::point("answer.worded");
                 answers.send(response);

@@ -1,6 +1,6 @@
 //! The definitions of all metrics, grouped by component. `node/metrics.md` is generated from them.
 
-use super::{Kind, Metric};
+use super::{Metric, MetricKind};
 use crate::macaroon::Refusal;
 use metrics::Unit;
 
@@ -8,15 +8,15 @@ const SECONDS: Option<Unit> = Some(Unit::Seconds);
 const BYTES: Option<Unit> = Some(Unit::Bytes);
 
 const fn counter(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Metric {
-    Metric { name, kind: Kind::Counter, unit: None, labels, values: &[], help }
+    Metric { name, kind: MetricKind::Counter, unit: None, labels, values: &[], help }
 }
 
 const fn gauge(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Metric {
-    Metric { name, kind: Kind::Gauge, unit: None, labels, values: &[], help }
+    Metric { name, kind: MetricKind::Gauge, unit: None, labels, values: &[], help }
 }
 
 const fn histogram(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Metric {
-    Metric { name, kind: Kind::Histogram, unit: SECONDS, labels, values: &[], help }
+    Metric { name, kind: MetricKind::Histogram, unit: SECONDS, labels, values: &[], help }
 }
 
 const fn of(unit: Option<Unit>, metric: Metric) -> Metric {

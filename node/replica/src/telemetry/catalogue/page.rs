@@ -1,4 +1,4 @@
-use super::{CATALOGUE, Kind, Metric};
+use super::{CATALOGUE, Metric, MetricKind};
 use std::fmt::Write as _;
 
 const HEAD: &str = "# Metrics
@@ -20,9 +20,9 @@ pub fn markdown() -> String {
     let mut text = HEAD.to_owned();
     for Metric { name, kind, unit, labels, help, .. } in CATALOGUE {
         let kind = match kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
+            MetricKind::Counter => "counter",
+            MetricKind::Gauge => "gauge",
+            MetricKind::Histogram => "histogram",
         };
         let labels: Vec<_> = labels.iter().map(|label| format!("`{label}`")).collect();
         let unit = unit.map_or("", |unit| unit.as_str());

@@ -1,4 +1,4 @@
-use super::{CATALOGUE, Kind, markdown};
+use super::{CATALOGUE, MetricKind, markdown};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -115,7 +115,12 @@ fn every_metric_is_there_once_and_named_after_its_kind_and_unit() {
     for metric in CATALOGUE {
         let name = metric.name;
         assert!(seen.insert(name), "{name} is there twice");
-        assert_eq!(name.ends_with("_total"), metric.kind == Kind::Counter, "{name} is a {:?}", metric.kind);
+        assert_eq!(
+            name.ends_with("_total"),
+            metric.kind == MetricKind::Counter,
+            "{name} is a {:?}",
+            metric.kind
+        );
         let base = name.strip_suffix("_total").unwrap_or(name);
         let unit = metric.unit.map(|unit| unit.as_str());
         assert!(unit.is_none_or(|unit| base.ends_with(&format!("_{unit}"))), "{name} is in {unit:?}");

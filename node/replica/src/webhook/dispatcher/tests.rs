@@ -1,6 +1,6 @@
 //! Tests the dispatcher with the real state machine, no other replicas, and test receivers on loopback.
 
-use super::super::{Allowed, DeliveryPolicy, Sender, SystemNetwork};
+use super::super::{AllowedNetworks, DeliveryPolicy, Sender, SystemNetwork};
 use super::*;
 use crate::lnurl::Payees;
 use axum::Router;
@@ -85,7 +85,7 @@ fn payees() -> Payees {
 
 /// Starts a leader's dispatcher, which runs until its task is aborted.
 fn lead(consensus: &Arc<LocalConsensus>) -> JoinHandle<()> {
-    let allowed = Allowed(vec!["127.0.0.1".parse().unwrap()]);
+    let allowed = AllowedNetworks(vec!["127.0.0.1".parse().unwrap()]);
     let sender = Sender::new(allowed, None, Arc::new(SystemNetwork)).unwrap();
     let rules = DeliveryPolicy {
         first_pause: Duration::from_millis(5),
@@ -94,12 +94,12 @@ fn lead(consensus: &Arc<LocalConsensus>) -> JoinHandle<()> {
         ..DeliveryPolicy::default()
     };
     let dispatcher = Dispatcher {
-        setup: Setup { sender: Arc::new(sender), rules },
+        setup: WebhookConfig { sender: Arc::new(sender), rules },
         keys: keys(),
         addresses: Arc::new(Addresses::new(&payees(), keys())),
         consensus: Arc::clone(consensus) as Arc<dyn Consensus>,
         clock: Arc::new(SystemClock::new()),
-        blocking: Blocking::on_threads(),
+        blocking: BlockingRunner::on_threads(),
     };
     tokio::spawn(run(dispatcher, CancellationToken::new()))
 }

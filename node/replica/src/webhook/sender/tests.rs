@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 struct FixedResolver(SocketAddr);
 
 #[async_trait::async_trait]
-impl Outside for FixedResolver {
+impl WebhookNetwork for FixedResolver {
     async fn resolve(&self, _host: &str, _port: u16) -> io::Result<Vec<SocketAddr>> {
         Ok(vec![self.0])
     }
@@ -54,11 +54,11 @@ async fn receiver() -> (SocketAddr, mpsc::Receiver<ReceivedRequest>) {
 }
 
 fn sender(address: SocketAddr, allow: &[&str]) -> Sender {
-    let allowed = Allowed(allow.iter().map(|network| network.parse().unwrap()).collect());
+    let allowed = AllowedNetworks(allow.iter().map(|network| network.parse().unwrap()).collect());
     Sender::new(allowed, None, Arc::new(FixedResolver(address))).unwrap()
 }
 
-async fn post_to(sender: &Sender, url: &str, idle: &Idle) -> Result<StatusCode, Failure> {
+async fn post_to(sender: &Sender, url: &str, idle: &ConnectionPool) -> Result<StatusCode, Failure> {
     let (key, message) = (SigningKey::new([7; 32]), Message::test(1, 1_700_000_000_000));
     sender.send(&Target::parse(url).unwrap(), &key, &message, 1_700_000_000, idle).await
 }
@@ -66,7 +66,7 @@ async fn post_to(sender: &Sender, url: &str, idle: &Idle) -> Result<StatusCode, 
 #[tokio::test]
 async fn a_message_arrives_signed_and_the_connection_is_used_again() {
     let (address, mut got) = receiver().await;
-    let (sender, idle) = (sender(address, &["127.0.0.0/8"]), Idle::default());
+    let (sender, idle) = (sender(address, &["127.0.0.0/8"]), ConnectionPool::default());
     for _ in 0..2 {
         assert_eq!(post_to(&sender, "http://shop.example/hook", &idle).await.unwrap(), StatusCode::OK);
         assert_eq!(idle.0.lock().len(), 1);
@@ -83,7 +83,7 @@ async fn a_message_arrives_signed_and_the_connection_is_used_again() {
 #[tokio::test]
 async fn only_success_counts_and_redirects_are_not_followed() {
     let (address, mut got) = receiver().await;
-    let (sender, idle) = (sender(address, &["127.0.0.1"]), Idle::default());
+    let (sender, idle) = (sender(address, &["127.0.0.1"]), ConnectionPool::default());
     let moved = post_to(&sender, "http://shop.example/moved", &idle).await.unwrap_err();
     assert!(moved.error.contains("308") && !moved.is_absent, "{moved:?}");
     assert!(got.try_recv().is_err());
@@ -135,7 +135,7 @@ async fn a_name_is_judged_by_its_address() {
 async fn a_receiver_that_restarts_gets_the_next_message_over_a_new_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (sender, idle) = (sender(address, &["127.0.0.1"]), Idle::default());
+    let (sender, idle) = (sender(address, &["127.0.0.1"]), ConnectionPool::default());
     let answer_once = async || {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
         let (mut tcp, _) = listener.accept().await.unwrap();

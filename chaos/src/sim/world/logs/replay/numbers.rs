@@ -50,10 +50,10 @@ fn next(last: &mut u64, what: &str, number: u64, event: &Event) -> Result<(), St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mux_raft::machine::{Applied, Command, Envelope, LogPosition};
+    use mux_raft::machine::{ApplyOutcome, Command, Envelope, LogPosition};
     use mux_raft::types::{Msat, PaymentHash};
 
-    fn add(state: &mut State, number: u8) -> Applied {
+    fn add(state: &mut State, number: u8) -> ApplyOutcome {
         let new = crate::invoice::stored(PaymentHash([number; 32]), [number; 32], Msat(1_000), 60_000);
         let at = LogPosition { term: 1, index: u64::from(number) };
         let command = Command::AddInvoice(Box::new(new));

@@ -4,7 +4,7 @@ use super::spends::{CommitmentSpends, HtlcTerms, SpendProof, spender};
 use super::{CONFIRMATIONS, OnChainClaim};
 use bitcoin::{Block, OutPoint};
 use bytes::Bytes;
-use mux_raft::blocking::{Blocking, Work};
+use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::types::BlockHeight;
 use muxd_front_node::{LndClient, LndError};
 use tonic::Code;
@@ -15,7 +15,7 @@ const SEARCH_BLOCKS: BlockHeight = 2_016;
 /// Reads blocks from a front node's best chain.
 pub(super) struct BlockReader<'a> {
     pub(super) client: &'a LndClient,
-    pub(super) blocking: &'a Blocking,
+    pub(super) blocking: &'a BlockingRunner,
 }
 
 impl BlockReader<'_> {
@@ -23,7 +23,8 @@ impl BlockReader<'_> {
     async fn at(&self, height: BlockHeight) -> Result<(Block, Bytes), LndError> {
         let hash = self.client.block_hash(height).await?;
         let raw = self.client.raw_block(hash.clone()).await?;
-        let decoded = self.blocking.run(Work::Screen, move || bitcoin::consensus::deserialize(&raw)).await;
+        let decoded =
+            self.blocking.run(BlockingWork::Screen, move || bitcoin::consensus::deserialize(&raw)).await;
         let Ok(Ok(block)) = decoded else {
             let message = format!("cannot decode block {height}");
             return Err(LndError::Rpc { call: "GetBlock", code: Code::DataLoss, message });
