@@ -35,7 +35,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [simulation, nemesis, storage, upgrade, fuzz, bench]
+        stage: [long-tests, simulation, nemesis, storage, upgrade, fuzz, bench]
     steps:
       - uses: actions/checkout@v4
         with:

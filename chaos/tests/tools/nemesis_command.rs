@@ -22,6 +22,7 @@ fn count(value: &Value, path: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "takes a minute; the CI stage `faults` runs it"]
 fn a_short_run_breaks_things_while_payments_are_made_and_comes_to_a_verdict() {
     const KINDS: [&str; 6] = ["kill", "pause", "minority-leader", "half-open", "lnd-restart", "block"];
     let kinds = KINDS.join(",");

@@ -18,20 +18,21 @@ fn trace_of(text: &str) -> &str {
 }
 
 #[test]
-fn two_seeds_pass_and_are_deterministic() {
-    let (output, text) = simulate(&["--seeds", "2", "--seed", "4", "--seconds", "8", "--twice", "--json"]);
+#[ignore = "takes a minute; the CI stage `faults` runs it"]
+fn a_short_run_passes_and_is_deterministic() {
+    let (output, text) = simulate(&["--seeds", "4", "--seconds", "8", "--twice", "--json"]);
     assert!(output.status.success(), "{text}");
-    assert!(text.contains("2 seeds of 8 s with faults, 0 failed"), "{text}");
+    assert!(text.contains("4 seeds of 8 s with faults, 0 failed"), "{text}");
     let report: serde_json::Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
     assert_eq!(
         (&report["seeds"], &report["failed"], &report["seed"]),
-        (&2.into(), &0.into(), &4.into()),
+        (&4.into(), &0.into(), &1.into()),
         "{report:#}"
     );
     assert_eq!(report["counts"], false, "so few seeds must not count as a full test: {report:#}");
-    assert!(report["simulated_ms"].as_u64().unwrap() >= 16_000 && report["faults"].is_object(), "{report:#}");
+    assert!(report["simulated_ms"].as_u64().unwrap() >= 32_000 && report["faults"].is_object(), "{report:#}");
     assert!(
-        report["run"]["command"].as_str().unwrap().ends_with("--seeds 2 --seed 4 --seconds 8 --twice --json"),
+        report["run"]["command"].as_str().unwrap().ends_with("--seeds 4 --seconds 8 --twice --json"),
         "{report:#}"
     );
 }
