@@ -40,13 +40,6 @@ fn voided(state: &State) -> Vec<Event> {
     events.filter(|event| event.kind == EventKind::Voided).collect()
 }
 
-/// Run this by name before a level is released, like the tests in `write`.
-#[test]
-#[ignore = "writes the missing restore fixtures"]
-fn write_restorations() {
-    write_missing(&LEVELS);
-}
-
 pub(crate) fn write_missing(levels: &[u16]) {
     for level in levels.iter().copied() {
         let (state, events) = files(level);

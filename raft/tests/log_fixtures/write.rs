@@ -11,7 +11,7 @@ use crate::{
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::{COMMAND_FORMAT, FinalOutcome, HtlcFinal, HtlcOffer};
 use mux_raft::machine::model::{Event, EventKind, FailReason, InvoiceKind, Settings, TemporaryCause};
-use mux_raft::machine::{Command, Envelope, LogPosition, RequestId, State, level};
+use mux_raft::machine::{Command, Envelope, LogPosition, RequestId, State};
 use mux_raft::replica::SnapshotConfig;
 use mux_raft::types::NodePubkey;
 use proptest::strategy::{Strategy as _, ValueTree as _};
@@ -38,19 +38,6 @@ async fn write_the_fixtures_of_the_current_level() {
     let commands: Vec<Command> = machine.commands().take(COMMANDS).collect();
     data_directory(&dir, commands).await;
     crate::voided::write_missing(&[COMMAND_FORMAT]);
-}
-
-/// Writes the removal fixture of level 3, whose `log.bin` contains no removal that fails HTLC sets.
-#[test]
-#[ignore = "writes a fixture of level 3 that is missing"]
-fn write_the_missing_removal() {
-    let dir = directory(level::REMOVAL_FAILS_SETS);
-    if dir.join("removal.bin").exists() {
-        return;
-    }
-    let machine = removal();
-    write_log(&dir.join("removal.bin"), &machine.log);
-    write_marks(&dir.join("removal.txt"), &machine.marks);
 }
 
 /// Generates a history from a fixed seed, with the current level's commands in the middle. The history changes only if
@@ -149,20 +136,6 @@ fn commands_of_holds(state: &State) -> Vec<Command> {
     commands.push(Command::AddInvoice(Box::new(invoice)));
     commands.push(Command::OfferHtlcs { node, session, offers: offers.into() });
     commands
-}
-
-/// Generates a short history in which removing a front node fails HTLC sets, which level 3's `log.bin` lacks.
-pub(crate) fn removal() -> FixtureReplayer {
-    let mut machine = FixtureReplayer::default();
-    let (mut outside, first) = ScenarioGenerator::new();
-    for entry in first {
-        append(&mut machine, &outside, entry);
-    }
-    append(&mut machine, &outside, Some(Command::raise_feature_level_to(level::REMOVAL_FAILS_SETS)));
-    remove_under_sets(&mut machine, &mut outside);
-    let end = machine.mark();
-    machine.marks.push(end);
-    machine
 }
 
 fn act(machine: &mut FixtureReplayer, outside: &mut ScenarioGenerator, action: &ScenarioStep) {
