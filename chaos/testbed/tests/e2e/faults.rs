@@ -429,7 +429,7 @@ async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
     world.pay_settled(PaymentPlan::new("while no clocks agree", text, 2)).await;
     world.wait_state(hash, InvoiceState::Settled).await;
     let since = world.log(leader)[from..].to_owned();
-    assert!(!since.contains(LEADER_WRONG) && !since.contains("log time stepped"), "{since}");
+    assert!(!since.contains(LEADER_WRONG) && !since.contains("log time jumped"), "{since}");
 
     world.step("the followers' clocks agree: the leader logs that its own is wrong, and hands over");
     let (from, from_one, from_two) = (world.log_bytes(leader), world.log_bytes(one), world.log_bytes(two));
@@ -450,7 +450,7 @@ async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
     let gauges = [(differs(id(leader)), 1.0), (OUTVOTED.into(), 0.0)];
     world.tells(next, from_next, &[WRONG, &named(&[leader])], &gauges).await;
     // Log time jumps forward only when a majority of the replicas' clocks agree.
-    world.tells(next, from_next, &["log time stepped forward"], &[]).await;
+    world.tells(next, from_next, &["log time jumped forward"], &[]).await;
 
     world.step("all clocks agree again");
     world.with_clock(leader, OFF_MS).await;
