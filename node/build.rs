@@ -10,7 +10,7 @@ fn main() {
     if let Some(journal) = journal(git).as_deref().and_then(Path::to_str) {
         println!("cargo::rustc-cfg=checkout");
         println!("cargo::rustc-env=MUX_GIT_JOURNAL={journal}");
-        // Watch a file that commits do not change and that disappears with the checkout.
+        // Rerun this script if the git checkout disappears, but not after a commit.
         let constant = if git.is_dir() { "../.git/config" } else { "../.git" };
         println!("cargo::rerun-if-changed={constant}");
     }

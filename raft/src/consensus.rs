@@ -158,7 +158,7 @@ pub struct RaftStatus {
     pub applied: LogIndex,
     /// Index of the last entry in the latest local snapshot.
     pub snapshot: LogIndex,
-    /// Highest purged index. Entries up to this index exist only in the snapshot.
+    /// Index of the last entry deleted from the local Raft log. The snapshot covers all entries up to it.
     pub purged: LogIndex,
     /// The cluster members, by id.
     pub members: BTreeMap<ReplicaId, Member>,

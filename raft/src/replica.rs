@@ -94,7 +94,7 @@ impl Replica {
     }
 
     /// Returns whether the replica is stopping in order to be restarted immediately. That happens when it was assigned
-    /// a new id, or when it was removed and its name is a desired member again.
+    /// a new id, or when it was removed and an operator has added its name again.
     #[must_use]
     pub fn starts_anew(&self) -> bool {
         self.core.comes_back_as.get().is_some() || self.core.set_aside.get().is_some()

@@ -63,7 +63,7 @@ pub async fn scope<F: Future>(context: Option<TraceContext>, what: F) -> F::Outp
     }
 }
 
-/// Returns the context of a new span: the exporter's, or else a new span id within the caller's trace.
+/// Returns the trace context for a new span. If no exporter provides one, uses a new span id in the caller's trace.
 #[must_use]
 pub fn begin(span: &Span, caller: Option<TraceContext>) -> TraceContext {
     if let Some(exporter) = EXPORTER.get() {

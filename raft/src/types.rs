@@ -22,7 +22,7 @@ pub type BlockHeight = u32;
 /// Log time: milliseconds since the Unix epoch, as stamped on Raft log entries by the leader. It never goes backwards.
 pub type LogTimeMs = u64;
 
-/// The number of a link session. The state machine counts sessions per front node, starting at 1.
+/// The number of a session: one uninterrupted interceptor stream. Counted per front node, starting at 1.
 pub type SessionId = u64;
 
 /// Index of an entry in the Raft log.

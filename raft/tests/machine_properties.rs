@@ -96,7 +96,7 @@ impl History {
         let after = || format!("after {envelope:?}");
         for bill in &self.reference.invoices {
             let invoice = self.state.invoice(&bill.hash).unwrap();
-            // An archived unpaid invoice expires at one of the next ticks, not at every entry.
+            // Only ticks expire archived unpaid invoices, so their expiry may lag by a few entries.
             let rests = self.state.state.invoice(&bill.hash).is_none() && invoice.state == InvoiceState::Open;
             let is_over = rests && invoice.terms.expires_at_ms <= self.state.time_ms();
             let state = if is_over { InvoiceState::Expired } else { invoice.state };

@@ -44,7 +44,7 @@ fn may_add_invoice(macaroon: &[u8]) -> bool {
         is_admitted = true;
         std::future::ready(Ok::<_, Infallible>(Response::new(Body::empty())))
     });
-    // The layer decides in `call`, so the future need not run.
+    // The middleware admits or rejects the request in `call`, so the returned future need not be polled.
     drop(admission.layer(service).call(request.body(()).expect("hex is a valid header value")));
     is_admitted
 }

@@ -11,7 +11,7 @@ use tonic::Status;
 static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Builder::new_current_thread().enable_time().build().expect("a runtime must start"));
 
-/// Behind it, every gRPC call reads its request and returns `ALREADY_EXISTS`.
+/// The REST gateway under test. Its stub gRPC backend reads each request and returns `ALREADY_EXISTS`.
 static REST: LazyLock<Rest> = LazyLock::new(|| {
     let services = Router::new().fallback(|body: Body| async {
         let status = match to_bytes(body, usize::MAX).await {

@@ -36,8 +36,8 @@ pub struct CatchUpResults {
     pub resident_bytes: u64,
 }
 
-/// Wipes the disk of a named replica and waits until it rejoins automatically. Returns the results and the numbers of
-/// payments and HTLCs that were settled in the meantime.
+/// Wipes a replica's disk and waits until it rejoins automatically, which requires a name in its configuration. Returns
+/// the results and the numbers of payments and HTLCs that were settled in the meantime.
 pub(super) async fn come_back(
     cluster: &mut Cluster,
     at: usize,

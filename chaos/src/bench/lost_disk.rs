@@ -50,7 +50,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     Ok(LostDiskResults { invoices, came_back })
 }
 
-/// Adds two replicas that are configured by name.
+/// Adds two replicas, each with a name in its configuration so that it can rejoin after losing its disk.
 async fn join(cluster: &mut Cluster) -> Result<()> {
     let mut joining = Vec::new();
     for id in [2, 3] {

@@ -39,8 +39,8 @@ pub struct ProxyResults {
     pub handed_over: Quantiles,
     /// Time for which LND's interceptor slot was empty when the standby took over after SIGKILL of the active proxy.
     pub killed: Quantiles,
-    /// Time for which LND's interceptor slot was empty after SIGKILL of the active one of two proxies that both run
-    /// with `--standby peer`.
+    /// Time for which LND's interceptor slot was empty after SIGKILL of the active proxy, when both proxies run with
+    /// `--standby peer`.
     pub killed_peer: Quantiles,
 }
 

@@ -271,7 +271,7 @@ fn is_failed_by_cluster_in_nodes_name(htlc: &HtlcEntry) -> bool {
         Some(outcome::Result::Failed(failure)) => Some(failure.speaker()),
         _ => None,
     });
-    // A node that lost a different response may also fail the HTLC in its own name, without the cluster.
+    // LND may also fail an HTLC itself after losing a response, so check that the cluster asked for this failure.
     let answered = htlc.answers.last().is_some_and(|answer| answer.in_nodes_name && answer.error.is_empty());
     failed == Some(Speaker::FrontNode) && answered
 }

@@ -61,7 +61,7 @@ impl Host {
         self.id
     }
 
-    /// Starts the process. `main` receives the port and the clock, and runs from the next step on.
+    /// Starts the process. `main` receives the network endpoint and the clock, and runs from the next step on.
     ///
     /// # Panics
     /// Panics if the process is already running.
@@ -168,7 +168,7 @@ impl Host {
         self.process.as_ref().map(|process| process.runtime.spawn(task))
     }
 
-    /// Returns the process's network port, or `None` if the process is down.
+    /// Returns the process's network endpoint, or `None` if the process is down.
     #[must_use]
     pub fn port(&self) -> Option<&NetEndpoint> {
         self.process.as_ref().map(|process| &process.port)

@@ -102,7 +102,7 @@ const LEAST_DELAYS_MS: [u64; 4] = [5, 10, 20, 20];
 /// Proxies are used only in runs whose minimum message delay is at most this many milliseconds.
 const PROXIED_DELAY_MS: u64 = 10;
 
-/// The longest sync time that delays no heartbeat, in milliseconds.
+/// The longest disk sync, in milliseconds, that does not delay Raft heartbeats.
 pub const QUICK_SYNC_MS: u64 = 25;
 
 /// The choices for [`RunConfig::pace`]. Geographically distributed clusters are configured with slower timers.

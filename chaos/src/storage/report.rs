@@ -13,7 +13,7 @@ pub(super) struct StorageReport {
     pub(super) points: BTreeMap<&'static str, u64>,
     /// Required fault points and conditions that a sufficiently long run did not reach.
     pub(super) missed: Vec<&'static str>,
-    /// Number of corrupted data directories that the replica refused to use. The next field counts those in which the
+    /// Number of corrupted data directories that the replica refused to use. `unharmed` counts those in which the
     /// corruption was harmless.
     pub(super) refused: u64,
     pub(super) unharmed: u64,

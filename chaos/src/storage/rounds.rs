@@ -61,7 +61,7 @@ const SHORT_BYTES: u64 = 200_000;
 /// Maximum number of attempts to cause a short write in one round.
 const SHORT_TRIES: usize = 8;
 
-/// The period with which the odd rounds cycle through the fault kinds. There are fewer kinds than that, so the
+/// Odd-numbered rounds cycle through the fault kinds with this period. There are fewer kinds than `TURNS`, so the
 /// remaining rounds of a cycle corrupt a file.
 const TURNS: usize = 10;
 

@@ -276,7 +276,7 @@ fn payments_go_on_where_lnd_needs_long_for_a_list_of_its_channels() {
         let invoice = world.add().await;
         let payment = timeout(Duration::from_secs(120), world.pay(&invoice)).await.unwrap();
         assert_eq!(world.end_of(payment), [PaymentOutcome::Settled]);
-        // After the first channel list, LND's events identify new HTLCs.
+        // Once the replica has one `ListChannels` response, it recognizes new HTLCs from LND's events alone.
         let invoice = world.add().await;
         let payment = soon(world.pay(&invoice)).await;
         assert_eq!(world.end_of(payment), [PaymentOutcome::Settled]);

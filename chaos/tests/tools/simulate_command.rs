@@ -3,7 +3,7 @@
 use std::process::{Command, Output};
 use std::sync::LazyLock;
 
-/// The output of a run that two tests compare with.
+/// The output of seed 3, which two tests use as their reference.
 static SEED_3: LazyLock<String> =
     LazyLock::new(|| simulate(&["--seeds", "1", "--seed", "3", "--seconds", "4"]).1);
 

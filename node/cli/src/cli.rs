@@ -417,6 +417,6 @@ fn create_replica_files(args: &AddReplicaArgs) -> Result<(), String> {
     Ok(())
 }
 
-// Former names, which released programs may use.
+// A former type name, kept so that existing users of the Rust API still compile.
 #[doc(hidden)]
 pub use self::TestOverrides as Disguise;

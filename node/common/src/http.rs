@@ -21,7 +21,7 @@ const CONNECTIONS_MAX: usize = 256;
 /// Time after which a connection that sends no request is closed.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Closes the connection after the response, because an idle connection would occupy a slot that a probe may need.
+/// Closes the connection after the response, so that idle connections cannot exhaust the limit and block probes.
 async fn close_after_response(mut response: Response) -> Response {
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     response

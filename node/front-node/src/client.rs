@@ -341,8 +341,8 @@ impl LndClient {
     }
 
     /// Opens the interceptor stream. **The future completes only with the first HTLC or an error**, because LND sends
-    /// no headers earlier. Treat the slot as held once LND has answered a call that started after the first poll of
-    /// this future.
+    /// no headers earlier. Treat LND's interceptor slot as held once LND has answered a call that started after the
+    /// first poll of this future.
     ///
     /// # Errors
     /// LND rejected the stream; see [`LndError::is_slot_taken`].

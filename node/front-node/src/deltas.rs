@@ -4,7 +4,7 @@ use mux_raft::machine::model::LND_INTERCEPT_DELTA;
 use mux_raft::types::BlockHeight;
 
 /// How many blocks before an HTLC's expiry LND 0.21 force-closes for its own invoices
-/// (`lncfg.DefaultIncomingBroadcastDelta`). The configured margin is added to this.
+/// (`lncfg.DefaultIncomingBroadcastDelta`). The cluster force-closes earlier, by the configured margin.
 pub const LND_BROADCAST_DELTA: BlockHeight = 16;
 
 /// The minimum margin in blocks for the protective force-close; a smaller setting is raised to it. With fewer than

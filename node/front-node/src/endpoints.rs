@@ -127,8 +127,8 @@ impl Dialer {
         client.exchange_macaroon(other).await
     }
 
-    /// Removes a refused node from the cache, so that the next connection to any of its addresses runs the preflight
-    /// checks.
+    /// Removes this node from the cache of verified nodes after it was found unusable, so that the next connection to
+    /// any of its addresses runs the preflight checks.
     pub fn doubt(&self) {
         self.cache.forget(&self.config.node);
     }

@@ -84,8 +84,8 @@ impl NewHtlcTracker {
         *lowest_new = htlc.htlc_id.min(*lowest_new);
     }
 
-    /// Records a commitment that the peer has signed. Events can arrive late, so only the commitment number shows
-    /// whether it is newer than the first list.
+    /// Records a commitment that the peer has signed, and marks its added HTLCs as new. Events can arrive late, so a
+    /// commitment counts only if its number is higher than that of the first one listed on this stream.
     pub fn committed(&mut self, chan_id: u64, commitment: &Commitment) {
         let Some(first) = self.first.get(&chan_id).filter(|first| first.height < commitment.height) else {
             return;
@@ -111,8 +111,8 @@ impl NewHtlcTracker {
         self.listed = Some(listing);
     }
 
-    /// Records the response to the query that [`Self::asked`] announced. `alive` are HTLCs that this list shows as
-    /// pending; those that are missing from the baseline were added during the stream.
+    /// Records the channel list from the query started with [`Self::asked`]. `alive` are HTLCs that this list shows as
+    /// pending; those that are missing from the stream's first list were added during the stream.
     pub fn answered(&mut self, listing: ChannelSnapshot, alive: impl IntoIterator<Item = HtlcId>) {
         if let Some(before) = self.before.take() {
             alive.into_iter().filter(|htlc| !before.contains(htlc)).for_each(|htlc| self.mark_new(htlc));

@@ -27,8 +27,8 @@ const ANSWERS_QUEUED_MAX: usize = 65_536;
 /// together.
 const REQUESTS_PER_TURN: usize = 64;
 
-/// An event from an interceptor stream. `Held` (the slot was granted) occurs once, `Request` can occur before or after
-/// it, and `Ended` is always last.
+/// An event from an interceptor stream. `Held` (LND granted its interceptor slot) occurs once, `Request` can occur
+/// before or after it, and `Ended` is always last.
 pub enum StreamItem {
     /// This process holds the interceptor slot. Behind a proxy, the proxy now delivers HTLCs to this replica.
     Held,
@@ -191,9 +191,9 @@ async fn read_from_lnd(
         }
         Err::<Infallible, _>(client.error(CALL, &Status::unavailable("LND ended the stream")))
     };
-    // LND does not confirm that it granted the slot, so probe with two calls that start after the stream was requested.
-    // If LND answers both without having rejected the stream, the slot is held. LND handles calls concurrently, so one
-    // response may overtake the rejection, but two are unlikely to.
+    // LND does not confirm that it granted its interceptor slot, so probe with two calls that start after the stream
+    // was requested. If LND answers both without having rejected the stream, the slot is held. LND handles calls
+    // concurrently, so one response may overtake the rejection, but two are unlikely to.
     let probing = async {
         answer(client).await?;
         answer(client).await?;
@@ -202,8 +202,8 @@ async fn read_from_lnd(
     tokio::try_join!(biased; reading, probing).map(|(never, ())| never)
 }
 
-/// Reads from a proxy, which holds LND's slot for all replicas. Ends when the proxy switches to another replica,
-/// because the work in flight on this stream is then obsolete.
+/// Reads from a proxy, which holds LND's interceptor slot for all replicas. Ends when the proxy switches to another
+/// replica, because the work in flight on this stream is then obsolete.
 async fn read_from_proxy(
     client: &LndClient,
     messages: mpsc::Receiver<OutboundMessage>,

@@ -21,7 +21,7 @@ const HEADING: &str = "\
 # Without this file, a starting replica verifies each node again, which can block on LND's chain backend.
 ";
 
-/// The markers that replace the certificate hash in a proxy's entry.
+/// The markers that a proxy's cache entry contains in place of a certificate hash.
 const PROXIES: [&str; 2] = ["proxy", "proxy-for-others-too"];
 
 /// The nodes and proxies that a replica has verified. Clones share the entries.

@@ -27,7 +27,7 @@ use tokio::time::timeout;
 /// read it.
 const VARIABLE: &str = "MUXD_PROXY_PREDECESSOR";
 
-/// The timeout for each step of the other process.
+/// How long each process waits for the other to complete a step of the hot restart.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a failed successor may take to exit before it is killed.
@@ -85,7 +85,7 @@ pub async fn hand_over(proxy: &Proxy) -> io::Result<u32> {
         handover.await_step().await
     };
     if let Err(error) = prepared.await {
-        // A failing successor closes the socket before it logs the reason.
+        // Wait before killing the new process, because it closes the socket before it logs why it failed.
         if timeout(EXIT_TIMEOUT, successor.wait()).await.is_err() {
             successor.kill().await?;
         }

@@ -99,8 +99,8 @@ struct HeldHtlc {
 
 #[derive(Debug)]
 enum HtlcStage {
-    /// The HTLC is in the range of virtual scids and waits for a replica. `is_unseen` means that no replica has ever
-    /// seen it, provided that it was added during this stream.
+    /// The HTLC has a virtual scid and waits for a replica. `is_unseen` means that no replica has received it. That is
+    /// certain only if the HTLC was added while the current stream to LND was open.
     Cluster { is_unseen: bool },
     /// The HTLC is a forward that may be a replay, and waits for LND to confirm that it is new or still pending.
     Unverified,
@@ -247,7 +247,7 @@ impl HtlcRouter {
         // flight.
         if is_on_chain {
             self.end(key, None);
-            // Any client may have the preimage, and a replica cannot resume an on-chain HTLC to pass it on.
+            // Deliver it to all interceptors now: any may have the preimage, and an on-chain HTLC cannot be resumed.
             for client in self.connected_interceptors() {
                 self.outputs.push(RouterOutput::Offer(client, Arc::clone(&offer)));
             }
@@ -465,7 +465,7 @@ impl HtlcRouter {
         let answer = answer?;
         let key = answer.id;
         let was_revoked = self.revoked.remove(&(client, key));
-        // A replaced replica does not know what the cluster has decided since, so it may only settle.
+        // A replica that is no longer the active one may have missed later decisions, so it may only settle.
         let has_turn = !was_revoked && !self.is_replaced(client);
         let is_for = |htlc: &&HeldHtlc| match (&htlc.stage, role) {
             (HtlcStage::Cluster { .. }, ClientRole::Replica { .. } | ClientRole::Exclusive) => true,
@@ -510,7 +510,7 @@ impl HtlcRouter {
             (_, HtlcAction::Resume(changes)) => self.advance(now, key, changes.clone()),
             (_, HtlcAction::Fail(_)) => self.refuse(now, key, answer),
         }
-        // Resolving the HTLC marked it as withdrawn from this client, but the client has already answered.
+        // Resolving the HTLC added it to `revoked` to allow for a late response, but this client has already answered.
         self.revoked.remove(&(client, key));
         Ok(())
     }

@@ -34,7 +34,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// The timeout for the TLS handshake and the first bytes after it.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The grace period at shutdown for accepting connections that are already established.
+/// How long listeners keep accepting at shutdown, so that connections waiting in the TCP backlog are served.
 const ACCEPT_GRACE: Duration = Duration::from_millis(100);
 
 const BACKLOG: u32 = 1_024;
@@ -73,8 +73,8 @@ pub struct Proxy {
 impl Proxy {
     /// Starts listening, and takes LND's interceptor slot as soon as possible.
     ///
-    /// In a hot restart, `predecessor` leads to the process that has the ports and the slot. That process keeps running
-    /// if this call fails.
+    /// In a hot restart, `predecessor` is the socket to the old process, which has the ports and the interceptor slot.
+    /// That process keeps running if this call fails.
     pub async fn start(
         config: &ProxyConfig,
         metrics: PrometheusHandle,

@@ -1,8 +1,8 @@
 //! The warm standby: a second process that takes LND's interceptor slot when the active proxy dies.
 //!
-//! The process that holds the TCP ports is the active one, so the kernel decides every race. It also listens on an abstract Unix
-//! socket, which all containers of a pod can reach. A standby keeps one connection to that socket and one to LND. When the first
-//! closes, it binds the ports and opens the interceptor stream on the second. No state is transferred: LND replays its HTLCs.
+//! The active process is whichever one binds the TCP ports, so two cannot be active at once. It also listens on an
+//! abstract Unix socket, which all containers of a pod can reach. A standby stays connected to that socket and to LND.
+//! When the socket closes, it binds the ports and starts intercepting. No state is transferred: LND replays its HTLCs.
 //!
 //! * `election`: how a process becomes active. `supervisor`: how the active process keeps a standby.
 

@@ -15,7 +15,7 @@ use tonic::{Request, Status};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A connection to LND that never reconnects, so that the result of the macaroon check cannot outlive the LND process.
+/// A connection to LND that never reconnects, because a restarted LND may no longer require macaroons.
 #[derive(Clone)]
 pub(super) struct UpstreamConnection {
     pub(super) channel: PeerChannel,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 pub struct NodeWiring {
     /// The transport to the front nodes.
     pub lnd: Arc<dyn LndNet>,
-    /// The front nodes that have already been verified.
+    /// The front nodes whose identity has already been verified.
     pub met: VerifiedNodes,
     /// The executor for blocking work, which must never wait for the network.
     pub blocking: BlockingRunner,

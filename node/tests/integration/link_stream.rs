@@ -337,8 +337,8 @@ async fn a_macaroon_that_was_replaced_and_withdrawn_costs_no_stream() {
     assert_eq!((rig.phase(), rig.lnd.script.lock().streams_opened), (LinkPhase::Up, 1));
 }
 
-/// The replica holds the slot as soon as LND accepts the stream. Reopening it would leave the node without an
-/// interceptor.
+/// The replica holds LND's interceptor slot as soon as LND accepts the stream. Reopening the stream would briefly leave
+/// the node without an interceptor.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_is_not_given_up_because_lnds_database_is_busy() {
     let lnd = FakeLnd::new(HEIGHT);
@@ -394,7 +394,7 @@ async fn reading_goes_on_while_lnd_reads_no_answers() {
     until("all are read", || rig.state_of(1) == Some(InvoiceState::Settling)).await;
     let streams = rig.lnd.script.lock().streams_opened;
     assert_eq!(streams, 1, "nothing had to be offered again");
-    // Each response is larger than one byte, so fewer responses than bytes fit into the flow-control window.
+    // Each response takes more than one byte, so the window's size in bytes bounds the number of responses sent.
     let taken = rig.lnd.actions().len();
     assert!(taken < usize::try_from(ANSWERS_WINDOW_BYTES).unwrap(), "{taken} answers went out: not held up");
     rig.lnd.script.lock().answers_unread = false;

@@ -228,8 +228,8 @@ async fn the_former_owner_closes_at_once_and_the_warm_standby_takes_over() {
     assert!(rig.lnd.is_held());
 }
 
-/// The successor may learn of the assignment late, or be unable to reach LND. With an empty slot, LND would fail every
-/// HTLC.
+/// The next link owner may learn of its assignment late, or be unable to reach LND. If the current owner released the
+/// interceptor slot before then, LND would fail every HTLC.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_is_kept_until_the_successor_knocks() {
     let mut rig = TakeoverFixture::new().await;

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers")]
 
-// Tests start in alphabetical order, and these wait longest, so the name makes them start first.
+// The slowest tests. Tests start in alphabetical order, so the `a_` prefix makes them start first.
 #[path = "link_stream.rs"]
 mod a_link_stream;
 mod api_calls;

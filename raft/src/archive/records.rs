@@ -94,8 +94,8 @@ impl RecordMap {
             .filter_map(|((_, key), number)| self.records.get(number).map(|record| (*key, record)))
     }
 
-    /// Returns event records with their first sequence numbers, starting with the record that may hold the event after
-    /// `sequence`.
+    /// Returns event records, each with the sequence number of its first event. Starts at the record that may hold
+    /// event `sequence + 1`.
     pub(super) fn events_after(&self, sequence: u64) -> impl Iterator<Item = (u64, &Arc<NewRecord>)> {
         let first = self.by_event.range(..=sequence.saturating_add(1)).next_back();
         let first = first.map_or(0, |(first, _)| *first);

@@ -39,7 +39,7 @@ pub struct RestorePlan {
 pub struct RestoreSummary {
     /// The contents of the backup, before the restore changed them.
     pub backup: BackupSummary,
-    /// The number of HTLCs that the new cluster must check with LND before it decides them.
+    /// The number of HTLCs whose outcome the new cluster must look up in LND before it settles or fails them.
     pub in_doubt: u64,
     /// The number of invoices that are still payable.
     pub open: u64,

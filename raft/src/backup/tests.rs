@@ -193,7 +193,7 @@ fn half_of_it_is_deleted_after(pieces: usize, cell: &StateCell, dir: &Path) -> b
     }
 }
 
-/// Runs one backup for every frame at which pruning can occur. Returns whether each backup completed.
+/// Runs several backups, pruning after a different frame each time. Returns whether each backup completed.
 fn deleted_at_every_piece(
     log: &LocalConsensus,
     open: impl Fn(&Path) -> Result<Arc<dyn Archive>, ArchiveOpenError>,

@@ -123,8 +123,8 @@ impl InMemoryLog {
         removed
     }
 
-    /// Removes all entries and marks the log as purged up to `snapshot`, unless that entry is present or already
-    /// purged. Returns the removed entries in descending order.
+    /// If the snapshot's last entry is neither in the log nor purged, removes all entries and marks the log as purged
+    /// up to `snapshot`. Returns the removed entries in descending order.
     pub(super) fn continue_from(&mut self, snapshot: LogId) -> Option<Vec<RemovedEntry>> {
         let purged = self.purged.is_some_and(|purged| snapshot.index <= purged.index);
         if self.slots.is_empty() || purged || self.has(snapshot) {

@@ -25,8 +25,8 @@ const BATCH_ENTRIES_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 384 << 10;
 /// Maximum number of purged entries in one deletion batch.
 const DELETES_PER_BATCH: usize = 64;
-/// Maximum size of the purged entries in one deletion batch, in bytes. After deleting this much, the engine can still
-/// write a vote without having to sync first.
+/// Maximum size of the purged entries in one deletion batch, in bytes. Small enough that a vote written next still fits
+/// within the engine's limit on unsynced bytes.
 const DELETED_BYTES_PER_BATCH: usize = 28 << 10;
 /// Number of purged entries awaiting deletion above which the writer deletes faster; see [`PIECES_PER_BATCH`].
 const GARBAGE_MAX: usize = 8_192;
@@ -128,7 +128,7 @@ impl SyncWaiter {
     fn notify(self, result: io::Result<()>) {
         match self {
             Self::Append(callback) => callback.io_completed(result),
-            // The receiver is gone when the replica is shutting down.
+            // Ignore a send error: the caller stops waiting when the replica shuts down.
             Self::Mark(sender) => drop(sender.send(result)),
         }
     }

@@ -84,7 +84,7 @@ impl State {
             records.push(record);
         }
         self.extended.archive = tip;
-        // If the record of an invoice that is still payable is pruned, keep the invoice in memory from now on.
+        // A pruned record may hold an invoice that is still payable. Move such invoices back into memory.
         records.iter().for_each(|record| self.wake_recorded(record));
         for record in &records {
             if let ArchiveRecord::Invoice(archived) = record

@@ -43,7 +43,7 @@ impl State {
         self.channels.get(node).is_none_or(|verified| verified.contains(chan_id))
     }
 
-    /// Starts to require verification for the channels that confirm after `height`, unless that has already started.
+    /// Requires verification of this node's channels that confirm after `height`. Keeps a height that is already set.
     pub(super) fn verify_channels_after(&mut self, node: NodePubkey, height: BlockHeight) {
         if self.feature_level() >= level::VERIFIED_CHANNELS {
             let first = || VerifiedChannels { since_height: height, later: BTreeSet::new() };

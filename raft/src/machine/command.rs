@@ -22,7 +22,7 @@ pub const COMMAND_FORMAT: u16 = 8;
 /// A command with its metadata, as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The feature level that the command belongs to, see [`Command::level`].
+    /// The feature level that introduced the command, see [`Command::level`].
     pub format: u16,
     /// The leader's log time when it proposed the entry. `apply` clamps it so that time never goes backwards.
     pub time_ms: LogTimeMs,
@@ -54,7 +54,7 @@ pub enum Command {
         /// The virtual scid and the fees of the hop.
         policy: FrontNodePolicy,
     },
-    /// Records which replica the leader chose to connect to a front node. Safety never depends on this assignment.
+    /// Records which replica should hold a front node's interceptor stream. Safety never depends on this assignment.
     AssignLink {
         /// The front node.
         node: NodePubkey,
@@ -145,8 +145,8 @@ pub enum Command {
         /// The retention period, counted from the invoice's final state. `None` keeps invoices forever.
         keep_finished_ms: Option<LogTimeMs>,
     },
-    /// Stops waiting for LND to confirm the HTLCs that are still in doubt after a restore. Requested by an operator.
-    /// Requires feature level 2.
+    /// Stops waiting for LND to report the HTLC outcomes that are still unknown after a restore. Requested by an
+    /// operator. Requires feature level 2.
     AcceptRestoration,
     /// Permanently binds a replica id to a data directory. Proposed by the leader. Requires feature level 2.
     EnrolStore {

@@ -47,10 +47,10 @@ pub enum ObstacleCause {
     /// LND has not replayed the HTLC on the current stream.
     #[error("LND has not replayed the HTLC on the current stream")]
     NotReoffered,
-    /// The link owner has not confirmed the stream since the leader changed.
+    /// The replica that holds the interceptor stream has not reported it as open since the Raft leader changed.
     #[error("the link is not confirmed in the current Raft term")]
     Unconfirmed,
-    /// The link owner's last report is too old.
+    /// The last report from the replica that holds the interceptor stream is too old.
     #[error("no recent report from the link owner")]
     NoNews,
     /// The front node's height is stale, or the node is not synced. From feature level 4 on, this applies only if no

@@ -34,7 +34,7 @@ use crate::types::{BlockHeight, LogTimeMs, NodePubkey};
 /// The minimum number of front nodes with a recent block height that is needed to flag one height as implausible.
 const NODES_TO_FLAG_MIN: usize = 3;
 
-/// The number of front nodes with a recent, plausible height that is needed to overrule a stale but higher height.
+/// An old, higher block height is ignored only if this many front nodes recently reported a plausible, lower one.
 const WITNESSES_MIN: usize = 2;
 
 impl State {
@@ -146,7 +146,7 @@ impl State {
         let stays = self.feature_level() >= level::HEIGHTS;
         let fresh = |front: &FrontNode| front.tip.filter(|_| is_fresh(front, time_ms)).map(|tip| tip.height);
         let all: Vec<_> = self.core.front_nodes.values().filter_map(fresh).collect();
-        // Flagging a height as implausible needs recent reports from three nodes. Fewer can keep an existing flag.
+        // A height can be newly flagged as implausible only if three nodes reported recently. Old flags may stay.
         let upheld = self.core.front_nodes.values().filter(|front| !front.height_flagged).filter_map(fresh);
         let reference = match all.len() {
             NODES_TO_FLAG_MIN.. => upper_median(all.clone()),

@@ -261,7 +261,7 @@ impl State {
     }
 }
 
-/// Returns whether the invoice is in a terminal state, unless it is a stateless invoice that never received an HTLC.
+/// Returns whether the invoice is in a terminal state. Always false for a stateless invoice that never got an HTLC.
 fn is_finished(invoice: &Invoice) -> bool {
     let ended = match invoice.state {
         InvoiceState::Settled | InvoiceState::Partial | InvoiceState::Canceled | InvoiceState::Expired => {

@@ -9,10 +9,10 @@
 //! | 1 | 0.1.0 | the initial commands and rules |
 //! | 2 | 0.2.0 | the archive of finished invoices and events, and the commands listed in [`super::Command::level`] |
 //! | 3 | 0.3.0 | removing a front node fails the undecided sets with an HTLC there; [`super::model::EventKind::Voided`] |
-//! | 4 | 0.4.0 | a replica that holds a stream may claim its link; HTLCs wait for an unknown height instead of failing; named replicas can rejoin with an empty disk; desired members join automatically |
+//! | 4 | 0.4.0 | a replica that holds an interceptor stream may become the link owner; HTLCs wait for an unknown height instead of failing; replicas configured by name can rejoin with an empty disk; desired members join automatically |
 //! | 5 | 0.5.0 | open invoices without a payment attempt are kept in the archive |
 //! | 6 | 0.6.0 | caller-supplied preimages, invoice deletion, macaroon root keys, webhooks; a hold invoice is canceled at its block deadline |
-//! | 7 | 0.7.0 | an accepted hold invoice is a commitment; an accepted set keeps its block deadline; `settle_index` can be assigned at the decision |
+//! | 7 | 0.7.0 | only a cancel or the block deadline fails an accepted hold invoice; an accepted set keeps its block deadline; `settle_index` can be assigned at the decision |
 //! | 8 | 0.7.0 | a new channel carries hold invoices only after a replica has verified it |
 
 use super::apply::ApplyEffects;

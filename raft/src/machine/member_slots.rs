@@ -63,8 +63,8 @@ impl State {
         used.chain(self.seats.taken.keys().copied()).max().unwrap_or(0).max(MANUAL_ID_MAX).saturating_add(1)
     }
 
-    /// Gives a member slot to a new replica, provided that the `former` data directory still holds it. If the slot's
-    /// replica was removed, the slot must also be a desired member.
+    /// Gives a member slot to a new replica if the slot's current replica is bound to the data directory `former`. If
+    /// that replica was removed, the slot must also be in the list of desired members.
     pub(super) fn take_seat(
         &mut self,
         (seat, former): (ReplicaId, Option<StoreId>),

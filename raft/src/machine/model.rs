@@ -357,7 +357,7 @@ pub struct Htlc {
     pub key: CircuitKey,
     /// The payment hash of the invoice that the HTLC pays or tried to pay.
     pub hash: PaymentHash,
-    /// The session in which LND last delivered the HTLC.
+    /// The session (one uninterrupted interceptor stream) in which LND last delivered the HTLC.
     pub session: SessionId,
     /// The amount that counts towards the invoice.
     pub outgoing_amount_msat: Msat,

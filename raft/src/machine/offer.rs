@@ -120,7 +120,7 @@ impl State {
         if is_on_chain(offer) {
             return Err(OfferRejection::Details(DetailsCause::OnChain));
         }
-        // An HTLC that arrived after the restored backup was taken may have to be settled, however close its expiry is.
+        // Skip the expiry check while a restore leaves the set's outcome unknown: this HTLC may have to be settled.
         let in_doubt = self.is_set_in_doubt(&offer.hash);
         if !in_doubt {
             let front = self.core.front_nodes.get(&key.node);

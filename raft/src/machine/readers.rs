@@ -91,10 +91,10 @@ impl State {
     }
 
     /// Returns whether a block height is available to validate a new HTLC at this front node. If not, the link must
-    /// hold the HTLC: proposing it would return `Stale`, or fail it below feature level 4.
+    /// hold the HTLC. A proposal would return `Stale` or, below feature level 4, fail the HTLC.
     ///
-    /// After a restore, this is true without a height for as long as HTLCs that are newer than the backup may still
-    /// arrive.
+    /// After a restore, returns true even without a height while LND may still replay HTLCs that are newer than the
+    /// backup.
     #[must_use]
     pub fn can_judge(&self, node: &NodePubkey) -> bool {
         self.may_parts_follow()

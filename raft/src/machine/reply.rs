@@ -79,7 +79,7 @@ pub enum Rejection {
     /// No such front node.
     #[error("unknown front node {0}")]
     UnknownFrontNode(NodePubkey),
-    /// The proposer is not the front node's assigned owner.
+    /// The proposing replica is not assigned to hold the front node's interceptor stream.
     #[error("replica is not assigned to this front node")]
     NotAssigned,
     /// The HTLC is unknown, or an operator may not resolve it.

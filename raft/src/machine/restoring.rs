@@ -51,7 +51,7 @@ pub struct RestoreStatus {
     pub unheard: BTreeSet<NodePubkey>,
     /// Whether the wait for HTLCs in doubt is over, because none are left or an operator stopped it.
     pub ended: bool,
-    /// The log time until which the most recently connected front node may still replay its HTLCs.
+    /// The log time by which the last front node to connect is assumed to have replayed all its HTLCs.
     pub closes_at_ms: LogTimeMs,
     /// Whether the reconciliation is complete: every front node has connected and `closes_at_ms` has passed.
     pub closed: bool,
@@ -111,7 +111,7 @@ impl State {
     /// Turns a backup's state into the initial state of a new cluster: clears the link owners and members, and marks
     /// every HTLC without a final resolution as in doubt.
     pub fn begin_anew(&mut self) {
-        // The backup lacks later verifications. Failing a replayed part for that reason could refund an accepted invoice.
+        // Channels verified after the backup would look unverified, and failing their HTLCs could refund a payment.
         self.channels.clear();
         for front in self.core.front_nodes.values_mut() {
             front.assigned = None;

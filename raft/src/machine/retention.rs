@@ -89,7 +89,7 @@ impl State {
     }
 }
 
-/// Returns the node's HTLCs whose height in `index` is below `height`.
+/// Returns the node's HTLCs that `index` lists under a block height below `height`.
 fn below(
     index: &BTreeSet<(NodePubkey, BlockHeight, CircuitKey)>,
     node: NodePubkey,

@@ -209,8 +209,8 @@ fn take_undecided_set(invoice: &mut Invoice) -> Option<HtlcSet> {
         InvoiceState::Settling if planted(Mutant::CancelAfterDecision) => invoice.set.take(),
         InvoiceState::Open | InvoiceState::Accepted => {
             let set = invoice.set.take()?;
-            // An HTLC that LND claimed without a decision now counts as an unexpected settle, not as a payment of this
-            // invoice.
+            // If LND settled one of the set's HTLCs without a settle decision, its amount no longer counts as received
+            // for this invoice.
             invoice.received_msat = Msat::ZERO;
             invoice.state = InvoiceState::Open;
             Some(set)

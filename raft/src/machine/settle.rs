@@ -40,7 +40,7 @@ impl State {
         if let Some(set_id) = set.id {
             self.emit(step, hash, EventKind::Settling { set_id, amount_msat: set.sum_msat });
         }
-        // All HTLCs of an accepted hold invoice may already be final.
+        // A hold invoice's HTLCs may all have been resolved before this decision, which finishes it now.
         self.finish_invoice(step, hash);
         decision_index
     }

@@ -81,7 +81,7 @@ impl State {
         bytes
     }
 
-    /// Appends the sections that later feature levels added, omitting trailing empty sections.
+    /// Appends the sections added after feature level 2, omitting trailing empty sections.
     fn extend_with_later(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         let sections = [
             (self.seats.is_empty(), encode(&self.seats)),

@@ -201,8 +201,8 @@ impl State {
         self.resting.sweep = Some(ArchivingProgress { after: None, until: self.core.last_add_index });
     }
 
-    /// Loads a batch of the archived unpaid invoices that this entry expires. Returns an empty list unless the entry is
-    /// a `Tick`.
+    /// Loads a batch of archived unpaid invoices that are due to expire. Returns an empty list unless the entry is a
+    /// `Tick`.
     pub(super) fn overdue(
         &self,
         entry: &Envelope,

@@ -160,8 +160,8 @@ fn check_quorum(
     let mut warnings = Vec::new();
     if spare == 0 {
         let risk = format!("{}: the next failure stops the cluster", after.text());
-        // Skip this check when the member to remove is unreachable, because removing it does not reduce fault
-        // tolerance. Adding a voter does not either, so the caller passes `force` for a promotion.
+        // Removing an unreachable member does not reduce fault tolerance, so it needs no `force`. Neither does
+        // promoting a learner, for which the caller always sets `force`.
         if !before.silent.contains(&id) && !force {
             let remedy = "add another replica first, or repeat with --force";
             return Err(needs_force(format!("{risk}; {remedy}")));

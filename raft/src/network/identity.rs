@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-/// Maximum time by which a message from an exited process can arrive after the first message from its successor.
+/// How long messages from a replica's previous process may still arrive after the first message from its new one.
 const LATE: Duration = Duration::from_secs(5);
 /// Number of earlier processes that are remembered for each replica.
 const FORMER_MAX: usize = 16;
@@ -108,9 +108,8 @@ impl StoreIdRegistry {
         self.inner.introduced.store(true, Ordering::Release);
     }
 
-    /// Makes this replica send messages without a replica id until [`StoreIdRegistry::introduce`] is called. A named
-    /// replica does this when its disk is empty, because an earlier replica with the same name may have used its
-    /// configured id.
+    /// Makes this replica send messages without a replica id until [`StoreIdRegistry::introduce`] is called. A replica
+    /// configured by name does this if its disk is empty, because a predecessor may have used its id.
     pub(crate) fn be_nameless(&self) {
         self.inner.nameless.store(true, Ordering::Release);
     }

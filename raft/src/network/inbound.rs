@@ -21,7 +21,7 @@ use tonic::transport::server::Connected;
 /// Delay after an `accept` error, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Maximum time that a new connection waits for the slot of an evicted connection.
+/// Maximum time that a new connection waits for an evicted one to close when the connection limit is reached.
 const SLOT_WAIT: Duration = Duration::from_millis(20);
 
 /// Minimum interval between two warnings about rejected connections.
@@ -44,8 +44,8 @@ pub struct ConnectionLimiter {
 }
 
 impl ConnectionLimiter {
-    /// Creates a limiter with `max` slots. `listener` is the name used in metrics and log output. A connection that
-    /// sends nothing for `silence` is closed.
+    /// Creates a limiter for `max` connections. `listener` is the name used in metrics and log output. A connection
+    /// that sends nothing for `silence` is closed.
     #[must_use]
     pub fn new(listener: &'static str, max: usize, silence: Duration) -> Self {
         Self { listener, max, places: Arc::new(Semaphore::new(max)), silence, last_warning: Arc::default() }
@@ -57,8 +57,8 @@ impl ConnectionLimiter {
         self.max.saturating_sub(self.places.available_permits())
     }
 
-    /// Accepts the next connection that gets a slot, and closes those that do not. When all slots are taken,
-    /// `make_room` may close an unused connection and returns whether it did.
+    /// Accepts the next connection, and closes those that exceed the limit. When the limit is reached, `make_room` may
+    /// close an unused connection and returns whether it did.
     pub async fn next(
         &self,
         listener: &TcpListener,
@@ -113,7 +113,7 @@ impl ConnectionLimiter {
     }
 }
 
-/// A connection slot, released on drop.
+/// A guard that counts one connection towards the listener's limit until it is dropped.
 #[derive(Debug)]
 struct ConnectionSlot {
     limiter: ConnectionLimiter,
@@ -128,7 +128,7 @@ impl Drop for ConnectionSlot {
     }
 }
 
-/// An inbound TCP connection that occupies a slot and has an idle timeout.
+/// An inbound TCP connection that counts towards the listener's limit and has an idle timeout.
 #[derive(Debug)]
 pub struct InboundConnection {
     tcp: TcpStream,

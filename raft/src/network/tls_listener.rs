@@ -124,9 +124,9 @@ pub fn tls_incoming(
     tls_incoming_until(listener, tls, limiter, handshake, std::future::pending(), Duration::ZERO)
 }
 
-/// Accepts connections like [`tls_incoming`] until `stopped` completes, then closes the listener. Clients that have
-/// already connected get `latecomers` to finish their handshake, because a call that follows it would otherwise be
-/// lost. The stream ends when these handshakes are done.
+/// Accepts connections like [`tls_incoming`] until `stopped` completes, then closes the listener. Handshakes in
+/// progress may continue for the duration `latecomers`, so that those clients' first calls are not lost. The stream
+/// ends when these handshakes are done.
 #[must_use]
 pub fn tls_incoming_until(
     listener: TcpListener,

@@ -8,7 +8,7 @@
 //! * `new_cluster`: the rules for bootstrapping a new cluster.
 //! * `stale_log`: checks that a non-empty store has every entry that this replica ever acknowledged.
 //! * `acknowledged`: tracks what the other replicas have acknowledged, to answer their checks.
-//! * `reminder`: limits how often a wait is logged.
+//! * `reminder`: limits how often the reason for waiting is logged.
 //!
 //! `crate::network` enforces the result. Its `ParticipationGate` limits what the replica may do in the meantime, and it
 //! checks on every message that the replica id matches the data directory.

@@ -35,7 +35,7 @@ pub(crate) struct ReplicaCore {
     pub(crate) data_dir: PathBuf,
     /// The new id that this replica will use after its next start.
     pub(crate) comes_back_as: OnceLock<ReplicaId>,
-    /// Whether this replica is configured by name, so that it can become a desired member again after its removal.
+    /// Whether this replica is configured by name. If so, it rejoins after a removal once that name is added again.
     pub(crate) comes_back: bool,
     /// Set once the data directory is marked to be quarantined at the next start.
     pub(crate) set_aside: OnceLock<()>,

@@ -31,10 +31,10 @@ const OLD_PAUSE: Duration = Duration::from_secs(1);
 /// The response stream of `Stay`, the idle RPC that a peer keeps open to detect this replica's exit.
 pub(crate) type LivenessStream = BoxStream<'static, Result<pb::StayResponse, Status>>;
 
-/// Time within which a live peer accepts a new connection, unless network latency is high.
+/// The time that a running peer normally needs, at most, to accept a new connection.
 const GRACE: Duration = Duration::from_millis(20);
 
-/// Time after which an unreachable peer is logged. A restart takes less.
+/// How long a peer must be unreachable before that is logged. Longer than a normal restart takes.
 const AWAY: Duration = Duration::from_secs(5);
 
 /// Tracks which peers have disconnected from this replica, and serves the calls by which peers monitor this replica.

@@ -5,7 +5,7 @@
 //! * `addresses`: tracks member addresses.
 //! * `leaving`: tracks members that are about to shut down.
 //! * `removal`: detects that this replica was removed.
-//! * `slots`: lets a named replica rejoin with an empty disk.
+//! * `slots`: lets a replica that is configured by name rejoin with an empty disk.
 //! * `desired`: adds desired members automatically.
 //! * `wire`: protobuf conversions for changes and members.
 
@@ -46,7 +46,7 @@ use wire::{change_to_pb, outcome_from_pb, view_from_pb};
 const CHANGE_MAX: Duration = Duration::from_secs(20);
 /// Maximum time to wait for one membership entry to be committed.
 const COMMIT_MAX: Duration = Duration::from_secs(8);
-/// Time for which a rejected change is re-evaluated, because a new leader has not heard from every member yet.
+/// How long a rejected change is retried, because a new leader may not have heard from every member yet.
 const RECHECK_FOR: Duration = Duration::from_secs(1);
 /// Maximum time that a leader waits to regain contact with a quorum.
 const QUORUM_MAX: Duration = Duration::from_secs(5);

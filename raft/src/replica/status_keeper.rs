@@ -232,7 +232,7 @@ fn export(status: &RaftStatus, core: &ReplicaCore) {
         let lag = matched.map_or(0, |matched| status.last_log_index.saturating_sub(matched));
         metrics::gauge!("mux_raft_replication_lag_entries", "peer" => peer.to_string()).set(lag as f64);
     }
-    // Replicas at the same applied index must show the same value. 48 bits fit a float exactly.
+    // Export 48 bits of the state hash, which fit a float exactly. Replicas at the same applied index must agree.
     let [a, b, c, d, e, f, ..] = core.cell.read(crate::machine::State::chain_hash);
     metrics::gauge!("mux_state_hash").set(u64::from_be_bytes([0, 0, a, b, c, d, e, f]) as f64);
 }

@@ -33,8 +33,8 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 pub(crate) async fn keep_feature_level(core: Arc<ReplicaCore>) {
     let mut polled_at: Option<Instant> = None;
     let mut logged_at: Option<Instant> = None;
-    // Set when every member that responded has its data directory registered. The next poll then waits longer, for the
-    // slow members.
+    // Whether the next poll waits longer for slow members. Set once the data directories of all members that did
+    // respond are registered.
     let mut patient = false;
     loop {
         core.beat.next(STEP).await;
@@ -114,8 +114,8 @@ async fn raise(core: &ReplicaCore, answers: &VersionReports) -> bool {
     }
 }
 
-/// Permanently registers the store ids of this replica and the members that responded. Returns how many were
-/// unregistered.
+/// Permanently registers the store ids of this replica and the members that responded. Returns how many of them were
+/// not registered before.
 async fn enrol(core: &ReplicaCore, answers: &VersionReports) -> usize {
     if core.feature_level() < level::STORES {
         return 0;

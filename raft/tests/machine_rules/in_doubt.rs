@@ -1,5 +1,5 @@
-//! From level 4 on, an HTLC that is in doubt after a restore blocks only its own set, because LND may list an HTLC and
-//! never replay it.
+//! From level 4 on, an HTLC whose outcome is unknown after a restore blocks only its own set, because LND may list an
+//! HTLC and never replay it.
 
 use super::*;
 use mux_raft::machine::restoring::DifferenceKind;

@@ -119,7 +119,7 @@ async fn a_transfer_that_breaks_off_goes_on_where_it_was_also_after_a_restart() 
     }
     drop(replica);
     cluster.isolate(4);
-    // The replica may have tried a second source in the meantime, but not for records that it already has.
+    // Replica 4 may have fetched from a second peer in the meantime, but must not have fetched any record twice.
     let (here, came) = (end(&cluster, 4), fetched(&cluster, 4));
     println!("{here} of {all} were here when the link was cut");
     assert!(here > 0 && here < all);

@@ -1,5 +1,5 @@
-//! A replica that starts with an empty disk accepts entries, but does not vote until it has all entries that existed
-//! then.
+//! A replica that starts with an empty disk accepts entries, but does not vote until it has all entries from before its
+//! start.
 
 use crate::cluster::{CLUSTER_ID, Cluster, WAIT_TIMEOUT, command, eventually, timing};
 use crate::identity::{connect, copy, header, stops};
@@ -108,7 +108,7 @@ async fn a_replica_becomes_a_voter_only_when_it_may_vote() {
     cluster.commit(4).await;
 }
 
-/// The persisted catch-up status must not skip the check of which entries the replica has acknowledged.
+/// An outdated disk copy must be detected even if it was made while the replica was still catching up.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_copy_of_its_own_disk_is_refused_also_if_it_was_catching_up_then() {
     let mut cluster = Cluster::founded(3, 4).await;

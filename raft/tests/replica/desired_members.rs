@@ -100,7 +100,7 @@ async fn what_a_removed_replica_has_left_is_set_aside_when_its_name_is_wanted_ag
     change(&cluster, 1, MemberChange::Remove { id: 4, force: false }).await;
     eventually("the replica detects its removal", || cluster.status(4).removed.is_some()).await;
     cluster.stop(4).await;
-    // Restarted before it is a desired member again, the replica reports its removal instead of waiting.
+    // If the replica restarts before its name is added again, it reports that it was removed.
     cluster.start_one(4).await;
     eventually("the replica detects its removal again", || cluster.status(4).removed.is_some()).await;
     assert!(!cluster.replica(4).starts_anew(), "the replica is not a desired member");

@@ -147,7 +147,7 @@ async fn an_invoice_that_differs_on_a_follower_is_found_when_an_entry_finishes_i
     let (_log, metrics) = (lines.listen(), recorder.handle());
     let _metrics = metrics::set_default_local_recorder(&recorder);
     let mut cluster = Cluster::prepare(3);
-    // From the next level on, unpaid invoices are archived and cannot be altered in memory.
+    // Stay below the feature level that archives unpaid invoices, so that the test can alter one in memory.
     cluster.levels = (1..=3).map(|id| (id, level::RESTING - 1)).collect();
     cluster.start_all().await;
     let leader = cluster.leader().await;

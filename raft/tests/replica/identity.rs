@@ -283,7 +283,7 @@ async fn two_processes_with_copies_of_one_data_directory_are_both_refused() {
     second.data_dir = cluster.dir.path().join("second");
     second.listen = "127.0.0.1:0".parse().unwrap();
     copy(&cluster.configs[&victim].data_dir, &second.data_dir);
-    // Start the copy first, which receives no entries. In the other order, a slow start would make it a stale copy.
+    // Start the copy first. Otherwise the original could receive new entries and make the copy outdated.
     let other = Replica::start(second).await.unwrap();
     cluster.start_one(victim).await;
     let (first, second) = tokio::join!(stops(cluster.replica(victim)), stops(&other));

@@ -43,7 +43,7 @@ async fn leadership_is_not_handed_to_itself_a_stranger_or_one_that_is_gone() {
         Err(ProposeError::Unavailable(reason)) => reason,
         other => panic!("{target}: {other:?}"),
     };
-    // The second reason applies if the leader has just appended a tick.
+    // If the leader has just appended a tick, the refusal says "not caught up" instead.
     let is_gone = |reason: &str| {
         reason.contains("does not answer") || reason.contains("is not caught up with the leader's log")
     };

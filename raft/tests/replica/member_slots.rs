@@ -1,4 +1,4 @@
-//! A named replica rejoins automatically after it loses its disk, always under a new id.
+//! A replica configured by name rejoins automatically after it loses its disk, always under a new id.
 
 use crate::cluster::{Cluster, eventually};
 use crate::desired_members::change;
@@ -10,7 +10,7 @@ use mux_raft::replica::Replica;
 use mux_raft::types::ReplicaId;
 use std::time::Duration;
 
-/// A delay longer than the period without contact after which a member slot is reassigned.
+/// A delay longer than the leader waits before it lets a new replica replace an unreachable one.
 const REASSIGNMENT_WAIT: Duration = Duration::from_secs(7);
 
 async fn start(count: u64) -> Cluster {

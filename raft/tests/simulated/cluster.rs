@@ -75,7 +75,7 @@ pub(crate) struct Cluster {
     pub(crate) timing: Timing,
     pub(crate) members: BTreeMap<ReplicaId, String>,
     pub(crate) founding: BootstrapPolicy,
-    /// Whether the replicas are named, so that they rejoin automatically with an empty disk.
+    /// Whether the replicas are configured by name, so that they rejoin automatically with an empty disk.
     pub(crate) named: bool,
     /// The replicas that run an older version, with the highest feature level that each supports.
     pub(crate) older: BTreeMap<ReplicaId, u16>,

@@ -5,7 +5,7 @@ use crate::receiver::{DeliveryFault, Receiver};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use std::time::Duration;
 
-/// Percentage of deliveries that the receiver rejects, and percentage that it delays.
+/// Percentages of deliveries that the receiver rejects (`BUSY`) and delays (`SLOW`).
 const BUSY: u32 = 5;
 const SLOW: u32 = 3;
 

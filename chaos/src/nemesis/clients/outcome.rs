@@ -25,7 +25,7 @@ pub(super) fn effect<T>(result: &Result<T, CallError>) -> CallEffect {
     };
     match error.said() {
         Some(Code::FailedPrecondition | Code::NotFound) => CallEffect::Refused,
-        // The settle request is stored and may be carried out later.
+        // With "not decided", the cluster has stored the settle request and may carry it out later.
         Some(Code::Unavailable) if error.to_string().contains("not decided") => CallEffect::Unknown,
         Some(Code::Unavailable) => CallEffect::Nothing,
         _ => CallEffect::Unknown,

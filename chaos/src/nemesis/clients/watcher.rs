@@ -81,7 +81,7 @@ impl EventSubscriber {
         self.seen.lock().clone()
     }
 
-    /// Returns the invoice changes. They cover at least the events that an earlier call of [`EventSubscriber::seen`] returned.
+    /// Returns the invoice changes received so far. Call it after [`EventSubscriber::seen`] to cover all those events.
     pub(crate) fn changes(&self) -> Vec<InvoiceChange> {
         self.changes.lock().clone()
     }

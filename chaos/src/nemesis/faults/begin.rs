@@ -235,7 +235,7 @@ impl FaultEngine {
         let id = self.next_id;
         self.next_id += 1;
         let (_, address) = Box::pin(self.cluster.start_another(id, &[])).await?;
-        // Clients may call the new replica immediately. It has no state yet and must report that.
+        // Clients may call the new replica immediately. It must not answer them from its empty state.
         self.roster.set(&self.cluster);
         let replacing = MemberReplacement::begin(id, address, planned.chance, &self.roster);
         Ok(Some((format!("adding replica-{id}"), FaultTarget::All, FaultState::MemberReplacement(replacing))))

@@ -73,8 +73,8 @@ pub(super) enum FaultState {
     Paused(u64),
     /// A network fault, with the replica that it cuts off from its peers, if any.
     Network(Option<u64>),
-    /// A full disk. `mended` is set once space was freed, although the replica may still fail. `log_from` is the size
-    /// of the replica's log file when the fault started.
+    /// A full disk. `mended` is set once space was freed; the replica may still exit afterwards. `log_from` is the size
+    /// of the replica's text log when the fault started.
     Full { id: u64, mended: bool, log_from: u64 },
     /// A throttled disk.
     Slow,

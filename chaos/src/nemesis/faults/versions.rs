@@ -20,8 +20,7 @@ enum TargetVersion {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum UpgradePhase {
-    /// Replicas switch between versions in both directions. The last old replica stays, so that two versions run side
-    /// by side.
+    /// Replicas are upgraded and downgraded. At least one keeps the old version, so that two versions run side by side.
     #[default]
     Mixed,
     /// Old replicas are upgraded or removed, so that features of a higher feature level are tested too.

@@ -25,7 +25,7 @@ const RELAYS: u8 = 255;
 /// any process.
 pub(super) const HERE: Ipv4Addr = Ipv4Addr::new(NET[0], NET[1], 0, 1);
 
-/// The third address byte of an LND node is its number plus this offset. That of a replica is its id.
+/// The third byte of an LND node's IP address is its number plus this offset. A replica's third byte is its id.
 const LNDS: u8 = 200;
 
 /// Priorities of the routing rules. Drop rules must precede the kernel's rule for local addresses, so that rule is

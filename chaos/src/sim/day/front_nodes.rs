@@ -38,7 +38,7 @@ pub(super) struct FrontNodeModel {
 #[derive(Clone, Copy, Debug)]
 struct PendingClaim {
     by: (ReplicaId, RequestId),
-    /// The last session known to the claiming replica.
+    /// The link's latest session that the claiming replica knows of, which the claim replaces.
     replaces: SessionId,
     steps: u32,
 }

@@ -27,8 +27,8 @@ pub(super) struct HeldPayment {
     pub(super) front: usize,
     htlc_id: u64,
     preimage: Preimage,
-    /// Whether the cluster has known the preimage since the invoice was created. If so, the settlement preconditions
-    /// apply.
+    /// Whether the cluster has known the preimage since the invoice was created. If so, it may decide to settle only if
+    /// the usual preconditions hold, such as enough blocks before expiry.
     pub(super) is_preimage_given: bool,
     secret: PaymentSecret,
     pub(super) expiry: BlockHeight,

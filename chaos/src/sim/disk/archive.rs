@@ -70,8 +70,7 @@ impl OpenArchive for ArchiveOpener {
 }
 
 impl ArchiveOpener {
-    /// Opens the archive for the current process. The simulated archive never fails in the background, so it needs no
-    /// latch to report such failures.
+    /// Opens the archive for the current process. Unlike the real archive, it never fails in the background.
     pub(super) fn archive_of(&self, cluster_id: &[u8; 32]) -> Result<Arc<dyn Archive>, ArchiveOpenError> {
         let unusable = |reason: String| ArchiveOpenError::Unusable(reason);
         let mut state = self.0.state();

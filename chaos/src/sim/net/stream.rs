@@ -20,7 +20,7 @@ pub(super) type StreamKey = (ConnectionId, ConnectionEnd, StreamId);
 /// The sender that delivers the response head to the waiting caller.
 pub(super) type HeadSender = oneshot::Sender<Result<http::response::Parts, Status>>;
 
-/// A port's state for one end of a stream.
+/// The state that a `NetEndpoint` keeps for its end of a stream.
 #[derive(Debug)]
 pub(super) struct Stream {
     /// The sender for the response head. Set on the client side until the head arrives.

@@ -74,7 +74,7 @@ pub(super) fn pay_again(
     let in_flight = InFlightGuard::begin(&payments);
     async move {
         for _ in 0..PAY_AGAIN {
-            // A failure to create the invoice is not a failed payment, and [`pay`] checks for it.
+            // Ignore errors: the ledger records failed payments, and [`pay`] checks invoice creation.
             let _ = try_to_pay(&payer, &replica).await;
         }
         drop(in_flight);

@@ -46,7 +46,7 @@ pub enum FaultKind {
     LndLosesAnswers,
     /// A channel is force-closed with its HTLCs.
     LndForceClose,
-    /// Blocks are mined until an LND node auto-fails a held HTLC, one block earlier than it has to.
+    /// Blocks are mined until a held HTLC is one block from LND's auto-fail height, and LND then fails it.
     LndFails,
     /// An LND node is paused.
     LndPause,
@@ -91,7 +91,7 @@ pub enum FaultKind {
     LosesLeader,
     /// A replica shuts down gracefully, after transferring its links and leadership, and is restarted.
     Leaves,
-    /// A replica loses its disk and rejoins automatically. In runs with this fault, all replicas have names.
+    /// A replica loses its disk and rejoins automatically. This needs configured names, so all replicas get one.
     LosesNamed,
     /// The cluster is bootstrapped with a bootstrap marker while one of its initial members is down.
     FoundedShort,

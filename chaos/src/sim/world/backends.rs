@@ -13,8 +13,8 @@ use rand::Rng as _;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The maximum number of blocks mined while a node's backend is stalled. Realistically, a run is too short for more
-/// than one, but the cluster allows for six (`UNSEEN_BLOCKS_MIN` in `mux_raft::machine`).
+/// The maximum number of blocks mined while a node's chain backend is stalled. A real chain would mine about one during
+/// a run, but the cluster must tolerate six (`UNSEEN_BLOCKS_MIN` in `mux_raft::machine`).
 const UNSEEN_MAX: u32 = 5;
 
 /// The longest time between a payer's height query and its payment.

@@ -44,7 +44,7 @@ pub(super) struct BlockSchedule {
     fast: u32,
     /// Whether scheduled mining is off, so that blocks come only from [`World::find_blocks`].
     pub(super) is_stopped: bool,
-    /// Whether an LND node should auto-fail the first eligible HTLC.
+    /// Whether the `LndFails` fault is waiting for an undecided HTLC to come within one block of its auto-fail height.
     pub(super) fails_one: bool,
     /// An entry that no replica has applied, and the time at which it was first seen.
     unapplied: Option<(LogIndex, SimTime)>,
@@ -72,7 +72,7 @@ impl BlockSchedule {
         self.fast += blocks;
     }
 
-    /// Ends the burst and cancels a pending auto-fail.
+    /// Ends the burst of blocks and cancels a waiting `LndFails` fault.
     pub(super) fn calm(&mut self) {
         self.fast = 0;
         self.fails_one = false;

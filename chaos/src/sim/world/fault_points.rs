@@ -183,7 +183,7 @@ mod tests {
     use std::sync::Arc;
     use tempfile::TempDir;
 
-    /// Long enough to elect a leader and for it to apply the entries that the fault point skips.
+    /// Long enough to elect a leader and to pass the fault point as often as needed before the crash.
     const SOON: Duration = Duration::from_secs(30);
 
     #[test]

@@ -298,8 +298,8 @@ impl World {
     }
 }
 
-/// Returns whether each HTLC belongs to a payment with a part that LND will never replay, which keeps the other parts
-/// waiting.
+/// Returns whether only new blocks can resolve these HTLCs: each belongs to a payment with a part that LND will never
+/// replay.
 fn blocks_alone_end(open: &[HtlcEntry]) -> bool {
     let forgotten = open.iter().filter(|htlc| htlc.never_offered_again);
     let payments: BTreeSet<&[u8]> = forgotten.map(|htlc| htlc.payment_hash.as_ref()).collect();

@@ -36,7 +36,7 @@ impl World {
             let limit = SetStageLimitRequest { chan_id, limit: Stage::Signed.into(), release_after_ms: 0 };
             lnd.command(Command::SetStageLimit(limit));
             lnd.command(Command::PeerFlap(ChannelRef { chan_id }));
-            // The replay then reaches a stream that knows nothing about the first delivery.
+            // Sometimes break the interceptor stream, so that the HTLC is replayed on a new one.
             if self.faults.rng.random_bool(0.3) {
                 self.break_stream(at, 0);
             }

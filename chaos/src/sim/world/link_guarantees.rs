@@ -1,4 +1,4 @@
-//! Checks the guarantees of links from the outside:
+//! Checks these guarantees by observing the replicas' states and their responses to LND:
 //!
 //! * An HTLC set is decided only while the links of all its HTLCs are up.
 //! * A replica fails an HTLC only after it has applied everything that was acknowledged before it opened the stream.
@@ -269,7 +269,7 @@ mod tests {
             (links(4, 7, live), links(4, 7, live), 13_000, false),
             (links(4, 7, live), links(4, 7, live), 13_001, true),
             (links(4, 7, None), links(4, 7, None), 13_000, true),
-            // The link was up in between, or may have been.
+            // The link was up, or may have been, at some time between the two snapshots.
             (links(4, 7, None), links(4, 8, None), 13_000, false),
             (links(4, 7, None), links(4, 8, live), 13_000, false),
             (links(4, 7, live), links(4, 7, None), 13_000, false),

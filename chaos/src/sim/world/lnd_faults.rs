@@ -30,8 +30,8 @@ const NOTICES_STALL: Duration = Duration::from_secs(15);
 const FLAPS: usize = 3;
 
 /// The number of blocks before expiry at which the simulation makes LND fail an HTLC. LND's own auto-fail comes one
-/// block later, at 19. The cluster's last chance to decide is at 28, and a burst mines fewer than those eight blocks
-/// before a replica sees them.
+/// block later, at 19. The cluster stops deciding at 28, and even during a burst a replica's view of the chain lags by
+/// less than the eight blocks in between.
 const LAST_BLOCKS: u32 = 20;
 
 /// A scheduled step that continues or ends a fault of the LND node with this index.

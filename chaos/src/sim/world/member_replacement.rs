@@ -57,7 +57,7 @@ pub(super) struct MemberReplacement {
     was_removed: bool,
     /// The time at which a rejoining replica loses its disk again, unless it is a voter by then.
     pub(super) again_at: Option<SimTime>,
-    /// The result slot of the pending membership change. It stays empty if the replica that handles the change crashes.
+    /// Receives the result of the pending membership change, unless the replica that handles the change crashes.
     pending: Option<PendingMemberChange>,
 }
 
@@ -77,7 +77,7 @@ impl MemberReplacement {
 enum ReplacementStep {
     /// The replica starts with its old ID and an empty disk, and should be rejected.
     BeRefused,
-    /// The replica starts with its name and an empty disk; see `rejoin`.
+    /// The replica starts with an empty disk and rejoins automatically under its configured name; see `rejoin`.
     ComeBack,
     /// The replica's removal is requested while it is running.
     Leave,
@@ -104,7 +104,7 @@ fn is_lost_disk_reason(reason: &str, at_once: bool, was_taken_back: bool, lost: 
 }
 
 impl ReplacementQueue {
-    /// Returns the active replacement if it is this replica rejoining by name.
+    /// Returns the active replacement if it is the automatic rejoin of this replica.
     pub(super) fn returns(&mut self, at: usize) -> Option<&mut MemberReplacement> {
         self.queue.front_mut().filter(|now| now.at == at && now.step == ComeBack)
     }

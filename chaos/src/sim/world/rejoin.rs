@@ -1,5 +1,5 @@
-//! Named replicas that lose their disks and rejoin automatically. Such a replica requests its former member slot,
-//! receives an unused ID, restarts with that ID, copies the Raft log, and replaces its former ID as a voter.
+//! Replicas that lose their disks and rejoin automatically, identified by their configured names. Such a replica asks
+//! to rejoin, receives an unused ID, restarts with that ID, copies the Raft log, and replaces its former ID as a voter.
 //!
 //! It must never use its former ID again: see [`Network::silence`](crate::sim::net::Network::silence).
 
@@ -20,8 +20,8 @@ const BEGINS_ANEW: &str = "this replica comes back as replica ";
 const AGAIN_MS: std::ops::RangeInclusive<u64> = 0..=2_000;
 
 impl World {
-    /// Returns whether this replica could rejoin: the Raft log has recorded its store and the feature level supports
-    /// member slots. Neither can become true after the disk loss, because the level rises only when all members
+    /// Returns whether this replica could rejoin: the Raft log has recorded its store ID and the feature level supports
+    /// automatic rejoining. Neither can become true after the disk loss, because the level rises only when all members
     /// respond.
     pub(super) fn may_return(&self, at: usize) -> bool {
         let id = self.hosts[at].id();

@@ -147,7 +147,7 @@ pub(super) struct ReplicaHost {
     disk: SimDisk,
     /// The verified front nodes, which are stored on the disk.
     met: VerifiedNodes,
-    /// The stores that the replica has lost.
+    /// The store IDs of the disks that this replica has lost.
     lost: Vec<StoreId>,
     cluster: SharedReplicaConfig,
     /// The members listed in the replica's configuration.
@@ -301,7 +301,7 @@ impl ReplicaHost {
         drop(self.host.spawn(task));
     }
 
-    /// Records a crash at a fault point. The disk and the port have already been cut off.
+    /// Records a crash at a fault point. The process has already lost access to its disk and the network.
     pub(super) fn died(&mut self, died: PointCrash) {
         self.died = Some(died);
     }

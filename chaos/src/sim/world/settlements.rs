@@ -15,8 +15,8 @@ use mux_raft::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-/// The longest time between an HTLC's proposal and its application, in milliseconds. A later proposal has no effect,
-/// because its session has expired.
+/// The longest time between an HTLC's proposal and its application, in milliseconds. A proposal that is applied later
+/// has no effect, because the link owner's session has expired by then.
 const PROPOSED_WITHIN_MS: u64 = 3_000;
 
 /// The HTLC sets and decisions observed so far.

@@ -19,11 +19,11 @@ const CALM: Duration = Duration::from_secs(4);
 /// The time limit for a stream to be without a client during a planned move.
 const MOVED_WITHIN: Duration = Duration::from_secs(1);
 
-/// The time limit for a standby replica's attempts, excluding network delay.
+/// The time limit for a standby replica to take over a crashed owner's stream, excluding network delay.
 const TAKEN_WITHIN: Duration = Duration::from_millis(100);
 
-/// The number of sequential messages in a takeover: the crash notification, one attempt that is too early, and one that
-/// succeeds.
+/// The number of sequential messages in a takeover: the crash notification, one attempt to open the stream that comes
+/// too early, and one that succeeds.
 const MESSAGES: u32 = 7;
 
 /// The longest network delay at which the takeover time is still checked.

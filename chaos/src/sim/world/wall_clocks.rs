@@ -73,7 +73,7 @@ mod tests {
         let mut clocks = LogTimeChecker::new(3);
         clocks.shows(0, 3_600_000);
         clocks.shows(1, -3_600_000);
-        // The bound is 10 s of clock disagreement, 1 s for messages, and a twentieth of 20 s of slew.
+        // The bound is 12 s: 10 s of clock disagreement, 1 s for messages, and 1 s of slew (20 s / `SLEW`).
         assert_eq!(clocks.judge(now, log_time(12_000)), None);
         let reported = clocks.judge(now, log_time(12_001)).unwrap();
         assert!(reported.starts_with("log time is 12001 ms ahead"), "{reported}");

@@ -17,8 +17,8 @@ pub(super) struct SuccessorProcess {
 }
 
 impl SuccessorProcess {
-    /// Finds the process whose pid is in the last log line that contains `text`. Returns `None` if that pid is
-    /// `before`.
+    /// Finds the process whose pid is in the last log line that contains `text`. Returns `None` if that pid equals
+    /// `before`, the pid that the caller already knows.
     pub(super) fn named_in(log: &Path, text: &str, before: u32, config: &Path) -> Option<Self> {
         let output = std::fs::read_to_string(log).ok()?;
         let line = output.lines().rfind(|line| line.contains(text))?;

@@ -131,7 +131,7 @@ impl LoadGenerator {
         })
     }
 
-    /// Sends the payments from this many payers with mission control, which avoid failed routes as LND does.
+    /// Spreads the payments over `payers` wallets with mission control, which avoid failed routes as LND does.
     #[must_use]
     pub fn remembering(self, payers: usize) -> Self {
         Self { payer: self.payer.remembering(payers), ..self }

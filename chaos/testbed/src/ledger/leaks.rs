@@ -40,7 +40,7 @@ impl Default for SecretScanner {
     }
 }
 
-/// Hashes the first four bytes of a prefix to an index into the filter table, by multiplicative hashing.
+/// Hashes the first four bytes of a secret's prefix to an index into `SecretScanner::sieve`.
 fn mark(head: &[u8; HEAD_LEN]) -> usize {
     let [a, b, c, d, ..] = *head;
     let spread = u32::from_le_bytes([a, b, c, d]).wrapping_mul(0x9e37_79b1);

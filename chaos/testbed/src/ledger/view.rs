@@ -41,9 +41,9 @@ pub struct InvoiceView {
     /// The real time of the decision, as observed by the simulation. It can differ because log time stalls while no
     /// majority can compare clocks. Equals `decided_at_ms` outside the simulation.
     pub seen_decided_ms: u64,
-    /// The time at which the deciding entry first appeared in a Raft log, as observed by the simulation. Without a
-    /// quorum the entry may commit much later, and HTLC updates in between cannot affect it. Equals `decided_at_ms`
-    /// outside the simulation.
+    /// The time at which the settle decision first appeared in a Raft log, as observed by the simulation. Without a
+    /// quorum it may commit much later, and HTLC updates in between cannot change it. Equals `decided_at_ms` outside
+    /// the simulation.
     pub proposed_ms: u64,
     /// Whether the replica returned the preimage.
     pub shows_preimage: bool,

@@ -27,7 +27,7 @@ pub(super) struct PaymentPiece {
     pub(super) attempt: u32,
     pub(super) hint: usize,
     pub(super) wait: Duration,
-    /// The error from each front node that refused to add this HTLC since it was last in flight, by route hint index.
+    /// The errors of the front nodes that refused this piece since an HTLC for it was last sent, by route hint index.
     pub(super) closed: BTreeMap<usize, String>,
 }
 

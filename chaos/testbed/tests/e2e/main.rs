@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers")]
 
-/// The longest tests. Tests start in alphabetical order, so this name keeps them from running alone at the end.
+/// The longest tests. Tests start in alphabetical order, so this module name makes them start first.
 #[path = "."]
 mod begin_first {
     mod readme;

@@ -165,7 +165,7 @@ async fn front_node_does_not_replay_a_part_after_its_restart() {
             network.fronts[0].client.call("/lnrpc.Lightning/AddInvoice", own).await.unwrap();
         requests.extend([own.payment_request, held.payment_request.clone()]);
     }
-    // The payer can sign only one commitment meanwhile, so the four HTLCs arrive in at most two packages.
+    // While the front node is paused, the payer can sign only once, so the four HTLCs span at most two commitments.
     network.fronts[0].process.pause().unwrap();
     for request in requests {
         network.payers[PAYER].begin_payment(SendPayment::for_request(request)).await;

@@ -143,7 +143,7 @@ impl Network {
             dir: Some(dir.0.path().join("mux")),
             settings: vec![
                 ("cluster.network".to_owned(), "\"simnet\"".to_owned()),
-                // `muxd init` wrote this value up to version 0.6.0. Later versions must raise it to their default.
+                // `muxd init` wrote this margin up to version 0.6.0. Newer replicas must use their higher default.
                 ("links.rescue_margin_blocks".to_owned(), "4".to_owned()),
             ],
             ..ClusterOptions::new(Executable::at(executable))

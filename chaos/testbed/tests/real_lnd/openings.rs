@@ -38,7 +38,7 @@ async fn wait_for_unverified(network: &Network, channels: u8) {
     }
 }
 
-/// Both channels get an HTLC with the same index. Without the verification, LND delivers only one of them.
+/// Both channels get an HTLC with the same index. If LND cannot tell the channels apart, it delivers only one HTLC.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn front_node_restarts_while_channels_open_and_again_after_their_force_close() {

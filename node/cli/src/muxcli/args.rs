@@ -245,8 +245,8 @@ pub struct WantArgs {
     pub former: Option<PathBuf>,
 }
 
-/// Parses a replica id. Rejects a name, because a named replica's id can change and only the cluster knows the current
-/// id.
+/// Parses a replica id. Rejects a replica name such as `mux-0`, because the id behind a name can change and only the
+/// cluster knows the current one.
 fn replica(text: &str) -> Result<u64, String> {
     match first_id(text.trim()) {
         Ok(first) => Err(format!(

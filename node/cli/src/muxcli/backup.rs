@@ -47,7 +47,7 @@ pub(super) async fn run(
     let parent =
         file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
     File::open(parent).and_then(|parent| parent.sync_all()).map_err(|error| local(parent, &error))?;
-    // The confirmation only updates the replica's metrics. Ignore errors, because older replicas lack this RPC.
+    // Report the saved backup for the replica's metrics. Ignore errors, because older replicas lack this RPC.
     let request = client.request(ConfirmBackupRequest {});
     let _ = client.cluster().confirm_backup(request).await;
     Ok(show(&summary, as_json))

@@ -48,7 +48,7 @@ pub(super) async fn run(
             Ok(changed(id, "votes", "is now a voter", &warnings, as_json))
         }
         MemberCommand::Remove { id, force } => {
-            // If the member list is unavailable, the note below must cover both a running and a stopped replica.
+            // The member list only selects the wording of the exit note below, so an error here is ignored.
             let members = list(client).await.unwrap_or_default().members;
             let is_up = members.iter().find(|member| member.id == id).map(|member| member.reachable);
             let timeout = client.timeout_or(CHANGE_TIMEOUT);

@@ -37,8 +37,8 @@ pub(super) async fn watch(mut client: Client, args: &WatchArgs, as_json: bool) -
         hash,
     };
     let retry_for = client.timeout_or(RETRY_TIMEOUT);
-    // The time since which no replica has accepted the subscription. Proxies and restarts often end streams, so that is
-    // not reported as long as resubscribing succeeds.
+    // The time since which no replica has accepted the subscription. Proxies and restarts often end streams, so an
+    // ended stream is not reported as long as resubscribing succeeds.
     let mut failing_since: Option<Instant> = None;
     loop {
         let failure = match subscribe(&client, &mut request).await {

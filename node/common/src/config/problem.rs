@@ -76,7 +76,7 @@ pub fn is_below(key: &str, other: &str) -> bool {
     key.strip_prefix(other).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
-/// Sets the `place` of each problem to the source of its key.
+/// Sets each problem's `place` to the file, environment variable or flag that set its key.
 pub fn placed(mut problems: Vec<Problem>, layers: &ConfigSources) -> Vec<Problem> {
     for problem in &mut problems {
         problem.place = mask::message(&layers.place(&problem.key));

@@ -39,8 +39,8 @@ pub(super) fn build(text: &str) -> Result<EnvFilter, String> {
     check_filter(text)?;
     let directives = ParsedFilter::of(text).directives;
     let mut filter = EnvFilter::try_new(directives.join(",")).map_err(|error| error.to_string())?;
-    // Sort the configured directives so that the most specific comes last. If two directives map to the same current
-    // module path, the later one wins.
+    // Translate old module paths to the current ones. The most specific directive comes last, so that it wins if two
+    // directives map to the same current path.
     let mut originals: Vec<&String> = directives.iter().collect();
     originals.sort_by_key(|directive| target(directive).len());
     let translated = originals.into_iter().flat_map(|directive| {

@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 use tonic::Status;
 
 impl LndClient {
-    /// Waits until LND has received the earlier calls on this connection. For a proxy, any response is enough,
-    /// including an error: it can intercept even if LND stores no HTLC resolutions or the macaroon may not read them. A
-    /// replica needs the resolutions, so its call must succeed.
+    /// Waits until LND has received the earlier calls on this connection, by looking up an HTLC resolution. When the
+    /// proxy calls this, any response is enough, because it can intercept even if LND stores no resolutions or the
+    /// macaroon may not read them. A replica needs the resolutions, so its lookup must succeed.
     pub async fn hears(&self) -> Result<(), LndError> {
         if self.expected.is_some() {
             return self.answers().await;

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 impl HtlcRouter {
-    /// Records the Raft log index at which a replica became the link owner. 0 withdraws its claim.
+    /// Records the Raft log index at which a replica became the link owner. 0 means that it is not the owner.
     pub(in super::super) fn claimed(&mut self, client: ClientId, log_index: u64) {
         let served = self.served();
         if let Some(ClientRole::Replica { claim }) = self.clients.get_mut(&client) {
@@ -32,8 +32,8 @@ impl HtlcRouter {
         self.clients.iter().filter_map(rank).max().map(|(_, client)| client)
     }
 
-    /// Returns whether the link owner is connected: a replica that has sent a claim, or a [`ClientRole::Exclusive`]
-    /// client.
+    /// Returns whether the link owner is connected: a replica that reports that it owns the link, or a
+    /// [`ClientRole::Exclusive`] client.
     pub(super) fn is_claimed(&self) -> bool {
         let claims = |role: &ClientRole| {
             !matches!(role, ClientRole::Interceptor(_) | ClientRole::Replica { claim: 0 })

@@ -125,8 +125,8 @@ impl HtlcRouter {
         }
     }
 
-    /// Marks the cluster's HTLCs that may predate this stream as seen, because a replica may have received them on an
-    /// earlier stream.
+    /// Clears `is_unseen` for the cluster's HTLCs that may predate this stream, because a replica may have received
+    /// them on an earlier stream.
     fn recheck_unseen(&mut self, asked: Duration) {
         for (key, found) in &mut self.htlcs {
             if let HtlcStage::Cluster { is_unseen } = &mut found.stage

@@ -353,7 +353,7 @@ fn a_preimage_beats_the_refusal_of_who_was_asked_before_if_an_htlc_comes_again()
     assert_eq!(rig.list(&[1], &[]), [Offer(first, 1)]);
     assert_eq!(rig.answer(first, fail(1)), [Offer(second, 1)], "the second may have the preimage");
     assert_eq!(rig.answer(second, settle(1)), [Lnd(1, Settle)]);
-    // No interceptor can have paid for a new HTLC yet, so the first failure counts.
+    // No interceptor can have paid for a new HTLC yet, so the first interceptor's FAIL goes straight to LND.
     rig.router.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![2] });
     assert_eq!(rig.offer(foreign(2)), [Offer(first, 2)]);
     assert_eq!(rig.answer(first, fail(2)), [Lnd(2, Fail)]);

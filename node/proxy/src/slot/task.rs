@@ -26,7 +26,7 @@ use tonic::Status;
 /// The interval between checks for timeouts.
 const TICK: Duration = Duration::from_millis(50);
 
-/// The time after which the slot counts as reliably held. Before that, a rejection from LND may still be in flight.
+/// The time after which LND's interceptor slot counts as reliably held. Until then, a rejection may still arrive.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) struct SlotTask {
@@ -163,8 +163,8 @@ impl SlotTask {
         }
     }
 
-    /// Records that the slot is held, and starts the subscriptions. The baseline list of pending HTLCs must be
-    /// requested only after this.
+    /// Records that LND's interceptor slot is held, and starts the subscriptions. The first list of pending HTLCs,
+    /// against which new HTLCs are recognized, must be requested only after this.
     fn held(&mut self, up: &mut Option<LndConnection>) {
         if let Some(up) = up {
             self.metrics.slot_held(true);

@@ -107,8 +107,8 @@ async fn stand_by(active: &mut UnixStream, lnd: &mut WarmConnection) {
     }
 }
 
-/// Makes an orphaned proxy exit once this process can use LND. A service manager that restarts a crashed proxy must get
-/// back a process that it can stop and reload.
+/// Makes an active proxy that no service manager tracks (an orphan) exit once this process can use LND. The service
+/// manager started this process, and can stop and reload only this one.
 async fn replace_orphan(active: &mut UnixStream, lnd: &mut WarmConnection) {
     let orphan = StepDownOnDrop(active);
     if let Err(error) = lnd.refresh().await {

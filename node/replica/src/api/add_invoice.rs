@@ -313,7 +313,7 @@ impl Context {
         add_index: u64,
         hash: PaymentHash,
     ) -> Result<Option<Invoice>, ApiError> {
-        // Usually this call has just added the invoice.
+        // Check memory first, because the current API call has usually just added the invoice.
         let own = self.consensus.state().recent_invoice(&hash);
         if let Some(own) = own.filter(|invoice| invoice.add_index == add_index) {
             return Ok(Some(own));

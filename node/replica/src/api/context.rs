@@ -83,7 +83,7 @@ pub struct Context {
     pub(super) drains: OnceLock<mpsc::Sender<DrainOrder>>,
     /// The event reader that all subscriptions of the LND-compatible API share.
     pub(super) feed: InvoiceEventFeed,
-    /// Notifies subscriptions of a lost quorum. The first subscription sets it.
+    /// Notifies subscriptions of a lost quorum. The first subscription creates the channel.
     pub(super) outages: OnceLock<watch::Sender<()>>,
     shared_lookup: SharedLookup,
 }

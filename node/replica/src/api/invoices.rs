@@ -14,7 +14,7 @@ use tonic::Response;
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
 
-/// Minimum number of invoices per read.
+/// Minimum number of invoices to read from storage at a time.
 const SCAN_BATCH_MIN: usize = 250;
 
 /// Maximum number of batches that one call scans for the requested states. The client continues from the returned

@@ -83,7 +83,7 @@ impl Context {
             match intent {
                 IntentStatus::Decided(decision_index) => return Ok(decision_index),
                 IntentStatus::Gone(why) => {
-                    // The set may have been failed before this call read it, in which case `part` is `None`.
+                    // `part` is `None` if the HTLC set was failed before this call could read its parts.
                     let reason = self.read(|state| match part {
                         Some(part) => failure(state.verdict(&part)?),
                         None => first_failure_after(state, &hash, committed.at.index),

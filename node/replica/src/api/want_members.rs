@@ -41,7 +41,7 @@ pub(super) async fn want_members(
     Ok(Response::new(proto::WantMembersResponse { removed, warnings, awaited: awaited(&list, names) }))
 }
 
-/// Maps the names to member slots. Rejects a replica that is listed twice, for example by id and by name.
+/// Keys each name by the replica id derived from it. Rejects a replica that is listed twice, e.g. by id and by name.
 fn by_first_id(names: Vec<String>) -> Result<NamesBySlot, ApiError> {
     let mut by_id = NamesBySlot::new();
     for name in names {

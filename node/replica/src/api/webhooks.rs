@@ -179,7 +179,7 @@ impl Context {
         Some(format!("the event was delivered, but it may still be listed as a dead letter: {error}"))
     }
 
-    /// Makes one delivery attempt from this replica.
+    /// Makes one attempt to deliver a message to the webhook from this replica.
     async fn attempt(&self, webhook: &Webhook, message: &Message) -> Result<proto::Attempt, ApiError> {
         let target = Target::parse(&webhook.url)
             .map_err(|error| ApiError::Precondition(format!("the webhook's URL is invalid: {error}")))?;

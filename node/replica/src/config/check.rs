@@ -30,8 +30,8 @@ const GRACE_SECS: std::ops::RangeInclusive<u64> = 5..=3_600;
 /// Maximum election timeout, in milliseconds. No network needs more, and failover would be too slow to be useful.
 const ELECTION_MS_MAX: u64 = 60_000;
 
-/// Allowed values of `links.degraded_after_ms`. With less, a replica would drop and reopen the stream faster than LND
-/// accepts streams. With more, LND's HTLCs would wait needlessly.
+/// Allowed values of `links.degraded_after_ms`. With a lower value, a replica would drop and reopen the interceptor
+/// stream faster than LND accepts streams. With a higher one, HTLCs would wait needlessly.
 const DEGRADED_AFTER_MS: std::ops::RangeInclusive<u64> = 1_000..=600_000;
 
 /// Allowed values of `links.rescue_margin_blocks`. At the maximum, a channel is closed when half of a default HTLC's

@@ -15,15 +15,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The interval between comparisons with the replicated state, and so between repeated proposals.
 const CHECK_INTERVAL_MS: MonoMs = 1_000;
 
-/// The `lifetime` from which an unverified channel is reported. Other replicas have had time to verify it by then, and
-/// a restart shows as a decrease even though channels are listed only every 30 s.
+/// The `lifetime` in seconds at which an unverified channel causes a warning. By then, other replicas could have
+/// verified it, and an LND restart shows as a decrease although channels are listed only every 30 s.
 const REPORT_AFTER_S: i64 = 45;
 
 /// This replica's observations about one front node's channels. They outlast its connections to the node.
 #[derive(Debug, Default)]
 pub(super) struct ChannelVerifier {
     listed: BTreeMap<u64, ListedChannel>,
-    /// The channels that this replica knows to be unaffected.
+    /// The channels that this replica knows to be unaffected by LND's bug (see the module documentation).
     proven: BTreeSet<u64>,
     check_at: MonoMs,
 }
@@ -37,7 +37,7 @@ struct ListedChannel {
 /// The result of a comparison with the replicated state.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ChannelCheck {
-    /// The command that records this replica's new proofs.
+    /// The command that records the channels that this replica has newly verified.
     pub(super) command: Option<Command>,
     /// The channels that no replica could verify, and that were not reported before.
     pub(super) newly_unverified: Vec<u64>,
@@ -129,7 +129,7 @@ mod tests {
     fn a_proof_is_proposed_until_the_state_has_it() {
         let (mut verifier, mut state) = (ChannelVerifier::default(), state());
         verifier.saw_opening(NEW);
-        // A list that was requested before the opening must not erase the proof.
+        // A channel list that was requested before the channel opened must not undo its verification.
         verifier.listed(&[(OLD, 9)]);
         verifier.listed(&[(OLD, 9), (NEW, 0)]);
         let command = Command::VerifyChannels { node: NODE, chan_ids: vec![NEW] };

@@ -27,8 +27,8 @@ pub struct LinksConfig {
 pub struct LinkTiming {
     /// Time without a quorum after which the stream is closed, so that a replica in the majority can take it.
     pub quorum_timeout: Duration,
-    /// Time after closing the stream for lack of a quorum until it is reopened in degraded mode, if the slot is still
-    /// free.
+    /// Time after closing the stream for lack of a quorum until it is reopened in degraded mode, if LND's interceptor
+    /// slot is still free.
     pub degraded_after: Duration,
     /// Time for which a degraded stream stays open before it releases the interceptor slot.
     pub degraded_hold: Duration,

@@ -165,8 +165,8 @@ impl LinkCore {
         self.pump(state, now);
     }
 
-    /// Handles an applied entry. A report that is due soon is sent early, so that an idle cluster wakes up once per
-    /// second in total instead of once per front node.
+    /// Handles an applied entry. A link report that is due soon is sent early, so that an idle cluster wakes up once
+    /// per second in total instead of once per front node.
     pub(crate) fn applied(&mut self, state: &State, now: MonoMs) {
         let soon = self.config.report_interval_ms.saturating_mul(3) / 4;
         self.report_due |= now.saturating_sub(self.reported_at) >= soon;

@@ -139,7 +139,7 @@ pub(super) struct Supervisor {
     backoff: Backoff,
     logged_errors: LoggedErrors,
     tip_at: Option<Instant>,
-    /// Time of the last channel list, or of the connection if that is later.
+    /// Time at which LND last listed its channels, or at which this replica connected if that is later.
     listed_at: Instant,
     scanned_at: Instant,
     scan_due: bool,
@@ -467,7 +467,7 @@ impl Supervisor {
 
     fn verify_channels(&mut self) {
         let (node, now, channels) = (self.parts.front.node, self.now(), &mut self.channels);
-        // Without a quorum, the state may lack what other replicas have verified.
+        // Skip the check without a quorum: the applied state may lack channels that other replicas have verified.
         let check = |state: &_| self.raft.quorum.then(|| channels.check(node, state, now)).flatten();
         let Some(check) = self.parts.consensus.state().read(check) else { return };
         if let Some(command) = check.command {

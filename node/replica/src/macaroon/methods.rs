@@ -52,7 +52,7 @@ pub(super) fn access(path: &str) -> RequiredAccess {
         (Some(rpc), _) => {
             rpc.permissions.map_or(RequiredAccess::Free, |needs| RequiredAccess::Needs(style, needs))
         }
-        // Any valid macaroon may learn that a method of LND is not served. LND's state service never requires a macaroon.
+        // An unserved LND method needs only a valid macaroon. LND's state service never requires a macaroon.
         (None, ErrorStyle::Lnd) if service == "lnrpc.State" => RequiredAccess::Free,
         (None, ErrorStyle::Lnd) => RequiredAccess::Needs(style, &[]),
         (None, ErrorStyle::Own) => RequiredAccess::Needs(style, OPERATE),

@@ -1,4 +1,4 @@
-//! Keeps a replica that is behind from accepting a revoked macaroon.
+//! Prevents a lagging replica from accepting a revoked macaroon.
 //!
 //! [`super::Admission`] checks a macaroon against the applied state, which may be old. If its root key can be revoked, this layer
 //! waits for a read barrier and checks again. One barrier serves all calls for [`REVOCATION_LEASE`].
@@ -44,7 +44,7 @@ pub(super) struct RevocableKey {
 pub(crate) struct Revocations {
     consensus: Arc<dyn Consensus>,
     started: Instant,
-    /// The start of the latest successful read barrier.
+    /// The time at which the latest successful read barrier started.
     confirmed: Mutex<Option<Instant>>,
 }
 

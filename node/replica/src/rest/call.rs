@@ -87,7 +87,7 @@ pub(super) async fn make(
     Ok((parts.headers, answers))
 }
 
-/// Calls an unserved RPC without a request message, and returns the error with which the services respond.
+/// Calls an LND RPC that replicas do not implement, without a request message, and returns the resulting error.
 pub(super) async fn call_unserved(mut routes: Routes, call: &str, metadata: HeaderMap) -> RestError {
     let path = PathAndQuery::try_from(format!("/{call}")).unwrap_or_else(|_| PathAndQuery::from_static("/"));
     let Ok(response) = routes.call(request(path, metadata, Empty::<Bytes>::new())).await;

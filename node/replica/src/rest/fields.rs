@@ -81,7 +81,7 @@ fn populate(message: &mut DynamicMessage, path: &[&str], values: &[String]) -> R
     }
 }
 
-/// The accepted bases for integers. grpc-gateway accepts `0x10` in a path, but not in a query.
+/// The number bases that are accepted for integers. grpc-gateway accepts `0x10` in a path, but not in a query.
 #[derive(Clone, Copy)]
 enum IntegerBase {
     Ten,

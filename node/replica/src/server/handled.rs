@@ -91,7 +91,7 @@ where
             count(method, code, handling);
             Ok(match place {
                 None => answer,
-                // The body holds the call's slot until the response is complete or the client cancels the call.
+                // The call counts towards the connection's limit until its response ends or the client cancels.
                 Some(place) => answer.map(|body| {
                     Body::new(body.map_frame(move |frame| {
                         let _place = &place;

@@ -19,7 +19,7 @@ pub enum CallClass {
 }
 
 impl CallClass {
-    /// Returns whether these calls can be served even if `check` fails.
+    /// Returns whether calls of this class can be served even if `check` fails.
     fn does_without(self, check: &str) -> bool {
         self == Self::WithoutQuorum
             && matches!(check, "admitted" | "leader" | "quorum" | "peers" | "reconciled" | "applied")

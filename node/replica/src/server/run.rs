@@ -60,7 +60,7 @@ pub enum RunError {
     /// The replica hit a fatal error.
     #[error("{0}")]
     Fatal(String),
-    /// The process must be restarted immediately, because it continues under a new replica ID.
+    /// The replica is switching to a new replica ID, which requires an immediate restart of the process.
     #[error("{0}")]
     Again(String),
 }

@@ -27,7 +27,7 @@ pub fn replica(config: &Config, keys: &ClusterKeys) -> ReplicaConfig {
         data_dir: raft.data_dir.clone(),
         listen: raft.listen,
         initial_members: cluster.initial_members.clone(),
-        // An invalid bootstrap marker has already been reported. Without a marker, the replica only waits.
+        // An invalid bootstrap marker has already been reported. It counts as expired, to prevent a bootstrap.
         founding: founding(cluster.founding_order.as_deref(), &cluster.seed_file).unwrap_or(ENDED),
         tls: TlsPaths {
             ca: raft.tls_ca.clone(),

@@ -77,7 +77,7 @@ pub struct Failure {
     pub is_absent: bool,
 }
 
-/// A dead letter: a change that is no longer retried.
+/// A dead letter: an invoice state change whose delivery is no longer retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetteredEvent {
     /// The event's sequence number.
@@ -93,9 +93,9 @@ pub struct DeadLetteredEvent {
 /// A checkpoint to write to the Raft log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// The events that are done.
+    /// The cursor that records which events are delivered or dead-lettered.
     pub told: DeliveryCursor,
-    /// The dead letters among those events that are not in the Raft log yet, oldest first.
+    /// The dead letters that `told` covers and that are not in the Raft log yet, oldest first.
     pub dead: Vec<DeadLetteredEvent>,
 }
 
@@ -147,13 +147,13 @@ pub struct Deliveries {
     repeated: usize,
     /// Number of changes that the receiver has accepted.
     taken: u64,
-    /// The highest sequence number that is done.
+    /// The highest sequence number of a delivered or dead-lettered event.
     newest_done: u64,
     /// Dead letters that are not checkpointed yet. Each still blocks the later changes of its invoice.
     dead: BTreeMap<u64, DeadLetteredEvent>,
     /// The sequence number up to which the Raft log records all events as done.
     noted: u64,
-    /// Whether an event was completed since the last checkpoint.
+    /// Whether an event was delivered or dead-lettered since the last checkpoint.
     is_worth_noting: bool,
 }
 

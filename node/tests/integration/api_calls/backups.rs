@@ -46,7 +46,7 @@ async fn a_backup_from_which_retention_deletes_ends_with_the_word_to_save_it_aga
     let mut pieces =
         server.cluster().await.save_backup(SaveBackupRequest::default()).await.unwrap().into_inner();
     let mut bytes = soon(pieces.message()).await.unwrap().unwrap().data.to_vec();
-    // Prune the archive, as installing a snapshot does after log time has passed.
+    // Prune the whole archive during the backup, as installing a much newer snapshot would.
     let mut forgotten = tip;
     (forgotten.first, forgotten.first_hash) = (tip.next, tip.hash);
     archive.forget(&forgotten).unwrap();

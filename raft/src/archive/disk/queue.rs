@@ -15,8 +15,8 @@ const WAITING_BYTES_MAX: usize = 32 << 20;
 /// The maximum number of records in one write transaction.
 pub(super) const BATCH_MAX: usize = 8_192;
 
-/// The records waiting to be written, and the progress of the file. Guarded by one lock, which is never held during a
-/// write.
+/// The records waiting to be written, and the file's write and sync progress. Guarded by one lock, which is never held
+/// during a write.
 #[derive(Debug, Default)]
 pub(super) struct WriteQueue {
     /// The records that are not in the file yet. Readers check these first.
@@ -33,7 +33,7 @@ pub(super) struct WriteQueue {
     /// The number of appends, skips and deletions so far. `durable` counts those that would survive a power cut.
     changes: u64,
     durable: u64,
-    /// The change count that `durable` must reach before the waiting `sync` calls can return.
+    /// The waiting `sync` calls return once this many changes are durable.
     sync_to: u64,
     pub(super) closing: bool,
     pub(super) failed: Option<String>,
@@ -112,8 +112,8 @@ impl WriteQueue {
         self.forget_before = self.forget_before.max(tip.first.saturating_sub(1));
     }
 
-    /// Returns the record number before which the file must be pruned, if any. Queued records in that range must be
-    /// written first.
+    /// Returns the record number before which records must be deleted from the file. Returns `None` if there are none,
+    /// or if some of them are still waiting to be written.
     pub(super) fn to_delete(&self) -> Option<u64> {
         let waits = self.waiting.first().is_some_and(|number| number < self.forget_before);
         (self.first < self.forget_before && !waits).then_some(self.forget_before)

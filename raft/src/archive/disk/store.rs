@@ -469,8 +469,8 @@ impl StoreReader {
         Ok(found)
     }
 
-    /// Passes event records to `more` until it returns false, starting with the record that may hold the event after
-    /// `sequence`.
+    /// Calls `more` with each event record until it returns false. Starts at the record that may hold event `sequence +
+    /// 1`.
     pub(super) fn events_after(
         &self,
         sequence: u64,

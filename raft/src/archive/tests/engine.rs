@@ -16,7 +16,7 @@ struct PowerCutFile {
     bytes: Vec<u8>,
     /// The file's length after a power cut. Growth only counts once it is synced.
     durable_len: usize,
-    /// The file images after power cuts that keep all writes but lose the unsynced growth.
+    /// Copies of the file as power cuts would leave it: with all writes, but cut to its last synced length.
     left: Vec<Vec<u8>>,
 }
 

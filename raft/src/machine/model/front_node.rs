@@ -9,7 +9,7 @@ use crate::types::{BlockHeight, LogTimeMs, NodePubkey, ReplicaId, SessionId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// A front node and its link.
+/// A front node and the state of its interceptor stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FrontNode {
     /// The LND node's identity key.
@@ -22,7 +22,7 @@ pub struct FrontNode {
     pub former_policies: Vec<FrontNodePolicy>,
     /// The replica that is assigned to hold the interceptor stream.
     pub assigned: Option<ReplicaId>,
-    /// Log time of the last assignment.
+    /// Log time at which a replica was last assigned to hold the interceptor stream.
     pub assigned_at_ms: LogTimeMs,
     /// The most recently assigned session number.
     pub last_session: SessionId,

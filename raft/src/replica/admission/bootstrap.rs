@@ -146,7 +146,7 @@ fn next_bootstrap_step(
     }
 }
 
-/// Publishes the reason for waiting in the status, and logs it periodically.
+/// Sets the status field that explains why this replica has not joined yet, and logs that reason periodically.
 fn report_wait(
     core: &ReplicaCore,
     reminder: &mut WaitLogBackoff,
@@ -160,7 +160,7 @@ fn report_wait(
     core.founding.wait_for(Some(waits));
 }
 
-/// Lists the queried peers, with each address and its source.
+/// Lists the queried peers for a log line: each address, and whether it was configured or reported by a peer.
 fn tried(core: &ReplicaCore, named: &BTreeMap<ReplicaId, String>) -> String {
     let configured = core.initial_members.iter().filter(|(id, _)| **id != core.id && !named.contains_key(id));
     let configured =

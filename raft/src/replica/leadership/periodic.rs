@@ -15,7 +15,7 @@ const STEP: Duration = Duration::from_millis(100);
 /// Interval between `Tick` commands while more work is due than one `Tick` can process. At this rate, a million
 /// invoices that expire at once are processed within minutes, without blocking other requests.
 const BACKLOG_STEP: Duration = Duration::from_millis(20);
-/// Maximum interval between two advances of log time.
+/// Maximum interval between Raft log entries. An idle leader proposes a `Tick` to advance log time.
 const TICK_EVERY: Duration = Duration::from_secs(1);
 /// Interval at which the replicas' acknowledged positions are recorded in the Raft log.
 const NOTE_EVERY: Duration = Duration::from_secs(5);

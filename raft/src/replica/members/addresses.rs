@@ -28,7 +28,7 @@ pub(crate) struct AdvertisedAddresses {
 }
 
 impl AdvertisedAddresses {
-    /// Records the address in the header of a member's request.
+    /// Remembers the address that a member advertised in its request header.
     pub(crate) fn heard(&self, header: Option<&pb::Header>) {
         let Some(header) = header.filter(|header| header.address_configured) else { return };
         let mut advertised = self.advertised.lock();
@@ -60,7 +60,7 @@ pub(crate) async fn follow_addresses(core: Arc<ReplicaCore>) {
 }
 
 impl ReplicaCore {
-    /// Returns the candidate addresses of a member, each with its source.
+    /// Returns the addresses at which a member may be listening, each with where this replica learned it.
     pub(crate) fn places(&self, id: ReplicaId, logged: Option<&str>) -> Vec<(String, &'static str)> {
         let advertised = self.advertised_address(id);
         let configured = self.configured().remove(&id);
@@ -127,8 +127,8 @@ impl ReplicaCore {
         self.move_member(id, address, Duration::ZERO).await
     }
 
-    /// Writes a member's new address to the Raft log. The caller must hold the membership change lock. The member may
-    /// have only just started, so it gets `patience` to respond.
+    /// Writes a member's new address to the Raft log. The caller must hold the membership change lock. Waits up to
+    /// `patience` for the member to respond, because it may have only just started.
     pub(super) async fn move_member(
         &self,
         id: ReplicaId,

@@ -47,8 +47,8 @@ impl ReplicaCore {
     async fn advance_desired_members(&self) -> Result<(), ChangeOutcome> {
         let awaited: Vec<ReplicaId> = self.cell.read(|state| {
             if state.wanted().is_empty() {
-                // A replica that was assigned a member slot counts as desired, even if its predecessor has since been
-                // removed.
+                // No desired members are listed, so add only the replacements for replicas that lost their disks, even
+                // if the replaced replica has since been removed.
                 return state.successors().into_keys().collect();
             }
             let holders = state.wanted().keys().map(|seat| state.holder_of(*seat));

@@ -104,8 +104,8 @@ struct LocalLogProgress {
 }
 
 impl LocalLogProgress {
-    /// Returns whether the status shows that this replica must be replaced. Only the leader is trusted, because
-    /// quarantined data is never read again.
+    /// Returns whether a peer's status shows that this replica must rejoin with an empty disk. Only the leader is
+    /// trusted, because quarantined data is never read again.
     fn confirms_replacement(&self, status: &PeerStatus) -> bool {
         status.leads && status.seat_open && self.confirms_removal(status)
     }

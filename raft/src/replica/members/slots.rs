@@ -1,4 +1,4 @@
-//! Lets a named replica rejoin with an empty disk.
+//! Lets a replica that is configured by name, not by id, rejoin with an empty disk.
 //!
 //! The replica has lost its votes and acknowledged entries, so it must not use its old id. It requests its member slot
 //! from the leader without an id, and one Raft entry assigns it an unused id. It then joins as a learner, and takes
@@ -27,8 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 impl ReplicaCore {
-    /// Requests this replica's member slot from the leader, for a named replica with an empty disk. Returns `None` if
-    /// no peer knows an earlier holder of the slot, and otherwise the reason for waiting.
+    /// Asks the leader to let this replica, whose disk is empty, replace the earlier replica with the same name.
+    /// Returns `None` if no peer knows of such a replica, and otherwise the reason for waiting.
     ///
     /// # Errors
     /// The leader assigned a new id, and the process must restart to use it. Also fails if the id cannot be stored.
@@ -96,8 +96,8 @@ impl ReplicaCore {
         if !leads_with_quorum(self.status.subscribe(), self.id).await || !self.knows_the_log() {
             return Err("the leader has no quorum or was only just elected: retrying".into());
         }
-        // Record when the replacement first asked before taking the lock, so that its wait for `SILENCE` also runs
-        // during other membership changes.
+        // Start the replacement's `SILENCE` timer before taking the lock, so that the timer also runs during other
+        // membership changes.
         let missed = *self.missed.lock().entry(holder).or_insert_with(Instant::now);
         let Ok(_one) = self.changing.try_lock() else {
             return Err("another membership change is in progress".into());
@@ -216,7 +216,7 @@ impl ReplicaCore {
                 former.iter().copied().filter(|id| !before.contains(id)).collect();
             bounded(self.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false)).await?;
             if !learners.is_empty() {
-                // These predecessors rejoined but lost their disks again before they became voters.
+                // Remove earlier replacements, which lost their disks too while they were still learners.
                 bounded(self.raft.change_membership(ChangeMembers::RemoveNodes(learners), false)).await?;
             }
             tracing::info!(replica = new, former = ?former, "a rejoined replica has replaced its predecessor as a voter");

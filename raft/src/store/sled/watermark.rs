@@ -19,7 +19,7 @@ use std::path::Path;
 const FILE_NAME: &str = "synced";
 const UNFINISHED: &str = "synced.new";
 const SLOTS: u64 = 2;
-/// Size of a slot in bytes, which is at least the size of a disk sector.
+/// Bytes reserved for each of the file's two copies of the batch number. At least one disk sector.
 const SLOT_BYTES: u64 = 4_096;
 /// Size of a batch number and its checksum, in bytes.
 const NUMBER_BYTES: usize = 8 + 4;
@@ -30,7 +30,7 @@ pub(super) struct Watermark {
     file: File,
     /// The highest batch number in the file.
     pub(super) number: u64,
-    /// The slot to write next, which does not hold the highest number.
+    /// Which of the file's two batch numbers to overwrite next: the older one.
     next_slot: u64,
 }
 

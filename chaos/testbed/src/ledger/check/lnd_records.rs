@@ -6,7 +6,7 @@ use mux_proto::mux::v1::InvoiceState;
 use mux_raft::types::NodePubkey;
 use std::collections::BTreeSet;
 
-/// Checks that an LND received every part that the payer paid, and vice versa.
+/// Checks that the payer and the LND nodes agree on which parts were settled.
 pub(super) fn money_agrees(cx: &mut CheckContext<'_>) {
     let mut settled_parts: BTreeSet<(NodePubkey, u64, u64)> = BTreeSet::new();
     let mut foreign = BTreeSet::new();

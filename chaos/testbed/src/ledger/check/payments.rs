@@ -49,8 +49,8 @@ pub(super) fn outcomes_are_as_expected(cx: &mut CheckContext<'_>) {
             cx.report("invalid_preimage", what.clone());
         }
         match (payment.order.expect, end) {
-            // If LND failed a part without notifying the cluster, the cluster counted both that part and the payer's
-            // retry, which can complete the set.
+            // An invalid payment may settle if LND failed a part without notifying the cluster: the cluster then counts
+            // both that part and the payer's retry, which can complete the set.
             (ExpectedOutcome::Fail | ExpectedOutcome::FailWith(_), PaymentOutcome::Settled | PaymentOutcome::Partial)
                 if !lost_a_part(cx, &payment.order.hash) =>
             {

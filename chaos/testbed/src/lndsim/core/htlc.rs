@@ -141,7 +141,7 @@ pub(super) enum HtlcOutput {
     Claimed(u32, Preimage),
     /// The node did not claim it. The peer spends it in the block after its expiry.
     Abandoned,
-    /// The peer's timeout transaction confirmed at this height, so the node's claim lost.
+    /// The peer's timeout transaction spent the output at this height, before the node's claim could confirm.
     Outbid(u32),
 }
 

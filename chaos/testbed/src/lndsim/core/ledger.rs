@@ -72,7 +72,7 @@ impl Core {
         self.db.outcomes.iter().skip(skip).take(max).map(ctl::Outcome::from).collect()
     }
 
-    /// Returns the outcomes after the first `known` ones.
+    /// Returns all HTLC outcomes except the first `known`, which the caller has already seen.
     #[must_use]
     pub fn outcomes_since(&self, known: usize) -> &[Outcome] {
         self.db.outcomes.get(known..).unwrap_or_default()

@@ -1,9 +1,9 @@
 //! Channel closes and on-chain HTLC resolution (contractcourt).
 //!
 //! LND acts on a commitment only after several confirmations. Until then it is unaware of one that the peer published,
-//! and lists the channel as open. It then replays each HTLC that has an output to the interceptor. With the preimage,
-//! it claims the output in the next block; otherwise the peer recovers it at expiry. Dust has no output and is lost
-//! immediately. An HTLC that the peer's latest commitment no longer contained disappears without any record.
+//! and lists the channel as open. Once it acts, it replays each HTLC with an output to the interceptor. Given the
+//! preimage, LND claims the output in the next block; otherwise the peer recovers it at expiry. Dust has no output and
+//! is lost at once. An HTLC missing from the peer's latest commitment disappears without any record.
 
 use super::{
     Core, Rejected, Reply,

@@ -87,7 +87,7 @@ impl Core {
         PackageRef { package, position }
     }
 
-    /// Closes the current commitment, so that later HTLCs go into a new one.
+    /// Ends the channel's current batch of HTLCs, so that later HTLCs go into a new commitment.
     pub(super) fn close_batch(&mut self, chan_id: u64) {
         if let Some(batch) = self.mem.batches.remove(&chan_id) {
             self.drop_if_done(chan_id, batch.package);

@@ -55,7 +55,7 @@ impl Core {
         }
     }
 
-    /// Marks the stream as closed and queues the release of the slot.
+    /// Marks the stream as closed and queues the release of the interceptor slot.
     pub(super) fn break_slot(&mut self, stream: StreamId) {
         let Some(slot) = self.slot_of(stream) else { return };
         if !std::mem::replace(&mut slot.broken, true) {

@@ -74,7 +74,7 @@ impl Fixture {
         (fixture, stream, key)
     }
 
-    /// Returns a node whose client has settled HTLC 1. The settle gets no further than `limit`.
+    /// Returns a node whose client has sent SETTLE for HTLC 1. The resolution is paused at the stage `limit`.
     fn settled_up_to(limit: ctl::Stage) -> (Self, StreamId, HtlcKey) {
         let mut fixture = Self::new();
         fixture.limit(limit);

@@ -78,7 +78,7 @@ impl Connections {
         self.each(which, |handle| handle.cut.cancel());
     }
 
-    /// Returns a closure that resets the selected connections that are open now.
+    /// Returns a closure that resets connection `which` (`None`: all). Connections opened later are not affected.
     pub(super) fn cutter(&self, which: Option<ConnId>) -> impl FnOnce() + Send + use<> {
         let mut tokens = Vec::new();
         self.each(which, |handle| tokens.push(handle.cut.clone()));

@@ -158,7 +158,7 @@ impl InProcessNode {
         Ok((pubkey, Macaroons::of_seed(config.seed).admin))
     }
 
-    /// Returns the outcomes after the first `known` ones.
+    /// Returns all HTLC outcomes except the first `known`, which the caller has already seen.
     #[must_use]
     pub fn outcomes_since(&self, known: usize) -> Vec<ctl::Outcome> {
         self.node.read(|core| core.outcomes_since(known).iter().map(ctl::Outcome::from).collect())

@@ -150,8 +150,8 @@ impl NodeRuntime {
         self.apply_tracked(input, &mut None)
     }
 
-    /// Like [`Self::apply`], and tracks the result of the HTLC that the input adds.
-    /// Takes `tracked` only if the HTLC was locked in.
+    /// Like [`Self::apply`], and measures the latency of the HTLC that the input adds. `tracked` is consumed only if
+    /// the HTLC was locked in.
     pub(super) fn apply_tracked(
         &self,
         input: Input,

@@ -70,7 +70,7 @@ impl TestCluster {
         let is_old = options.start_as.is_old();
         let mut cluster = Cluster::start(options).await.unwrap();
         if !is_old {
-            // The level cannot rise once a test has stopped a replica.
+            // Wait now, because the feature level cannot rise once a test has stopped a replica.
             cluster.wait_newest_level(SOON).await.unwrap();
         }
         let ledger = Arc::new(Ledger::default());

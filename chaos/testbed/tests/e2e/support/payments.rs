@@ -28,7 +28,7 @@ impl BackgroundPayments {
             for paid in 1.. {
                 load.run(LoadPaymentKind::Pay { stored: true, open_amount: false, parts: 2 }).await.unwrap();
                 count.send_replace(paid);
-                // No pause follows an awaited payment, so the test's next step meets a payment in flight.
+                // Skip the pause while the test waits for payments, so that its next step finds one in flight.
                 let _ = timeout(pause, target.wait_for(|target| paid <= *target)).await;
                 if target.has_changed().is_err() {
                     break;

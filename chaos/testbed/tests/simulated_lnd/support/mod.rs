@@ -152,7 +152,7 @@ pub fn intercept(channel: &AuthenticatedChannel) -> InterceptorStream {
     InterceptorStream { answers, opening, stream: None }
 }
 
-/// Opens an interceptor stream and waits until it holds the node's slot.
+/// Opens an interceptor stream and waits until it holds the node's interceptor slot.
 pub async fn take_slot(node: &RunningNode, channel: &AuthenticatedChannel) -> InterceptorStream {
     let stream = intercept(channel);
     wait(node, |state| state.interceptor_connected).await;

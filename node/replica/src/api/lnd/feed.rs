@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Number of cached invoices for each of the two indexes.
+/// Number of cached invoices for the add index, and again for the settle index.
 const RECENT_MAX: usize = 256;
 
 /// Number of invoices that a subscription reads at a time.
@@ -40,7 +40,7 @@ pub(super) struct InvoiceIndexes {
 }
 
 impl InvoiceIndexes {
-    /// Returns the highest indexes assigned so far.
+    /// Returns the highest add index and settle index assigned so far.
     pub(super) fn of(state: &State) -> Self {
         let (added, settled) = state.last_indexes();
         Self { added, settled }
@@ -74,8 +74,8 @@ impl IndexKind {
         IndexedInvoice { number: self.number(found), since_ms, invoice }
     }
 
-    /// Returns the invoice in the state that it had when it got this kind of index: OPEN or SETTLED. Returns `None` for
-    /// a PARTIAL invoice that is not shown as SETTLED.
+    /// Returns the invoice as OPEN for the add index, or as SETTLED for the settle index. Returns `None` for a PARTIAL
+    /// invoice that is not shown as SETTLED.
     fn show(self, context: &Context, found: &FoundInvoice) -> Option<Arc<lnrpc::Invoice>> {
         match self {
             Self::Added => Some(Arc::new(view::invoice_in_state(context, found, LndState::Open))),

@@ -149,7 +149,7 @@ pub(super) async fn subscribe_invoices(
     if at.settled == 0 && at.added > 0 {
         at.settled = settled_before(context, at.added, last.settled).await?;
     } else if at.settled == 0 {
-        // Without an index, the subscriber receives only new updates.
+        // If it passes no index, the subscriber receives only new updates.
         at.settled = last.settled;
     }
     if at.added == 0 {
@@ -239,7 +239,7 @@ struct IndexCursor {
     kind: IndexKind,
     /// The last index that was sent to the subscriber.
     at: u64,
-    /// The latest index at the start of the subscription.
+    /// The highest index that the cluster had assigned when the subscription started.
     old: u64,
     ready: VecDeque<IndexedInvoice>,
 }

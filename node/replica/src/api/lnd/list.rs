@@ -18,7 +18,7 @@ const COUNT_DEFAULT: u64 = 100;
 /// clients treat a short page as the last page.
 const COUNT_MAX: usize = 50_000;
 
-/// Number of invoices per read.
+/// Number of invoices to read from storage at a time.
 const BATCH: usize = 1_000;
 
 pub(super) async fn list_invoices(

@@ -22,7 +22,7 @@ pub(super) type AcceptedStream = ReceiverStream<Item>;
 
 pub(super) async fn subscribe(context: &Arc<Context>) -> RpcResult<AcceptedStream> {
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    // Read both from the same state, so that no set is missed between the current sets and the later events.
+    // Read the waiting sets and the event sequence number together, so that no set is missed between the two.
     let (waiting, sequence) = context.read(|state| (accepted(state), state.event_sequence()));
     let (sender, receiver) = mpsc::channel(QUEUE);
     let context = Arc::clone(context);

@@ -78,8 +78,7 @@ struct LinkHistory {
 enum MoveReason {
     Unassigned,
     OwnerGone,
-    /// The owner does not respond to the leader's requests that need no disk access, so it is stalled and not merely
-    /// slow.
+    /// The owner does not even answer requests that need no disk access, so it is stalled and not merely slow.
     OwnerSilent,
     Draining,
     Down,
@@ -404,7 +403,7 @@ impl AssignmentPlanner {
         })?;
         self.unbalanced_since = None;
         let command = self.assign(node, target, now);
-        // The former owner did not fail, so it stays eligible.
+        // The former owner did not fail, so it may get this link again.
         let memory = self.links.entry(node).or_default();
         memory.tried.clear();
         memory.by_choice = true;

@@ -7,11 +7,11 @@ use mux_raft::machine::{Command, Reply, State};
 use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Delay before proposing a resolution again if the state does not contain its circuit key yet.
+/// Delay before proposing a resolution again if the replicated state lacks the HTLC's circuit key so far.
 const UNKNOWN_RETRY_MS: MonoMs = 250;
 
-/// Maximum number of attempts for an unknown circuit key. If the key is recorded later, the periodic lookup of
-/// unresolved HTLCs finds its resolution.
+/// Maximum number of proposals of a resolution whose circuit key is unknown. If the key is recorded later, the periodic
+/// lookup of unresolved HTLCs finds its resolution.
 const UNKNOWN_TRIES_MAX: u32 = 2_400;
 
 /// Delay before proposing an HTLC's resolution a second time, if its `OfferHtlcs` proposal had an unknown outcome. That
@@ -153,8 +153,8 @@ impl LinkCore {
         }
     }
 
-    /// Handles LND's report that it failed an HTLC. The failure is proposed only if LND failed it on its own, not on
-    /// our response.
+    /// Handles LND's report that it failed an HTLC. The failure is proposed to the Raft log only if LND acted on its
+    /// own, and not because this link responded with FAIL.
     fn failed_by_lnd(&mut self, htlc: HtlcId, state: &State, now: MonoMs) {
         let known = state.htlc(&self.key(htlc));
         let on_chain = self

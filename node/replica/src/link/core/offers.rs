@@ -136,8 +136,8 @@ impl LinkCore {
         }
     }
 
-    /// After a restart, LND takes the id of a closed channel from its close summary. That id is 0 if the channel was still
-    /// pending when LND began to watch it (contractcourt/chain_watcher.go), so the HTLC is identified by hash and index.
+    /// Matches an HTLC with channel id 0 by its payment hash and index. After a restart, LND reports that id for a
+    /// closed channel that was still pending when LND began to watch it (contractcourt/chain_watcher.go).
     fn advance_without_channel(&mut self, htlc: HtlcId, hash: PaymentHash, state: &State, now: MonoMs) {
         let decided = state.invoice(&hash).filter(|invoice| invoice.state.is_decided());
         let mut parts = decided.iter().flat_map(|invoice| &invoice.set).flat_map(|set| &set.parts);
@@ -166,8 +166,8 @@ impl LinkCore {
                     return;
                 };
                 if invoice.terms.kind == InvoiceKind::Hold && invoice.preimage.is_none() {
-                    // After a restore, the decision was taken from LND's records. The application must supply the
-                    // preimage again.
+                    // After a restore from a backup, the settle decision was reconstructed from LND's records. The
+                    // application must supply the preimage again.
                     if std::mem::replace(&mut offer.stage, OfferStage::Held) != OfferStage::Held {
                         tracing::error!(
                             circuit_key = %known.key, payment_hash = %known.hash,
@@ -235,7 +235,7 @@ impl LinkCore {
         let is_late = now.saturating_sub(offer.since) >= UNOFFERED_MAX_MS && is_lost_log_over;
         match &offer.stage {
             OfferStage::Waiting => self.screen(htlc, state, now),
-            // The HTLC was in the state before. If its invoice has finished, the decision is in the archive.
+            // The HTLC has left the in-memory state. If its invoice has finished, the archive has the decision.
             OfferStage::Held if now >= offer.retry_at => {
                 offer.retry_at = now.saturating_add(LOOK_AGAIN_MS);
                 self.screen(htlc, state, now);

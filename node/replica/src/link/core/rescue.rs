@@ -20,7 +20,7 @@ const OFF_CHAIN_GRACE_MS: LogTimeMs = 10_000;
 /// loses it. On a channel without anchors, the effective limit is higher by the fee of the claim.
 const DUST_LIMIT: Msat = Msat(354_000);
 
-/// The pause between two attempts to close a channel at the same height.
+/// The pause between two attempts to force-close a channel at the same block height.
 const CLOSE_RETRY_MS: MonoMs = 10_000;
 
 /// The pause between two proposals that report the same on-chain HTLCs.
@@ -30,14 +30,14 @@ const REPORT_RETRY_MS: MonoMs = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct RescueState {
     alarmed: BTreeMap<CircuitKey, BlockHeight>,
-    /// Undecided HTLCs that were logged as being on chain.
+    /// Undecided on-chain HTLCs for which a log message has already been written.
     held_on_chain: BTreeSet<CircuitKey>,
     /// HTLCs that were settled on chain but are not yet recorded as on-chain in the Raft log. They are kept here
     /// because LND does not deliver them again.
     unreported: BTreeMap<CircuitKey, HtlcOffer>,
     report_at: MonoMs,
     attempts: BTreeMap<u64, CloseAttempt>,
-    /// The channels in LND's last list, whether active or not.
+    /// The channels in LND's latest `ListChannels` response, whether active or not.
     open_channels: BTreeSet<u64>,
     /// Whether the macaroon lacks the permission for `CloseChannel`.
     forbidden: bool,
@@ -153,12 +153,12 @@ impl LinkCore {
             return false;
         }
         if htlc.on_chain {
-            // After the expiry an operator can no longer help the claim.
+            // Once the HTLC has expired, an operator can no longer help LND to claim it on chain.
             return blocks_left > 0;
         }
         let is_connected = self.active_channels.as_ref().is_some_and(|all| all.contains(&htlc.key.chan_id));
         let decided_at_ms = state.invoice(&htlc.hash).map_or(0, |invoice| invoice.decided_at_ms);
-        // Log time does not advance without a quorum.
+        // Without a quorum, log time stalls and the decision would look recent forever.
         let is_recent = self.quorum && state.time_ms().saturating_sub(decided_at_ms) < OFF_CHAIN_GRACE_MS;
         !(is_connected && is_recent && blocks_left > LND_INTERCEPT_DELTA)
     }

@@ -188,7 +188,7 @@ impl LinkCore {
         let (Some(tip), Some(recorded)) = (self.tip, recorded) else { return false };
         let age_ms = state.time_ms().saturating_sub(recorded.confirmed_at_ms);
         let same = (recorded.height, recorded.hash, recorded.synced) == (tip.height, tip.hash, tip.synced);
-        // A new session starts without inactive channels.
+        // The Raft log lists no inactive channels for a new session, so any inactive channel needs a link report first.
         same && age_ms < RECORDED_TIP_FRESH_MS && self.inactive_channels(state).is_empty()
     }
 
@@ -207,8 +207,8 @@ impl LinkCore {
         }
     }
 
-    /// Ends this replica's session in the Raft log if no checked stream is open. This also cleans up after a restart,
-    /// and after a `LinkUp` with an unknown outcome.
+    /// Ends this replica's session in the Raft log unless a stream is open to a node that passed the preflight checks.
+    /// This also cleans up after a restart, and after a `LinkUp` with an unknown outcome.
     fn pump_link_down(&mut self, front: Option<&FrontNode>, now: MonoMs) {
         let session = front.and_then(|front| front.session.as_ref());
         let Some(session) = session.filter(|session| session.owner == self.config.me) else { return };

@@ -15,7 +15,7 @@ const STALL_MS: MonoMs = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct StallGuard {
     awake_at: MonoMs,
-    /// The number of the round trip to LND that is in flight.
+    /// The id of the round trip to LND that is in flight.
     round_trip: Option<u64>,
     /// Whether the round trip is complete, but resolutions received before it may not be in the Raft log yet.
     recording_resolutions: bool,

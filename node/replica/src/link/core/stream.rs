@@ -61,7 +61,7 @@ pub(super) struct StreamState {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ActiveSession {
     pub(super) session: SessionId,
-    /// The log index of that entry.
+    /// The log index of the session's `LinkUp` or `ClaimLink` entry.
     pub(super) index: LogIndex,
     /// Whether the session's first report, with the tip and the inactive channels, is committed.
     pub(super) reported: bool,
@@ -92,7 +92,7 @@ pub(super) struct OutstandingHtlc {
 pub(super) enum OfferStage {
     /// Waiting for the read barrier, the session or a block height.
     Waiting,
-    /// Being validated in the job with this number.
+    /// Being validated by the background job with this id.
     Screening(u64),
     /// Queued for the next `OfferHtlcs` proposal.
     Queued,

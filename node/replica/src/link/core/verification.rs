@@ -48,11 +48,11 @@ const DEADLINE_SLACK_BLOCKS: u32 = 3;
 #[derive(Debug)]
 pub(super) struct UnverifiedHtlc {
     hash: PaymentHash,
-    /// Whether its index is the highest delivered so far for its channel on this stream. If so, a commitment event that
-    /// arrives shortly afterwards can prove that the HTLC is new.
+    /// Whether this HTLC has the highest index that the stream has delivered for its channel. If so, a commitment event
+    /// that arrives shortly afterwards can prove that the HTLC is new.
     is_first: bool,
     since: MonoMs,
-    /// The number of the first lookup that included the HTLC. Only results of that lookup or later ones apply to it.
+    /// The id of the first lookup that included the HTLC. Only results of that lookup or later ones apply to it.
     asked: Option<u64>,
     retry_at: MonoMs,
     is_logged: bool,

@@ -59,7 +59,7 @@ pub(super) async fn verify(
     }
 }
 
-/// Warns when a replica connects, so that the macaroon can be replaced before a channel closes.
+/// Warns if the macaroon does not permit reading blocks, so that it can be replaced before a channel closes.
 pub(crate) async fn check_permissions(client: LndClient, alias: String) {
     if !client.may_read_blocks().await {
         tracing::warn!(

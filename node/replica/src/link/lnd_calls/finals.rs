@@ -182,7 +182,7 @@ fn is_long_expired(incoming_expiry: BlockHeight, height: Option<BlockHeight>) ->
     height.is_some_and(|height| height > incoming_expiry.saturating_add(UNCONFIRMED_AFTER_BLOCKS))
 }
 
-/// Converts a lookup result to an outcome. `over` means that a record that is missing now will never be written.
+/// Converts a lookup result to an outcome. `over` means that LND will not write a resolution record any more.
 pub(super) fn conclude(record: Option<LookupHtlcResolutionResponse>, over: bool) -> Option<FinalOutcome> {
     match record {
         Some(LookupHtlcResolutionResponse { settled: true, offchain: true }) => Some(FinalOutcome::Settled),

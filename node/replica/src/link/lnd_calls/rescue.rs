@@ -53,7 +53,7 @@ pub(crate) async fn force_close(
     Ok(())
 }
 
-/// Warns that the macaroon lacks `CloseChannel`, before any money depends on it.
+/// Warns that the macaroon does not permit `CloseChannel`, before a protective force-close needs it.
 pub(crate) fn warn_cannot_close(alias: &str) {
     tracing::warn!(
         front_node = %alias,

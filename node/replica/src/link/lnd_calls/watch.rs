@@ -246,7 +246,7 @@ async fn follow_channels(client: &LndClient, updates: &mpsc::Sender<NodeUpdate>)
                 changed.notify_one();
                 let mut pending = BTreeSet::new();
                 while let Ok(Some(event)) = events.message().await {
-                    // LND 0.21 also sends an event for each commitment of each channel. Those do not need a new list.
+                    // LND 0.21 also sends an event for every commitment. Those need no `ListChannels` call.
                     if event.r#type() != UpdateType::ChannelUpdate {
                         changed.notify_one();
                     }
@@ -322,7 +322,7 @@ fn summarise(channels: &[Channel], asked_at: Instant) -> NodeUpdate {
         inactive: channels.len().saturating_sub(number),
         receivable_msat: active.clone().map(receivable_msat).fold(0, u64::saturating_add),
     };
-    // Do not report a node without channels as private: that is a different problem.
+    // A node without channels counts as public, so that it is not reported as having only private channels.
     let is_public = channels.is_empty() || channels.iter().any(|channel| !channel.private);
     let ids = active.flat_map(|channel| {
         [channel.chan_id, channel.zero_conf_confirmed_scid]

@@ -89,7 +89,7 @@ pub(super) struct JobSpawner {
     pub(super) screener: Arc<dyn HtlcScreener>,
     pub(super) blocking: BlockingRunner,
     pub(super) events: mpsc::Sender<JobResult>,
-    /// The lookup that calls `ListChannels`, which can take minutes. A new one aborts the lookup of an earlier stream.
+    /// The lookup that calls `ListChannels`, which can take minutes. Starting one aborts an earlier stream's.
     pub(super) listing: Option<AbortOnDropHandle<()>>,
 }
 

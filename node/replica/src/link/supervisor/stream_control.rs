@@ -118,11 +118,11 @@ impl Supervisor {
         }
         let announces_attempts =
             self.raft.members.get(&successor).is_some_and(|member| member.reached.is_some());
-        // The new owner finds this replica through its session in the Raft log. Without one, no notification will come.
+        // The successor can ask this replica to release the stream only if the Raft log has this replica's session.
         if announces_attempts && self.core.session().is_some() { KEEP_FOR } else { LET_GO_AFTER }
     }
 
-    /// Asks the previous owner to release the stream, after LND refused this replica because the slot is occupied.
+    /// Asks the previous owner to release the stream, after this replica found LND's interceptor slot occupied.
     pub(super) fn await_stream(&mut self) {
         let notified_recently = self.awaits_since.is_some_and(|since| since.elapsed() < AWAIT_AGAIN);
         if self.assigned_since.is_none() || notified_recently {

@@ -28,7 +28,7 @@ const FAST_RETRY: Duration = Duration::from_millis(2);
 const FAST_RETRY_FOR: Duration = Duration::from_millis(60);
 
 /// Interval between the successor's further attempts, until `KEEP_FOR` elapses. The owner may release the stream at any
-/// moment, and the slot then stays empty until the next attempt.
+/// moment, and LND's interceptor slot then stays empty until the next attempt.
 const SLOW_RETRY: Duration = Duration::from_millis(25);
 
 /// Maximum time that a former owner keeps its stream while it waits for the successor's first attempt. By then, the
@@ -78,8 +78,8 @@ impl TakeoverSchedule {
     }
 }
 
-/// Returns the delay before an assigned successor retries an occupied slot. `since` is the time since the assignment,
-/// and `retry` is the long-term interval.
+/// Returns the delay before an assigned successor retries LND's occupied interceptor slot. `since` is the time since
+/// the assignment, and `retry` is the long-term interval.
 pub(super) fn slot_retry_delay(since: Duration, retry: Duration) -> Duration {
     if since < FAST_RETRY_FOR {
         FAST_RETRY
@@ -98,8 +98,8 @@ pub(super) fn owner_of(front: &FrontNode) -> Option<ReplicaId> {
 /// Returns how many standbys start before this one to take a crashed owner's stream, or `None` if this replica is not a
 /// standby.
 ///
-/// The first standby rotates over the owner's front nodes, starting with the replica that has the fewest links. This
-/// spreads the links, so that the next crash does not empty every interceptor slot.
+/// Standbys take turns at going first for the owner's front nodes, starting with the one that has the fewest links.
+/// This spreads the links, so that the next crash does not empty every interceptor slot.
 pub(super) fn place(
     state: &State,
     raft: &RaftStatus,

@@ -48,12 +48,12 @@ impl BlockReader<'_> {
 pub(super) struct ChannelScan {
     spends: CommitmentSpends,
     first: BlockHeight,
-    /// The last block that was read, and its hash.
+    /// The height and hash of the last block that was read.
     last: Option<(BlockHeight, Bytes)>,
 }
 
 impl ChannelScan {
-    /// Starts a few blocks before the commitment, which a reorganization may move.
+    /// Starts the scan a few blocks before `close_height`, because a reorg may move the commitment transaction.
     fn new(funding: OutPoint, close_height: BlockHeight) -> Self {
         Self {
             spends: CommitmentSpends::new(funding),

@@ -50,7 +50,7 @@ struct Spend {
 
 impl Spend {
     fn has_preimage(&self, hash: &PaymentHash) -> bool {
-        // The last element is a script, a control block or a taproot annex, which the spender may fill with anything.
+        // Skip the last witness element (a script, control block or taproot annex): the spender may put anything in it.
         let mut arguments = self.witness.iter().take(self.witness.len().saturating_sub(1));
         arguments.any(|item| item.len() == 32 && sha256::Hash::hash(item).to_byte_array() == hash.0)
     }
