@@ -37,7 +37,7 @@ mod transport;
 
 pub(crate) use archive_fetch::ArchiveFetcher;
 pub(crate) use archive_source::ArchiveTransferService;
-pub(crate) use guard::{CallerAuth, PeerGuard};
+pub(crate) use guard::{CallerAuth, PeerAuthorizer};
 pub(crate) use identity::StoreIdRegistry;
 pub use inbound::{
     ConnectionLimiter, InFlightCallGuard, InFlightCalls, InboundConnection, InboundConnectionInfo,

@@ -11,7 +11,7 @@ mod zones;
 
 pub(crate) use conditions::{Direction, NetworkCondition, both};
 
-use crate::cluster::{Host, Placement, ProcessEnvironment};
+use crate::cluster::{Host, ProcessEnvironment, ProcessPlacement};
 use async_trait::async_trait;
 use conditions::NetworkFaults;
 use parking_lot::Mutex;
@@ -93,7 +93,7 @@ impl TestNetwork {
     pub(crate) fn here(&self) -> IpAddr {
         match self.backend {
             NetworkBackend::Zones(_) => zones::HERE.into(),
-            NetworkBackend::Loopback(_) => Placement::here().ip,
+            NetworkBackend::Loopback(_) => ProcessPlacement::here().ip,
         }
     }
 
@@ -177,10 +177,10 @@ fn used_kib(path: &Path) -> std::io::Result<u64> {
 
 #[async_trait]
 impl ProcessEnvironment for TestNetwork {
-    async fn spot(&self, host: Host) -> std::io::Result<Placement> {
+    async fn spot(&self, host: Host) -> std::io::Result<ProcessPlacement> {
         match &self.backend {
             NetworkBackend::Zones(zones) => zones.lock().spot(host),
-            NetworkBackend::Loopback(_) => Ok(Placement::here()),
+            NetworkBackend::Loopback(_) => Ok(ProcessPlacement::here()),
         }
     }
 

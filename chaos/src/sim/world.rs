@@ -75,7 +75,7 @@ use crate::lndsim::core::Command;
 use availability::AvailabilityTracker;
 use backends::BackendFaults;
 use blocks::BlockSchedule;
-use bootstrap::LateMember;
+use bootstrap::LateInitialMember;
 use fault_points::FaultPoints;
 pub(crate) use fault_points::needed as needed_points;
 use faults::ActiveFaults;
@@ -136,7 +136,7 @@ pub struct World {
     faults: ActiveFaults,
     points: FaultPoints,
     replacing: ReplacementQueue,
-    latecomer: LateMember,
+    latecomer: LateInitialMember,
     tail: StaleTail,
     proposed: ProposalRecord,
     checker: InvariantChecker,
@@ -185,7 +185,7 @@ impl World {
             faults: ActiveFaults::new(seed),
             points: FaultPoints::default(),
             replacing: ReplacementQueue::default(),
-            latecomer: LateMember::default(),
+            latecomer: LateInitialMember::default(),
             tail: StaleTail::default(),
             checker: InvariantChecker::new(hosts.len(), swarm.timing().election_max),
             blocks: BlockSchedule::new(&swarm),

@@ -43,9 +43,9 @@ pub(super) fn log_of(dir: &Path) -> PathBuf {
 
 /// The network of a single-replica cluster, which has no peers.
 #[derive(Debug)]
-struct NoPeers;
+struct SingleReplicaNetwork;
 
-impl PeerNetwork for NoPeers {
+impl PeerNetwork for SingleReplicaNetwork {
     fn channel(&self, target: ReplicaId, _: &str, _: TrafficClass) -> Result<PeerChannel, Status> {
         Err(Status::unavailable(format!("there is no replica {target}")))
     }
@@ -74,7 +74,7 @@ pub(super) async fn start(dir: &Path, snapshot: SnapshotConfig) -> Result<Arc<Re
     };
     Replica::start_with(
         config,
-        ReplicaDependencies { net: Some(Arc::new(NoPeers)), ..ReplicaDependencies::default() },
+        ReplicaDependencies { net: Some(Arc::new(SingleReplicaNetwork)), ..ReplicaDependencies::default() },
     )
     .await
 }

@@ -35,7 +35,7 @@ pub use quiesce::{InvoiceReads, read_all};
 pub use reads::InvoiceCreator;
 pub use relay::{RelayState, TcpRelay};
 pub use replica::{Replica, StartOptions};
-pub use site::{Host, Loopback, Placement, ProcessEnvironment};
+pub use site::{Host, LoopbackEnvironment, ProcessEnvironment, ProcessPlacement};
 pub use wait::{WaitError, until};
 
 use crate::payer::PeerError;
@@ -208,7 +208,7 @@ async fn plan(
     options: &ClusterOptions,
     dir: &Path,
     lnds: &[Lnd],
-) -> Result<(ClusterPlan, Vec<(Placement, SocketAddr)>), ClusterError> {
+) -> Result<(ClusterPlan, Vec<(ProcessPlacement, SocketAddr)>), ClusterError> {
     let count = usize::from(options.replicas);
     let ports = ports::free(count * 3)?;
     let mut plan = ClusterPlan::loopback(dir.join("cluster"), options.replicas);
@@ -231,7 +231,7 @@ async fn place(
     site: &dyn ProcessEnvironment,
     id: u64,
     ports: &[SocketAddr],
-) -> Result<(ReplicaPlan, (Placement, SocketAddr)), ClusterError> {
+) -> Result<(ReplicaPlan, (ProcessPlacement, SocketAddr)), ClusterError> {
     let host = Host::Replica(id);
     let spot = site.spot(host).await?;
     let at = |port: usize| SocketAddr::new(spot.ip, ports[port].port());

@@ -18,7 +18,7 @@ mod standby;
 
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, Settings};
 use mux_raft::types::PaymentHash;
-use network::{BackgroundPayments, Firewall, Network, Payment, Programs, SendPayment, invoice};
+use network::{BackgroundPayments, Firewall, LndAndBtcdPaths, Network, Payment, SendPayment, invoice};
 use std::time::Duration;
 
 /// How long the front nodes' chain backend is paused. Longer than the timeout of any call that depends on it.
@@ -39,7 +39,7 @@ const MOST_MSAT: u64 = 5_000_000;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn payers_of_real_lnd_nodes_are_served_through_every_fault() {
-    let programs = Programs::find().unwrap();
+    let programs = LndAndBtcdPaths::find().unwrap();
     let mut network = Network::start(&programs, &["payer"], &["alice", "bob"], false).await;
 
     network.step("payments arrive over each front node");
@@ -69,7 +69,7 @@ async fn payers_of_real_lnd_nodes_are_served_through_every_fault() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn behind_proxies_no_payment_fails_and_others_intercept_too() {
-    let programs = Programs::find().unwrap();
+    let programs = LndAndBtcdPaths::find().unwrap();
     let mut network = Network::start(&programs, &["payer", "carol"], &["alice", "bob"], true).await;
     let firewall = Firewall::start(&network.proxies[0], &network.fronts[0], MOST_MSAT).await;
 

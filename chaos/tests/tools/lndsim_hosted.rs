@@ -31,7 +31,7 @@ struct Fixture {
 }
 
 /// An interceptor stream that is being opened. LND sends the response head together with the first HTLC.
-struct Interception {
+struct OpeningInterceptorStream {
     _answers: mpsc::Sender<ForwardHtlcInterceptResponse>,
     opening: JoinHandle<Result<Response<Streaming<ForwardHtlcInterceptRequest>>, Status>>,
 }
@@ -50,7 +50,7 @@ impl Fixture {
     }
 
     /// Opens an interceptor stream on this connection, alongside its other calls.
-    async fn intercept(&self, channel: PeerChannel) -> Interception {
+    async fn intercept(&self, channel: PeerChannel) -> OpeningInterceptorStream {
         let (answers, receiver) = mpsc::channel(8);
         let mut request = Request::new(ReceiverStream::new(receiver));
         let macaroon = hex::encode(self.lnd.macaroon()).parse().unwrap();
@@ -58,7 +58,7 @@ impl Fixture {
         let mut router = RouterClient::new(channel);
         let opening = tokio::spawn(async move { router.htlc_interceptor(request).await });
         eventually("the interceptor is connected", || self.lnd.state().interceptor_connected).await;
-        Interception { _answers: answers, opening }
+        OpeningInterceptorStream { _answers: answers, opening }
     }
 
     fn cut(&self, mode: Mode) {

@@ -1,7 +1,9 @@
 //! Tests of a whole replica (consensus, links, API) and two simulated LND nodes in one thread, without sockets or real
 //! time.
 
-use crate::sim_support::{MemoryLog, MemoryNetwork, NoPeers, TokioClock, eventually, simulate, soon};
+use crate::sim_support::{
+    MemoryLog, MemoryNetwork, SingleReplicaNetwork, TokioClock, eventually, simulate, soon,
+};
 use mux_chaos::{
     ledger::{Ledger, PaymentId, PaymentOutcome},
     lndsim::{Config as LndConfig, InProcessNode, MemoryJournal},
@@ -100,7 +102,7 @@ impl SingleReplicaFixture {
         let takes = |work| if work == BlockingWork::LogSync { SYNC } else { Duration::ZERO };
         let blocking = BlockingRunner::inline(takes);
         let wiring = ReplicaDependencies {
-            net: Some(Arc::new(NoPeers)),
+            net: Some(Arc::new(SingleReplicaNetwork)),
             blocking: blocking.clone(),
             clock: Arc::new(clock),
             engine: Arc::new(MemoryLog::default()),

@@ -3,7 +3,7 @@
 
 use super::access;
 use super::routing::{ClientRole, SharedRequest};
-use super::slot::{ClientMessage, ClientSession, ResponseSender, SlotHandle};
+use super::slot::{ClientMessage, ClientSession, InterceptorSlotHandle, ResponseSender};
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt as _, unfold};
 use http::HeaderMap;
@@ -18,14 +18,14 @@ use tonic::{Request, Response, Status, Streaming};
 /// The handler of `routerrpc.Router/HtlcInterceptor` on one listener.
 #[derive(Clone)]
 pub(super) struct InterceptorHandler {
-    pub(super) slot: SlotHandle,
+    pub(super) slot: InterceptorSlotHandle,
     pub(super) role: ClientRole,
 }
 
 /// The handler of `mux.proxy.v1.SeatService/Sit`, the stream on which the proxy delivers HTLCs to a replica.
 #[derive(Clone)]
 pub(super) struct ReplicaStreamHandler {
-    pub(super) slot: SlotHandle,
+    pub(super) slot: InterceptorSlotHandle,
 }
 
 type StreamingResponse<T> =
@@ -79,7 +79,11 @@ impl StreamingService<SitRequest> for ReplicaStreamHandler {
     }
 }
 
-async fn attach(slot: &SlotHandle, role: ClientRole, headers: HeaderMap) -> Result<ClientSession, Status> {
+async fn attach(
+    slot: &InterceptorSlotHandle,
+    role: ClientRole,
+    headers: HeaderMap,
+) -> Result<ClientSession, Status> {
     let lnd = slot.lnd()?;
     let records = async {
         match role {

@@ -1,7 +1,7 @@
 //! The HTTP server for `/metrics`, `/livez` and `/readyz`.
 
 use super::run::{ProxyError, listen};
-use super::slot::SlotStatus;
+use super::slot::InterceptorSlotStatus;
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 pub(super) fn serve(
     listener: TcpListener,
     metrics: PrometheusHandle,
-    slot_status: watch::Receiver<SlotStatus>,
+    slot_status: watch::Receiver<InterceptorSlotStatus>,
 ) -> std::io::Result<HttpServer> {
     let router = liveness()
         .route("/metrics", get(move || std::future::ready(metrics_page(&metrics))))
@@ -35,13 +35,13 @@ fn liveness<S: Clone + Send + Sync + 'static>() -> Router<S> {
 }
 
 /// Reports ready while the proxy holds the interceptor slot, even if no client is connected.
-async fn ready(State(slot_status): State<watch::Receiver<SlotStatus>>) -> (StatusCode, String) {
+async fn ready(State(slot_status): State<watch::Receiver<InterceptorSlotStatus>>) -> (StatusCode, String) {
     match slot_status.borrow().clone() {
-        SlotStatus::Held => (StatusCode::OK, "ok\n".into()),
-        SlotStatus::HeldWithoutCluster(why) => {
+        InterceptorSlotStatus::Held => (StatusCode::OK, "ok\n".into()),
+        InterceptorSlotStatus::HeldWithoutCluster(why) => {
             (StatusCode::OK, format!("ok, but replicas cannot use this LND: {why}\n"))
         }
-        SlotStatus::NotHeld(why) | SlotStatus::Refused(why) => {
+        InterceptorSlotStatus::NotHeld(why) | InterceptorSlotStatus::Refused(why) => {
             (StatusCode::SERVICE_UNAVAILABLE, format!("[-]seat failed: {why}\n"))
         }
     }

@@ -4,7 +4,7 @@ use super::access;
 use super::clients::{InterceptorHandler, ReplicaStreamHandler};
 use super::routing::ClientRole;
 use super::service::ListenerKind;
-use super::slot::{SlotHandle, SlotStatus};
+use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
 use super::upstream::UpstreamConnection;
 use axum::Router;
 use axum::body::Body;
@@ -36,7 +36,7 @@ const SIT: &str = "/mux.proxy.v1.SeatService/Sit";
 #[derive(Clone)]
 pub(super) struct Passthrough {
     listener: Arc<dyn LndListener>,
-    slot_status: watch::Receiver<SlotStatus>,
+    slot_status: watch::Receiver<InterceptorSlotStatus>,
     pairs: Arc<Mutex<Vec<ConnectionPair>>>,
     pub(super) allows_remote_unlock: bool,
 }
@@ -49,7 +49,10 @@ struct ConnectionPair {
 
 impl Passthrough {
     /// Creates a passthrough. `slot_status` must be the slot status for the same LND.
-    pub(super) fn new(listener: Arc<dyn LndListener>, slot_status: watch::Receiver<SlotStatus>) -> Self {
+    pub(super) fn new(
+        listener: Arc<dyn LndListener>,
+        slot_status: watch::Receiver<InterceptorSlotStatus>,
+    ) -> Self {
         Self { listener, slot_status, pairs: Arc::default(), allows_remote_unlock: false }
     }
 
@@ -76,7 +79,7 @@ impl Passthrough {
 
     async fn pass(&self, mut request: Request<Body>) -> Result<Response<Body>, Status> {
         access::refuse_bound(request.headers())?;
-        if let SlotStatus::Refused(why) = &*self.slot_status.borrow()
+        if let InterceptorSlotStatus::Refused(why) = &*self.slot_status.borrow()
             && *why == LndError::from(Refusal::NoMacaroons).to_string()
         {
             return Err(Status::failed_precondition(why));
@@ -109,7 +112,7 @@ fn broken(error: ChannelError) -> Status {
 
 /// Builds the routes for one listener. `serves_others` is true if there are interceptors other than the cluster.
 pub(super) fn router(
-    slot: SlotHandle,
+    slot: InterceptorSlotHandle,
     (side, serves_others): (ListenerKind, bool),
     passthrough: Passthrough,
 ) -> Router {
@@ -138,8 +141,8 @@ pub(super) fn router(
     });
     // This response header tells replicas that they are connected to a proxy and must use the `Sit` RPC.
     let introduce = move |mut answer: Response<Body>| {
-        let is_refused =
-            side == ListenerKind::Cluster && matches!(*slot_status.borrow(), SlotStatus::Refused(_));
+        let is_refused = side == ListenerKind::Cluster
+            && matches!(*slot_status.borrow(), InterceptorSlotStatus::Refused(_));
         let kind = if is_refused { HeaderValue::from_static(REFUSED) } else { kind.clone() };
         answer.headers_mut().insert(PROXY, kind);
         std::future::ready(answer)

@@ -17,13 +17,13 @@ mod replays;
 mod tests;
 mod validation;
 
-use failure_guard::FailureGuard;
+use failure_guard::HarmfulFailDetector;
 use mux_raft::mutant::{Mutant, planted};
 use muxd_front_node::{NewHtlcTracker, guarded_resume};
 use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, HtlcId, HtlcRequest, Resolution};
 use muxd_lightning::keys::is_virtual_scid;
 use muxd_lightning::screen::is_on_chain;
-use replays::ListQuery;
+use replays::ChannelListQueryState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,12 +105,12 @@ enum HtlcStage {
     /// The HTLC is a forward that may be a replay, and waits for LND to confirm that it is new or still pending.
     Unverified,
     /// The HTLC is a forward that is passing through the interceptors.
-    Interceptors(ChainProgress),
+    Interceptors(InterceptorChainProgress),
 }
 
 /// An HTLC's progress through the chain of interceptors.
 #[derive(Debug)]
-struct ChainProgress {
+struct InterceptorChainProgress {
     /// The index of the current interceptor.
     at: usize,
     /// The client that has the HTLC, and the time of delivery.
@@ -129,8 +129,8 @@ pub(super) struct HtlcRouter {
     clients: BTreeMap<ClientId, ClientRole>,
     htlcs: BTreeMap<HtlcId, HeldHtlc>,
     tracker: NewHtlcTracker,
-    list_query: ListQuery,
-    failure_guard: FailureGuard,
+    list_query: ChannelListQueryState,
+    failure_guard: HarmfulFailDetector,
     /// The HTLCs that were withdrawn from a client before it answered. A late response to one is not an error.
     revoked: BTreeSet<(ClientId, HtlcId)>,
     height: u32,
@@ -145,8 +145,8 @@ impl HtlcRouter {
             clients: BTreeMap::new(),
             htlcs: BTreeMap::new(),
             tracker: NewHtlcTracker::default(),
-            list_query: ListQuery::default(),
-            failure_guard: FailureGuard::default(),
+            list_query: ChannelListQueryState::default(),
+            failure_guard: HarmfulFailDetector::default(),
             revoked: BTreeSet::new(),
             height: 0,
             outputs: Vec::new(),
@@ -172,7 +172,7 @@ impl HtlcRouter {
         }
         self.htlcs.clear();
         self.revoked.clear();
-        (self.tracker, self.list_query) = (NewHtlcTracker::default(), ListQuery::default());
+        (self.tracker, self.list_query) = (NewHtlcTracker::default(), ChannelListQueryState::default());
     }
 
     pub(super) fn block(&mut self, height: u32) {
@@ -287,9 +287,11 @@ impl HtlcRouter {
                         overdue.push((*key, None));
                     }
                 }
-                HtlcStage::Interceptors(ChainProgress { at, asked: Some((client, since)), .. })
-                    if !htlc.is_on_chain =>
-                {
+                HtlcStage::Interceptors(InterceptorChainProgress {
+                    at,
+                    asked: Some((client, since)),
+                    ..
+                }) if !htlc.is_on_chain => {
                     if let Some(WaitPolicy::Optional(limit)) = self.interceptors.get(*at)
                         && now.saturating_sub(*since) >= *limit
                     {
@@ -346,7 +348,7 @@ impl HtlcRouter {
                 _ if htlc.is_on_chain => {
                     self.outputs.push(RouterOutput::Offer(client, Arc::clone(&htlc.offer)));
                 }
-                HtlcStage::Interceptors(ChainProgress { at, asked: None, .. }) if *at == place => {
+                HtlcStage::Interceptors(InterceptorChainProgress { at, asked: None, .. }) if *at == place => {
                     turns.push(*key)
                 }
                 _ => {}
@@ -360,7 +362,9 @@ impl HtlcRouter {
     /// Returns the HTLCs that this interceptor has not answered yet.
     fn asked_of(&self, client: ClientId) -> Vec<HtlcId> {
         let has = |htlc: &HeldHtlc| match &htlc.stage {
-            HtlcStage::Interceptors(ChainProgress { asked: Some((asked, _)), .. }) => *asked == client,
+            HtlcStage::Interceptors(InterceptorChainProgress { asked: Some((asked, _)), .. }) => {
+                *asked == client
+            }
             _ => false,
         };
         self.htlcs.iter().filter(|(_, htlc)| has(htlc)).map(|(key, _)| *key).collect()
@@ -383,7 +387,7 @@ impl HtlcRouter {
     fn start_chain(&mut self, now: Duration, key: HtlcId) {
         let may_be_replay = !self.is_new(key);
         let Some(htlc) = self.htlcs.get_mut(&key) else { return };
-        htlc.stage = HtlcStage::Interceptors(ChainProgress {
+        htlc.stage = HtlcStage::Interceptors(InterceptorChainProgress {
             at: 0,
             asked: None,
             may_be_replay,
@@ -529,7 +533,7 @@ impl HtlcRouter {
             HtlcStage::Cluster { .. } => {
                 self.served().into_iter().for_each(|replica| self.revoke(replica, key))
             }
-            HtlcStage::Interceptors(ChainProgress { asked: Some((client, _)), .. }) => {
+            HtlcStage::Interceptors(InterceptorChainProgress { asked: Some((client, _)), .. }) => {
                 self.revoke(*client, key)
             }
             HtlcStage::Interceptors(_) | HtlcStage::Unverified => {}

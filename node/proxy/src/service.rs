@@ -3,7 +3,7 @@
 use super::config::Interceptor;
 use super::passthrough::{self, Passthrough};
 use super::routing::WaitPolicy;
-use super::slot::{SlotHandle, SlotStatus};
+use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
 use muxd_front_node::{EndpointConfig, LndClient, LndNet, LocalLnd};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub enum ListenerKind {
 
 /// The proxy's gRPC service. It holds LND's interceptor slot until its cancellation token is cancelled.
 pub struct Service {
-    slot: SlotHandle,
+    slot: InterceptorSlotHandle,
     passthrough: Passthrough,
     serves_others: bool,
 }
@@ -55,7 +55,7 @@ impl Service {
             (interceptor.name.clone(), policy)
         });
         let listener = lnd.listener();
-        let slot = SlotHandle::start(lnd, named.collect(), has_cluster, client, stop);
+        let slot = InterceptorSlotHandle::start(lnd, named.collect(), has_cluster, client, stop);
         let passthrough = Passthrough::new(listener, slot.slot_status());
         Self { slot, passthrough, serves_others: !interceptors.is_empty() }
     }
@@ -77,7 +77,7 @@ impl Service {
         self.slot.resign().await;
     }
 
-    pub(super) fn slot_status(&self) -> watch::Receiver<SlotStatus> {
+    pub(super) fn slot_status(&self) -> watch::Receiver<InterceptorSlotStatus> {
         self.slot.slot_status()
     }
 }

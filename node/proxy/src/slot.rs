@@ -52,7 +52,7 @@ enum SlotTaskEvent {
 
 /// Whether the proxy holds LND's interceptor slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum SlotStatus {
+pub(super) enum InterceptorSlotStatus {
     /// The proxy does not hold the slot, for this reason.
     NotHeld(String),
     /// The proxy cannot take the slot until LND's settings or the proxy's macaroon are corrected.
@@ -68,11 +68,11 @@ pub(super) type CloseReason = Arc<RwLock<Option<Status>>>;
 
 /// A handle for attaching clients to the slot task. Clones refer to the same task.
 #[derive(Clone)]
-pub(super) struct SlotHandle {
+pub(super) struct InterceptorSlotHandle {
     events: mpsc::Sender<SlotTaskEvent>,
     /// The current connection to LND, if any.
     lnd: Arc<RwLock<Option<LndClient>>>,
-    slot_status: watch::Receiver<SlotStatus>,
+    slot_status: watch::Receiver<InterceptorSlotStatus>,
 }
 
 /// An attached client's stream. Dropping it detaches the client.
@@ -83,7 +83,7 @@ pub(super) struct ClientSession {
     pub(super) end: CloseReason,
 }
 
-impl SlotHandle {
+impl InterceptorSlotHandle {
     /// Starts the slot task, which runs until `stop` is cancelled.
     ///
     /// `interceptors` has each interceptor's name and timeout policy. With `has_cluster`, HTLCs with virtual scids go
@@ -97,7 +97,7 @@ impl SlotHandle {
     ) -> Self {
         let (events, input) = mpsc::channel(EVENTS_MAX);
         let (status_sender, slot_status) =
-            watch::channel(SlotStatus::NotHeld("the proxy has not connected to LND yet".into()));
+            watch::channel(InterceptorSlotStatus::NotHeld("the proxy has not connected to LND yet".into()));
         let connection = Arc::default();
         let (names, policy) = interceptors.into_iter().unzip();
         let task = SlotTask {
@@ -117,7 +117,7 @@ impl SlotHandle {
         Self { events, lnd: connection, slot_status }
     }
 
-    pub(super) fn slot_status(&self) -> watch::Receiver<SlotStatus> {
+    pub(super) fn slot_status(&self) -> watch::Receiver<InterceptorSlotStatus> {
         self.slot_status.clone()
     }
 

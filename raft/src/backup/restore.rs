@@ -39,7 +39,7 @@ pub struct RestorePlan {
 pub struct RestoreSummary {
     /// The contents of the backup, before the restore changed them.
     pub backup: BackupSummary,
-    /// The number of HTLCs whose outcome the new cluster must look up in LND before it settles or fails them.
+    /// The number of HTLCs without a final resolution in the backup, which the new cluster must check with LND.
     pub in_doubt: u64,
     /// The number of invoices that are still payable.
     pub open: u64,

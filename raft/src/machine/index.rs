@@ -11,7 +11,7 @@ use super::model::{
     FAIL_KEPT_BLOCKS, FinalState, Htlc, Invoice, InvoiceState, Settings, UNCONFIRMED_AFTER_BLOCKS, Verdict,
 };
 use super::shared::CopyOnWrite;
-use super::state::{CoreState, State};
+use super::state::{State, StateSinceLevel1};
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, PaymentHash, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,7 +66,7 @@ pub(super) struct StateIndexes {
 
 impl StateIndexes {
     /// Builds all indexes from the records, except for the heights (see `State::refresh_heights`).
-    pub(super) fn of(core: &CoreState, deadlines: &PinnedDeadlines) -> Self {
+    pub(super) fn of(core: &StateSinceLevel1, deadlines: &PinnedDeadlines) -> Self {
         let mut index = Self::default();
         for invoice in core.invoices.values() {
             index.add_invoice(invoice, &core.settings);

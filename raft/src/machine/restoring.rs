@@ -24,7 +24,7 @@ use super::model::{EventKind, FinalState, GAP_GRACE_MS, Htlc, Invoice, InvoiceSt
 use super::reply::{Reply, invalid};
 use super::sets::SetFailure;
 use super::state::{LogPosition, State};
-use super::stores::ReplicaStores;
+use super::stores::ReplicaStoreRegistry;
 use crate::types::{CircuitKey, LogTimeMs, Msat, NodePubkey, PaymentHash};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -118,7 +118,7 @@ impl State {
             front.session = None;
         }
         self.extended.level = self.extended.level.max(level::ARCHIVE);
-        self.extended.stores = ReplicaStores::default();
+        self.extended.stores = ReplicaStoreRegistry::default();
         (self.seats, self.wanted) = Default::default();
         let unresolved = self.index.unresolved.iter().copied();
         let in_doubt: BTreeSet<_> = unresolved.filter(|key| self.may_hear_of(key)).collect();

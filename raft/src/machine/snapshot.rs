@@ -14,7 +14,7 @@ use super::archive_reads::LoadedRecords;
 use super::command::COMMAND_FORMAT;
 use super::index::StateIndexes;
 use super::level;
-use super::state::{CoreState, ExtendedState, State};
+use super::state::{State, StateSinceLevel1, StateSinceLevel2};
 use crate::mutant::{Mutant, planted};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -66,7 +66,7 @@ impl State {
         bytes.extend(self.extended.archive.next.to_le_bytes());
         bytes.extend(self.extended.archive.hash);
         if planted(Mutant::DedupeNotInSnapshot) && !self.core.requests.is_empty() {
-            let core = CoreState { requests: Default::default(), ..self.core.clone() };
+            let core = StateSinceLevel1 { requests: Default::default(), ..self.core.clone() };
             return Self { core, ..self.clone() }.encode_snapshot();
         }
         let plain = "the records are plain data";
@@ -154,11 +154,12 @@ impl State {
         }
         let (_, records) = body.split_first_chunk::<HEADER_LEN>().ok_or_else(truncated)?;
         let ((core, extended), rest) = if format == level::FIRST {
-            let (core, rest) = postcard::take_from_bytes::<CoreState>(records).map_err(malformed)?;
-            ((core, ExtendedState::default()), rest)
+            let (core, rest) = postcard::take_from_bytes::<StateSinceLevel1>(records).map_err(malformed)?;
+            ((core, StateSinceLevel2::default()), rest)
         } else {
             let ((_version, core, extended), rest) =
-                postcard::take_from_bytes::<(&str, CoreState, ExtendedState)>(records).map_err(malformed)?;
+                postcard::take_from_bytes::<(&str, StateSinceLevel1, StateSinceLevel2)>(records)
+                    .map_err(malformed)?;
             ((core, extended), rest)
         };
         let mut later = SectionDecoder { format, rest };

@@ -1,6 +1,6 @@
 //! The replicated state and its accessors. Only [`State::apply`] changes it.
 //!
-//! `CoreState` and the later sections hold the stored data. `StateIndexes` is derived from that data, updated with it,
+//! `StateSinceLevel1` and the later sections hold the stored data. `StateIndexes` is derived from that data, updated with it,
 //! and rebuilt when a snapshot is decoded.
 
 use super::archive::ArchiveTip;
@@ -20,7 +20,7 @@ use super::reply::Reply;
 use super::restoring::RestoreStatus;
 use super::settle_index::SettleModeChange;
 use super::shared::CopyOnWrite;
-use super::stores::ReplicaStores;
+use super::stores::ReplicaStoreRegistry;
 use super::unpaid::UnpaidIndex;
 use crate::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash, Preimage, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -39,8 +39,8 @@ pub struct LogPosition {
 /// The replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
-    pub(super) core: CoreState,
-    pub(super) extended: ExtendedState,
+    pub(super) core: StateSinceLevel1,
+    pub(super) extended: StateSinceLevel2,
     /// The member slots of replacement replicas, from feature level 4 on.
     pub(super) seats: MemberSlots,
     /// The desired members, from feature level 4 on.
@@ -61,9 +61,9 @@ pub struct State {
 }
 
 /// The part of the state that snapshots store at every feature level. The layout has not changed since level 1 and must
-/// not change. Later additions are in [`ExtendedState`] and in the other fields of [`State`].
+/// not change. Later additions are in [`StateSinceLevel2`] and in the other fields of [`State`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct CoreState {
+pub(super) struct StateSinceLevel1 {
     pub(super) applied: LogPosition,
     pub(super) time_ms: LogTimeMs,
     /// The log time until which accept and MPP timeouts are suspended.
@@ -87,7 +87,7 @@ pub(super) struct CoreState {
 
 /// The part of the state that snapshots store from feature level 2 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ExtendedState {
+pub(super) struct StateSinceLevel2 {
     /// The feature level, or 0 if it has never been raised.
     pub(super) level: u16,
     pub(super) archive: ArchiveTip,
@@ -96,7 +96,7 @@ pub(super) struct ExtendedState {
     /// The retention period for finished invoices. `None` keeps them forever.
     pub(super) keep_finished_ms: Option<LogTimeMs>,
     pub(super) restored: Option<RestoreStatus>,
-    pub(super) stores: ReplicaStores,
+    pub(super) stores: ReplicaStoreRegistry,
     /// Front nodes that were added, disabled or removed at run time.
     pub(super) front_nodes: BTreeMap<NodePubkey, FrontNodeExtra>,
     pub(super) retired_replicas: BTreeSet<ReplicaId>,

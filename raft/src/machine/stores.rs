@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 /// The store and the acknowledged log position of each replica. Entries are never removed, because ids are never
 /// reused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ReplicaStores {
+pub(super) struct ReplicaStoreRegistry {
     enrolled: BTreeMap<ReplicaId, StoreId>,
     log_ends: BTreeMap<ReplicaId, LogPosition>,
 }
 
-impl ReplicaStores {
+impl ReplicaStoreRegistry {
     /// Returns all replica ids that were ever bound to a store.
     pub(super) fn replicas(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         self.enrolled.keys().copied()

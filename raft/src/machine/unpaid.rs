@@ -31,13 +31,13 @@ const RESTING_AT_ONCE_MAX: usize = 64;
 /// The maximum number of existing invoices that one entry checks for archiving after the feature level was raised.
 const SWEPT_PER_ENTRY_MAX: usize = 64;
 
-/// The number of entries at which a chunk of [`SortedLocations`] is split.
+/// The number of entries at which a chunk of [`ArchiveLocationsByExpiry`] is split.
 const PIECE_LEN_MAX: usize = 512;
 
 /// The in-memory index of archived unpaid invoices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct UnpaidIndex {
-    places: SortedLocations,
+    places: ArchiveLocationsByExpiry,
     sweep: Option<ArchivingProgress>,
 }
 
@@ -59,7 +59,7 @@ struct ArchiveLocation {
 
 /// A sorted list of locations in copy-on-write chunks. Cloning the state is cheap, and a change copies only one chunk.
 #[derive(Clone, Default)]
-struct SortedLocations {
+struct ArchiveLocationsByExpiry {
     /// The chunks, keyed by a lower bound of the `(expires_at_ms, add_index)` of their locations.
     pieces: BTreeMap<(LogTimeMs, u64), Arc<Vec<ArchiveLocation>>>,
     len: usize,
@@ -77,7 +77,7 @@ impl ArchiveLocation {
     }
 }
 
-impl SortedLocations {
+impl ArchiveLocationsByExpiry {
     fn insert(&mut self, place: ArchiveLocation) {
         let key = place.key();
         self.len = self.len.saturating_add(1);
@@ -115,23 +115,23 @@ impl SortedLocations {
     }
 }
 
-impl PartialEq for SortedLocations {
+impl PartialEq for ArchiveLocationsByExpiry {
     /// Compares the entries, ignoring the chunk boundaries.
     fn eq(&self, other: &Self) -> bool {
         self.len == other.len && self.iter().eq(other.iter())
     }
 }
 
-impl Eq for SortedLocations {}
+impl Eq for ArchiveLocationsByExpiry {}
 
-impl fmt::Debug for SortedLocations {
+impl fmt::Debug for ArchiveLocationsByExpiry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} archive locations", self.len)
     }
 }
 
 /// Encodes each entry as a delta from the previous one, which keeps the numbers small.
-impl Serialize for SortedLocations {
+impl Serialize for ArchiveLocationsByExpiry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut places = serializer.serialize_seq(Some(self.len))?;
         let mut last = ArchiveLocation { expires_at_ms: 0, add_index: 0, record: 0 };
@@ -147,18 +147,21 @@ impl Serialize for SortedLocations {
     }
 }
 
-impl<'de> Deserialize<'de> for SortedLocations {
+impl<'de> Deserialize<'de> for ArchiveLocationsByExpiry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct DeltaVisitor;
         impl<'de> Visitor<'de> for DeltaVisitor {
-            type Value = SortedLocations;
+            type Value = ArchiveLocationsByExpiry;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("the locations of archived unpaid invoices")
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut differences: A) -> Result<SortedLocations, A::Error> {
-                let mut places = SortedLocations::default();
+            fn visit_seq<A: SeqAccess<'de>>(
+                self,
+                mut differences: A,
+            ) -> Result<ArchiveLocationsByExpiry, A::Error> {
+                let mut places = ArchiveLocationsByExpiry::default();
                 let mut last = ArchiveLocation { expires_at_ms: 0, add_index: 0, record: 0 };
                 while let Some((expires, add_index, record)) =
                     differences.next_element::<(u64, i64, i64)>()?
@@ -306,8 +309,8 @@ mod tests {
     }
 
     /// Inserts locations in ascending, descending and random order, then removes every third one.
-    fn many() -> (SortedLocations, BTreeSet<ArchiveLocation>) {
-        let (mut places, mut expected) = (SortedLocations::default(), BTreeSet::new());
+    fn many() -> (ArchiveLocationsByExpiry, BTreeSet<ArchiveLocation>) {
+        let (mut places, mut expected) = (ArchiveLocationsByExpiry::default(), BTreeSet::new());
         let mut random = 1_u64;
         for add_index in 1..=20_000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -339,18 +342,21 @@ mod tests {
     fn what_is_read_is_what_was_written_however_it_was_cut() {
         let (places, expected) = many();
         let bytes = postcard::to_stdvec(&places).unwrap();
-        let read: SortedLocations = postcard::from_bytes(&bytes).unwrap();
+        let read: ArchiveLocationsByExpiry = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(read, places);
         assert!(read.pieces.len() < places.pieces.len(), "decoding packs the chunks more densely");
         assert_eq!(postcard::to_stdvec(&read).unwrap(), bytes);
         let backwards: Vec<(u64, i64, i64)> = vec![(5, 1, 0), (u64::MAX, 1, 0)];
-        assert!(postcard::from_bytes::<SortedLocations>(&postcard::to_stdvec(&backwards).unwrap()).is_err());
+        assert!(
+            postcard::from_bytes::<ArchiveLocationsByExpiry>(&postcard::to_stdvec(&backwards).unwrap())
+                .is_err()
+        );
         assert_eq!(expected.len(), read.len);
     }
 
     #[test]
     fn a_copy_shares_what_has_not_changed_since() {
-        let mut places = SortedLocations::default();
+        let mut places = ArchiveLocationsByExpiry::default();
         (1..=100_000).for_each(|add_index| places.insert(place(add_index, add_index)));
         let copy = places.clone();
         places.remove((500, 500)).unwrap();

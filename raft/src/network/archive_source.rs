@@ -1,4 +1,4 @@
-use super::guard::PeerGuard;
+use super::guard::PeerAuthorizer;
 use crate::archive::Archive;
 use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::machine::ArchiveUnreadable;
@@ -17,7 +17,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct ArchiveTransferService {
     pub(crate) archive: Arc<dyn Archive>,
-    pub(crate) guard: PeerGuard,
+    pub(crate) guard: PeerAuthorizer,
     pub(crate) blocking: BlockingRunner,
 }
 

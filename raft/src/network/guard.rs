@@ -11,7 +11,7 @@ use tonic::{Request, Status};
 
 /// Authenticates and authorizes requests from other replicas.
 #[derive(Clone, Debug)]
-pub(crate) struct PeerGuard {
+pub(crate) struct PeerAuthorizer {
     id: ReplicaId,
     cluster_id: [u8; 32],
     callers: CallerAuth,
@@ -37,7 +37,7 @@ pub(crate) enum CallerCredentials {
     Unknown,
 }
 
-impl PeerGuard {
+impl PeerAuthorizer {
     pub(crate) fn new(
         id: ReplicaId,
         cluster_id: [u8; 32],
@@ -182,7 +182,7 @@ mod tests {
 
     /// Returns replica 1's result for a message that claims to come from replica 2 and carries the caller id `named`.
     fn check_result(callers: CallerAuth, named: Option<CallerId>) -> Result<ReplicaId, Code> {
-        let guard = PeerGuard::new(1, CLUSTER, callers, Partitions::default(), stores(1));
+        let guard = PeerAuthorizer::new(1, CLUSTER, callers, Partitions::default(), stores(1));
         let mut request = Request::new(());
         if let Some(named) = named {
             request.extensions_mut().insert(named);

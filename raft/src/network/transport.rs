@@ -1,5 +1,5 @@
 use super::archive_fetch::ArchiveFetcher;
-use super::guard::{CallerCredentials, PeerGuard};
+use super::guard::{CallerCredentials, PeerAuthorizer};
 use super::incoming_snapshot::IncomingSnapshot;
 use super::participation::ParticipationGate;
 use crate::blocking::{BlockingRunner, BlockingWork};
@@ -61,7 +61,7 @@ impl LeaderContact {
 #[derive(Clone, Debug)]
 pub(crate) struct RaftService {
     pub(crate) raft: Raft,
-    pub(crate) guard: PeerGuard,
+    pub(crate) guard: PeerAuthorizer,
     pub(crate) snapshots: SnapshotDirectory,
     pub(crate) blocking: BlockingRunner,
     pub(crate) archives: ArchiveFetcher,

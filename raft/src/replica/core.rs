@@ -83,9 +83,9 @@ pub(crate) struct ReplicaCore {
 }
 
 /// A guard that blocks new proposals during a leadership transfer, until it is dropped.
-pub(crate) struct TransferGuard<'core>(&'core AtomicBool);
+pub(crate) struct LeaderTransferGuard<'core>(&'core AtomicBool);
 
-impl Drop for TransferGuard<'_> {
+impl Drop for LeaderTransferGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -214,9 +214,9 @@ impl ReplicaCore {
     }
 
     /// Marks the start of a leadership transfer. Returns `None` if one is already in progress.
-    pub(crate) fn hand_over(&self) -> Option<TransferGuard<'_>> {
+    pub(crate) fn hand_over(&self) -> Option<LeaderTransferGuard<'_>> {
         let busy = self.handing_over.swap(true, Ordering::AcqRel);
-        (!busy).then_some(TransferGuard(&self.handing_over))
+        (!busy).then_some(LeaderTransferGuard(&self.handing_over))
     }
 }
 

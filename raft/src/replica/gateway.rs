@@ -4,7 +4,7 @@ use super::members::wire;
 use super::propose::{ProposalOutcome, decode_request};
 use super::read_rounds;
 use crate::consensus::Committed;
-use crate::network::PeerGuard;
+use crate::network::PeerAuthorizer;
 use crate::trace::{self, TraceContext};
 use crate::trace_step;
 use crate::types::{NodePubkey, ReplicaId};
@@ -20,14 +20,14 @@ use tracing::Instrument as _;
 #[derive(Clone, Debug)]
 pub(crate) struct LeaderGatewayService {
     pub(crate) core: Arc<ReplicaCore>,
-    pub(crate) guard: PeerGuard,
+    pub(crate) guard: PeerAuthorizer,
 }
 
-type HeaderOf<T> = fn(&T) -> Option<&pb::Header>;
+type HeaderGetter<T> = fn(&T) -> Option<&pb::Header>;
 
 impl LeaderGatewayService {
     /// Authenticates a request, and returns the sender's replica id and the message.
-    fn accept<T>(&self, request: Request<T>, header: HeaderOf<T>) -> Result<(ReplicaId, T), Status> {
+    fn accept<T>(&self, request: Request<T>, header: HeaderGetter<T>) -> Result<(ReplicaId, T), Status> {
         let source = self.guard.check(header(request.get_ref()), &self.guard.caller(&request))?;
         Ok((source, request.into_inner()))
     }

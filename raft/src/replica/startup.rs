@@ -13,7 +13,7 @@ use crate::log::LogStore;
 use crate::machine::State;
 use crate::network::{
     ArchiveFetcher, ArchiveTransferService, CallerAuth, ConnectionLimiter, HANDSHAKE_TIMEOUT,
-    MESSAGE_BYTES_MAX, ParticipationGate, ParticipationLevel, PeerConnections, PeerGuard, PeerNetwork,
+    MESSAGE_BYTES_MAX, ParticipationGate, ParticipationLevel, PeerAuthorizer, PeerConnections, PeerNetwork,
     RaftService, StoreIdRegistry, TlsMaterial, TlsNet, tls_incoming,
 };
 use crate::raft_types::Raft;
@@ -108,7 +108,7 @@ pub(super) async fn start(
     let (time, feature_level_max) = (LogTimeKeeper::new(Arc::new(clock)), wiring.feature_level_max);
     let parts = ReplicaComponents { raft, log, cell, peers, participation, latch, time, feature_level_max };
     let core = Arc::new(ReplicaCore::new(&config, parts));
-    let guard = PeerGuard::new(id, config.cluster_id, callers, partitions, stores);
+    let guard = PeerAuthorizer::new(id, config.cluster_id, callers, partitions, stores);
     let routes = routes(&core, guard, &snapshots);
     let stop_serving = CancellationToken::new();
     let server = listener.zip(tls.as_ref()).map(|(listener, tls)| {
@@ -279,7 +279,7 @@ pub(super) async fn close(archive: Arc<dyn Archive>, blocking: &BlockingRunner) 
 }
 
 /// Builds the gRPC services that other replicas call.
-fn routes(core: &Arc<ReplicaCore>, guard: PeerGuard, snapshots: &SnapshotDirectory) -> Routes {
+fn routes(core: &Arc<ReplicaCore>, guard: PeerAuthorizer, snapshots: &SnapshotDirectory) -> Routes {
     let blocking = core.peers.blocking().clone();
     let transport = RaftService {
         raft: core.raft.clone(),

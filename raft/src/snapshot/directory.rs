@@ -22,9 +22,9 @@ pub(crate) struct SnapshotDirectory {
 /// A guard for an operation on the directory. Shutdown waits for it, so that no other process uses the directory
 /// meanwhile.
 #[derive(Debug)]
-pub(crate) struct BusyGuard(Arc<AtomicU64>);
+pub(crate) struct DirectoryInUseGuard(Arc<AtomicU64>);
 
-impl Drop for BusyGuard {
+impl Drop for DirectoryInUseGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Release);
     }
@@ -60,9 +60,9 @@ impl SnapshotDirectory {
     }
 
     /// Marks the directory as busy until the returned guard is dropped.
-    pub(crate) fn work(&self) -> BusyGuard {
+    pub(crate) fn work(&self) -> DirectoryInUseGuard {
         self.working.fetch_add(1, Ordering::Acquire);
-        BusyGuard(Arc::clone(&self.working))
+        DirectoryInUseGuard(Arc::clone(&self.working))
     }
 
     pub(crate) fn is_busy(&self) -> bool {

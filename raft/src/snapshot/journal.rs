@@ -13,16 +13,16 @@ const KEYS_LOGGED_MAX: usize = 8;
 
 /// The size and the first circuit keys of an HTLC set that an entry decided to settle.
 #[derive(Debug, Default)]
-pub(super) struct DecidedSet {
+pub(super) struct SettledSetSummary {
     parts: usize,
     keys: Vec<CircuitKey>,
 }
 
 /// Looks up the HTLC set of each settle decision in `changes`, in the state after the entry.
-pub(super) fn decided(state: &State, changes: &[Event]) -> Vec<DecidedSet> {
+pub(super) fn decided(state: &State, changes: &[Event]) -> Vec<SettledSetSummary> {
     let settling = changes.iter().filter(|event| matches!(event.kind, EventKind::Settling { .. }));
     let sets = settling.map(|event| state.invoice(&event.hash).and_then(|invoice| invoice.set.as_ref()));
-    let decided = sets.map(|set| DecidedSet {
+    let decided = sets.map(|set| SettledSetSummary {
         parts: set.map_or(0, |set| set.parts.len()),
         keys: set.iter().flat_map(|set| &set.parts).take(KEYS_LOGGED_MAX).copied().collect(),
     });
@@ -31,13 +31,13 @@ pub(super) fn decided(state: &State, changes: &[Event]) -> Vec<DecidedSet> {
 
 /// Logs the effects of an entry. `leads` is set on the leader that appended the entry, which logs some events at a
 /// higher log level than the followers.
-pub(super) fn log_changes(at: LogId, leads: bool, changes: &[Event], decided: Vec<DecidedSet>) {
+pub(super) fn log_changes(at: LogId, leads: bool, changes: &[Event], decided: Vec<SettledSetSummary>) {
     let (term, index) = (at.leader_id.term, at.index);
     let mut decided = decided.into_iter();
     for Event { hash, kind, state, .. } in changes {
         match kind {
             EventKind::Settling { set_id, amount_msat } => {
-                let DecidedSet { parts, keys } = decided.next().unwrap_or_default();
+                let SettledSetSummary { parts, keys } = decided.next().unwrap_or_default();
                 if leads {
                     tracing::info!(
                         payment_hash = %hash, circuit_key = ?keys, parts, %set_id, amount_msat = amount_msat.0,

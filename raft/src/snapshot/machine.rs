@@ -1,6 +1,6 @@
 use super::directory::SnapshotDirectory;
 use super::file::SnapshotFile;
-use super::journal::{self, DecidedSet};
+use super::journal::{self, SettledSetSummary};
 use crate::archive::Archive;
 use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::consensus::StateCell;
@@ -102,7 +102,7 @@ impl StateMachineAdapter {
     fn apply_batch(&mut self, batch: Vec<DecodedEntry>) -> Result<(), FatalApply> {
         let started = Instant::now();
         let mut failure = None;
-        let mut results: Vec<(ApplyOutcome, Vec<DecidedSet>)> = Vec::with_capacity(batch.len());
+        let mut results: Vec<(ApplyOutcome, Vec<SettledSetSummary>)> = Vec::with_capacity(batch.len());
         let archive = Arc::clone(self.cell.archive());
         fault::point("apply.begin");
         self.cell.write(|state| {

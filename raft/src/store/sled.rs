@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use watermark::Watermark;
+use watermark::SyncedBatchFile;
 
 /// Size of sled's cache, in bytes. Its default of 1 GiB is far more than needed, because the log is read from memory.
 const CACHE_BYTES: u64 = 32 << 20;
@@ -38,7 +38,7 @@ const PURGED_KEY: &[u8] = b"mpurged";
 const PROBATION_KEY: &[u8] = b"mprobation";
 const IDENTITY_KEY: &[u8] = b"midentity";
 const IDENTITY_VERSION: u8 = 1;
-/// The key of the last batch's sequence number, which is written as part of that batch; see [`Watermark`].
+/// The key of the last batch's sequence number, which is written as part of that batch; see [`SyncedBatchFile`].
 const BATCH_KEY: &[u8] = b"mbatch";
 
 /// The storage engine on sled 0.34.
@@ -54,7 +54,7 @@ pub struct SledEngine {
     batch: u64,
     /// Estimated number of bytes written since the last sync.
     unsynced_bytes: usize,
-    watermark: Watermark,
+    watermark: SyncedBatchFile,
     // Declared last so that it is dropped last: it owns sled's threads and the directory lock.
     _db: sled::Db,
 }
@@ -210,14 +210,14 @@ fn check_owner(tree: &sled::Tree, dir: &Path, identity: StoreOwner) -> Result<Op
 
 /// Returns the sequence number of the last batch, after checking that it is not below the watermark. Creates the
 /// watermark for a store from a version that did not number its batches.
-fn last_batch(tree: &sled::Tree, dir: &Path) -> Result<(u64, Watermark), EngineError> {
+fn last_batch(tree: &sled::Tree, dir: &Path) -> Result<(u64, SyncedBatchFile), EngineError> {
     let stored = tree.get(BATCH_KEY).map_err(broken("reading the number of the last batch"))?;
     let number = stored.as_deref().map(<[u8; 8]>::try_from).transpose();
     let number = number
         .map_err(|_| EngineError::Damaged("the sequence number of the last batch is malformed".into()))?;
-    let (last, watermark) = match (number.map(u64::from_le_bytes), Watermark::open(dir)?) {
+    let (last, watermark) = match (number.map(u64::from_le_bytes), SyncedBatchFile::open(dir)?) {
         (last, Some(watermark)) => (last.unwrap_or(0), watermark),
-        (None, None) => (0, Watermark::create(dir)?),
+        (None, None) => (0, SyncedBatchFile::create(dir)?),
         (Some(_), None) => {
             return Err(EngineError::Damaged("the watermark file `synced` is missing".into()));
         }

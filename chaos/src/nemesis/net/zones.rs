@@ -6,7 +6,7 @@
 //! one address to another, in one direction or both.
 
 use super::conditions::{Direction, NetworkCondition};
-use crate::cluster::{Host, Placement};
+use crate::cluster::{Host, ProcessPlacement};
 use std::{
     collections::BTreeSet,
     io::{Error, Write as _},
@@ -60,7 +60,7 @@ impl Zones {
     }
 
     /// Returns the namespace and address of a host, creating the namespace if needed.
-    pub(super) fn spot(&mut self, host: Host) -> std::io::Result<Placement> {
+    pub(super) fn spot(&mut self, host: Host) -> std::io::Result<ProcessPlacement> {
         let name = self.name(host);
         if self.made.insert(host) {
             let number = number(host)?;
@@ -91,7 +91,7 @@ impl Zones {
             Host::Lnd(_) => String::new(),
         };
         let enter = ["nsenter".into(), format!("--net=/run/netns/{name}").into(), "--".into()].to_vec();
-        Ok(Placement { ip: own(host)?.into(), zone, enter })
+        Ok(ProcessPlacement { ip: own(host)?.into(), zone, enter })
     }
 
     pub(super) fn relay(&self, host: Host, port: u16) -> std::io::Result<SocketAddr> {

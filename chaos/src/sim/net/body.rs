@@ -16,7 +16,7 @@ pub(super) struct IncomingBody {
     port: NetEndpoint,
     key: StreamKey,
     /// The guard that cancels the call. Set only on the client side.
-    _call: Option<CallGuard>,
+    _call: Option<CancelCallOnDrop>,
 }
 
 impl IncomingBody {
@@ -24,7 +24,7 @@ impl IncomingBody {
         frames: mpsc::UnboundedReceiver<Result<Frame<Bytes>, Status>>,
         port: NetEndpoint,
         key: StreamKey,
-        call: Option<CallGuard>,
+        call: Option<CancelCallOnDrop>,
     ) -> Self {
         Self { frames, taken: 0, port, key, _call: call }
     }
@@ -53,12 +53,12 @@ impl Body for IncomingBody {
 }
 
 /// A guard that cancels a client's call if it is dropped before the call completes.
-pub(super) struct CallGuard {
+pub(super) struct CancelCallOnDrop {
     pub(super) port: NetEndpoint,
     pub(super) key: StreamKey,
 }
 
-impl Drop for CallGuard {
+impl Drop for CancelCallOnDrop {
     fn drop(&mut self) {
         self.port.cancel(self.key);
     }

@@ -25,7 +25,7 @@ pub(super) struct LostIdMonitor {
 
 /// The header field that every request between replicas starts with.
 #[derive(Clone, PartialEq, prost::Message)]
-struct RequestPrefix {
+struct RaftRequestPrefix {
     #[prost(message, optional, tag = "1")]
     header: Option<pb::Header>,
 }
@@ -49,7 +49,7 @@ impl LostIdMonitor {
             }
             (Payload::Data(bytes), ConnectionEnd::Server) => {
                 let Some(is_raft) = self.calls.get(&call).copied() else { return };
-                let begins = bytes.get(PREFIX..).and_then(|bytes| RequestPrefix::decode(bytes).ok());
+                let begins = bytes.get(PREFIX..).and_then(|bytes| RaftRequestPrefix::decode(bytes).ok());
                 let Some(header) = begins.and_then(|begins| begins.header) else { return };
                 if is_raft {
                     self.targets.insert(call, header.target);

@@ -1,4 +1,4 @@
-use super::body::{CallGuard, IncomingBody};
+use super::body::{CancelCallOnDrop, IncomingBody};
 use super::conditions::KeepAlive;
 use super::network::Network;
 use super::packet::{ConnectionEnd, ConnectionId, Packet, Payload, StreamId};
@@ -154,7 +154,7 @@ impl NetEndpoint {
         let (response, waiting) = oneshot::channel();
         let (frames, incoming) = mpsc::unbounded_channel();
         let (key, credit) = self.open_stream(connection, frames, response)?;
-        let call = CallGuard { port: self.clone(), key };
+        let call = CancelCallOnDrop { port: self.clone(), key };
         self.send(key, Payload::Request(Box::new(head)));
         if body.is_end_stream() {
             self.send(key, Payload::Finished);

@@ -14,7 +14,7 @@ const AWAY_MS: std::ops::RangeInclusive<u64> = 200..=15_000;
 
 /// The initial member that starts late, if any.
 #[derive(Debug, Default)]
-pub(super) struct LateMember(Option<usize>);
+pub(super) struct LateInitialMember(Option<usize>);
 
 impl World {
     /// Starts the initial members. In runs with a bootstrap marker, one of them starts late.
@@ -22,7 +22,7 @@ impl World {
         if self.swarm.has(FaultKind::FoundedShort) {
             let mut rng = random::stream(self.swarm.seed, "founding");
             let at = rng.random_range(0..self.hosts.len());
-            self.latecomer = LateMember(Some(at));
+            self.latecomer = LateInitialMember(Some(at));
             self.faults.starts_in(SimTime::ZERO, random::time_in(&mut rng, &AWAY_MS), at);
         }
         for at in (0..self.hosts.len()).filter(|at| self.latecomer.0 != Some(*at)).collect::<Vec<_>>() {
@@ -33,7 +33,7 @@ impl World {
     /// Records coverage if the starting replica is the late member and the others have already elected a leader.
     pub(super) fn look_at_latecomer(&mut self, at: usize) {
         if self.latecomer.0 == Some(at) {
-            self.latecomer = LateMember::default();
+            self.latecomer = LateInitialMember::default();
             self.coverage.met_if(Condition::FoundedShort, self.leader().is_some());
         }
     }

@@ -64,7 +64,7 @@ struct ArmedPoint {
 
 /// A crash at a fault point. Its effects on the disk have already been applied.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PointCrash {
+pub(super) struct FaultPointCrash {
     pub(super) name: &'static str,
     pub(super) how: CrashKind,
     pub(super) remains: UnsyncedWrites,
@@ -118,7 +118,7 @@ impl FaultPoints {
         self.armed = self.armed.take().filter(|armed| now.since(armed.since) < ARMED_TIMEOUT);
         let armed = self.armed.as_mut().filter(|armed| armed.at.is_none_or(|only| only == at));
         let (Some(armed), true) = (armed, host.is_up()) else { return host.step(now, until) };
-        let died: Rc<RefCell<Option<PointCrash>>> = Rc::default();
+        let died: Rc<RefCell<Option<FaultPointCrash>>> = Rc::default();
         let passes = Rc::new(Cell::new(armed.passes));
         let (disk, port) = (host.disk().clone(), host.port());
         let hook = {
@@ -136,7 +136,7 @@ impl FaultPoints {
                 }
                 let remains = disk.process_ended(armed.how);
                 port.iter().for_each(crate::sim::net::NetEndpoint::cut);
-                *died.borrow_mut() = Some(PointCrash { name, how: armed.how, remains });
+                *died.borrow_mut() = Some(FaultPointCrash { name, how: armed.how, remains });
                 // `resume_unwind` skips the panic hook, so this is not reported as a panic.
                 resume_unwind(Box::new("dead"));
             }
@@ -156,7 +156,7 @@ impl World {
     /// Cleans up the processes that crashed at a fault point in this tick.
     pub(super) fn end_crashed_processes(&mut self) {
         for at in 0..self.hosts.len() {
-            let Some(PointCrash { name, how, remains }) = self.hosts[at].take_died() else { continue };
+            let Some(FaultPointCrash { name, how, remains }) = self.hosts[at].take_died() else { continue };
             self.log_replica(
                 at,
                 format_args!(

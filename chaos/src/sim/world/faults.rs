@@ -21,7 +21,7 @@ const NOTICED_WITHIN: Duration = Duration::from_secs(1);
 pub(super) struct ActiveFaults {
     pub(super) rng: StdRng,
     /// The actions that end faults, ordered by time.
-    ends: BTreeMap<(SimTime, u64), FaultEnd>,
+    ends: BTreeMap<(SimTime, u64), FaultRecoveryAction>,
     count: u64,
     pub(super) counts: BTreeMap<FaultKind, u64>,
     /// The hosts whose replica may stop because of a disk fault, each with the time at which the fault ended, if it
@@ -41,7 +41,7 @@ struct IsolatedLeader {
 }
 
 #[derive(Clone, Debug)]
-enum FaultEnd {
+enum FaultRecoveryAction {
     Start(usize),
     Release(Vec<(HostId, HostId)>),
     Resume(usize),
@@ -74,29 +74,29 @@ impl ActiveFaults {
     /// Schedules a replica's restart after a random delay.
     pub(super) fn starts_again(&mut self, now: SimTime, at: usize) {
         let after = self.time(200..=3_000);
-        self.ends_in(now, after, FaultEnd::Start(at));
+        self.ends_in(now, after, FaultRecoveryAction::Start(at));
     }
 
     pub(super) fn starts_in(&mut self, now: SimTime, after: Duration, at: usize) {
-        self.ends_in(now, after, FaultEnd::Start(at));
+        self.ends_in(now, after, FaultRecoveryAction::Start(at));
     }
 
     /// Schedules the next step or the end of an LND fault.
     pub(super) fn lnd_ends_in(&mut self, now: SimTime, time: Duration, end: LndFaultStep) {
-        self.ends_in(now, time, FaultEnd::Lnd(end));
+        self.ends_in(now, time, FaultRecoveryAction::Lnd(end));
     }
 
     /// Schedules the restoration of the default conditions for one network direction.
     pub(super) fn conditions_end_in(&mut self, now: SimTime, time: Duration, (from, to): (HostId, HostId)) {
-        self.ends_in(now, time, FaultEnd::NetConditions(from, to));
+        self.ends_in(now, time, FaultRecoveryAction::NetConditions(from, to));
     }
 
-    fn ends_in(&mut self, now: SimTime, time: Duration, end: FaultEnd) {
+    fn ends_in(&mut self, now: SimTime, time: Duration, end: FaultRecoveryAction) {
         self.count += 1;
         self.ends.insert((now + time, self.count), end);
     }
 
-    fn due(&mut self, now: SimTime) -> Vec<FaultEnd> {
+    fn due(&mut self, now: SimTime) -> Vec<FaultRecoveryAction> {
         let later = self.ends.split_off(&(now + Duration::from_millis(1), 0));
         std::mem::replace(&mut self.ends, later).into_values().collect()
     }
@@ -141,9 +141,9 @@ impl World {
         }
         self.restore_lnds();
         for at in 0..self.hosts.len() {
-            self.end_fault(&FaultEnd::Disk(at));
-            self.end_fault(&FaultEnd::Resume(at));
-            self.end_fault(&FaultEnd::Start(at));
+            self.end_fault(&FaultRecoveryAction::Disk(at));
+            self.end_fault(&FaultRecoveryAction::Resume(at));
+            self.end_fault(&FaultRecoveryAction::Start(at));
         }
     }
 
@@ -192,29 +192,29 @@ impl World {
         }
     }
 
-    fn end_fault(&mut self, end: &FaultEnd) {
+    fn end_fault(&mut self, end: &FaultRecoveryAction) {
         match end {
-            FaultEnd::Start(at) => {
+            FaultRecoveryAction::Start(at) => {
                 if !self.hosts[*at].is_up() {
                     self.start(*at);
                 }
             }
-            FaultEnd::Release(links) => {
+            FaultRecoveryAction::Release(links) => {
                 self.log(format_args!("unblocks {} network directions", links.len()));
                 for (from, to) in links {
                     self.network.release(*from, *to);
                 }
                 self.faults.cut_off.retain(|cut_off| cut_off.links != *links);
             }
-            FaultEnd::Resume(at) => {
+            FaultRecoveryAction::Resume(at) => {
                 if self.hosts[*at].is_paused() {
                     self.log_replica(*at, format_args!("resumes"));
                     self.hosts[*at].pause(false);
                 }
             }
-            FaultEnd::NetConditions(from, to) => self.network.set_conditions(*from, *to, None),
-            FaultEnd::Lnd(end) => self.end_lnd_fault(end),
-            FaultEnd::Disk(at) => {
+            FaultRecoveryAction::NetConditions(from, to) => self.network.set_conditions(*from, *to, None),
+            FaultRecoveryAction::Lnd(end) => self.end_lnd_fault(end),
+            FaultRecoveryAction::Disk(at) => {
                 let disk = self.hosts[*at].disk().clone();
                 disk.set_health(DiskHealth::Works);
                 disk.set_latency(self.swarm.disk.clone());
@@ -249,7 +249,7 @@ impl World {
         self.coverage.met(condition);
         self.end_process(at, how);
         let down = self.faults.time(20..=6_000);
-        self.faults.ends_in(self.now, down, FaultEnd::Start(at));
+        self.faults.ends_in(self.now, down, FaultRecoveryAction::Start(at));
         true
     }
 
@@ -262,7 +262,7 @@ impl World {
         self.coverage.met(Condition::Killed);
         self.end_process(at, CrashKind::Killed);
         let down = self.faults.time(3_000..=12_000);
-        self.faults.ends_in(self.now, down, FaultEnd::Start(at));
+        self.faults.ends_in(self.now, down, FaultRecoveryAction::Start(at));
         true
     }
 
@@ -272,7 +272,7 @@ impl World {
             self.network.hold(*from, *to);
         }
         let time = self.faults.time(300..=15_000);
-        self.faults.ends_in(self.now, time, FaultEnd::Release(links));
+        self.faults.ends_in(self.now, time, FaultRecoveryAction::Release(links));
         true
     }
 
@@ -348,7 +348,7 @@ impl World {
         self.log_replica(at, format_args!("pauses for {time:?}"));
         self.coverage.met_if(condition, time > self.swarm.timing().election_max);
         self.hosts[at].pause(true);
-        self.faults.ends_in(self.now, time, FaultEnd::Resume(at));
+        self.faults.ends_in(self.now, time, FaultRecoveryAction::Resume(at));
         true
     }
 
@@ -383,7 +383,7 @@ impl World {
         self.network.set_conditions(one, other, Some(slow));
         self.coverage.met(Condition::SlowLink);
         let time = self.faults.time(500..=10_000);
-        self.faults.ends_in(self.now, time, FaultEnd::NetConditions(one, other));
+        self.faults.ends_in(self.now, time, FaultRecoveryAction::NetConditions(one, other));
         true
     }
 
@@ -411,7 +411,7 @@ impl World {
         self.log_replica(at, format_args!("slow disk: {least} ms"));
         self.hosts[at].disk().set_latency(latency);
         let time = self.faults.time(500..=8_000);
-        self.faults.ends_in(self.now, time, FaultEnd::Disk(at));
+        self.faults.ends_in(self.now, time, FaultRecoveryAction::Disk(at));
         true
     }
 
@@ -421,7 +421,7 @@ impl World {
         self.faults.blamed.insert(self.hosts[at].host_id(), (condition, None));
         self.hosts[at].disk().set_health(health);
         let time = self.faults.time(100..=5_000);
-        self.faults.ends_in(self.now, time, FaultEnd::Disk(at));
+        self.faults.ends_in(self.now, time, FaultRecoveryAction::Disk(at));
         true
     }
 }

@@ -95,14 +95,18 @@ impl LinksSnapshot {
 
 /// The violations and coverage conditions found by checking the settlement preconditions.
 #[derive(Debug, Default)]
-pub(super) struct LinkFindings {
+pub(super) struct SettlementCheckFindings {
     pub(super) wrong: Vec<String>,
     pub(super) met: Vec<Condition>,
 }
 
 /// Checks the links of HTLC sets that were completed or decided, and updates `links` to this state.
-pub(super) fn look_at_gates(links: &mut LinksSnapshot, state: &State, new_events: &[Event]) -> LinkFindings {
-    let mut gates = LinkFindings::default();
+pub(super) fn look_at_gates(
+    links: &mut LinksSnapshot,
+    state: &State,
+    new_events: &[Event],
+) -> SettlementCheckFindings {
+    let mut gates = SettlementCheckFindings::default();
     let concerns =
         |event: &Event| matches!(event.kind, EventKind::Accepted { .. } | EventKind::Settling { .. });
     if !new_events.iter().any(concerns) {

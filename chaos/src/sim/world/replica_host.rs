@@ -1,4 +1,4 @@
-use super::fault_points::PointCrash;
+use super::fault_points::FaultPointCrash;
 use super::front_nodes::FrontNodeConfig;
 use super::load::ProposalRecord;
 use crate::sim::coverage::Coverage;
@@ -158,7 +158,7 @@ pub(super) struct ReplicaHost {
     life: Arc<Mutex<ReplicaPhase>>,
     seen: Option<RunningReplica>,
     /// A crash at a fault point that has not been cleaned up yet.
-    died: Option<PointCrash>,
+    died: Option<FaultPointCrash>,
 }
 
 #[derive(Default)]
@@ -302,11 +302,11 @@ impl ReplicaHost {
     }
 
     /// Records a crash at a fault point. The process has already lost access to its disk and the network.
-    pub(super) fn died(&mut self, died: PointCrash) {
+    pub(super) fn died(&mut self, died: FaultPointCrash) {
         self.died = Some(died);
     }
 
-    pub(super) fn take_died(&mut self) -> Option<PointCrash> {
+    pub(super) fn take_died(&mut self) -> Option<FaultPointCrash> {
         self.died.take()
     }
 

@@ -2,7 +2,7 @@
 //! receive.
 
 use super::direct_payments::is_own;
-use super::link_guarantees::{LinkFindings, LinksSnapshot, look_at_gates};
+use super::link_guarantees::{LinksSnapshot, SettlementCheckFindings, look_at_gates};
 use super::set_timeouts::SetTimeoutChecker;
 use super::{World, decisions};
 use crate::ledger::{LndView, PaymentOutcome, PaymentRecord};
@@ -250,22 +250,28 @@ impl World {
             let SettlementChecker { links, timeouts, .. } = &mut self.settlements;
             let links = &mut links[at];
             let known_up_to = links.applied();
-            let (applied, new_events, LinkFindings { wrong: unheld, met }, decided) = seen.read(|state| {
-                let new_events: Vec<Event> = if state.event_sequence() <= known {
-                    Vec::new()
-                } else {
-                    state.events_after(known).cloned().collect()
-                };
-                let gates = look_at_gates(links, state, &new_events);
-                let mut decided: Vec<String> =
-                    new_events.iter().flat_map(|event| decisions::look_at(state, event)).collect();
-                decided.extend(timeouts.look_at(state, &new_events));
-                if state.applied().index != known_up_to {
-                    decided.extend(decisions::overdue(state));
-                }
-                let by = |event: Event| (decisions::entry_of(state, &event), event);
-                (state.applied().index, new_events.into_iter().map(by).collect::<Vec<_>>(), gates, decided)
-            });
+            let (applied, new_events, SettlementCheckFindings { wrong: unheld, met }, decided) =
+                seen.read(|state| {
+                    let new_events: Vec<Event> = if state.event_sequence() <= known {
+                        Vec::new()
+                    } else {
+                        state.events_after(known).cloned().collect()
+                    };
+                    let gates = look_at_gates(links, state, &new_events);
+                    let mut decided: Vec<String> =
+                        new_events.iter().flat_map(|event| decisions::look_at(state, event)).collect();
+                    decided.extend(timeouts.look_at(state, &new_events));
+                    if state.applied().index != known_up_to {
+                        decided.extend(decisions::overdue(state));
+                    }
+                    let by = |event: Event| (decisions::entry_of(state, &event), event);
+                    (
+                        state.applied().index,
+                        new_events.into_iter().map(by).collect::<Vec<_>>(),
+                        gates,
+                        decided,
+                    )
+                });
             wrong.extend(unheld);
             wrong.extend(decided);
             met.into_iter().for_each(|condition| self.coverage.met(condition));

@@ -1,7 +1,7 @@
 //! Runs a `muxd proxy` next to an LND node.
 
 use super::successor::{STANDBY, SuccessorProcess, TAKEOVER};
-use super::{ClusterError, Executable, Placement, Process, ProcessError, fetch, ports, until};
+use super::{ClusterError, Executable, Process, ProcessError, ProcessPlacement, fetch, ports, until};
 use rustix::process::Signal;
 use std::{
     ffi::OsString,
@@ -54,7 +54,7 @@ impl ProxyProcess {
     /// [`ClusterError`] if the ports, the configuration file or the process cannot be set up.
     pub fn start(
         executable: &Executable,
-        (spot, dir): (&Placement, &Path),
+        (spot, dir): (&ProcessPlacement, &Path),
         lnd: &LndEndpoint<'_>,
         interceptors: usize,
     ) -> Result<Self, ClusterError> {

@@ -1,6 +1,6 @@
 //! Options for starting a cluster.
 
-use super::{Executable, Loopback, ProcessEnvironment, StartOptions};
+use super::{Executable, LoopbackEnvironment, ProcessEnvironment, StartOptions};
 use std::{path::PathBuf, sync::Arc};
 
 /// The size, location and non-default settings of a cluster.
@@ -59,7 +59,7 @@ impl ClusterOptions {
             spare_lnds: 0,
             seed: 1,
             start_as: StartOptions::default(),
-            site: Arc::new(Loopback),
+            site: Arc::new(LoopbackEnvironment),
             for_load: false,
         }
     }

@@ -1,7 +1,8 @@
 //! One replica: its process, addresses and API client.
 
 use super::{
-    ClusterError, Executable, Host, Placement, Process, ProcessEnvironment, ProcessError, ReplicaClient,
+    ClusterError, Executable, Host, Process, ProcessEnvironment, ProcessError, ProcessPlacement,
+    ReplicaClient,
 };
 use muxd::init::{ReplicaFiles, ReplicaPlan};
 use std::{
@@ -54,7 +55,7 @@ pub struct Replica {
     was_old: bool,
     config: PathBuf,
     logs: PathBuf,
-    spot: Placement,
+    spot: ProcessPlacement,
     site: Arc<dyn ProcessEnvironment>,
 }
 
@@ -62,7 +63,7 @@ pub(super) struct ReplicaSetup {
     pub(super) plan: ReplicaPlan,
     pub(super) files: ReplicaFiles,
     pub(super) reached: SocketAddr,
-    pub(super) spot: Placement,
+    pub(super) spot: ProcessPlacement,
     pub(super) site: Arc<dyn ProcessEnvironment>,
 }
 
@@ -122,7 +123,7 @@ fn launch(
     executable: &Executable,
     start_as: &StartOptions,
     config: &Path,
-    (spot, logs): (&Placement, &Path),
+    (spot, logs): (&ProcessPlacement, &Path),
 ) -> Result<Process, ProcessError> {
     let run: [OsString; 3] = ["run".into(), "--config".into(), config.into()];
     if let Some(binary) = &start_as.binary {

@@ -29,7 +29,7 @@ impl fmt::Display for Host {
 
 /// Where one process runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placement {
+pub struct ProcessPlacement {
     /// The IP address to listen on.
     pub ip: IpAddr,
     /// The zone for the replicas' configuration; may be empty.
@@ -39,7 +39,7 @@ pub struct Placement {
     pub enter: Vec<OsString>,
 }
 
-impl Placement {
+impl ProcessPlacement {
     /// Returns the default placement: loopback, without a wrapper command.
     #[must_use]
     pub fn here() -> Self {
@@ -54,7 +54,7 @@ pub trait ProcessEnvironment: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// The process cannot be placed.
-    async fn spot(&self, host: Host) -> std::io::Result<Placement>;
+    async fn spot(&self, host: Host) -> std::io::Result<ProcessPlacement>;
 
     /// Returns the address at which other processes reach this listener. Called once per listener.
     ///
@@ -74,12 +74,12 @@ pub trait ProcessEnvironment: fmt::Debug + Send + Sync {
 
 /// The default [`ProcessEnvironment`]: all processes connect directly on loopback.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Loopback;
+pub struct LoopbackEnvironment;
 
 #[async_trait]
-impl ProcessEnvironment for Loopback {
-    async fn spot(&self, _host: Host) -> std::io::Result<Placement> {
-        Ok(Placement::here())
+impl ProcessEnvironment for LoopbackEnvironment {
+    async fn spot(&self, _host: Host) -> std::io::Result<ProcessPlacement> {
+        Ok(ProcessPlacement::here())
     }
 
     async fn reached(&self, _host: Host, listener: SocketAddr) -> std::io::Result<SocketAddr> {

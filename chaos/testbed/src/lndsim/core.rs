@@ -47,7 +47,7 @@ pub use output::{Output, Rejected, Reply, StepResult, StreamError};
 pub use package::{Package, PackageRef};
 pub use record::Record;
 pub use settings::Settings;
-pub use views::NoResolution;
+pub use views::ResolutionLookupError;
 
 use channel::ChannelStatus;
 use htlc::Htlc;

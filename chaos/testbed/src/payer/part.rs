@@ -22,7 +22,7 @@ pub(super) struct PaymentContext {
 
 /// A share of the payment amount that still has to be sent as one HTLC.
 #[derive(Clone, Debug)]
-pub(super) struct PaymentPiece {
+pub(super) struct UnsentPaymentPart {
     pub(super) amount_msat: u64,
     pub(super) attempt: u32,
     pub(super) hint: usize,
@@ -45,7 +45,7 @@ pub(super) async fn send(
     run: &PaymentContext,
     payer: &Payer,
     id: PaymentId,
-    piece: &mut PaymentPiece,
+    piece: &mut UnsentPaymentPart,
 ) -> AttemptOutcome {
     tokio::time::sleep(piece.wait).await;
     if piece.attempt > 1 && run.closed.load(Ordering::Acquire) {
@@ -68,7 +68,7 @@ async fn try_send(
     payer: &Payer,
     id: PaymentId,
     route: &PaymentParams,
-    piece: &PaymentPiece,
+    piece: &UnsentPaymentPart,
 ) -> Result<PartOutcome, PeerError> {
     let hint = &route.hints[piece.hint];
     let peer = payer

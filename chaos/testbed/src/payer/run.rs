@@ -4,7 +4,7 @@ use super::{
     Payer,
     failure::{self, Action},
     mission_control::RetryDecision,
-    part::{self, AttemptOutcome, PaymentContext, PaymentPiece},
+    part::{self, AttemptOutcome, PaymentContext, UnsentPaymentPart},
     plan::PaymentParams,
 };
 use crate::ledger::{ExcludedRoute, PartFailure, PartOutcome, PaymentId, PaymentOutcome};
@@ -58,7 +58,7 @@ impl<'a> PaymentRun<'a> {
     pub(super) async fn finish(mut self) -> PaymentOutcome {
         let shared = self.shared.clone();
         let (payer, id) = (self.payer, self.id);
-        let mut in_flight: FuturesUnordered<BoxFuture<'_, (PaymentPiece, AttemptOutcome)>> =
+        let mut in_flight: FuturesUnordered<BoxFuture<'_, (UnsentPaymentPart, AttemptOutcome)>> =
             FuturesUnordered::new();
         for piece in self.first_pieces() {
             in_flight.push(attempt(&shared, payer, id, piece));
@@ -78,13 +78,13 @@ impl<'a> PaymentRun<'a> {
     }
 
     /// Assigns the initial parts to the hints round-robin, starting at a random one.
-    fn first_pieces(&self) -> Vec<PaymentPiece> {
+    fn first_pieces(&self) -> Vec<UnsentPaymentPart> {
         let route = &self.shared.route;
         let (hints, between) = (route.hints.len(), route.between_parts);
         let first = self.payer.rng.lock().random_range(0..hints);
         let amounts = route.amounts.iter().enumerate();
         amounts
-            .map(|(at, amount)| PaymentPiece {
+            .map(|(at, amount)| UnsentPaymentPart {
                 amount_msat: *amount,
                 attempt: 1,
                 hint: (first + at) % hints,
@@ -96,7 +96,7 @@ impl<'a> PaymentRun<'a> {
 
     /// Handles an attempt's outcome and returns the pieces to send next: none, a retry, or two halves if no route is
     /// left.
-    fn react(&mut self, piece: PaymentPiece, ended: AttemptOutcome) -> Vec<PaymentPiece> {
+    fn react(&mut self, piece: UnsentPaymentPart, ended: AttemptOutcome) -> Vec<UnsentPaymentPart> {
         let (action, closed) = match ended {
             AttemptOutcome::Ended(PartOutcome::Settled { preimage_valid }) => {
                 self.remember(&piece, &PartOutcome::Settled { preimage_valid });
@@ -137,7 +137,7 @@ impl<'a> PaymentRun<'a> {
             Action::OtherHint => (piece.hint + 1) % self.shared.route.hints.len(),
             Action::Again | Action::GiveUp => piece.hint,
         };
-        vec![PaymentPiece {
+        vec![UnsentPaymentPart {
             amount_msat: piece.amount_msat,
             attempt: piece.attempt + 1,
             hint,
@@ -156,7 +156,7 @@ impl<'a> PaymentRun<'a> {
     }
 
     /// Records the outcome in the wallet and returns the next action, or `None` for a payer without mission control.
-    fn remember(&self, piece: &PaymentPiece, end: &PartOutcome) -> Option<Action> {
+    fn remember(&self, piece: &UnsentPaymentPart, end: &PartOutcome) -> Option<Action> {
         let wallet = self.shared.wallet.as_ref()?;
         let next = wallet.learn(&self.shared.route, piece, end, self.payer.ledger.now_unix_ms());
         Some(if next == RetryDecision::GiveUp { Action::GiveUp } else { Action::Again })
@@ -164,10 +164,10 @@ impl<'a> PaymentRun<'a> {
 
     /// Splits a piece that has no route into two halves (`RequestRoute`, payment_session.go), or fails the payment if
     /// it cannot be split.
-    fn halve(&mut self, piece: &PaymentPiece, routes: Vec<ExcludedRoute>) -> Vec<PaymentPiece> {
+    fn halve(&mut self, piece: &UnsentPaymentPart, routes: Vec<ExcludedRoute>) -> Vec<UnsentPaymentPart> {
         let half = piece.amount_msat / 2;
         if half >= SHARD_MIN_MSAT && self.shared.route.multi_part {
-            let part = |amount_msat| PaymentPiece { amount_msat, wait: Duration::ZERO, ..piece.clone() };
+            let part = |amount_msat| UnsentPaymentPart { amount_msat, wait: Duration::ZERO, ..piece.clone() };
             return vec![part(half), part(piece.amount_msat - half)];
         }
         self.excluded_routes.get_or_insert(routes);
@@ -203,8 +203,8 @@ fn attempt<'a>(
     shared: &'a PaymentContext,
     payer: &'a Payer,
     id: PaymentId,
-    mut piece: PaymentPiece,
-) -> BoxFuture<'a, (PaymentPiece, AttemptOutcome)> {
+    mut piece: UnsentPaymentPart,
+) -> BoxFuture<'a, (UnsentPaymentPart, AttemptOutcome)> {
     Box::pin(async move {
         let ended = part::send(shared, payer, id, &mut piece).await;
         (piece, ended)

@@ -4,7 +4,7 @@
 //! faults would leave no wallet able to pay.
 
 use super::mission_control::{CandidateRoute, MissionControl, RetryDecision};
-use super::part::PaymentPiece;
+use super::part::UnsentPaymentPart;
 use super::plan::PaymentParams;
 use crate::ledger::{ExcludedRoute, ExclusionReason, PartOutcome};
 use mux_raft::types::NodePubkey;
@@ -54,7 +54,7 @@ impl Default for PaymentHistory {
 }
 
 impl PaymentHistory {
-    fn cost(&self, route: &PaymentParams, piece: &PaymentPiece, hint: usize) -> Option<f64> {
+    fn cost(&self, route: &PaymentParams, piece: &UnsentPaymentPart, hint: usize) -> Option<f64> {
         let candidate =
             candidate(route, piece.amount_msat, hint).filter(|_| !piece.closed.contains_key(&hint))?;
         self.control.cost(self.began.elapsed(), &candidate)
@@ -64,7 +64,7 @@ impl PaymentHistory {
 impl Wallet {
     /// Chooses the route hint for a part. The first attempt uses the planned hint, as if no other channel had enough
     /// liquidity. Retries use the route with the lowest probability-weighted cost.
-    pub(super) fn choose(&self, route: &PaymentParams, piece: &PaymentPiece) -> Option<usize> {
+    pub(super) fn choose(&self, route: &PaymentParams, piece: &UnsentPaymentPart) -> Option<usize> {
         let memory = self.0.lock();
         let cost = |hint| memory.cost(route, piece, hint);
         if piece.attempt == 1 && cost(piece.hint).is_some() {
@@ -78,7 +78,7 @@ impl Wallet {
     pub(super) fn learn(
         &self,
         route: &PaymentParams,
-        piece: &PaymentPiece,
+        piece: &UnsentPaymentPart,
         end: &PartOutcome,
         unix_ms: u64,
     ) -> RetryDecision {
@@ -94,7 +94,11 @@ impl Wallet {
         memory.control.learn(now, &candidate, end)
     }
 
-    pub(super) fn excluded_routes(&self, route: &PaymentParams, piece: &PaymentPiece) -> Vec<ExcludedRoute> {
+    pub(super) fn excluded_routes(
+        &self,
+        route: &PaymentParams,
+        piece: &UnsentPaymentPart,
+    ) -> Vec<ExcludedRoute> {
         let memory = self.0.lock();
         let why = |hint: usize, front| {
             let now = piece.closed.get(&hint).cloned().map(ExclusionReason::Unavailable);

@@ -34,7 +34,7 @@ async fn drain_the_leader(lnd_proxies: bool) {
     load.wait_for_more(3).await;
 
     world.step("the leader is drained: it hands over, reports the new leader and exits");
-    let probe = Probe::start(world.cluster.replicas[leader].metrics);
+    let probe = ReadinessPoller::start(world.cluster.replicas[leader].metrics);
     let said = world.json(leader, &["drain", "--timeout", "30"]).await;
     assert_eq!((&said["replica_id"], &said["not_done"]), (&id.into(), &serde_json::json!([])), "{said}");
     let next = world.cluster.replicas.iter().position(|replica| said["leader"] == replica.id).unwrap();
@@ -108,7 +108,7 @@ async fn a_drain_that_runs_out_of_time_says_what_is_left_ends_and_loses_nothing(
     assert!(world.cluster.replicas[leader].is_up());
 
     world.step("with --force the replica exits after the timeout and reports the unfinished steps");
-    let probe = Probe::start(world.cluster.replicas[leader].metrics);
+    let probe = ReadinessPoller::start(world.cluster.replicas[leader].metrics);
     let said = world.try_cli(leader, &["drain", "--force", "--timeout", &short]).await;
     assert!(said.done(), "{said:?}");
     assert_eq!(
@@ -195,9 +195,9 @@ enum ProbeResult {
 }
 
 /// Polls `/readyz` until the process exits, and records each change of the result.
-struct Probe(JoinHandle<Vec<ProbeResult>>);
+struct ReadinessPoller(JoinHandle<Vec<ProbeResult>>);
 
-impl Probe {
+impl ReadinessPoller {
     fn start(address: SocketAddr) -> Self {
         Self(tokio::spawn(async move {
             let mut seen = Vec::new();

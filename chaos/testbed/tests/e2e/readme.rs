@@ -4,7 +4,7 @@
 use crate::readme_support::{
     document::{BlockContent, BlockLocation, CodeBlock, blocks},
     lnd,
-    machine::{ManualRunner, poll_until},
+    machine::{DocCommandRunner, poll_until},
 };
 use crate::support::cluster_permit;
 use std::{
@@ -57,7 +57,7 @@ const RELOADED_MAX: Duration = Duration::from_secs(30);
 async fn what_the_manual_tells_to_do_works_as_it_is_written() {
     let _permit = cluster_permit().await;
     let began = Instant::now();
-    let mut machine = ManualRunner::new(Path::new(DEMO), &["alice", "bob", "carol"]).await;
+    let mut machine = DocCommandRunner::new(Path::new(DEMO), &["alice", "bob", "carol"]).await;
     let mut flags = 0;
     for (page, sections) in PAGES {
         let all = blocks(&read(page)).unwrap();
@@ -87,7 +87,7 @@ fn read(page: &str) -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)).unwrap()
 }
 
-fn failed(machine: &ManualRunner, page: &str, block: &CodeBlock, why: &str) -> ! {
+fn failed(machine: &DocCommandRunner, page: &str, block: &CodeBlock, why: &str) -> ! {
     for id in machine.running() {
         let log = machine.log(id);
         let last: Vec<_> = log.lines().rev().take(30).collect();
@@ -97,7 +97,7 @@ fn failed(machine: &ManualRunner, page: &str, block: &CodeBlock, why: &str) -> !
 }
 
 /// Sets up the situation that a section of the manual assumes.
-async fn before(machine: &mut ManualRunner, section: &str) {
+async fn before(machine: &mut DocCommandRunner, section: &str) {
     match section {
         "Replace a replica" => {
             machine.lose(2).await;
@@ -117,7 +117,7 @@ async fn before(machine: &mut ManualRunner, section: &str) {
 }
 
 /// Checks the expected result of a code block.
-async fn after(machine: &mut ManualRunner, block: &CodeBlock) -> Result<(), String> {
+async fn after(machine: &mut DocCommandRunner, block: &CodeBlock) -> Result<(), String> {
     match (block.section.as_str(), &block.what) {
         ("Remove a replica", _) => machine.ended_well(4).await?,
         ("Graceful shutdown and rolling restart", BlockContent::Console(commands))
@@ -139,7 +139,7 @@ async fn after(machine: &mut ManualRunner, block: &CodeBlock) -> Result<(), Stri
 
 #[tokio::test]
 async fn a_manual_that_is_not_true_is_found() {
-    let mut machine = ManualRunner::new(Path::new(DEMO), &[]).await;
+    let mut machine = DocCommandRunner::new(Path::new(DEMO), &[]).await;
     let block = |line: &str| CodeBlock {
         section: "Add a replica".into(),
         line: 1,

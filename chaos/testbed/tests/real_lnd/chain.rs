@@ -1,6 +1,6 @@
 //! A btcd node on simnet that mines blocks on request.
 
-use super::{Programs, TIMEOUT, free_ports, rpc::tls};
+use super::{LndAndBtcdPaths, TIMEOUT, free_ports, rpc::tls};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use mux_testbed::cluster::{Executable, Process, until};
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ pub struct Chain {
 
 impl Chain {
     /// Starts btcd. With `follow`, it syncs blocks from that node.
-    pub async fn start(programs: &Programs, dir: &Path, name: &str, follow: Option<&Self>) -> Self {
+    pub async fn start(programs: &LndAndBtcdPaths, dir: &Path, name: &str, follow: Option<&Self>) -> Self {
         let dir = dir.join(name);
         std::fs::create_dir_all(&dir).unwrap();
         // The certificate that btcd generates uses a curve that our TLS library does not support.

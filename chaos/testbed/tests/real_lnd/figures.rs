@@ -1,6 +1,6 @@
 //! Measures how faults affect payers under constant load: three front nodes, two payers, eight payments per second.
 
-use crate::network::{BackgroundPayments, Network, Payment, Programs};
+use crate::network::{BackgroundPayments, LndAndBtcdPaths, Network, Payment};
 use std::{collections::BTreeMap, time::Duration};
 
 /// Environment variable: how many seconds payments continue after the last fault. Payers penalize a node for minutes
@@ -104,7 +104,7 @@ async fn payers_while_thousands_of_blocks_come_at_once() {
 }
 
 async fn start() -> Network {
-    let programs = Programs::find().unwrap();
+    let programs = LndAndBtcdPaths::find().unwrap();
     let proxied = std::env::var_os(PROXIES).is_some();
     Network::start(&programs, &["payer-1", "payer-2"], &["alice", "bob", "carol"], proxied).await
 }

@@ -1,7 +1,7 @@
 //! Tests that one incoming HTLC causes at most one outgoing HTLC. The route is payer → alice (the front node) → carol's
 //! hold invoice.
 
-use super::{Firewall, Lnd, Network, Payment, Programs, SendPayment, TIMEOUT, rpc};
+use super::{Firewall, Lnd, LndAndBtcdPaths, Network, Payment, SendPayment, TIMEOUT, rpc};
 use mux_proto::lndapi::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SettleInvoiceMsg};
 use mux_proto::lndapi::lnrpc::{HopHint, RouteHint};
 use mux_proto::lnrpc::Htlc;
@@ -71,7 +71,8 @@ impl ForwardingTest {
     /// forwards as possible.
     async fn start(is_proxied: bool) -> Self {
         let network =
-            Network::start(&Programs::find().unwrap(), &["payer", "carol"], &["alice"], is_proxied).await;
+            Network::start(&LndAndBtcdPaths::find().unwrap(), &["payer", "carol"], &["alice"], is_proxied)
+                .await;
         let liquidity = AddInvoiceRequest { amount_msat: 300_000_000, ..AddInvoiceRequest::default() };
         let invoice = network.clients()[0].add_invoice(liquidity).await.unwrap();
         assert!(network.payers[1].client.pay(SendPayment::to(&invoice)).await.unwrap().succeeded());

@@ -4,7 +4,7 @@
 //! For comparison, the tests also pay a hold invoice of the front node itself, whose payer behaves in the same way.
 //! That payer has a separate channel, so that a force-close by LND cannot save the cluster's HTLCs.
 
-use crate::network::{HELD_MSAT, HoldInvoice, Network, Payee, Programs, SendPayment, TIMEOUT};
+use crate::network::{HELD_MSAT, HoldInvoice, LndAndBtcdPaths, Network, Payee, SendPayment, TIMEOUT};
 use mux_proto::lndapi::lnrpc::{
     self as api,
     invoice::InvoiceState::{Accepted, Settled},
@@ -25,7 +25,7 @@ struct HoldInvoicePair {
 }
 
 pub(crate) async fn network() -> Network {
-    Network::start(&Programs::find().unwrap(), &["payer", "reference-payer"], &["alice"], true).await
+    Network::start(&LndAndBtcdPaths::find().unwrap(), &["payer", "reference-payer"], &["alice"], true).await
 }
 
 impl HoldInvoicePair {

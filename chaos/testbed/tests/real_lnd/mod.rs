@@ -75,12 +75,12 @@ pub const PERMISSIONS: &[&str] = &[
 ];
 
 /// Paths of the `lnd` and `btcd` executables.
-pub struct Programs {
+pub struct LndAndBtcdPaths {
     lnd: PathBuf,
     btcd: PathBuf,
 }
 
-impl Programs {
+impl LndAndBtcdPaths {
     /// Finds the executables on the PATH. The error names the missing ones.
     pub fn find() -> Result<Self, String> {
         let on_path = |name: &str| {
@@ -116,7 +116,7 @@ impl Network {
     /// Starts and funds the network. With `is_proxied`, each front node gets a `muxd proxy` that has a listener for one
     /// additional interceptor.
     pub async fn start(
-        programs: &Programs,
+        programs: &LndAndBtcdPaths,
         payers: &[&'static str],
         fronts: &[&'static str],
         is_proxied: bool,
@@ -377,7 +377,7 @@ impl Network {
 }
 
 async fn start_all(
-    programs: &Programs,
+    programs: &LndAndBtcdPaths,
     dir: &Path,
     names: &[&'static str],
     chain: &Chain,

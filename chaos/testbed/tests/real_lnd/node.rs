@@ -1,6 +1,6 @@
 //! A real LND process and its RPC client.
 
-use super::{Programs, SendPayment, TIMEOUT, chain::Chain, free_ports, rpc};
+use super::{LndAndBtcdPaths, SendPayment, TIMEOUT, chain::Chain, free_ports, rpc};
 use mux_proto::lnrpc::{
     Channel, GetInfoRequest, GetInfoResponse, GetStateRequest, GetStateResponse, ListChannelsRequest,
     ListChannelsResponse, WalletState,
@@ -38,7 +38,7 @@ pub struct Lnd {
 impl Lnd {
     /// Starts LND with a new wallet. Returns once RPC is active, which may be before LND has synced.
     pub async fn start(
-        programs: &Programs,
+        programs: &LndAndBtcdPaths,
         dir: &Path,
         name: &'static str,
         chain: &Chain,

@@ -2,14 +2,15 @@
 //! does not prove that.
 
 use crate::network::{
-    CSV_DELAY, HELD_MSAT, HoldInvoice, Network, PERMISSIONS, Payee, Programs, SendPayment, TIMEOUT, invoice,
+    CSV_DELAY, HELD_MSAT, HoldInvoice, LndAndBtcdPaths, Network, PERMISSIONS, Payee, SendPayment, TIMEOUT,
+    invoice,
 };
 use mux_proto::lnrpc::{LookupHtlcResolutionRequest, LookupHtlcResolutionResponse};
 use mux_proto::mux::v1::{HtlcInfo, InvoiceState};
 use mux_testbed::cluster::until;
 
 async fn network() -> Network {
-    Network::start(&Programs::find().unwrap(), &["payer"], &["alice"], true).await
+    Network::start(&LndAndBtcdPaths::find().unwrap(), &["payer"], &["alice"], true).await
 }
 
 /// Starts a payment, stops the payer, and then settles the invoice.

@@ -2,7 +2,7 @@
 
 use super::{Lnd, TIMEOUT};
 use mux_proto::routerrpc::{ForwardHtlcInterceptResponse, ResolveHoldForwardAction};
-use mux_testbed::cluster::{Executable, LndEndpoint, Placement, ProxyProcess, fetch, until};
+use mux_testbed::cluster::{Executable, LndEndpoint, ProcessPlacement, ProxyProcess, fetch, until};
 use std::{
     path::Path,
     sync::{
@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 pub async fn start(executable: &Executable, dir: &Path, lnd: &Lnd) -> ProxyProcess {
     let macaroon = lnd.macaroon_file();
     let own = LndEndpoint { alias: lnd.name, grpc: lnd.grpc, tls_cert: &lnd.tls_cert, macaroon: &macaroon };
-    let proxy = ProxyProcess::start(executable, (&Placement::here(), dir), &own, 1).unwrap();
+    let proxy = ProxyProcess::start(executable, (&ProcessPlacement::here(), dir), &own, 1).unwrap();
     wait_attached(&proxy).await;
     proxy
 }

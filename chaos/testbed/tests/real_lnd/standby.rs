@@ -1,12 +1,12 @@
 //! Proxy crashes on real LND nodes.
 
 use crate::MEANWHILE;
-use crate::network::{BackgroundPayments, Network, Programs, TIMEOUT};
+use crate::network::{BackgroundPayments, LndAndBtcdPaths, Network, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn no_payment_fails_when_each_active_proxy_is_killed() {
-    let programs = Programs::find().unwrap();
+    let programs = LndAndBtcdPaths::find().unwrap();
     let mut network = Network::start(&programs, &["payer"], &["alice", "bob", "carol"], true).await;
 
     network.step("each active proxy is killed while payments continue, and nothing restarts it");

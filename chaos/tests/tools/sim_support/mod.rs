@@ -138,9 +138,9 @@ impl LndListener for MemoryListener {
 
 /// The Raft network of a single-replica cluster, which has no peers.
 #[derive(Debug)]
-pub struct NoPeers;
+pub struct SingleReplicaNetwork;
 
-impl PeerNetwork for NoPeers {
+impl PeerNetwork for SingleReplicaNetwork {
     fn channel(&self, target: ReplicaId, _: &str, _: TrafficClass) -> Result<PeerChannel, Status> {
         Err(Status::unavailable(format!("there is no replica {target}")))
     }

@@ -3,7 +3,7 @@ use ResolveHoldForwardAction::{Fail, Resume, ResumeModified, Settle};
 use bytes::Bytes;
 use tonic::Code;
 
-type Answer = ForwardHtlcInterceptResponse;
+type InterceptResponse = ForwardHtlcInterceptResponse;
 
 const KEY: CircuitKey = CircuitKey { chan_id: 1, htlc_id: 2 };
 const ID: HtlcId = HtlcId { chan_id: 1, htlc_id: 2 };
@@ -12,12 +12,16 @@ fn bytes(len: usize) -> Bytes {
     vec![7; len].into()
 }
 
-fn answer(action: ResolveHoldForwardAction) -> Answer {
-    Answer { incoming_circuit_key: Some(KEY), action: action.into(), ..Answer::default() }
+fn answer(action: ResolveHoldForwardAction) -> InterceptResponse {
+    InterceptResponse {
+        incoming_circuit_key: Some(KEY),
+        action: action.into(),
+        ..InterceptResponse::default()
+    }
 }
 
-fn fail(code: impl Into<i32>) -> Answer {
-    Answer { failure_code: code.into(), ..answer(Fail) }
+fn fail(code: impl Into<i32>) -> InterceptResponse {
+    InterceptResponse { failure_code: code.into(), ..answer(Fail) }
 }
 
 #[test]
@@ -53,11 +57,15 @@ fn resolutions_round_trip() {
         out_wire_custom_records: [(65_536, bytes(1))].into(),
     };
     let out_wire_custom_records = changes.out_wire_custom_records.clone();
-    let modified =
-        Answer { in_amount_msat: 3, out_amount_msat: 4, out_wire_custom_records, ..answer(ResumeModified) };
+    let modified = InterceptResponse {
+        in_amount_msat: 3,
+        out_amount_msat: 4,
+        out_wire_custom_records,
+        ..answer(ResumeModified)
+    };
     for (wire, action) in [
-        (Answer { preimage: bytes(32), ..answer(Settle) }, HtlcAction::Settle(Preimage([7; 32]))),
-        (Answer { failure_message: bytes(292), ..answer(Fail) }, message),
+        (InterceptResponse { preimage: bytes(32), ..answer(Settle) }, HtlcAction::Settle(Preimage([7; 32]))),
+        (InterceptResponse { failure_message: bytes(292), ..answer(Fail) }, message),
         (answer(Fail), HtlcAction::Fail(None)),
         (fail(FailureCode::InvalidOnionVersion), code(FrontNodeCode::InvalidOnionVersion)),
         (fail(FailureCode::InvalidOnionHmac), code(FrontNodeCode::InvalidOnionHmac)),
@@ -73,7 +81,7 @@ fn resolutions_round_trip() {
 
 #[test]
 fn fields_that_the_action_does_not_use_are_relayed_and_have_no_effect() {
-    let unused = |answer| Answer {
+    let unused = |answer| InterceptResponse {
         preimage: bytes(32),
         out_amount_msat: 4,
         out_wire_custom_records: [(1, bytes(1))].into(),
@@ -81,7 +89,7 @@ fn fields_that_the_action_does_not_use_are_relayed_and_have_no_effect() {
     };
     for (wire, action) in [
         (
-            Answer { failure_message: bytes(5), failure_code: 99, ..answer(Settle) },
+            InterceptResponse { failure_message: bytes(5), failure_code: 99, ..answer(Settle) },
             HtlcAction::Settle(Preimage([7; 32])),
         ),
         (fail(FailureCode::TemporaryChannelFailure), HtlcAction::Fail(None)),
@@ -102,21 +110,24 @@ fn invalid_answers_get_lnds_errors() {
     };
     rejected(answer(Settle), Code::Unknown, "missing preimage");
     rejected(
-        Answer { preimage: bytes(31), ..answer(Settle) },
+        InterceptResponse { preimage: bytes(31), ..answer(Settle) },
         Code::Unknown,
         "invalid preimage length of 31, want 32",
     );
     let invalid = |answer, message| rejected(answer, Code::InvalidArgument, message);
-    invalid(Answer::default(), "CircuitKey missing from ForwardHtlcInterceptResponse");
-    invalid(Answer { action: 4, ..answer(Resume) }, "unrecognized resolve action 4");
-    invalid(Answer { failure_message: bytes(291), ..answer(Fail) }, "failure message length invalid");
+    invalid(InterceptResponse::default(), "CircuitKey missing from ForwardHtlcInterceptResponse");
+    invalid(InterceptResponse { action: 4, ..answer(Resume) }, "unrecognized resolve action 4");
     invalid(
-        Answer { failure_message: bytes(292), ..fail(FailureCode::InvalidOnionHmac) },
+        InterceptResponse { failure_message: bytes(291), ..answer(Fail) },
+        "failure message length invalid",
+    );
+    invalid(
+        InterceptResponse { failure_message: bytes(292), ..fail(FailureCode::InvalidOnionHmac) },
         "failure message and failure code are mutually exclusive",
     );
     invalid(fail(99), "unsupported failure code: 99");
     invalid(
-        Answer { out_wire_custom_records: [(65_535, bytes(0))].into(), ..answer(ResumeModified) },
+        InterceptResponse { out_wire_custom_records: [(65_535, bytes(0))].into(), ..answer(ResumeModified) },
         "failed to validate custom records: custom records entry with TLV type below min: 65536",
     );
 }

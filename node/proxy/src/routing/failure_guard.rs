@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The time within which LND ends its stream after a response that it cannot carry out.
 const BLAMED_FOR: Duration = Duration::from_secs(1);
 
-/// The maximum number of HTLCs in each of the [`FailureGuard`]'s collections.
+/// The maximum number of HTLCs in each of the [`HarmfulFailDetector`]'s collections.
 const KEPT_MAX: usize = 10_000;
 
 /// Detects FAIL responses that end LND's stream, so that they are not sent again.
@@ -15,13 +15,13 @@ const KEPT_MAX: usize = 10_000;
 /// (`htlcswitch/interceptable_switch.go`). The stream also ends when LND dies, so a response counts as harmful only
 /// after it has preceded the end of a stream twice.
 #[derive(Debug, Default)]
-pub(super) struct FailureGuard {
+pub(super) struct HarmfulFailDetector {
     sent: VecDeque<(Duration, HtlcId)>,
     suspected: BTreeSet<HtlcId>,
     harmful: BTreeSet<HtlcId>,
 }
 
-impl FailureGuard {
+impl HarmfulFailDetector {
     /// Records a FAIL response that has no encrypted failure message.
     pub(super) fn sent(&mut self, now: Duration, key: HtlcId) {
         if self.sent.len() >= KEPT_MAX {

@@ -7,7 +7,7 @@
 //! shows which are new, already forwarded, or resolved.
 
 use super::{
-    ChainProgress, FAIL_BACK_AFTER, HeldHtlc, HtlcId, HtlcRouter, HtlcStage, UNVERIFIED_TIMEOUT,
+    FAIL_BACK_AFTER, HeldHtlc, HtlcId, HtlcRouter, HtlcStage, InterceptorChainProgress, UNVERIFIED_TIMEOUT,
     auto_fail_height,
 };
 use mux_raft::mutant::{Mutant, planted};
@@ -25,7 +25,7 @@ const PAUSE: u32 = 5;
 
 /// The state of the channel list queries: the one in flight, and the earliest time for the next.
 #[derive(Debug, Default)]
-pub(super) struct ListQuery {
+pub(super) struct ChannelListQueryState {
     since: Option<Duration>,
     not_before: Duration,
     /// Whether LND has returned a list on this stream.
@@ -143,7 +143,7 @@ impl HtlcRouter {
         let is_last_moment =
             |offer| self.height.saturating_add(super::LATE_BLOCKS) >= auto_fail_height(offer);
         let may_be_out = |stage: &HtlcStage| {
-            matches!(stage, HtlcStage::Interceptors(ChainProgress { may_be_replay: true, .. }))
+            matches!(stage, HtlcStage::Interceptors(InterceptorChainProgress { may_be_replay: true, .. }))
         };
         let due = self
             .htlcs

@@ -19,13 +19,13 @@ const RETRY_SOON: Duration = Duration::from_millis(40);
 const UNUSABLE_RETRY: Duration = Duration::from_secs(2);
 
 /// The backoff for requesting LND's interceptor slot.
-pub(super) struct SlotBackoff {
+pub(super) struct InterceptorSlotBackoff {
     pause: Duration,
     /// The time of the first failed attempt since the proxy last held the slot.
     refused: Option<Instant>,
 }
 
-impl SlotBackoff {
+impl InterceptorSlotBackoff {
     pub(super) const fn new() -> Self {
         Self { pause: RETRY_MIN, refused: None }
     }

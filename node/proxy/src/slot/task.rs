@@ -4,9 +4,9 @@
 //! The task never waits for a client, because LND stops all forwarding while its interceptor does not read.
 
 use super::notifications::{LndNotification, follow};
-use super::retries::{RETRY, SlotBackoff, connect};
+use super::retries::{InterceptorSlotBackoff, RETRY, connect};
 use super::{
-    ClientMessage, ClientSession, CloseReason, EVENTS_MAX, OFFERS_MAX, SlotStatus, SlotTaskEvent,
+    ClientMessage, ClientSession, CloseReason, EVENTS_MAX, InterceptorSlotStatus, OFFERS_MAX, SlotTaskEvent,
     lnd_unavailable,
 };
 use crate::routing::{ClientId, HtlcRouter, RouterOutput, SharedRequest};
@@ -37,7 +37,7 @@ pub(super) struct SlotTask {
     pub(super) last_client: u64,
     pub(super) began: Instant,
     pub(super) lnd: Arc<RwLock<Option<LndClient>>>,
-    pub(super) status_sender: watch::Sender<SlotStatus>,
+    pub(super) status_sender: watch::Sender<InterceptorSlotStatus>,
     /// The errors that have been logged since the slot was last reliably held.
     pub(super) logged_errors: LoggedErrors,
     /// The time at which the slot was acquired. It is cleared after [`SETTLED_AFTER`].
@@ -80,7 +80,7 @@ impl SlotTask {
             Some(client) => Box::pin(std::future::ready(Ok(client))),
             None => connect(lnd.clone(), Duration::ZERO, false),
         };
-        let mut retries = SlotBackoff::new();
+        let mut retries = InterceptorSlotBackoff::new();
         let mut up: Option<LndConnection> = None;
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -171,7 +171,7 @@ impl SlotTask {
             self.settles_since = Some(Instant::now());
             up.stream.held = true;
             up.slot_held.notify_one();
-            self.status_sender.send_replace(SlotStatus::Held);
+            self.status_sender.send_replace(InterceptorSlotStatus::Held);
         }
     }
 
@@ -206,8 +206,8 @@ impl SlotTask {
         self.metrics.slot_held(false);
         self.settles_since = None;
         let why = match error {
-            LndError::Refused(_) => SlotStatus::Refused(error.to_string()),
-            _ => SlotStatus::NotHeld(error.to_string()),
+            LndError::Refused(_) => InterceptorSlotStatus::Refused(error.to_string()),
+            _ => InterceptorSlotStatus::NotHeld(error.to_string()),
         };
         self.status_sender.send_replace(why);
         if self.logged_errors.is_news(&error.to_string()) {
@@ -228,7 +228,7 @@ impl SlotTask {
             LndNotification::NoRecords if self.router.has_cluster() => {
                 let why = Refusal::ResolutionsNotStored;
                 tracing::warn!(%why, "replicas cannot use this LND, so the proxy handles only HTLCs that are not for the cluster");
-                self.status_sender.send_replace(SlotStatus::HeldWithoutCluster(why.to_string()));
+                self.status_sender.send_replace(InterceptorSlotStatus::HeldWithoutCluster(why.to_string()));
             }
             LndNotification::NoRecords => {}
             LndNotification::NotRequired => unreachable!("`SlotTask::run` handles this case itself"),
@@ -359,7 +359,7 @@ mod tests {
             last_client: 0,
             began: Instant::now(),
             lnd: Arc::default(),
-            status_sender: watch::channel(SlotStatus::Held).0,
+            status_sender: watch::channel(InterceptorSlotStatus::Held).0,
             logged_errors: LoggedErrors::default(),
             settles_since: None,
             metrics: ProxyMetrics::new(Vec::new()),

@@ -33,7 +33,7 @@ pub async fn become_active(
     let first = config.listeners().next().map(|(_, address)| address);
     let name = parent.map_or_else(|| socket_name(first), |parent| parent.socket.clone());
     let is_standby = parent.is_some() || mode == StandbyMode::Peer;
-    let mut lnd = WarmConnection { lnd: local_lnd(config), client: None };
+    let mut lnd = ReadyLndConnection { lnd: local_lnd(config), client: None };
     let mut is_takeover = parent.is_some();
     let mut since = Instant::now();
     let listeners = loop {
@@ -78,7 +78,7 @@ async fn connect(name: &str) -> Option<(UnixStream, u8)> {
 }
 
 /// Keeps the connection to LND warm until the active process exits.
-async fn stand_by(active: &mut UnixStream, lnd: &mut WarmConnection) {
+async fn stand_by(active: &mut UnixStream, lnd: &mut ReadyLndConnection) {
     tracing::info!(pid = std::process::id(), "waiting as the standby");
     let (mut reader, mut writer) = active.split();
     let report = async {
@@ -109,7 +109,7 @@ async fn stand_by(active: &mut UnixStream, lnd: &mut WarmConnection) {
 
 /// Makes an active proxy that no service manager tracks (an orphan) exit once this process can use LND. The service
 /// manager started this process, and can stop and reload only this one.
-async fn replace_orphan(active: &mut UnixStream, lnd: &mut WarmConnection) {
+async fn replace_orphan(active: &mut UnixStream, lnd: &mut ReadyLndConnection) {
     let orphan = StepDownOnDrop(active);
     if let Err(error) = lnd.refresh().await {
         tracing::warn!(
@@ -139,12 +139,12 @@ impl Drop for StepDownOnDrop<'_> {
 }
 
 /// A connection on which the interceptor stream can be opened without further checks.
-struct WarmConnection {
+struct ReadyLndConnection {
     lnd: LocalLnd,
     client: Option<LndClient>,
 }
 
-impl WarmConnection {
+impl ReadyLndConnection {
     /// Reconnects, and reads the macaroon file again, if the connection is lost or LND has revoked the macaroon.
     async fn refresh(&mut self) -> Result<(), LndError> {
         if let Some(client) = &self.client

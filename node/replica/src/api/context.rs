@@ -3,7 +3,7 @@
 use super::drain::DrainOrder;
 use super::error::ApiError;
 use super::lnd::InvoiceEventFeed;
-use super::shared_lookup::SharedLookup;
+use super::shared_lookup::LookupBatchQueue;
 use crate::NodeWiring;
 use crate::config::{FrontNode, Invoices};
 use crate::grpc_timeout::parse_timeout;
@@ -85,7 +85,7 @@ pub struct Context {
     pub(super) feed: InvoiceEventFeed,
     /// Notifies subscriptions of a lost quorum. The first subscription creates the channel.
     pub(super) outages: OnceLock<watch::Sender<()>>,
-    shared_lookup: SharedLookup,
+    shared_lookup: LookupBatchQueue,
 }
 
 impl Context {
@@ -114,7 +114,7 @@ impl Context {
             drains: OnceLock::new(),
             feed: InvoiceEventFeed::default(),
             outages: OnceLock::new(),
-            shared_lookup: SharedLookup::default(),
+            shared_lookup: LookupBatchQueue::default(),
         })
     }
 

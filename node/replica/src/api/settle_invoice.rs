@@ -36,7 +36,7 @@ const OBSTACLES_SHOWN: usize = 4;
 
 /// The status of a settle intent: a settle request that is recorded in the Raft log until the settlement preconditions
 /// are met.
-enum IntentStatus {
+enum SettleIntentStatus {
     Waiting,
     Decided(u64),
     Gone(String),
@@ -77,12 +77,12 @@ impl Context {
                 // The invoice was archived or deleted in the meantime.
                 None => match self.find_invoice(hash).await? {
                     Some(found) => intent(&found.invoice, attempt),
-                    None => IntentStatus::Gone(format!("invoice {hash} no longer exists")),
+                    None => SettleIntentStatus::Gone(format!("invoice {hash} no longer exists")),
                 },
             };
             match intent {
-                IntentStatus::Decided(decision_index) => return Ok(decision_index),
-                IntentStatus::Gone(why) => {
+                SettleIntentStatus::Decided(decision_index) => return Ok(decision_index),
+                SettleIntentStatus::Gone(why) => {
                     // `part` is `None` if the HTLC set was failed before this call could read its parts.
                     let reason = self.read(|state| match part {
                         Some(part) => failure(state.verdict(&part)?),
@@ -92,7 +92,7 @@ impl Context {
                         reason.map_or_else(|| why.clone(), |reason| format!("{why}: {reason}")),
                     ));
                 }
-                IntentStatus::Waiting => {}
+                SettleIntentStatus::Waiting => {}
             }
             tokio::select! {
                 biased;
@@ -107,13 +107,13 @@ impl Context {
     }
 }
 
-fn intent(invoice: &Invoice, attempt: u32) -> IntentStatus {
+fn intent(invoice: &Invoice, attempt: u32) -> SettleIntentStatus {
     let hash = invoice.hash;
     if invoice.state.is_decided() {
         return if invoice.attempt == attempt {
-            IntentStatus::Decided(invoice.decision_index)
+            SettleIntentStatus::Decided(invoice.decision_index)
         } else {
-            IntentStatus::Gone(format!(
+            SettleIntentStatus::Gone(format!(
                 "the HTLC set of invoice {hash} was failed back; another payment attempt settled the invoice"
             ))
         };
@@ -121,9 +121,9 @@ fn intent(invoice: &Invoice, attempt: u32) -> IntentStatus {
     // An HTLC set that loses a part forgets the pending settle request, even if it becomes complete again.
     let has_intent = invoice.set.as_ref().is_some_and(|set| set.settle_intent);
     if has_intent && invoice.state == InvoiceState::Accepted && invoice.attempt == attempt {
-        return IntentStatus::Waiting;
+        return SettleIntentStatus::Waiting;
     }
-    IntentStatus::Gone(format!(
+    SettleIntentStatus::Gone(format!(
         "the HTLC set of invoice {hash} was cancelled or failed before the settle decision"
     ))
 }

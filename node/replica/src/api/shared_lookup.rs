@@ -29,11 +29,11 @@ type PendingLookup = (PaymentHash, oneshot::Sender<LookupResult>);
 
 /// The queue of lookups that have not started yet. One batch task is spawned for every [`BATCH_MAX`] lookups.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SharedLookup {
+pub(super) struct LookupBatchQueue {
     waiting: Arc<Mutex<Vec<PendingLookup>>>,
 }
 
-impl SharedLookup {
+impl LookupBatchQueue {
     /// Runs [`mux_raft::consensus::StateCell::find_invoice`] on a blocking thread.
     pub(super) async fn find(
         &self,
@@ -106,7 +106,7 @@ mod tests {
             Duration::from_millis(5)
         });
         let consensus: Arc<dyn Consensus> = Arc::new(LocalConsensus::new(1, 0));
-        let shared = SharedLookup::default();
+        let shared = LookupBatchQueue::default();
         let calls = (0..callers).map(|number| {
             let call =
                 shared.find(PaymentHash([u8::try_from(number).unwrap_or(0); 32]), &consensus, &blocking);

@@ -14,7 +14,7 @@ use mux_raft::types::ReplicaId;
 use std::collections::BTreeMap;
 use tonic::{Request, Response};
 
-type NamesBySlot = BTreeMap<ReplicaId, String>;
+type NamesByMemberSlot = BTreeMap<ReplicaId, String>;
 
 pub(super) async fn want_members(
     context: &Context,
@@ -42,8 +42,8 @@ pub(super) async fn want_members(
 }
 
 /// Keys each name by the replica id derived from it. Rejects a replica that is listed twice, e.g. by id and by name.
-fn by_first_id(names: Vec<String>) -> Result<NamesBySlot, ApiError> {
-    let mut by_id = NamesBySlot::new();
+fn by_first_id(names: Vec<String>) -> Result<NamesByMemberSlot, ApiError> {
+    let mut by_id = NamesByMemberSlot::new();
     for name in names {
         let id = id_of_key(&name).map_err(ApiError::Invalid)?;
         if let Some(other) = by_id.insert(id, name.clone()) {
@@ -69,7 +69,7 @@ async fn list(context: &Context) -> Result<MemberList, ApiError> {
 
 /// Adds to `names` the current members that it omits. Each gets the name under which it was last declared, or else its
 /// id.
-fn name_others(list: &MemberList, context: &Context, names: &mut NamesBySlot) {
+fn name_others(list: &MemberList, context: &Context, names: &mut NamesByMemberSlot) {
     let known = context.read(|state| state.wanted().clone());
     for member in &list.members {
         let seat = list.seat_of(member.id);
@@ -78,7 +78,7 @@ fn name_others(list: &MemberList, context: &Context, names: &mut NamesBySlot) {
     }
 }
 
-fn awaited(list: &MemberList, mut names: NamesBySlot) -> Vec<String> {
+fn awaited(list: &MemberList, mut names: NamesByMemberSlot) -> Vec<String> {
     names.retain(|seat, _| list.members.iter().all(|member| list.seat_of(member.id) != *seat));
     names.into_values().collect()
 }
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn a_replica_is_named_once() {
         let named = |names: &[&str]| by_first_id(names.iter().map(ToString::to_string).collect());
-        let both = NamesBySlot::from([(1, "mux-0".to_owned()), (7, "7".to_owned())]);
+        let both = NamesByMemberSlot::from([(1, "mux-0".to_owned()), (7, "7".to_owned())]);
         assert_eq!(named(&["7", "mux-0"]), Ok(both));
         for (wrong, expected) in [(&["1", "mux-0"], "the same replica"), (&["mux-0", "mux"], "as in mux-0")] {
             let refused = named(wrong).unwrap_err();

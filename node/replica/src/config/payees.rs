@@ -127,7 +127,7 @@ impl Payees {
         });
         let mut by_name = BTreeMap::new();
         for (at, name) in config.names.iter().enumerate() {
-            let problem = |(key, wrong, remedy): KeyProblem| PayeeConfigError {
+            let problem = |(key, wrong, remedy): ConfigKeyProblem| PayeeConfigError {
                 key: format!("names[{at}].{key}"),
                 wrong,
                 remedy: remedy.to_owned(),
@@ -200,9 +200,9 @@ fn domain_of(text: &str) -> Result<String, PayeeConfigError> {
 }
 
 /// A configuration error: the key, the problem and the fix.
-type KeyProblem = (&'static str, String, &'static str);
+type ConfigKeyProblem = (&'static str, String, &'static str);
 
-fn payee(domain: &str, config: &LnurlName) -> Result<(String, Payee), KeyProblem> {
+fn payee(domain: &str, config: &LnurlName) -> Result<(String, Payee), ConfigKeyProblem> {
     let name = config.name.trim().to_ascii_lowercase();
     if !is_name(&name, is_plain) {
         let wrong = format!("{:?} is not a valid name for a Lightning address", config.name);
@@ -239,7 +239,7 @@ fn payee(domain: &str, config: &LnurlName) -> Result<(String, Payee), KeyProblem
 }
 
 /// Builds the success action (LUD-09). Wallets refuse to pay if it is invalid.
-fn success(origin: &str, config: &LnurlName) -> Result<Option<Value>, KeyProblem> {
+fn success(origin: &str, config: &LnurlName) -> Result<Option<Value>, ConfigKeyProblem> {
     let (message, url) = (config.success_message.trim(), config.success_url.trim());
     if message.chars().count() > SUCCESS_CHARS_MAX {
         let wrong = "wallets accept at most 144 characters".into();

@@ -36,7 +36,7 @@ pub fn secret_of_new_cluster(plan: &ClusterPlan, name: &SecretName) -> Result<Ze
 /// # Errors
 /// [`InitError`] if a file is missing or cannot be read.
 pub fn secret_of(dir: &Path, name: &SecretName) -> Result<Zeroizing<String>, InitError> {
-    let mut files = Files::new();
+    let mut files = FileContentsByPath::new();
     let mut take = |name: String| -> Result<(), InitError> {
         let path = dir.join(&name);
         files.insert(name, std::fs::read(&path).map(Zeroizing::new).map_err(file_error(&path))?);
@@ -60,9 +60,9 @@ pub fn secret_of(dir: &Path, name: &SecretName) -> Result<Zeroizing<String>, Ini
 }
 
 /// File contents, keyed by path relative to the cluster directory.
-type Files = BTreeMap<String, Zeroizing<Vec<u8>>>;
+type FileContentsByPath = BTreeMap<String, Zeroizing<Vec<u8>>>;
 
-fn manifest(files: Files, name: &SecretName) -> Result<Zeroizing<String>, InitError> {
+fn manifest(files: FileContentsByPath, name: &SecretName) -> Result<Zeroizing<String>, InitError> {
     let mut data: BTreeMap<String, String> = BTreeMap::new();
     for (file, content) in &files {
         if let Some(key) = key(file) {

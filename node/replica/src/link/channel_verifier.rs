@@ -7,13 +7,13 @@
 //! * The channel's `lifetime` decreased. LND counts it from the opening or from its own start, whichever is later, so
 //!   LND has restarted since the channel opened.
 
-use super::core::MonoMs;
+use super::core::MonotonicMs;
 use mux_raft::machine::{CHANNELS_PER_ENTRY_MAX, Command, State};
 use mux_raft::types::NodePubkey;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The interval between comparisons with the replicated state, and so between repeated proposals.
-const CHECK_INTERVAL_MS: MonoMs = 1_000;
+const CHECK_INTERVAL_MS: MonotonicMs = 1_000;
 
 /// The `lifetime` in seconds at which an unverified channel causes a warning. By then, other replicas could have
 /// verified it, and an LND restart shows as a decrease although channels are listed only every 30 s.
@@ -25,7 +25,7 @@ pub(super) struct ChannelVerifier {
     listed: BTreeMap<u64, ListedChannel>,
     /// The channels that this replica knows to be unaffected by LND's bug (see the module documentation).
     proven: BTreeSet<u64>,
-    check_at: MonoMs,
+    check_at: MonotonicMs,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -67,7 +67,12 @@ impl ChannelVerifier {
     }
 
     /// Compares the observations with the replicated state. Returns `None` if the next comparison is not yet due.
-    pub(super) fn check(&mut self, node: NodePubkey, state: &State, now: MonoMs) -> Option<ChannelCheck> {
+    pub(super) fn check(
+        &mut self,
+        node: NodePubkey,
+        state: &State,
+        now: MonotonicMs,
+    ) -> Option<ChannelCheck> {
         if now < self.check_at {
             return None;
         }

@@ -43,7 +43,7 @@ pub(crate) use offers::ScreenResult;
 pub(crate) use output::{HtlcResponse, LinkOutput, ResponseAction};
 pub(crate) use rescue::EndangeredHtlc;
 use rescue::RescueState;
-use stall::StallGuard;
+use stall::ProcessStallDetector;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use stream::StreamState;
@@ -51,19 +51,19 @@ use tracing::Span;
 pub(crate) use verification::{HtlcStatus, LookupResult};
 
 /// Milliseconds of a monotonic clock. Only differences are meaningful.
-pub(crate) type MonoMs = u64;
+pub(crate) type MonotonicMs = u64;
 
 /// Delay before retrying a proposal that failed or whose outcome is unknown.
-const RETRY_MS: MonoMs = 50;
+const RETRY_MS: MonotonicMs = 50;
 
 /// Delay before retrying after a rejection that may be temporary.
-const REJECTED_RETRY_MS: MonoMs = 250;
+const REJECTED_RETRY_MS: MonotonicMs = 250;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CoreConfig {
     pub(crate) me: ReplicaId,
     pub(crate) node: NodePubkey,
-    pub(crate) report_interval_ms: MonoMs,
+    pub(crate) report_interval_ms: MonotonicMs,
     /// Number of blocks before `incoming_expiry - 16` at which a decided HTLC raises the alarm (16 is LND's own
     /// broadcast delta).
     pub(crate) rescue_margin: BlockHeight,
@@ -81,14 +81,14 @@ pub(crate) struct LinkCore {
     next_id: u64,
     finals: ResolutionQueue,
     rescue: RescueState,
-    stall: StallGuard,
+    stall: ProcessStallDetector,
     tip: Option<ChainTip>,
     active_channels: Option<BTreeSet<u64>>,
-    channels_at: MonoMs,
-    reported_at: MonoMs,
+    channels_at: MonotonicMs,
+    reported_at: MonotonicMs,
     report_due: bool,
-    report_retry_at: MonoMs,
-    down_retry_at: MonoMs,
+    report_retry_at: MonotonicMs,
+    down_retry_at: MonotonicMs,
     outputs: VecDeque<LinkOutput>,
 }
 
@@ -125,7 +125,7 @@ impl LinkCore {
             next_id: 1,
             finals: ResolutionQueue::default(),
             rescue: RescueState::default(),
-            stall: StallGuard::default(),
+            stall: ProcessStallDetector::default(),
             tip: None,
             active_channels: None,
             channels_at: 0,
@@ -143,7 +143,7 @@ impl LinkCore {
 
     /// Handles a newly held stream. `id` identifies the stream in the Raft log. For an unchecked stream, the caller
     /// calls this again after the node passes the preflight checks.
-    pub(crate) fn stream_opened(&mut self, id: RequestId, how: StreamMode, state: &State, now: MonoMs) {
+    pub(crate) fn stream_opened(&mut self, id: RequestId, how: StreamMode, state: &State, now: MonotonicMs) {
         let number = self.fresh_id();
         self.stall.stream_changed();
         let unchecked = self.stream.take().filter(|stream| stream.unchecked);
@@ -157,7 +157,7 @@ impl LinkCore {
     }
 
     /// Handles the end of the stream. LND replays the outstanding HTLCs on the next stream.
-    pub(crate) fn stream_closed(&mut self, state: &State, now: MonoMs) {
+    pub(crate) fn stream_closed(&mut self, state: &State, now: MonotonicMs) {
         self.stream = None;
         self.stall.stream_changed();
         self.finals.stream_ended();
@@ -167,21 +167,21 @@ impl LinkCore {
 
     /// Handles an applied entry. A link report that is due soon is sent early, so that an idle cluster wakes up once
     /// per second in total instead of once per front node.
-    pub(crate) fn applied(&mut self, state: &State, now: MonoMs) {
+    pub(crate) fn applied(&mut self, state: &State, now: MonotonicMs) {
         let soon = self.config.report_interval_ms.saturating_mul(3) / 4;
         self.report_due |= now.saturating_sub(self.reported_at) >= soon;
         self.state_changed(state, now);
     }
 
     /// Re-evaluates the session and all outstanding HTLCs. Call it whenever the applied state may have changed.
-    pub(crate) fn state_changed(&mut self, state: &State, now: MonoMs) {
+    pub(crate) fn state_changed(&mut self, state: &State, now: MonotonicMs) {
         self.watch_session(state);
         self.advance_all(state, now);
         self.pump(state, now);
     }
 
     /// Records whether this replica is in contact with a quorum.
-    pub(crate) fn quorum(&mut self, quorum: bool, state: &State, now: MonoMs) {
+    pub(crate) fn quorum(&mut self, quorum: bool, state: &State, now: MonotonicMs) {
         let regained = quorum && !self.quorum;
         self.quorum = quorum;
         if regained {
@@ -191,7 +191,7 @@ impl LinkCore {
     }
 
     /// Handles a new leader or term. Proposals in flight may be lost, and the session must be confirmed again.
-    pub(crate) fn leader_changed(&mut self, state: &State, now: MonoMs) {
+    pub(crate) fn leader_changed(&mut self, state: &State, now: MonotonicMs) {
         let forgotten = std::mem::take(&mut self.proposals);
         for (id, pending) in forgotten {
             self.proposal_lost(id, pending, true, now);
@@ -203,7 +203,7 @@ impl LinkCore {
     }
 
     /// Handles the result of the read barrier that was requested for `stream`.
-    pub(crate) fn barrier(&mut self, stream: u64, passed: bool, state: &State, now: MonoMs) {
+    pub(crate) fn barrier(&mut self, stream: u64, passed: bool, state: &State, now: MonotonicMs) {
         let Some(current) = self.stream.as_mut().filter(|current| current.number == stream) else { return };
         current.barrier_done(passed, now);
         if passed {
@@ -217,7 +217,7 @@ impl LinkCore {
         id: u64,
         result: Result<Committed, ProposeError>,
         state: &State,
-        now: MonoMs,
+        now: MonotonicMs,
     ) {
         let Some(pending) = self.proposals.remove(&id) else { return };
         match result {
@@ -229,19 +229,19 @@ impl LinkCore {
     }
 
     /// Records the node's freshly confirmed chain tip. `None` means that the node has not confirmed it recently.
-    pub(crate) fn tip(&mut self, tip: Option<ChainTip>, state: &State, now: MonoMs) {
+    pub(crate) fn tip(&mut self, tip: Option<ChainTip>, state: &State, now: MonotonicMs) {
         self.report_due |= tip.is_some() && tip != self.tip;
         self.tip = tip;
         self.pump(state, now);
     }
 
     /// Records the active channels. The set contains all ids of each channel, including aliases.
-    pub(crate) fn channels(&mut self, active: BTreeSet<u64>, state: &State, now: MonoMs) {
+    pub(crate) fn channels(&mut self, active: BTreeSet<u64>, state: &State, now: MonotonicMs) {
         self.set_channels(active, now);
         self.pump(state, now);
     }
 
-    fn set_channels(&mut self, active: BTreeSet<u64>, now: MonoMs) {
+    fn set_channels(&mut self, active: BTreeSet<u64>, now: MonotonicMs) {
         self.report_due |= self.active_channels.as_ref() != Some(&active);
         (self.active_channels, self.channels_at) = (Some(active), now);
     }
@@ -261,7 +261,7 @@ impl LinkCore {
     }
 
     /// Claims the link in the Raft log, in place of an owner that is down.
-    pub(crate) fn claim(&mut self, state: &State, now: MonoMs) {
+    pub(crate) fn claim(&mut self, state: &State, now: MonotonicMs) {
         let last = state.front_node(&self.config.node).map(|front| front.last_session);
         if let Some(stream) = &mut self.stream {
             stream.claims = last;
@@ -269,7 +269,7 @@ impl LinkCore {
         self.pump(state, now);
     }
 
-    pub(crate) fn tick(&mut self, state: &State, now: MonoMs) {
+    pub(crate) fn tick(&mut self, state: &State, now: MonotonicMs) {
         self.resume_overdue_forwards(state, now);
         self.state_changed(state, now);
         self.check_rescue(state, now);
@@ -286,7 +286,7 @@ impl LinkCore {
     }
 
     /// Queues the Raft proposals and LND queries that are due. Event handlers call this as their last step.
-    fn pump(&mut self, state: &State, now: MonoMs) {
+    fn pump(&mut self, state: &State, now: MonotonicMs) {
         self.detect_stall(state, now);
         self.pump_verification(now);
         self.pump_finals(now);
@@ -310,7 +310,7 @@ impl LinkCore {
         pending: PendingProposal,
         committed: Committed,
         state: &State,
-        now: MonoMs,
+        now: MonotonicMs,
     ) {
         match pending {
             PendingProposal::LinkUp { stream } => self.link_up_done(stream, committed, state, now),
@@ -325,7 +325,7 @@ impl LinkCore {
 
     /// Schedules the retry of a failed proposal. `maybe` means that the outcome is unknown, so the entry may still
     /// commit.
-    fn proposal_lost(&mut self, id: u64, pending: PendingProposal, maybe: bool, now: MonoMs) {
+    fn proposal_lost(&mut self, id: u64, pending: PendingProposal, maybe: bool, now: MonotonicMs) {
         let retry_at = now.saturating_add(RETRY_MS);
         match pending {
             PendingProposal::LinkUp { stream } => {

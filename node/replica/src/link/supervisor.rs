@@ -24,10 +24,10 @@ mod takeover;
 use super::LinksConfig;
 use super::backoff::{Backoff, jitter};
 use super::channel_verifier::ChannelVerifier;
-use super::core::{CoreConfig, LinkCore, MonoMs, StreamMode};
+use super::core::{CoreConfig, LinkCore, MonotonicMs, StreamMode};
 use super::lnd_calls::finals::{self, HtlcUpdate};
 use super::lnd_calls::rescue;
-use super::lnd_calls::watch::{self, InboundLiquidity, NodeUpdate};
+use super::lnd_calls::watch::{self, FrontNodeUpdate, InboundLiquidity};
 use super::node_locks::NodeLock;
 use super::status::{LinkPhase, LinkStatus};
 use crate::NodeWiring;
@@ -263,14 +263,14 @@ impl Supervisor {
         }
     }
 
-    fn now(&self) -> MonoMs {
-        MonoMs::try_from(self.started.elapsed().as_millis()).unwrap_or(MonoMs::MAX)
+    fn now(&self) -> MonotonicMs {
+        MonotonicMs::try_from(self.started.elapsed().as_millis()).unwrap_or(MonotonicMs::MAX)
     }
 
     /// Calls the core with the applied state and the current time.
     fn with_core<T>(
         &mut self,
-        what: impl FnOnce(&mut LinkCore, &mux_raft::machine::State, MonoMs) -> T,
+        what: impl FnOnce(&mut LinkCore, &mux_raft::machine::State, MonotonicMs) -> T,
     ) -> T {
         let now = self.now();
         let core = &mut self.core;
@@ -333,9 +333,9 @@ impl Supervisor {
         self.with_core(|core, state, now| core.heard(number, state, now));
     }
 
-    fn node_update(&mut self, node_update: NodeUpdate) {
+    fn node_update(&mut self, node_update: FrontNodeUpdate) {
         match node_update {
-            NodeUpdate::Connected { client, is_checked } => {
+            FrontNodeUpdate::Connected { client, is_checked } => {
                 self.parts.status.write().endpoint = Some(client.endpoint().to_owned());
                 tracing::info!(front_node = %self.parts.front.alias, endpoint = client.endpoint(), "connected to LND");
                 self.client = Some(*client);
@@ -343,26 +343,26 @@ impl Supervisor {
                 self.listed_at = Instant::now();
                 self.admitted();
             }
-            NodeUpdate::Admitted => {
+            FrontNodeUpdate::Admitted => {
                 tracing::info!(front_node = %self.parts.front.alias, "switched to a new macaroon");
                 self.admitted();
             }
-            NodeUpdate::Checked { block_at_s } => {
+            FrontNodeUpdate::Checked { block_at_s } => {
                 self.parts.status.write().block_at_s = block_at_s;
                 if !std::mem::replace(&mut self.is_checked, true) {
                     self.begin();
                 }
             }
-            NodeUpdate::Lost(error) => self.lost(&error),
-            NodeUpdate::Tip(tip) => {
+            FrontNodeUpdate::Lost(error) => self.lost(&error),
+            FrontNodeUpdate::Tip(tip) => {
                 self.tip_at = Some(Instant::now());
                 self.set_tip(Some(tip));
             }
-            NodeUpdate::Committed(chan_id, commitment) => {
+            FrontNodeUpdate::Committed(chan_id, commitment) => {
                 self.with_core(|core, state, now| core.committed(chan_id, &commitment, state, now));
             }
-            NodeUpdate::Opened(chan_id) => self.channels.saw_opening(chan_id),
-            NodeUpdate::Channels { active, room, sums, is_public, listing, lifetimes, asked_at } => {
+            FrontNodeUpdate::Opened(chan_id) => self.channels.saw_opening(chan_id),
+            FrontNodeUpdate::Channels { active, room, sums, is_public, listing, lifetimes, asked_at } => {
                 self.listed_at = Instant::now();
                 self.core.open_channels(lifetimes.iter().map(|(chan_id, _)| *chan_id).collect());
                 self.channels.listed(&lifetimes);

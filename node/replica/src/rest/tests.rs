@@ -28,7 +28,7 @@ const SOON: Duration = Duration::from_secs(20);
 
 /// A recorded request with LND's response.
 #[derive(Deserialize)]
-struct Recording {
+struct RecordedLndExchange {
     method: String,
     path: String,
     #[serde(default)]
@@ -44,7 +44,7 @@ struct Recording {
     said: Vec<String>,
 }
 
-fn recorded() -> impl Iterator<Item = Recording> {
+fn recorded() -> impl Iterator<Item = RecordedLndExchange> {
     include_str!("tests/lnd.jsonl").lines().map(|line| serde_json::from_str(line).unwrap())
 }
 

@@ -18,9 +18,9 @@ use tracing_subscriber::registry::LookupSpan;
 /// Timeout for exporting one batch, and for the final flush at shutdown.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) struct Provider(SdkTracerProvider);
+pub(super) struct OtlpTracerProvider(SdkTracerProvider);
 
-impl Provider {
+impl OtlpTracerProvider {
     /// Flushes the remaining spans and shuts down the exporter.
     pub(super) fn end(self) {
         if let Err(error) = self.0.shutdown_with_timeout(EXPORT_TIMEOUT) {
@@ -30,7 +30,7 @@ impl Provider {
 }
 
 /// The `tracing` layer that creates spans, and the provider that exports them.
-pub(super) type LayerAndProvider<S> = (OpenTelemetryLayer<S, Tracer>, Provider);
+pub(super) type LayerAndProvider<S> = (OpenTelemetryLayer<S, Tracer>, OtlpTracerProvider);
 
 /// Starts the span exporter, or returns `None` if no endpoint is configured. Must be called inside a tokio runtime. An
 /// unreachable collector only causes spans to be dropped.
@@ -61,7 +61,7 @@ where
         .build();
     let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("muxd"));
     trace::install(Box::new(SpanBridge { sample_ratio: config.sample_ratio }));
-    Ok(Some((layer, Provider(provider))))
+    Ok(Some((layer, OtlpTracerProvider(provider))))
 }
 
 /// Converts the trace context of another process to a remote span context.

@@ -10,7 +10,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 /// A handle for flushing and stopping the span export.
 #[must_use]
-pub struct Telemetry(Option<otlp::Provider>);
+pub struct Telemetry(Option<otlp::OtlpTracerProvider>);
 
 /// Starts logging to standard error and, if configured, the span export, which requires a tokio runtime. `RUST_LOG`
 /// overrides the configured filter.

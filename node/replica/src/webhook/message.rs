@@ -100,10 +100,15 @@ impl Message {
     #[must_use]
     pub fn test(webhook: u64, now_ms: u64) -> Self {
         #[derive(Serialize)]
-        struct Test {
+        struct TestMessageData {
             webhook: u64,
         }
-        Self::new(format!("test_{webhook}_{now_ms}"), "webhook.test".into(), now_ms, Test { webhook })
+        Self::new(
+            format!("test_{webhook}_{now_ms}"),
+            "webhook.test".into(),
+            now_ms,
+            TestMessageData { webhook },
+        )
     }
 
     fn new(id: String, r#type: String, time_ms: u64, data: impl Serialize) -> Self {

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 /// refuses to open such a file. Later redb versions sync the size themselves, but an older `muxd` cannot read their
 /// files, because the table type names differ.
 #[derive(Debug)]
-pub(in crate::archive) struct DurableSize<B>(pub(in crate::archive) B);
+pub(in crate::archive) struct SizeSyncingBackend<B>(pub(in crate::archive) B);
 
-impl<B: StorageBackend> StorageBackend for DurableSize<B> {
+impl<B: StorageBackend> StorageBackend for SizeSyncingBackend<B> {
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }
@@ -59,7 +59,7 @@ pub(super) fn open(path: &Path, new: bool) -> Result<FileBackend, DatabaseError>
 }
 
 pub(super) fn database(file: impl StorageBackend, cache_bytes: usize) -> Result<Database, DatabaseError> {
-    Database::builder().set_cache_size(cache_bytes).create_with_backend(DurableSize(file))
+    Database::builder().set_cache_size(cache_bytes).create_with_backend(SizeSyncingBackend(file))
 }
 
 /// Writes a marker file that records the archive as damaged, so that the next start does not serve requests from it

@@ -1,6 +1,6 @@
 //! Tests of the crash safety that the archive needs from redb.
 
-use crate::archive::disk::backend::DurableSize;
+use crate::archive::disk::backend::SizeSyncingBackend;
 use parking_lot::Mutex;
 use redb::{Database, ReadableDatabase as _, ReadableTableMetadata as _, StorageBackend, TableDefinition};
 use std::fs;
@@ -61,11 +61,11 @@ impl StorageBackend for PowerCutBackend {
     }
 }
 
-/// Tests the guarantee of [`DurableSize`].
+/// Tests the guarantee of [`SizeSyncingBackend`].
 #[test]
 fn a_power_cut_while_the_file_grows_leaves_all_that_was_committed() {
     let recorder = PowerCutBackend::default();
-    let database = Database::builder().create_with_backend(DurableSize(recorder.clone())).unwrap();
+    let database = Database::builder().create_with_backend(SizeSyncingBackend(recorder.clone())).unwrap();
     // Ignore power cuts during creation, because the file only gets its final name once it is complete.
     recorder.0.lock().left.clear();
     let mut committed = 0_u64;

@@ -86,13 +86,13 @@ pub(crate) struct BootstrapStatus {
 pub(super) struct BootstrapRules<'a> {
     id: ReplicaId,
     first_members: &'a BTreeMap<ReplicaId, String>,
-    marker: MarkerState,
+    marker: BootstrapMarkerState,
     ready: bool,
 }
 
 /// The state of the bootstrap marker, which determines how many initial members must respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum MarkerState {
+enum BootstrapMarkerState {
     /// No marker was ever configured. All initial members must respond.
     None,
     /// A bootstrap marker is valid, so a majority is enough. `waited` is set once the other members had time to
@@ -134,10 +134,10 @@ impl<'a> BootstrapRules<'a> {
             || peer_markers.into_iter().any(|order| now_ms < order.valid_until_ms);
         let marker = match &core.founding.configured {
             _ if valid => {
-                MarkerState::Given { waited: since.is_some_and(|since| since.elapsed() >= patience) }
+                BootstrapMarkerState::Given { waited: since.is_some_and(|since| since.elapsed() >= patience) }
             }
-            BootstrapPolicy::WhenAllAnswer => MarkerState::None,
-            BootstrapPolicy::Ordered(_) => MarkerState::Ended,
+            BootstrapPolicy::WhenAllAnswer => BootstrapMarkerState::None,
+            BootstrapPolicy::Ordered(_) => BootstrapMarkerState::Ended,
         };
         let ready = core.founding.ready.load(Ordering::Acquire);
         Self { id: core.id, first_members: &core.initial_members, marker, ready }
@@ -181,14 +181,14 @@ impl<'a> BootstrapRules<'a> {
             return BootstrapStep::Begin;
         }
         match self.marker {
-            MarkerState::None | MarkerState::Given { .. } if all => BootstrapStep::Ready,
-            MarkerState::Given { waited: true } if self.is_majority(self.answering(statuses)) => {
+            BootstrapMarkerState::None | BootstrapMarkerState::Given { .. } if all => BootstrapStep::Ready,
+            BootstrapMarkerState::Given { waited: true } if self.is_majority(self.answering(statuses)) => {
                 BootstrapStep::Ready
             }
-            MarkerState::Ended if self.is_majority(self.answering(statuses)) => {
+            BootstrapMarkerState::Ended if self.is_majority(self.answering(statuses)) => {
                 BootstrapStep::Wait(BootstrapWaitReason::NoOrder)
             }
-            MarkerState::None | MarkerState::Given { .. } | MarkerState::Ended => {
+            BootstrapMarkerState::None | BootstrapMarkerState::Given { .. } | BootstrapMarkerState::Ended => {
                 let answers =
                     |id: &ReplicaId| *id == self.id || statuses.iter().any(|(other, _)| other == id);
                 BootstrapStep::Wait(BootstrapWaitReason::Missing(
@@ -218,14 +218,14 @@ impl<'a> BootstrapRules<'a> {
                 let missing = missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
                 let all = "without a bootstrap marker a new cluster needs all initial members";
                 match self.marker {
-                    MarkerState::None => format!(
+                    BootstrapMarkerState::None => format!(
                         "replica {missing} does not answer, and {all}: start that replica; if this cluster is definitely new, \
                          bootstrap it from a majority with `muxcli cluster found`"
                     ),
-                    MarkerState::Given { .. } => {
+                    BootstrapMarkerState::Given { .. } => {
                         format!("replica {missing} does not answer, and a majority is needed: start it")
                     }
-                    MarkerState::Ended => {
+                    BootstrapMarkerState::Ended => {
                         format!("replica {missing} does not answer: start it; {}", Self::WITHOUT_ORDER)
                     }
                 }

@@ -136,7 +136,7 @@ fn a_bit_that_flips_in_what_was_synced_last_is_noticed() {
     });
     let told = refusal(&left);
     assert!(told.contains("synced batches are missing"), "{told}");
-    drop(Watermark::create(&left.path().join("log")).unwrap());
+    drop(SyncedBatchFile::create(&left.path().join("log")).unwrap());
     assert!(reopen(&left).1.records.len() < 20, "sled by itself takes it for a write that was cut short");
 }
 

@@ -26,7 +26,7 @@ const NUMBER_BYTES: usize = 8 + 4;
 
 /// The file that records the number of the last synced batch; see the [module](self).
 #[derive(Debug)]
-pub(super) struct Watermark {
+pub(super) struct SyncedBatchFile {
     file: File,
     /// The highest batch number in the file.
     pub(super) number: u64,
@@ -34,7 +34,7 @@ pub(super) struct Watermark {
     next_slot: u64,
 }
 
-impl Watermark {
+impl SyncedBatchFile {
     /// Creates the watermark for a store without numbered batches. The file gets its final name only once it is
     /// complete and synced.
     pub(super) fn create(dir: &Path) -> Result<Self, EngineError> {

@@ -5,7 +5,7 @@ use super::{
     channel::Channel,
     failure::Code,
     htlc::{Htlc, HtlcKey, HtlcStage, HtlcTerms},
-    memory::LoopInput,
+    memory::EventLoopInput,
     package::PackageRef,
     record::Record,
 };
@@ -76,7 +76,7 @@ impl Core {
         self.committed(key.chan_id);
         match own_preimage {
             Some(preimage) => self.pay_itself(key, place, preimage),
-            None => self.mem.queue.push_back(LoopInput::Intercept { key, replay: false, place }),
+            None => self.mem.queue.push_back(EventLoopInput::Intercept { key, replay: false, place }),
         }
     }
 

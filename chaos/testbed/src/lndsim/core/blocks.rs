@@ -3,7 +3,7 @@
 use super::{
     Core, Rejected, Reply,
     channel::ChannelStatus,
-    memory::{LoopInput, TimerEvent},
+    memory::{EventLoopInput, TimerEvent},
     output::Output,
 };
 use mux_proto::lndsim::v1::{self as ctl, Power};
@@ -117,7 +117,7 @@ impl Core {
     }
 
     fn announce(&mut self, height: u32) {
-        self.mem.queue.push_back(LoopInput::Block(height));
+        self.mem.queue.push_back(EventLoopInput::Block(height));
         self.outputs.push(Output::Block(self.db.chain.epoch(height)));
     }
 }

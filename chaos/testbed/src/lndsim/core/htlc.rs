@@ -177,7 +177,7 @@ pub struct OutgoingHtlc {
 
 /// A record of one interceptor response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AnswerEntry {
+pub struct InterceptResponseRecord {
     /// SETTLE, FAIL, RESUME or RESUME_MODIFIED.
     pub action: String,
     /// The time of the response, in Unix milliseconds.
@@ -206,7 +206,7 @@ pub struct HtlcProgress {
     /// Number of deliveries after the HTLC was resolved.
     pub ghost_offers: u32,
     /// The interceptor responses received.
-    pub answers: Vec<AnswerEntry>,
+    pub answers: Vec<InterceptResponseRecord>,
     /// Sequence number of the outcome that was reported to the payer.
     pub outcome_seq: Option<u64>,
     /// Set if LND failed the HTLC because no interceptor was connected: how long the interceptor slot had been empty,

@@ -4,7 +4,7 @@ use super::{
     Core,
     channel::StageLimit,
     htlc::{Htlc, HtlcKey, HtlcStage, Outcome, OutgoingHtlc, Resolution},
-    memory::LoopInput,
+    memory::EventLoopInput,
 };
 use mux_proto::lndsim::v1 as ctl;
 
@@ -185,7 +185,8 @@ impl Core {
     /// Returns whether the HTLC is pending on an active channel, but no LND subsystem is handling it.
     pub(super) fn is_forgotten(&self, htlc: &Htlc) -> bool {
         let key = htlc.terms.key;
-        let queued = |input: &LoopInput| matches!(input, LoopInput::Intercept { key: at, .. } if *at == key);
+        let queued =
+            |input: &EventLoopInput| matches!(input, EventLoopInput::Intercept { key: at, .. } if *at == key);
         htlc.progress.stage == HtlcStage::Locked
             && self.is_active(key.chan_id)
             && htlc.progress.circuit().is_none()

@@ -46,7 +46,7 @@ pub(super) struct HeldHtlc {
 
 /// An input to LND's event loop, which handles one at a time.
 #[derive(Debug)]
-pub(super) enum LoopInput {
+pub(super) enum EventLoopInput {
     Register(StreamId),
     Detach(StreamId),
     Intercept { key: HtlcKey, replay: bool, place: PackageRef },
@@ -92,7 +92,7 @@ pub(super) struct VolatileState {
     pub(super) held: BTreeMap<HtlcKey, HeldHtlc>,
     /// Commitments that the peers have not signed yet, by channel.
     pub(super) batches: BTreeMap<u64, PendingCommitment>,
-    pub(super) queue: VecDeque<LoopInput>,
+    pub(super) queue: VecDeque<EventLoopInput>,
     /// The HTLCs that the current step of the event loop still has to send to the client.
     pub(super) to_send: VecDeque<HtlcKey>,
     /// Whether the event loop is blocked until the client reads.

@@ -10,7 +10,7 @@ use super::{
     channel::{Channel, ChannelStatus, CloseType, Commitment},
     failure::{Code, Failure},
     htlc::{Htlc, HtlcKey, HtlcOutput, HtlcStage, OnChainHtlc, Resolution},
-    memory::LoopInput,
+    memory::EventLoopInput,
 };
 use mux_proto::lndsim::lnrpc::{self, channel_event_update as event};
 use sha2::{Digest as _, Sha256};
@@ -139,7 +139,7 @@ impl Core {
         } else if self.db.witness.contains_key(&hash) {
             self.claim(key);
         } else {
-            self.mem.queue.push_back(LoopInput::InterceptOnChain(key));
+            self.mem.queue.push_back(EventLoopInput::InterceptOnChain(key));
         }
     }
 
@@ -281,7 +281,7 @@ impl Core {
     pub(super) fn resume_on_chain(&mut self) {
         for key in self.db.live.iter().copied().collect::<Vec<_>>() {
             if matches!(self.db.htlcs[&key].progress.stage, HtlcStage::OnChain(_)) {
-                self.mem.queue.push_back(LoopInput::InterceptOnChain(key));
+                self.mem.queue.push_back(EventLoopInput::InterceptOnChain(key));
             }
         }
     }

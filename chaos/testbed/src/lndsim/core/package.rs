@@ -10,7 +10,7 @@
 use super::{
     Core,
     htlc::{HtlcKey, HtlcStage, Resolution},
-    memory::LoopInput,
+    memory::EventLoopInput,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -151,7 +151,7 @@ impl Core {
                 }
                 Some(_) => {}
                 None if forwarded => {
-                    self.mem.queue.push_back(LoopInput::Intercept { key, replay: true, place });
+                    self.mem.queue.push_back(EventLoopInput::Intercept { key, replay: true, place });
                 }
                 None => {}
             }

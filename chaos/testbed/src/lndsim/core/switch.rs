@@ -9,9 +9,9 @@ use super::{
     answer::{self, AmountOverrides, InterceptorAction},
     channel::Channel,
     failure::{Code, Failure},
-    htlc::{AnswerEntry, HtlcKey, HtlcStage, Resolution},
+    htlc::{HtlcKey, HtlcStage, InterceptResponseRecord, Resolution},
     input::StreamId,
-    memory::{HeldHtlc, InterceptorSlot, LoopInput, ResolutionPacket},
+    memory::{EventLoopInput, HeldHtlc, InterceptorSlot, ResolutionPacket},
     output::{Output, StreamError},
     package::PackageRef,
 };
@@ -33,7 +33,7 @@ impl Core {
         }
         self.mem.unheld_ms.push_back(self.now_ms.saturating_sub(self.mem.unheld_since_ms));
         self.mem.slot = Some(InterceptorSlot { stream, registered: false, broken: false, dead: false });
-        self.mem.queue.push_back(LoopInput::Register(stream));
+        self.mem.queue.push_back(EventLoopInput::Register(stream));
         Ok(())
     }
 
@@ -45,7 +45,7 @@ impl Core {
 
     pub(super) fn stream_answer(&mut self, stream: StreamId, response: Box<ForwardHtlcInterceptResponse>) {
         if self.slot_of(stream).is_some_and(|slot| !slot.broken && !slot.dead) {
-            self.mem.queue.push_back(LoopInput::Answer(stream, response));
+            self.mem.queue.push_back(EventLoopInput::Answer(stream, response));
         }
     }
 
@@ -60,7 +60,7 @@ impl Core {
         let Some(slot) = self.slot_of(stream) else { return };
         if !std::mem::replace(&mut slot.broken, true) {
             self.mem.sending = false;
-            self.mem.queue.push_back(LoopInput::Detach(stream));
+            self.mem.queue.push_back(EventLoopInput::Detach(stream));
         }
     }
 
@@ -99,14 +99,14 @@ impl Core {
         }
     }
 
-    fn process(&mut self, input: LoopInput) {
+    fn process(&mut self, input: EventLoopInput) {
         match input {
-            LoopInput::Register(stream) => self.register(stream),
-            LoopInput::Detach(stream) => self.detach(stream),
-            LoopInput::Intercept { key, replay, place } => self.intercept(key, replay, place),
-            LoopInput::InterceptOnChain(key) => self.intercept_on_chain(key),
-            LoopInput::Block(height) => self.loop_block(height),
-            LoopInput::Answer(stream, response) => self.answer(stream, &response),
+            EventLoopInput::Register(stream) => self.register(stream),
+            EventLoopInput::Detach(stream) => self.detach(stream),
+            EventLoopInput::Intercept { key, replay, place } => self.intercept(key, replay, place),
+            EventLoopInput::InterceptOnChain(key) => self.intercept_on_chain(key),
+            EventLoopInput::Block(height) => self.loop_block(height),
+            EventLoopInput::Answer(stream, response) => self.answer(stream, &response),
         }
     }
 
@@ -222,7 +222,7 @@ impl Core {
             self.resolve(key, action)
         });
         let action = answer::action_name(response);
-        let entry = AnswerEntry {
+        let entry = InterceptResponseRecord {
             in_nodes_name: action == "FAIL" && response.failure_message.is_empty(),
             action,
             unix_ms: self.now_ms,
@@ -308,7 +308,7 @@ impl Core {
         };
         let on_chain = self.is_held_on_chain(key);
         let forwarded = !htlc.progress.forwards.is_empty();
-        let taken = |entry: &&AnswerEntry| entry.error.is_empty();
+        let taken = |entry: &&InterceptResponseRecord| entry.error.is_empty();
         let before = htlc.progress.answers.iter().rev().find(taken).map_or("", |entry| entry.action.as_str());
         let (now, taken_back) = match action {
             InterceptorAction::Settle(_) => ("SETTLE", on_chain && before == "FAIL" || forwarded),

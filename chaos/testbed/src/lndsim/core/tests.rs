@@ -290,7 +290,7 @@ impl Fixture {
         self.events.iter().filter(|(at, event)| *at == key && matches!(event, Event::SettleEvent(_))).count()
     }
 
-    fn lookup(&self, key: HtlcKey) -> Result<(bool, bool), super::NoResolution> {
+    fn lookup(&self, key: HtlcKey) -> Result<(bool, bool), super::ResolutionLookupError> {
         let request = lnrpc::LookupHtlcResolutionRequest { chan_id: key.chan_id, htlc_index: key.htlc_id };
         self.core.lookup_resolution(request).map(|found| (found.settled, found.offchain))
     }

@@ -9,7 +9,7 @@ use mux_proto::lndsim::lnrpc;
 
 /// Why `LookupHtlcResolution` fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoResolution {
+pub enum ResolutionLookupError {
     /// The node was started without `--store-final-htlc-resolutions`.
     #[error("cannot lookup with flag --store-final-htlc-resolutions=false")]
     NotStored,
@@ -162,16 +162,16 @@ impl Core {
     pub fn lookup_resolution(
         &self,
         request: lnrpc::LookupHtlcResolutionRequest,
-    ) -> Result<lnrpc::LookupHtlcResolutionResponse, NoResolution> {
+    ) -> Result<lnrpc::LookupHtlcResolutionResponse, ResolutionLookupError> {
         if !self.db.settings.store_final_htlc_resolutions {
-            return Err(NoResolution::NotStored);
+            return Err(ResolutionLookupError::NotStored);
         }
         let key = HtlcKey { chan_id: request.chan_id, htlc_id: request.htlc_index };
         match self.db.htlcs.get(&key).map(|htlc| &htlc.progress.stage) {
             Some(HtlcStage::Final(fin)) if fin.recorded => {
                 Ok(lnrpc::LookupHtlcResolutionResponse { settled: fin.settled, offchain: fin.offchain })
             }
-            _ => Err(NoResolution::Unknown),
+            _ => Err(ResolutionLookupError::Unknown),
         }
     }
 

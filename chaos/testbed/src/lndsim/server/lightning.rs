@@ -15,7 +15,7 @@ use tokio_stream::wrappers::{BroadcastStream, ReceiverStream};
 use tonic::{Request, Response, Status};
 
 use super::{
-    super::core::{BlockingQuery, Input, NoResolution, Reply},
+    super::core::{BlockingQuery, Input, Reply, ResolutionLookupError},
     NodeService, RpcResult, guard,
     lazy_headers::{ResponseStream, lazy},
     node::NodeRuntime,
@@ -68,8 +68,8 @@ impl Lightning for NodeService {
         guard::check(&self.node, &request, "/lnrpc.Lightning/LookupHtlcResolution")?;
         let found = self.node.read(|core| core.lookup_resolution(*request.get_ref()));
         found.map(Response::new).map_err(|missing| match missing {
-            NoResolution::NotStored => Status::unavailable(missing.to_string()),
-            NoResolution::Unknown => Status::not_found(missing.to_string()),
+            ResolutionLookupError::NotStored => Status::unavailable(missing.to_string()),
+            ResolutionLookupError::Unknown => Status::not_found(missing.to_string()),
         })
     }
 

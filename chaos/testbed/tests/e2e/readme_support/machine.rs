@@ -38,7 +38,7 @@ const REPLICAS: u64 = 6;
 /// Maximum lag, in log entries, of a replica that counts as caught up.
 const LAG_MAX: u64 = 200;
 
-pub struct ManualRunner {
+pub struct DocCommandRunner {
     dir: TempDir,
     demo: PathBuf,
     /// A FIFO that is the stdin of `muxd` and `muxcli`. They exit when the test closes it.
@@ -49,7 +49,7 @@ pub struct ManualRunner {
     services: BTreeMap<u64, Child>,
 }
 
-impl ManualRunner {
+impl DocCommandRunner {
     pub async fn new(demo: &Path, aliases: &[&str]) -> Self {
         let dir = tempfile::Builder::new().prefix("mux-readme-").tempdir().unwrap();
         let base = dir.path();

@@ -4,7 +4,7 @@ use super::InterceptorClient;
 use super::revoking::RevokingLnd;
 use crate::support::{connect_via, control, htlc, wait};
 use mux_proto::routerrpc::ResolveHoldForwardAction;
-use mux_testbed::cluster::{Executable, LndEndpoint, Placement, Process, ProxyProcess, fetch, until};
+use mux_testbed::cluster::{Executable, LndEndpoint, Process, ProcessPlacement, ProxyProcess, fetch, until};
 use mux_testbed::lndsim::{Config, RunningNode, Server};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 use std::net::SocketAddr;
@@ -18,12 +18,12 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn start() -> (RunningNode, ProxyProcess) {
     let node = Server::start(Config::new("alice")).await.unwrap();
-    let proxy = start_at(&node, node.ready().grpc, &Placement::here()).await;
+    let proxy = start_at(&node, node.ready().grpc, &ProcessPlacement::here()).await;
     (node, proxy)
 }
 
 /// Starts a proxy with a macaroon that its clients do not use, in a file that tests can replace.
-async fn start_at(node: &RunningNode, grpc: SocketAddr, spot: &Placement) -> ProxyProcess {
+async fn start_at(node: &RunningNode, grpc: SocketAddr, spot: &ProcessPlacement) -> ProxyProcess {
     let macaroon = macaroon_file(node);
     std::fs::copy(node.dir().join("multiplexer.macaroon"), &macaroon).unwrap();
     let lnd = LndEndpoint { alias: "alice", grpc, tls_cert: &node.ready().tls_cert, macaroon: &macaroon };
@@ -156,7 +156,7 @@ async fn a_reload_with_a_rejected_macaroon_keeps_the_running_proxy() {
 async fn both_processes_switch_to_a_rotated_macaroon_without_a_reload() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let lnd = RevokingLnd::start(&node).await;
-    let mut proxy = start_at(&node, lnd.address, &Placement::here()).await;
+    let mut proxy = start_at(&node, lnd.address, &ProcessPlacement::here()).await;
     let channel = connect_via(proxy.interceptors[0], &node).await;
 
     lnd.revoke(&std::fs::read(macaroon_file(&node)).unwrap());
@@ -193,7 +193,8 @@ async fn a_standby_that_takes_over_reports_itself_to_systemd() {
     let path = node.dir().join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();
     let enter = vec!["env".into(), format!("NOTIFY_SOCKET={}", path.display()).into()];
-    let mut proxy = start_at(&node, node.ready().grpc, &Placement { enter, ..Placement::here() }).await;
+    let mut proxy =
+        start_at(&node, node.ready().grpc, &ProcessPlacement { enter, ..ProcessPlacement::here() }).await;
     proxy.kill_active(TIMEOUT).await.unwrap();
     let mut message = [0; 64];
     let length = timeout(TIMEOUT, systemd.recv(&mut message)).await.unwrap().unwrap();

@@ -1,6 +1,6 @@
 //! Proposes the final resolutions of HTLCs, from LND's events and lookups, to the Raft log.
 
-use super::{HtlcId, LinkCore, MonoMs, PendingProposal, RETRY_MS};
+use super::{HtlcId, LinkCore, MonotonicMs, PendingProposal, RETRY_MS};
 use mux_raft::machine::command::{FINALS_PER_ENTRY_MAX, FinalOutcome, HtlcFinal};
 use mux_raft::machine::model::{FinalState, Htlc};
 use mux_raft::machine::{Command, Reply, State};
@@ -8,7 +8,7 @@ use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Delay before proposing a resolution again if the replicated state lacks the HTLC's circuit key so far.
-const UNKNOWN_RETRY_MS: MonoMs = 250;
+const UNKNOWN_RETRY_MS: MonotonicMs = 250;
 
 /// Maximum number of proposals of a resolution whose circuit key is unknown. If the key is recorded later, the periodic
 /// lookup of unresolved HTLCs finds its resolution.
@@ -16,7 +16,7 @@ const UNKNOWN_TRIES_MAX: u32 = 2_400;
 
 /// Delay before proposing an HTLC's resolution a second time, if its `OfferHtlcs` proposal had an unknown outcome. That
 /// proposal can commit after the resolution, and the resolved HTLC must not count towards its set.
-const REPEAT_AFTER_MS: MonoMs = 5_000;
+const REPEAT_AFTER_MS: MonotonicMs = 5_000;
 
 /// The final resolutions that still have to be proposed.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub(super) struct ResolutionQueue {
 #[derive(Debug)]
 struct QueuedResolution {
     outcome: FinalOutcome,
-    not_before: MonoMs,
+    not_before: MonotonicMs,
     tries: u32,
     /// Whether the resolution has been committed once and is only being repeated.
     repeat: bool,
@@ -67,7 +67,7 @@ impl ResolutionQueue {
         self.late.clear();
     }
 
-    pub(super) fn done(&mut self, htlcs: &[HtlcId], reply: &Reply, now: MonoMs) {
+    pub(super) fn done(&mut self, htlcs: &[HtlcId], reply: &Reply, now: MonotonicMs) {
         let unknown: BTreeSet<HtlcId> = match reply {
             Reply::UnknownHtlcs(unknown) => {
                 unknown.iter().map(|&(chan_id, htlc_id)| HtlcId { chan_id, htlc_id }).collect()
@@ -89,7 +89,7 @@ impl ResolutionQueue {
         }
     }
 
-    pub(super) fn lost(&mut self, htlcs: &[HtlcId], retry_at: MonoMs) {
+    pub(super) fn lost(&mut self, htlcs: &[HtlcId], retry_at: MonotonicMs) {
         for htlc in htlcs {
             if let Some(due) = self.due.get_mut(htlc) {
                 due.in_flight = false;
@@ -101,7 +101,7 @@ impl ResolutionQueue {
 
 impl LinkCore {
     /// Handles an event from LND's HTLC event stream.
-    pub(crate) fn htlc_event(&mut self, event: &HtlcEvent, state: &State, now: MonoMs) {
+    pub(crate) fn htlc_event(&mut self, event: &HtlcEvent, state: &State, now: MonotonicMs) {
         let htlc = event.id;
         let ends = matches!(event.kind, HtlcEventKind::Final { .. } | HtlcEventKind::ForwardFailed);
         let was_unverified = ends && self.is_unverified(htlc);
@@ -124,7 +124,13 @@ impl LinkCore {
     }
 
     /// Handles a final resolution from an event or a lookup. Resolutions of forwards also arrive here, and are ignored.
-    pub(crate) fn final_known(&mut self, htlc: HtlcId, outcome: FinalOutcome, state: &State, now: MonoMs) {
+    pub(crate) fn final_known(
+        &mut self,
+        htlc: HtlcId,
+        outcome: FinalOutcome,
+        state: &State,
+        now: MonotonicMs,
+    ) {
         if !self.is_unrecorded(htlc, outcome, state) {
             return;
         }
@@ -155,7 +161,7 @@ impl LinkCore {
 
     /// Handles LND's report that it failed an HTLC. The failure is proposed to the Raft log only if LND acted on its
     /// own, and not because this link responded with FAIL.
-    fn failed_by_lnd(&mut self, htlc: HtlcId, state: &State, now: MonoMs) {
+    fn failed_by_lnd(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) {
         let known = state.htlc(&self.key(htlc));
         let on_chain = self
             .stream
@@ -191,7 +197,7 @@ impl LinkCore {
         self.finals.due.iter().any(|(htlc, due)| !due.repeat && undecided(htlc))
     }
 
-    pub(super) fn pump_finals(&mut self, now: MonoMs) {
+    pub(super) fn pump_finals(&mut self, now: MonotonicMs) {
         let under_way =
             self.proposals.values().any(|pending| matches!(pending, PendingProposal::Finals { .. }));
         if under_way || !self.quorum || self.finals.due.is_empty() {

@@ -4,7 +4,8 @@ use super::session::is_channel_known;
 use super::stream::{OfferStage, OutstandingHtlc};
 use super::verification::StaleHtlcAction;
 use super::{
-    HtlcId, HtlcResponse, LinkCore, LinkOutput, MonoMs, PendingProposal, REJECTED_RETRY_MS, ResponseAction,
+    HtlcId, HtlcResponse, LinkCore, LinkOutput, MonotonicMs, PendingProposal, REJECTED_RETRY_MS,
+    ResponseAction,
 };
 use crate::link::spans;
 use mux_raft::machine::archive::ArchivedInvoice;
@@ -23,14 +24,14 @@ use std::sync::Arc;
 const OFFER_BATCHES_MAX: usize = 4;
 
 /// Interval between archive lookups for an HTLC that is no longer in the in-memory state.
-const LOOK_AGAIN_MS: MonoMs = 1_000;
+const LOOK_AGAIN_MS: MonotonicMs = 1_000;
 
 /// Minimum time between the delivery of an HTLC and its failure for a temporary problem in the cluster.
-pub(super) const TEMPORARY_AFTER_MS: MonoMs = 5_000;
+pub(super) const TEMPORARY_AFTER_MS: MonotonicMs = 5_000;
 
 /// Time after which an HTLC for the virtual node is failed back if it could not be proposed to the Raft log, so that
 /// the payer can try another route. LND may need minutes to confirm that an HTLC is pending.
-const UNOFFERED_MAX_MS: MonoMs = 60_000;
+const UNOFFERED_MAX_MS: MonotonicMs = 60_000;
 
 /// Time after a restore from a backup during which `UNOFFERED_MAX_MS` does not apply, because the original cluster may
 /// have decided the HTLC after the backup was taken. All HTLCs that the original cluster knew have expired by then.
@@ -50,7 +51,7 @@ pub(super) const OFFERS_UNDER_WAY_MAX: usize = OFFER_BATCHES_MAX * OFFERS_PER_EN
 
 impl LinkCore {
     /// Handles an HTLC that LND delivers or replays.
-    pub(crate) fn intercepted(&mut self, request: Arc<HtlcRequest>, state: &State, now: MonoMs) {
+    pub(crate) fn intercepted(&mut self, request: Arc<HtlcRequest>, state: &State, now: MonotonicMs) {
         let Some(htlc) = request.id else {
             tracing::error!(front_node = %self.config.node.short(), "ignoring an intercepted HTLC that has no circuit key");
             return;
@@ -109,7 +110,7 @@ impl LinkCore {
         self.pump(state, now);
     }
 
-    pub(super) fn advance_all(&mut self, state: &State, now: MonoMs) {
+    pub(super) fn advance_all(&mut self, state: &State, now: MonotonicMs) {
         let htlcs: Vec<_> = self.stream.iter().flat_map(|stream| stream.offers.keys()).copied().collect();
         for htlc in htlcs {
             self.advance(htlc, state, now);
@@ -117,7 +118,7 @@ impl LinkCore {
     }
 
     /// Compares one outstanding HTLC with the applied state, and takes the next step that is possible.
-    pub(super) fn advance(&mut self, htlc: HtlcId, state: &State, now: MonoMs) {
+    pub(super) fn advance(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) {
         let key = self.key(htlc);
         let Some(offer) = self.stream.as_ref().and_then(|stream| stream.offers.get(&htlc)) else { return };
         match state.htlc(&key) {
@@ -138,7 +139,7 @@ impl LinkCore {
 
     /// Matches an HTLC with channel id 0 by its payment hash and index. After a restart, LND reports that id for a
     /// closed channel that was still pending when LND began to watch it (contractcourt/chain_watcher.go).
-    fn advance_without_channel(&mut self, htlc: HtlcId, hash: PaymentHash, state: &State, now: MonoMs) {
+    fn advance_without_channel(&mut self, htlc: HtlcId, hash: PaymentHash, state: &State, now: MonotonicMs) {
         let decided = state.invoice(&hash).filter(|invoice| invoice.state.is_decided());
         let mut parts = decided.iter().flat_map(|invoice| &invoice.set).flat_map(|set| &set.parts);
         let key = parts.find(|key| key.node == self.config.node && key.htlc_id == htlc.htlc_id);
@@ -147,7 +148,7 @@ impl LinkCore {
         }
     }
 
-    fn advance_known(&mut self, htlc: HtlcId, known: &Htlc, state: &State, now: MonoMs) {
+    fn advance_known(&mut self, htlc: HtlcId, known: &Htlc, state: &State, now: MonotonicMs) {
         if known.final_state.is_final() && self.is_unverified(htlc) {
             return;
         }
@@ -214,7 +215,7 @@ impl LinkCore {
         }
     }
 
-    fn advance_unknown(&mut self, htlc: HtlcId, state: &State, now: MonoMs) {
+    fn advance_unknown(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) {
         let (key, in_doubt) = (self.key(htlc), self.is_unverified(htlc));
         let Some(stream) = &mut self.stream else { return };
         let up = stream.up.is_some_and(|up| state.applied().index >= up.index);
@@ -259,7 +260,7 @@ impl LinkCore {
         }
     }
 
-    fn screen(&mut self, htlc: HtlcId, state: &State, now: MonoMs) {
+    fn screen(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) {
         let number = self.fresh_id();
         let Some(offer) = self.stream.as_mut().and_then(|stream| stream.offers.get_mut(&htlc)) else {
             return;
@@ -284,14 +285,19 @@ impl LinkCore {
     }
 
     /// Handles a batch of validation results. HTLCs that were validated together are proposed together.
-    pub(crate) fn screened(&mut self, done: Vec<(u64, HtlcId, ScreenResult)>, state: &State, now: MonoMs) {
+    pub(crate) fn screened(
+        &mut self,
+        done: Vec<(u64, HtlcId, ScreenResult)>,
+        state: &State,
+        now: MonotonicMs,
+    ) {
         for (number, htlc, result) in done {
             self.judge(number, htlc, result, state, now);
         }
         self.pump(state, now);
     }
 
-    fn judge(&mut self, number: u64, htlc: HtlcId, result: ScreenResult, state: &State, now: MonoMs) {
+    fn judge(&mut self, number: u64, htlc: HtlcId, result: ScreenResult, state: &State, now: MonotonicMs) {
         let Some(stream) = &mut self.stream else { return };
         let Some(offer) = stream.offers.get_mut(&htlc) else { return };
         if offer.stage != OfferStage::Screening(number) {
@@ -320,7 +326,7 @@ impl LinkCore {
 
     /// Responds to an HTLC that paid a finished invoice. The cluster's decision is final, but LND may not have applied
     /// it yet.
-    fn answer_archived(&mut self, htlc: HtlcId, archived: &ArchivedInvoice, state: &State, now: MonoMs) {
+    fn answer_archived(&mut self, htlc: HtlcId, archived: &ArchivedInvoice, state: &State, now: MonotonicMs) {
         let key = self.key(htlc);
         let known = archived.htlcs.iter().find(|known| known.key == key);
         let in_doubt = self.is_unverified(htlc);
@@ -357,7 +363,7 @@ impl LinkCore {
         }
     }
 
-    fn not_ours(&mut self, htlc: HtlcId, state: &State, now: MonoMs) {
+    fn not_ours(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) {
         let known = state.htlc(&self.key(htlc)).is_some();
         let Some(stream) = &mut self.stream else { return };
         let Some(offer) = stream.offers.get_mut(&htlc) else { return };
@@ -378,7 +384,7 @@ impl LinkCore {
 
     /// Responds to an intercepted HTLC, at most once. If LND has already resolved it, the response may be postponed or
     /// dropped.
-    fn answer(&mut self, htlc: HtlcId, action: ResponseAction, state: &State, now: MonoMs) {
+    fn answer(&mut self, htlc: HtlcId, action: ResponseAction, state: &State, now: MonotonicMs) {
         let offer = self.stream.as_ref().and_then(|stream| stream.offers.get(&htlc));
         let stale = offer.filter(|offer| offer.is_gone);
         match stale.map(|offer| self.stale_action(htlc, &offer.request, state)) {
@@ -406,7 +412,7 @@ impl LinkCore {
         }
     }
 
-    pub(super) fn pump_offers(&mut self, state: &State, now: MonoMs) {
+    pub(super) fn pump_offers(&mut self, state: &State, now: MonotonicMs) {
         while self.offer_batches() < OFFER_BATCHES_MAX {
             if !self.may_offer(state) {
                 return;
@@ -468,7 +474,7 @@ impl LinkCore {
         htlcs: &[HtlcId],
         reply: &Reply,
         state: &State,
-        now: MonoMs,
+        now: MonotonicMs,
     ) {
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.number == number) else { return };
         let Reply::Offers(replies) = reply else {
@@ -500,7 +506,7 @@ impl LinkCore {
         (id, number): (u64, u64),
         htlcs: &[HtlcId],
         maybe: bool,
-        retry_at: MonoMs,
+        retry_at: MonotonicMs,
     ) {
         if maybe {
             self.finals.may_be_offered_late(htlcs);

@@ -1,5 +1,5 @@
 use super::rescue::{EndangeredHtlc, RescueRemedy};
-use super::{HtlcId, MonoMs};
+use super::{HtlcId, MonotonicMs};
 use mux_raft::machine::model::FailReason;
 use mux_raft::machine::{Command, LogPosition};
 use mux_raft::types::{BlockHeight, CircuitKey, NodePubkey, PaymentHash, PaymentSecret, Preimage};
@@ -86,7 +86,7 @@ pub(crate) struct HtlcResponse {
     pub(crate) request: Arc<HtlcRequest>,
     pub(crate) action: ResponseAction,
     /// Time between the delivery and this response.
-    pub(crate) waited_ms: MonoMs,
+    pub(crate) waited_ms: MonotonicMs,
     /// This replica's applied log position at the time of the response.
     pub(crate) at: LogPosition,
     /// The tracing span from the delivery to the response.

@@ -4,7 +4,7 @@
 //! replays the HTLC, the peer takes the money back. The link owner therefore has the channel force-closed, and settles the
 //! HTLC when LND delivers it from the chain.
 
-use super::{LinkCore, LinkOutput, MonoMs, PendingProposal};
+use super::{LinkCore, LinkOutput, MonotonicMs, PendingProposal};
 use mux_raft::machine::command::{HtlcOffer, OFFERS_PER_ENTRY_MAX};
 use mux_raft::machine::model::{FinalState, Htlc, LND_INTERCEPT_DELTA, Verdict};
 use mux_raft::machine::{Command, State};
@@ -21,10 +21,10 @@ const OFF_CHAIN_GRACE_MS: LogTimeMs = 10_000;
 const DUST_LIMIT: Msat = Msat(354_000);
 
 /// The pause between two attempts to force-close a channel at the same block height.
-const CLOSE_RETRY_MS: MonoMs = 10_000;
+const CLOSE_RETRY_MS: MonotonicMs = 10_000;
 
 /// The pause between two proposals that report the same on-chain HTLCs.
-const REPORT_RETRY_MS: MonoMs = 1_000;
+const REPORT_RETRY_MS: MonotonicMs = 1_000;
 
 /// The alarms and force-close attempts of one link.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ pub(super) struct RescueState {
     /// HTLCs that were settled on chain but are not yet recorded as on-chain in the Raft log. They are kept here
     /// because LND does not deliver them again.
     unreported: BTreeMap<CircuitKey, HtlcOffer>,
-    report_at: MonoMs,
+    report_at: MonotonicMs,
     attempts: BTreeMap<u64, CloseAttempt>,
     /// The channels in LND's latest `ListChannels` response, whether active or not.
     open_channels: BTreeSet<u64>,
@@ -49,11 +49,11 @@ pub(super) struct RescueState {
 struct CloseAttempt {
     height: BlockHeight,
     /// Time at which the attempt ended, or `None` while it is in flight.
-    ended_at: Option<MonoMs>,
+    ended_at: Option<MonotonicMs>,
 }
 
 impl CloseAttempt {
-    fn may_repeat(self, height: BlockHeight, now: MonoMs) -> bool {
+    fn may_repeat(self, height: BlockHeight, now: MonotonicMs) -> bool {
         self.ended_at.is_some_and(|at| height > self.height || now >= at.saturating_add(CLOSE_RETRY_MS))
     }
 }
@@ -104,7 +104,7 @@ impl RescueRemedy {
 
 impl LinkCore {
     /// Raises an alarm for each endangered HTLC, once per block, and force-closes its channel if that can collect it.
-    pub(super) fn check_rescue(&mut self, state: &State, now: MonoMs) {
+    pub(super) fn check_rescue(&mut self, state: &State, now: MonotonicMs) {
         self.log_holds_on_chain(state);
         self.report_on_chain(state, now);
         let node = self.config.node;
@@ -202,12 +202,18 @@ impl LinkCore {
 
     /// Records that a decided HTLC was settled on chain. Once the Raft log has that fact, the attempts to close the
     /// channel stop and the search for the spend starts.
-    pub(super) fn settled_on_chain(&mut self, key: CircuitKey, offer: HtlcOffer, state: &State, now: MonoMs) {
+    pub(super) fn settled_on_chain(
+        &mut self,
+        key: CircuitKey,
+        offer: HtlcOffer,
+        state: &State,
+        now: MonotonicMs,
+    ) {
         self.rescue.unreported.insert(key, offer);
         self.report_on_chain(state, now);
     }
 
-    fn report_on_chain(&mut self, state: &State, now: MonoMs) {
+    fn report_on_chain(&mut self, state: &State, now: MonotonicMs) {
         let is_unreported = |htlc: &Htlc| !htlc.on_chain && !htlc.final_state.is_final();
         self.rescue.unreported.retain(|key, _| state.htlc(key).is_some_and(is_unreported));
         let Some(stream) = &self.stream else { return };
@@ -226,7 +232,7 @@ impl LinkCore {
     }
 
     /// Records the end of a force-close attempt, successful or not.
-    pub(crate) fn force_close_ended(&mut self, chan_id: u64, now: MonoMs) {
+    pub(crate) fn force_close_ended(&mut self, chan_id: u64, now: MonotonicMs) {
         if let Some(attempt) = self.rescue.attempts.get_mut(&chan_id) {
             attempt.ended_at = Some(now);
         }

@@ -2,7 +2,7 @@
 
 use super::offers::OFFERS_UNDER_WAY_MAX;
 use super::stream::{ActiveSession, OfferStage};
-use super::{HtlcId, LinkCore, LinkOutput, MonoMs, PendingProposal, REJECTED_RETRY_MS};
+use super::{HtlcId, LinkCore, LinkOutput, MonotonicMs, PendingProposal, REJECTED_RETRY_MS};
 use mux_raft::consensus::Committed;
 use mux_raft::machine::model::{FrontNode, HEIGHT_FRESH_MS};
 use mux_raft::machine::{Command, Rejection, Reply, State};
@@ -35,7 +35,7 @@ impl LinkCore {
         }
     }
 
-    pub(super) fn pump_session(&mut self, state: &State, now: MonoMs) {
+    pub(super) fn pump_session(&mut self, state: &State, now: MonotonicMs) {
         let front = state.front_node(&self.config.node);
         if self.stream.as_ref().is_none_or(|stream| stream.unchecked) {
             self.pump_link_down(front, now);
@@ -46,7 +46,7 @@ impl LinkCore {
         self.pump_report(state, now);
     }
 
-    fn pump_barrier(&mut self, now: MonoMs) {
+    fn pump_barrier(&mut self, now: MonotonicMs) {
         let Some(stream) = &mut self.stream else { return };
         if self.quorum && !stream.barrier_passed && !stream.barrier_asked && now >= stream.barrier_retry_at {
             stream.barrier_asked = true;
@@ -54,7 +54,7 @@ impl LinkCore {
         }
     }
 
-    fn pump_link_up(&mut self, front: Option<&FrontNode>, now: MonoMs) {
+    fn pump_link_up(&mut self, front: Option<&FrontNode>, now: MonotonicMs) {
         let Some(stream) = &self.stream else { return };
         let assigned = front.is_some_and(|front| front.assigned == Some(self.config.me));
         let claims = stream.claims.filter(|_| !assigned);
@@ -75,7 +75,13 @@ impl LinkCore {
         self.propose(PendingProposal::LinkUp { stream: number }, command);
     }
 
-    pub(super) fn link_up_done(&mut self, number: u64, committed: Committed, state: &State, now: MonoMs) {
+    pub(super) fn link_up_done(
+        &mut self,
+        number: u64,
+        committed: Committed,
+        state: &State,
+        now: MonotonicMs,
+    ) {
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.number == number) else { return };
         let Reply::Session(session) = committed.reply else {
             // Rejected: the stream id belonged to an earlier session, or another replica has held the stream since.
@@ -113,7 +119,7 @@ impl LinkCore {
         again.into_iter().for_each(|htlc| stream.enqueue(htlc));
     }
 
-    fn pump_report(&mut self, state: &State, now: MonoMs) {
+    fn pump_report(&mut self, state: &State, now: MonotonicMs) {
         let Some(stream) = &self.stream else { return };
         let Some(up) = stream.up else { return };
         let due = self.report_due
@@ -209,7 +215,7 @@ impl LinkCore {
 
     /// Ends this replica's session in the Raft log unless a stream is open to a node that passed the preflight checks.
     /// This also cleans up after a restart, and after a `LinkUp` with an unknown outcome.
-    fn pump_link_down(&mut self, front: Option<&FrontNode>, now: MonoMs) {
+    fn pump_link_down(&mut self, front: Option<&FrontNode>, now: MonotonicMs) {
         let session = front.and_then(|front| front.session.as_ref());
         let Some(session) = session.filter(|session| session.owner == self.config.me) else { return };
         let pending = |pending: &PendingProposal| matches!(pending, PendingProposal::LinkDown);

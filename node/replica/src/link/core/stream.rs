@@ -1,5 +1,5 @@
 use super::verification::{StaleForwards, UnverifiedHtlcs};
-use super::{HtlcId, MonoMs};
+use super::{HtlcId, MonotonicMs};
 use mux_raft::machine::RequestId;
 use mux_raft::machine::command::HtlcOffer;
 use mux_raft::mutant::{Mutant, planted};
@@ -26,14 +26,14 @@ pub(super) struct StreamState {
     /// The session to replace, if the stream was taken from a failed owner without an assignment.
     pub(super) claims: Option<SessionId>,
     /// Time at which the stream was opened.
-    pub(super) since: MonoMs,
+    pub(super) since: MonotonicMs,
     /// Whether this replica has applied every entry that was committed before the stream was opened.
     pub(super) barrier_passed: bool,
     pub(super) barrier_asked: bool,
-    pub(super) barrier_retry_at: MonoMs,
+    pub(super) barrier_retry_at: MonotonicMs,
     /// The session, once this replica has applied its entry.
     pub(super) up: Option<ActiveSession>,
-    pub(super) link_up_retry_at: MonoMs,
+    pub(super) link_up_retry_at: MonotonicMs,
     /// HTLCs that LND delivered on this stream, that may be for the virtual node, and that have no response yet.
     pub(super) offers: BTreeMap<HtlcId, OutstandingHtlc>,
     /// Intercepted HTLCs that LND has not yet confirmed as pending. They may be replays of resolved HTLCs.
@@ -48,7 +48,7 @@ pub(super) struct StreamState {
     /// Whether a `ListChannels` call is due, because this stream has had none yet or the last one failed.
     pub(super) list_due: bool,
     /// Earliest time for the next background `ListChannels` call. A call that verifies an HTLC is not delayed.
-    pub(super) list_retry_at: MonoMs,
+    pub(super) list_retry_at: MonotonicMs,
     /// HTLCs that were settled or failed on this stream and are not final yet.
     pub(super) answered: BTreeSet<HtlcId>,
     /// For each pending HTLC that LND has not delivered, the number of consecutive channel lists that contained it.
@@ -76,14 +76,14 @@ pub(super) struct OutstandingHtlc {
     pub(super) is_first: bool,
     /// Whether LND has already resolved the HTLC. It then gets a response, but is never proposed to the Raft log.
     pub(super) is_gone: bool,
-    pub(super) since: MonoMs,
+    pub(super) since: MonotonicMs,
     pub(super) stage: OfferStage,
     /// Whether the HTLC was ever proposed to Raft from this stream. If so, only a recorded decision may fail it.
     pub(super) proposed: bool,
     /// The HTLC's entry for the `OfferHtlcs` command.
     pub(super) proposal: Option<Box<HtlcOffer>>,
     /// Earliest time for the next attempt to propose the HTLC or to look it up in the archive.
-    pub(super) retry_at: MonoMs,
+    pub(super) retry_at: MonotonicMs,
     /// The tracing span from the delivery to the response.
     pub(super) span: Span,
 }
@@ -105,7 +105,7 @@ pub(super) enum OfferStage {
 }
 
 impl StreamState {
-    pub(super) fn new(number: u64, id: RequestId, since: MonoMs) -> Self {
+    pub(super) fn new(number: u64, id: RequestId, since: MonotonicMs) -> Self {
         Self {
             number,
             id,
@@ -132,7 +132,7 @@ impl StreamState {
         }
     }
 
-    pub(super) fn barrier_done(&mut self, passed: bool, now: MonoMs) {
+    pub(super) fn barrier_done(&mut self, passed: bool, now: MonotonicMs) {
         self.barrier_asked = false;
         self.barrier_passed |= passed;
         self.barrier_retry_at = now.saturating_add(super::RETRY_MS);

@@ -9,8 +9,8 @@ mod verification;
 
 use super::rescue::RescueRemedy;
 use super::{
-    CoreConfig, HtlcId, HtlcResponse, HtlcStatus, LinkCore, LinkOutput, LookupResult, MonoMs, ResponseAction,
-    ScreenResult, StreamMode,
+    CoreConfig, HtlcId, HtlcResponse, HtlcStatus, LinkCore, LinkOutput, LookupResult, MonotonicMs,
+    ResponseAction, ScreenResult, StreamMode,
 };
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::local::LocalConsensus;
@@ -135,7 +135,7 @@ struct CoreFixture {
     log: LocalConsensus,
     core: LinkCore,
     screener: Arc<TestScreener>,
-    now: MonoMs,
+    now: MonotonicMs,
     /// The responses sent to LND, oldest first.
     sent: Vec<(HtlcId, &'static str)>,
     /// Whether proposals are held in `kept` instead of being committed.
@@ -220,7 +220,7 @@ impl CoreFixture {
         rig
     }
 
-    fn tell(&mut self, what: impl FnOnce(&mut LinkCore, &State, MonoMs)) {
+    fn tell(&mut self, what: impl FnOnce(&mut LinkCore, &State, MonotonicMs)) {
         let (core, now) = (&mut self.core, self.now);
         self.log.state().read(|state| what(core, state, now));
         self.run();
@@ -258,7 +258,7 @@ impl CoreFixture {
         self.tell(|core, state, now| core.intercepted(Arc::new(request), state, now));
     }
 
-    fn pass(&mut self, by_ms: MonoMs) {
+    fn pass(&mut self, by_ms: MonotonicMs) {
         self.now += by_ms;
         self.tell(LinkCore::tick);
     }

@@ -4,21 +4,21 @@
 //! pending, and neither a restart nor a reconnect makes LND deliver them. No replica can respond to them, so the link
 //! raises an alarm.
 
-use super::{HtlcId, LinkCore, LinkOutput, MonoMs};
+use super::{HtlcId, LinkCore, LinkOutput, MonotonicMs};
 use mux_raft::machine::State;
 use mux_raft::machine::model::Verdict;
 use mux_raft::types::CircuitKey;
 use muxd_front_node::ChannelSnapshot;
 
 /// Time after opening a stream by which LND has delivered all HTLCs from its connected peers.
-const OFFERED_BY_MS: MonoMs = 10_000;
+const OFFERED_BY_MS: MonotonicMs = 10_000;
 
 /// Number of consecutive channel lists that must contain an undelivered HTLC before the alarm is raised.
 const LISTS_MIN: u32 = 2;
 
 impl LinkCore {
     /// Handles a list of pending HTLCs that was requested after the current stream was opened.
-    pub(crate) fn listed(&mut self, listing: &ChannelSnapshot, state: &State, now: MonoMs) {
+    pub(crate) fn listed(&mut self, listing: &ChannelSnapshot, state: &State, now: MonotonicMs) {
         let node = self.config.node;
         if let Some(stream) = &mut self.stream {
             // An HTLC that predates this stream and is missing from this list is no longer pending.

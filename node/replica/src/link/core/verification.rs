@@ -15,7 +15,7 @@
 //! that is still pending on the same channel. The response therefore waits until the channel has no other pending HTLC.
 
 use super::stream::OfferStage;
-use super::{HtlcId, HtlcResponse, LinkCore, LinkOutput, MonoMs, REJECTED_RETRY_MS, ResponseAction};
+use super::{HtlcId, HtlcResponse, LinkCore, LinkOutput, MonotonicMs, REJECTED_RETRY_MS, ResponseAction};
 use mux_raft::machine::State;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::mutant::{Mutant, planted};
@@ -28,17 +28,17 @@ use tracing::Span;
 
 /// Time that a forward waits for LND's channel list before it gets a guarded resume. Without a limit, its payer could
 /// wait for hours.
-const FORWARD_TIMEOUT_MS: MonoMs = 10_000;
+const FORWARD_TIMEOUT_MS: MonotonicMs = 10_000;
 
 /// Age at which the set of active channels counts as unknown. The watcher refreshes it every 30 s, if LND responds in
 /// time.
-const CHANNELS_STALE_MS: MonoMs = 300_000;
+const CHANNELS_STALE_MS: MonotonicMs = 300_000;
 
 /// Time after which a warning is logged for one of our HTLCs that is still unverified.
-const WARN_AFTER_MS: MonoMs = 10_000;
+const WARN_AFTER_MS: MonotonicMs = 10_000;
 
 /// Maximum delay before repeating an inconclusive lookup.
-const UNCLEAR_RETRY_MAX_MS: MonoMs = 30_000;
+const UNCLEAR_RETRY_MAX_MS: MonotonicMs = 30_000;
 
 /// Safety margin before an HTLC's auto-fail height. Within it, LND may have dropped the HTLC, and a response would end
 /// the stream.
@@ -51,10 +51,10 @@ pub(super) struct UnverifiedHtlc {
     /// Whether this HTLC has the highest index that the stream has delivered for its channel. If so, a commitment event
     /// that arrives shortly afterwards can prove that the HTLC is new.
     is_first: bool,
-    since: MonoMs,
+    since: MonotonicMs,
     /// The id of the first lookup that included the HTLC. Only results of that lookup or later ones apply to it.
     asked: Option<u64>,
-    retry_at: MonoMs,
+    retry_at: MonotonicMs,
     is_logged: bool,
     /// The request, if the HTLC is a forward. The requests of our HTLCs are in the stream's `offers`.
     forward: Option<Arc<HtlcRequest>>,
@@ -68,7 +68,7 @@ impl UnverifiedHtlc {
 
     /// Returns the time of the next lookup. The delay grows, because the status can stay unclear until a closed channel
     /// is resolved.
-    fn pause_until(&self, now: MonoMs) -> MonoMs {
+    fn pause_until(&self, now: MonotonicMs) -> MonotonicMs {
         let waited_ms = now.saturating_sub(self.since);
         now.saturating_add((waited_ms / 8).clamp(REJECTED_RETRY_MS, UNCLEAR_RETRY_MAX_MS))
     }
@@ -115,7 +115,7 @@ impl LinkCore {
         htlc: HtlcId,
         (hash, is_first): (PaymentHash, bool),
         forward: Option<Arc<HtlcRequest>>,
-        now: MonoMs,
+        now: MonotonicMs,
     ) {
         let Some(stream) = &mut self.stream else { return };
         let unverified = UnverifiedHtlc {
@@ -137,7 +137,7 @@ impl LinkCore {
 
     /// Starts one lookup at a time for all unverified HTLCs, because `ListChannels` costs the same for one HTLC as for
     /// many. While that call is in flight, further lookups only query resolutions.
-    pub(super) fn pump_verification(&mut self, now: MonoMs) {
+    pub(super) fn pump_verification(&mut self, now: MonotonicMs) {
         let number = self.next_id;
         let is_stale = self.are_channels_unknown(now);
         let Some(stream) = &mut self.stream else { return };
@@ -169,7 +169,13 @@ impl LinkCore {
 
     /// Handles a new commitment that the channel's peer signed. LND sends this event before it delivers the
     /// commitment's HTLCs, but on a different stream, so a delivery can be read first.
-    pub(crate) fn committed(&mut self, chan_id: u64, commitment: &Commitment, state: &State, now: MonoMs) {
+    pub(crate) fn committed(
+        &mut self,
+        chan_id: u64,
+        commitment: &Commitment,
+        state: &State,
+        now: MonotonicMs,
+    ) {
         let Some(stream) = &mut self.stream else { return };
         stream.numbers.committed(chan_id, commitment);
         let of_channel = HtlcId { chan_id, htlc_id: 0 }..=HtlcId { chan_id, htlc_id: u64::MAX };
@@ -186,7 +192,7 @@ impl LinkCore {
     }
 
     /// Treats the HTLC as pending: resumes it if it is a forward, and otherwise lets it be proposed to the Raft log.
-    fn confirm_pending(&mut self, htlc: HtlcId, state: &State, now: MonoMs) {
+    fn confirm_pending(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) {
         let Some(stream) = &mut self.stream else { return };
         match stream.unverified.remove(&htlc) {
             Some(UnverifiedHtlc { forward: Some(request), is_first, .. }) => {
@@ -202,12 +208,18 @@ impl LinkCore {
     }
 
     /// Returns whether the set of active channels is missing or outdated.
-    fn are_channels_unknown(&self, now: MonoMs) -> bool {
+    fn are_channels_unknown(&self, now: MonotonicMs) -> bool {
         self.active_channels.is_none() || now.saturating_sub(self.channels_at) >= CHANNELS_STALE_MS
     }
 
     /// Handles the result of a lookup, including a partial or failed one.
-    pub(crate) fn looked_up(&mut self, number: u64, lookup_result: LookupResult, state: &State, now: MonoMs) {
+    pub(crate) fn looked_up(
+        &mut self,
+        number: u64,
+        lookup_result: LookupResult,
+        state: &State,
+        now: MonotonicMs,
+    ) {
         let are_channels_unknown = self.are_channels_unknown(now);
         let Some(stream) = &mut self.stream else { return };
         let (is_awaited, has_list) = (stream.lookup == Some(number), stream.listing == Some(number));
@@ -243,7 +255,7 @@ impl LinkCore {
         self.pump(state, now);
     }
 
-    fn conclude(&mut self, number: u64, htlc: HtlcId, found: HtlcStatus, state: &State, now: MonoMs) {
+    fn conclude(&mut self, number: u64, htlc: HtlcId, found: HtlcStatus, state: &State, now: MonotonicMs) {
         let key = self.key(htlc);
         let Some(stream) = &mut self.stream else { return };
         let is_asked =
@@ -316,7 +328,7 @@ impl LinkCore {
     }
 
     /// Sends a guarded resume for each forward that LND has not confirmed in time.
-    pub(super) fn resume_overdue_forwards(&mut self, state: &State, now: MonoMs) {
+    pub(super) fn resume_overdue_forwards(&mut self, state: &State, now: MonotonicMs) {
         let Some(stream) = &self.stream else { return };
         let overdue = stream.unverified.iter().filter(|(_, unverified)| {
             unverified.forward.is_some() && now.saturating_sub(unverified.since) >= FORWARD_TIMEOUT_MS

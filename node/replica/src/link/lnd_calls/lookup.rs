@@ -27,16 +27,16 @@ pub(crate) async fn look_up(
     let mut found = Vec::with_capacity(htlcs.len());
     for &(htlc, hash) in htlcs {
         let unlisted = if planted(Mutant::CountsUnlisted) {
-            ListStatus::Pending
+            ListedHtlcStatus::Pending
         } else {
-            ListStatus::No { is_open: false }
+            ListedHtlcStatus::No { is_open: false }
         };
         let listed = channels.as_ref().map_or(unlisted, |all| listed(all, htlc, &hash));
         let status = match listed {
-            ListStatus::Pending => HtlcStatus::Alive,
-            ListStatus::Leaving => HtlcStatus::Unclear,
-            ListStatus::No { .. } if is_silent => HtlcStatus::Unclear,
-            ListStatus::No { is_open } => {
+            ListedHtlcStatus::Pending => HtlcStatus::Alive,
+            ListedHtlcStatus::Leaving => HtlcStatus::Unclear,
+            ListedHtlcStatus::No { .. } if is_silent => HtlcStatus::Unclear,
+            ListedHtlcStatus::No { is_open } => {
                 let record = timeout(RECORD_DEADLINE, client.lookup_htlc(htlc.chan_id, htlc.htlc_id)).await;
                 is_silent = record.is_err();
                 match record {
@@ -56,7 +56,7 @@ pub(crate) async fn look_up(
 
 /// The status of an HTLC in LND's channel list.
 #[derive(Debug, PartialEq, Eq)]
-enum ListStatus {
+enum ListedHtlcStatus {
     Pending,
     /// The HTLC is being removed: a delivered HTLC was in both commitments, and the peer has since revoked the one that
     /// contained it.
@@ -66,15 +66,15 @@ enum ListStatus {
     },
 }
 
-fn listed(channels: &[Channel], wanted: HtlcId, hash: &PaymentHash) -> ListStatus {
+fn listed(channels: &[Channel], wanted: HtlcId, hash: &PaymentHash) -> ListedHtlcStatus {
     let Some(channel) = channels.iter().find(|channel| channel.chan_id == wanted.chan_id) else {
-        return ListStatus::No { is_open: false };
+        return ListedHtlcStatus::No { is_open: false };
     };
     let mut incoming = channel.pending_htlcs.iter().filter(|htlc| htlc.incoming);
     match incoming.find(|htlc| htlc.htlc_index == wanted.htlc_id) {
-        Some(htlc) if htlc.locked_in && htlc.hash_lock == hash.0[..] => ListStatus::Pending,
-        Some(_) => ListStatus::Leaving,
-        None => ListStatus::No { is_open: true },
+        Some(htlc) if htlc.locked_in && htlc.hash_lock == hash.0[..] => ListedHtlcStatus::Pending,
+        Some(_) => ListedHtlcStatus::Leaving,
+        None => ListedHtlcStatus::No { is_open: true },
     }
 }
 
@@ -98,20 +98,20 @@ mod tests {
         let status_of = |chan_id, htlc_id, hash: u8| {
             listed(&channels, HtlcId { chan_id, htlc_id }, &PaymentHash([hash; 32]))
         };
-        assert_eq!(status_of(7, 1, 1), ListStatus::Pending);
-        assert_eq!(status_of(7, 4, 4), ListStatus::Pending);
-        assert_eq!(status_of(7, 1, 9), ListStatus::Leaving, "a different HTLC has this index");
+        assert_eq!(status_of(7, 1, 1), ListedHtlcStatus::Pending);
+        assert_eq!(status_of(7, 4, 4), ListedHtlcStatus::Pending);
+        assert_eq!(status_of(7, 1, 9), ListedHtlcStatus::Leaving, "a different HTLC has this index");
         assert_eq!(
             status_of(7, 2, 2),
-            ListStatus::Leaving,
+            ListedHtlcStatus::Leaving,
             "the peer has revoked the commitment that contained the HTLC"
         );
         assert_eq!(
             status_of(7, 3, 3),
-            ListStatus::No { is_open: true },
+            ListedHtlcStatus::No { is_open: true },
             "outgoing HTLCs are numbered separately"
         );
-        assert_eq!(status_of(8, 1, 1), ListStatus::No { is_open: false });
+        assert_eq!(status_of(8, 1, 1), ListedHtlcStatus::No { is_open: false });
         let listing = listing(&channels);
         assert_eq!(listing.pending[&7].keys().collect::<Vec<_>>(), [&1, &4]);
         assert_eq!(listing.commitments[&7].incoming, [1, 2, 4]);

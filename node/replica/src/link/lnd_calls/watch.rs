@@ -50,7 +50,7 @@ const SUBSCRIBE_RETRY: Duration = Duration::from_secs(1);
 const PENDING_CHANNELS_MAX: usize = 10_000;
 
 /// An update from the watcher about a front node.
-pub(crate) enum NodeUpdate {
+pub(crate) enum FrontNodeUpdate {
     /// The node is connected and serves calls. `is_checked` is whether its identity is already verified.
     Connected {
         client: Box<LndClient>,
@@ -100,7 +100,7 @@ pub(crate) async fn watch(
     dialer: Dialer,
     timing: &LinkTiming,
     (network, clock): (&str, Arc<dyn Clock>),
-    updates: mpsc::Sender<NodeUpdate>,
+    updates: mpsc::Sender<FrontNodeUpdate>,
 ) {
     let mut backoff = Backoff::new(timing);
     let tips = Mutex::new(TipTracker::new(network));
@@ -117,7 +117,7 @@ pub(crate) async fn watch(
             dialer.doubt();
         }
         let pause = jitter(backoff.failed(&error));
-        if updates.send(NodeUpdate::Lost(error)).await.is_err() {
+        if updates.send(FrontNodeUpdate::Lost(error)).await.is_err() {
             return;
         }
         sleep(pause).await;
@@ -135,9 +135,9 @@ async fn watch_connection(
     EndpointConnection { client, is_checked }: EndpointConnection,
     (dialer, chain): (&Dialer, &ChainState),
     timing: &LinkTiming,
-    updates: &mpsc::Sender<NodeUpdate>,
+    updates: &mpsc::Sender<FrontNodeUpdate>,
 ) -> LndError {
-    let connected = NodeUpdate::Connected { client: Box::new(client.clone()), is_checked };
+    let connected = FrontNodeUpdate::Connected { client: Box::new(client.clone()), is_checked };
     let _ = updates.send(connected).await;
     let block = Notify::new();
     tokio::select! {
@@ -189,22 +189,22 @@ async fn examine(
     client: &LndClient,
     (dialer, chain): (&Dialer, &ChainState),
     block: &Notify,
-    updates: &mpsc::Sender<NodeUpdate>,
+    updates: &mpsc::Sender<FrontNodeUpdate>,
 ) -> LndError {
     loop {
         let answer = client.checked_info().await;
         if dialer.exchange_macaroon(client).await {
-            let _ = updates.send(NodeUpdate::Admitted).await;
+            let _ = updates.send(FrontNodeUpdate::Admitted).await;
             continue;
         }
         match answer {
             Ok(info) => {
                 let block_at_s = u64::try_from(info.best_header_timestamp).unwrap_or(0);
-                let _ = updates.send(NodeUpdate::Checked { block_at_s }).await;
+                let _ = updates.send(FrontNodeUpdate::Checked { block_at_s }).await;
                 let unix = Duration::from_millis(chain.clock.wall_ms());
                 let tip = chain.tips.lock().info(&info, chain.began.elapsed(), unix);
                 if let Some(tip) = tip {
-                    let _ = updates.send(NodeUpdate::Tip(tip)).await;
+                    let _ = updates.send(FrontNodeUpdate::Tip(tip)).await;
                 }
             }
             Err(error @ LndError::Refused(_)) => return error,
@@ -221,14 +221,14 @@ async fn follow_blocks(
     client: &LndClient,
     chain: &ChainState,
     block: &Notify,
-    updates: &mpsc::Sender<NodeUpdate>,
+    updates: &mpsc::Sender<FrontNodeUpdate>,
 ) {
     loop {
         if let Ok(mut epochs) = client.block_epochs().await {
             while let Ok(Some(epoch)) = epochs.message().await {
                 let tip = chain.tips.lock().epoch(&epoch, chain.began.elapsed());
                 if let Some(tip) = tip {
-                    let _ = updates.send(NodeUpdate::Tip(tip)).await;
+                    let _ = updates.send(FrontNodeUpdate::Tip(tip)).await;
                 }
                 block.notify_one();
             }
@@ -237,7 +237,7 @@ async fn follow_blocks(
     }
 }
 
-async fn follow_channels(client: &LndClient, updates: &mpsc::Sender<NodeUpdate>) {
+async fn follow_channels(client: &LndClient, updates: &mpsc::Sender<FrontNodeUpdate>) {
     let changed = Notify::new();
     let listen = async {
         loop {
@@ -286,7 +286,7 @@ async fn follow_channels(client: &LndClient, updates: &mpsc::Sender<NodeUpdate>)
 }
 
 /// Translates a channel event. `pending` has the channel points that this subscription has reported as pending.
-fn update_for(change: Changed, pending: &mut BTreeSet<String>) -> Option<NodeUpdate> {
+fn update_for(change: Changed, pending: &mut BTreeSet<String>) -> Option<FrontNodeUpdate> {
     match change {
         Changed::PendingOpenChannel(funding) => {
             if pending.len() >= PENDING_CHANNELS_MAX {
@@ -297,11 +297,11 @@ fn update_for(change: Changed, pending: &mut BTreeSet<String>) -> Option<NodeUpd
             None
         }
         Changed::OpenChannel(channel) => {
-            pending.remove(&channel.channel_point).then_some(NodeUpdate::Opened(channel.chan_id))
+            pending.remove(&channel.channel_point).then_some(FrontNodeUpdate::Opened(channel.chan_id))
         }
         Changed::UpdatedChannel(update) => {
             let channel = update.channel.filter(|all| all.pending_htlcs.iter().any(|htlc| htlc.incoming))?;
-            Some(NodeUpdate::Committed(channel.chan_id, commitment(&channel)))
+            Some(FrontNodeUpdate::Committed(channel.chan_id, commitment(&channel)))
         }
         _ => None,
     }
@@ -314,7 +314,7 @@ fn pause_after(before: Duration, took: Duration) -> Duration {
     CHANNELS_DEBOUNCE.max(took.min(before).saturating_mul(10))
 }
 
-fn summarise(channels: &[Channel], asked_at: Instant) -> NodeUpdate {
+fn summarise(channels: &[Channel], asked_at: Instant) -> FrontNodeUpdate {
     let active = channels.iter().filter(|channel| channel.active);
     let number = active.clone().count();
     let room = InboundLiquidity {
@@ -330,7 +330,7 @@ fn summarise(channels: &[Channel], asked_at: Instant) -> NodeUpdate {
             .chain(channel.alias_scids.iter().copied())
     });
     let active = ids.filter(|id| *id != 0).collect();
-    NodeUpdate::Channels {
+    FrontNodeUpdate::Channels {
         active,
         room,
         sums: sums(channels),
@@ -372,7 +372,8 @@ mod tests {
     #[test]
     fn only_active_channels_have_room() {
         let channel = |active| Channel { active, remote_balance: 5, ..Default::default() };
-        let NodeUpdate::Channels { room, .. } = summarise(&[true, false, true].map(channel), Instant::now())
+        let FrontNodeUpdate::Channels { room, .. } =
+            summarise(&[true, false, true].map(channel), Instant::now())
         else {
             panic!("expected a channel update")
         };
@@ -388,7 +389,7 @@ mod tests {
         update_for(Changed::PendingOpenChannel(funding), &mut pending);
         assert!(matches!(
             update_for(Changed::OpenChannel(channel), &mut pending),
-            Some(NodeUpdate::Opened(7))
+            Some(FrontNodeUpdate::Opened(7))
         ));
     }
 
@@ -409,7 +410,7 @@ mod tests {
             (vec![channel(true), channel(false)], true),
             (vec![], true),
         ] {
-            let NodeUpdate::Channels { is_public, .. } = summarise(&channels, Instant::now()) else {
+            let FrontNodeUpdate::Channels { is_public, .. } = summarise(&channels, Instant::now()) else {
                 panic!("expected a channel update")
             };
             assert_eq!(is_public, expected, "{channels:?}");

@@ -1,9 +1,9 @@
 use crate::link::LinkTiming;
-use crate::link::core::MonoMs;
+use crate::link::core::MonotonicMs;
 use std::time::Duration;
 
 /// Extra delay before a replica that is not the assigned owner tries to open a degraded stream.
-const NON_OWNER_DELAY_MS: MonoMs = 5_000;
+const NON_OWNER_DELAY_MS: MonotonicMs = 5_000;
 
 /// Decides whether this replica should hold a front node's stream. Pure.
 ///
@@ -12,11 +12,11 @@ const NON_OWNER_DELAY_MS: MonoMs = 5_000;
 /// forwards continue, and releases it periodically in case a replica with a quorum has returned.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OwnershipPolicy {
-    quorum_timeout_ms: MonoMs,
-    degraded_after_ms: MonoMs,
-    hold_ms: MonoMs,
-    pause_ms: MonoMs,
-    lost_at: Option<MonoMs>,
+    quorum_timeout_ms: MonotonicMs,
+    degraded_after_ms: MonotonicMs,
+    hold_ms: MonotonicMs,
+    pause_ms: MonotonicMs,
+    lost_at: Option<MonotonicMs>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,8 +30,8 @@ pub(super) enum DesiredStreamState {
     Degraded,
 }
 
-fn ms(duration: Duration) -> MonoMs {
-    u64::try_from(duration.as_millis()).unwrap_or(MonoMs::MAX)
+fn ms(duration: Duration) -> MonotonicMs {
+    u64::try_from(duration.as_millis()).unwrap_or(MonotonicMs::MAX)
 }
 
 impl OwnershipPolicy {
@@ -52,7 +52,7 @@ impl OwnershipPolicy {
         assigned: bool,
         voter: bool,
         quorum: bool,
-        now: MonoMs,
+        now: MonotonicMs,
     ) -> DesiredStreamState {
         if quorum {
             self.lost_at = None;

@@ -55,7 +55,7 @@ impl StorageBackend for CountingBackend {
     }
 }
 
-/// Tests the guarantee of [`backend::DurableSize`] on a real store.
+/// Tests the guarantee of [`backend::SizeSyncingBackend`] on a real store.
 #[test]
 fn whatever_makes_a_file_of_the_archive_grow_its_size_is_durable_before_anything_is_written() {
     let (dir, seen) = (TempDir::new().unwrap(), Arc::new(FileCounters::default()));

@@ -20,31 +20,35 @@ fn wrote(last_log_index: u64) -> PeerStatus {
     PeerStatus { pristine: false, initialized: true, last_log_index, ..blank() }
 }
 
-fn judge(marker: MarkerState, ready: bool, others: &[PeerStatus]) -> BootstrapStep {
+fn judge(marker: BootstrapMarkerState, ready: bool, others: &[PeerStatus]) -> BootstrapStep {
     let first_members = &members();
     let statuses: PeerStatuses = (2..).zip(others.iter().cloned()).collect();
     BootstrapRules { id: 1, first_members, marker, ready }.judge(&statuses)
 }
 
-const NOW: MarkerState = MarkerState::Given { waited: true };
-const SOON: MarkerState = MarkerState::Given { waited: false };
+const NOW: BootstrapMarkerState = BootstrapMarkerState::Given { waited: true };
+const SOON: BootstrapMarkerState = BootstrapMarkerState::Given { waited: false };
 
 #[test]
 fn empty_disks_found_a_cluster_by_an_order_or_when_all_are_there() {
     let missing = |ids: &[ReplicaId]| BootstrapStep::Wait(BootstrapWaitReason::Missing(ids.to_vec()));
     for (marker, others, expected) in [
-        (MarkerState::None, vec![], missing(&[2, 3])),
-        (MarkerState::None, vec![blank()], missing(&[3])),
-        (MarkerState::None, vec![blank(), blank()], BootstrapStep::Ready),
+        (BootstrapMarkerState::None, vec![], missing(&[2, 3])),
+        (BootstrapMarkerState::None, vec![blank()], missing(&[3])),
+        (BootstrapMarkerState::None, vec![blank(), blank()], BootstrapStep::Ready),
         (NOW, vec![], missing(&[2, 3])),
         (NOW, vec![blank()], BootstrapStep::Ready),
         // The third member may still be starting.
         (SOON, vec![blank()], missing(&[3])),
         (SOON, vec![blank(), blank()], BootstrapStep::Ready),
         // Without a valid marker, all members may simply have lost their disks.
-        (MarkerState::Ended, vec![blank()], BootstrapStep::Wait(BootstrapWaitReason::NoOrder)),
-        (MarkerState::Ended, vec![blank(), blank()], BootstrapStep::Wait(BootstrapWaitReason::NoOrder)),
-        (MarkerState::Ended, vec![], missing(&[2, 3])),
+        (BootstrapMarkerState::Ended, vec![blank()], BootstrapStep::Wait(BootstrapWaitReason::NoOrder)),
+        (
+            BootstrapMarkerState::Ended,
+            vec![blank(), blank()],
+            BootstrapStep::Wait(BootstrapWaitReason::NoOrder),
+        ),
+        (BootstrapMarkerState::Ended, vec![], missing(&[2, 3])),
     ] {
         assert_eq!(judge(marker, false, &others), expected, "{marker:?} {others:?}");
     }
@@ -52,7 +56,7 @@ fn empty_disks_found_a_cluster_by_an_order_or_when_all_are_there() {
 
 #[test]
 fn nobody_founds_a_second_cluster_beside_one_that_has_written() {
-    for marker in [MarkerState::None, NOW, MarkerState::Ended] {
+    for marker in [BootstrapMarkerState::None, NOW, BootstrapMarkerState::Ended] {
         for (others, who) in [(vec![wrote(9)], 2), (vec![blank(), wrote(9)], 3), (vec![wrote(0)], 2)] {
             assert_eq!(
                 judge(marker, false, &others),
@@ -71,7 +75,7 @@ fn who_has_seen_that_nobody_has_written_begins_when_a_majority_has() {
     assert_eq!(judge(NOW, true, &[ready()]), BootstrapStep::Begin);
     assert_eq!(judge(NOW, true, &[wrote(0)]), BootstrapStep::Begin, "a peer has already begun");
     assert_eq!(
-        judge(MarkerState::Ended, true, &[ready()]),
+        judge(BootstrapMarkerState::Ended, true, &[ready()]),
         BootstrapStep::Begin,
         "the bootstrap marker expired after this replica was ready"
     );
@@ -101,20 +105,26 @@ fn only_replicas_with_the_same_list_found_a_cluster() {
 #[test]
 fn older_versions_count_by_what_they_say() {
     let older = PeerStatus::default();
-    assert_eq!(judge(MarkerState::None, false, &[older.clone(), older.clone()]), BootstrapStep::Ready);
-    assert_eq!(judge(MarkerState::None, true, &[older.clone(), older.clone()]), BootstrapStep::Begin);
+    assert_eq!(
+        judge(BootstrapMarkerState::None, false, &[older.clone(), older.clone()]),
+        BootstrapStep::Ready
+    );
+    assert_eq!(
+        judge(BootstrapMarkerState::None, true, &[older.clone(), older.clone()]),
+        BootstrapStep::Begin
+    );
     let founded = PeerStatus { initialized: true, ..older.clone() };
     assert_eq!(
-        judge(MarkerState::None, false, std::slice::from_ref(&founded)),
+        judge(BootstrapMarkerState::None, false, std::slice::from_ref(&founded)),
         BootstrapStep::Wait(BootstrapWaitReason::HasWritten(2))
     );
-    assert_eq!(judge(MarkerState::None, false, &[founded, older]), BootstrapStep::Begin);
+    assert_eq!(judge(BootstrapMarkerState::None, false, &[founded, older]), BootstrapStep::Begin);
 }
 
 #[test]
 fn every_wait_says_what_to_do() {
     let first_members = &members();
-    for marker in [MarkerState::None, NOW, SOON, MarkerState::Ended] {
+    for marker in [BootstrapMarkerState::None, NOW, SOON, BootstrapMarkerState::Ended] {
         let rules = BootstrapRules { id: 1, first_members, marker, ready: false };
         for why in [
             BootstrapWaitReason::OtherList(2),

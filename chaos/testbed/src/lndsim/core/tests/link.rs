@@ -1,7 +1,7 @@
 //! Tests of a resolution's path from the mailbox to finality, including failures at each stage.
 
 use super::*;
-use crate::lndsim::core::NoResolution;
+use crate::lndsim::core::ResolutionLookupError;
 
 #[test]
 fn a_settle_in_the_mailbox_is_lost_at_a_crash_and_the_htlc_offered_again() {
@@ -89,7 +89,7 @@ fn a_peer_that_takes_the_preimage_and_stops_signing_gives_a_settle_event_and_no_
     fixture.settle(stream, key, 1);
     assert_eq!(fixture.settle_events(key), 1);
     assert!(fixture.final_events(key).is_empty() && fixture.entry(key).preimage_revealed);
-    assert_eq!(fixture.lookup(key), Err(NoResolution::Unknown));
+    assert_eq!(fixture.lookup(key), Err(ResolutionLookupError::Unknown));
     let pending = fixture.pending();
     assert!(pending.len() == 1 && pending[0].locked_in);
     fixture.stop_signing(false);
@@ -152,10 +152,10 @@ fn a_resolution_is_found_only_if_the_flag_was_on_when_it_happened_and_is_now() {
     fixture.flags(flag(false));
     let forgotten = fixture.add(2);
     fixture.settle(stream, forgotten, 2);
-    assert_eq!(fixture.lookup(recorded), Err(NoResolution::NotStored));
+    assert_eq!(fixture.lookup(recorded), Err(ResolutionLookupError::NotStored));
     fixture.flags(flag(true));
     assert_eq!(fixture.lookup(recorded), Ok((true, true)));
-    assert_eq!(fixture.lookup(forgotten), Err(NoResolution::Unknown));
+    assert_eq!(fixture.lookup(forgotten), Err(ResolutionLookupError::Unknown));
     assert_eq!(fixture.final_events(forgotten), [(true, true)], "the event does not need the flag");
 }
 
