@@ -93,7 +93,7 @@ impl Process {
         Self::start_in(&[], name, executable, arguments, logs)
     }
 
-    /// Starts a process like [`Process::start`], with a [wrapper command](super::Placement::enter) in front of its command
+    /// Starts a process like [`Process::start`], with a [wrapper command](super::ProcessPlacement::enter) in front of its command
     /// line.
     ///
     /// # Errors
