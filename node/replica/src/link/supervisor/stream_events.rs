@@ -40,6 +40,8 @@ impl Supervisor {
         );
         self.parts.status.write().last_error = None;
         self.logged_errors.forget();
+        // The refusal of an earlier stream can arrive after its macaroon was replaced.
+        self.reaches(true);
         self.begin();
     }
 
