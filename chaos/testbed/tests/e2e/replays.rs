@@ -237,12 +237,13 @@ async fn replay_of_everything(world: &mut TestCluster) {
         world.cluster.restart_replica(at).unwrap();
     }
     let again = world.wait_htlc(ALICE, decided, |htlc| htlc.answers.len() > 1).await;
-    assert_eq!((again.offers, again.answers.len()), (2, 2), "{again:?}");
+    // Each link move causes another replay, and a replica may lose the link before it answers.
+    assert!(again.offers >= 2 && again.answers.iter().all(|answer| answer.action == "SETTLE"), "{again:?}");
     world.limit(ALICE, Stage::Final).await;
     assert_eq!(paying.await.unwrap().settled_msat(), 500_000);
     assert_eq!(slowly.await.unwrap().settled_msat(), 500_000);
     let parts = world.htlcs(ALICE, waiting).await;
-    assert!(parts.iter().any(|htlc| htlc.offers == 2 && htlc.answers.len() == 1), "{parts:?}");
+    assert!(parts.iter().any(|htlc| htlc.offers >= 2 && htlc.answers.len() == 1), "{parts:?}");
     for hash in [decided, waiting] {
         world.wait_state(hash, InvoiceState::Settled).await;
     }
