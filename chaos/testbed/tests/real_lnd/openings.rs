@@ -7,9 +7,13 @@ use mux_testbed::cluster::{fetch, until};
 
 const WARNING: &str = "hold invoices cannot be paid through this channel";
 
-/// Pays a new hold invoice through one channel. Returns it if it was accepted, or `None` if the payment failed.
 async fn hold_over(network: &Network, payer: usize, chan_id: u64) -> Option<HoldInvoice> {
-    let (held, payer) = (HoldInvoice::add(network, Payee::Cluster).await, &network.payers[payer]);
+    hold_for(Payee::Cluster, network, payer, chan_id).await
+}
+
+/// Pays a new hold invoice through one channel. Returns it if it was accepted, or `None` if the payment failed.
+async fn hold_for(payee: Payee, network: &Network, payer: usize, chan_id: u64) -> Option<HoldInvoice> {
+    let (held, payer) = (HoldInvoice::add(network, payee).await, &network.payers[payer]);
     let request = SendPayment::for_request(held.payment_request.clone());
     // The timeout passes before the cluster fails the HTLC, so the payer makes only one attempt.
     payer
@@ -84,5 +88,33 @@ async fn front_node_restarts_while_channels_open_and_again_after_their_force_clo
     }
     assert_collected(&network, &[(0, &held[0]), (1, &held[1])]).await;
     assert!(was_refused, "this LND delivered both HTLCs, so the verification is not needed for it");
+    network.end().await;
+}
+
+/// The cluster accepts older channels without verification. This test shows that plain LND is no safer on such a
+/// channel: it loses the payment even if only one channel is affected.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn lnd_loses_its_own_hold_invoice_on_such_a_channel() {
+    let mut network = network().await;
+    network.begin_opening(0).await;
+    restart_front_node(&mut network).await;
+    let channel = network.confirm_openings(&[0]).await[0];
+    let held = hold_for(Payee::Lnd, &network, 0, channel).await.expect("the payment was refused");
+    let expiry = network.fronts[0].htlc_expiry(held.hash).await.unwrap();
+
+    network.payers[0].force_close_channel(channel).await;
+    network.mine(8).await;
+    let is_closed = || async { network.fronts[0].htlc_expiry(held.hash).await.is_none().then_some(()) };
+    until("the front node sees the force-close", TIMEOUT, is_closed).await.unwrap();
+    restart_front_node(&mut network).await;
+    network.mine(1).await;
+    held.settle(&network).await;
+    // LND's sweeper gets many separate blocks in which to claim the HTLC.
+    for _ in 0..20 {
+        network.mine(1).await;
+    }
+    network.mine_to(expiry).await;
+    assert!(!network.mine_until_resolved(0, held.hash).await, "this LND collected the payment");
     network.end().await;
 }
