@@ -118,6 +118,8 @@ pub(super) struct Supervisor {
     /// Whether the connected node has passed the preflight checks.
     is_checked: bool,
     stream: Option<Stream>,
+    /// Whether `stream` was opened with a macaroon that has since been replaced.
+    has_old_macaroon: bool,
     held_since: Option<Instant>,
     findings: Option<(mpsc::Receiver<HtlcUpdate>, AbortOnDropHandle<()>)>,
     open_at: Instant,
@@ -181,6 +183,7 @@ impl Supervisor {
             jobs,
             client: None,
             is_checked: false,
+            has_old_macaroon: false,
             stream: None,
             held_since: None,
             findings: None,
@@ -364,7 +367,6 @@ impl Supervisor {
             FrontNodeUpdate::Opened(chan_id) => self.channels.saw_opening(chan_id),
             FrontNodeUpdate::Channels { active, room, sums, is_public, listing, lifetimes, asked_at } => {
                 self.listed_at = Instant::now();
-                self.core.open_channels(lifetimes.iter().map(|(chan_id, _)| *chan_id).collect());
                 self.channels.listed(&lifetimes);
                 self.verify_channels();
                 let mut status = self.parts.status.write();
@@ -394,6 +396,7 @@ impl Supervisor {
         }
         self.open_at = Instant::now();
         self.backoff.reset();
+        self.has_old_macaroon = self.stream.is_some();
         self.reaches(true);
     }
 

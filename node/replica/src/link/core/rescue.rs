@@ -37,8 +37,6 @@ pub(super) struct RescueState {
     unreported: BTreeMap<CircuitKey, HtlcOffer>,
     report_at: MonotonicMs,
     attempts: BTreeMap<u64, CloseAttempt>,
-    /// The channels in LND's latest `ListChannels` response, whether active or not.
-    open_channels: BTreeSet<u64>,
     /// Whether the macaroon lacks the permission for `CloseChannel`.
     forbidden: bool,
 }
@@ -145,11 +143,10 @@ impl LinkCore {
         if htlc.verdict != Some(Verdict::Settle) || blocks_left > LND_BROADCAST_DELTA.saturating_add(margin) {
             return false;
         }
-        if htlc.final_state == FinalState::Unconfirmed
-            && !self.rescue.open_channels.contains(&htlc.key.chan_id)
-        {
-            // There is no channel to close, and the HTLC has a separate alarm. An UNCONFIRMED HTLC can still be on an
-            // open channel if its front node was removed and added again.
+        if htlc.final_state == FinalState::Unconfirmed && (htlc.on_chain || blocks_left == 0) {
+            // A force-close cannot help, and the HTLC has a separate alarm. Any other UNCONFIRMED HTLC may still be on
+            // an open channel, because its front node may have been removed and added again. `ListChannels` cannot
+            // rule that out: it omits borked channels.
             return false;
         }
         if htlc.on_chain {
@@ -225,10 +222,6 @@ impl LinkCore {
         let pending = PendingProposal::Offers { stream: stream.number, htlcs: Vec::new() };
         let offers = self.rescue.unreported.values().take(OFFERS_PER_ENTRY_MAX).cloned().collect();
         self.propose(pending, Command::OfferHtlcs { node: self.config.node, session: up.session, offers });
-    }
-
-    pub(crate) fn open_channels(&mut self, chan_ids: BTreeSet<u64>) {
-        self.rescue.open_channels = chan_ids;
     }
 
     /// Records the end of a force-close attempt, successful or not.

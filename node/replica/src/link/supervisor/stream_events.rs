@@ -40,7 +40,6 @@ impl Supervisor {
         );
         self.parts.status.write().last_error = None;
         self.logged_errors.forget();
-        // The refusal of an earlier stream can arrive after its macaroon was replaced.
         self.reaches(true);
         self.begin();
     }
@@ -84,11 +83,11 @@ impl Supervisor {
             return;
         }
         let held_for = self.held_since.map(|since| since.elapsed());
-        self.close_stream();
-        self.open_at = self.next_try(error, held_for);
-        if matches!(error, LndError::Refused(_)) {
+        if matches!(error, LndError::Refused(_)) && !self.has_old_macaroon {
             self.reaches(false);
         }
+        self.close_stream();
+        self.open_at = self.next_try(error, held_for);
         let text = error.to_string();
         let is_new_error = self.logged_errors.is_news(&text);
         if is_new_error || held_for.is_some() {
@@ -126,6 +125,7 @@ impl Supervisor {
 
     pub(super) fn close_stream(&mut self) {
         let Some(stream) = self.stream.take() else { return };
+        self.has_old_macaroon = false;
         self.findings = None;
         self.held_since = None;
         self.successor = None;

@@ -168,14 +168,14 @@ fn a_lost_report_of_an_on_chain_htlc_is_repeated_until_it_is_recorded() {
     assert_eq!(rig.offers_proposed(), proposals);
 }
 
+/// LND may not list the channel, because the peer can make it mark the channel as borked.
 #[test]
-fn the_channel_of_an_unconfirmed_htlc_is_closed_only_if_it_is_still_open() {
-    let mut rig = stranded();
-    let outcome = mux_raft::machine::command::FinalOutcome::Unconfirmed;
-    rig.tell(|core, state, now| core.final_known(htlc(0), outcome, state, now));
-    set_height(&mut rig, EXPIRY - 20);
-    assert_eq!((rig.alarms, rig.closed_channels.len()), (0, 0));
-    rig.core.open_channels(BTreeSet::from([CHANNEL]));
-    set_height(&mut rig, EXPIRY - 19);
-    assert_eq!(rig.closed_channels, [CHANNEL]);
+fn the_channel_of_an_unconfirmed_htlc_is_closed_unless_the_htlc_has_expired() {
+    for (height, expected) in [(EXPIRY - 20, vec![CHANNEL]), (EXPIRY, vec![])] {
+        let mut rig = stranded();
+        let outcome = mux_raft::machine::command::FinalOutcome::Unconfirmed;
+        rig.tell(|core, state, now| core.final_known(htlc(0), outcome, state, now));
+        set_height(&mut rig, height);
+        assert_eq!(rig.closed_channels, expected);
+    }
 }
