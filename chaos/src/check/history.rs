@@ -53,7 +53,7 @@ impl History {
         LogicalTime(self.now())
     }
 
-    /// Records a completed call that was invoked at `since` and whose invoice is known only now.
+    /// Records a completed call that started at `since`, for calls whose response supplies the payment hash.
     pub fn answered(&self, hash: PaymentHash, action: Action, since: LogicalTime, outcome: Outcome) {
         let mut calls = self.inner.calls.lock();
         let returned = Some((self.now(), outcome));

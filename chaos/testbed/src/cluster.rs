@@ -31,7 +31,7 @@ pub use muxd_proxy::{LndEndpoint, ProxyProcess};
 pub use operator::CommandOutput;
 pub use options::ClusterOptions;
 pub use process::{Executable, Process, ProcessError, die_with_parent};
-pub use quiesce::{InvoiceReads, read_all};
+pub use quiesce::{InvoiceReadResults, read_all};
 pub use reads::InvoiceCreator;
 pub use relay::{RelayState, TcpRelay};
 pub use replica::{Replica, StartOptions};

@@ -5,7 +5,7 @@ use super::{
     disk::SlowDisk,
     replacement::MemberReplacement,
     schedule::PlannedFault,
-    versions::{MixedVersionTimer, UpgradePhase},
+    versions::{MixedVersionStopwatch, UpgradePhase},
 };
 use crate::{
     cluster::{Cluster, ClusterError},
@@ -116,7 +116,7 @@ pub(crate) struct FaultEngine {
     pub(super) next_id: u64,
     /// Whether replicas of the old version are kept or upgraded.
     pub(crate) upgrade: UpgradePhase,
-    pub(super) side_by_side: MixedVersionTimer,
+    pub(super) side_by_side: MixedVersionStopwatch,
     /// Faults that are due, but whose preconditions do not hold yet.
     waiting: VecDeque<PlannedFault>,
     /// All faults so far.
@@ -148,7 +148,7 @@ impl FaultEngine {
             active: Vec::new(),
             next_id,
             upgrade: UpgradePhase::default(),
-            side_by_side: MixedVersionTimer::default(),
+            side_by_side: MixedVersionStopwatch::default(),
             waiting: VecDeque::new(),
             happened: Vec::new(),
             skipped: BTreeMap::new(),

@@ -58,12 +58,12 @@ fn next(upgrade: UpgradePhase, is_old: bool, old: usize) -> Option<TargetVersion
 
 /// Accumulates the time during which two versions were observed running side by side.
 #[derive(Debug, Default)]
-pub(super) struct MixedVersionTimer {
+pub(super) struct MixedVersionStopwatch {
     so_far: Duration,
     since: Option<Instant>,
 }
 
-impl MixedVersionTimer {
+impl MixedVersionStopwatch {
     /// Records whether two versions run from `now` on.
     fn note(&mut self, do_they: bool, now: Instant) {
         if let Some(since) = self.since.take() {
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn only_the_time_between_two_looks_of_which_the_first_saw_two_versions_counts() {
-        let (mut time, from) = (MixedVersionTimer::default(), Instant::now());
+        let (mut time, from) = (MixedVersionStopwatch::default(), Instant::now());
         for (second, two) in [(0, false), (1, true), (2, true), (4, false), (9, true), (10, false)] {
             time.note(two, from + Duration::from_secs(second));
         }

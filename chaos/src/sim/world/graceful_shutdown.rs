@@ -15,9 +15,9 @@ use std::time::Duration;
 /// transfer, which another replica may see slightly earlier.
 const PAUSE: Duration = Duration::from_millis(220);
 
-/// Transfers within this time after a leader change are ignored. They may come from the previous leader's last entries,
-/// which are committed then.
-const BEGINS: Duration = Duration::from_secs(1);
+/// For this long after a leader change, the pause between link transfers is not checked, because the new leader may
+/// commit several of its predecessor's transfers at once.
+const LEADER_CHANGE_GRACE: Duration = Duration::from_secs(1);
 
 /// The replica that is shutting down, if any.
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ impl StoppingReplica {
         if self.under.0 != leader {
             self.under = (leader, now);
         }
-        let leader = leader.filter(|_| now.since(self.under.1) >= BEGINS);
+        let leader = leader.filter(|_| now.since(self.under.1) >= LEADER_CHANGE_GRACE);
         if given == 0 {
             return false;
         }

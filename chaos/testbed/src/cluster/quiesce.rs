@@ -105,14 +105,14 @@ fn common(seen: &[BTreeMap<u64, Vec<u8>>]) -> Option<u64> {
 }
 
 /// The invoices that were found, and the error for each invoice that could not be read.
-pub type InvoiceReads = (BTreeMap<PaymentHash, InvoiceView>, BTreeMap<PaymentHash, String>);
+pub type InvoiceReadResults = (BTreeMap<PaymentHash, InvoiceView>, BTreeMap<PaymentHash, String>);
 
 /// Reads these invoices from one replica with linearizable reads.
-pub async fn read_all(client: &ReplicaClient, hashes: &BTreeSet<PaymentHash>) -> InvoiceReads {
+pub async fn read_all(client: &ReplicaClient, hashes: &BTreeSet<PaymentHash>) -> InvoiceReadResults {
     let mut reads = stream::iter(hashes.iter().copied())
         .map(|hash| async move { (hash, read(client, hash).await) })
         .buffer_unordered(READS);
-    let (mut invoices, mut unread) = InvoiceReads::default();
+    let (mut invoices, mut unread) = InvoiceReadResults::default();
     while let Some((hash, read)) = reads.next().await {
         match read {
             Ok(Some(invoice)) => drop(invoices.insert(hash, invoice)),
