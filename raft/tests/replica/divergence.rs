@@ -26,7 +26,7 @@ fn replace(state: &mut State, from: &[u8], to: &[u8]) {
     *state = State::decode_snapshot(&bytes).unwrap();
 }
 
-/// Corrupts a replica's rolling hash.
+/// Corrupts a replica's rolling hash. The replica must have applied an entry, because the first hash is all zeros.
 fn damage(cluster: &Cluster, id: u64) {
     cluster.replica(id).cell().write(|state| {
         let hash = state.chain_hash();
@@ -129,7 +129,7 @@ async fn without_a_majority_nothing_that_differs_goes_on() {
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
     let silent = (1..=3).find(|id| ![leader, follower].contains(id)).unwrap();
-    cluster.commit(leader).await;
+    cluster.commit(follower).await;
     cluster.stop(silent).await;
     damage(&cluster, follower);
     cluster.commit(leader).await;
@@ -208,6 +208,7 @@ async fn the_alarm_about_a_replica_that_differs_ends_when_it_is_removed() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
+    cluster.commit(follower).await;
     damage(&cluster, follower);
     cluster.commit(leader).await;
     stops(&cluster, follower).await;

@@ -1,7 +1,7 @@
 //! Faults of disks, files, LND nodes, DNS names, certificates and clocks. Real replica processes must report each fault
 //! clearly and stay safe.
 
-use crate::support::{ALICE, BOB, SOON, TestCluster};
+use crate::support::{ALICE, BOB, SOON, TestCluster, slow_elections};
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
 use mux_raft::types::PaymentHash;
 use mux_testbed::{
@@ -397,12 +397,8 @@ const OFF_MS: i64 = 60_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
-    // Long election timeouts keep the leader stable on a busy machine. One leader must detect the skew and log it once.
-    let patient = [("raft.election_min_ms", "1200"), ("raft.election_max_ms", "1500")];
-    let mut world = TestCluster::start(|options| {
-        options.settings.extend(patient.map(|(key, value)| (key.to_owned(), value.to_owned())));
-    })
-    .await;
+    // One leader must detect the skew and log it once.
+    let mut world = TestCluster::start(slow_elections).await;
     let leader = world.cluster.leader().await.unwrap();
     let [one, two] = [(leader + 1) % 3, (leader + 2) % 3];
     let id = |at: usize| at as u64 + 1;

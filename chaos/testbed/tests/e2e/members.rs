@@ -1,6 +1,6 @@
 //! Adds and removes replicas with `muxcli member` while payments continue.
 
-use crate::support::{SOON, TestCluster, payments::BackgroundPayments};
+use crate::support::{SOON, TestCluster, payments::BackgroundPayments, slow_elections};
 use mux_testbed::{cluster::until, payer::PaymentPlan};
 use std::path::Path;
 
@@ -9,7 +9,7 @@ const REFUSED: Option<i32> = Some(1);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_grows_and_shrinks_while_payments_go_on() {
-    let mut world = TestCluster::start(|_| {}).await;
+    let mut world = TestCluster::start(slow_elections).await;
     let load = BackgroundPayments::start(&world);
 
     world.step("replica 4 joins as a learner, and a second command promotes it");
@@ -72,7 +72,7 @@ async fn a_cluster_grows_and_shrinks_while_payments_go_on() {
 /// Mimics scaling up a Helm chart, which adds the new replica to every configuration and restarts all replicas.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_every_configuration_names_says_how_to_add_it_and_joins() {
-    let mut world = TestCluster::start(|_| {}).await;
+    let mut world = TestCluster::start(slow_elections).await;
     let (_, address) = world.cluster.start_another(4, &[]).await.unwrap();
 
     world.step("replica 4 is added to every configuration, and all replicas restart");
@@ -123,7 +123,7 @@ async fn a_replica_that_every_configuration_names_says_how_to_add_it_and_joins()
 async fn three_become_five_become_three_become_five_with_what_was_on_their_disks() {
     let three = ["member", "want", "mux-0", "mux-1", "mux-2"];
     let five = [&three[..], &["mux-3", "mux-4"]].concat();
-    let mut world = TestCluster::start(|_| {}).await;
+    let mut world = TestCluster::start(slow_elections).await;
     let load = BackgroundPayments::start(&world);
     let (request, hash) = world.invoice(1_000_000).await;
 

@@ -3,7 +3,7 @@
 #[path = "../../../../node/tests/otlp_support/mod.rs"]
 mod otlp_support;
 
-use crate::support::{SOON, TestCluster};
+use crate::support::{SOON, TestCluster, slow_elections};
 use mux_proto::mux::v1::{
     AddInvoiceRequest, InvoiceState, Settings, SettleInvoiceRequest,
     invoice_service_client::InvoiceServiceClient,
@@ -241,9 +241,11 @@ async fn a_traced_wish_to_settle_is_followed_to_its_decision_and_to_the_htlcs() 
 async fn at_the_most_talkative_level_no_secret_is_told() {
     // Enable every log level that is compiled in, including the libraries' logs.
     let filter = "trace,openraft=debug,sled=debug".to_owned();
-    let mut world =
-        TestCluster::start(|options| options.settings.push(("log.filter".into(), format!("{filter:?}"))))
-            .await;
+    let mut world = TestCluster::start(|options| {
+        slow_elections(options);
+        options.settings.push(("log.filter".into(), format!("{filter:?}")));
+    })
+    .await;
     world.step("payments that settle, stored and stateless");
     for stored in [true, false] {
         world.load.run(LoadPaymentKind::Pay { stored, open_amount: false, parts: 2 }).await.unwrap();

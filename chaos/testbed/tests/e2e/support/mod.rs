@@ -52,6 +52,12 @@ pub async fn cluster_permit() -> SemaphorePermit<'static> {
     PERMITS.acquire().await.unwrap()
 }
 
+/// Lengthens the election timeouts, so that the leader stays in place on a busy machine.
+pub fn slow_elections(options: &mut ClusterOptions) {
+    let timeouts = [("raft.election_min_ms", "1200"), ("raft.election_max_ms", "1500")];
+    options.settings.extend(timeouts.map(|(key, value)| (key.to_owned(), value.to_owned())));
+}
+
 /// A running cluster, with a payer and the ledger of its payments.
 pub struct TestCluster {
     pub cluster: Cluster,
