@@ -16,6 +16,8 @@ use std::time::Duration;
 /// A log time that is never reached.
 const NEVER_MS: u64 = 9_000_000_000_000;
 
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
 /// Corrupts a state as faulty memory would, by replacing the bytes `from` with `to` in its encoding.
 fn replace(state: &mut State, from: &[u8], to: &[u8]) {
     let mut bytes = state.encode_snapshot();
@@ -132,7 +134,11 @@ async fn without_a_majority_nothing_that_differs_goes_on() {
     cluster.commit(follower).await;
     cluster.stop(silent).await;
     damage(&cluster, follower);
-    cluster.commit(leader).await;
+    // Another entry may expose the difference first, and this proposal then finds no quorum.
+    tokio::select! {
+        _ = async { while cluster.propose(leader).await.is_err() { tokio::time::sleep(RETRY_PAUSE).await } } => {}
+        _ = stops(&cluster, follower) => {}
+    }
     stops(&cluster, follower).await;
     eventually("no quorum is left", || !cluster.status(leader).quorum).await;
 }

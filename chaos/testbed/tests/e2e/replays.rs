@@ -1,7 +1,7 @@
 //! Link behaviour when LND or a replica loses state, reports a wrong block height or stops responding. No HTLC may be
 //! answered twice, every final resolution must be detected, and no secret may be logged.
 
-use crate::support::{ALICE, BOB, SOON, TestCluster};
+use crate::support::{ALICE, BOB, SOON, TestCluster, slow_elections};
 use mux_proto::{
     lndsim::v1::{
         DropFinalEventsRequest, ForceCloseRequest, GetStateResponse, HtlcEntry, OpenChannelRequest,
@@ -46,6 +46,7 @@ async fn nothing_is_answered_twice_no_end_is_missed_and_nothing_leaks() {
         // Use the most verbose logging that an operator can configure.
         options.settings =
             vec![("log.filter".into(), "\"debug,openraft=info,sled=info,muxd=trace,mux_raft=trace\"".into())];
+        slow_elections(options);
     })
     .await;
 

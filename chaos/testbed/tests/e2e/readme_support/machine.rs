@@ -155,11 +155,24 @@ impl DocCommandRunner {
         Ok(())
     }
 
-    /// Runs a command line unchanged and returns its standard output.
+    /// Runs a command line unchanged and returns its standard output. Repeats a `muxcli` command that found the cluster
+    /// unavailable, as its exit code advises.
     ///
     /// # Errors
     /// The command failed or timed out.
     pub async fn run(&self, line: &str, dir: &Path) -> Result<String, String> {
+        let began = std::time::Instant::now();
+        loop {
+            match self.run_once(line, dir).await {
+                Err(why) if why.contains("muxcli: unavailable") && began.elapsed() < COMMAND_MAX => {
+                    tokio::time::sleep(Duration::from_millis(200)).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn run_once(&self, line: &str, dir: &Path) -> Result<String, String> {
         let follows = line.ends_with("invoice watch");
         let mut shell = Command::new("bash");
         shell.arg("-c").arg(if follows { format!("exec {line}") } else { line.to_owned() });

@@ -41,13 +41,11 @@ pub const ALICE: usize = 0;
 /// Index of the second LND node.
 pub const BOB: usize = 1;
 
-/// More clusters than this starve each other until replicas miss their heartbeats.
-const CLUSTERS_PER_CORE: usize = 2;
-
 /// Waits until the machine has room for another cluster. Hold the permit while the cluster runs.
 pub async fn cluster_permit() -> SemaphorePermit<'static> {
     static PERMITS: LazyLock<Semaphore> = LazyLock::new(|| {
-        Semaphore::new(CLUSTERS_PER_CORE * std::thread::available_parallelism().map_or(1, usize::from))
+        // With more than one cluster per core, replicas miss their heartbeats when the machine has other work.
+        Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))
     });
     PERMITS.acquire().await.unwrap()
 }
