@@ -26,6 +26,6 @@ pub use restore::{RestoreError, RestorePlan, RestoreSummary, restore_new_cluster
 pub(crate) use staging::is_unfinished;
 pub use writer::BackupFrames;
 
-// Former names, which released programs may use.
+// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
 #[doc(hidden)]
 pub use self::RestoreSummary as Restoration;

@@ -20,14 +20,14 @@ impl Default for Ticker {
 }
 
 impl Ticker {
-    /// Returns the most recent multiple of `period` since the start.
+    /// Returns the latest instant, up to `now`, that is a whole number of `period`s after this ticker's creation.
     fn last(&self, now: Instant, period: Duration) -> Instant {
         let over_ns = now.saturating_duration_since(self.began).as_nanos() % period.as_nanos().max(1);
         let over = Duration::from_nanos(u64::try_from(over_ns).unwrap_or(u64::MAX));
         now.checked_sub(over).unwrap_or(now)
     }
 
-    /// Returns the next multiple of `period` since the start, which is at most `period` from now.
+    /// Returns the next future instant that is a whole number of `period`s after this ticker's creation.
     #[must_use]
     pub fn upcoming(&self, period: Duration) -> Instant {
         self.last(Instant::now(), period) + period

@@ -100,7 +100,7 @@ impl fmt::Debug for BlockingRunner {
 #[error("{0}")]
 pub struct WorkFailed(String);
 
-// Former names, which released programs may use.
+// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
 #[doc(hidden)]
 pub use self::{BlockingRunner as Blocking, BlockingWork as Work};
 

@@ -55,6 +55,6 @@ impl Clock for SystemClock {
 #[deprecated(since = "0.7.0", note = "renamed to `ClockComparison`")]
 pub type Judgement = ClockComparison;
 
-// Former names, which released programs may use.
+// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
 #[doc(hidden)]
 pub use self::ClockAgreement as Agreement;

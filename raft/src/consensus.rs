@@ -284,6 +284,6 @@ impl StateCell {
 #[deprecated(since = "0.7.0", note = "renamed to `TakeoverRequests`")]
 pub type Awaited = TakeoverRequests;
 
-// Former names, which released programs may use.
+// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
 #[doc(hidden)]
 pub use self::SoftwareVersion as Program;

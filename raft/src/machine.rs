@@ -95,6 +95,6 @@ pub use webhooks::{
 #[deprecated(since = "0.7.0", note = "renamed to `DeliveryCursor`")]
 pub type Told = DeliveryCursor;
 
-// Former names, which released programs may use.
+// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
 #[doc(hidden)]
 pub use self::ApplyOutcome as Applied;

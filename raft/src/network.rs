@@ -66,6 +66,6 @@ pub type Guest = InboundConnection;
 #[deprecated(since = "0.7.0", note = "renamed to `InboundConnectionInfo`")]
 pub type GuestInfo = InboundConnectionInfo;
 
-// Former names, which released programs may use.
+// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
 #[doc(hidden)]
 pub use self::{InFlightCallGuard as Call, InFlightCalls as Calls, PeerNetwork as Net, TrafficClass as Lane};

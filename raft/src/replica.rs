@@ -335,6 +335,6 @@ pub type Founding = BootstrapPolicy;
 #[deprecated(since = "0.7.0", note = "renamed to `BootstrapMarker`")]
 pub type FoundingOrder = BootstrapMarker;
 
-// Former names, which released programs may use.
+// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
 #[doc(hidden)]
 pub use self::{FatalErrorLatch as Latch, ReplicaDependencies as Wiring};

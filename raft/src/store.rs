@@ -23,6 +23,6 @@ pub type Loaded = StoreContents;
 #[deprecated(since = "0.7.0", note = "renamed to `InspectedEntry`")]
 pub type Inspected = InspectedEntry;
 
-// Former names, which released programs may use.
+// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
 #[doc(hidden)]
 pub use self::StoreOwner as Identity;

@@ -111,7 +111,7 @@ fn utf_16(file: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, TextEnc
     }
 }
 
-// Former names, which released programs may use.
+// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
 #[doc(hidden)]
 pub use self::TextEncodingError as NotText;
 

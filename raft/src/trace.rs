@@ -83,7 +83,7 @@ pub fn is_recorded(span: &Span) -> bool {
     EXPORTER.get().and_then(|exporter| exporter.context_of(span)).is_some_and(|context| context.sampled)
 }
 
-/// Links a call's span to the separate trace of a payment's HTLCs.
+/// Adds a span link from an API call's span to the trace that records the HTLCs of this payment.
 pub fn link_payment(span: &Span, hash: &[u8; 32]) {
     if let Some(exporter) = EXPORTER.get() {
         exporter.link(span, &TraceContext::of_payment(hash));

@@ -238,7 +238,7 @@ fn kind(command: &Command) -> u8 {
 
 /// Returns the number of `Command` variants.
 fn kinds() -> u8 {
-    // An existing variant either decodes or fails with a different error, because its fields are missing.
+    // Decode each variant number without fields. Only a number that is not a variant fails with `SerdeDeCustom`.
     let exists =
         |kind: &u8| !matches!(postcard::from_bytes::<Command>(&[*kind]), Err(postcard::Error::SerdeDeCustom));
     (0..=127).take_while(exists).count().try_into().unwrap()

@@ -15,7 +15,7 @@ const CRC_BYTES: usize = 4;
 /// The kind of frame that holds the snapshot, which ends with a checksum of its own.
 const STATE: u8 = 2;
 
-/// Reads `data` as a backup, and again with correct checksums so that the decoders behind them run.
+/// Parses `data` as a backup, then again with repaired checksums, so that the input also reaches the decoders.
 pub fn run(data: &[u8]) {
     is_valid(data);
     let mut repaired = data.to_vec();
@@ -45,12 +45,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
     };
     cluster.commit(Command::AddInvoice(Box::new(invoice)), None);
     let frames = BackupFrames::of(cluster.state(), [9; 32], BackupLabel::default(), 1, 1_000);
-    vec![frames.flat_map(|frame| frame.expect("an archive in memory is readable")).collect()]
+    vec![frames.flat_map(|frame| frame.expect("reading an in-memory archive should not fail")).collect()]
 }
 
 fn is_valid(backup: &[u8]) -> bool {
-    let file = tempfile::NamedTempFile::new().expect("the temporary directory must be writable");
-    std::fs::write(&file, backup).expect("the temporary directory must be writable");
+    let file = tempfile::NamedTempFile::new().expect("creating a temporary file should not fail");
+    std::fs::write(&file, backup).expect("writing the temporary file should not fail");
     inspect(file.path()).is_ok()
 }
 

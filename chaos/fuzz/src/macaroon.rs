@@ -45,7 +45,7 @@ fn may_add_invoice(macaroon: &[u8]) -> bool {
         std::future::ready(Ok::<_, Infallible>(Response::new(Body::empty())))
     });
     // The middleware admits or rejects the request in `call`, so the returned future need not be polled.
-    drop(admission.layer(service).call(request.body(()).expect("hex is a valid header value")));
+    drop(admission.layer(service).call(request.body(()).expect("the macaroon header should be valid")));
     is_admitted
 }
 

@@ -22,13 +22,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
 }
 
 fn key(byte: u8) -> SecretKey {
-    SecretKey::from_slice(&[byte; 32]).expect("a small scalar is a valid key")
+    SecretKey::from_slice(&[byte; 32]).expect("the fixed bytes should be a valid secret key")
 }
 
 /// Returns `None` if the payload does not fit into a packet.
 fn wrap_and_peel(payload: &[u8]) -> Option<Peeled> {
     let onion = build_onion(&key(2), &[(key(1).public_key(SECP256K1), payload.to_vec())], &HASH).ok()?;
-    Some(peel(&key(1), &HASH, &onion.packet).expect("an invalid payload must not invalidate its packet"))
+    Some(peel(&key(1), &HASH, &onion.packet).expect("a well-formed onion should peel with any payload"))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use tokio::runtime::{Builder, Runtime};
 use tonic::Status;
 
 static RUNTIME: LazyLock<Runtime> =
-    LazyLock::new(|| Builder::new_current_thread().enable_time().build().expect("a runtime must start"));
+    LazyLock::new(|| Builder::new_current_thread().enable_time().build().expect("the runtime should start"));
 
 /// The REST gateway under test. Its stub gRPC backend reads each request and returns `ALREADY_EXISTS`.
 static REST: LazyLock<Rest> = LazyLock::new(|| {
@@ -20,7 +20,7 @@ static REST: LazyLock<Rest> = LazyLock::new(|| {
         };
         status.into_http::<Body>()
     });
-    Rest::new(services.into(), Origins::default()).expect("the built-in descriptors must load")
+    Rest::new(services.into(), Origins::default()).expect("the built-in protobuf descriptors should load")
 });
 
 /// Sends `data`, which has the form `METHOD URI BODY`, as a request. No input may cause an internal error.

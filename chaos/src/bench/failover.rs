@@ -168,7 +168,7 @@ impl FailoverScenario<'_> {
                 return Ok((victim, lanes));
             }
             if Instant::now() >= deadline {
-                bail!("cannot set up the failover: every leader transfer also moved a link");
+                bail!("cannot set up the failover: every leadership transfer also changed a link owner");
             }
         }
     }

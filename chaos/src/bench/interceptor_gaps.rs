@@ -15,8 +15,8 @@ impl InterceptorGapMeter {
         Ok(Self(accepted))
     }
 
-    /// Returns how long LND's interceptor slot was empty before each stream that was accepted since these counts were
-    /// taken, in microseconds. The nodes measure with millisecond resolution.
+    /// For each interceptor stream that a node accepted since this meter was created, returns how long the node had
+    /// been without an interceptor, in microseconds. The nodes measure with millisecond resolution.
     pub(super) async fn unheld_us(&self, cluster: &Cluster) -> Result<Vec<u64>> {
         let mut all = Vec::new();
         for (lnd, before) in cluster.lnds.iter().zip(&self.0) {

@@ -28,7 +28,7 @@ const USAGE_SAMPLES: usize = 10;
 /// Interval between calls: 100 calls per second.
 const CALL_EVERY: Duration = Duration::from_millis(10);
 
-/// For every this many open invoices, the mass expiry test creates one more invoice and lets it expire.
+/// The mass expiry test creates one expiring invoice per this many open invoices.
 const OPEN_PER_EXPIRING: usize = 10;
 
 /// Timeout for the mass expiry to complete.

@@ -47,7 +47,7 @@ impl History {
         PendingCall { history: self.clone(), hash, at: calls.len() - 1 }
     }
 
-    /// Returns the current timestamp, for a call whose invoice is known only from its response.
+    /// Returns the current timestamp. Take it before a call and pass it to [`History::answered`] as `since`.
     #[must_use]
     pub fn moment(&self) -> LogicalTime {
         LogicalTime(self.now())

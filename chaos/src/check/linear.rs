@@ -75,7 +75,7 @@ struct LinearizationSearch<'a, M: Model> {
     calls: &'a [Call<M::Action, M::Outcome>],
     events: EventList,
     state: M::State,
-    /// The calls linearized so far, each as its invocation event and the preceding state.
+    /// The calls linearized so far: the index of each call's invocation event, and the model's state before that call.
     order: Vec<(usize, M::State)>,
     taken: BitSet,
     tried: HashSet<(BitSet, M::State)>,

@@ -11,7 +11,7 @@ pub type InvoiceChanges = BTreeMap<u64, InvoiceChange>;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WebhookViolation {
     /// The receiver got a change that matches no event that subscribers received.
-    #[error("delivered a change that no subscriber received: {0}")]
+    #[error("a webhook delivered a change that is not in the event stream: {0}")]
     Invented(InvoiceChange),
     /// A change was delivered after a later change of the same invoice, or was repeated as if it were new.
     #[error("delivered out of order, after event {before} of the same invoice: {change}")]

@@ -36,8 +36,8 @@ const CASES: u64 = 4;
 /// Number of concurrent background payments.
 const PAYERS: usize = 3;
 
-/// Number of simulated payers. Each has its own mission control, so there must be enough of them that one failure does
-/// not stop the load.
+/// Number of simulated payers. A payer's mission control avoids a route after a failure, so many payers are needed to
+/// keep the load going.
 const PEOPLE: usize = 30;
 
 /// Delay between two payments of one background task. It keeps two cores busy without overloading them.

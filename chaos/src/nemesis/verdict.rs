@@ -46,7 +46,7 @@ pub(super) struct RoundResults {
     pub(super) history: (usize, usize, usize),
     /// Number of events that each subscriber received.
     pub(super) events: usize,
-    /// The invoice changes in those events.
+    /// The invoice changes that the first subscriber received in this round.
     pub(super) changes: Vec<InvoiceChange>,
     /// Non-linearizable histories, formatted as text.
     pub(super) histories: Vec<String>,

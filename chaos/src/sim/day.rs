@@ -31,9 +31,9 @@ const DAY_MS: LogTimeMs = 24 * 60 * MINUTE_MS;
 const STEP_MS: LogTimeMs = 20_000;
 const BEGINS_AT_MS: LogTimeMs = 1_700_000_000_000;
 const HEIGHT: BlockHeight = 800_000;
-/// The range of block intervals, in milliseconds. The cluster assumes that a stalled backend misses at most one block
-/// per five minutes, plus six. This is the widest range for which that assumption holds during the longest stall (see
-/// [`front_nodes`]).
+/// The range of block intervals, in milliseconds. The cluster assumes that a node with a stalled chain backend misses
+/// at most six blocks, plus one per five minutes. With shorter intervals, the longest stall (see [`front_nodes`]) would
+/// break that assumption.
 const BLOCK_MS: RangeInclusive<LogTimeMs> = 4 * MINUTE_MS..=16 * MINUTE_MS;
 
 /// The state machine and the true state of its environment.

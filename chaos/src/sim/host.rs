@@ -83,7 +83,7 @@ impl Host {
                 counted.fetch_add(1, Ordering::Relaxed);
             })
             .build()
-            .expect("building a runtime without I/O cannot fail");
+            .expect("building a runtime without I/O should not fail");
         let clock = {
             let _inside = runtime.enter();
             HostClock::new(now, Instant::now(), wall_offset_ms)

@@ -30,7 +30,7 @@ pub struct RunConfig {
     pub disk: DiskLatency,
     /// The factor by which heartbeats and elections are slower than the production defaults.
     pub pace: u32,
-    /// Whether a power cut may leave a part of a batch.
+    /// Whether a power cut may leave a batch of Raft log writes only partly on disk.
     pub torn_writes: bool,
     /// The number of Raft log entries between snapshots.
     pub snapshot_every: u64,
@@ -215,7 +215,7 @@ impl RunConfig {
         let (replicas, torn_writes) = (*pick(rng, &[3, 3, 3, 4, 5]), rng.random_bool(0.5));
         let (snapshot_every, keep_logs) =
             (*pick(rng, &[50, 200, 1_000, 5_000]), *pick(rng, &[10, 100, 1_000]));
-        // Some faults need other settings: for example, a lagging replica must need a snapshot.
+        // Adapt the other settings to the enabled faults, so that each fault can take effect.
         let has = |fault| faults.iter().any(|(kind, _)| *kind == fault);
         let blocks_jump =
             [FaultKind::LastBlocks, FaultKind::LndStrands, FaultKind::LndFails, FaultKind::BlocksLeap]

@@ -24,7 +24,7 @@ impl FaultPointSchedule {
             self.left = not.into_iter().chain(met).collect();
         }
         self.taken += 1;
-        self.left.pop_front().expect("the list of points is not empty, and the queue was just refilled")
+        self.left.pop_front().expect("the refilled queue of fault points should not be empty")
     }
 
     pub(super) fn was_met(&mut self, point: &'static str) {

@@ -61,8 +61,8 @@ const SHORT_BYTES: u64 = 200_000;
 /// Maximum number of attempts to cause a short write in one round.
 const SHORT_TRIES: usize = 8;
 
-/// Odd-numbered rounds cycle through the fault kinds with this period. There are fewer kinds than `TURNS`, so the
-/// remaining rounds of a cycle corrupt a file.
+/// The number of odd-numbered rounds in one cycle through the fault kinds. Each kind except `PowerAtPoint` gets one of
+/// these rounds, and `Damage` also gets the rest.
 const TURNS: usize = 10;
 
 /// Maximum number of corruptions per round. They are tried separately until one has an effect, because corrupting an
@@ -286,7 +286,7 @@ impl StorageRun {
     fn damage(&mut self) -> anyhow::Result<String> {
         let (data, sound) = (self.disk.path().join("data"), self.disk.path().join("sound"));
         if self.known.count() == 0 {
-            // Without acknowledged data there would be nothing to lose.
+            // Write first, so that there is acknowledged data that the corruption could destroy.
             self.write_some()?;
         }
         copy(&data, &sound)?;
@@ -294,7 +294,7 @@ impl StorageRun {
         for _ in 0..DAMAGED_MAX {
             let what = inflict(&data, &mut self.random)?;
             let reply = self.read()?;
-            // Restore the intact copy. This also discards what the reader wrote as leader.
+            // Restore the intact copy. This also discards the entries that the reader's replica wrote as leader.
             copy(&sound, &data)?;
             summary = format!("{what}: {}", reply.chars().take(150).collect::<String>());
             if reply != "good" {

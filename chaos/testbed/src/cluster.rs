@@ -203,7 +203,7 @@ impl Cluster {
     }
 }
 
-/// Plans the cluster on free ports. Also returns each replica's placement and the address at which its peers reach it.
+/// Builds the cluster plan with free ports. Also returns where each replica runs and the address its peers dial.
 async fn plan(
     options: &ClusterOptions,
     dir: &Path,
@@ -225,8 +225,8 @@ async fn plan(
     Ok((plan, placed))
 }
 
-/// Plans one replica with its Raft, API and metrics ports. Also returns its placement and the address at which its
-/// peers reach it.
+/// Builds one replica's plan from its Raft, API and metrics ports. Also returns where the replica runs and the address
+/// that its peers dial.
 async fn place(
     site: &dyn ProcessEnvironment,
     id: u64,

@@ -136,7 +136,7 @@ async fn ghosts(network: &mut Network) -> Vec<Payment> {
     }
     accepted.sort_by_key(|(htlc_id, ..)| *htlc_id);
 
-    // Settle every second HTLC. However the packages are split, a held HTLC then follows a settled one.
+    // Settle every second HTLC, so that a held HTLC follows a settled one in some forwarding package.
     let mut held = Vec::new();
     for (at, (_, hash, invoice, paying)) in accepted.into_iter().enumerate() {
         if at % 2 == 0 {

@@ -23,7 +23,7 @@ fn what_was_acknowledged_is_found_after_power_cuts() {
     assert_eq!(report["short"], 1, "one short write must have occurred");
     assert!(said.contains("To reproduce: cargo run --release --bin storage -- --rounds 21 --seed"), "{said}");
     assert!(report["found"].as_u64().unwrap() > 100, "{report}");
-    // Some corrupted bytes are harmless, but in some files every byte matters.
+    // Corrupting an unused byte is harmless, but at least one corruption must be detected.
     let (refused, unharmed) = (report["refused"].as_u64().unwrap(), report["unharmed"].as_u64().unwrap());
     assert!(refused >= 1 && refused + unharmed >= 4, "{report}");
     assert!(said.contains("only a smoke test"), "{said}");

@@ -211,7 +211,7 @@ pub(crate) fn parse<Program: Parser>(
     Program::from_arg_matches_mut(&mut found).map_err(|error| error.format(&mut Program::command()))
 }
 
-/// Runs `muxd` like [`main`], with the test overrides in `disguise`.
+/// Runs `muxd` like [`main`]. `disguise` lets a test override the replica's feature level and clock.
 #[must_use]
 pub fn main_as(arguments: impl IntoIterator<Item = OsString>, disguise: TestOverrides) -> ExitCode {
     dispatch(Cli::try_parse_from(arguments), disguise)

@@ -119,7 +119,7 @@ pub fn event_from_lnd(event: &routerrpc::HtlcEvent) -> HtlcEvent {
             HtlcEventKind::Final { settled: end.settled, offchain: end.offchain }
         }
         Some(Event::ForwardFailEvent(_)) => HtlcEventKind::ForwardFailed,
-        // LND sends a settle event before the peer has committed to the settlement, so the event proves nothing.
+        // These events prove no final resolution. LND sends even `SettleEvent` before the peer commits to it.
         Some(
             Event::SettleEvent(_)
             | Event::ForwardEvent(_)

@@ -308,8 +308,8 @@ impl LndClient {
         self.once(CALL, async { updates.message().await.map(Response::new) }).await.map(|_| ())
     }
 
-    /// Returns whether the macaroon permits closing channels. The request names no channel, so it closes none. LND
-    /// checks the macaroon before the arguments.
+    /// Returns whether the macaroon permits closing channels. Probes with a `CloseChannel` request that names no
+    /// channel: LND checks the macaroon first and then rejects the request, so no channel is closed.
     pub async fn may_close_channels(&self) -> bool {
         let mut client = self.lightning.clone();
         let call = client.close_channel(CloseChannelRequest::default());

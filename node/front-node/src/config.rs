@@ -15,9 +15,9 @@ pub struct FrontNodeConfig {
     pub endpoints: Vec<EndpointConfig>,
     /// The macaroon file. All endpoints accept the same macaroon, because its root key is in LND's database.
     pub macaroon: PathBuf,
-    /// The node's zone, or empty for none. The leader prefers a link owner in the same zone.
+    /// The node's availability zone, or empty. The leader prefers to assign the node's link to a replica in that zone.
     pub zone: String,
-    /// The virtual scid and fees with which the leader registers the node if it is not in the Raft log yet.
+    /// The initial virtual scid and fees. The leader uses them when it first adds the node to the Raft log.
     pub policy: FrontNodePolicy,
 }
 

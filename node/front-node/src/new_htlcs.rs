@@ -50,8 +50,8 @@ pub struct NewHtlcTracker {
     listed: Option<Arc<ChannelSnapshot>>,
     /// The first channel list received on this stream.
     baseline: Option<Arc<ChannelSnapshot>>,
-    /// A copy of `baseline`, if that list had arrived before the current query started. A list that arrives later is
-    /// not necessarily older than the query's result, because LND can answer concurrent queries in any order.
+    /// `baseline` as it was when the current `ListChannels` query started. Only a list that had arrived by then is
+    /// certainly older than the query's result, because LND can answer concurrent queries in any order.
     before: Option<Arc<ChannelSnapshot>>,
     /// The highest HTLC index that LND has delivered, by channel id.
     offered: BTreeMap<u64, u64>,
@@ -111,8 +111,8 @@ impl NewHtlcTracker {
         self.listed = Some(listing);
     }
 
-    /// Records the channel list from the query started with [`Self::asked`]. `alive` are HTLCs that this list shows as
-    /// pending; those that are missing from the stream's first list were added during the stream.
+    /// Records the result of the query that [`Self::asked`] announced. `alive` lists HTLCs that are pending in
+    /// `listing`. Marks them as new if they are missing from the stream's first channel list.
     pub fn answered(&mut self, listing: ChannelSnapshot, alive: impl IntoIterator<Item = HtlcId>) {
         if let Some(before) = self.before.take() {
             alive.into_iter().filter(|htlc| !before.contains(htlc)).for_each(|htlc| self.mark_new(htlc));

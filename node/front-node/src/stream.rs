@@ -23,8 +23,8 @@ const OFFERS_QUEUED_MAX: usize = 65_536;
 /// The maximum number of queued responses. There are never more responses than HTLCs.
 const ANSWERS_QUEUED_MAX: usize = 65_536;
 
-/// The maximum number of items taken from the queue at once. HTLCs that arrive together are validated and proposed
-/// together.
+/// The maximum number of items taken from the queue at once. HTLCs that arrive together are validated and proposed to
+/// the Raft log as one batch.
 const REQUESTS_PER_TURN: usize = 64;
 
 /// An event from an interceptor stream. `Held` (LND granted its interceptor slot) occurs once, `Request` can occur

@@ -21,7 +21,7 @@ const HEADING: &str = "\
 # Without this file, a starting replica verifies each node again, which can block on LND's chain backend.
 ";
 
-/// The markers that a proxy's cache entry contains in place of a certificate hash.
+/// The last word of a cache entry for a proxy: the first if it serves only the cluster, otherwise the second.
 const PROXIES: [&str; 2] = ["proxy", "proxy-for-others-too"];
 
 /// The nodes and proxies that a replica has verified. Clones share the entries.

@@ -21,8 +21,8 @@ const CUSTOM_CONDITION: &[u8] = b"lnd-custom";
 const WALLET_UNLOCKER: &str = "lnrpc.WalletUnlocker";
 const STATE: &str = "lnrpc.State";
 
-/// Returns whether LND requires a macaroon for this call. A path with an unusual spelling always counts as requiring
-/// one.
+/// Returns whether LND requires a macaroon for the gRPC method at `path`. A malformed path, such as one without the
+/// leading slash, counts as requiring one.
 pub(super) fn needs_macaroon(path: &str) -> bool {
     let parts = path.strip_prefix('/').and_then(|path| path.rsplit_once('/'));
     !matches!(parts, Some((WALLET_UNLOCKER | STATE, _)))
@@ -61,8 +61,8 @@ pub(super) fn refuse_bound(headers: &HeaderMap) -> Result<(), Status> {
     Ok(())
 }
 
-/// Checks that LND stores final HTLC resolutions, which replicas need. A replica that verified this LND earlier can
-/// connect before it notices that the flag was removed.
+/// Checks that LND stores final HTLC resolutions, which replicas need. The proxy checks this too, because a replica may
+/// rely on a cached check from before LND was restarted without `--store-final-htlc-resolutions`.
 pub(super) async fn require_records(lnd: &LndClient) -> Result<(), Status> {
     match timeout(RESOLUTIONS_CHECK_TIMEOUT, lnd.answers()).await {
         Ok(Err(LndError::Refused(Refusal::ResolutionsNotStored))) => {

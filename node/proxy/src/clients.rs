@@ -95,8 +95,8 @@ async fn attach(
     slot.attach(role).await
 }
 
-/// Builds the response stream to a client, which lasts while `reading` reads the client's messages. `word` converts
-/// each message to the client's protocol.
+/// Builds the response stream to a client. The stream ends when the `reading` future, which reads the client's
+/// messages, completes. `word` converts each outgoing message to the client's protobuf type.
 fn serve<T: Send + 'static>(
     session: ClientSession,
     reading: impl Future<Output = ()> + Send + 'static,

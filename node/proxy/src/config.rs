@@ -69,7 +69,7 @@ pub struct ClusterListenerConfig {
 pub struct Interceptor {
     /// The interceptor's name in messages and metric labels.
     pub name: String,
-    /// The interceptor's own listen address, by which the proxy identifies it.
+    /// The address on which the proxy listens for this interceptor. Each interceptor is identified by its own address.
     #[serde(deserialize_with = "listener_of")]
     pub listen: SocketAddr,
     /// The timeout in milliseconds after which an HTLC skips this interceptor. HTLCs also skip it while it is

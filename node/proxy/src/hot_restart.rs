@@ -23,8 +23,8 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-/// The environment variable with the name of the old process's socket. The name is random, and only the same user can
-/// read it.
+/// The environment variable that passes the name of the old process's socket to the new process. The socket name is
+/// random, and only the same user can read the variable.
 const VARIABLE: &str = "MUXD_PROXY_PREDECESSOR";
 
 /// How long each process waits for the other to complete a step of the hot restart.

@@ -39,8 +39,8 @@ const LATE_BLOCKS: u32 = 2;
 /// The time after which an HTLC that no replica has ever seen is failed back, if no replica is connected.
 const FAIL_BACK_AFTER: Duration = Duration::from_secs(120);
 
-/// The time after which a forward is treated as a replay if LND has not listed its channels. Payers give up after a
-/// minute.
+/// How long a forward waits for LND's channel list, which shows whether it is new. After that, it is treated as a
+/// possible replay. The wait is short because payers give up after a minute.
 const UNVERIFIED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum number of remembered HTLCs that were withdrawn from a client. They are remembered because the client's
@@ -113,7 +113,7 @@ enum HtlcStage {
 struct InterceptorChainProgress {
     /// The index of the current interceptor.
     at: usize,
-    /// The client that has the HTLC, and the time of delivery.
+    /// The client whose response the HTLC is waiting for, and the time at which it was delivered to that client.
     asked: Option<(ClientId, Duration)>,
     /// Whether the HTLC may be a replay, which LND may have forwarded already.
     may_be_replay: bool,
@@ -190,7 +190,7 @@ impl HtlcRouter {
         self.resume_expiring_replays();
     }
 
-    /// Adds a client's stream. Fails with LND's error for a second interceptor if the role is already taken.
+    /// Adds a client's stream. If the role is taken, fails with the error that LND returns to a second interceptor.
     pub(super) fn connect(
         &mut self,
         now: Duration,
@@ -260,8 +260,8 @@ impl HtlcRouter {
         }
     }
 
-    /// Handles a client's response. An error stands for a response that the adapter rejected, and ends the client's
-    /// stream.
+    /// Handles a client's response. `answer` is an error if the response was malformed. An invalid response ends the
+    /// client's stream.
     pub(super) fn answered(&mut self, now: Duration, client: ClientId, answer: Result<Resolution, Status>) {
         if let Err(status) = self.take_answer(now, client, answer) {
             self.outputs.push(RouterOutput::End(client, status));
@@ -326,7 +326,7 @@ impl HtlcRouter {
         self.clients.values().filter(is_same).count()
     }
 
-    /// Returns the number of HTLCs that wait for this role, and the arrival time of the oldest.
+    /// Returns how many HTLCs are waiting for a client in this role, and when the oldest of them arrived.
     pub(super) fn waiting_for(&self, role: ClientRole) -> (usize, Option<Duration>) {
         let waits = |htlc: &&HeldHtlc| match (&htlc.stage, role) {
             (HtlcStage::Cluster { .. }, ClientRole::Replica { .. } | ClientRole::Exclusive) => true,
@@ -469,7 +469,7 @@ impl HtlcRouter {
         let answer = answer?;
         let key = answer.id;
         let was_revoked = self.revoked.remove(&(client, key));
-        // A replica that is no longer the active one may have missed later decisions, so it may only settle.
+        // A replica that is no longer active may have missed later decisions, so only its SETTLE responses count.
         let has_turn = !was_revoked && !self.is_replaced(client);
         let is_for = |htlc: &&HeldHtlc| match (&htlc.stage, role) {
             (HtlcStage::Cluster { .. }, ClientRole::Replica { .. } | ClientRole::Exclusive) => true,
@@ -498,7 +498,7 @@ impl HtlcRouter {
             // A replica modifies a resumed HTLC only to make it a guarded resume. Ignore that change: the proxy's
             // stream has been open for longer, so the proxy knows better whether the HTLC may be a replay.
             (HtlcStage::Cluster { .. }, HtlcAction::Resume(_)) => self.pass_to_interceptors(now, key),
-            // LND is about to auto-fail the HTLC.
+            // Drop the response: LND is about to auto-fail the HTLC, and a late response would end LND's stream.
             _ if self.is_late(htlc) => {}
             (HtlcStage::Interceptors(chain), HtlcAction::Fail(_))
                 if chain.may_be_replay && planted(Mutant::ProxyAsksNoMore) =>

@@ -107,7 +107,7 @@ impl Proxy {
         let pages = http_server::serve(http, metrics, service.slot_status());
         let pages = pages.map_err(|error| ProxyError::Listen(config.metrics.listen, error))?;
         let (http, stopped) = (pages.address(), stop.clone());
-        // A standby can take over only after the HTTP port is released too.
+        // Release the HTTP port as soon as the proxy stops, because a standby must bind it to take over.
         tokio::spawn(async move {
             stopped.cancelled().await;
             pages.stop().await;

@@ -59,7 +59,7 @@ pub(super) enum InterceptorSlotStatus {
     Refused(String),
     /// The proxy holds the slot.
     Held,
-    /// The proxy holds the slot, but replicas cannot use this LND, for this reason.
+    /// The proxy holds the slot, but replicas cannot use this LND. The string says why.
     HeldWithoutCluster(String),
 }
 
@@ -158,7 +158,7 @@ impl Drop for ClientSession {
     }
 }
 
-/// Passes one client's responses and claims to the slot task.
+/// Passes one client's HTLC responses, and a replica's reports of link ownership, to the slot task.
 pub(super) struct ResponseSender {
     id: ClientId,
     events: mpsc::Sender<SlotTaskEvent>,

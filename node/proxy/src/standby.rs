@@ -29,7 +29,7 @@ mod message {
     pub(super) const WARM: u8 = b'w';
     /// The standby cannot use LND.
     pub(super) const COLD: u8 = b'c';
-    /// A proxy that the service manager restarted asks the untracked active proxy to exit.
+    /// Sent by a proxy that the service manager has restarted, to ask an orphan (see [`ORPHANED`]) to exit.
     pub(super) const STEP_DOWN: u8 = b's';
 }
 

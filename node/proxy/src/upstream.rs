@@ -33,7 +33,7 @@ impl UpstreamConnection {
         !self.closed.is_cancelled()
     }
 
-    /// Succeeds once LND has rejected a call on this connection for lack of a macaroon.
+    /// Checks that LND requires macaroons, by sending a call without one. A success is cached for this connection.
     pub(super) async fn require_macaroons(&self) -> Result<(), Status> {
         self.checks_macaroons.get_or_try_init(|| self.probe()).await.copied()
     }
@@ -46,7 +46,7 @@ impl UpstreamConnection {
         match timeout(PROBE_TIMEOUT, client.list_macaroon_i_ds(request)).await.map_err(unreachable)? {
             Err(status) if status.message().starts_with("expected 1 macaroon") => Ok(()),
             Err(status) if status.source().is_some() => Err(unreachable(status.message())),
-            // LND is locked or starting, and would give the client's call the same answer.
+            // LND is locked or starting. Return its error, which the client's own call would get too.
             Err(status) if !status.message().contains("macaroon authentication disabled") => Err(status),
             _ => Err(Status::failed_precondition(LndError::from(Refusal::NoMacaroons).to_string())),
         }

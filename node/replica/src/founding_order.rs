@@ -14,8 +14,8 @@ use time::{Date, Month, UtcDateTime};
 /// File name of the marker, in the seed's directory.
 pub(crate) const FILE: &str = "founding-order";
 
-/// Validity period of a marker. If a majority of the disks is lost after this period, the replicas must not bootstrap
-/// an empty cluster.
+/// How long a bootstrap marker is valid. It expires so that replicas that later lose a majority of their disks do not
+/// bootstrap a new, empty cluster.
 const VALID: Duration = Duration::from_secs(24 * 3_600);
 
 /// Returns the file content of a new bootstrap marker.

@@ -191,7 +191,7 @@ async fn an_htlc_for_another_does_not_wait_until_it_is_known_what_lnd_it_is_and_
     rig.lnd.offer(request(1, 5));
     rig.lnd.offer(foreign(6));
     until("it passes", || rig.lnd.actions() == [(6, Resume)]).await;
-    // Replay a forward that was already paid out.
+    // Replay a forward that is no longer pending. The link must not resume it.
     rig.lnd.offer_ghost(foreign(2));
     rig.lnd.offer(foreign(7));
     until("the next one passes", || rig.lnd.actions() == [(6, Resume), (7, Resume)]).await;
@@ -394,7 +394,7 @@ async fn reading_goes_on_while_lnd_reads_no_answers() {
     until("all are read", || rig.state_of(1) == Some(InvoiceState::Settling)).await;
     let streams = rig.lnd.script.lock().streams_opened;
     assert_eq!(streams, 1, "nothing had to be offered again");
-    // Each response takes more than one byte, so the window's size in bytes bounds the number of responses sent.
+    // Check that flow control blocked the link: fewer responses reached LND than the HTTP/2 window has bytes.
     let taken = rig.lnd.actions().len();
     assert!(taken < usize::try_from(ANSWERS_WINDOW_BYTES).unwrap(), "{taken} answers went out: not held up");
     rig.lnd.script.lock().answers_unread = false;

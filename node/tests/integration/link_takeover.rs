@@ -284,7 +284,7 @@ async fn a_handover_gives_the_link_away_and_ends_when_its_stream_is_closed() {
     rig.links[&1].handover().await;
     assert_eq!(rig.phase(1), LinkPhase::Standby);
     rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
-    // A link that is assigned back to a draining replica moves away again.
+    // If the link is assigned back to a draining replica, it must be reassigned to the other replica.
     rig.assign(1);
     rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
     let owner = || rig.log.state().read(|state| state.front_node(&NODE).unwrap().assigned);

@@ -251,7 +251,7 @@ fn payload_lengths_that_make_no_sense_are_payload_errors() {
     assert_eq!(fault(vec![0xfd, 0, 2, 0, 0]), (PayloadFault::Encoding, 0));
     assert_eq!(fault(vec![0xfd, 0xff, 0xff]), (PayloadFault::Length, 0), "longer than the packet");
     assert_eq!(fault(vec![0xff; 9]), (PayloadFault::Length, 0), "the largest possible length");
-    // The payload fits into the packet, but the HMAC does not.
+    // The payload fits into the packet, but leaves no room for the HMAC that must follow it.
     assert_eq!(fault(vec![0xfd, 0x04, 0xf6]), (PayloadFault::Length, 0));
 }
 

@@ -55,7 +55,7 @@ impl ArchiveBounds {
     pub(super) fn start_at(&mut self, number: u64, hash: [u8; 32]) -> bool {
         let past = number > self.end.0;
         if past {
-            // Keep an existing gap of missing records open, because applying the Raft log may still produce them.
+            // If there is already a gap, extend it, because applying the Raft log may still produce its records.
             let hole = if self.hole.0 < self.base.0 { self.hole } else { self.end };
             *self = Self { end: (number, hash), base: (number, hash), hole };
         }

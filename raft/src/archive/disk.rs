@@ -293,7 +293,7 @@ impl Archive for DiskArchive {
         self.shared.work.notify_one();
         while !queue.is_synced(changes) {
             self.shared.done.wait(&mut queue);
-            // A sync requested before the archive was closed still completes, so only a failure ends the wait early.
+            // Stop waiting only if the archive failed. If it was merely closed, the requested sync still completes.
             if let Some(reason) = &queue.failed {
                 return Err(ArchiveUnreadable(reason.clone()));
             }

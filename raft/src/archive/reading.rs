@@ -138,8 +138,8 @@ impl StateCell {
         if page.order == InvoiceOrder::Added {
             extend(InvoiceOrder::Resting)?;
         }
-        // The sort is stable and the unpaid records were added last, so deduplication keeps an invoice's current
-        // version.
+        // An invoice can be in `found` twice: in its current version, and later as an outdated unpaid record. The sort
+        // is stable, so deduplication keeps the current version.
         found.sort_by_key(|found| number_of(&found.invoice, page.order));
         found.dedup_by_key(|found| number_of(&found.invoice, page.order));
         if page.newest_first {

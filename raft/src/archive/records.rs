@@ -94,8 +94,8 @@ impl RecordMap {
             .filter_map(|((_, key), number)| self.records.get(number).map(|record| (*key, record)))
     }
 
-    /// Returns event records, each with the sequence number of its first event. Starts at the record that may hold
-    /// event `sequence + 1`.
+    /// Returns event records, each with the sequence number of its first event. The first record is the one that would
+    /// contain event `sequence + 1`, so it may contain earlier events too.
     pub(super) fn events_after(&self, sequence: u64) -> impl Iterator<Item = (u64, &Arc<NewRecord>)> {
         let first = self.by_event.range(..=sequence.saturating_add(1)).next_back();
         let first = first.map_or(0, |(first, _)| *first);

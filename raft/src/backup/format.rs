@@ -67,7 +67,7 @@ pub(super) struct RecordsFrame {
 }
 
 pub(super) fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(payload.len()).expect("frame payloads are far smaller than 4 GiB");
+    let length = u32::try_from(payload.len()).expect("a frame's payload should be smaller than 4 GiB");
     let mut bytes = Vec::with_capacity(payload.len().saturating_add(FRAME_HEAD_BYTES).saturating_add(4));
     bytes.push(kind);
     bytes.extend(length.to_le_bytes());

@@ -49,7 +49,7 @@ impl BackupFrames {
         };
         let body = state.encode_snapshot();
         let mut waiting = VecDeque::from([MAGIC.to_vec()]);
-        let bytes = postcard::to_stdvec(&header).expect("the header is plain data");
+        let bytes = postcard::to_stdvec(&header).expect("serializing the backup header should not fail");
         waiting.push_back(frame(HEADER, &bytes));
         waiting.extend(body.chunks(STATE_PIECE_BYTES).map(|piece| frame(STATE, piece)));
         let state_bytes = u64::try_from(body.len()).unwrap_or(u64::MAX);
@@ -68,7 +68,7 @@ impl BackupFrames {
         let first = self.next_record;
         self.next_record = first.saturating_add(u64::try_from(records.len()).unwrap_or(u64::MAX));
         let bytes =
-            postcard::to_stdvec(&RecordsFrame { first, records }).expect("the records are plain data");
+            postcard::to_stdvec(&RecordsFrame { first, records }).expect("encoding records should not fail");
         Ok(frame(RECORDS, &bytes))
     }
 
@@ -77,7 +77,7 @@ impl BackupFrames {
         let tip = &self.header.archive;
         let records = tip.next.saturating_sub(tip.first);
         let end = EndFrame { state_bytes: self.state_bytes, records, hash: tip.hash };
-        frame(END, &postcard::to_stdvec(&end).expect("the end is plain data"))
+        frame(END, &postcard::to_stdvec(&end).expect("serializing the end frame should not fail"))
     }
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 /// Maximum difference, in milliseconds, at which two wall clocks count as agreeing.
 const AGREE_MS: u64 = 10_000;
-/// Difference between log time and the wall clock, in milliseconds, above which a correction needs a majority of
-/// agreeing wall clocks.
+/// If log time differs from the wall clock by more than this many milliseconds, the leader corrects it only when a
+/// majority of the voters' wall clocks agree.
 const STEP_MS: u64 = 30_000;
 /// Approximate time, in milliseconds, over which a small difference is corrected by adjusting the clock rate (slewing).
 const SLEW_OVER_MS: i64 = 10_000;

@@ -8,7 +8,7 @@ pub(crate) type StateHash = [u8; 32];
 /// Number of entries whose hashes are kept. A replica has often applied further entries by the time the leader queries
 /// it.
 const RECENT_MAX: usize = 8_192;
-/// Number of reported hashes that are kept while the leader collects the other replicas' responses.
+/// Number of hashes that this replica keeps after reporting them, in case the leader requests them again.
 const REPORTED_MAX: usize = 16;
 
 /// The state hashes after the most recently applied entries.

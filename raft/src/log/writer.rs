@@ -73,7 +73,7 @@ pub(super) enum WriterJob {
         mark: Mark,
         bytes: Vec<u8>,
         done: oneshot::Sender<io::Result<()>>,
-        /// Pauses deletions until the writer dequeues this job.
+        /// A guard that keeps the writer from deleting purged entries until it dequeues this job.
         urgent: PendingWriteGuard,
     },
     Truncate(Vec<RemovedEntry>),

@@ -287,7 +287,7 @@ impl State {
         }
         self.pin_deadlines();
         settings.clone_into(&mut self.core.settings);
-        // Timers, deadlines and pending sets are derived from the settings.
+        // Timers, deadlines and the list of sets waiting to settle depend on the settings, so recompute them.
         self.rebuild_index();
         Reply::Done
     }
@@ -298,9 +298,9 @@ impl State {
         let mut hasher = Sha256::new_with_prefix(self.core.chain_hash);
         hasher.update(self.core.applied.term.to_be_bytes());
         hasher.update(self.core.applied.index.to_be_bytes());
-        hasher.update(postcard::to_stdvec(&reply).expect("replies are plain data"));
+        hasher.update(postcard::to_stdvec(&reply).expect("serializing a reply should not fail"));
         for event in events {
-            hasher.update(postcard::to_stdvec(event).expect("events are plain data"));
+            hasher.update(postcard::to_stdvec(event).expect("serializing an event should not fail"));
         }
         if self.feature_level() >= level::ARCHIVE {
             hasher.update(self.extended.archive.hash);

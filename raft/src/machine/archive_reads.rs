@@ -130,8 +130,8 @@ impl RecordLoader<'_> {
         Ok(())
     }
 
-    /// Loads an HTLC's invoice. Even an in-memory HTLC may refer to an archived invoice, whose state its events must
-    /// carry.
+    /// Loads an HTLC's invoice from the archive. This is needed even if the HTLC is in memory, because events about the
+    /// HTLC include the state of its invoice, which may be archived.
     fn htlc(&mut self, node: NodePubkey, chan_id: u64, htlc_id: u64) -> Result<(), ArchiveUnreadable> {
         let key = CircuitKey { node, chan_id, htlc_id };
         if let Some(htlc) = self.state.core.htlcs.get(&key) {

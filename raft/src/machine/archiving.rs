@@ -49,7 +49,7 @@ impl State {
     }
 
     pub(super) fn push_record(&mut self, step: &mut ApplyEffects, record: ArchiveRecord) {
-        let bytes = postcard::to_stdvec(&record).expect("the records are plain data");
+        let bytes = postcard::to_stdvec(&record).expect("serializing an archive record should not fail");
         let tip = &mut self.extended.archive;
         let number = tip.next;
         tip.hash = roll(&tip.hash, &bytes);

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 /// The maximum number of channels in one entry. Keeps an entry below the log store's 7 KB limit.
 pub const CHANNELS_PER_ENTRY_MAX: usize = 512;
 
-/// The first block height of LND's alias range. A zero-conf channel is known by its alias, and does not stay pending.
+/// The block height at which LND's alias scids start. Zero-conf channels use an alias and need no verification.
 const ALIAS_HEIGHT: u64 = 16_000_000;
 
 /// The verified channels of one front node.

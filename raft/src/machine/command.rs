@@ -352,7 +352,7 @@ pub struct HtlcOffer {
     pub outgoing_expiry: BlockHeight,
     /// The CLTV expiry of the incoming HTLC.
     pub incoming_expiry: BlockHeight,
-    /// LND's own deadline: `incoming_expiry - 19`, or at least `incoming_expiry` for an HTLC on chain.
+    /// The height at which LND fails the HTLC on its own: `incoming_expiry - 19`, or `>= incoming_expiry` on chain.
     pub auto_fail_height: u32,
     /// Whether the HTLC is on chain, that is `auto_fail_height >= incoming_expiry`.
     pub on_chain: bool,

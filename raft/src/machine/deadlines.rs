@@ -21,7 +21,7 @@ impl PinnedDeadlines {
         self.0.is_empty()
     }
 
-    /// Returns the later of the HTLC's pinned deadline and its deadline under the current `margin_blocks`.
+    /// Returns the later of two deadlines: the one saved for the HTLC, if any, and the one under the current settings.
     pub(super) fn of(&self, htlc: &Htlc, settings: &Settings) -> BlockHeight {
         let pinned = self.0.get(&htlc.key).copied().unwrap_or(0);
         htlc.settle_deadline(settings.margin_blocks).max(pinned)

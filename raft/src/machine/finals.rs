@@ -58,7 +58,7 @@ impl State {
             && !planted(Mutant::HoldDropsLostPart)
     }
 
-    /// Handles an HTLC of an accepted hold invoice like a decided HTLC, because the application relies on its amount.
+    /// Applies a resolution to an HTLC of an accepted hold invoice. As for a decided HTLC, it stays in its set.
     fn final_of_committed(&mut self, step: &mut ApplyEffects, key: CircuitKey, outcome: FinalOutcome) {
         let was_open = self.htlc(&key).is_some_and(|htlc| !htlc.final_state.is_final());
         if was_open && outcome == FinalOutcome::Settled {

@@ -146,7 +146,7 @@ impl State {
         let stays = self.feature_level() >= level::HEIGHTS;
         let fresh = |front: &FrontNode| front.tip.filter(|_| is_fresh(front, time_ms)).map(|tip| tip.height);
         let all: Vec<_> = self.core.front_nodes.values().filter_map(fresh).collect();
-        // A height can be newly flagged as implausible only if three nodes reported recently. Old flags may stay.
+        // Flagging a height as implausible needs recent reports from three nodes. With fewer, old flags may remain.
         let upheld = self.core.front_nodes.values().filter(|front| !front.height_flagged).filter_map(fresh);
         let reference = match all.len() {
             NODES_TO_FLAG_MIN.. => upper_median(all.clone()),

@@ -50,7 +50,7 @@ pub(super) struct StateIndexes {
     pub(super) unconfirmed_after: BTreeSet<(NodePubkey, BlockHeight, CircuitKey)>,
     /// HTLCs with a fail decision, by the height above which they may be pruned.
     pub(super) failed_until: BTreeSet<(NodePubkey, BlockHeight, CircuitKey)>,
-    /// Failed, final HTLCs by the session in which LND last delivered them.
+    /// HTLCs whose failure is final, by the session in which LND last delivered them. Used for pruning.
     pub(super) ended: BTreeSet<(NodePubkey, SessionId, CircuitKey)>,
     /// HTLCs that LND settled without a settle decision.
     pub(super) unexpected: BTreeSet<CircuitKey>,

@@ -38,8 +38,8 @@ pub const VOIDED: u16 = 3;
 /// The feature level from which a replica may take over a failed owner's stream and claim the link afterwards.
 pub const CLAIMS: u16 = 4;
 
-/// The feature level from which HTLCs at a front node with a stale or unknown height use the other nodes' heights, or
-/// wait.
+/// The feature level from which a stale or unknown block height at a front node no longer fails its HTLCs. The cluster
+/// checks them against the other nodes' heights, or waits for a height.
 pub const HEIGHTS: u16 = 4;
 
 /// The feature level from which an HTLC whose outcome is unknown after a restore delays only its own payment.

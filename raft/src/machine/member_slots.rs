@@ -26,7 +26,7 @@ impl MemberSlots {
 }
 
 impl State {
-    /// Returns the member slot of every past and present replacement replica, by replica id.
+    /// Maps the id of every replica that ever replaced another one to its member slot (the original replica's id).
     #[must_use]
     pub fn seats(&self) -> &BTreeMap<ReplicaId, ReplicaId> {
         &self.seats.taken
@@ -46,7 +46,7 @@ impl State {
         taken.map_or(seat, |(replica, _)| *replica)
     }
 
-    /// Returns the member slot of every replacement replica that still holds its slot, by replica id.
+    /// Maps the id of each current replica that replaced another one to its member slot (the original replica's id).
     #[must_use]
     pub fn successors(&self) -> BTreeMap<ReplicaId, ReplicaId> {
         let taken = self.seats.taken.iter().map(|(replica, seat)| (*replica, *seat));

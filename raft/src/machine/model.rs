@@ -33,8 +33,8 @@ pub const UNSEEN_BLOCK_MS: LogTimeMs = 300_000;
 /// The time in milliseconds without a report from the link owner after which a session is no longer live.
 pub const SESSION_FRESH_MS: LogTimeMs = 3_000;
 
-/// How long after its last report a front node without a live session is assumed to be in a link takeover, in
-/// milliseconds. A killed replica is detected within a second, and LND's height is reported every 5 s.
+/// If a front node's link is down but its last height report is at most this many milliseconds old, another replica is
+/// assumed to be taking over. A killed replica is detected within 1 s, and heights are reported every 5 s.
 pub const INTERRUPTION_MS: LogTimeMs = 10_000;
 
 /// The maximum distance in blocks from the median height before a front node's height is flagged as implausible.

@@ -120,7 +120,7 @@ impl State {
         if is_on_chain(offer) {
             return Err(OfferRejection::Details(DetailsCause::OnChain));
         }
-        // Skip the expiry check while a restore leaves the set's outcome unknown: this HTLC may have to be settled.
+        // Skip the expiry check if the set is in doubt after a restore: the original cluster may have settled it.
         let in_doubt = self.is_set_in_doubt(&offer.hash);
         if !in_doubt {
             let front = self.core.front_nodes.get(&key.node);

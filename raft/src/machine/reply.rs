@@ -132,6 +132,6 @@ pub enum Alarm {
     ContradictingFinal(CircuitKey),
 }
 
-// Former names, which released programs may use.
+// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
 #[doc(hidden)]
 pub use self::ApplyOutcome as Applied;

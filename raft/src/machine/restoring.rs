@@ -111,7 +111,7 @@ impl State {
     /// Turns a backup's state into the initial state of a new cluster: clears the link owners and members, and marks
     /// every HTLC without a final resolution as in doubt.
     pub fn begin_anew(&mut self) {
-        // Channels verified after the backup would look unverified, and failing their HTLCs could refund a payment.
+        // Forget channel verification: a channel verified after the backup would look unverified and fail its HTLCs.
         self.channels.clear();
         for front in self.core.front_nodes.values_mut() {
             front.assigned = None;
@@ -191,7 +191,7 @@ impl State {
         outcome: FinalOutcome,
     ) {
         let Some(restored) = &self.extended.restored else { return };
-        // A late outcome still counts as evidence after an operator stopped waiting for it.
+        // LND's report is compared with the backup even if it arrives after an operator stopped waiting for it.
         let was_in_doubt = restored.in_doubt.contains(&key) || restored.given_up.contains(&key);
         let Some(htlc) = self.core.htlcs.get(&key) else { return };
         let hash = htlc.hash;
@@ -429,6 +429,6 @@ impl State {
     }
 }
 
-// Former names, which released programs may use.
+// Aliases for the old names of renamed types, so that code written against earlier releases still compiles.
 #[doc(hidden)]
 pub use self::{BackupDifference as Difference, RestoreStatus as Restored};

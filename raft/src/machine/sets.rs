@@ -171,7 +171,7 @@ impl State {
             if set.parts.remove(&key) {
                 set.sum_msat = set.sum_msat.checked_sub(amount_msat).unwrap_or(Msat::ZERO);
             }
-            // The application's settle request applied to the complete set, not to the remaining HTLCs.
+            // The set is incomplete now, so clear its id, its accept time and any settle request made for it.
             (set.id, set.accepted_at_ms, set.settle_intent) = (None, 0, false);
             let empty = set.parts.is_empty();
             if empty {

@@ -40,7 +40,7 @@ impl State {
         if let Some(set_id) = set.id {
             self.emit(step, hash, EventKind::Settling { set_id, amount_msat: set.sum_msat });
         }
-        // A hold invoice's HTLCs may all have been resolved before this decision, which finishes it now.
+        // Finish the invoice now if all its HTLCs were already final, which can happen with a hold invoice.
         self.finish_invoice(step, hash);
         decision_index
     }

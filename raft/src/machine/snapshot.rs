@@ -69,7 +69,7 @@ impl State {
             let core = StateSinceLevel1 { requests: Default::default(), ..self.core.clone() };
             return Self { core, ..self.clone() }.encode_snapshot();
         }
-        let plain = "the records are plain data";
+        let plain = "serializing a record should not fail";
         let mut bytes = if self.feature_level() == level::FIRST {
             postcard::to_extend(&self.core, bytes).expect(plain)
         } else {
@@ -210,7 +210,7 @@ impl SectionDecoder<'_> {
 }
 
 fn encode(section: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(section).expect("the records are plain data")
+    postcard::to_stdvec(section).expect("serializing a snapshot section should not fail")
 }
 
 fn malformed(error: postcard::Error) -> SnapshotError {

@@ -41,7 +41,7 @@ pub struct LogPosition {
 pub struct State {
     pub(super) core: StateSinceLevel1,
     pub(super) extended: StateSinceLevel2,
-    /// The member slots of replacement replicas, from feature level 4 on.
+    /// For each replica that replaced another one, the id of the original replica. Used from feature level 4 on.
     pub(super) seats: MemberSlots,
     /// The desired members, from feature level 4 on.
     pub(super) wanted: DesiredMembers,
@@ -49,9 +49,9 @@ pub struct State {
     pub(super) resting: UnpaidIndex,
     /// Macaroon root keys, deleted invoices and webhooks, from feature level 6 on.
     pub(super) clients: ApplicationData,
-    /// The pinned block deadlines of accepted sets, from feature level 7 on.
+    /// The block deadlines that accepted sets had when the settings last changed. Used from feature level 7 on.
     pub(super) deadlines: PinnedDeadlines,
-    /// The history of the settled-at-decision setting, oldest first, from feature level 7 on.
+    /// Each change made by `SetSettledAtDecision`, oldest first. Used from feature level 7 on.
     pub(super) settle_modes: Vec<SettleModeChange>,
     /// The channels that may carry hold invoices, from feature level 8 on.
     pub(super) channels: BTreeMap<NodePubkey, VerifiedChannels>,
@@ -151,8 +151,8 @@ impl State {
         self.core.chain_hash
     }
 
-    /// Returns an invoice if it is in memory, as every unfinished invoice with an HTLC is. Finished invoices are in the
-    /// archive and, from feature level 5 on, so are open invoices without a payment attempt.
+    /// Returns an invoice if it is in memory. Unfinished invoices with an HTLC always are. Finished invoices are in the
+    /// archive instead, and from feature level 5 on so are open invoices without a payment attempt.
     #[must_use]
     pub fn invoice(&self, hash: &PaymentHash) -> Option<&Invoice> {
         self.core.invoices.get(hash).map(Deref::deref)

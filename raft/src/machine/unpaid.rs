@@ -274,7 +274,7 @@ impl State {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let next = self.core.invoices.range((start, Bound::Unbounded)).take(SWEPT_PER_ENTRY_MAX);
         let next: Vec<_> = next.map(|(hash, invoice)| (*hash, invoice.add_index)).collect();
-        // Newer invoices were archived when they were added, and are never archived as unpaid a second time.
+        // Skip invoices added since feature level 5: they were archived as unpaid when added, and must not be again.
         for (hash, _) in next.iter().filter(|(_, add_index)| (1..=until).contains(add_index)) {
             self.rest_one(step, hash);
         }

@@ -210,7 +210,7 @@ impl QuorumHealth {
         let (down, leaving) = (which(|member| !member.reachable), which(|member| member.leaving));
         match (down.is_empty(), leaving.is_empty()) {
             (false, _) => format!("first bring back, or remove, replica {down}"),
-            // The draining flag of a restarted replica expires within seconds.
+            // Advise a short wait: the leader counts a replica as draining for a few seconds after its restart.
             (true, false) => {
                 format!("replica {leaving} is draining: retry a few seconds after it has restarted")
             }

@@ -29,7 +29,7 @@ pub(super) struct AppendStream {
 #[derive(Debug, Default)]
 struct OutstandingResponses {
     count: u64,
-    /// The time of the last response or, if later, of the first request that is still outstanding.
+    /// When the current wait for a response began: at the last response, or at the oldest unanswered request if later.
     since: Option<Instant>,
 }
 

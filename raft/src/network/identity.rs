@@ -18,7 +18,7 @@ const LATE: Duration = Duration::from_secs(5);
 /// Number of earlier processes that are remembered for each replica.
 const FORMER_MAX: usize = 16;
 
-/// Maximum number of peers whose claimed member slot is remembered before the Raft log confirms it.
+/// Maximum number of peers for which this replica remembers a member slot that the Raft log has not confirmed yet.
 const SEATS_MAX: usize = 64;
 
 /// Maps replicas to the ids of their stores (data directories) and checks messages against that mapping. This replica's

@@ -297,7 +297,7 @@ mod tests {
         tokio::spawn(async move {
             while let Some(Ok(mut stream)) = incoming.next().await {
                 let kind = stream.get_ref().1.handshake_kind().unwrap();
-                // The session ticket precedes the settings, so the client has read it once it acknowledges them.
+                // The TLS session ticket is sent before this SETTINGS frame, so an acknowledgement shows it arrived.
                 if stream.write_all(&SETTINGS).await.is_ok() && stream.flush().await.is_ok() {
                     let mut text = Vec::new();
                     while !text.windows(CONFIRMED.len()).any(|part| part == CONFIRMED)

@@ -27,7 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 /// Maximum number of connections that have completed the handshake and wait for the server to take them.
 const READY_MAX: usize = 64;
 
-/// Number of tracked handshake tasks at which the finished ones are pruned.
+/// When the listener's list of handshake tasks reaches this length, it removes the finished tasks from the list.
 const PENDING_KEPT: usize = 256;
 
 /// Time that a new connection gets to make its first call when the listener shuts down. The server then sends GOAWAY to

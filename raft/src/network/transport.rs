@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Maximum number of rejected callers that are remembered.
+/// Maximum number of rejected leaders and candidates whose addresses [`LeaderContact`] remembers.
 const CALLERS_MAX: usize = 16;
 
 /// Records when the leader last contacted this replica, and which leaders and candidates it rejected while it was still

@@ -239,8 +239,8 @@ pub(crate) fn raft_config(timing: &Timing, snapshot: &SnapshotConfig) -> openraf
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(snapshot.logs_since_last),
         max_in_snapshot_log_to_keep: snapshot.keep_logs,
         purge_batch_size: snapshot.purge_batch,
-        // The threshold must exceed the snapshot interval, or a replica could still count as lagging after installing a
-        // snapshot.
+        // This threshold must exceed the number of entries between snapshots. Otherwise openraft could consider a
+        // replica to be lagging right after it installed the latest snapshot.
         replication_lag_threshold: snapshot.logs_since_last.saturating_mul(2).max(1_000),
         max_payload_entries: 512,
         max_append_entries: Some(1_024),

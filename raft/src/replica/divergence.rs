@@ -114,8 +114,8 @@ fn show_difference(id: ReplicaId, differs: bool) {
     metrics::gauge!("mux_state_differs", "peer" => id.to_string()).set(f64::from(differs));
 }
 
-/// Requests a member's hash after an entry. With `judged`, the leader's hash is final and a member that differs must
-/// stop.
+/// Sends the leader's state hash after entry `index` to a member, and returns the member's hash. If `judged` is set,
+/// the leader's hash has been established as correct, and a member with a different hash must stop.
 async fn hash_of(
     core: &ReplicaCore,
     (id, address): (ReplicaId, &str),

@@ -31,7 +31,7 @@ const OLD_PAUSE: Duration = Duration::from_secs(1);
 /// The response stream of `Stay`, the idle RPC that a peer keeps open to detect this replica's exit.
 pub(crate) type LivenessStream = BoxStream<'static, Result<pb::StayResponse, Status>>;
 
-/// The time that a running peer normally needs, at most, to accept a new connection.
+/// A peer that does not respond on a new connection within this time is provisionally treated as unreachable.
 const GRACE: Duration = Duration::from_millis(20);
 
 /// How long a peer must be unreachable before that is logged. Longer than a normal restart takes.

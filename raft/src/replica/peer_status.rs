@@ -95,8 +95,8 @@ impl KnownPeers {
         self.reported.lock().get(&id)?.reached.clone()
     }
 
-    /// Returns whether a replica's last report lacks a front node that this replica can reach. It may have only just
-    /// started.
+    /// Returns whether this replica can reach a front node that replica `id` last reported it cannot reach. This is
+    /// common just after `id` has started.
     pub(super) fn reaches_less(&self, id: ReplicaId) -> bool {
         let own = self.own_reached.lock().clone();
         self.reached_by(id).is_some_and(|reached| !reached.is_superset(&own))
@@ -219,8 +219,8 @@ impl ReplicaCore {
         } else {
             status.seat_taken = held.is_some() || remembered || status.retired;
         }
-        // A new leader may not have applied the slot's history yet. Do not report it as the leader, so that the caller
-        // does not join based on incomplete information.
+        // A new leader may not have applied all entries that assign member slots yet. Until it has, it does not report
+        // itself as the leader, so that the caller does not join based on incomplete information.
         status.leads &= applied_in == status.term;
         // These fields describe the replica that held the member slot before, not the caller.
         (status.knows_your_log, status.confirmed) = (false, None);
@@ -246,7 +246,7 @@ impl ReplicaCore {
             configs.iter().map(|ids| pb::VoterSet { ids: ids.iter().copied().collect() }).collect();
         let membership = *metrics.membership_config.log_id();
         let matched = metrics.replication.and_then(|peers| peers.get(&source).copied()).flatten();
-        // openraft publishes the state that it loaded from disk shortly after it starts.
+        // Also check the log itself, because openraft's metrics lack the last index for a moment after startup.
         let last_log_index = metrics.last_log_index.max(self.log.end().map(|end| end.index));
         let founding = self.bootstrap_status();
         let retired = !member && self.retired().contains(&source);

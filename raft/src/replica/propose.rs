@@ -23,7 +23,7 @@ use tracing::Instrument as _;
 
 /// Delay between attempts while no leader accepts the proposal.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Minimum remaining time for another attempt. With less time, the attempt would only end with an unknown outcome.
+/// A proposal is not retried if less than this remains until its deadline, as its outcome could be unknown.
 const LAST_TRY: Duration = Duration::from_millis(200);
 /// Poll interval while a new leader cannot timestamp entries yet.
 const CLOCK_PAUSE: Duration = Duration::from_millis(10);

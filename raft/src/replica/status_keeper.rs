@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Poll interval for the status. Loss of quorum is a timeout and produces no event.
+/// Interval at which the status is polled. Polling is needed because openraft emits no event when quorum is lost.
 const REFRESH: Duration = Duration::from_millis(100);
 /// Minimum interval between status updates. Every commit changes the status, but readers need at most 100 updates per
 /// second.
@@ -135,7 +135,7 @@ fn publish(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) {
                 tracing::info!(term = status.term, leader = ?status.leader, "the leader changed");
                 metrics::counter!("mux_raft_leader_changes_total").increment(1);
             }
-            // Each term is one election. Do not count the first term seen after startup.
+            // Count each new term as one election, except for the first term seen after startup.
             if current.term != 0 {
                 let began = status.term.saturating_sub(current.term);
                 metrics::counter!("mux_raft_elections_total").increment(began);

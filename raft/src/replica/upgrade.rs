@@ -33,8 +33,8 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 pub(crate) async fn keep_feature_level(core: Arc<ReplicaCore>) {
     let mut polled_at: Option<Instant> = None;
     let mut logged_at: Option<Instant> = None;
-    // Whether the next poll waits longer for slow members. Set once the data directories of all members that did
-    // respond are registered.
+    // Whether the next poll uses the longer timeout. Set when a poll found no new data directory to register, so that
+    // any unregistered ones belong to members that did not respond in time.
     let mut patient = false;
     loop {
         core.beat.next(STEP).await;

@@ -208,8 +208,8 @@ fn check_owner(tree: &sled::Tree, dir: &Path, identity: StoreOwner) -> Result<Op
     if found == identity { Ok(Some(store_id)) } else { Err(foreign(dir, &found, &identity)) }
 }
 
-/// Returns the sequence number of the last batch, after checking that it is not below the watermark. Creates the
-/// watermark for a store from a version that did not number its batches.
+/// Returns the sequence number of the last batch in the database, and fails if the [`SyncedBatchFile`] shows that a
+/// later batch was synced. Creates that file for a store from a version that did not number its batches.
 fn last_batch(tree: &sled::Tree, dir: &Path) -> Result<(u64, SyncedBatchFile), EngineError> {
     let stored = tree.get(BATCH_KEY).map_err(broken("reading the number of the last batch"))?;
     let number = stored.as_deref().map(<[u8; 8]>::try_from).transpose();

@@ -17,7 +17,7 @@ use proptest::prelude::*;
 pub const NODES: u8 = 3;
 pub const INVOICES: u8 = 12;
 
-/// One step of a randomly generated test scenario. Every action is valid regardless of the preceding ones.
+/// One step of a randomly generated test scenario. Steps can be run in any order.
 #[derive(Clone, Debug)]
 pub enum ScenarioStep {
     /// Time passes without link reports.

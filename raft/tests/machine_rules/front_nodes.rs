@@ -74,7 +74,7 @@ fn a_node_with_htlcs_in_doubt_is_removed_by_force_only() {
     assert_eq!(world.run(remove(1, true)), Reply::Done);
     assert!(world.state.front_node(&node(1)).is_none());
     assert_eq!(world.state.unresolved_htlcs(&node(1)).count(), 1, "the HTLC is kept");
-    // No node replays the HTLC, so it is never settled. The other node's height triggers its deadline.
+    // The HTLC is never replayed, so it cannot settle. It fails when the other node's height reaches its deadline.
     world.settle_with(1, None, None, true);
     assert_eq!(world.verdict(1, 0), None);
     let height = world.state.settle_deadline_height(&hash(1)).unwrap();

@@ -30,7 +30,7 @@ async fn leadership_moves_to_the_voter_that_was_asked_for() {
 async fn leadership_is_not_handed_to_itself_a_stranger_or_one_that_is_gone() {
     let mut cluster = Cluster::prepare(3);
     for config in cluster.configs.values_mut() {
-        // An unreachable replica still counts as recently contacted for this long.
+        // Lengthen the time for which the leader still considers an unreachable replica to be responsive.
         config.timing.election_max = Duration::from_secs(4);
     }
     cluster.start_all().await;

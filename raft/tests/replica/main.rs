@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "these are tests")]
 
-// Tests start in alphabetical order, and these wait longest, so the name makes them start first.
+// The `a_` prefix makes these slow tests start first, because tests start in alphabetical order.
 #[path = "member_slots.rs"]
 mod a_member_slots;
 mod addresses;

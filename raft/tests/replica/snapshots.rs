@@ -104,7 +104,7 @@ async fn a_replica_that_holds_a_part_learns_by_snapshot_alone_that_it_is_settled
     let key = CircuitKey { node: NODE, chan_id: 7, htlc_id: 0 };
     let held = || cluster.replica(lagging).state().read(|state| state.htlc(&key).map(|htlc| htlc.verdict));
     eventually("the part is held", || held() == Some(None)).await;
-    // The lagging replica's link keeps waiting while the others decide and purge the entries with the decision.
+    // Partition the lagging replica while the others decide to settle and purge the entry with that decision.
     let mut watch = cluster.replica(lagging).state().watch();
     cluster.isolate(lagging);
     assert_eq!(offer(&cluster, leader, 1).await, OfferReply::Decided(Verdict::Settle));
@@ -142,7 +142,7 @@ async fn a_restart_goes_on_from_snapshot_and_log_to_the_same_state() {
         }
     }
     eventually("a snapshot", || cluster.status(1).snapshot > 100).await;
-    // Only the leader's ticks can still be appended. Stop the replica so that its log position no longer changes.
+    // The leader keeps appending ticks, so stop the replica before reading its log position.
     let replica = cluster.running.remove(&1).unwrap();
     replica.shutdown().await;
     let before = replica.state().read(|state| (state.applied(), state.chain_hash()));

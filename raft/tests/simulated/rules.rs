@@ -92,7 +92,7 @@ fn nobody_who_goes_back_to_an_older_program_while_others_are_waited_for_is_left_
     });
 }
 
-/// The caller has a deadline, and must get a refusal before it instead of an unknown outcome.
+/// If the new replica is unreachable, the caller must get a refusal before its deadline, not an unknown outcome.
 #[test]
 fn a_newcomer_that_is_not_there_is_refused_in_time_however_late_that_is_known() {
     simulate(async {
@@ -204,8 +204,8 @@ fn the_whole_cluster_comes_back_after_all_were_stopped() {
         let before = cluster.converged().await;
         cluster.stop_all().await;
         cluster.start_all().await;
-        // The replicas agree immediately on the entries known to be committed, so wait for the new leader's first
-        // entry.
+        // Wait until the new leader's first entry is applied. Before that, the replicas agree trivially, because they
+        // have only re-applied the entries that they knew to be committed.
         eventually("the replicas apply new entries", || {
             cluster.running.keys().all(|id| cluster.status(*id).applied > before.0)
         })

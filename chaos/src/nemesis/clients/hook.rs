@@ -46,7 +46,7 @@ pub(crate) async fn register(
     }
 }
 
-/// Returns the receiver's fault for an event that was already delivered `before` times. Deterministic for a seed.
+/// Chooses whether the receiver rejects, delays or accepts a delivery. `before` counts the event's earlier attempts.
 pub(crate) fn delivery_fault(seed: u64, sequence: u64, before: u32) -> DeliveryFault {
     let mut rng = StdRng::seed_from_u64(seed ^ (sequence << 8) ^ u64::from(before));
     match rng.random_range(0..100) {

@@ -19,8 +19,8 @@ use tokio::time::Instant;
 /// Range of one-way delays, in milliseconds. The longest round trip is close to an election timeout.
 const DELAY_MS: std::ops::Range<u64> = 10..140;
 
-/// Wall-clock offsets, in milliseconds. A leader follows a small jump of its clock on its own, but needs a majority to
-/// confirm a large one. The offsets cover both cases.
+/// Wall-clock offsets, in milliseconds. A leader accepts a small jump of its own clock, but a large jump only if a
+/// majority confirms it. The offsets cover both cases.
 const SKEWS_MS: [i64; 6] = [-600_000, -40_000, -5_000, 5_000, 40_000, 600_000];
 
 /// A started fault's description, target and state, or `None` if the fault is not possible now.

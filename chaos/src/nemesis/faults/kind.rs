@@ -65,7 +65,7 @@ impl FaultKind {
 
     /// Returns the name used on the command line and in reports.
     pub(crate) fn name(self) -> String {
-        self.to_possible_value().expect("every fault kind has a clap name").get_name().to_owned()
+        self.to_possible_value().expect("every fault kind should have a name").get_name().to_owned()
     }
 
     pub(crate) fn named(name: &str) -> Option<Self> {

@@ -19,8 +19,8 @@ pub(crate) struct PlannedFault {
     pub(crate) chance: u64,
 }
 
-/// XOR mask for the seed of the faults that run one at a time. Their own random sequence keeps them independent of how
-/// many faults the other rounds drew.
+/// XOR mask that derives a separate seed for the faults that run one at a time, so that their order does not depend on
+/// how many overlapping faults were drawn in other rounds.
 const ALONE: u64 = 0xa10e;
 
 /// An endless sequence of faults. Isolated faults come from a separate sequence.

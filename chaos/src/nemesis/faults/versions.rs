@@ -28,7 +28,7 @@ pub(crate) enum UpgradePhase {
 }
 
 impl UpgradePhase {
-    /// Returns the upgrade phase when `over` has elapsed in a run of length `whole`. Each phase takes half of the run.
+    /// Returns the upgrade phase at time `over` into a run of length `whole`. Each phase takes half of the run.
     pub(crate) fn at(over: Duration, whole: Duration) -> Self {
         if over * 2 < whole { Self::Mixed } else { Self::Completes }
     }

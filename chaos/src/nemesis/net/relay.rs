@@ -42,7 +42,7 @@ pub(crate) struct Relay {
 pub(crate) struct RelayEndpoints {
     /// The host behind the relay.
     pub(crate) host: Host,
-    /// The address at which that host listens.
+    /// The address at which `host` listens.
     pub(crate) target: SocketAddr,
     pub(crate) sources: CallerLookup,
 }

@@ -11,8 +11,8 @@ use std::ops::RangeInclusive;
 const PAYS: f64 = 0.05;
 const CHAN_ID: u64 = 7;
 const AMOUNT: Msat = Msat(1_000);
-/// The CLTV delta that an invoice requires, and the blocks that an HTLC has until expiry. Both are low so that many
-/// HTLCs reach their deadline within a day.
+/// The final CLTV delta of each invoice (`MIN_FINAL_CLTV`), and the blocks until a new HTLC expires (`BLOCKS`). Both
+/// are low so that many HTLCs reach their deadline within a day.
 const MIN_FINAL_CLTV: u16 = 18;
 const BLOCKS: RangeInclusive<BlockHeight> = 40..=60;
 /// The application settles this many blocks before LND auto-fails the HTLC. Negative values are too late.

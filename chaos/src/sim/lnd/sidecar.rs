@@ -60,12 +60,12 @@ pub(super) fn start(
     });
 }
 
-/// Resumes every new HTLC, and tries to fail it when it is replayed. By then the HTLC may have been forwarded, so only
-/// LND may resolve it.
+/// Runs a third-party interceptor that resumes each new HTLC and tries to fail each replayed one. Such a failure must
+/// have no effect, because LND may already have forwarded the HTLC.
 async fn intercept(channel: PeerChannel, macaroon: &str, seen: &SeenForwards) -> Result<(), Status> {
     let (answers, queued) = mpsc::channel(1_024);
     let mut request = Request::new(ReceiverStream::new(queued));
-    request.metadata_mut().insert("macaroon", macaroon.parse().expect("hex is a valid header value"));
+    request.metadata_mut().insert("macaroon", macaroon.parse().expect("the macaroon should be ASCII"));
     let mut offers = RouterClient::new(channel).htlc_interceptor(request).await?.into_inner();
     while let Some(offer) = offers.message().await? {
         let is_on_chain = u32::try_from(offer.auto_fail_height) == Ok(offer.incoming_expiry);

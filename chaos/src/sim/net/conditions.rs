@@ -67,8 +67,8 @@ pub struct KeepAlive {
 }
 
 impl KeepAlive {
-    /// Draws the time from the start of the silence until the end closes the connection. The next ping is due at a
-    /// random point within the interval.
+    /// Draws how long a connection may be silent before this end closes it: a random time until the next ping (at most
+    /// `interval`), plus `timeout`.
     pub(super) fn patience(self, rng: &mut StdRng) -> Duration {
         let interval = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
         self.timeout + random::time_in(rng, &(0..=interval))

@@ -22,11 +22,11 @@ pub(super) const PREFIX: usize = 5;
 /// The longest time that a replica may hold a forwarded HTLC while it has the stream and can reach the node.
 const KEPT_MAX: Duration = Duration::from_secs(2);
 
-/// The longer limit for forwarded HTLCs on a new stream. The replica cannot distinguish replays from new HTLCs until
-/// the node has listed its channels.
+/// Replaces `KEPT_MAX` on a newly opened stream. It is longer because the replica cannot distinguish replays from new
+/// HTLCs until the node has answered `ListChannels`.
 const KEPT_AT_FIRST_MAX: Duration = Duration::from_secs(8);
 
-/// The time after its opening for which a stream has the longer limit `KEPT_AT_FIRST_MAX`.
+/// How long after a stream opens `KEPT_AT_FIRST_MAX` applies instead of `KEPT_MAX`.
 const AT_FIRST: Duration = Duration::from_secs(3);
 
 /// Observes the interceptor streams and records how replicas resolve HTLCs.

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const REPLICAS: &str = "/mux.raft.v1.";
 const RAFT: &str = "/mux.raft.v1.RaftTransport/";
 
-/// Detects replicas that use their old ID after losing their disk. The votes and acknowledgements given under that ID
-/// are lost.
+/// Detects replicas that use their old ID after losing their disk. That is unsafe, because they no longer remember the
+/// votes and acknowledgements that they gave under that ID.
 #[derive(Debug, Default)]
 pub(super) struct LostIdMonitor {
     /// The replica IDs that each host has lost.

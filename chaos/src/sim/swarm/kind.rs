@@ -91,7 +91,7 @@ pub enum FaultKind {
     LosesLeader,
     /// A replica shuts down gracefully, after transferring its links and leadership, and is restarted.
     Leaves,
-    /// A replica loses its disk and rejoins automatically. This needs configured names, so all replicas get one.
+    /// A replica loses its disk and rejoins automatically. Runs with this fault configure a name for every replica.
     LosesNamed,
     /// The cluster is bootstrapped with a bootstrap marker while one of its initial members is down.
     FoundedShort,

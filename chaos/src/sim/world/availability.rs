@@ -21,7 +21,7 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct AvailabilityTracker {
     open: BTreeMap<NodePubkey, AvailabilityIntervals>,
-    /// The time until which each node may not have noticed that its client is gone.
+    /// For each node, the time until which it may still consider a disconnected interceptor client to be connected.
     deaf_until: BTreeMap<NodePubkey, SimTime>,
     /// The healthy, mutually reachable majority of replicas at the previous check.
     worked: Vec<HostId>,
@@ -44,8 +44,8 @@ impl World {
     pub(super) fn sample_availability(&mut self) {
         let majority = self.working_majority();
         self.check_leader_stability(&majority);
-        // If a replica dropped out of the working majority, restart the takeover time limit for the replica that takes
-        // its links.
+        // If a replica dropped out of the working majority, count all nodes as unavailable for this sample. That
+        // restarts the time limit for taking over their streams.
         let lost_one = self.ways.worked.iter().any(|host| !majority.contains(host));
         self.ways.worked.clone_from(&majority);
         let unix_ms = HostClock::wall_at(self.now);

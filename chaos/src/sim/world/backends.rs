@@ -13,11 +13,11 @@ use rand::Rng as _;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The maximum number of blocks mined while a node's chain backend is stalled. A real chain would mine about one during
-/// a run, but the cluster must tolerate six (`UNSEEN_BLOCKS_MIN` in `mux_raft::machine`).
+/// The maximum number of blocks mined while a node's chain backend is stalled. It stays below the six unseen blocks
+/// that the cluster allows for (`UNSEEN_BLOCKS_MIN` in `mux_raft::machine`).
 const UNSEEN_MAX: u32 = 5;
 
-/// The longest time between a payer's height query and its payment.
+/// The longest time from when a payer reads the chain height until it sends its payment.
 const PAYS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The time within which replicas process their waiting HTLCs after LND answers `ListChannels` again.
@@ -33,7 +33,7 @@ pub(super) struct BackendFaults {
 }
 
 impl BackendFaults {
-    /// Returns the number of blocks that may still be mined at this height.
+    /// Returns how many more blocks may be mined before a stalled node would miss more than [`UNSEEN_MAX`].
     pub(super) fn room(&self, height: BlockHeight) -> u32 {
         let first = self.stopped.values().min();
         first.map_or(u32::MAX, |since| (since + UNSEEN_MAX).saturating_sub(height))

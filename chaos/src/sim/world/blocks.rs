@@ -14,8 +14,8 @@ use rand::rngs::StdRng;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// While an HTLC set that was decided this long ago is not fully settled, blocks are mined slowly. The cluster
-/// guarantees nothing if two dozen blocks arrive between a decision and its settlement.
+/// If an HTLC set is still not final this long after its settle decision, mining slows to `THEN_A_BLOCK_EVERY`. The
+/// cluster's guarantees do not hold if about 24 blocks are mined between a decision and its settlement.
 pub(super) const DECIDED_LONG_AGO: Duration = Duration::from_secs(4);
 const THEN_A_BLOCK_EVERY: Duration = Duration::from_secs(12);
 
@@ -23,12 +23,12 @@ const THEN_A_BLOCK_EVERY: Duration = Duration::from_secs(12);
 /// interval, the blocks mined in those 3 s stay within the safety margin before LND's auto-fail height.
 pub(super) const STORM_EVERY: Duration = Duration::from_millis(400);
 
-/// A Raft log entry that stays unapplied for this long is treated as a possible settle decision. Such a decision uses
-/// the height at which it was proposed, so every new block reduces its safety margin.
+/// If a Raft log entry stays unapplied for this long, block bursts pause, because the entry may be a settle decision.
+/// Such a decision uses the chain height at which it was proposed, so every new block reduces its safety margin.
 const MAYBE_DECIDED: Duration = Duration::from_secs(1);
 
-/// To approach an expiry, the simulation mines at once until this many blocks remain, and then one by one. The cluster
-/// fails undecided HTLCs a few blocks later, and LND auto-fails held HTLCs when 19 blocks are left.
+/// To bring an HTLC close to expiry, the chain jumps until this many blocks remain, and then grows block by block. The
+/// cluster fails undecided HTLCs a few blocks later, and LND auto-fails held HTLCs when 19 blocks are left.
 const LAST: u32 = 34;
 
 /// The number of blocks that a reorganization replaces.
@@ -100,7 +100,7 @@ impl World {
         }
         blocks.last = now;
         self.find_blocks(1);
-        // An HTLC that may already be decided must not be failed.
+        // Run the `LndFails` fault only if no settle decision can be pending, so that it never fails a decided HTLC.
         if !decided {
             self.fail_one_when_asked();
         }

@@ -8,8 +8,8 @@ use crate::sim::swarm::FaultKind;
 use crate::sim::time::SimTime;
 use rand::Rng as _;
 
-/// The delay of the late member, in milliseconds. The others wait three seconds for members that start at about the
-/// same time.
+/// How long after the other initial members the late one starts, in milliseconds. The range covers both sides of the
+/// three seconds for which the others wait for it.
 const AWAY_MS: std::ops::RangeInclusive<u64> = 200..=15_000;
 
 /// The initial member that starts late, if any.

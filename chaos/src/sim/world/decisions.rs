@@ -70,8 +70,8 @@ fn deadline(state: &State, event: &Event) -> Option<String> {
     })
 }
 
-/// Finds an undecided HTLC set with a part that has reached LND's auto-fail height, according to a height that the
-/// state trusts. The cluster must fail such a set earlier (docs/promises.md).
+/// Finds an undecided HTLC set with a part that has reached LND's auto-fail height. Nodes whose reported height is
+/// flagged are skipped. The cluster must fail such a set earlier (docs/promises.md).
 pub(super) fn overdue(state: &State) -> Option<String> {
     state.undecided_sets().find_map(|invoice| {
         let parts = invoice.set.iter().flat_map(|set| &set.parts).filter_map(|key| state.htlc(key));

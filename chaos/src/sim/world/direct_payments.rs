@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The interval between payments to each node.
 const EVERY: Duration = Duration::from_millis(1_500);
 
-/// The number of blocks until these HTLCs expire, which is more than for other HTLCs.
+/// The number of blocks until a direct payment's HTLC expires. Other simulated HTLCs expire sooner.
 const BLOCKS: u32 = 400;
 
 /// The size of a BOLT 4 onion, in bytes. The content is never read.

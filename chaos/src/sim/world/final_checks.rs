@@ -107,8 +107,8 @@ impl World {
             let alias = lnd.alias();
             let node = lnd.running().ok_or_else(|| format!("{alias} is not running"))?;
             let answered = node.state().mailbox_packets;
-            // The node's own count of held HTLCs can include resolved ones, because an undecided on-chain HTLC gets no
-            // response.
+            // Count unresolved HTLCs in the ledger. The node's own count can be too high: an undecided on-chain HTLC
+            // gets no response, so the node counts it as held even after it is resolved.
             let held = node.ledger().htlcs.iter().filter(|htlc| htlc.outcome.is_none()).count();
             if held > 0 || answered > 0 {
                 return Err(format!("{alias} has {held} unresolved HTLCs and {answered} queued responses"));

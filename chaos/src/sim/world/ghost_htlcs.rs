@@ -10,8 +10,8 @@ use mux_proto::lndsim::v1::{ChannelEntry, HtlcEntry, Stage, channel_entry::Statu
 use mux_raft::types::CircuitKey;
 use std::collections::BTreeMap;
 
-/// The time after a ghost's delivery, in milliseconds, from which a replica may fail it. Replicas fail back any HTLC
-/// that they could not verify within a minute.
+/// How long a replica must wait after receiving a ghost HTLC before it may fail it, in milliseconds. Replicas fail back
+/// any HTLC that they could not verify within a minute.
 const GIVEN_BACK_AFTER_MS: u64 = 55_000;
 
 /// One delivery of an HTLC: the replica's host, the LND node's host, and the channel and HTLC IDs.

@@ -11,8 +11,8 @@ use mux_raft::types::{NodePubkey, ReplicaId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The minimum interval between two link transfers under one leader. The leader measures it from when it sees the first
-/// transfer, which another replica may see slightly earlier.
+/// The shortest interval that the check accepts between two link transfers under one leader. Replicas apply a transfer
+/// at slightly different times, so the observed interval can differ from the pause that the leader makes.
 const PAUSE: Duration = Duration::from_millis(220);
 
 /// For this long after a leader change, the pause between link transfers is not checked, because the new leader may

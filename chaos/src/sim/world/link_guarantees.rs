@@ -127,8 +127,8 @@ pub(super) fn look_at_gates(
             gates.met.extend(waits.then_some(Condition::WaitedForLink));
             continue;
         }
-        // A hold invoice is decided regardless of its links. It can be recognized by its unencrypted preimage: a
-        // preimage supplied at invoice creation is stored encrypted.
+        // Skip hold invoices, which may be settled even while their links are down. Only they store a plaintext
+        // preimage, which matches the payment hash; a preimage supplied at invoice creation is stored encrypted.
         let preimage = state.invoice(&event.hash).and_then(|invoice| invoice.preimage.as_ref());
         if state.feature_level() >= COMMITMENTS
             && preimage.is_some_and(|one| one.payment_hash() == event.hash)
@@ -224,8 +224,8 @@ impl World {
             let mut forwards = entries.filter(|(_, entry)| {
                 entry.outgoing_requested_chan_id == FORWARD_CHANNEL && entry.r#final.is_none()
             });
-            // Allow two exceptions: the replica may be waiting for LND's channel list, which omits closing channels,
-            // and a replayed HTLC may already be resolved.
+            // A delay is not a violation if the HTLC was replayed (it may be resolved already), if its channel is
+            // closing (`ListChannels` omits it), or if the replica may still be waiting for `ListChannels`.
             let is_overdue = forwards.any(|(at, entry)| {
                 entry.offers == 1
                     && entry.closing_unix_ms == 0
@@ -277,7 +277,7 @@ mod tests {
             (links(4, 7, None), links(4, 8, None), 13_000, false),
             (links(4, 7, None), links(4, 8, live), 13_000, false),
             (links(4, 7, live), links(4, 7, None), 13_000, false),
-            // The session is confirmed only in an earlier term, both before and after the decision.
+            // The decision is in term 5, but the session was last confirmed in term 4.
             (links(5, 7, live), links(5, 7, live), 11_000, true),
             (links(4, 7, live), links(5, 7, live), 11_000, false),
         ] {

@@ -29,9 +29,9 @@ const NOTICES_STALL: Duration = Duration::from_secs(15);
 /// The number of times that peers reconnect in a reconnect storm.
 const FLAPS: usize = 3;
 
-/// The number of blocks before expiry at which the simulation makes LND fail an HTLC. LND's own auto-fail comes one
-/// block later, at 19. The cluster stops deciding at 28, and even during a burst a replica's view of the chain lags by
-/// less than the eight blocks in between.
+/// The simulation makes LND fail an HTLC when this many blocks remain before its expiry, one block before LND would
+/// auto-fail it. The cluster cannot decide to settle it by then: it stops deciding when 28 blocks remain, and its view
+/// of the chain lags by fewer than 8 blocks, even during a burst.
 const LAST_BLOCKS: u32 = 20;
 
 /// A scheduled step that continues or ends a fault of the LND node with this index.
@@ -303,8 +303,8 @@ impl World {
         true
     }
 
-    /// Stalls interceptor responses before they are committed: in the node's memory, or unsigned at the peer. A restart
-    /// or a force-close then discards them.
+    /// Keeps the node from committing interceptor responses: it either holds them in its mailbox, or sends them to the
+    /// peer without signing a commitment. A restart or a force-close then discards them.
     fn lose_answers(&mut self, at: usize) -> bool {
         let limit = if self.faults.rng.random_bool(0.5) { Stage::Mailbox } else { Stage::Sent };
         self.limit(at, limit);
@@ -393,8 +393,8 @@ impl World {
         true
     }
 
-    /// Mines blocks until some node has an HTLC that can be failed. Which HTLC gets there first is not known in
-    /// advance.
+    /// Mines blocks toward the expiry of undecided HTLCs, and arms the `LndFails` fault for whichever HTLC first comes
+    /// within one block of its auto-fail height.
     fn mine_until_one_fails(&mut self) -> bool {
         let hurries = self.mine_toward_expiry();
         self.blocks.fails_one |= hurries;

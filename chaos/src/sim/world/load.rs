@@ -46,7 +46,7 @@ struct ProposalRecordState {
     added: BTreeMap<PaymentHash, AddedInvoice>,
     /// The term and request ID acknowledged at each Raft log index.
     by_index: BTreeMap<u64, (u64, RequestId)>,
-    /// The highest acknowledged index over time.
+    /// The history of the highest acknowledged Raft log index, used to check linearizable reads.
     reaches: AcknowledgedIndices,
     problems: Vec<String>,
 }

@@ -50,8 +50,8 @@ struct CommittedEntry {
     /// The entry's term, or `None` if the entry survives only in snapshots.
     term: Option<u64>,
     /// The highest term of any durable vote when the entry was first reported as committed. Leaders of later terms must
-    /// have the entry. A leader of a term before the committing one may have had a different entry at this index (Raft
-    /// paper, figure 8).
+    /// have the entry. Leaders of earlier terms need not have it, even if their term is later than the entry's own
+    /// (Raft paper, figure 8).
     known_in: u64,
 }
 
@@ -275,8 +275,8 @@ impl LogChecker {
         Err(format!("[{}]", have.join(", ")))
     }
 
-    /// Returns whether an entry is durable on a quorum of any membership that may have applied when it was committed:
-    /// the last one up to the entry, or a later one that was already in the leader's log.
+    /// Returns whether an entry is durable on a quorum of any membership that could have been in effect at its commit:
+    /// the latest membership at or before its index, or a later one that was already in the leader's log.
     fn is_durable(&self, (index, term): (LogIndex, u64), has: impl Fn(&DurableLog) -> bool) -> bool {
         let has = |id| self.all_disks().any(|disk| disk.id == id && has(disk));
         let own = self.voters.get(&(index, term));
@@ -297,7 +297,7 @@ impl LogChecker {
     /// Checks a replica that is seen as the leader of a term for the first time.
     pub(super) fn leads(&mut self, at: usize, term: u64) {
         let Some(disk) = self.disks.get(at) else { return };
-        // If a later term exists, the entries committed by now may come from later leaders.
+        // Skip the check if a later term has begun, because this leader need not have entries committed since then.
         if self.all_disks().any(|other| other.vote.term > term) {
             return;
         }

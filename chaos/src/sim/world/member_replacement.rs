@@ -38,7 +38,7 @@ const LINGERS_MS: std::ops::RangeInclusive<u64> = 0..=5_000;
 pub(super) struct ReplacementQueue {
     pub(super) is_calm: bool,
     queue: VecDeque<MemberReplacement>,
-    /// The number of IDs assigned in addition to those of the initial members.
+    /// The number of new replica IDs assigned to replacements so far.
     given: u64,
     /// The replicas that lost their disks and were accepted as new under their old IDs.
     taken_back: BTreeSet<ReplicaId>,
@@ -51,7 +51,7 @@ pub(super) struct MemberReplacement {
     new: ReplicaId,
     step: ReplacementStep,
     next_try: SimTime,
-    /// Whether the Raft log had recorded the lost store, so that no other store can use its replica ID.
+    /// Whether the Raft log had bound the old replica ID to the lost disk's store ID, so that no other disk can use it.
     enrolled: bool,
     /// Whether the replica was removed from the cluster while healthy, instead of losing its disk.
     was_removed: bool,
@@ -165,8 +165,8 @@ impl World {
         self.faults.starts_again(self.now, at);
     }
 
-    /// Removes running replicas, possibly including the leader, and lets them rejoin. It removes all but three, and at
-    /// least one.
+    /// Removes random running replicas, possibly including the leader, until three remain (two in a cluster of three).
+    /// The removed replicas then rejoin.
     pub(super) fn shrink(&mut self) -> bool {
         let all = self.hosts.len();
         let is_whole = (0..all).all(|at| self.hosts[at].is_up() && !self.hosts[at].is_paused());
@@ -194,8 +194,8 @@ impl World {
     /// Returns whether a replica's stop is justified by the loss of its disk.
     pub(super) fn is_refused(&self, at: usize, reason: &str) -> bool {
         let at_once = self.replacing.expects_refusal(at);
-        // The replica may have been accepted as new while the peers that remember it were unreachable and the entry
-        // that binds it to its lost store was uncommitted.
+        // A wiped replica can be rejected late. It is first accepted under its old ID if the peers that remember it are
+        // unreachable and the entry that binds that ID to the lost disk is not committed yet.
         let was_taken_back = self.replacing.taken_back.contains(&self.hosts[at].id());
         is_lost_disk_reason(reason, at_once, was_taken_back, self.hosts[at].lost())
     }

@@ -5,7 +5,7 @@ use mux_raft::consensus::{Consensus as _, RaftStatus};
 use mux_raft::types::LogIndex;
 use std::collections::BTreeMap;
 
-/// The highest Raft log index acknowledged to any client, over time.
+/// Maps each point in time to the highest Raft log index that had been acknowledged to any client by then.
 #[derive(Debug, Default)]
 pub(super) struct AcknowledgedIndices(BTreeMap<SimTime, LogIndex>);
 

@@ -20,9 +20,9 @@ const BEGINS_ANEW: &str = "this replica comes back as replica ";
 const AGAIN_MS: std::ops::RangeInclusive<u64> = 0..=2_000;
 
 impl World {
-    /// Returns whether this replica could rejoin: the Raft log has recorded its store ID and the feature level supports
-    /// automatic rejoining. Neither can become true after the disk loss, because the level rises only when all members
-    /// respond.
+    /// Returns whether this replica could rejoin after a disk loss: the Raft log has recorded its store ID and the
+    /// feature level supports automatic rejoining. Both must hold before the loss; the level cannot rise afterwards,
+    /// because that needs a response from every member.
     pub(super) fn may_return(&self, at: usize) -> bool {
         let id = self.hosts[at].id();
         let leader = self.leader().and_then(|leader| self.hosts[leader].replica());

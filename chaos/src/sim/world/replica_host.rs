@@ -145,7 +145,7 @@ pub(super) struct ReplicaHost {
     host: Host,
     network: Network,
     disk: SimDisk,
-    /// The verified front nodes, which are stored on the disk.
+    /// The front nodes that this replica has verified. Like a file on its disk, the record survives restarts.
     met: VerifiedNodes,
     /// The store IDs of the disks that this replica has lost.
     lost: Vec<StoreId>,

@@ -339,8 +339,8 @@ impl World {
         let lnd = self.lnds.iter().find(|lnd| lnd.node() == key.node)?;
         let htlc = lnd.running()?.htlc(key.chan_id, key.htlc_id).filter(|htlc| htlc.ghost_offers > 0)?;
         let ended_ms = htlc.r#final?.unix_ms;
-        // An HTLC that was proposed while pending may be applied later, when a new leader commits its predecessor's
-        // entries.
+        // Tolerate a short delay: an HTLC that was proposed while still pending can be applied after LND resolved it,
+        // for example when a new leader commits its predecessor's entries.
         let ago_ms = HostClock::wall_at(self.now).min(time_ms).saturating_sub(ended_ms);
         (ago_ms > PROPOSED_WITHIN_MS)
             .then(|| format!("HTLC {key} joined the set of {hash} {ago_ms} ms after it was resolved"))

@@ -14,8 +14,8 @@ use mux_proto::lndsim::v1::{ChannelEntry, HtlcEntry, OpenChannelRequest, Stage, 
 use rand::Rng as _;
 use std::collections::BTreeSet;
 
-/// The chain jumps to this many blocks before the earliest expiry, which is still too early for the cluster to fail any
-/// HTLC.
+/// Blocks are mined all at once until this many remain before the earliest HTLC expiry. At that height, the cluster
+/// does not fail any HTLC yet.
 const SAFE: u32 = 45;
 /// Blocks are mined one at a time from [`SAFE`] blocks before the expiry until this many remain. LND force-closes when
 /// 16 remain, and the cluster must force-close [`MARGIN`] blocks earlier.

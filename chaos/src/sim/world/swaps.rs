@@ -96,7 +96,7 @@ impl World {
     }
 
     fn play_swaps(&mut self, rng: &mut StdRng) -> Result<(), String> {
-        self.set_margin(*[1, 6, 6, 30, 144].choose(rng).expect("the list is not empty"))?;
+        self.set_margin(*[1, 6, 6, 30, 144].choose(rng).expect("the margin list should not be empty"))?;
         self.wait_until_ready()?;
         let start = self.chain.height();
         let (mut script, mut swaps) = (SwapSchedule::default(), Vec::new());

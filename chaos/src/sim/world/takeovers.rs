@@ -57,7 +57,7 @@ struct OrphanedStream {
 }
 
 impl World {
-    /// Records the streams of a replica that is about to be killed.
+    /// Records the streams of a replica that is about to be killed, so that their takeover time can be checked.
     pub(super) fn orphans_streams(&mut self, at: usize) {
         let calm = self.now.since(self.takeovers.calm_since) > CALM;
         let host = &self.hosts[at];
@@ -78,7 +78,7 @@ impl World {
         self.takeovers.orphans.clear();
     }
 
-    /// Resets the check for dropped streams when a replica exits, because it may be up again by the next check.
+    /// Resets the dropped-stream check when a replica exits, because the next check could miss a quick restart.
     pub(super) fn expects_streams_to_move(&mut self) {
         self.takeovers.kept.clear();
     }

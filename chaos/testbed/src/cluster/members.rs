@@ -58,8 +58,8 @@ impl Cluster {
         Ok((self.replicas.len() - 1, address))
     }
 
-    /// Lists all current replicas in `cluster.initial_members`. After an initial member is removed, docs/operations.md
-    /// requires the list to include a current member.
+    /// Rewrites `cluster.initial_members` in `config` to list the current replicas. docs/operations.md requires at
+    /// least one current member in that list, and the original members may have been removed.
     fn name_members(&self, config: &Path) -> Result<(), std::io::Error> {
         let mut text = String::new();
         let mut within = false;

@@ -60,7 +60,7 @@ impl ProxyProcess {
     ) -> Result<Self, ClusterError> {
         let free = ports::free(interceptors + 2)?;
         let mut free = free.into_iter().map(|port| SocketAddr::new(spot.ip, port.port()));
-        let mut next = || free.next().expect("enough ports were allocated");
+        let mut next = || free.next().expect("two ports should have been allocated for the proxy");
         let (address, metrics) = (next(), next());
         let interceptors: Vec<_> = free.collect();
         let name = format!("proxy-{}", lnd.alias);

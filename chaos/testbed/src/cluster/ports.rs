@@ -34,7 +34,7 @@ impl PortPool {
             if let Some(listener) = self.unused.find_map(listen) {
                 return listener.local_addr();
             }
-            // Starting at a different block in each process avoids the ports of children that are still exiting.
+            // Start at a block chosen by pid, to avoid ports that the children of an earlier run may still be using.
             let blocks = PORTS.step_by(BLOCK_SIZE.into());
             let (count, start) = (blocks.len(), std::process::id() as usize % blocks.len());
             let reservation = blocks.cycle().skip(start).take(count).find_map(listen);

@@ -12,7 +12,7 @@ pub struct ReplicaKill {
     pub role: String,
     /// Time of the kill in Unix milliseconds. The LND nodes use the same clock.
     pub unix_ms: u64,
-    /// The front nodes that the kill made unusable and at which a payer was waiting.
+    /// The front nodes that the kill interrupted while a payment was waiting there. Failover is measured at these.
     pub concerned: Vec<NodePubkey>,
 }
 

@@ -24,7 +24,7 @@ const SHORT_EXPIRY_SECS: u64 = 1;
 
 const SHORT_LIVED_TRIES: u32 = 20;
 
-/// Timeout for log time to pass the expiry of a short-lived invoice.
+/// How long to wait for a short-lived invoice to expire according to the timestamps in the Raft log.
 const LOG_TIME_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Retry interval for a payment through a single front node. It limits the precision of the measured failover time.
@@ -278,8 +278,8 @@ impl LoadGenerator {
         }
     }
 
-    /// Waits until the cluster's log time has passed `time_ms`. Expiry uses log time, which lags behind the wall clock
-    /// after a period without quorum.
+    /// Waits until log time (the clock replicated through the Raft log) has passed `time_ms`. Invoices expire by log
+    /// time, which lags behind the wall clock after a period without quorum.
     async fn wait_log_time(&self, time_ms: u64) -> Result<(), DemoError> {
         let passed = until("log time passes an invoice's expiry", LOG_TIME_DEADLINE, || async {
             let requests = self.replicas.iter().map(ReplicaClient::status);

@@ -16,16 +16,16 @@ use mux_raft::types::PaymentHash;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum delay in milliseconds until the cluster learns that LND resolved an HTLC. A link polls LND after 2 s of
-/// silence and waits 5 s for the response. The cluster also trusts a link owner's last contact for 3 s (`muxd::link`,
-/// `SESSION_FRESH_MS`).
+/// Maximum delay in milliseconds until the cluster learns that LND resolved an HTLC. It is the sum of three waits: a
+/// link polls LND after 2 s of silence, waits 5 s for the response, and the cluster treats a link owner as connected
+/// for 3 s after its last contact (`SESSION_FRESH_MS` in `muxd::link`).
 const RESOLUTION_DELAY_MAX_MS: u64 = 10_000;
 
-/// Maximum delay in milliseconds between a decision and its SETTLE reaching LND. Covers a link move and the longest
-/// fault that the `nemesis` fault injector causes (12 s).
+/// Maximum delay in milliseconds between a settle decision and its SETTLE reaching LND. Allows for the longest fault
+/// that the `nemesis` fault injector causes (12 s), and for moving the link to another replica.
 const SETTLE_DELAY_MAX_MS: u64 = 20_000;
 
-/// Maximum difference in milliseconds between log time and the LND nodes' clock. A leader's clock may be skewed by 5 s.
+/// Maximum difference in milliseconds between Raft log timestamps and LND's clock. Tests skew clocks by up to 5 s.
 const CLOCKS_DIFFER_MAX_MS: u64 = 5_000;
 
 /// A violated guarantee, with the evidence.
@@ -88,8 +88,8 @@ impl<'a> CheckContext<'a> {
         self.by_hash.get(hash).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns whether this is a hold invoice. When the application settles one, the cluster settles whatever remains
-    /// of the HTLC set.
+    /// Returns whether this is a hold invoice. When the application settles a hold invoice, the cluster settles the
+    /// remaining HTLCs even if LND has already failed some of the set.
     fn is_hold(&self, hash: &PaymentHash) -> bool {
         self.payments.iter().any(|payment| payment.order.hash == *hash && payment.order.label == HOLD_LABEL)
     }
@@ -143,8 +143,8 @@ fn is_lost_before_decision(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
         && htlc.answers.iter().all(|answer| answer.ghost || answer.action != "FAIL")
 }
 
-/// Returns whether a dust HTLC was lost because LND restarted before receiving the SETTLE and never replayed it. Such
-/// an HTLC cannot be resolved off chain. Closing the channel saves one with an output, but not dust.
+/// Returns whether a dust HTLC was lost because LND restarted before receiving the SETTLE and never replayed it. Only a
+/// force-close can recover an HTLC that LND does not replay, and dust has no on-chain output to claim.
 fn is_forgotten(htlc: &HtlcEntry) -> bool {
     htlc.never_offered_again && htlc.lost_as_dust && !htlc.node_paid
 }
@@ -164,8 +164,8 @@ fn is_lost_in_flight(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
         let late = end.is_some_and(|end| answer.unix_ms >= end.unix_ms);
         answer.action == "SETTLE" && (late || !answer.error.is_empty())
     };
-    // Log time can stall and make the decision look too early. The decision cannot precede the HTLC's arrival at LND,
-    // so use the later time.
+    // The decision's timestamp can be too early, because the Raft log's clock can stall. The decision cannot precede
+    // the HTLC's arrival at LND, so use the later of the two times.
     let decided_ms = decided.seen_decided_ms.max(htlc.added_unix_ms);
     let waited_ms = htlc.closing_unix_ms.saturating_sub(decided_ms);
     end.is_some()
@@ -175,8 +175,8 @@ fn is_lost_in_flight(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
         && !is_decided_too_late(htlc, decided)
 }
 
-/// Returns whether LND failed the HTLC so long before the decision that the cluster must have known. Uses the observed
-/// proposal time where available, because log time runs ahead of LND's clock by the leader's clock skew.
+/// Returns whether LND failed the HTLC so long before the settle decision that the cluster must have known. Uses
+/// `proposed_ms` rather than the Raft log's timestamp, which includes the leader's clock skew.
 fn is_decided_too_late(htlc: &HtlcEntry, decided: &InvoiceView) -> bool {
     htlc.r#final.is_some_and(|end| {
         let late_ms = decided.proposed_ms.saturating_sub(end.unix_ms);

@@ -146,8 +146,8 @@ mod tests {
             prop_assert!(found[0].evidence.contains("a preimage"));
         }
 
-        // Do not flip the last byte: a decimal list ending in 7 matches one ending in 71, and that false positive is
-        // acceptable.
+        // `flipped` excludes the last byte. Printed in decimal, a secret ending in 7 is a prefix of the same bytes
+        // ending in 71, so the scanner would report it. That false positive is acceptable.
         #[test]
         fn what_is_not_the_secret_is_not_found(secret: [u8; 32], flipped in 0_usize..31, bit in 0_u8..8) {
             let mut other = secret;

@@ -35,11 +35,11 @@ pub struct InvoiceView {
     pub paid_msat: u64,
     /// The amount that LND confirmed as received.
     pub received_msat: u64,
-    /// The log time of the decision to settle, or 0 if undecided. Log time is Unix milliseconds, give or take the
+    /// The Raft log's timestamp of the decision to settle, or 0 if undecided. In Unix milliseconds, give or take the
     /// replicas' clock skew.
     pub decided_at_ms: u64,
-    /// The real time of the decision, as observed by the simulation. It can differ because log time stalls while no
-    /// majority can compare clocks. Equals `decided_at_ms` outside the simulation.
+    /// The real time of the decision, as observed by the simulation. It can differ from `decided_at_ms`, because the
+    /// Raft log's clock stalls without a quorum. Outside the simulation the two are equal.
     pub seen_decided_ms: u64,
     /// The time at which the settle decision first appeared in a Raft log, as observed by the simulation. Without a
     /// quorum it may commit much later, and HTLC updates in between cannot change it. Equals `decided_at_ms` outside

@@ -66,7 +66,7 @@ struct PersistentState {
     htlcs: BTreeMap<HtlcKey, Htlc>,
     /// Index of the unresolved HTLCs.
     live: BTreeSet<HtlcKey>,
-    /// Index of the HTLCs that have a circuit or an unresolved forward.
+    /// The incoming HTLCs that were forwarded and are still in the circuit map or unresolved downstream.
     forwards: BTreeSet<HtlcKey>,
     /// Forwarding packages, keyed by channel and the index of their first HTLC.
     packages: BTreeMap<(u64, u64), Package>,

@@ -30,7 +30,7 @@ pub(super) async fn pay(payer: &Payer, peer: usize, outgoing_chan_id: u64, amoun
         stored: false,
         foreign: true,
     });
-    let htlc = ForeignHtlc { hash, preimage, onion, outgoing_chan_id, amount_msat };
+    let htlc = TransitHtlc { hash, preimage, onion, outgoing_chan_id, amount_msat };
     let sent = retry(payer, id, peer, &htlc);
     let end = match tokio::time::timeout(payer.retry_policy.give_up_after, sent).await {
         Err(_) => PaymentOutcome::Undecided,
@@ -47,7 +47,7 @@ async fn retry(
     payer: &Payer,
     id: PaymentId,
     peer: usize,
-    htlc: &ForeignHtlc,
+    htlc: &TransitHtlc,
 ) -> Result<PartOutcome, PeerError> {
     let started = Instant::now();
     loop {
@@ -64,7 +64,7 @@ async fn retry(
     }
 }
 
-struct ForeignHtlc {
+struct TransitHtlc {
     hash: PaymentHash,
     preimage: [u8; 32],
     onion: Vec<u8>,
@@ -76,7 +76,7 @@ async fn send(
     payer: &Payer,
     id: PaymentId,
     peer: usize,
-    foreign: &ForeignHtlc,
+    foreign: &TransitHtlc,
 ) -> Result<PartOutcome, PeerError> {
     /// The CLTV delta of a typical forwarding hop.
     const CLTV_DELTA: u32 = 80;
@@ -93,6 +93,6 @@ async fn send(
         onion: foreign.onion.clone().into(),
         downstream_preimage: foreign.preimage.to_vec().into(),
     };
-    // The virtual node is not on this route, so a failure packet from it would be a bug, and counts as unreadable.
+    // Pass no onion secrets: the virtual node is not on this route, so a failure packet from it counts as unreadable.
     part::send_and_record(payer, id, front.as_ref(), htlc, &foreign.hash, None).await
 }

@@ -133,7 +133,7 @@ async fn deadline<T>(call: impl Future<Output = Result<tonic::Response<T>, Statu
     }
 }
 
-/// Delivers all outcomes from the first one on, resubscribing forever.
+/// Passes all of the node's HTLC outcomes to `ends`, and resubscribes whenever the stream breaks.
 async fn follow(mut control: ControlClient<PeerChannel>, ends: OutcomeRegistry) {
     let mut next = 1;
     loop {

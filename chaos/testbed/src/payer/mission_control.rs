@@ -28,7 +28,7 @@ const APRIORI_WEIGHT: f64 = 0.5;
 /// Routes with a lower success probability are not tried (LND's `DefaultMinRouteProbability`, pathfind.go).
 const CHANCE_MIN: f64 = 0.01;
 
-/// For this long after a failure, failures of larger amounts are ignored (LND's `DefaultMinFailureRelaxInterval`).
+/// After a node pair fails, larger failed amounts are not recorded for this long (`DefaultMinFailureRelaxInterval`).
 const RELAX_AFTER: Duration = Duration::from_secs(60);
 
 /// Minimum time between two penalty-free retries of a node pair (LND's `minSecondChanceInterval`).

@@ -194,7 +194,7 @@ fn hop_secrets(
 fn blinding_factor(ephemeral: &PublicKey, secret: &[u8; 32]) -> Scalar {
     let digest = Sha256::new().chain_update(ephemeral.serialize()).chain_update(secret).finalize();
     Scalar::from_be_bytes(digest.into())
-        .expect("a SHA-256 digest is below the group order with overwhelming probability")
+        .expect("a SHA-256 digest should be a valid secp256k1 scalar (below the group order)")
 }
 
 /// Derives a BOLT 4 sub-key from a hop's shared secret.
@@ -203,7 +203,7 @@ pub(super) fn sub_key(kind: &[u8], secret: &[u8; 32]) -> [u8; 32] {
 }
 
 pub(super) fn mac(key: &[u8], chunks: &[&[u8]]) -> [u8; 32] {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
+    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC should accept a key of any length");
     for chunk in chunks {
         mac.update(chunk);
     }

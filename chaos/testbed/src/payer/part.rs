@@ -27,7 +27,7 @@ pub(super) struct UnsentPaymentPart {
     pub(super) attempt: u32,
     pub(super) hint: usize,
     pub(super) wait: Duration,
-    /// The errors of the front nodes that refused this piece since an HTLC for it was last sent, by route hint index.
+    /// For each route hint index, the error with which that front node refused this part since it was last sent.
     pub(super) closed: BTreeMap<usize, String>,
 }
 

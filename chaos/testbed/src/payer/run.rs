@@ -94,8 +94,8 @@ impl<'a> PaymentRun<'a> {
             .collect()
     }
 
-    /// Handles an attempt's outcome and returns the pieces to send next: none, a retry, or two halves if no route is
-    /// left.
+    /// Handles an attempt's outcome and returns the parts to send next: none, a retry, or the part split in two if it
+    /// has no route left.
     fn react(&mut self, piece: UnsentPaymentPart, ended: AttemptOutcome) -> Vec<UnsentPaymentPart> {
         let (action, closed) = match ended {
             AttemptOutcome::Ended(PartOutcome::Settled { preimage_valid }) => {

@@ -62,8 +62,8 @@ impl PaymentHistory {
 }
 
 impl Wallet {
-    /// Chooses the route hint for a part. The first attempt uses the planned hint, as if no other channel had enough
-    /// liquidity. Retries use the route with the lowest probability-weighted cost.
+    /// Chooses the route hint for a part. The first attempt uses the planned hint, unless that route is excluded.
+    /// Otherwise the route with the lowest probability-weighted cost is used.
     pub(super) fn choose(&self, route: &PaymentParams, piece: &UnsentPaymentPart) -> Option<usize> {
         let memory = self.0.lock();
         let cost = |hint| memory.cost(route, piece, hint);

@@ -146,7 +146,7 @@ async fn a_replica_that_is_alone_does_not_wait_for_others_to_take_over() {
     world.cluster.wait_ready(SOON).await.unwrap();
     let refused = world.try_cli(0, &["drain"]).await;
     assert!(!refused.done() && refused.err.contains("--force"), "{refused:?}");
-    // A replica that waited for a takeover would use up the drain timeout, which is far longer than `SOON`.
+    // There is no other replica to take over, so the drain must return within `SOON`, not wait for its 600 s timeout.
     let drain = world.try_cli(0, &["drain", "--force", "--timeout", "600"]);
     let said = tokio::time::timeout(SOON, drain).await.expect("the drain does not wait for a takeover");
     assert!(said.done() && said.err.contains("there is no other replica"), "{said:?}");

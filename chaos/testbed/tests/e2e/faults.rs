@@ -149,8 +149,8 @@ async fn a_disk_that_is_full_or_damaged_stops_its_replica_with_the_reason_and_co
     world.step("full disk: the replica logs the reason and exits with 70, and the others continue");
     world.stop(at).await;
     let from = world.log_bytes(at);
-    // The archive is the largest file. Set the file size limit just above its size, so that the Raft log grows into the
-    // limit.
+    // Set the file size limit just above the size of the archive, the largest file, so that the growing Raft log soon
+    // hits the limit.
     let greatest = std::fs::metadata(data.join("archive/records.redb")).unwrap().len();
     let blocks = greatest / 512 + 64;
     world.start_under(at, &format!("trap '' XFSZ; ulimit -f {blocks}; exec \"$@\""));
@@ -230,7 +230,7 @@ async fn an_lnd_that_is_gone_for_long_costs_its_link_only_and_a_few_lines() {
     while gone.elapsed() < Duration::from_secs(10) {
         let (text, hash) = world.invoice(200_000).await;
         let record = world.pay_settled(PaymentPlan::new("by the other one", text, 1)).await;
-        // At first, invoices still include the unreachable node, because another replica might connect to it.
+        // The invoice may still have a route hint for unreachable bob, but the payment must end up going through alice.
         assert_eq!(record.parts.last().unwrap().front, world.cluster.lnds[ALICE].node);
         world.wait_state(hash, InvoiceState::Settled).await;
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -258,7 +258,7 @@ async fn an_lnd_that_is_gone_for_long_costs_its_link_only_and_a_few_lines() {
         ways[BOB].set(RelayState::Open);
     }
     let bob = world.cluster.lnds[BOB].node;
-    // `SOON` is twice the maximum reconnect backoff.
+    // The wait's timeout, `SOON`, is long enough: it is twice the maximum reconnect backoff.
     world.link_of(BOB, "healthy").await;
     let (text, _) = world.invoice(200_000).await;
     let record =
@@ -397,7 +397,7 @@ const OFF_MS: i64 = 60_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
-    // One leader must detect the skew and log it once.
+    // Slow elections keep the same leader, so that the clock skew is logged only once.
     let mut world = TestCluster::start(slow_elections).await;
     let leader = world.cluster.leader().await.unwrap();
     let [one, two] = [(leader + 1) % 3, (leader + 2) % 3];

@@ -82,7 +82,7 @@ async fn dust_that_goes_on_chain_is_not_settled_afterwards_and_told_if_it_was_be
     world.step("a link owner does not confirm a dust HTLC that was lost while the owner was paused");
     stood_still(&mut world).await;
 
-    // LND holds the lost HTLCs until they expire.
+    // LND holds the lost HTLCs until they expire, so mine past their expiry before checking the ledger.
     world.mine(BLOCKS_TO_EXPIRY).await;
     world.check_ledger().await;
 }

@@ -55,8 +55,8 @@ async fn a_cluster_grows_and_shrinks_while_payments_go_on() {
     world.cluster.wait_ready(SOON).await.unwrap();
 
     world.step("removing one of three replicas requires --force");
-    // Try to remove the leader, because removing a follower that appears unreachable needs no --force. Retry, because
-    // while a follower appears unreachable, removing the leader is refused with a different error.
+    // Target the leader, because a follower that briefly looks unreachable could be removed without --force. Retry,
+    // because the cluster refuses with a different error while a follower looks unreachable.
     until("the removal of the leader is refused as a risk", SOON, || async {
         let status =
             world.cluster.replicas[1].client.status().await.ok().filter(|status| status.leader != 0)?;

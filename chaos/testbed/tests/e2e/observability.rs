@@ -231,7 +231,7 @@ async fn a_traced_wish_to_settle_is_followed_to_its_decision_and_to_the_htlcs() 
     assert!(decision.contains(&format!("term={term} index={index}")), "{decision} is not at {decided:?}");
     assert!(call.links.iter().any(|link| link.trace_id == payment), "{call:#?}");
     for htlc in all.iter().filter(|span| span.name == "htlc" && span.trace_id == payment) {
-        // The event records the applied position when the HTLC was answered, which may be later than the decision.
+        // The event has the last Raft log position applied when the HTLC was answered: the decision's, or a later one.
         assert!(place(htlc, "HTLC answered") >= Some(decided), "{htlc:#?}");
     }
     world.check_ledger().await;

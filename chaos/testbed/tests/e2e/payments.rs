@@ -74,7 +74,7 @@ async fn payers_get_what_the_invoice_promises_and_the_right_failure_otherwise() 
     let record = world.ledger.payment(id);
     assert_eq!((failure(&record).code, failure(&record).source), (MPP_TIMEOUT, FailureSource::VirtualNode));
     world.wait_state(hash, InvoiceState::Open).await;
-    // On a busy machine, the short timeout could also fail the complete set.
+    // Raise the MPP timeout again: on a busy machine, the short one could also fail the next, complete payment.
     world.cluster.replicas[0].client.set_mpp_timeout(60_000).await.unwrap();
     world.pay_settled(PaymentPlan::new("again, whole", text, 2)).await;
 

@@ -32,7 +32,7 @@ const HALF_OPEN_MAX: Duration = Duration::from_secs(40);
 /// Timeout for the periodic lookup of unresolved HTLCs, which runs every 30 s.
 const LOOK_UP_MAX: Duration = Duration::from_secs(45);
 
-/// An implausibly large lead in block height.
+/// How many blocks ahead of the other nodes an LND claims to be when it reports an implausible height.
 const ABSURD_BLOCKS: u32 = 5_000;
 
 /// Below LND's dust limit: no output on chain, so a force-close loses it.
@@ -196,8 +196,8 @@ async fn replay_of_nothing(world: &mut TestCluster) {
     })
     .await
     .unwrap();
-    // LND delivers this new forward after any replay. Once the new link owner has resumed it, the owner has also
-    // answered all replays.
+    // Send a new forward as a marker. LND delivers it after any replayed HTLCs, so once the new link owner has resumed
+    // it, all replays have been answered.
     let resumed = resumed(world).await;
     let load = world.load.clone();
     let forward = tokio::spawn(async move { load.forward_through(ALICE).await });
@@ -219,7 +219,7 @@ async fn resumed(world: &TestCluster) -> usize {
     answers.filter(|answer| answer.action.starts_with("RESUME")).count()
 }
 
-/// Restarts LND while all replicas are down. LND loses one answer, and also replays one part of an incomplete set.
+/// Restarts LND while all replicas are down, so that it replays an HTLC whose SETTLE it lost and one partial payment.
 async fn replay_of_everything(world: &mut TestCluster) {
     let alice = world.cluster.lnds[ALICE].node;
     world.limit(ALICE, Stage::Mailbox).await;

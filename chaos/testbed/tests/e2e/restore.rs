@@ -200,7 +200,7 @@ const NOT_IN_BOOKS: [&str; 6] = [
     "received_for_unknown_invoice",
     "revealed_without_decision",
     "settled_beyond_the_set",
-    // Only some parts were in the backup: the cluster learns the decision from LND, but not the other parts.
+    // If the backup has only some parts of a payment, LND reveals that it settled, but the other parts stay unknown.
     "partial_without_loss",
 ];
 

@@ -207,8 +207,8 @@ impl ForwardingTest {
         assert!(payment.await.unwrap().succeeded());
     }
 
-    /// Restarts the interceptor before it answers a new forward. The guarded resume fails the HTLC back, and the
-    /// payer's retry succeeds.
+    /// Restarts the interceptor before it answers a new forward. The forward now looks like a replay, so it gets a
+    /// guarded resume (docs/glossary.md), which fails it back. The payer's retry succeeds.
     async fn restart_before_the_first_answer(&mut self) {
         self.network.step("the interceptor restarts while a new forward waits");
         self.firewall = None;
@@ -228,7 +228,7 @@ impl ForwardingTest {
         assert_eq!((payment.succeeded(), failures), (true, vec![Some(FEE_INSUFFICIENT), None]));
     }
 
-    /// Restarts LND during a forward. The guarded resume must not refund the payer while the outgoing HTLC is pending.
+    /// Restarts LND mid-forward. Answering its replay must not refund the payer while the outgoing HTLC is pending.
     async fn restart_lnd_during_a_forward(&mut self) {
         self.network.step("LND restarts with an open circuit");
         let (preimage, payment) = self.pay(1_000_000).await;

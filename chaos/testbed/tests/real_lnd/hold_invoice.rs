@@ -200,7 +200,7 @@ impl Network {
         panic!("payment {hash} is still in flight after {CLAIM_BLOCKS} blocks");
     }
 
-    /// Mines to the height of the protective force-close. Returns whether the channel was closed there.
+    /// Mines until 24 blocks before `expiry`, when the protective force-close is due. Returns whether it happened.
     pub async fn mine_to_force_close(&self, hash: PaymentHash, expiry: u32) -> bool {
         self.mine_to(expiry - 24).await;
         let is_closing = || async { self.fronts[0].htlc_expiry(hash).await.is_none().then_some(()) };

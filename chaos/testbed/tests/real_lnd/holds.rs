@@ -71,7 +71,7 @@ pub(crate) async fn assert_collected(network: &Network, invoices: &[(usize, &Hol
         let name = network.payers[*payer].name;
         assert!(network.mine_until_resolved(*payer, held.hash).await, "{name} was refunded");
     }
-    // Mine far fewer blocks than the CSV delay.
+    // The invoices must be reported as settled long before the CSV delay ends, so mine only a few blocks.
     network.mine(6).await;
     for (_, held) in invoices {
         assert_eq!(u64::try_from(held.wait(network, Settled).await.amt_paid_msat), Ok(HELD_MSAT));

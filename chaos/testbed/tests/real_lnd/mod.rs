@@ -143,7 +143,7 @@ impl Network {
             dir: Some(dir.0.path().join("mux")),
             settings: vec![
                 ("cluster.network".to_owned(), "\"simnet\"".to_owned()),
-                // `muxd init` wrote this margin up to version 0.6.0. Newer replicas must use their higher default.
+                // Up to 0.6.0, `muxd init` wrote this low margin. Newer replicas must use their higher default instead.
                 ("links.rescue_margin_blocks".to_owned(), "4".to_owned()),
             ],
             ..ClusterOptions::new(Executable::at(executable))

@@ -15,7 +15,7 @@ async fn hold_over(network: &Network, payer: usize, chan_id: u64) -> Option<Hold
 async fn hold_for(payee: Payee, network: &Network, payer: usize, chan_id: u64) -> Option<HoldInvoice> {
     let (held, payer) = (HoldInvoice::add(network, payee).await, &network.payers[payer]);
     let request = SendPayment::for_request(held.payment_request.clone());
-    // The timeout passes before the cluster fails the HTLC, so the payer makes only one attempt.
+    // The 3 s payment timeout expires before the cluster fails the HTLC back, so the payer does not retry.
     payer
         .begin_payment(SendPayment { outgoing_chan_ids: vec![chan_id], timeout_seconds: 3, ..request })
         .await;
@@ -91,8 +91,8 @@ async fn front_node_restarts_while_channels_open_and_again_after_their_force_clo
     network.end().await;
 }
 
-/// The cluster accepts older channels without verification. This test shows that plain LND is no safer on such a
-/// channel: it loses the payment even if only one channel is affected.
+/// Shows that plain LND also loses a hold invoice payment if it restarted while the channel was opening. So the
+/// cluster, which accepts older channels without checking for this, is no less safe than LND.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd and btcd on the PATH"]
 async fn lnd_loses_its_own_hold_invoice_on_such_a_channel() {
@@ -110,7 +110,7 @@ async fn lnd_loses_its_own_hold_invoice_on_such_a_channel() {
     restart_front_node(&mut network).await;
     network.mine(1).await;
     held.settle(&network).await;
-    // LND's sweeper gets many separate blocks in which to claim the HTLC.
+    // Mine one block at a time, to give LND's sweeper many chances to claim the HTLC.
     for _ in 0..20 {
         network.mine(1).await;
     }

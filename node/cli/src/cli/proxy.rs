@@ -121,7 +121,7 @@ async fn serve(args: &ProxyArgs) -> Result<(), StartError> {
     if parent.is_some() {
         set_main_pid(std::process::id());
     }
-    // A standby that has taken over is an orphan (no service manager tracks it), unless systemd adopts it.
+    // A standby that has taken over runs outside any service manager (an orphan), unless systemd adopts it.
     let is_orphan = parent.is_some() && std::env::var_os("NOTIFY_SOCKET").is_none();
     tokio::select! {
         signal = &mut signal => tracing::info!(signal, "stopping"),

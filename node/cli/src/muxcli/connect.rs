@@ -273,7 +273,7 @@ impl ConnectionSettings {
         let macaroon = match (&target.macaroon, &config) {
             (Some(path), _) => Some(metadata(&encoded::macaroon(&read("--macaroon", path)?))?),
             (None, Some(config)) => derived(config)?,
-            // A cluster with api.auth = "none" needs no macaroon. Any other cluster rejects the call.
+            // Send no macaroon. Only a cluster with api.auth = "none" accepts such a call.
             (None, None) => None,
         };
         Ok(Self { rpc, trust, macaroon })

@@ -105,7 +105,7 @@ async fn create(
         other => other,
     })?;
     let invoice = answer.payment_request.parse::<Bolt11Invoice>().ok();
-    // Older replicas ignore request fields that they do not know.
+    // Check the invoice, because an older replica silently ignores the requested hash and fallback address.
     let is_other = hash.is_some_and(|hash| answer.hash != hash.0.as_slice());
     let lacks_fallback =
         invoice.as_ref().is_some_and(|invoice| has_fallback && invoice.fallbacks().is_empty());

@@ -18,7 +18,7 @@ use tonic::Code;
 /// Default timeout for the call, which may remove several replicas in sequence.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Default time for which `--former` retries an unreachable cluster.
+/// Default time for which `muxcli member want --former` keeps retrying while the cluster is unreachable.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -46,7 +46,7 @@ pub(super) async fn run_in_place_of(
             Err(Failure::Unavailable(_) | Failure::Unknown(_)) if began.elapsed() < retry_for => {
                 sleep(PAUSE).await
             }
-            // Do not block the deployment, because it may be the fix for the outage.
+            // The members do not change, so let the deployment continue: it may be what fixes the outage.
             Err(Failure::Unavailable(why)) if before == after => {
                 note(&format!(
                     "warning: the cluster is unavailable; continuing because the desired members are unchanged: {why}"

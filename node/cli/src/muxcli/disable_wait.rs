@@ -40,8 +40,8 @@ impl PendingHtlcs {
     }
 }
 
-/// Returns whether a restart of LND cannot affect `htlc`: LND has forgotten it, or is claiming it on chain, which
-/// survives a restart and can take weeks.
+/// Returns whether a restart of LND cannot affect `htlc`. That is the case if LND has no record of the HTLC, or is
+/// claiming it on chain. An on-chain claim can take weeks, and continues after a restart.
 fn is_unaffected_by_restart(htlc: &HtlcInfo) -> bool {
     htlc.r#final == "unconfirmed" || (htlc.on_chain && htlc.verdict == "settle")
 }

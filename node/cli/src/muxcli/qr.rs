@@ -8,7 +8,7 @@ use super::output;
 use qrcode::{Color, EcLevel, QrCode};
 use std::io::{stderr, stdout};
 
-/// Widths of the white border, in modules: the standard width, and a narrower one that scanners still accept.
+/// Widths of the white border, in QR code squares: the standard width, and a narrower one that still scans.
 const MARGINS: [usize; 2] = [4, 2];
 
 /// Escape sequence for black on white, using entries of the 256-colour palette that themes do not change.

@@ -8,7 +8,7 @@ use figment::{Figment, Profile, Provider as _};
 /// Parses a commented example file into a dictionary that has a value for every key.
 pub fn example_of(example: &str) -> Dict {
     let data = Figment::from(Toml::string(&in_full(example))).data();
-    let data = data.expect("a test checks that the example file is valid TOML");
+    let data = data.expect("the example file should be valid TOML");
     data.get(&Profile::Default).cloned().unwrap_or_default()
 }
 

@@ -25,7 +25,7 @@ const REMEDY: &str = ": write ";
 
 /// Deserializes a configuration section by section, and collects the errors.
 pub struct ConfigReader<'a> {
-    /// A valid value for every key.
+    /// The parsed example configuration. Its values stand in for invalid ones, so that checking can continue.
     pub example: &'a Dict,
     problems: Vec<Problem>,
     replaced: BTreeSet<String>,
@@ -118,7 +118,7 @@ impl<'a> ConfigReader<'a> {
                 Err(error) => self.recover(path, &error, &mut given, model),
             }
         }
-        Value::from(model.clone()).deserialize().expect("the example file has a valid value for every key")
+        Value::from(model.clone()).deserialize().expect("all values in the example file should be valid")
     }
 
     fn recover(&mut self, path: &str, error: &figment::Error, given: &mut Dict, model: &Dict) {

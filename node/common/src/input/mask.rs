@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn no_path_is_refused_for_a_part_of_it() {
-        // The 43 Base64 characters before the dot have the length of an encoded seed.
+        // This path looks like a secret: its 43 characters before the dot could be a Base64-encoded seed.
         let path = "/home/JohnSmith/LND/Alice/Certificates/Macaroon/s.macaroon";
         assert!(message(path) != path && !is_secret(path) && given(path) == path);
         for path in [&format!("/run/{}/alice.macaroon", "0a".repeat(32)), "alice.macaroon", ""] {

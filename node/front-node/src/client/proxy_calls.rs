@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 use tonic::Status;
 
 impl LndClient {
-    /// Waits until LND has received the earlier calls on this connection, by looking up an HTLC resolution. When the
-    /// proxy calls this, any response is enough, because it can intercept even if LND stores no resolutions or the
-    /// macaroon may not read them. A replica needs the resolutions, so its lookup must succeed.
+    /// Waits until LND has received the earlier calls on this connection, by making a `LookupHtlcResolution` call. In a
+    /// replica the lookup must succeed, because replicas need the stored resolutions. The proxy does not need them, so
+    /// it accepts any response from LND, even an error.
     pub async fn hears(&self) -> Result<(), LndError> {
         if self.expected.is_some() {
             return self.answers().await;
@@ -61,8 +61,8 @@ impl LndClient {
         if *self.macaroon.0.read() == value {
             return false;
         }
-        // An idle proxy makes no call that would reveal a revocation. If this call fails for that reason, it sets
-        // `is_refused`.
+        // Make a call to find out whether the current macaroon was revoked, which an idle proxy would not notice. If
+        // LND rejects the macaroon, the call sets `is_refused`.
         let _ = self.accepts_macaroon().await;
         let candidate = Self::new(self.channel.clone(), &self.endpoint, other);
         if !self.is_refused() || candidate.accepts_macaroon().await.is_err() {

@@ -15,8 +15,8 @@ const EXPIRY_S_MIN: u64 = 60;
 
 const MSAT_PER_SAT: u64 = 1_000;
 
-/// Amount in msat up to which LND's default fee limit is 100%. Above it, the limit is `FEE_PERCENT_MAX`. Other wallets
-/// have lower limits.
+/// Largest payment, in msat, for which LND by default pays routing fees of up to 100% of the amount. For larger
+/// payments it pays up to `FEE_PERCENT_MAX` percent. Other wallets have lower limits.
 const FULL_FEE_UP_TO_MSAT: u64 = 1_000_000;
 const FEE_PERCENT_MAX: u64 = 5;
 
@@ -55,8 +55,8 @@ pub fn excessive_fee_warning(fee_base_msat: u32, fee_ppm: u32, amount_msat: Msat
     })
 }
 
-/// Raises the `min_final_cltv` of a hold invoice if the cluster would otherwise hold a payment for fewer blocks than LND does.
-/// With the default settings the route hints' `cltv_delta` already covers the difference. Returns a warning if it was raised.
+/// Raises a hold invoice's `min_final_cltv` so that the cluster can hold a payment for as many blocks as LND would.
+/// Returns a warning if it was raised. With default settings, the route hints' `cltv_delta` is already large enough.
 pub fn keep_hold_time(spec: &mut InvoiceSpec, margin_blocks: u32) -> Option<String> {
     let delta = spec.hints.iter().map(|hint| hint.policy.cltv_delta).min()?;
     let reserved =

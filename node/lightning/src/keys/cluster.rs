@@ -148,7 +148,7 @@ impl fmt::Debug for ClusterKeys {
 
 /// Computes HMAC-SHA256 over the concatenated parts. The caller must ensure that the concatenation is unambiguous.
 pub(crate) fn hmac(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
+    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC should accept any key length");
     for part in parts {
         mac.update(part);
     }
@@ -157,7 +157,7 @@ pub(crate) fn hmac(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
 
 fn sub_key(hkdf: &Hkdf<Sha256>, label: &[u8]) -> Zeroizing<[u8; 32]> {
     let mut key = Zeroizing::new([0; 32]);
-    hkdf.expand(label, key.as_mut_slice()).expect("32 bytes is within HKDF's output limit");
+    hkdf.expand(label, key.as_mut_slice()).expect("HKDF should be able to derive 32 bytes");
     key
 }
 

@@ -149,7 +149,7 @@ impl SecretCodec {
     }
 
     fn own_preimage(&self, secret: &PaymentSecret) -> Preimage {
-        // The ciphertext maps one-to-one to the terms, so an HMAC of the ciphertext binds the terms too.
+        // The secret contains the encrypted invoice terms, so this HMAC also makes the preimage depend on the terms.
         Preimage(*mac(&self.preimage, &[b"own preimage v1", &secret.0]))
     }
 

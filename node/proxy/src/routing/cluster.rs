@@ -15,9 +15,9 @@ impl HtlcRouter {
         }
     }
 
-    /// Returns the active replica: the one that most recently became the link owner. If none reports that it is the
-    /// owner, a [`ClientRole::Exclusive`] client is active, or else the replica that connected first, so that a
-    /// newcomer does not take over work in progress.
+    /// Returns the active replica. In order of preference, that is the replica that most recently became the link
+    /// owner, a [`ClientRole::Exclusive`] client, or the replica that connected first. The last rule keeps a newly
+    /// connected replica from taking over work in progress.
     pub(super) fn served(&self) -> Option<ClientId> {
         let rank = |(client, role): (&ClientId, &ClientRole)| match role {
             ClientRole::Replica { .. } if planted(Mutant::ProxyServesFirst) => {
@@ -25,7 +25,7 @@ impl HtlcRouter {
             }
             ClientRole::Replica { claim: 0 } => Some(((0, false, 0, Reverse(*client)), *client)),
             ClientRole::Exclusive => Some(((0, true, 0, Reverse(*client)), *client)),
-            // Equal claims come from two streams of the same replica, and the later stream is the live one.
+            // Only two streams of the same replica can report the same Raft log index. Prefer the newer stream.
             ClientRole::Replica { claim } => Some(((*claim, false, client.0, Reverse(*client)), *client)),
             ClientRole::Interceptor(_) => None,
         };

@@ -2,7 +2,7 @@ use super::HtlcId;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// The time within which LND ends its stream after a response that it cannot carry out.
+/// If LND's stream ends within this time after a FAIL response, that response is suspected of having ended it.
 const BLAMED_FOR: Duration = Duration::from_secs(1);
 
 /// The maximum number of HTLCs in each of the [`HarmfulFailDetector`]'s collections.

@@ -15,8 +15,8 @@ use muxd_front_node::{ChannelSnapshot, Commitment};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The time to wait for a channel event before requesting a list. LND 0.21 sends the event that shows an HTLC to be new
-/// just before or after it delivers the HTLC.
+/// How long to wait for a channel event before calling `ListChannels` to check whether an HTLC is new. LND 0.21 sends
+/// such an event just before or after it delivers a new HTLC, which makes the call unnecessary.
 const GRACE: Duration = Duration::from_millis(20);
 
 /// The pause between two `ListChannels` calls, as a multiple of the last call's duration. The call is expensive for
@@ -74,8 +74,8 @@ impl HtlcRouter {
         (listing, forwarded): (&ChannelSnapshot, &BTreeSet<HtlcId>),
     ) {
         let Some(asked) = self.list_query.since.take() else { return };
-        // Cap the pause, so that an HTLC delivered just after this query started gets the next list before it times
-        // out.
+        // Cap the pause between `ListChannels` calls. An HTLC that was delivered just after this call started needs the
+        // next call's result before `UNVERIFIED_TIMEOUT` expires.
         let pause = took.saturating_mul(PAUSE).min(UNVERIFIED_TIMEOUT.saturating_sub(took.saturating_mul(3)));
         self.list_query.not_before = now.saturating_add(pause);
         self.list_query.is_first_over = true;
@@ -92,8 +92,8 @@ impl HtlcRouter {
         });
         self.tracker.answered(listing.clone(), pending);
         self.recheck_unseen(asked);
-        // Do not respond. LND holds the stale request until its auto-fail height, and a response could stop LND from
-        // replaying another HTLC of the same channel.
+        // These HTLCs are no longer pending, so do not respond to them. LND holds each stale request until its
+        // auto-fail height, and a response could stop LND from replaying another HTLC of the same channel.
         for key in gone {
             tracing::info!(
                 chan_id = key.chan_id,

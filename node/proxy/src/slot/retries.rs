@@ -10,8 +10,8 @@ pub(super) const RETRY: Duration = Duration::from_millis(250);
 /// the slot at any moment.
 const RETRY_MIN: Duration = Duration::from_millis(2);
 
-/// The period during which the retry delay is capped at [`RETRY_SOON`]. A replica that took the slot while the proxy
-/// was down releases it within seconds.
+/// For this long after the first failed attempt to take LND's interceptor slot, the retry delay is capped at
+/// [`RETRY_SOON`]. A replica that took the slot while the proxy was down releases it within seconds.
 const RETURN_MAX: Duration = Duration::from_secs(10);
 const RETRY_SOON: Duration = Duration::from_millis(40);
 

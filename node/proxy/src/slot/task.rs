@@ -26,7 +26,7 @@ use tonic::Status;
 /// The interval between checks for timeouts.
 const TICK: Duration = Duration::from_millis(50);
 
-/// The time after which LND's interceptor slot counts as reliably held. Until then, a rejection may still arrive.
+/// How long the proxy must hold the interceptor slot to be sure of it. Until then, LND may still reject the stream.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) struct SlotTask {

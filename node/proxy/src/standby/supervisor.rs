@@ -17,15 +17,15 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-/// The initial delay before a spawn, which leaves the CPU to a takeover in progress. It doubles while standbys fail to
-/// start.
+/// The initial delay before spawning a standby, so that the new process does not compete for CPU with a takeover in
+/// progress. The delay doubles each time a standby fails to start.
 const SPAWN_DELAY_MIN: Duration = Duration::from_millis(100);
 const SPAWN_DELAY_MAX: Duration = Duration::from_secs(10);
 
 const SOCKET_RETRY: Duration = Duration::from_millis(20);
 
-/// The time after which a failure to bind the socket is logged. After a reload, the previous process releases it much
-/// sooner.
+/// How long binding the socket for standbys may fail before the failure is logged. A brief failure is normal after a
+/// reload, until the previous process releases the socket.
 const SOCKET_WARNING_AFTER: Duration = Duration::from_secs(5);
 
 /// Keeps a standby running for `proxy`. Dropping the future kills a spawned standby; drop it before a graceful

@@ -257,8 +257,8 @@ impl Context {
                 (Command::AddInvoiceWithPreimage(Box::new(new), sealed), false)
             }
         };
-        // A request id lets the state machine detect a retried command. A hash that the cluster generated is unique and
-        // serves that purpose. A hash from the client may belong to another invoice, so its command always needs an id.
+        // The state machine detects a retried command by its request id. A hash that the cluster generated is unique,
+        // so it needs no id. A client's hash may already belong to another invoice, so that command always gets an id.
         let request = request_id(&params.idempotency_key);
         let request = if is_own_hash { request } else { request.or_else(fresh_request) };
         let stored = match self.submit(command, request, deadline).await {
@@ -345,11 +345,11 @@ fn stored_description(params: &InvoiceParams) -> (&str, Option<[u8; 32]>) {
     }
 }
 
-/// Returns whether the stored invoice and the request agree on whether the application must supply the preimage to
-/// settle.
+/// Returns whether the stored invoice and the request agree on whether the client supplied the preimage when it created
+/// the invoice.
 fn settles_alike(params: &InvoiceParams, stored: &Invoice) -> bool {
-    // A preimage that came with the invoice is stored encrypted, so it does not hash to the payment hash. One from
-    // `SettleInvoice` is stored in plain form.
+    // A preimage supplied at creation is stored encrypted, so it does not hash to the payment hash. A preimage supplied
+    // later through `SettleInvoice` is stored unencrypted.
     let was_given = stored.preimage.as_ref().is_some_and(|kept| kept.payment_hash() != stored.hash);
     was_given == matches!(params.origin, PreimageSource::Given(_))
 }

@@ -29,8 +29,8 @@ pub(super) async fn cancel_invoice(
     Ok(Response::new(proto::CancelInvoiceResponse {}))
 }
 
-/// Builds the cancel command from a BOLT 11 payment request. Unlike a payment hash, it also identifies a stateless
-/// invoice that is not stored yet.
+/// Builds the cancel command from a BOLT 11 payment request. A stateless invoice that is not stored yet can only be
+/// cancelled this way, because its payment hash alone does not identify it.
 fn unseen(context: &Context, request: &proto::CancelInvoiceRequest) -> Result<Command, ApiError> {
     let own = invoice::parse(&context.keys, context.config.network, request.payment_request.trim())
         .map_err(|error| ApiError::Invalid(error.to_string()))?;

@@ -66,8 +66,8 @@ pub(super) fn choose(
     let from = if with_liquidity.is_empty() { healthy } else { with_liquidity };
     let mut chosen = in_turn(&from, turn);
     chosen.truncate(count);
-    // No node is healthy until a new leader receives the first link reports. Prefer the nodes that were healthy until
-    // then.
+    // After a leader change, no front node counts as healthy until the new leader receives its link report. Prefer the
+    // nodes that were healthy before the change.
     let interrupted = state.interrupted_front_nodes().filter(|front| is_public(&front.node));
     let others = if chosen.is_empty() { in_turn(&all, turn) } else { Vec::new() };
     for front in interrupted.chain(others) {

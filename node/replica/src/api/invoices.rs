@@ -17,8 +17,8 @@ const PAGE_MAX: usize = 1_000;
 /// Minimum number of invoices to read from storage at a time.
 const SCAN_BATCH_MIN: usize = 250;
 
-/// Maximum number of batches that one call scans for the requested states. The client continues from the returned
-/// index.
+/// Maximum number of batches that one list call reads while it filters invoices by state. At the limit, the call
+/// returns the index from which the client can continue.
 const SCAN_BATCHES_MAX: usize = 20;
 
 pub(super) async fn get_invoice(

@@ -19,8 +19,8 @@ pub(super) async fn update_settings(
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     let current = context.read(|state| state.settings().clone());
     let settings = changed(current.clone(), &changes)?;
-    // Propose only a changed value. A client may send back the settings that it read, even before the cluster has
-    // reached this command's feature level.
+    // Propose this setting only if it changed. A client may send back the unchanged value, and that must succeed even
+    // if the cluster's feature level does not support the command yet.
     if let Some(enabled) = changes.lnd_settled_at_decision
         && enabled != context.read(State::settled_at_decision)
     {

@@ -118,7 +118,7 @@ fn intent(invoice: &Invoice, attempt: u32) -> SettleIntentStatus {
             ))
         };
     }
-    // An HTLC set that loses a part forgets the pending settle request, even if it becomes complete again.
+    // When a set loses an HTLC, its pending settle request is cleared, even if the set later becomes complete again.
     let has_intent = invoice.set.as_ref().is_some_and(|set| set.settle_intent);
     if has_intent && invoice.state == InvoiceState::Accepted && invoice.attempt == attempt {
         return SettleIntentStatus::Waiting;

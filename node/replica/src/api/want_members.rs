@@ -1,7 +1,7 @@
 //! `mux.v1.ClusterService/WantMembers`: declares all desired members by name.
 //!
-//! The call first writes the names to the Raft log, which is rejected if the other members cannot be removed. It then
-//! removes those members one at a time. If the call is interrupted, repeating it continues the removal.
+//! The call first proposes the names to the Raft log. The proposal is rejected if the members that it omits cannot be
+//! removed. The call then removes those members one at a time. If it is interrupted, repeat it to continue.
 
 use super::RpcResult;
 use super::context::{Context, deadline};
@@ -55,8 +55,8 @@ fn by_first_id(names: Vec<String>) -> Result<NamesByMemberSlot, ApiError> {
     Ok(by_id)
 }
 
-/// Returns the member list, with the member slots and removed ids read from a state that is at least as recent as the
-/// list.
+/// Returns the Raft members, the ids of removed replicas, and which replica replaced which. The read barrier ensures
+/// that the last two are at least as recent as the members.
 async fn list(context: &Context) -> Result<MemberList, ApiError> {
     let members = context.consensus.members().await?;
     context.consensus.read_barrier().await?;
@@ -67,8 +67,8 @@ async fn list(context: &Context) -> Result<MemberList, ApiError> {
     }))
 }
 
-/// Adds to `names` the current members that it omits. Each gets the name under which it was last declared, or else its
-/// id.
+/// Adds the current members that are missing from `names`. Each is added under the name that the previous list of
+/// desired members gave it, or else under its id.
 fn name_others(list: &MemberList, context: &Context, names: &mut NamesByMemberSlot) {
     let known = context.read(|state| state.wanted().clone());
     for member in &list.members {

@@ -34,8 +34,8 @@ const ELECTION_MS_MAX: u64 = 60_000;
 /// stream faster than LND accepts streams. With a higher one, HTLCs would wait needlessly.
 const DEGRADED_AFTER_MS: std::ops::RangeInclusive<u64> = 1_000..=600_000;
 
-/// Allowed values of `links.rescue_margin_blocks`. At the maximum, a channel is closed when half of a default HTLC's
-/// 160 blocks are left.
+/// Allowed values of `links.rescue_margin_blocks`. At the maximum, the protective force-close happens 80 blocks before
+/// the HTLC expires, which is half of the default total CLTV delta of 160 blocks.
 const RESCUE_MARGIN_BLOCKS: std::ops::RangeInclusive<u32> = 1..=64;
 
 /// Maximum total time lock that payers accept for a route, in blocks (LND's `max-cltv-expiry`).

@@ -40,8 +40,8 @@ impl CheckedConfig {
     /// start, so it is an error if another process uses the data directory.
     pub fn examine_machine(&mut self, starting: bool) {
         let (mut problems, warnings) = self.config.check_machine(starting);
-        // Invalid values were already reported and replaced by example values. Do not report problems with those
-        // examples.
+        // Parsing has already reported each invalid value and substituted the example configuration's value. Drop the
+        // problems that concern those substitutes.
         problems.retain(|problem| !self.replaced.iter().any(|key| is_below(&problem.key, key)));
         self.problems.extend(placed(problems, &self.layers));
         self.warnings.extend(placed(warnings, &self.layers));

@@ -21,7 +21,7 @@ pub(super) struct ValueSources<'a> {
 /// Renders TOML that can be loaded again, with the source of each value in a comment.
 pub(super) fn print(config: &Config, sources: &ValueSources<'_>) -> String {
     let mut text = String::from("# The configuration in effect. Paths are resolved, secrets are masked.\n");
-    let table = Table::try_from(config).expect("a configuration is plain data");
+    let table = Table::try_from(config).expect("serializing the configuration should not fail");
     for (name, value) in &table {
         match value {
             Value::Array(list) => {

@@ -1,7 +1,7 @@
-//! Finds the channels that LND can be trusted to identify after a force-close, so that they may carry hold invoices.
+//! Finds the channels that may carry hold invoices: those whose HTLCs LND still identifies after a force-close.
 //!
-//! A channel is affected by LND's bug (see `mux_raft::machine`, `channels`) only if it was pending when the running LND
-//! process started. Either of two observations rules that out:
+//! LND reports channel id 0 for a force-closed channel that was still pending when the running LND process started (see
+//! `channels` in `mux_raft::machine`). Either of two observations proves that a channel is not affected:
 //!
 //! * One event subscription reported the channel as pending and then as open. A subscription ends with the process.
 //! * The channel's `lifetime` decreased. LND counts it from the opening or from its own start, whichever is later, so
@@ -12,14 +12,14 @@ use mux_raft::machine::{CHANNELS_PER_ENTRY_MAX, Command, State};
 use mux_raft::types::NodePubkey;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The interval between comparisons with the replicated state, and so between repeated proposals.
+/// Interval at which the verified channels are compared with the Raft log, and the missing ones proposed again.
 const CHECK_INTERVAL_MS: MonotonicMs = 1_000;
 
-/// The `lifetime` in seconds at which an unverified channel causes a warning. By then, other replicas could have
-/// verified it, and an LND restart shows as a decrease although channels are listed only every 30 s.
+/// Channel `lifetime`, in seconds, from which an unverified channel causes a warning. The delay lets other replicas
+/// verify it first, and exceeds the 30 s between channel lists, so that an LND restart shows as a lower `lifetime`.
 const REPORT_AFTER_S: i64 = 45;
 
-/// This replica's observations about one front node's channels. They outlast its connections to the node.
+/// What this replica has observed about one front node's channels. The data is kept across reconnects.
 #[derive(Debug, Default)]
 pub(super) struct ChannelVerifier {
     listed: BTreeMap<u64, ListedChannel>,

@@ -11,8 +11,8 @@
 //!   none.
 //! * A recorded decision takes precedence. An HTLC with a known circuit key is never validated again.
 //! * None of our HTLCs gets a response before the read barrier passes, except for SETTLEs on a degraded stream.
-//! * A FAIL that is not in the Raft log requires a quorum, and a circuit key that has been absent from the state since
-//!   this session started and was never proposed from this stream.
+//! * An HTLC is failed without a decision in the Raft log only if there is a quorum, its circuit key has been absent
+//!   from the state since this session started, and it was never proposed from this stream.
 //! * On-chain HTLCs are settled or get no response.
 //! * An HTLC that is no longer pending is neither offered nor resumed, even if LND replays it.
 //! * Forwards are resumed without waiting for a quorum, session or barrier. On-chain forwards get no response.
@@ -165,8 +165,8 @@ impl LinkCore {
         self.pump(state, now);
     }
 
-    /// Handles an applied entry. A link report that is due soon is sent early, so that an idle cluster wakes up once
-    /// per second in total instead of once per front node.
+    /// Handles an applied Raft entry. Also sends the link report early if it is nearly due. This aligns the reports of
+    /// all links, so that an idle cluster wakes up once per second instead of once per second per front node.
     pub(crate) fn applied(&mut self, state: &State, now: MonotonicMs) {
         let soon = self.config.report_interval_ms.saturating_mul(3) / 4;
         self.report_due |= now.saturating_sub(self.reported_at) >= soon;

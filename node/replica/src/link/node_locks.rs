@@ -23,7 +23,7 @@ impl NodeLocks {
     pub(super) async fn take(&self, node: NodePubkey) -> Arc<NodeLock> {
         let one = || Arc::new(Semaphore::new(1));
         let lock = Arc::clone(self.0.lock().entry(node).or_insert_with(one));
-        let only = lock.acquire_owned().await.expect("the semaphore of a node lock is never closed");
+        let only = lock.acquire_owned().await.expect("a node lock's semaphore should never be closed");
         Arc::new(NodeLock { _only: only })
     }
 }

@@ -130,11 +130,11 @@ pub(super) struct Supervisor {
     take_over: Option<TakeoverSchedule>,
     /// Time since which the link has been assigned to this replica.
     assigned_since: Option<Instant>,
-    /// The new owner of the stream that this replica still holds, and the time at which this replica learned of it.
+    /// The link's new owner while this replica still holds the stream, and when this replica learned of that owner.
     successor: Option<(Option<ReplicaId>, Instant)>,
     /// Time at which this replica last asked the previous owner to release the stream.
     awaits_since: Option<Instant>,
-    /// Earliest time since which the interceptor slot may have been empty, as far as this replica knows.
+    /// The earliest time at which LND's interceptor slot may have become empty, as far as this replica knows.
     empty_since: Option<Instant>,
     /// Time of the next scheduled attempt to open, close or claim the stream.
     wake_at: Option<Instant>,

@@ -1,9 +1,9 @@
 //! Finds the Lightning address that an invoice was created for.
 //!
-//! The invoice's payment secret contains a [`Label`] that is derived from the address. Therefore nothing has to be
-//! stored, payers cannot forge the address, and changed descriptions have no effect. A configured address is looked up
-//! by its label. A tag is arbitrary, so a tagged address is stored in the memo and trusted only if it matches the
-//! label.
+//! The invoice's payment secret contains a [`Label`] that is derived from the address, and a configured address is
+//! looked up by that label. The address therefore need not be stored, payers cannot forge it, and changing its
+//! description has no effect. Payers can append any `+tag` to the name, so a tagged address is stored in the memo, and
+//! is trusted only if it matches the label.
 
 use crate::config::payees::Payees;
 use mux_raft::blocking::{BlockingRunner, BlockingWork};

@@ -6,7 +6,7 @@ use bitcoin::bech32::{self, Bech32, Hrp};
 /// Encodes a URL as an LNURL, in upper case for a smaller QR code. Returns `None` if the URL is too long.
 #[must_use]
 pub fn lnurl_of(url: &str) -> Option<String> {
-    let hrp = Hrp::parse("lnurl").expect("`lnurl` is a valid bech32 prefix");
+    let hrp = Hrp::parse("lnurl").expect("`lnurl` should be a valid bech32 prefix");
     // Use `LongBech32` instead of `Bech32`, because an LNURL may exceed the length that the checksum was designed for.
     let text = bech32::encode_upper::<LongBech32>(hrp, url.as_bytes());
     text.ok()

@@ -23,7 +23,7 @@ impl AdminToken {
     #[must_use]
     pub fn derive(keys: &ClusterKeys) -> Self {
         let mut mac =
-            Hmac::<Sha256>::new_from_slice(keys.macaroon_root()).expect("HMAC takes keys of any length");
+            Hmac::<Sha256>::new_from_slice(keys.macaroon_root()).expect("HMAC should accept any key");
         mac.update(b"admin token v1");
         Self(Zeroizing::new(mac.finalize().into_bytes().into()))
     }

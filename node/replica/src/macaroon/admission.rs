@@ -57,7 +57,7 @@ impl MacaroonAuthorizer {
             .and_then(|bytes| self.bakery.verify(&bytes, &caller, &*self.keys))
             .and_then(|permitted| permitted.check(needs.iter().copied(), path).map(|()| permitted))
             .map_err(|refusal| refuse(&refusal, style))?;
-        // An RPC that needs no permission, such as `SendPayment`, always fails, so it skips the revocation check.
+        // Only outgoing-payment RPCs need no permission. They send nothing, so they skip the revocation check.
         if let Grant::These { root_key, .. } = permitted
             && root_key != DEFAULT_ROOT_KEY
             && !needs.is_empty()

@@ -276,7 +276,7 @@ fn next_signature(signature: &Secret, caveat: &Caveat) -> Secret {
 }
 
 pub(super) fn keyed(key: &[u8], text: &[u8]) -> Secret {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
+    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC should accept any key");
     mac.update(text);
     Zeroizing::new(mac.finalize().into_bytes().into())
 }

@@ -1,7 +1,7 @@
 //! Serves HTTP/1.1 on the API port. WebSockets need it, and many REST clients support nothing else.
 //!
-//! These connections count towards the API's connection limit. HTTP/1.1 has no ping, so a client that waits for a
-//! response may stay silent. The operating system then detects a peer that is gone or has stopped reading.
+//! These connections count towards the API's connection limit. HTTP/1.1 has no ping, so a silent client may just be
+//! waiting for a response. Detecting a client that is down or has stopped reading is left to the operating system.
 
 use super::Rest;
 use axum::body::Body;

@@ -29,8 +29,8 @@ pub(super) fn read(kind: &MessageDescriptor, text: &[u8]) -> Result<DynamicMessa
     Message(kind).deserialize(&mut reader).map_err(|error| position_first(&error.to_string()))
 }
 
-/// Returns whether unknown JSON fields are ignored for this message type, which is true for outgoing payment requests.
-/// Our descriptors have only some of their fields, and the client must get a failed payment instead of a parse error.
+/// Returns whether to ignore unknown JSON fields, which is done only in requests for outgoing payments. Our protos omit
+/// some of LND's fields there, and the client must get a failed payment instead of a parse error.
 pub(super) fn ignores_unknown_fields(kind: &MessageDescriptor) -> bool {
     matches!(kind.parent_file().name(), "lndapi/payments.proto" | "lndapi/router.proto")
 }

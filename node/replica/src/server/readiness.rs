@@ -126,8 +126,8 @@ impl Readiness {
         let quorum = if raft.quorum { "in contact" } else { "out of contact" };
         checks.push(check("quorum", raft.quorum, quorum.into()));
         if !raft.refusals.is_empty() {
-            // A peer that refuses this replica's requests fails the check only if there is no leader, because the
-            // refusal may then be the cause.
+            // If another replica rejects this replica's Raft requests, readiness fails only while there is no leader,
+            // because the rejections may then be the reason.
             let words = raft.refusals.iter().map(|(id, why)| format!("replica {id} refuses: {why}"));
             checks.push(check("peers", raft.leader.is_some(), words.collect::<Vec<_>>().join("; ")));
         }

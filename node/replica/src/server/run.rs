@@ -48,7 +48,7 @@ const HTTP_STOP_MAX: Duration = Duration::from_millis(300);
 /// The sum of the stop timeouts, plus a margin for the process to exit.
 const CLOSING_MAX: Duration = Duration::from_millis(3_900);
 
-/// The forced exit happens this long before the grace period ends, so that it precedes the supervisor's SIGKILL.
+/// How long before the end of the grace period the process force-exits, to precede SIGKILL from systemd or Kubernetes.
 const LIMIT_RESERVE: Duration = Duration::from_millis(300);
 
 /// The reason why a replica failed to start or stopped running.

@@ -37,8 +37,8 @@ pub struct DeliveryPolicy {
     pub parallel: usize,
     /// Maximum number of undelivered changes in memory.
     pub window: usize,
-    /// If the window is full of failed events, the oldest one gets a final attempt once the receiver has accepted this
-    /// many other events since that event's first attempt.
+    /// Number of other events that the receiver must accept after an event's first attempt before that event may be
+    /// dead-lettered early. Applies only to the oldest event, and only while the window is full of failed events.
     pub overtaken: u64,
 }
 
@@ -380,8 +380,8 @@ impl Deliveries {
         }
     }
 
-    /// Returns the dead letters that do not fit into the next checkpoint, which must therefore list them as
-    /// undelivered.
+    /// Returns the dead letters that exceed the limit for one checkpoint. The next checkpoint lists their events as
+    /// undelivered instead.
     fn deferred_dead_letters(&self) -> impl Iterator<Item = &u64> {
         self.dead.keys().skip(DEAD_LETTERS_PER_ENTRY_MAX)
     }

@@ -36,7 +36,7 @@ impl SigningKey {
     /// Unix epoch.
     #[must_use]
     pub fn sign(&self, id: &str, time_s: u64, body: &[u8]) -> String {
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC takes keys of any length");
+        let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC should accept any key");
         mac.update(format!("{id}.{time_s}.").as_bytes());
         mac.update(body);
         format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes()))

@@ -39,7 +39,7 @@ impl Change {
             EventKind::Settled { received_msat } | EventKind::Partial { received_msat } => {
                 (Some(*received_msat), None)
             }
-            // The invoice is payable again. If it is not, the next event reports its new state.
+            // Report a failed HTLC set only if the invoice is OPEN again. Otherwise the next event has its new state.
             EventKind::SetFailed { .. } if event.state == InvoiceState::Open => (None, None),
             EventKind::SetFailed { .. } | EventKind::HtlcJoined { .. } | EventKind::HtlcFinal { .. } => {
                 return None;
@@ -113,7 +113,7 @@ impl Message {
 
     fn new(id: String, r#type: String, time_ms: u64, data: impl Serialize) -> Self {
         let body = Body { r#type, timestamp: rfc3339(time_ms), data };
-        Self { id, body: serde_json::to_vec(&body).expect("a webhook body always serializes to JSON") }
+        Self { id, body: serde_json::to_vec(&body).expect("serializing a webhook should not fail") }
     }
 }
 

@@ -124,7 +124,7 @@ impl Default for Sender {
     /// Returns a sender that connects only to public addresses.
     fn default() -> Self {
         Self::new(AllowedNetworks::default(), None, Arc::new(SystemNetwork))
-            .expect("the built-in root certificates are valid")
+            .expect("the built-in root certificates should be valid")
     }
 }
 
@@ -241,7 +241,7 @@ impl Sender {
                 .header("webhook-timestamp", time_s)
                 .header("webhook-signature", key.sign(&message.id, time_s, &message.body))
                 .body(Full::new(Bytes::copy_from_slice(&message.body)))
-                .map_err(|error| absent(format!("the URL cannot be asked for: {error}")))
+                .map_err(|error| absent(format!("cannot build a request for the URL: {error}")))
         };
         if let Some(connection) = idle.take()
             && let Ok(answered) = send_request(connection, request()?, time_s, idle).await
@@ -250,10 +250,12 @@ impl Sender {
         }
         // There was no idle connection, or the receiver had closed it.
         let connection = timeout(CONNECT_MAX, self.connect(target)).await;
-        let connection = connection.map_err(|_| absent("it cannot be connected to in time".into()))?;
+        let connection = connection.map_err(|_| absent("timed out connecting to the receiver".into()))?;
         match send_request(connection.map_err(absent)?, request()?, time_s, idle).await {
             Ok(answered) => answered,
-            Err(error) => Err(absent(format!("it closed the connection without an answer: {error}"))),
+            Err(error) => {
+                Err(absent(format!("the receiver closed the connection without a response: {error}")))
+            }
         }
     }
 

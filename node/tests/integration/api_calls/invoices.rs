@@ -136,7 +136,7 @@ async fn hints_take_turns_and_prefer_healthy_front_nodes() {
         first_ones.insert(hints[0].clone());
     }
     assert_eq!(first_ones.len(), 5, "every front node has its turn");
-    // All links except two stop reporting, and no replica takes them over.
+    // Only the links of front nodes 2 and 4 keep reporting their status, so only those nodes stay healthy.
     server.consensus.advance(INTERRUPTION_MS + 1);
     server.report(2, Vec::new());
     server.report(4, Vec::new());

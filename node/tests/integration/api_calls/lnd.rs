@@ -336,7 +336,7 @@ async fn who_has_seen_nothing_settled_misses_no_payment_when_he_resumes() {
     }
 }
 
-/// A client can resume from the indexes that it has seen, wherever its stream breaks.
+/// Wherever its stream breaks, a client can resume from the last `add_index` and `settle_index` that it saw.
 #[tokio::test]
 async fn a_stream_that_breaks_anywhere_costs_no_payment() {
     use InvoiceState::Settled;

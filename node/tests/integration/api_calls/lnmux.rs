@@ -206,8 +206,8 @@ async fn with_auto_settle_a_decided_set_is_settled_and_another_is_unknown() {
     let other = SettleInvoiceRequest { set_id: vec![1; 32].into(), ..settle };
     assert_eq!(client.settle_invoice(other).await.unwrap_err().code(), Code::NotFound);
 
-    // The set is accepted but its settlement preconditions are not met. The call returns when the cluster settles the
-    // set.
+    // An inactive channel blocks the settlement of this accepted HTLC set. `SettleInvoice` returns only when the
+    // cluster settles the set.
     let made = add(&server, 2_000).await;
     server.report(2, vec![7]);
     server.offer(1, 2, &made.payment_request, 1_000, 2_000);

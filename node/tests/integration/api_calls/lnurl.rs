@@ -55,7 +55,7 @@ async fn an_invoice_tells_its_application_which_address_was_paid() {
         ("shop", "for%20me", "shop@pay.example", "for me", "for me"),
         ("shop+table5", "", "shop+table5@pay.example", "", "shop+table5@pay.example"),
         ("Shop+Table5", "for%20me", "shop+table5@pay.example", "for me", "for me"),
-        // A payer's comment is never mistaken for the address.
+        // A payer's comment that looks like a Lightning address must not be reported as the address that was paid.
         ("shop", "bar%2Bx@pay.example", "shop@pay.example", "bar+x@pay.example", "bar+x@pay.example"),
         ("shop", "shop@pay.example", "shop@pay.example", "shop@pay.example", "shop@pay.example"),
     ]) {
@@ -68,7 +68,7 @@ async fn an_invoice_tells_its_application_which_address_was_paid() {
         );
         server.offer(1, at as u64, &text, 5_000, 5_000);
         if at % 2 == 0 {
-            // Finishing the invoice moves it to the archive.
+            // Recording the HTLC's final resolution moves the invoice to the archive.
             server.finish(1, at as u64, FinalOutcome::Settled);
         }
 

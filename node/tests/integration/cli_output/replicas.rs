@@ -167,7 +167,7 @@ async fn when_none_can_each_has_its_say_and_the_exit_code_tells_what_may_have_ha
     for replica in [&shop.first, &shop.second] {
         assert!(said.contains(&format!("{}: no leader is known", replica.served.api.address())), "{said}");
     }
-    // The first replica may have applied the write, regardless of the second replica's response.
+    // The outcome stays unknown whatever the second replica responds, because the first may have applied the write.
     for (number, make) in (1..).zip(["add", "hold"]) {
         shop.first.fault.send_replace(Fault::Deaf);
         let output = shop.muxcli(&["invoice", make, "5sat"]).await;

@@ -54,7 +54,7 @@ impl Proxy {
 
     async fn had(&self, connections: u32) {
         soon(self.connections.subscribe().wait_for(|had| *had >= connections)).await.unwrap();
-        // Give the client time to send its request. Cutting earlier would only weaken the test.
+        // Let the client send its request before the test drops the connection. Too short a wait cannot fail the test.
         sleep(Duration::from_millis(150)).await;
     }
 

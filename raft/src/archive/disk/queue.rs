@@ -44,7 +44,7 @@ pub(super) struct WriteQueue {
 pub(super) struct WriteBatch {
     pub(super) records: Vec<Arc<NewRecord>>,
     pub(super) base: Option<(u64, [u8; 32])>,
-    /// The number of changes that are durable after this write, if the write is synced.
+    /// For a synced write, the value of the queue's change counter that it makes durable. Otherwise `None`.
     pub(super) durable: Option<u64>,
 }
 

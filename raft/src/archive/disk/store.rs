@@ -469,8 +469,8 @@ impl StoreReader {
         Ok(found)
     }
 
-    /// Calls `more` with each event record until it returns false. Starts at the record that may hold event `sequence +
-    /// 1`.
+    /// Calls `more` with each event record, oldest first, until it returns false. The first record is the one that
+    /// would contain event `sequence + 1`, so it may contain earlier events too.
     pub(super) fn events_after(
         &self,
         sequence: u64,

@@ -190,7 +190,7 @@ async fn what_is_cut_off_for_a_snapshot_is_on_disk_until_the_snapshot_takes_its_
     }
 }
 
-/// Data written by a killed process is read back whether or not it was synced, and counts as acknowledged from then on.
+/// After a restart, a replica may acknowledge data that the killed process never synced, so it must sync it first.
 #[tokio::test]
 async fn what_is_read_at_the_start_is_durable_before_anything_is_said_of_it() {
     let written = EngineCall::Write(vec![Change::Mark(Mark::Committed, marks::encode_log_id(None))]);

@@ -1,5 +1,5 @@
 use super::new_cluster::{BootstrapRules, BootstrapStep};
-use super::reminder::WaitLogBackoff;
+use super::reminder::WaitMessageThrottle;
 use super::stale_log::refuse_stale_log;
 use crate::machine::State;
 use crate::mutant::{Mutant, planted};
@@ -61,7 +61,7 @@ async fn await_admission(core: &ReplicaCore) -> io::Result<()> {
     // A replica that is not an initial member does not take part in the bootstrap. Only a leader can confirm that its
     // id is new.
     let founds = core.initial_members.contains_key(&core.id);
-    let mut reminder = WaitLogBackoff::new();
+    let mut reminder = WaitMessageThrottle::new();
     // Initial members may have been replaced, so also query the leaders that the remaining ones report.
     let mut named = BTreeMap::new();
     let mut since = None;
@@ -149,7 +149,7 @@ fn next_bootstrap_step(
 /// Sets the status field that explains why this replica has not joined yet, and logs that reason periodically.
 fn report_wait(
     core: &ReplicaCore,
-    reminder: &mut WaitLogBackoff,
+    reminder: &mut WaitMessageThrottle,
     named: &BTreeMap<ReplicaId, String>,
     waits: String,
 ) {

@@ -9,7 +9,7 @@ const RARELY: Duration = Duration::from_secs(600);
 /// Decides when to log the reason for a wait: soon after it starts, when the reason changes, and then with exponential
 /// backoff.
 #[derive(Debug)]
-pub(super) struct WaitLogBackoff {
+pub(super) struct WaitMessageThrottle {
     /// The earliest time for the next log line.
     earliest: Instant,
     /// The time at which an unchanged reason is logged again.
@@ -18,7 +18,7 @@ pub(super) struct WaitLogBackoff {
     logged: String,
 }
 
-impl WaitLogBackoff {
+impl WaitMessageThrottle {
     pub(super) fn new() -> Self {
         let first = Instant::now() + FIRST;
         Self { earliest: first, again: first, pause: FIRST, logged: String::new() }
@@ -44,7 +44,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_wait_is_told_of_soon_and_then_rarely() {
-        let mut reminder = WaitLogBackoff::new();
+        let mut reminder = WaitMessageThrottle::new();
         let mut logged = Vec::new();
         for second in 0..86_400_u32 {
             let what = if second < 43_200 { "one" } else { "other" };

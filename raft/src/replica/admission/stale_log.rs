@@ -1,4 +1,4 @@
-use super::reminder::WaitLogBackoff;
+use super::reminder::WaitMessageThrottle;
 use crate::log::LogStore;
 use crate::machine::{LogPosition, State};
 use crate::raft_types::position;
@@ -25,12 +25,12 @@ const ANSWER_WAIT: Duration = Duration::from_millis(300);
 /// A peer knows of an acknowledged entry that the local log lacks.
 pub(super) async fn refuse_stale_log(core: &ReplicaCore, log: &LogStore) -> io::Result<()> {
     let end = core.cell.read(State::applied).max(log.end().unwrap_or_default());
-    // openraft publishes the state that it loaded from disk shortly after it starts.
+    // Wait until openraft's metrics show the log that it loaded from disk, which takes a moment after startup.
     while log.end().is_some() && core.metrics().last_log_index.is_none() {
         sleep(START_PAUSE).await;
     }
     let (known, mut others) = electorate(core);
-    let (started, mut reminder) = (Instant::now(), WaitLogBackoff::new());
+    let (started, mut reminder) = (Instant::now(), WaitMessageThrottle::new());
     loop {
         others.extend(core.heard.callers());
         others.remove(&core.id);

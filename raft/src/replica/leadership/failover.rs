@@ -34,7 +34,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
 const STRAGGLERS: Duration = Duration::from_millis(10);
 /// Delay between the elections of successive candidates, which is about the duration of one election.
 const TURN: Duration = Duration::from_millis(60);
-/// Time without a leader after which another election is started, if a pre-vote succeeds.
+/// If a failover election produces no leader within this time, the replica tries again, starting with a pre-vote.
 const ANOTHER: Duration = Duration::from_millis(200);
 
 /// The voters that have lost contact with the leader, with the last log id of each.

@@ -83,8 +83,8 @@ async fn ask_about_removal(core: &ReplicaCore) -> RemovalStatus {
     known.extend(metrics.membership_config.nodes().map(|(id, node)| (*id, node.addr.clone())));
     let statuses = ask(core, known.iter().filter(|(id, _)| **id != core.id)).await;
     let last = metrics.last_log_index.unwrap_or(0);
-    // From feature level 2, removals are recorded in the Raft log. A new replica whose addition was lost is then not
-    // mistaken for a removed one.
+    // From feature level 2 on, the Raft log records removals. This distinguishes a removed replica from a new one that
+    // is not a member because the entry that added it was never committed.
     let announced = core.cell.read(State::feature_level) >= level::ARCHIVE;
     let here = LocalLogProgress { term: metrics.current_term, last_log_index: last, announced };
     if core.comes_back && statuses.iter().any(|(_, status)| here.confirms_replacement(status)) {

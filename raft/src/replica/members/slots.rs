@@ -96,8 +96,8 @@ impl ReplicaCore {
         if !leads_with_quorum(self.status.subscribe(), self.id).await || !self.knows_the_log() {
             return Err("the leader has no quorum or was only just elected: retrying".into());
         }
-        // Start the replacement's `SILENCE` timer before taking the lock, so that the timer also runs during other
-        // membership changes.
+        // Record when the replacement first asked, before taking the lock. The `SILENCE` period that it must wait then
+        // also elapses while another membership change holds the lock.
         let missed = *self.missed.lock().entry(holder).or_insert_with(Instant::now);
         let Ok(_one) = self.changing.try_lock() else {
             return Err("another membership change is in progress".into());
@@ -186,8 +186,8 @@ impl ReplicaCore {
             let former: BTreeSet<ReplicaId> =
                 membership.nodes().map(|(id, _)| *id).filter(|id| is_former(id, new, seat)).collect();
             let is_member = membership.get_node(&new).is_some();
-            // Skip the leader's own slot, because the leader has not lost its disk. A request addressed to the
-            // replacement would reach the leader itself, which would conclude that it is a duplicate.
+            // Skip a replica that would replace the leader itself, which evidently still has its disk. A request to
+            // that replica would reach the leader, which would then mistake itself for a duplicate.
             if former.is_empty() || former.contains(&self.id) {
                 continue;
             }
@@ -199,8 +199,8 @@ impl ReplicaCore {
                 let Some(address) = address.or_else(at_former) else { continue };
                 MemberChange::AddLearner { id: new, address }
             };
-            // Skip a replica that is not ready. It may have lost its disk again, and its own replacement is then
-            // waiting for the slot.
+            // Skip a replica that is not ready, instead of waiting for it. It may have lost its disk again, and waiting
+            // would block the replica that replaces it.
             if !self.is_ready_for(&change).await {
                 continue;
             }

@@ -31,7 +31,7 @@ impl PacketFate {
         }
         match (packet.to, &packet.content) {
             (ConnectionEnd::Client, Payload::Data(_)) if random::chance(rng, conditions.lose) => Self::Lost,
-            // Delay a stream message, or the end of a unary request, without which the request is not handled.
+            // Delay only packets that the server needs to handle a request: a message, or the end of the body.
             (ConnectionEnd::Server, Payload::Data(_) | Payload::Finished)
                 if random::chance(rng, conditions.stray) =>
             {

@@ -67,7 +67,7 @@ pub(super) fn durable_commands(
 }
 
 impl LogChecker {
-    /// Makes changes durable at a replica, whose ID is its index plus one.
+    /// Tells the checker that replica `id` (numbered from 1) has made these changes durable.
     fn durable(&mut self, id: ReplicaId, noted: impl IntoIterator<Item = DecodedChange>) {
         let place = usize::try_from(id).unwrap() - 1;
         let mut disk = std::mem::take(&mut self.disks[place]);

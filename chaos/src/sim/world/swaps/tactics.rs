@@ -125,7 +125,7 @@ impl World {
         use PayerTactic::{Bork, Disconnect, ForceClose, HideFromReplay, Honest, Stall};
         let tactic = *[Honest, ForceClose, Disconnect, Stall, Bork, HideFromReplay]
             .choose(rng)
-            .expect("the list is not empty");
+            .expect("the list of tactics should not be empty");
         let hint = invoice.hints.choose(rng).ok_or("the invoice has no route hints")?;
         let lnd = self
             .lnds

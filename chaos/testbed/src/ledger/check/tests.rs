@@ -309,13 +309,13 @@ fn dust_may_go_to_chain_while_its_settle_is_on_the_way() {
     end_of_lost(&mut view).unix_ms = DECIDED_MS + 80_000;
     assert_eq!(check(&payments, &view), [], "a fault may delay the SETTLE until the channel closes");
 
-    // Log time stalled, so the decision's timestamp is long before LND received the HTLC.
+    // The Raft log's clock stalled, so the decision's timestamp is long before LND received the HTLC.
     view.lnds[1].htlcs[0].added_unix_ms = DECIDED_MS + 31_000;
     view.lnds[1].htlcs[0].closing_unix_ms = DECIDED_MS + 33_000;
     assert_eq!(check(&payments, &view), []);
     view.lnds[1].htlcs[0].added_unix_ms = 0;
 
-    // Log time stalled, but the simulation recorded the real time of the decision in `seen_decided_ms`.
+    // The Raft log's clock stalled, but the simulation recorded the real decision time in `seen_decided_ms`.
     view.lnds[1].htlcs[0].closing_unix_ms = DECIDED_MS + 40_000;
     each_replica(&mut view, |invoice| invoice.seen_decided_ms = DECIDED_MS + 38_000);
     assert_eq!(check(&payments, &view), []);

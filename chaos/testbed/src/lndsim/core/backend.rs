@@ -38,7 +38,7 @@ impl Core {
         }
     }
 
-    /// Handles a block subscription with a starting block, which blocks the notifier while the backend is stalled.
+    /// Handles a block subscription with a starting block. If the backend is stalled, later subscriptions hang too.
     pub(super) fn blocks_asked(&mut self) {
         self.mem.notifier_waits |= self.db.chain.backend_stopped;
     }

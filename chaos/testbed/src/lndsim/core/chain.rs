@@ -17,7 +17,7 @@ const STALE_MS: u64 = 2 * 60 * 60 * 1_000;
 pub struct Chain {
     network: String,
     tip: u32,
-    /// First height of each replaced branch, oldest first.
+    /// For each reorganization, the height of the first replaced block. The oldest reorganization comes first.
     forks: Vec<u32>,
     forks_total: u64,
     seen: u32,

@@ -96,7 +96,7 @@ pub enum HtlcStage {
     Locked,
     /// The resolution is sent but not signed.
     Sent(Resolution),
-    /// The node signed a peer commitment without the HTLC, so it is no longer replayed.
+    /// The node signed a commitment for the peer that removes the HTLC, so LND no longer replays the HTLC.
     Signed(Resolution),
     /// The peer revoked its commitment with the HTLC. The node's own commitment still contains it.
     Revoked(Resolution),

@@ -182,7 +182,7 @@ impl Core {
         }
     }
 
-    /// Returns whether the HTLC is pending on an active channel, but no LND subsystem is handling it.
+    /// Returns whether the HTLC is pending on an active channel, but is not queued, held, forwarded or resolved.
     pub(super) fn is_forgotten(&self, htlc: &Htlc) -> bool {
         let key = htlc.terms.key;
         let queued =

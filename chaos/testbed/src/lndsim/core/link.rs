@@ -34,9 +34,9 @@ impl Core {
         Ok(())
     }
 
-    /// Drops an interceptor response to an HTLC that has a resolution. If the channel no longer has the HTLC, LND
-    /// acknowledges the forwarding package entry that the response refers to, even if that entry belongs to another
-    /// HTLC (`cleanupSpuriousResponse`).
+    /// Drops an interceptor response to an HTLC that is already being settled or failed. If the channel no longer has
+    /// the HTLC, LND acknowledges the forwarding package entry that the response refers to, even if that entry belongs
+    /// to another HTLC (`cleanupSpuriousResponse`).
     fn drop_spurious(&mut self, key: HtlcKey) {
         let Some(packet) = self.mem.mailbox.remove(&key) else { return };
         if self.db.htlcs.get(&key).is_some_and(|htlc| htlc.progress.stage.is_over()) {

@@ -85,9 +85,9 @@ pub(super) struct VolatileState {
     /// The remaining phases of a restart.
     pub(super) plan: VecDeque<(Power, u64)>,
     pub(super) slot: Option<InterceptorSlot>,
-    /// The time at which the interceptor slot last became vacant.
+    /// The time at which the node was last left without an interceptor client.
     pub(super) unheld_since_ms: u64,
-    /// The durations of the most recent vacancies of the interceptor slot.
+    /// The lengths of the most recent periods without an interceptor client, in milliseconds.
     pub(super) unheld_ms: VecDeque<u64>,
     pub(super) held: BTreeMap<HtlcKey, HeldHtlc>,
     /// Commitments that the peers have not signed yet, by channel.

@@ -9,7 +9,7 @@ pub enum Output {
     Persist(Record),
     /// Send an HTLC to the interceptor. LND's event loop blocks until [`super::input::Input::StreamSent`].
     Offer(StreamId, Box<routerrpc::ForwardHtlcInterceptRequest>),
-    /// The last response was processed, so the next one may be read.
+    /// The node processed the interceptor's last response, so the server may read the next one from this stream.
     AnswerTaken(StreamId),
     /// Close a stream with an error, and stop reading from it.
     CloseStream(StreamId, StreamError),
@@ -36,7 +36,7 @@ pub enum Output {
     WalletState(lnrpc::WalletState),
     /// Write a new certificate.
     RotateTlsCert,
-    /// Wake the tasks that watch the core for outcomes, channel closes or frozen reads. Emitted in every step.
+    /// Wake the tasks that wait for a state change, such as an HTLC outcome or a channel close. Emitted in every step.
     Changed,
 }
 

@@ -21,7 +21,7 @@ const BATCH_MAX: usize = 10;
 /// A reference to a forwarding package entry (`channeldb.AddRef`), which the HTLC's resolution acknowledges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PackageRef {
-    /// The package, identified by the channel index of its first HTLC.
+    /// Identifies the forwarding package by the `htlc_id` of its first HTLC.
     pub package: u64,
     /// The position within the package.
     pub position: u16,
@@ -43,7 +43,7 @@ impl Package {
         self.acknowledged.len() >= self.adds.len()
     }
 
-    /// Returns the unacknowledged HTLCs that a starting link replays, with the position that it assumes for each.
+    /// Returns each unacknowledged HTLC's ID and the package position that LND assigns to it when replaying it.
     fn left(&self, miscounts: bool) -> Vec<(u64, u16)> {
         let positions = (0_u16..).zip(self.adds.iter().copied());
         let left = positions.filter(|(position, _)| !self.acknowledged.contains(position));

@@ -300,8 +300,8 @@ impl Core {
         self.mem.held.get(&key).is_some_and(|held| held.on_chain)
     }
 
-    /// Records a complaint if the client contradicts a response that may have taken effect. A FAIL or RESUME that was
-    /// lost in a crash had no effect, so the client may decide again. Responses to resolved HTLCs are ignored.
+    /// Records a client error if a response contradicts an earlier one that may have taken effect. A FAIL or RESUME
+    /// that was lost in a crash had no effect, so the client may decide again. Responses to resolved HTLCs are ignored.
     fn check_contradiction(&mut self, key: HtlcKey, action: &InterceptorAction) {
         let Some(htlc) = self.db.htlcs.get(&key).filter(|htlc| !htlc.progress.stage.is_over()) else {
             return;

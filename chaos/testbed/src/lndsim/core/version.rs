@@ -19,8 +19,8 @@ pub(super) struct VersionRules {
     pub(super) intercept_delta: u32,
     /// Whether every commitment emits a channel event (htlcswitch/link.go, `NotifyChannelUpdate`).
     pub(super) commitment_events: bool,
-    /// Whether LND records an HTLC that it is claiming as settled even if the peer's timeout transaction spends the
-    /// output (lnd#10869, fixed in 0.20.4 and 0.21.3).
+    /// Whether LND has the bug of recording an HTLC as settled when the peer's timeout transaction beats LND's claim on
+    /// chain (lnd#10869, fixed in 0.20.4 and 0.21.3).
     pub(super) any_spend_settles: bool,
     /// Whether LND acts on a close at its first confirmation.
     acts_at_once: bool,

@@ -27,7 +27,7 @@ pub(super) async fn run(
     let reader = async {
         let half_closed = read(&node, id, inbound, &taken, &over).await;
         if half_closed {
-            // LND's handler returns the error from `Recv`.
+            // When the client half-closes, real LND ends the stream with the EOF error that `Recv` returned.
             drop(body.send_timeout(Err(Status::unknown("EOF")), END_TIMEOUT).await);
         }
         node.close_stream(id);

@@ -96,7 +96,7 @@ impl Lightning for NodeService {
     ) -> RpcResult<CheckMacPermResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/CheckMacaroonPermissions")?;
         if self.node.macaroons.are_off {
-            // Some LND versions panic with a nil pointer dereference here.
+            // Some LND versions crash with a nil pointer dereference on this call if macaroons are disabled.
             self.node.kill();
             return Err(Status::unavailable(
                 "the simulated LND crashed, as real LND does on this call with --no-macaroons",

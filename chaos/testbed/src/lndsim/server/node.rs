@@ -267,7 +267,7 @@ impl NodeRuntime {
         });
     }
 
-    /// Returns a stream's connection: `Some(None)` selects all connections, and `None` means that the stream has none.
+    /// Selects the stream's connection, or all (`Some(None)`) if no stream is given. `None` if the stream has none.
     fn connection_of(&self, stream: Option<StreamId>) -> Option<Option<ConnId>> {
         match stream {
             None => Some(None),
@@ -291,7 +291,7 @@ impl NodeRuntime {
         }
     }
 
-    /// Closes a stream, whether or not the core still knows it.
+    /// Closes an interceptor stream. Safe to call even if the core has already closed it.
     pub(super) fn close_stream(&self, stream: StreamId) {
         drop(self.apply(Input::StreamClosed(stream)));
         self.streams.lock().remove(&stream);

@@ -85,7 +85,7 @@ impl Server {
             None => Some(tempfile::tempdir().map_err(StartError::Disk)?),
         };
         let dir = config.dir.clone().or_else(|| temporary.as_ref().map(|dir| dir.path().to_owned()));
-        let dir = dir.expect("the directory is either configured or temporary");
+        let dir = dir.expect("a configured or temporary directory should be set");
         std::fs::create_dir_all(&dir).map_err(StartError::Disk)?;
         let before = std::fs::read(dir.join(READY_FILE)).ok();
         let before: Option<ReadyInfo> = before.and_then(|bytes| serde_json::from_slice(&bytes).ok());

@@ -21,7 +21,7 @@ const CLIENT: &str = concat!(
 /// The service whose calls need no macaroon.
 const FREE: &str = "lnrpc.State";
 
-/// A service of the proxy, not of LND. It requires the same permission as LND's HTLC interceptor.
+/// The proxy's own gRPC service. Calling it requires the same macaroon permission as LND's HTLC interceptor.
 const SHARED: &str = "mux.proxy.v1.SeatService";
 
 const START_MAX: Duration = Duration::from_secs(60);

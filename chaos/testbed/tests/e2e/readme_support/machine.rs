@@ -397,7 +397,7 @@ fn scripts(base: &Path, demo: &Path) {
     // The binary is already built, so `cargo` only checks its arguments.
     script(&base.join("bin/cargo"), "#!/bin/sh\n[ \"$*\" = 'build --release -p muxd' ]\n");
     symlink(base.join("bin/muxd"), base.join("target/release/muxd")).unwrap();
-    // `lncli` creates the macaroon only if the permissions match the calls in the code exactly.
+    // The fake `lncli` creates the macaroon only if the requested permissions are exactly the calls in the code.
     let calls: Vec<_> = lnd::calls().into_iter().collect();
     let lncli = format!(
         "#!/bin/sh\n\

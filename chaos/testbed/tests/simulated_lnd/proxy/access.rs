@@ -67,7 +67,7 @@ async fn wallet_calls_reach_lnd_only_from_loopback() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let proxy = start(&node).await;
     let local = channel_to(proxy.addresses()[0], &node.tls_cert_pem()).await;
-    // Requests that bypass the listener have no client address, and count as remote.
+    // Call the proxy's service directly: such requests have no client address, so it treats them as remote.
     let files = node.ready();
     let endpoint =
         EndpointConfig { address: files.grpc.to_string(), tls_cert: files.tls_cert.clone().into() };

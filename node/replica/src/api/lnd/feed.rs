@@ -74,8 +74,8 @@ impl IndexKind {
         IndexedInvoice { number: self.number(found), since_ms, invoice }
     }
 
-    /// Returns the invoice as OPEN for the add index, or as SETTLED for the settle index. Returns `None` for a PARTIAL
-    /// invoice that is not shown as SETTLED.
+    /// Builds the message for subscribers: the invoice in state OPEN for the add index, or in state SETTLED for the
+    /// settle index. Returns `None` for a PARTIAL (partly lost) invoice that is not reported as SETTLED.
     fn show(self, context: &Context, found: &FoundInvoice) -> Option<Arc<lnrpc::Invoice>> {
         match self {
             Self::Added => Some(Arc::new(view::invoice_in_state(context, found, LndState::Open))),

@@ -3,9 +3,9 @@
 //! A subscriber passes the last `add_index` and `settle_index` that it has seen, and receives everything after them
 //! from any replica. Each invoice produces one message when it is added (OPEN) and one when it is shown as SETTLED.
 //!
-//! A subscriber that passes only an `add_index` has not seen a settlement yet, so it receives every settlement since
-//! that invoice was added. (LND reports only the payments of later invoices, so the subscriber would miss the payment
-//! of an earlier invoice.)
+//! A subscriber that passes only an `add_index` receives every settlement that happened after that invoice was added.
+//! This differs from LND, which reports only the settlements of later invoices, so that its subscribers miss the late
+//! payment of an earlier invoice.
 
 use super::feed::{IndexKind, IndexedInvoice, InvoiceEventFeed, InvoiceIndexes, indexed_at_ms};
 use crate::api::RpcResult;

@@ -68,7 +68,7 @@ async fn deliver(
     Ok(())
 }
 
-/// Sends the last update of a decided invoice. It watches the state, because enabling `lnd_settled_at_decision` emits no event.
+/// Sends the SETTLED update. Watches the state, because enabling `lnd_settled_at_decision` emits no event.
 async fn deliver_settled(
     context: &Context,
     hash: PaymentHash,

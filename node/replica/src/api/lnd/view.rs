@@ -123,8 +123,8 @@ fn current(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
         state: state.into(),
         htlcs: htlcs(context, found, is_settled),
         features: raw.map(decode::features).unwrap_or_default(),
-        // LND sets `is_keysend` on an invoice that its payment created. A stateless invoice is also stored by its
-        // payment, and is the only kind without a stored payment request.
+        // LND sets `is_keysend` if an invoice was created by the incoming payment. Stateless invoices are similar: they
+        // are first stored when they are paid. Only they have no stored payment request.
         is_keysend: invoice.payment_request.is_empty(),
         payment_addr: bytes(&invoice.secret.0),
         is_amp: false,

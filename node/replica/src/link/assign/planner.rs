@@ -17,8 +17,8 @@ use std::time::Duration;
 /// for the longer `move_interval`.
 const GONE_MOVE_INTERVAL_MS: u64 = 1_000;
 
-/// Minimum time between the handovers of two links. A payer that one front node refused during its handover immediately
-/// tries the next node, which must not be moving too.
+/// Minimum time between the handovers of two links. When a front node fails an HTLC during its link's handover, the
+/// payer immediately retries through another front node, whose link must be up at that moment.
 const BETWEEN_HAND_OVERS_MS: u64 = 250;
 
 /// Maximum time that a link handover waits for the previous one to commit. Otherwise both could take effect at once.
@@ -27,15 +27,15 @@ const MOVING_MS: u64 = 3_000;
 /// Time that the leader waits before it reassigns the links of a crashed owner, so that another replica can claim them.
 const CLAIM_TIME_MS: u64 = 300;
 
-/// An owner whose last link report is more recent than this counts as alive: a slow disk delays its acknowledgements,
-/// but not its payments. Owners report every second.
+/// A link owner counts as alive if its last link report is newer than this, even if a slow disk delays its Raft
+/// acknowledgements: it can still handle payments. Owners report every second.
 const REPORTED_MS: u64 = 1_500;
 
 /// Minimum time between attempts to register front nodes, which limits the retries if the state machine rejects one.
 const REGISTER_INTERVAL_MS: u64 = 1_000;
 
-/// Maximum time that a draining replica's next handover waits for the previous link to come up on its new owner.
-/// Handovers are sequential so that a payer that one front node refuses can use another.
+/// Maximum time that a draining replica waits for one link to come up on its new owner before the next link is moved.
+/// Links move one at a time, so that a payer can retry a failed HTLC through another front node.
 const HAND_OVER_MS: u64 = 500;
 
 /// Decides which replica owns each link. Pure; times are milliseconds of a monotonic clock.
@@ -43,12 +43,12 @@ const HAND_OVER_MS: u64 = 500;
 pub(super) struct AssignmentPlanner {
     config: Arc<LinksConfig>,
     live: FollowerLiveness,
-    /// Replicas whose connections to this replica have closed, which indicates a crash. Standbys detect such crashes
-    /// too.
+    /// Replicas whose connections to this replica have closed, which indicates a crash. The other replicas see the same
+    /// signal, and may take over the crashed replica's links before the leader reassigns them.
     ended: BTreeSet<ReplicaId>,
     links: BTreeMap<NodePubkey, LinkHistory>,
     zones: BTreeMap<NodePubkey, String>,
-    /// Maps each replacement replica to the replica whose member slot, and thus configured zone, it took over.
+    /// Maps a replica's id to the id of the replica that it replaced, whose configured zone it inherits.
     seats: BTreeMap<ReplicaId, ReplicaId>,
     unbalanced_since: Option<u64>,
     registered_at: Option<u64>,
@@ -184,8 +184,8 @@ impl AssignmentPlanner {
         commands
     }
 
-    /// Returns commands that register the configured front nodes that are missing from the Raft log or have a different
-    /// alias or policy there. A previous policy stays valid for the invoices that announced it.
+    /// Returns commands that register each configured front node that is missing from the Raft log, or whose alias or
+    /// routing policy differs there. Invoices whose route hints contain the previous policy stay payable.
     fn register(&mut self, state: &State, now: u64) -> Vec<Command> {
         if self.registered_at.is_some_and(|at| now.saturating_sub(at) < REGISTER_INTERVAL_MS) {
             return Vec::new();
@@ -287,7 +287,7 @@ impl AssignmentPlanner {
     }
 
     /// Rate-limits the moves of one link, so that the link of an unreachable node does not cycle through the replicas.
-    /// The first move is immediate. If a link stays down after a voluntary move, the shorter limit applies.
+    /// The first move is immediate. A link that stays down after a drain or rebalancing may move again sooner.
     fn may_move(&self, node: NodePubkey, reason: MoveReason, now: u64) -> bool {
         let Some(memory) = self.links.get(&node) else { return true };
         let Some(moved_at) = memory.moved_at else { return true };
@@ -370,7 +370,7 @@ impl AssignmentPlanner {
         Command::AssignLink { node, replica: Some(target) }
     }
 
-    /// Moves one link from a replica with many links to one with few that reports that it can reach the node. Each move
+    /// Moves one link from a replica with many links to a replica that has few and can reach the front node. Each move
     /// costs a reconnect, so the link counts must have differed by more than one for `balance_after`.
     fn balance(
         &mut self,

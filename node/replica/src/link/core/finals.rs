@@ -14,8 +14,8 @@ const UNKNOWN_RETRY_MS: MonotonicMs = 250;
 /// lookup of unresolved HTLCs finds its resolution.
 const UNKNOWN_TRIES_MAX: u32 = 2_400;
 
-/// Delay before proposing an HTLC's resolution a second time, if its `OfferHtlcs` proposal had an unknown outcome. That
-/// proposal can commit after the resolution, and the resolved HTLC must not count towards its set.
+/// Delay before an HTLC's resolution is proposed a second time. This is needed if the HTLC's `OfferHtlcs` proposal had
+/// an unknown outcome: it may commit after the first resolution, and add a resolved HTLC to the set.
 const REPEAT_AFTER_MS: MonotonicMs = 5_000;
 
 /// The final resolutions that still have to be proposed.
@@ -62,7 +62,7 @@ impl ResolutionQueue {
         self.late.extend(htlcs);
     }
 
-    /// Stops tracking proposals with an unknown outcome, because they have no effect once the next session starts.
+    /// Forgets the `OfferHtlcs` proposals with an unknown outcome, which have no effect in the next session.
     pub(super) fn stream_ended(&mut self) {
         self.late.clear();
     }

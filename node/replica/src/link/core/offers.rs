@@ -19,22 +19,22 @@ use muxd_lightning::htlc::HtlcRequest;
 use muxd_lightning::screen::{ScreenContext, Screened, is_on_chain};
 use std::sync::Arc;
 
-/// Maximum number of `OfferHtlcs` proposals in flight. They are idempotent and may commit in any order. They wait for
-/// the session to start, and an HTLC's resolution waits for the proposal that contains the HTLC.
+/// Maximum number of `OfferHtlcs` proposals in flight. Several can be in flight safely, because they are idempotent and
+/// may commit in any order. An HTLC's resolution is proposed only after its `OfferHtlcs` proposal completes.
 const OFFER_BATCHES_MAX: usize = 4;
 
 /// Interval between archive lookups for an HTLC that is no longer in the in-memory state.
 const LOOK_AGAIN_MS: MonotonicMs = 1_000;
 
-/// Minimum time between the delivery of an HTLC and its failure for a temporary problem in the cluster.
+/// Minimum time for which an HTLC is held before it is failed back because of a temporary problem in the cluster.
 pub(super) const TEMPORARY_AFTER_MS: MonotonicMs = 5_000;
 
 /// Time after which an HTLC for the virtual node is failed back if it could not be proposed to the Raft log, so that
-/// the payer can try another route. LND may need minutes to confirm that an HTLC is pending.
+/// the payer can try another route. This happens, for example, if LND takes minutes to confirm that it is pending.
 const UNOFFERED_MAX_MS: MonotonicMs = 60_000;
 
-/// Time after a restore from a backup during which `UNOFFERED_MAX_MS` does not apply, because the original cluster may
-/// have decided the HTLC after the backup was taken. All HTLCs that the original cluster knew have expired by then.
+/// How long `UNOFFERED_MAX_MS` is suspended after a restore from a backup. The original cluster may have decided to
+/// settle an HTLC after the backup was taken, so failing it is unsafe. All such HTLCs expire within this time.
 const LOST_HTLCS_LAST_MS: LogTimeMs = 15 * 24 * 3_600_000;
 
 /// The result of the archive lookup and stateless validation of an HTLC.
@@ -167,8 +167,8 @@ impl LinkCore {
                     return;
                 };
                 if invoice.terms.kind == InvoiceKind::Hold && invoice.preimage.is_none() {
-                    // After a restore from a backup, the settle decision was reconstructed from LND's records. The
-                    // application must supply the preimage again.
+                    // The preimage is missing because a restore from a backup reconstructed the settle decision from
+                    // LND's records. The application must supply the preimage again.
                     if std::mem::replace(&mut offer.stage, OfferStage::Held) != OfferStage::Held {
                         tracing::error!(
                             circuit_key = %known.key, payment_hash = %known.hash,
@@ -227,8 +227,8 @@ impl LinkCore {
         if !up && !planted(Mutant::ReplayUnbarred) {
             return;
         }
-        // No replica can decide this HTLC: it has been absent from the state since the session started, and the state
-        // machine only accepts offers from this session.
+        // Failing the HTLC is safe only if no replica can decide to settle it. That holds if it was never proposed
+        // here: it is absent from the state, and the state machine accepts HTLCs only from the current session.
         let may_fail = self.quorum && !offer.on_chain && !offer.proposed;
         let is_lost_log_over = state.restored().is_none_or(|restored| {
             restored.closed && state.time_ms() >= restored.closes_at_ms.saturating_add(LOST_HTLCS_LAST_MS)

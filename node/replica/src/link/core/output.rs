@@ -26,7 +26,7 @@ pub(crate) enum LinkOutput {
         /// The stream number to pass to [`super::LinkCore::barrier`].
         stream: u64,
     },
-    /// Call LND to flush its pending events, and report back once all events sent before the response are handled.
+    /// Make a round trip to LND after a process stall, and report back once LND's earlier events are handled.
     Hear {
         /// The query number to pass to [`super::LinkCore::heard`].
         number: u64,

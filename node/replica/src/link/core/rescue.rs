@@ -13,7 +13,7 @@ use mux_raft::types::{BlockHeight, CircuitKey, LogTimeMs, Msat, PaymentHash, Pay
 use muxd_front_node::deltas::{LND_BROADCAST_DELTA, RESCUE_MARGIN_MIN};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Time that a connected peer gets to settle off chain if a set is decided after the force-close height.
+/// Grace period before a force-close, if the settle decision comes late and the peer is online to settle off chain.
 const OFF_CHAIN_GRACE_MS: LogTimeMs = 10_000;
 
 /// LND's default dust limit. A smaller HTLC has no on-chain output, so it can only be paid off chain, and a force-close
@@ -144,9 +144,9 @@ impl LinkCore {
             return false;
         }
         if htlc.final_state == FinalState::Unconfirmed && (htlc.on_chain || blocks_left == 0) {
-            // A force-close cannot help, and the HTLC has a separate alarm. Any other UNCONFIRMED HTLC may still be on
-            // an open channel, because its front node may have been removed and added again. `ListChannels` cannot
-            // rule that out: it omits borked channels.
+            // The HTLC is on chain or expired, so a force-close cannot help; a separate alarm covers it. Other
+            // UNCONFIRMED HTLCs stay endangered: their channel may still be open if the front node was removed and
+            // added again, and `ListChannels` cannot rule that out, because it omits borked channels.
             return false;
         }
         if htlc.on_chain {

@@ -177,9 +177,9 @@ impl LinkCore {
         next.any(|htlc| !is_channel_known(active, reported, htlc.chan_id))
     }
 
-    /// Returns whether HTLCs may be proposed: the session is applied, and the state already has the tip and inactive
-    /// channels of the session's first link report. HTLCs do not wait for a report that changes nothing, because that
-    /// would delay a takeover by one commit.
+    /// Returns whether HTLCs may be proposed. The session must be applied, and its first link report (chain tip and
+    /// inactive channels) must be committed. The report is not awaited if it would change nothing in the state, because
+    /// waiting would delay a takeover by one commit.
     pub(super) fn may_offer(&self, state: &State) -> bool {
         let up = self.stream.as_ref().and_then(|stream| stream.up);
         let Some(up) = up.filter(|up| state.applied().index >= up.index) else { return false };

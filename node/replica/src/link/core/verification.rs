@@ -343,8 +343,8 @@ impl LinkCore {
         }
     }
 
-    /// Returns whether this delivery is certainly the first to any interceptor. `is_first` means that it is the first
-    /// on this stream.
+    /// Returns whether LND has certainly never delivered this HTLC before, on any interceptor stream. `is_first` is
+    /// whether this is its first delivery on the current stream.
     pub(super) fn is_new(&self, htlc: HtlcId, is_first: bool) -> bool {
         is_first && self.stream.as_ref().is_some_and(|stream| stream.numbers.came_meanwhile(htlc))
     }

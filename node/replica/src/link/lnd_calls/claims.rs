@@ -1,11 +1,11 @@
-//! Verifies who took an HTLC output on chain.
+//! Verifies whether LND or its peer spent an HTLC output on chain.
 //!
 //! Up to 0.20.3 and 0.21.2, LND records an HTLC as settled once it knows the preimage and the output is spent, even by the
 //! peer's timeout transaction (lnd#10869). An on-chain result therefore enters the Raft log only from here, with one of two proofs:
 //!
-//! * LND has the record before the HTLC expires, when the peer cannot spend the output yet.
-//! * The spending witness, read from the blocks (`scan`, `spends`). This also concludes a claim on LND's own commitment without
-//!   waiting for the CSV delay, after which LND writes its record.
+//! * LND recorded the settlement before the HTLC expired, when the peer could not yet spend the output.
+//! * The blocks contain the spending witness (`scan`, `spends`). On LND's own commitment, this proof is also faster:
+//!   LND records the settlement only after the CSV delay.
 //!
 //! All state here is a cache: the next link owner derives the same result from LND.
 
@@ -96,8 +96,8 @@ impl ClaimVerifier<'_> {
             circuit_key = %htlc.key, payment_hash = %htlc.hash, %reason,
             "LND reports an HTLC as settled on chain, but the peer may have timed it out: the HTLC does not count as paid without proof from the chain"
         );
-        // An expired HTLC has no decision only after a restore from a backup. Report no outcome for it, because that
-        // would reopen an invoice that may be paid.
+        // Report no outcome for an expired HTLC that has no decision, which only happens after a restore from a backup.
+        // An outcome would reopen an invoice that may be paid.
         htlc.verdict.map(|_| FinalOutcome::Unconfirmed)
     }
 

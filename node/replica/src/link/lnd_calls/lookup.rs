@@ -58,8 +58,8 @@ pub(crate) async fn look_up(
 #[derive(Debug, PartialEq, Eq)]
 enum ListedHtlcStatus {
     Pending,
-    /// The HTLC is being removed: a delivered HTLC was in both commitments, and the peer has since revoked the one that
-    /// contained it.
+    /// The HTLC is listed, but no longer locked in. It was locked in when LND delivered it, so it is now being removed
+    /// from the commitments.
     Leaving,
     No {
         is_open: bool,

@@ -16,13 +16,13 @@ use std::time::Duration;
 const CATCHING_UP_BLOCKS: usize = 4;
 const CATCHING_UP_WITHIN: Duration = Duration::from_secs(60);
 
-/// A node that receives blocks quickly counts as behind once more than this many have arrived since the last `GetInfo`
-/// response, even if that response said it was synced. `GetInfo` may not respond while LND catches up with thousands of
+/// When blocks arrive in quick succession, the node counts as behind after this many blocks without a new `GetInfo`
+/// response, even if the last response reported it as synced. `GetInfo` may hang while LND catches up with thousands of
 /// blocks.
 const BLOCKS_SINCE_INFO_MAX: u32 = 24;
 
-/// Age of the last mainnet block at which an unsynced node counts as behind. At Bitcoin's block rate, such a gap occurs
-/// once in 500,000 years. With a tip that is older still, the cluster could settle HTLCs that have expired.
+/// On mainnet, a node that reports itself as not synced counts as behind once its last block is this old. Such a gap
+/// between blocks occurs once in 500,000 years. With an older tip, the cluster could settle expired HTLCs.
 const OLD_BLOCK: Duration = Duration::from_secs(4 * 3_600);
 
 /// The equivalent of [`OLD_BLOCK`] for test networks, where mining is irregular.

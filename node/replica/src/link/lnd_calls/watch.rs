@@ -307,9 +307,9 @@ fn update_for(change: Changed, pending: &mut BTreeSet<String>) -> Option<FrontNo
     }
 }
 
-/// Returns the minimum time between the starts of two `ListChannels` calls, from the durations of the last two.
-/// Consistently slow calls are made less often. A single slow call has only waited for the chain backend, so it does
-/// not delay the next one.
+/// Returns the minimum interval between `ListChannels` calls, given the durations of the last two calls. The interval
+/// grows only if both were slow, because a single slow call usually means that LND was briefly waiting for its chain
+/// backend.
 fn pause_after(before: Duration, took: Duration) -> Duration {
     CHANNELS_DEBOUNCE.max(took.min(before).saturating_mul(10))
 }

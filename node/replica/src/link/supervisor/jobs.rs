@@ -89,7 +89,7 @@ pub(super) struct JobSpawner {
     pub(super) screener: Arc<dyn HtlcScreener>,
     pub(super) blocking: BlockingRunner,
     pub(super) events: mpsc::Sender<JobResult>,
-    /// The lookup that calls `ListChannels`, which can take minutes. Starting one aborts an earlier stream's.
+    /// The running `ListChannels` lookup, which can take minutes. Replacing this handle aborts the previous lookup.
     pub(super) listing: Option<AbortOnDropHandle<()>>,
 }
 

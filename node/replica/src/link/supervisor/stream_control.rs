@@ -46,8 +46,8 @@ impl Supervisor {
         // the leader.
         let may_follow =
             voter && !assigned && level >= CLAIMS && (self.raft.quorum || self.take_over.is_some());
-        // Until the preflight checks pass, this replica cannot handle HTLCs for the virtual node. Leave the stream to
-        // the new owner that the leader assigned, which may have completed the checks.
+        // Do not take over before the preflight checks pass if the leader has assigned another live replica: this
+        // replica cannot handle HTLCs for the virtual node yet, and the assigned one may be able to.
         let follows = assigned_to.is_some_and(|to| Some(to) != owner && !self.gone.contains(&to));
         let may_follow = may_follow && (self.is_checked || !follows);
         self.watch_owner(owner.filter(|_| may_follow));
@@ -172,9 +172,9 @@ impl Supervisor {
         }
     }
 
-    /// Starts a read barrier if one is needed, because a replica that regains the quorum may have an outdated
-    /// assignment. The barrier completes before the replica opens a stream, and long before an assignment that follows
-    /// an election arrives.
+    /// Starts a read barrier after this replica regains the quorum, because its view of the link assignment may be
+    /// outdated. The replica opens no stream until the barrier completes. This causes no delay after an election,
+    /// because the new leader's assignments arrive much later.
     pub(super) fn ask_caught_up(&mut self) {
         if self.catch_up != CatchUpState::Needed {
             return;

@@ -100,7 +100,7 @@ impl Supervisor {
     pub(super) fn next_try(&mut self, error: &LndError, held_for: Option<Duration>) -> Instant {
         let now = Instant::now();
         if error.is_slot_taken() {
-            // Another client holds the interceptor slot, so the slot cannot have been empty before now.
+            // Another client holds the interceptor slot right now, so any period without a holder starts after this.
             self.empty_since = Some(now);
             if let Some(take_over) = &mut self.take_over {
                 take_over.tried();

@@ -18,7 +18,7 @@ const TRIES_MS: [u64; 7] = [0, 2, 5, 10, 20, 40, 80];
 /// Interval between attempts to open the stream after those in [`TRIES_MS`] have failed.
 const LATER: Duration = Duration::from_millis(250);
 
-/// Delay between the first attempts of consecutive standbys. The previous standby usually has the stream by then.
+/// Standbys start their takeover attempts this far apart. The earlier standby usually has the stream by then.
 const NEXT_STANDBY: Duration = Duration::from_millis(20);
 
 /// Initial interval between a new owner's attempts to open the stream while the previous owner is still running.
@@ -95,11 +95,11 @@ pub(super) fn owner_of(front: &FrontNode) -> Option<ReplicaId> {
     front.session.as_ref().map(|session| session.owner).or(front.assigned)
 }
 
-/// Returns how many standbys start before this one to take a crashed owner's stream, or `None` if this replica is not a
-/// standby.
+/// Returns this replica's position (0 is first) among the standbys that try to take over a crashed owner's stream, or
+/// `None` if this replica is not a standby.
 ///
-/// Standbys take turns at going first for the owner's front nodes, starting with the one that has the fewest links.
-/// This spreads the links, so that the next crash does not empty every interceptor slot.
+/// Standbys are sorted by their number of links, and the order rotates for each front node of the crashed owner. This
+/// spreads the links, so that the next crash does not leave every front node without an interceptor.
 pub(super) fn place(
     state: &State,
     raft: &RaftStatus,

@@ -50,7 +50,7 @@ fn htlcs_that_ended_are_offered_again_at_every_start() {
         let (stream, ghosts) = restart(&mut fixture);
         assert_eq!(ghosts, keys[2..]);
         assert_eq!(fixture.offers.len(), 0);
-        // LND accepts the opposite resolutions for the resolved HTLCs without an error.
+        // LND returns no error even if the client answers an already resolved HTLC with the opposite resolution.
         fixture.fail(stream, keys[2]);
         fixture.settle(stream, keys[3], 3);
         assert!(fixture.closed.is_empty() && fixture.core.state().complaints.is_empty());

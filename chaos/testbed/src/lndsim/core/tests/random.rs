@@ -49,8 +49,8 @@ fn step() -> impl Strategy<Value = RandomInput> {
     ]
 }
 
-/// Adds an HTLC of kind `n`. Kind 0 is forwarded over a real channel to a peer that knows the preimage. Kind 5 is
-/// underfunded.
+/// Adds an HTLC whose terms depend on `n`. With 0, it is forwarded over a real channel to a peer that knows the
+/// preimage. With 5, its incoming amount is below the amount to forward.
 fn add(fixture: &mut Fixture, n: u8, keys: &mut Vec<(HtlcKey, u8)>) {
     let real = n == 0;
     let request = ctl::AddHtlcRequest {

@@ -51,7 +51,7 @@ fn without_the_permission_an_operator_is_told_to_close_the_channel() {
     assert_eq!(rig.closed_channels, [CHANNEL]);
 }
 
-/// The fixture is configured with a margin of 4 blocks, which is too small.
+/// The fixture's force-close margin of 4 blocks is below the minimum, so the core uses the minimum instead.
 #[test]
 fn a_channel_is_closed_before_lnd_can_fail_a_replay() {
     let mut rig = stranded();

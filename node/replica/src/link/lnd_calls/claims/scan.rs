@@ -80,7 +80,7 @@ impl ChannelScan {
             known => known,
         };
         let Some(funding) = funding else { return Ok(None) };
-        // LND records the HTLC as failed if the commitment confirms after the expiry.
+        // Search no later than the expiry: had the commitment confirmed after it, LND would report the HTLC as failed.
         let latest = tip.min(claim.htlc.incoming_expiry);
         for height in (latest.saturating_sub(SEARCH_BLOCKS)..=latest).rev() {
             if spender(&blocks.at(height).await?.0.txdata, funding).is_some() {

@@ -2,7 +2,7 @@
 //!
 //! LND does not report which output belongs to which HTLC, and the peer may know the preimage. One witness with the
 //! preimage is therefore not enough: it may spend another HTLC with the same hash, even an outgoing one. The proof
-//! considers every output that has the HTLC's amount, and holds whichever of them is the HTLC's.
+//! checks every output with the HTLC's amount, so it is valid no matter which of them belongs to the HTLC.
 
 use bitcoin::hashes::{Hash as _, ripemd160, sha256};
 use bitcoin::{Amount, OutPoint, Transaction, TxOut, Witness};
@@ -103,8 +103,8 @@ impl CommitmentSpends {
         }
     }
 
-    /// Evaluates the spends for an HTLC whose output is known to be spent in one of the added blocks. A peer cannot
-    /// block this proof with an unspent output of the same amount.
+    /// Like [`Self::proof`], but for an HTLC whose output is known to be spent in the scanned blocks. Unspent outputs
+    /// are ignored, so a peer cannot block the proof by leaving an output of the same amount unspent.
     pub(super) fn proof_if_spent(&self, htlc: &HtlcTerms) -> SpendProof {
         let (mut claimed, mut timed_out, mut height) = (false, false, 0);
         for (output, spend) in self.outputs.values().filter(|(output, _)| output.value == htlc.amount) {
