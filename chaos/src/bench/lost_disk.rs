@@ -9,7 +9,7 @@ use super::{
     throughput::LoadedCluster,
 };
 use crate::{
-    cluster::{Cluster, Replica},
+    cluster::{Cluster, Replica, until},
     progress::ProgressLog,
 };
 use anyhow::Result;
@@ -59,6 +59,8 @@ async fn join(cluster: &mut Cluster) -> Result<()> {
         replica.process.terminate(SHUTDOWN_TIMEOUT).await?;
         give_name(replica)?;
         cluster.restart_replica(at)?;
+        let client = &cluster.replicas[at].client;
+        until("the new replica responds", setup::READY, || async { client.status().await.ok() }).await?;
         joining.push((id, address));
     }
     // Add the replicas sequentially, because only one membership change can run at a time.
