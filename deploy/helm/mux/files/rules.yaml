@@ -1,1 +1,185 @@
-../../../prometheus/mux.rules.yaml
+# Alert rules for the Lightning multiplexer. Each alert has a runbook in deploy/runbooks.
+# `critical` means that payments are failing or funds are at risk now. `warning` needs a response on the same day.
+# The `job` label identifies a cluster, so all replicas of one cluster must have the same value.
+groups:
+  - name: mux
+    rules:
+      - alert: MuxNoQuorum
+        # The second clause fires if replicas reported metrics within the last hour but none does now.
+        expr: |
+          max by (job, namespace) (mux_raft_has_quorum) == 0
+          or
+          group by (job, namespace) (last_over_time(mux_raft_has_quorum[1h])) unless group by (job, namespace) (mux_raft_has_quorum)
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: the cluster has no quorum and cannot accept new payments"
+          runbook_url: deploy/runbooks/MuxNoQuorum.md
+
+      - alert: MuxNoStream
+        expr: max by (job, namespace, node) (mux_lnd_stream_missing_seconds) > 10
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: no replica holds the interceptor stream of LND {{ $labels.node }}, so it fails every new HTLC"
+          runbook_url: deploy/runbooks/MuxNoStream.md
+
+      - alert: MuxProxyAway
+        expr: |
+          label_replace(mux_proxy_seat_held == 0, "client", "LND", "", "")
+          or mux_proxy_htlcs > 0 and mux_proxy_clients == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: HTLCs are failing or waiting because the proxy is disconnected from {{ $labels.client }}"
+          runbook_url: deploy/runbooks/MuxProxyAway.md
+
+      - alert: MuxPaymentNearDeadline
+        expr: min by (job, namespace, node) (mux_htlc_min_blocks_to_deadline) < 10
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: LND {{ $labels.node }} will automatically fail a held payment in {{ $value }} blocks"
+          runbook_url: deploy/runbooks/MuxPaymentNearDeadline.md
+
+      - alert: MuxMoneyAtStake
+        expr: |
+          sum by (job, namespace, alarm) (increase(mux_alarms_total[10m])) > 0
+          or
+          label_replace(sum by (job, namespace, node) (increase(mux_htlc_rescue_alarms_total[10m])) > 0, "alarm", "rescue", "", "")
+          or
+          label_replace(max by (job, namespace, node) (mux_htlc_unconfirmed) > 0, "alarm", "unconfirmed", "", "")
+          or
+          label_replace(max by (job, namespace, node) (mux_link_unoffered_htlcs) > 0, "alarm", "unoffered", "", "")
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: funds are at risk and a payment needs an operator ({{ $labels.alarm }} {{ $labels.node }})"
+          runbook_url: deploy/runbooks/MuxMoneyAtStake.md
+
+      - alert: MuxStateDiffers
+        expr: max by (job, namespace, peer) (mux_state_differs) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: the state of replica {{ $labels.peer }} has diverged, and the leader ordered it to stop"
+          runbook_url: deploy/runbooks/MuxStateDiffers.md
+
+      - alert: MuxReplicaMissing
+        # The number of members is the number of peers that a replica reports, plus one for the replica itself.
+        expr: |
+          sum by (job, namespace) (mux_ready)
+          < 1 + max by (job, namespace) (count by (job, namespace, instance) (mux_raft_replication_lag_entries))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: only {{ $value }} replicas are ready; another failure may stop the cluster"
+          runbook_url: deploy/runbooks/MuxReplicaMissing.md
+
+      - alert: MuxProxyNoStandby
+        expr: mux_proxy_standbys == 0 and mux_proxy_seat_held == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the proxy has no standby, so a crash would fail payments"
+          runbook_url: deploy/runbooks/MuxProxyNoStandby.md
+
+      - alert: MuxFrontNodeUnused
+        expr: max by (job, namespace, node) (mux_front_node_healthy) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the route hints of new invoices omit LND {{ $labels.node }}"
+          runbook_url: deploy/runbooks/MuxFrontNodeUnused.md
+
+      - alert: MuxChannelUnverified
+        expr: max by (job, namespace, node) (mux_front_node_unverified_channels) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: LND {{ $labels.node }} has a channel that cannot carry hold invoices until LND restarts"
+          runbook_url: deploy/runbooks/MuxChannelUnverified.md
+
+      - alert: MuxApiFails
+        # Like LND, the LND-compatible services return Unknown for invalid requests, so that code is not counted for them.
+        expr: |
+          sum by (job, namespace) (
+            rate(mux_grpc_server_handled_total{code=~"Unavailable|Internal|DataLoss|DeadlineExceeded"}[5m])
+            or rate(mux_grpc_server_handled_total{code="Unknown",method!~"(lnrpc|invoicesrpc)[.].*"}[5m])
+          )
+          / sum by (job, namespace) (rate(mux_grpc_server_handled_total[5m])) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of API calls are failing"
+          runbook_url: deploy/runbooks/MuxApiFails.md
+
+      - alert: MuxSlow
+        # Each of these conditions delays responses and can cause leader elections.
+        expr: |
+          label_replace(histogram_quantile(0.99, sum by (job, namespace, instance, le) (rate(mux_log_fsync_duration_seconds_bucket[5m]))) > 0.5, "what", "disk", "", "")
+          or
+          label_replace(histogram_quantile(0.99, sum by (job, namespace, peer, le) (rate(mux_raft_peer_round_trip_seconds_bucket[5m]))) > 0.15, "what", "network", "", "")
+          or
+          label_replace(max by (job, namespace) (increase(mux_raft_elections_total[15m])) > 5, "what", "elections", "", "")
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: Raft commits are delayed by the {{ $labels.what }} ({{ $labels.instance }}{{ $labels.peer }})"
+          runbook_url: deploy/runbooks/MuxSlow.md
+
+      - alert: MuxRoomEnds
+        expr: |
+          label_replace(mux_data_dir_free_bytes / mux_data_dir_size_bytes < 0.15, "what", "disk", "", "")
+          or
+          label_replace(1 - process_open_fds / process_max_fds < 0.2 and on (job, instance) mux_ready, "what", "file descriptors", "", "")
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} has only {{ $value | humanizePercentage }} of its {{ $labels.what }} left"
+          runbook_url: deploy/runbooks/MuxRoomEnds.md
+
+      - alert: MuxClockWrong
+        expr: max by (job, namespace, peer) (mux_raft_clock_differs) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the clock of replica {{ $labels.peer }} is wrong"
+          runbook_url: deploy/runbooks/MuxClockWrong.md
+
+      - alert: MuxCertificateEnds
+        expr: min by (job, namespace, certificate) (mux_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: certificate {{ $labels.certificate }} expires in {{ $value | humanizeDuration }}"
+          runbook_url: deploy/runbooks/MuxCertificateEnds.md
+
+      - alert: MuxReloadFails
+        expr: sum by (job, namespace, instance) (increase(mux_reload_failures_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} cannot load a new certificate or macaroon"
+          runbook_url: deploy/runbooks/MuxReloadFails.md
+
+      - alert: MuxVersionsDiffer
+        expr: count by (job, namespace) (count by (job, namespace, version) (mux_build_info)) > 1
+        for: 4h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: replicas have been running different versions for 4 hours"
+          runbook_url: deploy/runbooks/MuxVersionsDiffer.md
+
+      - alert: MuxBackupOld
+        # On Kubernetes, the first clause checks the chart's CronJob through kube-state-metrics. Elsewhere, series have no namespace
+        # label, and the second clause uses the backup time that the replicas report. A restart resets that metric, so the clause
+        # takes its maximum over one day.
+        expr: |
+          time() - max by (namespace, cronjob) (
+            kube_cronjob_status_last_successful_time{cronjob=~".*mux.*-backup"} or kube_cronjob_created{cronjob=~".*mux.*-backup"}
+          ) > 86400
+          or
+          max by (job) (max_over_time(mux_backup_stored_timestamp_seconds{namespace=""}[1d])) < time() - 86400
+          and on (job) mux_ready{namespace=""} offset 1d
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cronjob }}{{ $labels.job }}: no backup has succeeded for a day"
+          runbook_url: deploy/runbooks/MuxBackupOld.md
