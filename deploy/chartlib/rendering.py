@@ -1,10 +1,11 @@
-"""The chart as Helm's engine renders it, for `check` and `try-pods`."""
+"""Renders the chart with Helm's template engine."""
 
 import atexit
 import functools
 import shutil
 import tempfile
 from pathlib import Path
+from typing import Any
 
 import helm_python
 import yaml
@@ -12,19 +13,22 @@ import yaml
 DEPLOY = Path(__file__).resolve().parents[1]
 CHART = DEPLOY / "helm" / "mux"
 
+Manifest = dict[str, Any]
+
 
 @functools.cache
-def chart():
-    """A copy with files in place of links, as in a packed chart: Helm tells of each link each time."""
+def chart() -> Path:
+    """Returns a copy without symbolic links, because Helm warns about each link."""
     copy = tempfile.mkdtemp(prefix="mux-chart-")
     atexit.register(shutil.rmtree, copy)
-    return shutil.copytree(CHART, Path(copy) / CHART.name)
+    return Path(shutil.copytree(CHART, Path(copy) / CHART.name))
 
 
-def render(values, name="mux", namespace="default"):
-    """Rendered templates as a list of objects; the notes, which are for people, apart."""
+def render(values: dict[str, Any], name: str = "mux", namespace: str = "default") -> tuple[list[Manifest], str]:
+    """Returns the rendered objects and the text of NOTES.txt."""
     rendered = helm_python.Chart.load(chart()).render(values, name=name, namespace=namespace)
-    objects, notes = [], ""
+    objects: list[Manifest] = []
+    notes = ""
     for template, text in rendered.items():
         if template.endswith("NOTES.txt"):
             notes = text
@@ -33,14 +37,14 @@ def render(values, name="mux", namespace="default"):
     return objects, notes
 
 
-def lint(values):
-    """What `helm lint --strict` says."""
+def lint(values: dict[str, Any]) -> Any:
+    """Returns the result of `helm lint --strict`."""
     return helm_python.lint(chart(), values, strict=True, kube_version="v1.33.0")
 
 
-def find(objects, kind, name=None):
-    """The one object of a kind, or of a kind and name."""
+def find(objects: list[Manifest], kind: str, name: str | None = None) -> Manifest:
+    """Returns the only object with this kind and, if given, this name."""
     found = [o for o in objects if o["kind"] == kind and name in (None, o["metadata"]["name"])]
     if len(found) != 1:
-        raise LookupError(f"{len(found)} objects {kind} {name or ''}")
+        raise LookupError(f"expected one {kind} {name or ''}, found {len(found)}")
     return found[0]
