@@ -12,6 +12,8 @@ imagePullSecrets: []
 
 nameOverride: ""
 fullnameOverride: ""
+# Labels for every object and pod of the release.
+commonLabels: {}
 
 # Number of replicas: 1, 3, 5 or 7. When you change it with `helm upgrade`, replicas join or leave the cluster automatically.
 # Never use `kubectl scale`.
@@ -27,8 +29,8 @@ cluster:
   # Fixed numeric replica ids in pod order, for pods that cannot use the default ids 1, 2, 3, ... (for example after a restore).
   # An id can never be reused, so assign a new one if a pod listed here loses its volume.
   replicaIds: []
-  # Zone of each pod, in pod order. If possible, the cluster assigns an LND node's interceptor stream to a replica in the same
-  # zone.
+  # Zone of each pod, in pod order. Replicas normally learn their zones from Kubernetes, so you need this only if
+  # serviceAccount.automountToken is false.
   zones: []
 
 # The LND nodes through which the cluster receives payments.
@@ -37,7 +39,7 @@ frontNodes: []
 #    pubkey: 02...                  # identity_pubkey from `lncli getinfo`
 #    existingSecret: lnd-alice      # Secret with the keys mux.macaroon and tls.cert
 #    endpoints: [alice.example:10009]
-#    zone: ""                       # one of cluster.zones
+#    zone: ""                       # the LND node's zone; a replica in that zone is preferred for its stream
 #    feeBaseMsat: 0
 #    feePpm: 0
 #    cltvDelta: 80
@@ -67,7 +69,18 @@ certManager:
   # Additional DNS names for the API certificate.
   dnsNames: []
 
+security:
+  # Name of a Secret whose key operator.macaroon replaces admin.macaroon in the chart's Jobs and for muxcli in the replicas' pods.
+  # Set it before you set config.security.admin_token to false. See docs/security.md.
+  operatorSecret: ""
+  # Name of a Secret that makes the API require client certificates. ca.crt is the CA of all clients. tls.crt and tls.key are the
+  # client certificate of the chart's Jobs and of muxcli in the replicas' pods.
+  clientCertificateSecret: ""
+
 service:
+  # Name of the API's Service. Defaults to the name of the StatefulSet. After a restore, set it to the former name so that
+  # applications keep their address.
+  name: ""
   type: ClusterIP
   annotations: {}
 
@@ -84,6 +97,31 @@ resources:
   limits:
     memory: 512Mi
 
+jobs:
+  # Resources of the hooks, the backups and the test. Defaults to `resources`.
+  resources: {}
+
+serviceAccount:
+  create: true
+  # Defaults to the name of the StatefulSet, or to "default" if create is false.
+  name: ""
+  annotations: {}
+  # Whether the replicas call the Kubernetes API. They use it to learn their zones and to record the bootstrap.
+  automountToken: true
+rbac:
+  # Whether to create the Role for those calls: list EndpointSlices, and patch the ConfigMap that records the bootstrap.
+  create: true
+
+# The security context of every pod. Set a key to null to remove it, as OpenShift requires for the ids.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+
 scheduling:
   # DoNotSchedule: a pod stays Pending unless the zones' replica counts differ by at most one. With only two zones, one zone holds
   # two of the three replicas.
@@ -91,17 +129,32 @@ scheduling:
   zoneSpread: DoNotSchedule
   # If true, two replicas never run on the same Kubernetes node.
   hostAntiAffinity: true
+  # The next three values apply to every pod, including those of Jobs and tests.
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
 
-# During an upgrade, pods with an ordinal below this number keep their current version.
+rollout:
+  # Whether an upgrade first validates the configuration with the new image.
+  checkConfig: true
+  # Whether an upgrade may restart replicas although the cluster then loses its quorum, because another replica is down.
+  allowWithoutSpare: false
+  # Whether a scale-down may leave a majority of the replicas in one zone.
+  allowZoneMajority: false
+
+# During an upgrade, pods with an ordinal below this number keep their current image and configuration.
 updatePartition: 0
 # Time that a terminating pod has to transfer its interceptor streams and Raft leadership before Kubernetes kills it.
 terminationGracePeriodSeconds: 60
 
 podAnnotations: {}
 podLabels: {}
+
+# Additions to the pods of the replicas and of the restore Job, such as the program for config.security.seed_command.
+extraEnv: []
+extraInitContainers: []
+extraVolumes: []
+extraVolumeMounts: []
 
 networkPolicy:
   enabled: true
@@ -112,11 +165,15 @@ networkPolicy:
   # Additional egress ports for LND nodes added with `muxcli front-node add`. Port 10009 and the ports in frontNodes are always
   # allowed.
   lndPorts: []
-  # Egress ports for webhook receivers, usually 443. The replicas cannot deliver webhooks until you list the receivers' ports.
+  # Egress ports for webhook receivers, usually 443, and for other services that the replicas call, such as Vault.
   webhookPorts: []
   # NetworkPolicy peers that may request Lightning addresses when config.lnurl is set, usually your ingress controller. An empty
   # list allows all pods in this namespace.
   lnurlFrom: []
+  # Egress to the Kubernetes API server, whose addresses and port `kubectl --namespace default get endpointslice kubernetes` shows.
+  # An empty list of peers allows these ports at any address.
+  kubernetesApiPorts: [443, 6443]
+  kubernetesApiTo: []
 
 lndProxy:
   # Whether to generate a patch that adds two `muxd proxy` containers (active and standby) with this release's image to an LND
@@ -144,6 +201,8 @@ backup:
   repository: /backups/mux
   # Name of a Secret whose keys become environment variables for restic, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
   existingSecret: ""
+  # age recipients (age1...) to which backups are also encrypted, so that the seed alone cannot decrypt them.
+  recipients: []
   # Retention policy, as flags for `restic forget`.
   keep: [--keep-hourly=48, --keep-daily=30, --keep-monthly=12]
   persistence:
@@ -161,6 +220,8 @@ restore:
   # Name of a surviving replica's PersistentVolumeClaim, to restore from instead of the restic repository. First run `muxcli
   # backup save --without-quorum /var/lib/mux/last.backup` on that replica.
   fromClaim: ""
+  # Name of a Secret whose key identity.txt is the age identity for a backup that was encrypted to backup.recipients.
+  identitySecret: ""
   # Whether to cancel the invoices that are open in the backup. Otherwise an invoice that was paid after the backup could be paid
   # a second time.
   voidOpen: true

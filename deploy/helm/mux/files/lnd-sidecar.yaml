@@ -2,6 +2,7 @@
 #
 #   kubectl create secret generic mux-proxy --from-file=proxy.toml --from-file=mux-proxy.macaroon
 #   kubectl patch statefulset lnd --patch-file lnd-sidecar.yaml
+#   kubectl patch service lnd --patch-file lnd-service.yaml
 #
 # Before you apply it, fill in your image, LND's user id and the name of LND's volume, or let the chart do so with its lndProxy
 # values. In proxy.toml, refer to LND's files under /lnd and to the macaroon as /etc/mux-proxy/mux-proxy.macaroon. Sidecar

@@ -1,11 +1,46 @@
+{{- $name := include "mux.fullname" . }}
 {{- $claim := and (hasPrefix "/" .Values.backup.repository) (not .Values.backup.persistence.existingClaim) }}
+{{- define "mux.backup.client" -}}
+{{ include "mux.job.muxd" . }}
+command: [muxcli]
+env:
+  {{- include "mux.client.env" . | nindent 2 }}
+  - name: MUXCLI_BACKUP_RECEIPT
+    value: /work/mux.receipt
+  {{- with .Values.backup.recipients }}
+  - name: MUXCLI_BACKUP_RECIPIENTS
+    value: {{ join "," . | quote }}
+  {{- end }}
+volumeMounts:
+  - name: work
+    mountPath: /work
+  {{- include "mux.client.mounts" . | nindent 2 }}
+{{- end }}
+
+{{- define "mux.backup.bind" -}}
+metadata:
+  labels:
+    {{- include "mux.podLabels" (list . "backup-volume") | nindent 4 }}
+spec:
+  {{- include "mux.job.podSpec" . | nindent 2 }}
+  containers:
+    - name: bind
+      {{- include "mux.job.muxd" . | nindent 6 }}
+      args: [--version]
+      volumeMounts:
+        - name: backups
+          mountPath: /backups
+  volumes:
+    - name: backups
+      persistentVolumeClaim:
+        claimName: {{ include "mux.fullname" . }}-backups
+{{- end }}
+
 {{- if .Values.backup.enabled }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ include "mux.fullname" . }}-backup
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
+  {{- include "mux.metadata" (list . (print $name "-backup")) | nindent 2 }}
 spec:
   schedule: {{ .Values.backup.schedule | quote }}
   # Suspended during a restore, when there is no cluster to back up and the restore Job needs the backup volume.
@@ -20,31 +55,13 @@ spec:
       template:
         metadata:
           labels:
-            {{- include "mux.selector" . | nindent 12 }}
-            app.kubernetes.io/component: backup
+            {{- include "mux.podLabels" (list . "backup") | nindent 12 }}
         spec:
-          {{- with .Values.imagePullSecrets }}
-          imagePullSecrets:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
-          restartPolicy: Never
-          automountServiceAccountToken: false
-          enableServiceLinks: false
-          securityContext:
-            {{- include "mux.podSecurity" . | nindent 12 }}
+          {{- include "mux.job.podSpec" . | nindent 10 }}
           initContainers:
             - name: save
-              image: {{ include "mux.image" . }}
-              command: [muxcli]
               args: [--timeout=10min, backup, save, /work/mux.backup]
-              env:
-                {{- include "mux.client.env" . | nindent 16 }}
-              securityContext:
-                {{- include "mux.containerSecurity" . | nindent 16 }}
-              volumeMounts:
-                - name: work
-                  mountPath: /work
-                {{- include "mux.client.mounts" . | nindent 16 }}
+              {{- include "mux.backup.client" . | nindent 14 }}
             # `restic unlock` removes only stale locks, left by processes that have exited.
             - name: store
               command: [sh, -ec]
@@ -57,16 +74,10 @@ spec:
                   restic restore latest --host "$CLUSTER" --target /work/restored
               {{- include "mux.restic" . | nindent 14 }}
           containers:
-            # Verifies the whole backup that the previous container downloaded from the repository.
+            # Verifies the backup that the previous container downloaded from the repository, and only then reports it as stored.
             - name: check
-              image: {{ include "mux.image" . }}
-              command: [muxcli]
               args: [backup, inspect, /work/restored/work/mux.backup]
-              securityContext:
-                {{- include "mux.containerSecurity" . | nindent 16 }}
-              volumeMounts:
-                - name: work
-                  mountPath: /work
+              {{- include "mux.backup.client" . | nindent 14 }}
           volumes:
             {{- include "mux.restic.volumes" . | nindent 12 }}
             {{- include "mux.client.volumes" . | nindent 12 }}
@@ -75,12 +86,21 @@ spec:
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  name: {{ include "mux.fullname" . }}-backups
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
+  {{- include "mux.metadata" (list . (print $name "-backups")) | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
 spec:
   {{- include "mux.claim" .Values.backup.persistence | nindent 2 }}
+---
+# Mounts the claim once. With a WaitForFirstConsumer storage class, the claim would otherwise stay Pending until the first backup,
+# and `helm install --wait` would time out. A Job is immutable, so its name changes with its pod.
+{{- $pod := include "mux.backup.bind" . }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "mux.metadata" (list . (print $name "-bind-" (sha256sum $pod | trunc 6))) | nindent 2 }}
+spec:
+  template:
+    {{- $pod | nindent 4 }}
 {{- end }}
 {{- end }}

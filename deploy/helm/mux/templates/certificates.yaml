@@ -4,17 +4,16 @@
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ $name }}-api
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
+  {{- include "mux.metadata" (list . (print $name "-api")) | nindent 2 }}
 spec:
   secretName: {{ $name }}-api
   {{- include "mux.certificate" . | nindent 2 }}
   usages: [digital signature, server auth]
   dnsNames:
-    - {{ $name }}
-    - {{ $name }}.{{ .Release.Namespace }}
-    - {{ $name }}.{{ .Release.Namespace }}.svc
+    {{- $service := include "mux.service" . }}
+    - {{ $service }}
+    - {{ $service }}.{{ .Release.Namespace }}
+    - {{ $service }}.{{ .Release.Namespace }}.svc
     {{- range .Values.certManager.dnsNames }}
     - {{ . }}
     {{- end }}
@@ -26,9 +25,7 @@ spec:
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ $name }}-replicas
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
+  {{- include "mux.metadata" (list . (print $name "-replicas")) | nindent 2 }}
 spec:
   secretName: {{ $name }}-replicas
   {{- include "mux.certificate" . | nindent 2 }}

@@ -1,3 +1,4 @@
+{{- $name := include "mux.fullname" . }}
 {{- if .Values.lndProxy.enabled }}
 {{- $patch := .Files.Get "files/lnd-sidecar.yaml" }}
 {{- $patch = regexReplaceAll "(?m)^ *#.*\n" $patch "" }}
@@ -7,10 +8,10 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ include "mux.fullname" . }}-lnd-proxy
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
+  {{- include "mux.metadata" (list . (print $name "-lnd-proxy")) | nindent 2 }}
 data:
   patch.yaml: |
     {{- $patch | nindent 4 }}
+  service-patch.yaml: |
+    {{- regexReplaceAll "(?m)^ *#.*\n" (.Files.Get "files/lnd-service.yaml") "" | nindent 4 }}
 {{- end }}

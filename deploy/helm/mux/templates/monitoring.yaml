@@ -3,12 +3,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
-    {{- with .Values.monitoring.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "mux.metadata" (list . $name .Values.monitoring.labels) | nindent 2 }}
 spec:
   # Sets the `job` label, which the alert rules and dashboards use to distinguish clusters.
   jobLabel: app.kubernetes.io/instance
@@ -28,12 +23,7 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
-    {{- with .Values.monitoring.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "mux.metadata" (list . $name .Values.monitoring.labels) | nindent 2 }}
 spec:
   {{- $rules := .Files.Get "files/rules.yaml" | replace ".*mux.*-backup" (printf "%s-backup" $name) }}
   {{- with .Values.monitoring.runbookUrl }}
@@ -46,10 +36,7 @@ spec:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ $name }}-dashboards
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
-    grafana_dashboard: "1"
+  {{- include "mux.metadata" (list . (print $name "-dashboards") (dict "grafana_dashboard" "1")) | nindent 2 }}
 data:
   {{- range $path, $_ := .Files.Glob "files/dashboards/*.json" }}
   {{ base $path }}: |

@@ -1,3 +1,4 @@
+{{- $name := include "mux.fullname" . }}
 {{- if .Values.networkPolicy.enabled }}
 {{- /* Always allow LND's default port, for nodes that are added with `muxcli front-node add`. */}}
 {{- $ports := dict "10009" true }}
@@ -21,9 +22,7 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ include "mux.fullname" . }}
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
+  {{- include "mux.metadata" (list . $name) | nindent 2 }}
 spec:
   podSelector:
     matchLabels:
@@ -66,6 +65,17 @@ spec:
           protocol: UDP
         - port: 53
           protocol: TCP
+    {{- if dig "automountToken" true (.Values.serviceAccount | default dict) }}
+    # The Kubernetes API server. Policies apply after a Service's port is translated, so its own port must be listed too.
+    - ports:
+        {{- range .Values.networkPolicy.kubernetesApiPorts | default (list 443 6443) }}
+        - port: {{ . }}
+        {{- end }}
+      {{- with .Values.networkPolicy.kubernetesApiTo }}
+      to:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    {{- end }}
     {{- with keys $ports | sortAlpha }}
     # LND nodes, webhook receivers and the trace collector, at any address.
     - ports:

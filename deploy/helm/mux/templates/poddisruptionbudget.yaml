@@ -1,3 +1,4 @@
+{{- $name := include "mux.fullname" . }}
 {{- /*
 A single-replica cluster gets no PodDisruptionBudget: it has no redundancy to protect, and a budget would only block node drains.
 */}}
@@ -5,9 +6,7 @@ A single-replica cluster gets no PodDisruptionBudget: it has no redundancy to pr
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "mux.fullname" . }}
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
+  {{- include "mux.metadata" (list . $name) | nindent 2 }}
 spec:
   maxUnavailable: 1
   # An unhealthy replica can always be evicted.

@@ -4,7 +4,7 @@
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  name: data-{{ $name }}-0
+  {{- include "mux.metadata" (list . (print "data-" $name "-0")) | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
 spec:
@@ -13,44 +13,52 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}-restore
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
+  {{- include "mux.metadata" (list . (print $name "-restore")) | nindent 2 }}
 spec:
   backoffLimit: 2
   template:
     metadata:
       labels:
-        {{- include "mux.selector" . | nindent 8 }}
-        app.kubernetes.io/component: restore
+        {{- include "mux.podLabels" (list . "restore") | nindent 8 }}
     spec:
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "mux.podSpec" . | nindent 6 }}
       restartPolicy: Never
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      securityContext:
-        {{- include "mux.podSecurity" . | nindent 8 }}
-      {{- if not .Values.restore.fromClaim }}
+      # A seed command may need the replicas' identity.
+      serviceAccountName: {{ include "mux.serviceAccount" . }}
+      automountServiceAccountToken: {{ dig "automountToken" true (.Values.serviceAccount | default dict) }}
       initContainers:
+        {{- with .Values.extraInitContainers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not .Values.restore.fromClaim }}
         - name: fetch
           command: [restic]
           args: [restore, {{ .Values.restore.snapshot | quote }}, --target, /work]
           {{- include "mux.restic" . | nindent 10 }}
-      {{- end }}
+        {{- end }}
       containers:
         - name: restore
           image: {{ include "mux.image" . }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
           args:
             - restore
             - --new-cluster
-            - --config=/etc/mux/config/{{ $name }}-0.toml
+            - --config=/etc/mux/config/{{ $name }}-0.identity.toml
             {{- if .Values.restore.voidOpen }}
             - --void-open
             {{- end }}
             - /work/{{ ternary "work/mux.backup" "last.backup" (empty .Values.restore.fromClaim) }}
+          env:
+            {{- if .Values.restore.identitySecret }}
+            - name: MUXD_BACKUP_IDENTITY
+              value: /etc/mux/identity/identity.txt
+            {{- end }}
+            {{- include "mux.settings.env" . | nindent 12 }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
             {{- include "mux.containerSecurity" . | nindent 12 }}
           volumeMounts:
@@ -58,8 +66,31 @@ spec:
               mountPath: /var/lib/mux
             - name: work
               mountPath: /work
+            - name: config
+              mountPath: /etc/mux/config
+              readOnly: true
+            {{- if .Values.restore.identitySecret }}
+            - name: identity
+              mountPath: /etc/mux/identity
+              readOnly: true
+            {{- end }}
             {{- include "mux.replica.mounts" . | nindent 12 }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
+        - name: config
+          configMap:
+            name: {{ $name }}
+        {{- with .Values.restore.identitySecret }}
+        - name: identity
+          secret:
+            secretName: {{ . | quote }}
+            defaultMode: 0440
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         - name: data
           persistentVolumeClaim:
             claimName: data-{{ $name }}-0

@@ -3,9 +3,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
+  {{- include "mux.metadata" (list . (include "mux.service" .)) | nindent 2 }}
   {{- with .Values.service.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
@@ -30,12 +28,10 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}-replicas
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
+  {{- include "mux.metadata" (list . (print $name "-replicas")) | nindent 2 }}
 spec:
   clusterIP: None
-  # Replicas must resolve each other's names before they can become ready.
+  # Replicas that chart 0.1.0 started use these names as their Raft addresses.
   publishNotReadyAddresses: true
   selector:
     {{- include "mux.selector" . | nindent 4 }}
@@ -44,3 +40,24 @@ spec:
     - name: raft
       port: 7401
       targetPort: 7401
+{{- range $ordinal := until (int (include "mux.count" .)) }}
+{{- $pod := include "mux.pod" (dict "root" $ "ordinal" $ordinal) }}
+---
+# The Raft address of one replica. A restarted pod has a new IP address, which DNS caches would hide for up to 30 s. The IP
+# address of a Service does not change.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "mux.metadata" (list $ (print $pod "-raft")) | nindent 2 }}
+spec:
+  # Replicas must reach each other before they can become ready.
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "mux.selector" $ | nindent 4 }}
+    app.kubernetes.io/component: replica
+    statefulset.kubernetes.io/pod-name: {{ $pod }}
+  ports:
+    - name: raft
+      port: 7401
+      targetPort: 7401
+{{- end }}

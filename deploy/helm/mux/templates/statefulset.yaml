@@ -1,10 +1,26 @@
 {{- $name := include "mux.fullname" . }}
+{{- /*
+Refuse to start a rollout during another one, because Kubernetes would restart the last pod while an earlier pod is restarting. A
+rollout that is stuck at the last pod may be replaced. `lookup` finds nothing under `helm template`.
+*/}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $former := dig "metadata" "annotations" "mux/revision" "" $live }}
+{{- if and $former (ne $former (include "mux.revision" .)) (not (.Values.rollout).allowWithoutSpare) }}
+{{- $pending := sub $live.spec.replicas (dig "spec" "updateStrategy" "rollingUpdate" "partition" 0 $live) }}
+{{- $last := lookup "v1" "Pod" .Release.Namespace (printf "%s-%d" $name (sub $live.spec.replicas 1)) }}
+{{- $updated := int (dig "status" "updatedReplicas" 0 $live) }}
+{{- range dig "status" "conditions" list $last }}
+{{- if and (eq .type "Ready") (eq .status "True") (gt $updated 0) (lt $updated (int $pending)) }}
+{{- fail (printf "a rollout is in progress, so a replica cannot be spared: wait for `kubectl rollout status statefulset/%s`, or set rollout.allowWithoutSpare=true" $name) }}
+{{- end }}
+{{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "mux.labels" . | nindent 4 }}
+  {{- include "mux.metadata" (list . $name) | nindent 2 }}
+  annotations:
+    mux/revision: {{ include "mux.revision" . | quote }}
 spec:
   replicas: {{ ternary 0 .Values.replicas .Values.restore.enabled }}
   serviceName: {{ $name }}-replicas
@@ -18,134 +34,12 @@ spec:
     type: RollingUpdate
     rollingUpdate:
       partition: {{ .Values.updatePartition }}
-  minReadySeconds: 10
+  minReadySeconds: 5
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
   template:
-    metadata:
-      labels:
-        {{- include "mux.selector" . | nindent 8 }}
-        app.kubernetes.io/component: replica
-        {{- with .Values.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-      annotations:
-        kubectl.kubernetes.io/default-container: muxd
-        # The checksum excludes the member list, so that scaling does not restart the existing replicas.
-        checksum/config: {{ printf "%s%s%s" (include "mux.config" .) (toJson .Values.config) (toJson .Values.frontNodes) | sha256sum }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-    spec:
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      # Retry a lost DNS query after 1 s instead of the default 5 s, because replicas resolve each other's names during a
-      # failover.
-      dnsConfig:
-        options:
-          - name: timeout
-            value: "1"
-          - name: attempts
-            value: "3"
-      securityContext:
-        {{- include "mux.podSecurity" . | nindent 8 }}
-      topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: {{ .Values.scheduling.zoneSpread }}
-          labelSelector:
-            matchLabels:
-              {{- include "mux.selector" . | nindent 14 }}
-              app.kubernetes.io/component: replica
-      {{- if .Values.scheduling.hostAntiAffinity }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  {{- include "mux.selector" . | nindent 18 }}
-                  app.kubernetes.io/component: replica
-      {{- end }}
-      {{- with .Values.scheduling.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.scheduling.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.scheduling.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
-      containers:
-        - name: muxd
-          image: {{ include "mux.image" . }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: [run]
-          env:
-            - name: POD_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            - name: MUXD_CONFIG
-              value: /etc/mux/config/$(POD_NAME).toml
-            # Lets `kubectl exec {{ $name }}-0 -- muxcli status` work without connection flags.
-            - name: MUXCLI_CONFIG
-              value: /etc/mux/config/$(POD_NAME).toml
-            {{- if .Values.certManager.enabled }}
-            - name: MUXCLI_TLS_CERT
-              value: {{ include "mux.authorities" . }}
-            {{- end }}
-          ports:
-            - name: raft
-              containerPort: 7401
-            - name: api
-              containerPort: 10009
-            - name: metrics
-              containerPort: 9101
-          securityContext:
-            {{- include "mux.containerSecurity" . | nindent 12 }}
-          resources:
-            {{- toYaml .Values.resources | nindent 12 }}
-          # The startup and liveness probes do not depend on other replicas, so a network outage does not restart all pods.
-          startupProbe:
-            httpGet:
-              path: /livez
-              port: metrics
-            periodSeconds: 2
-            failureThreshold: 60
-          livenessProbe:
-            httpGet:
-              path: /livez
-              port: metrics
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-          readinessProbe:
-            httpGet:
-              path: /readyz
-              port: metrics
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 2
-          lifecycle:
-            preStop:
-              # Give clients time to switch to other replicas. SIGTERM then starts the same graceful shutdown as `muxcli drain`.
-              sleep:
-                seconds: 3
-          volumeMounts:
-            - name: data
-              mountPath: /var/lib/mux
-            {{- include "mux.replica.mounts" . | nindent 12 }}
-      volumes:
-        {{- include "mux.replica.volumes" . | nindent 8 }}
+    {{- include "mux.replica" . | nindent 4 }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

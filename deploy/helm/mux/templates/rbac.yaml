@@ -1,0 +1,42 @@
+{{- $name := include "mux.fullname" . }}
+{{- $account := .Values.serviceAccount | default dict }}
+{{- if dig "create" true $account }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "mux.metadata" (list . (include "mux.serviceAccount" .)) | nindent 2 }}
+  {{- with $account.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+{{- end }}
+{{- if and (dig "create" true (.Values.rbac | default dict)) (dig "automountToken" true $account) }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- include "mux.metadata" (list . $name) | nindent 2 }}
+rules:
+  # To learn the zone of each replica.
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices]
+    verbs: [list]
+  # To record the bootstrap.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [{{ $name }}-bootstrap]
+    verbs: [patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  {{- include "mux.metadata" (list . $name) | nindent 2 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: {{ $name }}
+subjects:
+  - kind: ServiceAccount
+    name: {{ include "mux.serviceAccount" . }}
+    namespace: {{ .Release.Namespace | quote }}
+{{- end }}
