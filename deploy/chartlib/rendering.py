@@ -1,9 +1,5 @@
 """Renders the chart with Helm's template engine."""
 
-import atexit
-import functools
-import shutil
-import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -16,17 +12,9 @@ CHART = DEPLOY / "helm" / "mux"
 Manifest = dict[str, Any]
 
 
-@functools.cache
-def chart() -> Path:
-    """Returns a copy without symbolic links, because Helm warns about each link."""
-    copy = tempfile.mkdtemp(prefix="mux-chart-")
-    atexit.register(shutil.rmtree, copy)
-    return Path(shutil.copytree(CHART, Path(copy) / CHART.name))
-
-
 def render(values: dict[str, Any], name: str = "mux", namespace: str = "default") -> tuple[list[Manifest], str]:
     """Returns the rendered objects and the text of NOTES.txt."""
-    rendered = helm_python.Chart.load(chart()).render(values, name=name, namespace=namespace)
+    rendered = helm_python.Chart.load(CHART).render(values, name=name, namespace=namespace)
     objects: list[Manifest] = []
     notes = ""
     for template, text in rendered.items():
@@ -39,7 +27,7 @@ def render(values: dict[str, Any], name: str = "mux", namespace: str = "default"
 
 def lint(values: dict[str, Any]) -> Any:
     """Returns the result of `helm lint --strict`."""
-    return helm_python.lint(chart(), values, strict=True, kube_version="v1.33.0")
+    return helm_python.lint(CHART, values, strict=True, kube_version="v1.33.0")
 
 
 def find(objects: list[Manifest], kind: str, name: str | None = None) -> Manifest:

@@ -2,6 +2,11 @@
 image: {repository: registry.example/mux, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
 imagePullSecrets: [{name: registry}]
 replicas: 5
+commonLabels: {example.com/owner: payments}
+serviceAccount: {name: payments, annotations: {example.com/role: mux}}
+podSecurityContext: {supplementalGroups: [1000]}
+security: {operatorSecret: mux-operator, clientCertificateSecret: mux-clients}
+jobs: {resources: {requests: {cpu: 50m, memory: 64Mi}}}
 cluster:
   network: mainnet
   existingSecret: mux-cluster
@@ -21,6 +26,7 @@ frontNodes:
     existingSecret: lnd-bob
     endpoints: [bob.example]
 config:
+  security: {admin_token: false, revoked_root_keys: [0]}
   links: {rescue: true, rescue_margin_blocks: 22}
   telemetry: {otlp: {endpoint: "http://collector.monitoring:4317", sample_ratio: 0.05}}
 certManager:
@@ -28,7 +34,7 @@ certManager:
   issuerRef: {name: mux, kind: Issuer}
   authorities: mux-authorities
   dnsNames: [mux.example]
-service: {type: LoadBalancer, annotations: {example.com/internal: "true"}}
+service: {name: payments, type: LoadBalancer, annotations: {example.com/internal: "true"}}
 persistence: {storageClass: fast}
 scheduling:
   zoneSpread: ScheduleAnyway
@@ -42,4 +48,4 @@ networkPolicy:
   metricsFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
 lndProxy: {enabled: true, runAsUser: 1001, volume: lnd-data}
 monitoring: {podMonitor: true, rules: true, dashboards: true, labels: {release: prometheus}, runbookUrl: "https://wiki.example/mux/"}
-backup: {enabled: true, repository: "s3:https://s3.example/mux", existingSecret: s3}
+backup: {enabled: true, repository: "s3:https://s3.example/mux", existingSecret: s3, recipients: [age1qqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqq]}

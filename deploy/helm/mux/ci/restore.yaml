@@ -2,4 +2,5 @@
 image: {repository: registry.example/mux}
 cluster: {name: mux-2, network: mainnet, existingSecret: mux-cluster, replicaIds: [11, 12, 13]}
 backup: {persistence: {existingClaim: mux-backups}}
-restore: {enabled: true}
+service: {name: mux}
+restore: {enabled: true, identitySecret: mux-identity}
