@@ -7,11 +7,18 @@ use crate::{
     payer::{FrontPeer, LndPeer, Payer, PaymentPlan, RetryPolicy},
 };
 use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
+use serde::Serialize;
 use serde_json::json;
-use std::{collections::BTreeMap, net::SocketAddr, process::ExitCode, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    process::ExitCode,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 use tokio::{
     signal::unix::{SignalKind, signal},
-    task::JoinSet,
+    task::{JoinError, JoinSet},
     time::{Instant, MissedTickBehavior},
 };
 
@@ -20,11 +27,49 @@ const AMOUNT_MSAT: u64 = 21_000;
 /// Number of payers. Each has its own mission control, so it avoids routes that failed recently.
 const PAYERS: usize = 100;
 
-/// A payment that takes longer than this many milliseconds is reported as slow.
+/// A payment or a wait for an invoice that takes longer than this many milliseconds is reported as slow.
 const SLOW_MS: u64 = 1_000;
 
-/// The result of creating and paying one invoice. It is an error if no payment could be attempted.
-type OrderResult = Result<(), DemoError>;
+/// The result of creating and paying one invoice.
+struct Order {
+    wait: InvoiceWait,
+    /// An error if no payment could be attempted.
+    result: Result<(), DemoError>,
+}
+
+/// The time that an order spent in `AddInvoice`, including retries, whether or not it got an invoice.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+struct InvoiceWait {
+    started_unix_ms: u128,
+    waited_ms: u128,
+}
+
+/// Statistics of the `AddInvoice` calls, which the payer's ledger does not cover.
+#[derive(Debug, Default)]
+struct InvoiceStats {
+    /// Number of orders without a payment attempt, by error.
+    errors: BTreeMap<String, u64>,
+    slow: Vec<InvoiceWait>,
+    longest_ms: Option<u128>,
+}
+
+impl InvoiceStats {
+    fn record(&mut self, ended: Result<Order, JoinError>) {
+        let error = match ended {
+            Ok(Order { wait, result }) => {
+                self.longest_ms = self.longest_ms.max(Some(wait.waited_ms));
+                if wait.waited_ms > u128::from(SLOW_MS) {
+                    self.slow.push(wait);
+                }
+                result.err().map(|error| error.to_string())
+            }
+            Err(error) => Some(error.to_string()),
+        };
+        if let Some(error) = error {
+            *self.errors.entry(error).or_default() += 1;
+        }
+    }
+}
 
 pub(super) async fn run(options: ShopOptions) -> Result<ExitCode, DemoError> {
     let mut terminate = signal(SignalKind::terminate())?;
@@ -32,20 +77,20 @@ pub(super) async fn run(options: ShopOptions) -> Result<ExitCode, DemoError> {
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / options.rate);
     // Catch up on payments that a busy machine delayed.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let (mut orders, mut no_invoice) = (JoinSet::new(), BTreeMap::new());
+    let (mut orders, mut invoices) = (JoinSet::new(), InvoiceStats::default());
     let began = Instant::now();
     loop {
         tokio::select! {
             _ = ticks.tick() => drop(orders.spawn(order(merchant.clone(), payer.clone()))),
-            Some(ended) = orders.join_next() => count(&mut no_invoice, ended),
+            Some(ended) = orders.join_next() => invoices.record(ended),
             _ = terminate.recv() => break,
         }
     }
     let seconds = began.elapsed().as_secs_f64();
     while let Some(ended) = orders.join_next().await {
-        count(&mut no_invoice, ended);
+        invoices.record(ended);
     }
-    Ok(report(payer.ledger(), seconds, &no_invoice))
+    Ok(report(payer.ledger(), seconds, &invoices))
 }
 
 fn merchant(options: &ShopOptions) -> Result<InvoiceCreator, DemoError> {
@@ -64,30 +109,32 @@ pub(super) async fn connect_payer(lnds: &[SocketAddr]) -> Result<Payer, DemoErro
     Ok(Payer::new(peers, Arc::default(), RetryPolicy::default(), rand::random()))
 }
 
-async fn order(merchant: InvoiceCreator, payer: Payer) -> OrderResult {
+async fn order(merchant: InvoiceCreator, payer: Payer) -> Order {
     let request = AddInvoiceRequest {
         amount_msat: AMOUNT_MSAT,
         what: Some(What::Description("shop".into())),
         ..AddInvoiceRequest::default()
     };
-    let invoice = merchant.add_invoice(request).await?;
-    let mut plan = PaymentPlan::new("shop", invoice.payment_request, 1);
+    let started_unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    let began = Instant::now();
+    let invoice = merchant.add_invoice(request).await;
+    let wait = InvoiceWait { started_unix_ms, waited_ms: began.elapsed().as_millis() };
+    let result = match invoice {
+        Ok(invoice) => pay(&payer, invoice.payment_request).await,
+        Err(error) => Err(error.into()),
+    };
+    Order { wait, result }
+}
+
+async fn pay(payer: &Payer, payment_request: String) -> Result<(), DemoError> {
+    let mut plan = PaymentPlan::new("shop", payment_request, 1);
     plan.stored = true;
     payer.pay(&plan).await?;
     Ok(())
 }
 
-fn count(no_invoice: &mut BTreeMap<String, u64>, ended: Result<OrderResult, tokio::task::JoinError>) {
-    let wrong = match ended {
-        Ok(Ok(())) => return,
-        Ok(Err(error)) => error.to_string(),
-        Err(error) => error.to_string(),
-    };
-    *no_invoice.entry(wrong).or_default() += 1;
-}
-
 /// Prints the results as one JSON object. The exit code is 0 only if every invoice was created and paid.
-fn report(ledger: &Ledger, seconds: f64, no_invoice: &BTreeMap<String, u64>) -> ExitCode {
+fn report(ledger: &Ledger, seconds: f64, invoices: &InvoiceStats) -> ExitCode {
     let payments = ledger.snapshot();
     let unpaid: Vec<_> =
         payments.iter().filter(|payment| payment.ends != [PaymentOutcome::Settled]).collect();
@@ -100,10 +147,29 @@ fn report(ledger: &Ledger, seconds: f64, no_invoice: &BTreeMap<String, u64>) -> 
         "paid": paid,
         "htlcs": ledger.totals().htlcs,
         "longest_ms": payments.iter().map(|payment| took_ms(&payment)).max(),
-        "no_invoice": no_invoice,
+        "longest_invoice_ms": invoices.longest_ms,
+        "no_invoice": invoices.errors,
         "unpaid": unpaid,
         "slow": slow,
+        "slow_invoices": invoices.slow,
     });
     println!("{summary}");
-    if unpaid.is_empty() && no_invoice.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if unpaid.is_empty() && invoices.errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{InvoiceStats, InvoiceWait, Order};
+
+    #[test]
+    fn a_long_wait_is_reported_whether_or_not_the_invoice_was_created() {
+        let wait = |waited_ms| InvoiceWait { started_unix_ms: 1, waited_ms };
+        let mut stats = InvoiceStats::default();
+        stats.record(Ok(Order { wait: wait(27_000), result: Ok(()) }));
+        stats.record(Ok(Order { wait: wait(30_000), result: Err(std::io::Error::other("down").into()) }));
+        stats.record(Ok(Order { wait: wait(5), result: Ok(()) }));
+        assert_eq!(stats.slow, [wait(27_000), wait(30_000)]);
+        assert_eq!(stats.longest_ms, Some(30_000));
+        assert_eq!(stats.errors.values().sum::<u64>(), 1);
+    }
 }
