@@ -1,0 +1,34 @@
+"""A certificate authority that does the work of a cert-manager CA issuer."""
+
+from pathlib import Path
+
+from harness.commands import Argument, run
+from harness.kubectl import Kubectl, secret
+
+KEY_USAGES = {"server auth": "serverAuth", "client auth": "clientAuth"}
+
+
+class Issuer:
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        directory.mkdir()
+        (directory / "openssl.cnf").write_text("[req]\ndistinguished_name = name\n[name]\n")
+        self._create("ca", "-days", 90, "-subj", f"/CN={directory.name}", "-addext", "basicConstraints=critical,CA:TRUE")
+        self.certificate = (directory / "ca.pem").read_text()
+
+    def issue(self, kubectl: Kubectl, days: int) -> None:
+        """Writes the Secret of every Certificate in the namespace."""
+        for certificate in kubectl.items("certificates.cert-manager.io"):
+            spec = certificate["spec"]
+            usages = [KEY_USAGES[usage] for usage in spec["usages"] if usage in KEY_USAGES]
+            names = [f"DNS:{name}" for name in spec["dnsNames"]] + [f"IP:{ip}" for ip in spec.get("ipAddresses", [])]
+            signer: list[Argument] = ["-CA", self._directory / "ca.pem", "-CAkey", self._directory / "ca.key"]
+            extensions = ["-addext", f"subjectAltName={','.join(names)}", "-addext", f"extendedKeyUsage={','.join(usages)}"]
+            self._create("leaf", *signer, "-days", days, "-subj", "/CN=mux", *extensions)
+            files = {"tls.crt": "leaf.pem", "tls.key": "leaf.key", "ca.crt": "ca.pem"}
+            kubectl.apply(secret(spec["secretName"], {key: (self._directory / file).read_bytes() for key, file in files.items()}))
+
+    def _create(self, name: str, *arguments: Argument) -> None:
+        path = self._directory / name
+        key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", f"{path}.key"]
+        run("openssl", "req", "-x509", "-config", self._directory / "openssl.cnf", *key, "-out", f"{path}.pem", *arguments)

@@ -1,0 +1,1 @@
+"""A Kubernetes cluster with real kubelets, in Linux namespaces on this machine."""

@@ -1,0 +1,116 @@
+"""A test's own Kubernetes namespace, prepared as in the chart's README."""
+
+import contextlib
+import dataclasses
+import json
+import secrets
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from harness import tool_pods
+from harness.commands import CommandError, run, until
+from harness.images import image_values
+from harness.kubectl import Manifest, is_ready, secret
+from harness.settings import Settings
+
+LNDS = ("alice", "bob")
+
+
+class Namespace:
+    """Contains two simulated LND nodes with their Secrets, and enforces the `restricted` Pod Security level."""
+
+    def __init__(self, settings: Settings, directory: Path) -> None:
+        self.settings, self.directory = settings, directory
+        self.name = f"mux-test-{secrets.token_hex(4)}"
+        self.kubectl = dataclasses.replace(settings.kubectl, namespace=self.name)
+        # The files that `muxd init` writes.
+        self.files = directory / "mux-cluster"
+        self.front_nodes: list[Manifest] = []
+
+    @contextlib.contextmanager
+    def created(self) -> Iterator["Namespace"]:
+        self.kubectl("create", "namespace", self.name)
+        try:
+            self.kubectl("label", "namespace", self.name, "pod-security.kubernetes.io/enforce=restricted")
+            until("the default service account exists", lambda: self.kubectl("get", "serviceaccount", "default"))
+            toolbox = tool_pods.pod(self.settings, "toolbox", ["sleep", "86400"])
+            self.kubectl.apply(toolbox, *(manifest for alias in LNDS for manifest in tool_pods.lnd(self.settings, alias)))
+            self.wait_ready("toolbox", *(f"{alias}-0" for alias in LNDS))
+            self.front_nodes = [self._register(alias) for alias in LNDS]
+            yield self
+        finally:
+            self.kubectl("delete", "namespace", self.name, f"--wait={self.settings.local is None}")
+
+    def init_cluster(self, muxd: Path | None = None) -> None:
+        """Creates the Secret `mux-cluster`."""
+        manifest = run(muxd or self.settings.muxd, "init", "--kubernetes", "--namespace", self.name, "--dir", self.files)
+        self.kubectl("create", "-f", "-", stdin=manifest)
+
+    def add_replica_certificate(self, replica_id: int) -> None:
+        run(self.settings.muxd, "add-replica", "--dir", self.files, "--id", replica_id)
+        self.kubectl("replace", "-f", "-", stdin=self.cluster_secret())
+
+    def cluster_secret(self) -> str:
+        return run(self.settings.muxd, "kubernetes-secret", "--dir", self.files, "--namespace", self.name)
+
+    def values(self) -> Manifest:
+        """Returns the smallest set of chart values that can receive payments here."""
+        return {
+            "image": image_values(self.settings.images.current),
+            "cluster": {"network": "regtest", "existingSecret": "mux-cluster"},
+            "frontNodes": self.front_nodes,
+            "backup": {"image": self.settings.images.tools},
+        }
+
+    def wait_ready(self, *pods: str) -> None:
+        def ready() -> bool:
+            return set(pods) <= {pod["metadata"]["name"] for pod in self.kubectl.items("pods") if is_ready(pod)}
+
+        until(f"{', '.join(pods)} are ready", ready, 180)
+
+    def wait_job(self, name: str) -> bool:
+        """Waits for a Job to finish, and returns whether it succeeded."""
+
+        def result() -> set[str]:
+            conditions = self.kubectl.get("job", name)["status"].get("conditions", [])
+            return {condition["type"] for condition in conditions if condition["status"] == "True"} & {"Complete", "Failed"}
+
+        return "Complete" in until(f"the Job {name} finishes", result, 180)
+
+    def service_address(self, name: str, port: int) -> str:
+        return f"{self.kubectl.get('service', name)['spec']['clusterIP']}:{port}"
+
+    def lnd_flags(self, lnds: Sequence[str] = LNDS) -> list[str]:
+        """Returns the flags that make `demo` pay through these LND nodes."""
+        return [f"--lnd={self.service_address(alias, tool_pods.CONTROL_PORT)}" for alias in lnds]
+
+    def pay(self, payment_request: str, lnds: Sequence[str] = LNDS) -> None:
+        self.kubectl("exec", "toolbox", "--", "demo", "pay", *self.lnd_flags(lnds), payment_request)
+
+    def metrics(self, pod: str, port: int = 9101) -> dict[str, float]:
+        """Scrapes a pod. The keys include the labels, as in the exposition format."""
+        url = f"http://{self.kubectl.get('pod', pod)['status']['podIP']}:{port}/metrics"
+        lines = self.kubectl("exec", "toolbox", "--", "timeout", 10, "wget", "-qO-", url).splitlines()
+        samples = (line.rpartition(" ") for line in lines if line and not line.startswith("#"))
+        return {series: float(value) for series, _, value in samples}
+
+    def diagnostics(self) -> str:
+        """Returns the state of the pods, their latest log output, and the warning events."""
+        commands = [["get", "pods,pvc,jobs", "--output=wide"], ["get", "events", "--field-selector=type=Warning"]]
+        commands += [["logs", pod, "--all-containers", "--tail=12"] for pod in self.kubectl("get", "pods", "-oname").split()]
+        sections = []
+        for command in commands:
+            try:
+                sections.append(f"$ kubectl {' '.join(command)}\n{self.kubectl(*command)}")
+            except CommandError as error:
+                sections.append(str(error))
+        return "\n".join(sections)
+
+    def lnd_file(self, alias: str, name: str) -> bytes:
+        return bytes.fromhex(self.kubectl("exec", f"{alias}-0", "--container=main", "--", "xxd", "-p", f"/lnd/{name}"))
+
+    def _register(self, alias: str) -> Manifest:
+        files = {"mux.macaroon": self.lnd_file(alias, "admin.macaroon"), "tls.cert": self.lnd_file(alias, "tls.cert")}
+        self.kubectl.apply(secret(f"lnd-{alias}", files))
+        pubkey = json.loads(self.lnd_file(alias, "ready.json"))["identity_pubkey"]
+        return {"alias": alias, "pubkey": pubkey, "existingSecret": f"lnd-{alias}", "endpoints": [f"{alias}:10009"]}

@@ -1,0 +1,41 @@
+"""Upgrading a release of version 0.6.0 (commit 0806d4a)."""
+
+import pytest
+
+from harness.images import image_values
+from harness.payments import payments
+from harness.release import Release
+from harness.reporting import skip_missing
+
+
+@pytest.fixture(scope="module")
+def previous(pytestconfig):
+    option = pytestconfig.option
+    if not (option.previous_chart and option.previous_muxd):
+        skip_missing("pass --previous-chart and --previous-muxd")
+    return option.previous_chart, option.previous_muxd
+
+
+def test_upgrade_with_the_old_values_and_roll_back_a_later_change(previous, settings, namespace):
+    chart, muxd = previous
+    namespace.init_cluster(muxd)
+    release = Release(namespace)
+    release.chart = chart
+    release.values["image"] = image_values(settings.images.previous)
+    release.values["cluster"]["zones"] = ["zone-a", "zone-b", "zone-c"]
+    release.values["config"] = {"links": {"rescue": True}}
+    release.install()
+
+    release.chart = settings.chart
+    with payments(release):
+        release.upgrade(f"image.tag={image_values(settings.images.current)['tag']}")
+    assert {pod["spec"]["containers"][0]["image"] for pod in release.pods().values()} == {settings.images.current}
+
+    template = release.stateful_set()["spec"]["template"]
+    with payments(release):
+        release.upgrade(once=["config.links.rescue=false"])
+        assert release.stateful_set()["spec"]["template"] != template
+        release.helm("rollback", release.name)
+        release.wait_healthy()
+    assert release.stateful_set()["spec"]["template"] == template
+    release.test()

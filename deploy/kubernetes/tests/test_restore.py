@@ -1,0 +1,98 @@
+"""Losing a majority of the volumes, and restoring the cluster as the chart's README describes."""
+
+from harness.commands import until
+from harness.kubectl import is_ready
+from harness.payments import payments
+from harness.release import Release
+
+
+def restore(old, invoices, *overrides, source=()):
+    """Replaces a release with `mux-b`, which has one replica and the same invoices."""
+    namespace = old.namespace
+    old.helm("uninstall", old.name)
+    until("the old replicas have stopped", lambda: not old.pods())
+    namespace.add_replica_certificate(11)
+    annotations = old.kubectl.get("secret", "mux-cluster")["metadata"].get("annotations", {})
+    assert "kubectl.kubernetes.io/last-applied-configuration" not in annotations
+
+    new = Release(namespace, "mux-b")
+    new.overrides = ["cluster.name=mux-b", "cluster.replicaIds={11}", *overrides]
+    new.helm("install", *new.chart_arguments("restore.enabled=true", *source))
+    assert namespace.wait_job("mux-b-restore")
+    new.upgrade("replicas=1")
+    assert new.invoice_hashes() == invoices
+    new.pay_invoice()
+    return new
+
+
+def wipe(release, *ordinals):
+    release.kubectl("delete", "pvc", *(f"data-{release.name}-{ordinal}" for ordinal in ordinals))
+
+
+def assert_waiting_for_a_restore(release, *pods):
+    for pod in pods:
+        until(f"{pod} asks for a restore", lambda pod=pod: "restore a backup" in release.kubectl("logs", pod))
+    assert not any(is_ready(release.pods()[pod]) for pod in pods)
+
+
+def save_last_backup(release, pod):
+    arguments = ["backup", "save", "--without-quorum", "/var/lib/mux/last.backup"]
+    until(f"{pod} saves a backup", lambda: release.kubectl("exec", pod, "--", "muxcli", *arguments) is not None)
+
+
+def test_restore_from_a_backup(new_release):
+    release = new_release
+    release.install()
+    with payments(release):
+        release.upgrade("backup.enabled=true")
+        assert release.run_backup()
+    # The restore must use the latest backup, which has more invoices than the first.
+    assert release.run_backup()
+    invoices = release.invoice_hashes()
+    release.scale_pods(0)
+    wipe(release, 0, 1, 2)
+
+    restored = restore(release, invoices, "backup.persistence.existingClaim=mux-backups")
+    with payments(restored):
+        restored.upgrade("replicas=3")
+
+
+def test_restore_from_the_last_replica_and_replace_its_volume(new_release):
+    release = new_release
+    release.install()
+    release.pay_invoice()
+    invoices = release.invoice_hashes()
+    release.scale_pods(1)
+    wipe(release, 1, 2)
+    release.scale_pods(3)
+    assert_waiting_for_a_restore(release, "mux-1", "mux-2")
+    save_last_backup(release, "mux-0")
+
+    restored = restore(release, invoices, source=["restore.fromClaim=data-mux-0"])
+    with payments(restored):
+        restored.upgrade("replicas=3")
+        # The first replica has a fixed numeric id, so it needs a new id before it gets a new volume.
+        restored.namespace.add_replica_certificate(12)
+        restored.upgrade("cluster.replicaIds={12}", wait=False)
+        restored.replace_volume(0)
+        restored.wait_healthy()
+    assert "12" in {str(member["id"]) for member in restored.members()}
+
+
+def test_wiped_majority_does_not_bootstrap_and_the_restore_keeps_the_address(new_release):
+    release = new_release
+    release.install()
+    release.pay_invoice()
+    invoices = release.invoice_hashes()
+    release.scale_pods(0)
+    wipe(release, 0, 1)
+    # mux-2, the only replica that knows about the existing cluster, stays down. The bootstrap marker is still valid.
+    release.scale_pods(2)
+    assert_waiting_for_a_restore(release, "mux-0", "mux-1")
+    release.scale_pods(3)
+    save_last_backup(release, "mux-2")
+
+    restored = restore(release, invoices, "service.name=mux", source=["restore.fromClaim=data-mux-2"])
+    restored.service = "mux"
+    with payments(restored):
+        restored.test()

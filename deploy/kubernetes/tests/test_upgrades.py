@@ -1,0 +1,73 @@
+"""Rolling upgrades, and the checks that protect the quorum from them."""
+
+import contextlib
+import time
+
+from harness.commands import until
+from harness.payments import payments
+
+
+def test_rolling_upgrade(release, pytestconfig, record_property):
+    before, image = release.incarnations(), release.other_image()
+    with payments(release) as report:
+        started = time.monotonic()
+        release.upgrade(image, wait=False)
+        release.wait_rollout()
+        seconds = time.monotonic() - started
+        record_property("rolling upgrade", f"{seconds:.0f} s (target: 60 s)")
+    record_property("payments during the rolling upgrade", str(report))
+    assert not before.items() & release.incarnations().items()
+    if pytestconfig.option.timing:
+        assert seconds <= 60
+
+
+def test_invalid_configuration_changes_nothing(release):
+    def config_maps():
+        return {item["metadata"]["name"]: item.get("data") for item in release.kubectl.items("configmaps")}
+
+    before = config_maps()
+    with payments(release):
+        assert "resque" in release.refused_upgrade("updatePartition=2", "config.links.resque=false")
+    assert before.items() <= config_maps().items()
+
+
+def test_partitioned_change_reaches_only_the_last_pod(release):
+    def arguments():
+        return {name: pod["spec"]["containers"][0]["args"] for name, pod in release.pods().items()}
+
+    before = arguments()
+    with payments(release):
+        release.upgrade(once=["updatePartition=2", "config.links.rescue=false"])
+        release.kubectl("delete", "pod", "mux-0")
+        release.wait_healthy()
+        after = arguments()
+        release.upgrade()
+    assert {name for name in before if before[name] != after[name]} == {"mux-2"}
+
+
+@contextlib.contextmanager
+def pending_replica(release, pod):
+    """Drains one pod from its node. Its local volume keeps it from moving to another node."""
+    node = release.pods()[pod]["spec"]["nodeName"]
+    release.kubectl("cordon", node)
+    try:
+        release.kubectl("delete", "pod", pod)
+        until(f"{pod} is Pending", lambda: release.kubectl.get("pod", pod)["status"]["phase"] == "Pending")
+        yield
+    finally:
+        release.kubectl("uncordon", node)
+
+
+def test_rollout_is_refused_when_no_replica_can_be_spared(local_cluster, release):
+    image = release.other_image()
+    with pending_replica(release, "mux-0"):
+        with payments(release):
+            assert "cannot be spared" in release.refused_upgrade(image)
+            before = release.incarnations()
+            release.upgrade(wait=False)
+            assert release.incarnations() == before
+        # The override may cost the quorum, so no payments run.
+        release.upgrade(image, once=["rollout.allowWithoutSpare=true"], wait=False)
+    release.wait_healthy()
+    assert release.other_image() != image
+    release.pay_invoice()
