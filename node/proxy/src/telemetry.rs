@@ -22,6 +22,10 @@ pub(super) struct ProxyMetrics {
 impl ProxyMetrics {
     pub(super) fn new(interceptors: Vec<String>) -> Self {
         gauge!("mux_proxy_seat_held").set(0.0);
+        // Create the counters at zero, so that the first response shows as an increase.
+        for action in ["settle", "fail", "resume"] {
+            counter!("mux_proxy_answers_total", "action" => action).increment(0);
+        }
         Self { interceptors, updated_at: None, empty_since: Some(Instant::now()) }
     }
 

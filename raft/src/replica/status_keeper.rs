@@ -140,6 +140,10 @@ fn publish(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) {
                 let began = status.term.saturating_sub(current.term);
                 metrics::counter!("mux_raft_elections_total").increment(began);
             }
+            // A gauge cannot be deleted, so clear the lag of a removed member.
+            for peer in current.members.keys().filter(|peer| !status.members.contains_key(peer)) {
+                metrics::gauge!("mux_raft_replication_lag_entries", "peer" => peer.to_string()).set(0.0);
+            }
             *current = status;
         }
         changed
@@ -222,6 +226,10 @@ fn export(status: &RaftStatus, core: &ReplicaCore) {
     metrics::gauge!("mux_raft_is_leader").set(f64::from(status.leads));
     metrics::gauge!("mux_raft_has_leader").set(f64::from(status.leader.is_some()));
     metrics::gauge!("mux_raft_has_quorum").set(f64::from(status.quorum));
+    metrics::gauge!("mux_replica_info", "peer" => status.id.to_string()).set(1.0);
+    let voters = status.members.values().filter(|member| member.voter).count();
+    metrics::gauge!("mux_raft_voters").set(voters as f64);
+    metrics::gauge!("mux_raft_members").set(status.members.len() as f64);
     metrics::gauge!("mux_raft_term").set(status.term as f64);
     metrics::gauge!("mux_raft_commit_index").set(status.committed as f64);
     metrics::gauge!("mux_raft_applied_index").set(status.applied as f64);

@@ -84,6 +84,16 @@ pub(super) fn log_changes(at: LogId, leads: bool, changes: &[Event], decided: Ve
     }
 }
 
+/// Counts the amounts that an entry made final. Call it only on the leader that appended the entry, so that followers
+/// and replays of the Raft log do not count a payment again.
+pub(super) fn count_received(changes: &[Event]) {
+    for event in changes {
+        if let EventKind::Settled { received_msat } | EventKind::Partial { received_msat } = &event.kind {
+            metrics::counter!("mux_received_msat_total").increment(received_msat.0);
+        }
+    }
+}
+
 /// Logs an alarm and counts it in the metrics. This happens on every replica, and again when a replica re-applies the
 /// entry after a restart.
 pub(super) fn log_alarm(at: LogId, alarm: Alarm) {

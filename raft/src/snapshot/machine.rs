@@ -140,6 +140,7 @@ impl StateMachineAdapter {
             }
             journal::log_changes(entry.at, entry.responder.is_some(), &applied.changes, decided);
             if let Some(responder) = entry.responder {
+                journal::count_received(&applied.changes);
                 responder.send(applied.reply);
             }
         }

@@ -13,8 +13,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
 use tonic::transport::server::TlsConnectInfo;
+use tonic::{Code, Status};
 use tower::{Layer, Service};
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
@@ -68,11 +68,12 @@ where
         let caller = header.and_then(TraceContext::parse);
         let (span, context) = call_span(method, caller);
         let Ok(place) = reserve_call_slot(&request) else {
-            count(method, "ResourceExhausted", Duration::ZERO);
+            count(method, Code::ResourceExhausted, Duration::ZERO);
             return Box::pin(async { Ok(too_many().into_http()) });
         };
         let answer = trace::scope(Some(context), self.inner.call(request)).instrument(span.clone());
         let stop = self.stop.clone();
+        let mut call = CountedCall { method, started, code: Code::Cancelled };
         Box::pin(async move {
             let mut answer = tokio::select! {
                 biased;
@@ -84,11 +85,12 @@ where
             reclassify_undecodable_request(answer.headers_mut());
             let code = answer.headers().get("grpc-status").and_then(|code| code.to_str().ok());
             let code = code.and_then(|code| code.parse().ok()).map_or(tonic::Code::Ok, tonic::Code::from_i32);
+            call.code = code;
             let code = format!("{code:?}");
             let handling = started.elapsed();
             let handling_ms = u64::try_from(handling.as_millis()).unwrap_or(u64::MAX);
             span.in_scope(|| trace_step!(Some(context), code, handling_ms, "call answered"));
-            count(method, code, handling);
+            drop(call);
             Ok(match place {
                 None => answer,
                 // The call counts towards the connection's limit until its response ends or the client cancels.
@@ -135,9 +137,41 @@ fn too_many() -> Status {
     ))
 }
 
-fn count(method: &'static str, code: impl Into<metrics::SharedString>, handling: Duration) {
-    metrics::counter!("mux_grpc_server_handled_total", "method" => method, "code" => code.into())
-        .increment(1);
+/// Counts a call when it is dropped. A call that times out or that the client cancels never gets a response, and must
+/// be counted too.
+struct CountedCall {
+    method: &'static str,
+    started: Instant,
+    code: Code,
+}
+
+impl Drop for CountedCall {
+    fn drop(&mut self) {
+        count(self.method, self.code, self.started.elapsed());
+    }
+}
+
+/// Returns the `result` label of a call.
+fn result_label(method: &str, code: Code) -> &'static str {
+    match code {
+        Code::Ok => "ok",
+        Code::Cancelled => "canceled",
+        // Like LND, the LND-compatible services return UNKNOWN for invalid requests.
+        Code::Unknown if method.starts_with("lnrpc.") || method.starts_with("invoicesrpc.") => "refused",
+        Code::Unknown
+        | Code::Unavailable
+        | Code::Aborted
+        | Code::Internal
+        | Code::DataLoss
+        | Code::DeadlineExceeded => "failed",
+        _ => "refused",
+    }
+}
+
+fn count(method: &'static str, code: Code, handling: Duration) {
+    let (result, code) = (result_label(method, code), format!("{code:?}"));
+    metrics::counter!("mux_api_calls_total", "result" => result).increment(1);
+    metrics::counter!("mux_grpc_server_handled_total", "method" => method, "code" => code).increment(1);
     metrics::histogram!("mux_grpc_server_handling_seconds", "method" => method)
         .record(handling.as_secs_f64());
 }
@@ -164,6 +198,14 @@ fn known_method(path: &str) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_server_errors_count_as_failed() {
+        assert_eq!(result_label("lnrpc.Lightning/AddInvoice", Code::Unavailable), "failed");
+        assert_eq!(result_label("lnrpc.Lightning/AddInvoice", Code::Unknown), "refused");
+        assert_eq!(result_label("lnmux.Service/AddInvoice", Code::Unknown), "failed");
+        assert_eq!(result_label("lnmux.Service/AddInvoice", Code::InvalidArgument), "refused");
+    }
 
     #[test]
     fn a_strangers_path_is_no_label() {

@@ -8,6 +8,8 @@ pub fn record_disk(data_dir: &Path) {
     if let Ok(disk) = rustix::fs::statvfs(data_dir) {
         metrics::gauge!("mux_data_dir_free_bytes").set(product(disk.f_bavail, disk.f_frsize));
         metrics::gauge!("mux_data_dir_size_bytes").set(product(disk.f_blocks, disk.f_frsize));
+        let used = disk.f_blocks.saturating_sub(disk.f_bfree);
+        metrics::gauge!("mux_data_dir_used_bytes").set(product(used, disk.f_frsize));
     }
 }
 

@@ -41,6 +41,7 @@ struct NodeSample {
     unresolved: usize,
     unconfirmed: usize,
     healthy: bool,
+    removed: bool,
     height: Option<u32>,
 }
 
@@ -75,7 +76,7 @@ impl Sampler {
             record_node(node);
         }
         for alias in gone.difference(&self.aliases) {
-            record_node(&NodeSample { alias: alias.clone(), ..NodeSample::default() });
+            record_node(&NodeSample { alias: alias.clone(), removed: true, ..NodeSample::default() });
         }
     }
 }
@@ -93,6 +94,7 @@ fn record_node(node: &NodeSample) {
     gauge("mux_htlc_unresolved", node.unresolved as f64);
     gauge("mux_htlc_unconfirmed", node.unconfirmed as f64);
     gauge("mux_front_node_healthy", u8::from(node.healthy).into());
+    gauge("mux_front_node_removed", u8::from(node.removed).into());
     if let Some(height) = node.height {
         gauge("mux_front_node_block_height", height.into());
     }
@@ -101,6 +103,7 @@ fn record_node(node: &NodeSample) {
 impl StateSample {
     fn of(state: &State) -> Self {
         let healthy: BTreeSet<_> = state.healthy_front_nodes().map(|front| front.node).collect();
+        let current: BTreeSet<_> = state.front_nodes().map(|front| front.alias.as_str()).collect();
         let (mut collecting, mut accepted, mut held_msat) = (0, 0, 0_u64);
         let mut min_blocks: Option<i64> = None;
         for (at, invoice) in state.undecided_sets().enumerate() {
@@ -138,6 +141,7 @@ impl StateSample {
                 unresolved: count,
                 unconfirmed,
                 healthy: healthy.contains(&front.node),
+                removed: !current.contains(front.alias.as_str()),
                 height: front.tip.map(|tip| tip.height),
             }
         });

@@ -21,6 +21,7 @@ impl LinkMetrics {
         {
             counter!(name, "node" => node).increment(0);
         }
+        histogram!("mux_lnd_stream_gap_seconds", "node" => metrics.node.clone()).record_many(0.0, 0);
         metrics
     }
 
@@ -33,6 +34,10 @@ impl LinkMetrics {
         let node = self.node.clone();
         counter!("mux_htlc_verdicts_total", "node" => node, "action" => action, "reason" => reason)
             .increment(1);
+        if action != "resume" {
+            let result = if action == "settle" { "settled" } else { "failed" };
+            counter!("mux_htlc_results_total", "result" => result).increment(1);
+        }
         let seconds = Duration::from_millis(answer.waited_ms).as_secs_f64();
         histogram!("mux_htlc_answer_duration_seconds", "node" => self.node.clone()).record(seconds);
     }

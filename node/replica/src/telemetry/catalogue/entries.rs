@@ -34,6 +34,9 @@ pub const CATALOGUE: &[Metric] = &[
     gauge("mux_raft_is_leader", &[], "1 if this replica is the leader and a quorum follows it"),
     gauge("mux_raft_has_leader", &[], "1 if this replica knows the current leader"),
     gauge("mux_raft_has_quorum", &[], "1 if this replica is in contact with a quorum"),
+    gauge("mux_raft_members", &[], "Members of the cluster, including learners"),
+    gauge("mux_raft_voters", &[], "Voting members of the cluster"),
+    gauge("mux_zone_voters", &["zone"], "Voters in each known zone; 0 for a zone that no longer has voters"),
     gauge("mux_raft_term", &[], "Current Raft term"),
     counter("mux_raft_leader_changes_total", &[], "Leader changes that this replica has observed"),
     counter(
@@ -143,6 +146,11 @@ pub const CATALOGUE: &[Metric] = &[
     // Invoices and HTLCs in the replicated state.
     gauge("mux_invoices", &["state"], "Invoices in memory, by state"),
     gauge("mux_sets", &["state"], "Undecided HTLC sets: collecting, or accepted and waiting for a decision"),
+    counter(
+        "mux_received_msat_total",
+        &[],
+        "Amount received, in msat; only the leader counts a payment, so sum over all replicas",
+    ),
     gauge("mux_held_msat", &[], "Total amount of the undecided HTLC sets, in msat"),
     gauge(
         "mux_set_min_blocks_to_deadline",
@@ -175,6 +183,11 @@ pub const CATALOGUE: &[Metric] = &[
         "mux_front_node_healthy",
         &["node"],
         "1 if the front node is healthy, so that new invoices can use it in route hints",
+    ),
+    gauge(
+        "mux_front_node_removed",
+        &["node"],
+        "1 if the front node was removed from the cluster, so that alerts can ignore it",
     ),
     gauge("mux_front_node_block_height", &["node"], "Block height that the front node last reported"),
     // This replica's links.
@@ -222,6 +235,14 @@ pub const CATALOGUE: &[Metric] = &[
         &["node"],
         "HTLCs that LND delivered to this replica's interceptor, including replays",
     ),
+    with(
+        &["settled", "failed"],
+        counter(
+            "mux_htlc_results_total",
+            &["result"],
+            "HTLCs for this cluster that this replica settled or failed; unlike `mux_htlc_verdicts_total`, both series start at 0",
+        ),
+    ),
     counter(
         "mux_htlc_verdicts_total",
         &["node", "action", "reason"],
@@ -243,7 +264,19 @@ pub const CATALOGUE: &[Metric] = &[
         "HTLCs intercepted on this replica's stream that have no response yet",
     ),
     // The client API.
-    counter("mux_grpc_server_handled_total", &["method", "code"], "Finished calls of the client API"),
+    counter(
+        "mux_grpc_server_handled_total",
+        &["method", "code"],
+        "Finished calls of the client API; a series appears with its first call",
+    ),
+    with(
+        &["ok", "refused", "failed", "canceled"],
+        counter(
+            "mux_api_calls_total",
+            &["result"],
+            "Finished calls of the client API: ok, refused (client error), failed (server error), canceled (the client disconnected or timed out before the response)",
+        ),
+    ),
     with(
         Refusal::REASONS,
         counter(
@@ -275,6 +308,11 @@ pub const CATALOGUE: &[Metric] = &[
     ),
     // The process.
     gauge("mux_ready", &[], "1 if /readyz reports ready"),
+    gauge(
+        "mux_replica_info",
+        &["peer"],
+        "Always 1; the label holds this replica's own id, to map `peer` to `instance` in queries",
+    ),
     gauge("mux_build_info", &["version"], "Always 1; the label holds the muxd version"),
     of(
         SECONDS,
@@ -296,6 +334,14 @@ pub const CATALOGUE: &[Metric] = &[
             "mux_data_dir_free_bytes",
             &[],
             "Free space available to this process on the data directory's file system",
+        ),
+    ),
+    of(
+        BYTES,
+        gauge(
+            "mux_data_dir_used_bytes",
+            &[],
+            "Used space on the data directory's file system, excluding reserved blocks",
         ),
     ),
     of(BYTES, gauge("mux_data_dir_size_bytes", &[], "Size of the data directory's file system")),
