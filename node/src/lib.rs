@@ -14,7 +14,7 @@ pub mod config {
     pub use muxd_replica::config::{
         Api, ApiAuth, CheckedConfig, CheckedConfig as Examined, Cluster, Config, ConfigError, EXAMPLE,
         Endpoint, FrontNode, Invoices, Links, Lnmux, Lnurl, LnurlName, Log, LogFormat, Metrics, Otlp,
-        Problem, Raft, Shutdown, Telemetry, Webhooks,
+        Problem, Raft, Security, Shutdown, Telemetry, Webhooks,
     };
 }
 
@@ -85,6 +85,6 @@ pub mod screen {
 pub mod server {
     pub use muxd_replica::server::{
         ApiRoutes, ApiServer, ApiTls, CallClass, CallClass as Work, Check, HttpServer, Node, NodeConfig,
-        NodeEnd, Readiness, RunError, replica_config, router, run,
+        NodeEnd, Readiness, RunError, replica_config, router, run, run_with,
     };
 }

@@ -8,6 +8,7 @@
 mod kubernetes;
 mod proxy;
 
+use crate::backup_encryption::{decrypt_into_memory, is_encrypted, path_of};
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use futures::FutureExt as _;
 use muxd_common::config::{TILDE_REMEDY, is_in_tilde};
@@ -15,12 +16,13 @@ use muxd_common::input::address::{Address, host, listener};
 use muxd_common::input::mask;
 use muxd_lightning::keys::Network;
 use muxd_replica::config::{
-    Cluster, Config, FEW_OR_EVEN_REMEDY, Problem, cluster_name, few_or_even, first_id,
+    CheckedConfig, Cluster, Config, FEW_OR_EVEN_REMEDY, Problem, cluster_name, few_or_even, first_id,
 };
 use muxd_replica::init::{
     API_PORT, AddReplica, ClusterPlan, METRICS_PORT, ReplicaPlan, SecretName, add_replica, next_steps,
     next_steps_of_added, write_cluster,
 };
+use muxd_replica::restore::restore_with;
 use muxd_replica::server::RunError;
 pub use muxd_replica::server::TestOverrides;
 use muxd_replica::telemetry;
@@ -99,6 +101,9 @@ struct RestoreArgs {
     /// Customers who have not paid yet will need new invoices.
     #[arg(long)]
     void_open: bool,
+    /// The age identity file that decrypts an encrypted backup. The backup is decrypted in memory.
+    #[arg(long, env = "MUXD_BACKUP_IDENTITY", value_name = "FILE", hide_env_values = true)]
+    identity: Option<PathBuf>,
     /// Backup file created by `muxcli backup save`.
     #[arg(value_name = "BACKUP")]
     backup: PathBuf,
@@ -251,8 +256,8 @@ fn run(args: &ConfigArgs, disguise: TestOverrides) -> ExitCode {
     };
     examined.examine_machine(true);
     let warnings = std::mem::take(&mut examined.warnings);
-    let config = match examined.into_config() {
-        Ok(config) => config,
+    let (config, security) = match examined.into_parts() {
+        Ok(parts) => parts,
         Err(error) => return usage_error(&error.to_string()),
     };
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
@@ -272,7 +277,7 @@ fn run(args: &ConfigArgs, disguise: TestOverrides) -> ExitCode {
         tracing::warn!(place, config_key = key, remedy, "{wrong}");
     }
     // Boxing the future reduces compile time: `block_on` compiles a future of a concrete type three times.
-    let outcome = runtime.block_on(muxd_replica::server::run(config, disguise).boxed_local());
+    let outcome = runtime.block_on(muxd_replica::server::run_with(config, security, disguise).boxed_local());
     telemetry.end();
     // Tasks that are still running must not delay the exit.
     runtime.shutdown_background();
@@ -309,6 +314,7 @@ fn fatal_error(why: &str) -> ExitCode {
 fn check(args: &ConfigArgs) -> Result<(), String> {
     let mut examined = Config::examine(&args.config, &args.overrides).map_err(|error| error.to_string())?;
     examined.examine_machine(false);
+    examined.examine_seed_command();
     for warning in &examined.warnings {
         eprintln!("warning: {warning}");
     }
@@ -316,7 +322,7 @@ fn check(args: &ConfigArgs) -> Result<(), String> {
         // Print even an invalid configuration, because the output shows the source of each value.
         print!("{}", examined.print());
     }
-    let config = examined.into_config().map_err(|error| error.to_string())?;
+    let (config, _) = examined.into_parts().map_err(|error| error.to_string())?;
     if !args.print_config {
         let Cluster { replica_id, name, .. } = &config.cluster;
         println!("{}: valid configuration for replica {replica_id} of {name:?}", args.config.display());
@@ -326,8 +332,13 @@ fn check(args: &ConfigArgs) -> Result<(), String> {
 
 fn restore(args: RestoreArgs) -> Result<(), String> {
     let ConfigArgs { config: path, overrides, .. } = args.config;
-    let config = Config::load(&path, &overrides).map_err(|error| error.to_string())?;
-    print!("{}", muxd_replica::restore::restore(&path, &config, args.backup, args.void_open)?);
+    let loaded = Config::examine(&path, &overrides).and_then(CheckedConfig::into_parts);
+    let (config, security) = loaded.map_err(|error| error.to_string())?;
+    let decrypt = || decrypt_into_memory(&args.backup, args.identity.as_deref());
+    let decrypted = is_encrypted(&args.backup).then(decrypt).transpose()?;
+    let source = decrypted.as_ref().map_or_else(|| args.backup.clone(), path_of);
+    let named = |why: String| why.replace(&*source.to_string_lossy(), &args.backup.to_string_lossy());
+    print!("{}", restore_with(&path, &config, &security, source.clone(), args.void_open).map_err(named)?);
     Ok(())
 }
 

@@ -1,4 +1,5 @@
 //! The command lines of the two programs: [`cli`] is `muxd`, and [`muxcli`] is its client.
 
+mod backup_encryption;
 pub mod cli;
 pub mod muxcli;

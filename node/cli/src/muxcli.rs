@@ -72,10 +72,9 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Lnurl { address, qr } => return lnurl::run(address, *qr, json),
         _ => {}
     }
-    if let Command::Backup(command) = &cli.command
-        && let Some(done) = backup::run_offline(command, json)
-    {
-        return output::print(&done?);
+    // These commands connect only if they need to.
+    if let Command::Backup(command) = &cli.command {
+        return output::print(&backup::run(command, &cli.target, json).await?);
     }
     if let Command::Member(MemberCommand::Want(args)) = &cli.command
         && let Some(former) = &args.former
@@ -88,7 +87,6 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::TransferLeader { target } => status::transfer_leader(&mut client, target, json).await?,
         Command::Invoice(command) => return invoice::run(client, command, json).await,
         Command::Htlc(command) => htlc::run(&mut client, command, json).await?,
-        Command::Backup(command) => backup::run(&mut client, command, json).await?,
         Command::Restore(RestoreCommand::Accept) => backup::accept(&mut client, json).await?,
         Command::FrontNode(command) => front_node::run(&mut client, command, json).await?,
         Command::Cluster(ClusterCommand::Found) => member::found_cluster(&client, json).await?,
@@ -98,7 +96,9 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Macaroon(command) => macaroon::run(&client, command, json).await?,
         Command::Webhook(command) => webhook::run(&mut client, command, json).await?,
         Command::Settings(changes) => settings::run(&mut client, &changes, json).await?,
-        Command::Decode { .. } | Command::Completion { .. } | Command::Lnurl { .. } => return Ok(()),
+        Command::Backup(_) | Command::Decode { .. } | Command::Completion { .. } | Command::Lnurl { .. } => {
+            return Ok(());
+        }
     };
     output::print(&text)
 }

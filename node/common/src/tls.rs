@@ -1,4 +1,4 @@
-//! A server's TLS identity.
+//! A server's TLS identity, and the CA of its clients.
 
 use mux_raft::text_file::read_pem;
 use std::path::Path;
@@ -17,7 +17,18 @@ impl ApiTls {
     /// # Errors
     /// Returns a message that names the file that could not be read.
     pub fn read(cert: &Path, key: &Path) -> Result<Self, String> {
-        let read = |path: &Path| read_pem(path).map_err(|error| format!("{}: {error}", path.display()));
         Ok(Self { cert: read(cert)?, key: read(key)?.into() })
     }
+}
+
+/// Reads the PEM file with the CAs of a server's clients, if one is configured.
+///
+/// # Errors
+/// Returns a message that names the file that could not be read.
+pub fn read_client_ca(path: Option<&Path>) -> Result<Option<Vec<u8>>, String> {
+    path.map(read).transpose()
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    read_pem(path).map_err(|error| format!("{}: {error}", path.display()))
 }

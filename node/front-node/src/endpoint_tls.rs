@@ -1,8 +1,10 @@
+use super::client_identity::ClientIdentity;
 use super::config::{CertificateSource, EndpointConfig};
 use super::tls::{PinnedCertificates, TlsError};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::sign::SingleCertAndKey;
 use std::io;
 use std::sync::Arc;
 use tokio::net::TcpStream;
@@ -14,15 +16,28 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 /// signature and both sides the certificate exchange.
 pub struct EndpointTls {
     endpoint: EndpointConfig,
-    /// The PEM text that was read last, and the TLS configuration built from it. The server presents no certificate in
-    /// a resumed handshake, so cached sessions must be discarded when the pinned certificates change.
-    current: Mutex<Option<(Vec<u8>, Arc<ClientConfig>)>>,
+    identity: Option<Arc<ClientIdentity>>,
+    current: Mutex<Option<CachedConfig>>,
+}
+
+/// A TLS configuration and the certificates that it was built from. Neither side presents a certificate in a resumed
+/// handshake, so the cached sessions must be discarded when one changes.
+struct CachedConfig {
+    pinned: Vec<u8>,
+    own: Option<CertificateDer<'static>>,
+    config: Arc<ClientConfig>,
 }
 
 impl EndpointTls {
     /// Creates a connector without reading the certificate.
     pub fn new(endpoint: EndpointConfig) -> Self {
-        Self { endpoint, current: Mutex::default() }
+        Self { endpoint, identity: None, current: Mutex::default() }
+    }
+
+    /// Presents `identity` if the server asks for a client certificate.
+    #[must_use]
+    pub fn with_identity(self, identity: Option<Arc<ClientIdentity>>) -> Self {
+        Self { identity, ..self }
     }
 
     pub(super) fn address(&self) -> &str {
@@ -35,7 +50,7 @@ impl EndpointTls {
 
     /// Returns the PEM text that was read last.
     pub(super) fn trusted(&self) -> Vec<u8> {
-        self.current.lock().as_ref().map(|(pem, _)| pem.clone()).unwrap_or_default()
+        self.current.lock().as_ref().map(|cached| cached.pinned.clone()).unwrap_or_default()
     }
 
     /// Reads the certificate and returns the TLS configuration. If the certificate is unchanged, the configuration and
@@ -46,12 +61,21 @@ impl EndpointTls {
             CertificateSource::File(path) => tokio::fs::read(path).await?,
             CertificateSource::Log(pem) => pem.clone().into_bytes(),
         };
+        let identity = match &self.identity {
+            Some(identity) => identity.current().await,
+            None => None,
+        };
+        let own = identity.as_ref().and_then(|identity| identity.cert.first().cloned());
         let mut current = self.current.lock();
-        if let Some((_, config)) = current.as_ref().filter(|(known, _)| *known == pem) {
-            return Ok(Arc::clone(config));
+        if let Some(cached) = current.as_ref().filter(|cached| cached.pinned == pem && cached.own == own) {
+            return Ok(Arc::clone(&cached.config));
         }
-        let config = Arc::new(PinnedCertificates::from_pem(&pem)?.client_config()?);
-        *current = Some((pem, Arc::clone(&config)));
+        let mut config = PinnedCertificates::from_pem(&pem)?.client_config()?;
+        if let Some(identity) = identity {
+            config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
+        }
+        let config = Arc::new(config);
+        *current = Some(CachedConfig { pinned: pem, own, config: Arc::clone(&config) });
         Ok(config)
     }
 

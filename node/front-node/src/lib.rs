@@ -15,6 +15,7 @@
 
 pub mod adapter;
 mod client;
+mod client_identity;
 mod config;
 pub mod deltas;
 mod endpoint_tls;
@@ -33,6 +34,7 @@ mod tls_net;
 mod verified_nodes;
 
 pub use client::{ALONE, InterceptorStream, LndClient, NO_CLUSTER, OTHERS, PROXY, REFUSED};
+pub use client_identity::ClientIdentity;
 pub use config::{CertificateSource, EndpointConfig, FrontNodeConfig};
 pub use endpoint_tls::EndpointTls;
 pub use endpoints::{Dialer, EndpointConnection};

@@ -1,3 +1,4 @@
+use super::client_identity::ClientIdentity;
 use super::config::EndpointConfig;
 use super::endpoint_tls::EndpointTls;
 use super::error::{LndError, Refusal};
@@ -34,6 +35,29 @@ const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 /// The production transport: HTTP/2 over TCP and TLS, with each endpoint's certificate pinned.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TlsNet;
+
+impl TlsNet {
+    /// Returns this transport with a client certificate, for proxies that require one.
+    #[must_use]
+    pub fn with_identity(identity: Arc<ClientIdentity>) -> Arc<dyn LndNet> {
+        Arc::new(MutualTlsNet(identity))
+    }
+}
+
+#[derive(Debug)]
+struct MutualTlsNet(Arc<ClientIdentity>);
+
+#[async_trait::async_trait]
+impl LndNet for MutualTlsNet {
+    fn listener(&self, endpoint: &EndpointConfig) -> Arc<dyn LndListener> {
+        let tls = EndpointTls::new(endpoint.clone()).with_identity(Some(Arc::clone(&self.0)));
+        Arc::new(TlsLndConnector(Arc::new(tls)))
+    }
+
+    async fn macaroon(&self, file: &Path) -> io::Result<Vec<u8>> {
+        TlsNet.macaroon(file).await
+    }
+}
 
 #[async_trait::async_trait]
 impl LndNet for TlsNet {

@@ -52,6 +52,10 @@ pub struct LndConfig {
     /// Whether other hosts may make `WalletUnlocker` calls, which need no macaroon.
     #[serde(default)]
     pub allow_remote_unlock: bool,
+    /// PEM file with the CAs of the proxy's clients. If it is set, clients must present a certificate, except on an
+    /// interceptor's loopback listener.
+    #[serde(default)]
+    pub client_ca: Option<PathBuf>,
 }
 
 /// The `[cluster]` section.
@@ -138,7 +142,9 @@ impl ProxyConfig {
 
     fn resolve(&mut self, base: &Path) {
         let lnd = &mut self.lnd;
-        for path in [&mut lnd.tls_cert, &mut lnd.tls_key, &mut lnd.macaroon] {
+        for path in
+            [&mut lnd.tls_cert, &mut lnd.tls_key, &mut lnd.macaroon].into_iter().chain(&mut lnd.client_ca)
+        {
             *path = base.join(&*path);
         }
         // Leave an invalid address unchanged, so that `check` reports it.
@@ -156,6 +162,9 @@ impl ProxyConfig {
         let [cert, key, macaroon] = FILES_OF_LND;
         files.key_pair((cert, &self.lnd.tls_cert), (key, &self.lnd.tls_key));
         files.macaroon(macaroon, &self.lnd.macaroon);
+        if let Some(path) = &self.lnd.client_ca {
+            files.certificates("lnd.client_ca", path);
+        }
         if self.cluster.is_none() && self.interceptors.is_empty() {
             let remedy = "add [cluster] for the replicas of a cluster, or an [[interceptors]] block for each other interceptor";
             problems.push(Problem::new("(file)", "no gRPC listener is configured", remedy));

@@ -8,6 +8,7 @@
 //! * `clients` serves the interceptor RPCs, and `access` authorizes callers.
 //! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client.
 //! * `service` combines these parts, `run` adds the listeners, and `config` loads `proxy.toml`.
+//! * `listener_tls` loads and reloads the certificates of the listeners.
 //! * `hot_restart` hands over to a new process. `standby` is the process that takes over after a crash.
 //! * `telemetry` records the metrics, and `http_server` serves them and the probes.
 //!
@@ -19,6 +20,7 @@ mod clients;
 mod config;
 mod hot_restart;
 mod http_server;
+mod listener_tls;
 mod passthrough;
 mod routing;
 mod run;

@@ -1,12 +1,12 @@
 //! A running proxy: its listeners and the service behind them.
 
-use super::config::{LndConfig, ProxyConfig};
+use super::config::ProxyConfig;
 use super::hot_restart::HandoverChannel;
 use super::http_server;
+use super::listener_tls::ListenerTls;
 use super::service::{ListenerKind, Service};
 use metrics_exporter_prometheus::PrometheusHandle;
 use mux_raft::network::{ConnectionLimiter, ServerTls, tls_incoming_until};
-use muxd_common::tls::ApiTls;
 use muxd_front_node::{EndpointConfig, LndClient, LndError, LocalLnd, TlsNet};
 use rustix::net::sockopt::set_socket_reuseport;
 use std::io;
@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
@@ -38,9 +37,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_GRACE: Duration = Duration::from_millis(100);
 
 const BACKLOG: u32 = 1_024;
-
-/// The interval between checks for a renewed LND certificate.
-const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An error that prevents the proxy from starting.
 #[derive(Debug, thiserror::Error)]
@@ -100,7 +96,7 @@ impl Proxy {
         metrics: PrometheusHandle,
         lnd: (LocalLnd, Option<LndClient>),
     ) -> Result<Self, ProxyError> {
-        let BoundListeners { grpc, http, ports, tls, certificate } = listeners;
+        let BoundListeners { grpc, http, ports, tls } = listeners;
         let stop = CancellationToken::new();
         let service = Service::start(lnd, &config.interceptors, config.cluster.is_some(), stop.clone())
             .with_remote_unlock(config.lnd.allow_remote_unlock);
@@ -112,18 +108,17 @@ impl Proxy {
             stopped.cancelled().await;
             pages.stop().await;
         });
-        let mut listeners = JoinSet::new();
-        let renewing = renew(config.lnd.clone(), tls.clone(), certificate);
-        let renewed = stop.clone();
-        listeners.spawn(async move {
-            renewed.run_until_cancelled(renewing).await;
-        });
+        let listeners = JoinSet::new();
         let mut this = Self { addresses: Vec::new(), service, http, ports, stop, listeners };
-        for (side, listener) in grpc {
+        for (side, listener, tls) in grpc {
             this.addresses.extend(listener.local_addr());
             let routes = this.service.routes(side);
-            this.serve(listener, tls.clone(), routes);
+            this.serve(listener, tls, routes);
         }
+        let (reloading, stop) = (tls.reload(config.lnd.clone()), this.stop.clone());
+        this.listeners.spawn(async move {
+            stop.run_until_cancelled(reloading).await;
+        });
         Ok(this)
     }
 
@@ -181,12 +176,11 @@ impl Drop for Proxy {
 
 /// A proxy's bound ports and its certificate.
 pub(super) struct BoundListeners {
-    grpc: Vec<(ListenerKind, TcpListener)>,
+    grpc: Vec<(ListenerKind, TcpListener, ServerTls)>,
     http: TcpListener,
     /// Duplicate file descriptors of all listeners.
     ports: Arc<Vec<OwnedFd>>,
-    tls: ServerTls,
-    certificate: ApiTls,
+    tls: ListenerTls,
 }
 
 impl BoundListeners {
@@ -194,18 +188,16 @@ impl BoundListeners {
     pub(super) fn bind(config: &ProxyConfig, is_shared: bool) -> Result<Self, ProxyError> {
         let mut grpc = Vec::new();
         for (side, address) in config.listeners() {
-            grpc.push((side, listen(address, is_shared)?));
+            grpc.push((side, address, listen(address, is_shared)?));
         }
         let http = listen(config.metrics.listen, is_shared)?;
-        let handles = grpc.iter().map(|(_, listener)| listener).chain([&http]);
+        let handles = grpc.iter().map(|(.., listener)| listener).chain([&http]);
         let handles: Result<Vec<_>, _> =
             handles.map(|listener| listener.as_fd().try_clone_to_owned()).collect();
         let ports = Arc::new(handles.map_err(|error| ProxyError::Listen(config.metrics.listen, error))?);
-        let lnd = &config.lnd;
-        let certificate = ApiTls::read(&lnd.tls_cert, &lnd.tls_key).map_err(ProxyError::Certificate)?;
-        let tls =
-            ServerTls::new(&certificate.cert, &certificate.key, None).map_err(ProxyError::Certificate)?;
-        Ok(Self { grpc, http, ports, tls, certificate })
+        let tls = ListenerTls::load(&config.lnd).map_err(ProxyError::Certificate)?;
+        let grpc = grpc.into_iter().map(|(side, address, listener)| (side, listener, tls.of(side, address)));
+        Ok(Self { grpc: grpc.collect(), http, ports, tls })
     }
 }
 
@@ -258,25 +250,4 @@ async fn take_over(mut handover: HandoverChannel, ports: &Arc<Vec<OwnedFd>>) -> 
         }
     });
     Ok(())
-}
-
-/// Reloads LND's certificate when it changes. LND replaces an expired certificate, and clients then pin the new one.
-async fn renew(lnd: LndConfig, tls: ServerTls, mut used: ApiTls) {
-    loop {
-        sleep(RENEW_INTERVAL).await;
-        let (cert, key) = (lnd.tls_cert.clone(), lnd.tls_key.clone());
-        let Ok(Ok(found)) = tokio::task::spawn_blocking(move || ApiTls::read(&cert, &key)).await else {
-            continue;
-        };
-        if found.cert == used.cert && found.key == used.key {
-            continue;
-        }
-        match tls.replace(&found.cert, &found.key, None) {
-            Ok(()) => tracing::info!("loaded LND's new TLS certificate, which new connections will use"),
-            Err(why) => {
-                tracing::error!(why, "cannot use LND's new TLS certificate; keeping the previous one")
-            }
-        }
-        used = found;
-    }
 }

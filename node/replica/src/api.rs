@@ -32,6 +32,7 @@ mod want_members;
 mod webhooks;
 
 pub use crate::macaroon::{AdminToken, METADATA_KEY};
+pub use backup::UNCONFIRMED_BACKUP;
 pub use context::{ApiConfig, Context, LinkView};
 pub use drain::{DrainOrder, DrainReport};
 pub use error::ApiError;

@@ -16,6 +16,8 @@ pub(crate) mod payees;
 mod print;
 mod read;
 mod sections;
+mod security;
+mod seed_command;
 
 pub use check::{FEW_OR_EVEN_REMEDY, few_or_even};
 pub(crate) use host::DataDirOwner;
@@ -28,6 +30,7 @@ pub use sections::{
     Api, ApiAuth, Cluster, Config, Endpoint, FrontNode, Invoices, Links, Lnmux, Lnurl, LnurlName, Metrics,
     Otlp, Raft, Shutdown, Telemetry, Webhooks,
 };
+pub use security::Security;
 
 /// A commented example configuration with every key. `muxd init` uses it as a template, and a test parses it.
 pub const EXAMPLE: &str = include_str!("config/example.toml");

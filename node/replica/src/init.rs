@@ -65,7 +65,7 @@ pub struct ClusterFiles {
     pub ca_key: PathBuf,
     /// The API certificate that clients trust (`--tls-cert`).
     pub api_cert: PathBuf,
-    /// The admin macaroon that clients send (`--macaroon`).
+    /// The admin token, for operators (`--macaroon`).
     pub admin_macaroon: PathBuf,
     /// LND-compatible macaroons for applications: admin, invoice and read-only.
     pub lnd_macaroons: [PathBuf; 3],
@@ -143,6 +143,11 @@ pub fn next_steps(plan: &ClusterPlan, written: &ClusterFiles) -> String {
         "4. Check the cluster:\n     muxcli --rpc {rpc} --tls-cert {} --macaroon {} status\n",
         written.api_cert.display(),
         written.admin_macaroon.display(),
+    ));
+    text.push_str(&format!(
+        "5. Give your applications {} and {}. Keep admin.macaroon and lnd-admin.macaroon for operators.\n",
+        written.api_cert.display(),
+        written.dir.join(Standard::Invoice.file_name()).display(),
     ));
     text
 }

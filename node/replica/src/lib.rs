@@ -3,6 +3,7 @@
 //! Start reading at [`server::Node`].
 
 pub mod api;
+mod audit;
 pub mod config;
 pub mod fault;
 mod founding_order;

@@ -11,7 +11,8 @@
 //! * [`Bakery`]: bakes and verifies macaroons.
 //! * [`Admission`]: the authorization layer in front of all services.
 //! * [`calls`]: LND's macaroon RPCs.
-//! * `revocations`: keeps a lagging replica from accepting a revoked macaroon.
+//! * `revocations`: keeps a lagging replica from accepting a revoked macaroon, and ends the macaroon's open calls.
+//! * `revoked`: combines the revocations of the Raft log and of the configuration.
 
 mod admin_token;
 mod admission;
@@ -24,8 +25,10 @@ pub mod methods;
 mod permission;
 mod refusal;
 mod revocations;
+mod revoked;
 
 pub use admin_token::{AdminToken, METADATA_KEY};
+pub(crate) use admission::AdmissionKeys;
 pub use admission::{Admission, CallerAddress};
 pub use bakery::{Bakery, Nonce, RootKeys};
 pub use caveat::{Caller, expiry_caveat, ip_caveat};
@@ -33,6 +36,7 @@ pub use format::{Macaroon, Malformed};
 pub use permission::{Permission, Standard};
 pub use refusal::Refusal;
 pub(crate) use revocations::{REVOCATION_LEASE, Revocations, check_revocation};
+pub(crate) use revoked::RevokedCredentials;
 
 #[cfg(test)]
 mod tests;

@@ -1,11 +1,11 @@
 //! `muxd restore --new-cluster`: creates the data directory of a new cluster's first replica from a backup.
 
-use crate::config::Config;
+use crate::config::{Config, Security};
 use mux_raft::backup::{RestorePlan, RestoreSummary, inspect, restore_new_cluster};
 use mux_raft::machine::State;
 use mux_raft::machine::level::{VOIDED, version_of};
 use muxd_common::time::format_ms;
-use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_lightning::keys::ClusterKeys;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -20,8 +20,22 @@ pub fn restore(
     backup: PathBuf,
     void_open: bool,
 ) -> Result<String, String> {
+    restore_with(config_path, config, &Security::default(), backup, void_open)
+}
+
+/// Restores a backup like [`restore`], with the seed from the source that `security` selects.
+///
+/// # Errors
+/// As for [`restore`].
+pub fn restore_with(
+    config_path: &Path,
+    config: &Config,
+    security: &Security,
+    backup: PathBuf,
+    void_open: bool,
+) -> Result<String, String> {
     let cluster = &config.cluster;
-    let seed = ClusterSeed::load(&cluster.seed_file).map_err(|error| error.to_string())?;
+    let seed = security.seed(config)?;
     let keys = ClusterKeys::derive(&seed);
     drop(seed);
     let address = cluster.initial_members.get(&cluster.replica_id).ok_or_else(|| {
@@ -56,7 +70,7 @@ pub fn restore(
              the backup",
             backup.display(),
             found.node_pubkey,
-            cluster.seed_file.display()
+            security.seed_source(config)
         ));
     }
     if found.network != cluster.network.name() {

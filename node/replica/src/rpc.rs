@@ -26,7 +26,7 @@ pub(crate) const RPCS: &[Rpc] = &[
     rpc("/lnrpc.Lightning/AddInvoice", WRITE_INVOICES).post("/v1/invoices"),
     rpc("/lnrpc.Lightning/ListInvoices", READ_INVOICES).get("/v1/invoices"),
     rpc("/lnrpc.Lightning/LookupInvoice", READ_INVOICES).get("/v1/invoice/{r_hash_str}"),
-    rpc("/lnrpc.Lightning/SubscribeInvoices", READ_INVOICES).get("/v1/invoices/subscribe"),
+    rpc("/lnrpc.Lightning/SubscribeInvoices", READ_INVOICES).get("/v1/invoices/subscribe").long_lived(),
     rpc("/lnrpc.Lightning/DeleteCanceledInvoice", WRITE_INVOICES).delete("/v1/invoices"),
     rpc("/lnrpc.Lightning/DecodePayReq", OFFCHAIN).get("/v1/payreq/{pay_req}").without_quorum(),
     rpc("/lnrpc.Lightning/BakeMacaroon", BAKE_MACAROONS).post("/v1/macaroon"),
@@ -35,22 +35,24 @@ pub(crate) const RPCS: &[Rpc] = &[
     rpc("/lnrpc.Lightning/ListPermissions", INFO).get("/v1/macaroon/permissions").without_quorum(),
     rpc("/lnrpc.Lightning/CheckMacaroonPermissions", READ_MACAROONS).post("/v1/macaroon/checkpermissions"),
     rpc("/verrpc.Versioner/GetVersion", INFO).get("/v2/versioner/version").without_quorum(),
-    rpc("/invoicesrpc.Invoices/SubscribeSingleInvoice", READ_INVOICES).get("/v2/invoices/subscribe/{r_hash}"),
+    rpc("/invoicesrpc.Invoices/SubscribeSingleInvoice", READ_INVOICES)
+        .get("/v2/invoices/subscribe/{r_hash}")
+        .long_lived(),
     rpc("/invoicesrpc.Invoices/CancelInvoice", WRITE_INVOICES).post("/v2/invoices/cancel"),
     rpc("/invoicesrpc.Invoices/AddHoldInvoice", WRITE_INVOICES).post("/v2/invoices/hodl"),
     rpc("/invoicesrpc.Invoices/SettleInvoice", WRITE_INVOICES).post("/v2/invoices/settle"),
     rpc("/invoicesrpc.Invoices/LookupInvoiceV2", WRITE_INVOICES).get("/v2/invoices/lookup"),
     rpc("/lnmux.Service/GetInfo", INFO).without_quorum(),
     rpc("/lnmux.Service/AddInvoice", WRITE_INVOICES).without_quorum(),
-    rpc("/lnmux.Service/SubscribeInvoiceAccepted", READ_INVOICES),
-    rpc("/lnmux.Service/WaitForInvoiceFinalStatus", READ_INVOICES),
+    rpc("/lnmux.Service/SubscribeInvoiceAccepted", READ_INVOICES).long_lived(),
+    rpc("/lnmux.Service/WaitForInvoiceFinalStatus", READ_INVOICES).long_lived(),
     rpc("/lnmux.Service/SettleInvoice", WRITE_INVOICES),
     rpc("/lnmux.Service/CancelInvoice", WRITE_INVOICES),
     rpc("/lnmux.Service/ListInvoices", READ_INVOICES),
     rpc("/mux.v1.InvoiceService/AddInvoice", WRITE_INVOICES).without_quorum(),
     rpc("/mux.v1.InvoiceService/GetInvoice", READ_INVOICES).without_quorum(),
     rpc("/mux.v1.InvoiceService/ListInvoices", READ_INVOICES).without_quorum(),
-    rpc("/mux.v1.InvoiceService/SubscribeEvents", READ_INVOICES),
+    rpc("/mux.v1.InvoiceService/SubscribeEvents", READ_INVOICES).long_lived(),
     rpc("/mux.v1.InvoiceService/SettleInvoice", WRITE_INVOICES),
     rpc("/mux.v1.InvoiceService/CancelInvoice", WRITE_INVOICES),
     rpc("/mux.v1.ClusterService/GetStatus", INFO).without_quorum(),
@@ -67,7 +69,7 @@ pub(crate) const RPCS: &[Rpc] = &[
     rpc("/mux.v1.ClusterService/ResolveHtlc", OPERATE),
     rpc("/mux.v1.ClusterService/UpdateSettings", OPERATE),
     // A backup contains the whole state.
-    rpc("/mux.v1.ClusterService/SaveBackup", OPERATE).without_quorum(),
+    rpc("/mux.v1.ClusterService/SaveBackup", OPERATE).without_quorum().long_lived(),
     rpc("/mux.v1.ClusterService/AcceptRestoration", OPERATE),
     rpc("/mux.v1.ClusterService/ConfirmBackup", OPERATE).without_quorum(),
     rpc("/mux.v1.ClusterService/AddFrontNode", OPERATE),
@@ -124,18 +126,20 @@ pub(crate) struct Rpc {
     pub(crate) permissions: Option<&'static [RequiredPermission]>,
     /// False if the RPC can succeed without a quorum, at least with some arguments.
     pub(crate) needs_quorum: bool,
+    /// True if a call can stay open indefinitely, so that a revocation must end it.
+    pub(crate) is_long_lived: bool,
     /// The HTTP method and path template of the REST route, if there is one. `{field}` stands for a request field.
     pub(crate) rest: Option<(Verb, &'static str)>,
 }
 
 /// Declares an RPC that requires a macaroon with all of `permissions`.
 const fn rpc(path: &'static str, permissions: &'static [RequiredPermission]) -> Rpc {
-    Rpc { path, permissions: Some(permissions), needs_quorum: true, rest: None }
+    Rpc { path, permissions: Some(permissions), needs_quorum: true, is_long_lived: false, rest: None }
 }
 
 /// Declares an RPC that requires no macaroon.
 const fn open(path: &'static str) -> Rpc {
-    Rpc { path, permissions: None, needs_quorum: false, rest: None }
+    Rpc { path, permissions: None, needs_quorum: false, is_long_lived: false, rest: None }
 }
 
 impl Rpc {
@@ -153,6 +157,15 @@ impl Rpc {
 
     const fn without_quorum(self) -> Self {
         Self { needs_quorum: false, ..self }
+    }
+
+    const fn long_lived(self) -> Self {
+        Self { is_long_lived: true, ..self }
+    }
+
+    /// Returns whether the audit log records every call: operator actions, bakes and revocations.
+    pub(crate) fn is_audited(&self) -> bool {
+        matches!(self.permissions, Some(OPERATE | BAKE_MACAROONS | WRITE_MACAROONS))
     }
 
     /// Returns the path without its leading slash: `package.Service/Method`.
@@ -201,7 +214,11 @@ mod tests {
         for file in own.chain(files(mux_proto::lndapi::DESCRIPTORS)) {
             for service in &file.service {
                 for method in &service.method {
-                    served.push(format!("/{}.{}/{}", file.package(), service.name(), method.name()));
+                    let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
+                    if let Some(rpc @ Rpc { permissions: Some([_, ..]), .. }) = find(&path) {
+                        assert!(rpc.is_long_lived || !method.server_streaming(), "{path} is a stream");
+                    }
+                    served.push(path);
                 }
             }
         }

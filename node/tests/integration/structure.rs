@@ -3,12 +3,13 @@
 use std::path::{Path, PathBuf};
 
 /// The top-level modules of `muxd-replica`. Each may use only those before it.
-const LAYERS: [&str; 18] = [
+const LAYERS: [&str; 19] = [
     "fault",
     "founding_order",
     "grpc_timeout",
     "ip_network",
     "rpc",
+    "audit",
     "shutdown",
     "config",
     "macaroon",

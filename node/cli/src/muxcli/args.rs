@@ -58,7 +58,13 @@ pub struct ConnectionArgs {
     /// Path of the API's TLS certificate (api.pem).
     #[arg(long, env = "MUXCLI_TLS_CERT", value_name = "FILE", global = true)]
     pub tls_cert: Option<PathBuf>,
-    /// Path of the macaroon to authenticate with, such as admin.macaroon.
+    /// Path of the client certificate, for a cluster that sets security.client_ca.
+    #[arg(long, env = "MUXCLI_TLS_CLIENT_CERT", value_name = "FILE", global = true)]
+    pub tls_client_cert: Option<PathBuf>,
+    /// Path of the client certificate's private key.
+    #[arg(long, env = "MUXCLI_TLS_CLIENT_KEY", value_name = "FILE", global = true)]
+    pub tls_client_key: Option<PathBuf>,
+    /// Path of the macaroon to authenticate with, such as lnd-admin.macaroon.
     #[arg(long, env = "MUXCLI_MACAROON", value_name = "FILE", global = true)]
     pub macaroon: Option<PathBuf>,
     /// Path of a local replica's muxd.toml. Provides the defaults for --rpc, --tls-cert and --macaroon.
@@ -159,11 +165,31 @@ pub enum BackupCommand {
         /// has applied, and may lack writes that other replicas acknowledged.
         #[arg(long)]
         without_quorum: bool,
+        /// Encrypt the backup to this age public key (age1…). For several recipients, repeat the flag or separate the
+        /// keys with commas.
+        #[arg(
+            long = "recipient",
+            env = "MUXCLI_BACKUP_RECIPIENTS",
+            value_delimiter = ',',
+            value_name = "KEY"
+        )]
+        recipients: Vec<String>,
+        /// Write the backup's checksum to this file. The cluster's backup metrics then advance only when `backup inspect
+        /// --receipt` has verified a stored copy.
+        #[arg(long, env = "MUXCLI_BACKUP_RECEIPT", value_name = "FILE")]
+        receipt: Option<PathBuf>,
     },
     /// Verify a backup file completely and print a summary.
     Inspect {
         /// Path of the backup file.
         file: PathBuf,
+        /// The age identity file that decrypts an encrypted backup.
+        #[arg(long, env = "MUXCLI_BACKUP_IDENTITY", value_name = "FILE", hide_env_values = true)]
+        identity: Option<PathBuf>,
+        /// Compare the backup with this receipt from `backup save`, which needs no identity, and then report to the
+        /// cluster that the backup is stored.
+        #[arg(long, env = "MUXCLI_BACKUP_RECEIPT", value_name = "FILE")]
+        receipt: Option<PathBuf>,
     },
 }
 

@@ -1,77 +1,146 @@
 //! `muxcli backup …` and `muxcli restore …`.
 
-use super::args::BackupCommand;
+mod receipt;
+mod verifier;
+
+use super::args::{BackupCommand, ConnectionArgs};
 use super::connect::Client;
 use super::failure::Failure;
-use super::output::{json, pairs};
+use super::output::{json, pairs, render};
+use crate::backup_encryption::{Recipients, decrypt, is_encrypted};
 use mux_proto::mux::v1::{AcceptRestorationRequest, ConfirmBackupRequest, SaveBackupRequest};
-use mux_raft::backup::{BackupSummary, inspect};
+use mux_raft::backup::{self, BackupSummary};
 use mux_raft::machine::model::InvoiceState;
 use muxd_common::time::format_ms;
+use muxd_replica::api::UNCONFIRMED_BACKUP;
+use receipt::Receipt;
 use serde_json::{Value, json as value};
 use std::fs::File;
-use std::io::Write as _;
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use tonic::Code;
+use tonic::metadata::MetadataValue;
+use verifier::StreamVerifier;
 
-/// Runs `command` if it works offline. Returns `None` if it needs a connection to a replica.
-pub(super) fn run_offline(command: &BackupCommand, as_json: bool) -> Option<Result<String, Failure>> {
+pub(super) async fn run(
+    command: &BackupCommand,
+    target: &ConnectionArgs,
+    as_json: bool,
+) -> Result<String, Failure> {
     match command {
-        BackupCommand::Inspect { file } => Some(checked(file).map(|summary| show(&summary, as_json))),
-        BackupCommand::Save { .. } => None,
+        BackupCommand::Save { file, without_quorum, recipients, receipt } => {
+            let recipients = Recipients::parse(recipients).map_err(Failure::Usage)?;
+            if receipt.as_ref() == Some(file) {
+                return Err(Failure::Usage(
+                    "--receipt would overwrite the backup: choose another file name".into(),
+                ));
+            }
+            let client = Client::connect(target).await?;
+            let mut request = client.stream(SaveBackupRequest { without_quorum: *without_quorum });
+            if receipt.is_some() {
+                request.metadata_mut().insert(UNCONFIRMED_BACKUP, MetadataValue::from_static("true"));
+            }
+            let summary = save(&client, request, file, recipients.as_ref()).await?;
+            match receipt {
+                Some(receipt) => Receipt::of(file)?.write(receipt)?,
+                // The backup is saved, so a failure to update the metrics does not fail the command.
+                None => drop(confirm(&client).await),
+            }
+            Ok(show(&summary, as_json))
+        }
+        BackupCommand::Inspect { file, identity, receipt: None } => {
+            Ok(show(&inspect(file, identity.as_deref())?, as_json))
+        }
+        BackupCommand::Inspect { file, identity, receipt: Some(receipt) } => {
+            let Receipt { sha256, bytes } = Receipt::check(receipt, file)?;
+            let text = if is_encrypted(file) && identity.is_none() {
+                let text = pairs([("Size", format!("{bytes} bytes, encrypted, matches the receipt"))]);
+                render(as_json, &value!({ "bytes": bytes, "sha256": sha256 }), &text)
+            } else {
+                show(&inspect(file, identity.as_deref())?, as_json)
+            };
+            confirm(&Client::connect(target).await?).await?;
+            Ok(text)
+        }
     }
 }
 
-pub(super) async fn run(
-    client: &mut Client,
-    command: BackupCommand,
-    as_json: bool,
-) -> Result<String, Failure> {
-    let (file, without_quorum) = match command {
-        BackupCommand::Save { file, without_quorum } => (file, without_quorum),
-        BackupCommand::Inspect { file } => (file, false),
-    };
+/// Reports a stored backup to the replica, for its metrics. Older replicas lack the RPC.
+async fn confirm(client: &Client) -> Result<(), Failure> {
+    match client.cluster().confirm_backup(client.request(ConfirmBackupRequest {})).await {
+        Err(status) if status.code() != Code::Unimplemented => Err(Failure::of_read(status)),
+        _ => Ok(()),
+    }
+}
+
+/// Saves the backup under another name, and renames it once it is verified.
+async fn save(
+    client: &Client,
+    request: tonic::Request<SaveBackupRequest>,
+    file: &Path,
+    recipients: Option<&Recipients>,
+) -> Result<BackupSummary, Failure> {
     if file.exists() {
         return Err(Failure::Refused(format!("{} already exists: choose another file name", file.display())));
     }
-    let unfinished = unfinished_path(&file);
-    let saved = save(client, &unfinished, without_quorum).await;
-    let summary = match saved.and_then(|()| checked(&unfinished)) {
-        Ok(summary) => summary,
-        Err(failure) => {
-            let _ = std::fs::remove_file(&unfinished);
-            return Err(failure);
-        }
-    };
-    std::fs::rename(&unfinished, &file).map_err(|error| local(&file, &error))?;
+    let unfinished = unfinished_path(file);
+    let summary = write(client, request, &unfinished, recipients).await.inspect_err(|_| {
+        let _ = std::fs::remove_file(&unfinished);
+    })?;
+    std::fs::rename(&unfinished, file).map_err(|error| local(file, &error))?;
     let parent =
         file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
     File::open(parent).and_then(|parent| parent.sync_all()).map_err(|error| local(parent, &error))?;
-    // Report the saved backup for the replica's metrics. Ignore errors, because older replicas lack this RPC.
-    let request = client.request(ConfirmBackupRequest {});
-    let _ = client.cluster().confirm_backup(request).await;
-    Ok(show(&summary, as_json))
+    Ok(summary)
 }
 
-/// Downloads the backup and syncs it to disk. The call has no overall deadline, because a backup can be large.
-async fn save(client: &mut Client, path: &Path, without_quorum: bool) -> Result<(), Failure> {
-    let mut file = File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(|error| local(path, &error))?;
-    let request = client.stream(SaveBackupRequest { without_quorum });
+/// Writes the backup to `path`, syncs it and verifies it.
+async fn write(
+    client: &Client,
+    request: tonic::Request<SaveBackupRequest>,
+    path: &Path,
+    recipients: Option<&Recipients>,
+) -> Result<BackupSummary, Failure> {
+    let failed = |error| local(path, &error);
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(path).map_err(failed)?;
+    let Some(recipients) = recipients else {
+        download(client, request, |data| file.write_all(data).map_err(failed)).await?;
+        file.sync_all().map_err(failed)?;
+        return inspect(path, None);
+    };
+    // The file cannot be read back without a private key, so verify the backup before it is encrypted.
+    let mut verifier = StreamVerifier::start().map_err(failed)?;
+    let mut encrypted = recipients.encrypt(file).map_err(failed)?;
+    download(client, request, |data| {
+        verifier.write_all(data).and_then(|()| encrypted.write_all(data)).map_err(failed)
+    })
+    .await?;
+    encrypted.finish().and_then(|file| file.sync_all()).map_err(failed)?;
+    verifier.finish(path)
+}
+
+/// Passes each chunk of the backup to `take`. The call has no overall deadline, because a backup can be large.
+async fn download(
+    client: &Client,
+    request: tonic::Request<SaveBackupRequest>,
+    mut take: impl FnMut(&[u8]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let mut pieces = client.cluster().save_backup(request).await.map_err(Failure::of_read)?.into_inner();
     while let Some(piece) = pieces.message().await.map_err(Failure::of_read)? {
-        file.write_all(&piece.data).map_err(|error| local(path, &error))?;
+        take(&piece.data)?;
     }
-    file.sync_all().map_err(|error| local(path, &error))
+    Ok(())
 }
 
-fn checked(path: &Path) -> Result<BackupSummary, Failure> {
-    inspect(path).map_err(|error| Failure::Refused(error.to_string()))
+fn inspect(file: &Path, identity: Option<&Path>) -> Result<BackupSummary, Failure> {
+    if !is_encrypted(file) {
+        return backup::inspect(file).map_err(|error| Failure::Refused(error.to_string()));
+    }
+    let mut verifier = StreamVerifier::start().map_err(|error| local(file, &error))?;
+    decrypt(file, identity, &mut verifier).map_err(Failure::Refused)?;
+    verifier.finish(file)
 }
 
 fn unfinished_path(file: &Path) -> PathBuf {

@@ -1,7 +1,7 @@
 //! Connects to the first replica that responds, and fails over to the next replica when a call fails.
 
 use super::args::ConnectionArgs;
-use super::endpoint::{CertificateTrust, ReplicaEndpoint};
+use super::endpoint::{CertificateTrust, ClientCertificate, ReplicaEndpoint};
 use super::failover::{CallEffect, Failover, FailoverAction};
 use super::failure::Failure;
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
@@ -9,11 +9,13 @@ use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
 use mux_proto::mux::v1::webhook_service_client::WebhookServiceClient;
 use mux_raft::text_file;
+use muxd_common::config::FileChecker;
 use muxd_common::input::address::{Address, AddressError, GRPC_PORT};
 use muxd_common::input::{encoded, mask};
-use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::api::{AdminToken, METADATA_KEY};
-use muxd_replica::config::{ApiAuth, Config};
+use muxd_replica::config::{ApiAuth, Config, Security};
+use muxd_replica::macaroon::{Bakery, Standard};
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -34,6 +36,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Ports to try for an address without a port: the replicas' default port, then the usual port of a load balancer.
 const PORTS: [u16; 2] = [GRPC_PORT, 443];
+
+/// The root keys of the macaroons that `--config` derives for one command. The audit log shows them as 13 digits.
+const ONE_TIME_ROOT_KEYS: std::ops::Range<u64> = 9_000_000_000_000..10_000_000_000_000;
 
 /// Short names of the generated clients, for use with [`Client::call`].
 pub(super) type InvoiceApi = InvoiceServiceClient<Channel>;
@@ -70,7 +75,9 @@ impl Client {
         let mut replicas = Vec::new();
         for typed in &reach.rpc {
             let addresses = addresses(typed).map_err(|error| Failure::Usage(format!("--rpc: {error}")))?;
-            let endpoints = addresses.iter().map(|address| ReplicaEndpoint::new(address, &reach.trust));
+            let endpoints = addresses
+                .iter()
+                .map(|address| ReplicaEndpoint::new(address, &reach.trust, reach.own.as_ref()));
             replicas.push(endpoints.collect::<Result<ReplicaEndpoints, _>>()?);
         }
         let timeout = target.timeout.map(Duration::from_secs);
@@ -250,16 +257,17 @@ async fn reach(
 struct ConnectionSettings {
     rpc: Vec<String>,
     trust: CertificateTrust,
+    own: Option<ClientCertificate>,
     macaroon: Option<MetadataValue<Ascii>>,
 }
 
 impl ConnectionSettings {
     /// Resolves the settings. Flags and environment variables take precedence over `--config`.
     fn of(target: &ConnectionArgs) -> Result<Self, Failure> {
-        let config = match &target.config {
-            Some(path) => Some(Config::parse(path, &[]).map_err(|error| Failure::Usage(error.to_string()))?),
-            None => None,
-        };
+        let parts = target.config.as_ref().map(|path| Config::parse_parts(path, &[])).transpose();
+        let (config, security) = parts.map_err(|error| Failure::Usage(error.to_string()))?.unzip();
+        let security = security.unwrap_or_default();
+        let own = client_certificate(target, config.as_ref().filter(|_| security.client_ca.is_some()))?;
         let rpc = if target.rpc.is_empty() {
             config.as_ref().map(|config| vec![local_address(config)]).ok_or_else(|| missing("--rpc"))?
         } else {
@@ -272,11 +280,36 @@ impl ConnectionSettings {
         };
         let macaroon = match (&target.macaroon, &config) {
             (Some(path), _) => Some(metadata(&encoded::macaroon(&read("--macaroon", path)?))?),
-            (None, Some(config)) => derived(config)?,
+            (None, Some(config)) => derived(config, &security)?,
             // Send no macaroon. Only a cluster with api.auth = "none" accepts such a call.
             (None, None) => None,
         };
-        Ok(Self { rpc, trust, macaroon })
+        Ok(Self { rpc, trust, own, macaroon })
+    }
+}
+
+/// Returns the client certificate from the flags. The default is the Raft certificate of `replica`.
+fn client_certificate(
+    target: &ConnectionArgs,
+    replica: Option<&Config>,
+) -> Result<Option<ClientCertificate>, Failure> {
+    let (cert, key) = match (&target.tls_client_cert, &target.tls_client_key, replica) {
+        (Some(cert), Some(key), _) => (("--tls-client-cert", cert), ("--tls-client-key", key)),
+        (None, None, Some(Config { raft, .. })) => {
+            (("raft.tls_cert", &raft.tls_cert), ("raft.tls_key", &raft.tls_key))
+        }
+        (None, None, None) => return Ok(None),
+        _ => {
+            return Err(Failure::Usage("pass both --tls-client-cert and --tls-client-key, or neither".into()));
+        }
+    };
+    let mut files = FileChecker::default();
+    files.key_pair(cert, key);
+    match files.problems.first() {
+        Some(problem) => {
+            Err(Failure::Usage(format!("{}: {}: {}", problem.key, problem.wrong, problem.remedy)))
+        }
+        None => Ok(Some(ClientCertificate { cert: cert.1.clone(), key: key.1.clone() })),
     }
 }
 
@@ -299,14 +332,22 @@ fn local_address(config: &Config) -> String {
     if listen.ip().is_unspecified() { format!("127.0.0.1:{}", listen.port()) } else { listen.to_string() }
 }
 
-fn derived(config: &Config) -> Result<Option<MetadataValue<Ascii>>, Failure> {
+/// Derives an operator's credential from the seed.
+fn derived(config: &Config, security: &Security) -> Result<Option<MetadataValue<Ascii>>, Failure> {
     if config.api.auth == ApiAuth::None {
         return Ok(None);
     }
-    let seed = ClusterSeed::load(&config.cluster.seed_file)
+    let seed = security
+        .seed(config)
         .map_err(|error| Failure::Usage(format!("{error}; alternatively, pass --macaroon")))?;
-    let token = AdminToken::derive(&ClusterKeys::derive(&seed));
-    metadata(&token.to_file_bytes()).map(Some)
+    let keys = ClusterKeys::derive(&seed);
+    if security.admin_token {
+        return metadata(&AdminToken::derive(&keys).to_file_bytes()).map(Some);
+    }
+    // A new root key cannot have been revoked, so the seed always gives an operator access. The macaroon is never stored.
+    let root_key = rand::random_range(ONE_TIME_ROOT_KEYS);
+    let macaroon = Bakery::new(&keys).bake(root_key, &Standard::Admin.permissions(), &rand::random());
+    metadata(&macaroon.to_bytes()).map(Some)
 }
 
 /// Encodes a macaroon as gRPC metadata, marked as sensitive so that it is never printed.
@@ -377,7 +418,7 @@ mod tests {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let address = Address::parse(&silent.local_addr().unwrap().to_string(), None).unwrap();
         let endpoint =
-            ReplicaEndpoint::new(&address, &CertificateTrust::Issuers(made.cert.pem().into())).unwrap();
+            ReplicaEndpoint::new(&address, &CertificateTrust::Issuers(made.cert.pem().into()), None).unwrap();
         let failure =
             first(&mut [vec![endpoint]], Some(Duration::from_millis(100))).await.map(drop).unwrap_err();
         assert!(failure.to_string().contains("connection timed out"), "{failure}");

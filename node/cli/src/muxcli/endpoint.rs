@@ -4,11 +4,12 @@ use super::failure::Failure;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use muxd_common::input::address::Address;
-use muxd_front_node::{EndpointConfig, EndpointTls};
+use muxd_common::tls::ApiTls;
+use muxd_front_node::{ClientIdentity, EndpointConfig, EndpointTls};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Error};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Error, Identity};
 
 /// Connect timeout for one replica, after which the next replica is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,6 +28,12 @@ pub(super) enum CertificateTrust {
     Exactly(PathBuf),
 }
 
+/// The files of the certificate that the client presents to a replica.
+pub(super) struct ClientCertificate {
+    pub(super) cert: PathBuf,
+    pub(super) key: PathBuf,
+}
+
 /// One address of a replica's API, with its TLS configuration.
 pub(super) struct ReplicaEndpoint {
     endpoint: Endpoint,
@@ -35,13 +42,21 @@ pub(super) struct ReplicaEndpoint {
 }
 
 impl ReplicaEndpoint {
-    pub(super) fn new(address: &Address, trust: &CertificateTrust) -> Result<Self, Failure> {
+    pub(super) fn new(
+        address: &Address,
+        trust: &CertificateTrust,
+        own: Option<&ClientCertificate>,
+    ) -> Result<Self, Failure> {
         let wrong =
             |error: Error| Failure::Usage(format!("--rpc {address}: {}", super::connect::chain(&error)));
         let uri = format!("https://{address}");
         let (endpoint, pinned) = match trust {
             CertificateTrust::Issuers(pem) => {
-                let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem));
+                let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem));
+                if let Some(own) = own {
+                    let pair = ApiTls::read(&own.cert, &own.key).map_err(Failure::Usage)?;
+                    tls = tls.identity(Identity::from_pem(&pair.cert, &*pair.key));
+                }
                 (Endpoint::from_shared(uri).and_then(|endpoint| endpoint.tls_config(tls)), None)
             }
             CertificateTrust::Exactly(file) => {
@@ -49,7 +64,9 @@ impl ReplicaEndpoint {
                 // With an https URI, tonic would insist on performing the TLS handshake itself.
                 let endpoint = Endpoint::from_shared(format!("http://{address}"));
                 let origin = uri.parse::<Uri>().map_err(|error| Failure::Usage(format!("--rpc: {error}")))?;
-                (endpoint.map(|endpoint| endpoint.origin(origin)), Some(Arc::new(EndpointTls::new(config))))
+                let tls = EndpointTls::new(config)
+                    .with_identity(own.map(|own| ClientIdentity::new(&own.cert, &own.key)));
+                (endpoint.map(|endpoint| endpoint.origin(origin)), Some(Arc::new(tls)))
             }
         };
         let endpoint = endpoint

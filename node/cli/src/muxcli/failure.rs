@@ -75,7 +75,20 @@ fn text(status: &Status) -> String {
         Code::DeadlineExceeded => "timed out: ",
         _ => "",
     };
-    format!("{named}{}", shown::line(&message))
+    format!("{named}{}{}", shown::line(&message), client_certificate_remedy(status))
+}
+
+/// In TLS 1.3, a server refuses a client certificate after the handshake, so the first call fails instead.
+fn client_certificate_remedy(status: &Status) -> &'static str {
+    let causes = super::connect::chain(status);
+    // These fragments come from rustls' error messages.
+    if causes.contains("CertificateRequired") {
+        " (the replica requires a client certificate: pass --tls-client-cert and --tls-client-key)"
+    } else if causes.contains("received fatal alert") {
+        " (the replica refused the client certificate: pass a valid one from security.client_ca as --tls-client-cert)"
+    } else {
+        ""
+    }
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use mux_proto::lndapi::lnrpc::{
 use mux_raft::clock::{Clock as _, SystemClock};
 use muxd_common::input::count::count;
 use muxd_common::input::duration;
+use muxd_replica::macaroon::calls::DEFAULT_ROOT_KEY;
 use muxd_replica::macaroon::{Macaroon, Permission, Standard, expiry_caveat, ip_caveat};
 use serde_json::json as value;
 use std::fs::File;
@@ -47,7 +48,7 @@ pub struct BakeArgs {
 pub enum MacaroonCommand {
     /// List the ids of the valid root keys.
     List,
-    /// Permanently revoke a root key and all macaroons signed with it.
+    /// Permanently revoke a root key and all macaroons signed with it, and end their open streams.
     Revoke {
         /// Id of the root key, as shown by `muxcli bakemacaroon` and `lncli printmacaroon`.
         #[arg(value_name = "ROOT_KEY_ID", value_parser = count::<u64>)]
@@ -131,6 +132,11 @@ pub(super) async fn run(client: &Client, command: MacaroonCommand, as_json: bool
             let text: String = ids.iter().map(|id| format!("{id}\n")).collect();
             Ok(render(as_json, &value!({ "root_key_ids": ids }), &text))
         }
+        MacaroonCommand::Revoke { id: DEFAULT_ROOT_KEY } => Err(Failure::Refused(
+            "the specified ID cannot be deleted: to revoke root key 0, add it to security.revoked_root_keys on every \
+             replica, and do a rolling restart"
+                .into(),
+        )),
         MacaroonCommand::Revoke { id } => {
             let request = client.request(DeleteMacaroonIdRequest { root_key_id: id });
             client.lightning().delete_macaroon_id(request).await.map_err(Failure::of_write)?;

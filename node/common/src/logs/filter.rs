@@ -1,7 +1,7 @@
 //! Builds the log filter from `log.filter` or `RUST_LOG`. Tolerates typos and old module paths, which would otherwise
 //! hide alarms.
 
-use super::moved;
+use super::{AUDIT, moved};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
@@ -13,7 +13,8 @@ const NEVER_BELOW_INFO: [&str; 4] = ["h2=info", "hyper=info", "hyper_util=info",
 const OWN: [&str; 2] = ["muxd", "mux_raft"];
 
 /// The other crate names that are recognized in a filter, rather than treated as typos.
-const OTHERS: [&str; 18] = [
+const OTHERS: [&str; 19] = [
+    AUDIT,
     "muxd_cli",
     "muxd_common",
     "muxd_front_node",
@@ -47,7 +48,10 @@ pub(super) fn build(text: &str) -> Result<EnvFilter, String> {
         let (old, rest) = directive.split_at(target(directive).len());
         moved::current_targets(old).into_iter().map(move |new| format!("{new}{rest}"))
     });
-    for directive in translated.chain(NEVER_BELOW_INFO.map(str::to_owned)) {
+    // Only a directive for the audit log itself, or `off`, disables the audit log.
+    let sets_audit = |directive: &String| target(directive) == AUDIT || directive.eq_ignore_ascii_case("off");
+    let audit = (!directives.iter().any(sets_audit)).then(|| format!("{AUDIT}=info"));
+    for directive in translated.chain(NEVER_BELOW_INFO.map(str::to_owned)).chain(audit) {
         filter = filter.add_directive(directive.parse().map_err(|error| format!("{error}"))?);
     }
     Ok(filter)
@@ -169,6 +173,14 @@ mod tests {
         assert!(!is_enabled!("warn,muxd::link=debug", "muxd_replica::api", Level::INFO));
         assert!(!is_enabled!("debug,muxd::link=warn", "muxd_replica::link::core", Level::INFO));
         assert!(!is_enabled!("muxd::link=warn,muxd::l=debug", "muxd_replica::link", Level::INFO));
+    }
+
+    #[test]
+    fn the_audit_log_stays_visible_unless_it_is_switched_off() {
+        assert!(is_enabled!("error", "audit", Level::INFO));
+        assert!(is_enabled!("muxd::api=debug", "audit", Level::INFO));
+        assert!(!is_enabled!("info,audit=off", "audit", Level::INFO));
+        assert!(!is_enabled!("off", "audit", Level::INFO));
     }
 
     #[test]

@@ -18,9 +18,18 @@ use tonic::{Request, Response, Status};
 /// Number of 1 MB chunks that are queued for a slow client. Reading pauses while the queue is full.
 const QUEUE: usize = 4;
 
+/// The metadata key with which a client of `SaveBackup` states that the backup counts only once it calls
+/// `ConfirmBackup`.
+pub const UNCONFIRMED_BACKUP: &str = "mux-backup-unconfirmed";
+
 pub(super) type BackupStream = ReceiverStream<Result<proto::SaveBackupResponse, Status>>;
 
-pub(super) async fn save_backup(context: &Arc<Context>, without_quorum: bool) -> RpcResult<BackupStream> {
+pub(super) async fn save_backup(
+    context: &Arc<Context>,
+    request: Request<proto::SaveBackupRequest>,
+) -> RpcResult<BackupStream> {
+    let is_unconfirmed = request.metadata().contains_key(UNCONFIRMED_BACKUP);
+    let without_quorum = request.get_ref().without_quorum;
     // The read barrier ensures that the backup contains everything that was acknowledged before the call.
     match context.consensus.read_barrier().await {
         Ok(_) => {}
@@ -48,7 +57,12 @@ pub(super) async fn save_backup(context: &Arc<Context>, without_quorum: bool) ->
             };
             // If the read panics, the stream ends without its final chunk, which the client detects.
             let Ok((rest, frame)) = blocking.run(BlockingWork::Archive, next).await else { return };
-            let Some(frame) = frame else { return record_backup_saved(context.wiring.clock.wall_ms()) };
+            let Some(frame) = frame else {
+                if !is_unconfirmed {
+                    record_backup_saved(context.wiring.clock.wall_ms());
+                }
+                return;
+            };
             frames = rest;
             let piece = match frame {
                 Ok(data) => Ok(proto::SaveBackupResponse { data: data.into() }),
@@ -64,7 +78,7 @@ pub(super) async fn save_backup(context: &Arc<Context>, without_quorum: bool) ->
     Ok(Response::new(ReceiverStream::new(receiver)))
 }
 
-/// Sets the metric for the time at which a backup was last streamed completely. 0 means never.
+/// Sets the metric for the time at which a backup was last streamed completely or confirmed. 0 means never.
 pub(super) fn record_backup_saved(at_ms: u64) {
     metrics::gauge!("mux_backup_last_timestamp_seconds").set((at_ms / 1_000) as f64);
 }

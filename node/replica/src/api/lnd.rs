@@ -116,9 +116,9 @@ impl Lightning for LndServices {
 
     async fn list_macaroon_i_ds(
         &self,
-        _: Request<lnrpc::ListMacaroonIDsRequest>,
+        request: Request<lnrpc::ListMacaroonIDsRequest>,
     ) -> RpcResult<lnrpc::ListMacaroonIDsResponse> {
-        macaroons::list_macaroon_ids(&self.0).await
+        macaroons::list_macaroon_ids(&self.0, request).await
     }
 
     async fn delete_macaroon_id(

@@ -7,6 +7,7 @@ use super::{
     RpcResult, add_invoice, backup, cancel_invoice, drain, events, front_nodes, htlcs, invoices, members,
     settings, settle_invoice, status, want_members,
 };
+use crate::audit;
 use mux_proto::mux::v1::cluster_service_server::ClusterService;
 use mux_proto::mux::v1::invoice_service_server::InvoiceService;
 use mux_proto::mux::v1::*;
@@ -26,11 +27,13 @@ impl ClusterService for Cluster {
     type SaveBackupStream = BackupStream;
 
     async fn save_backup(&self, request: Request<SaveBackupRequest>) -> RpcResult<BackupStream> {
-        backup::save_backup(&self.0, request.into_inner().without_quorum).await
+        backup::save_backup(&self.0, request).await
     }
 
     async fn confirm_backup(&self, _: Request<ConfirmBackupRequest>) -> RpcResult<ConfirmBackupResponse> {
-        backup::record_backup_stored(self.0.wiring.clock.wall_ms());
+        let now_ms = self.0.wiring.clock.wall_ms();
+        backup::record_backup_saved(now_ms);
+        backup::record_backup_stored(now_ms);
         Ok(Response::new(ConfirmBackupResponse {}))
     }
 
@@ -49,6 +52,7 @@ impl ClusterService for Cluster {
         &self,
         request: Request<TransferLeaderRequest>,
     ) -> RpcResult<TransferLeaderResponse> {
+        audit::describe(&request, |transfer| format!("to replica {}", transfer.target));
         status::transfer_leader(&self.0, request.into_inner()).await
     }
 
@@ -61,6 +65,7 @@ impl ClusterService for Cluster {
     }
 
     async fn add_member(&self, request: Request<AddMemberRequest>) -> RpcResult<AddMemberResponse> {
+        audit::describe(&request, |add| format!("replica {} at {}", add.id, add.address));
         members::add_member(&self.0, request).await
     }
 
@@ -68,18 +73,22 @@ impl ClusterService for Cluster {
         &self,
         request: Request<PromoteMemberRequest>,
     ) -> RpcResult<PromoteMemberResponse> {
+        audit::describe(&request, |promote| format!("replica {}", promote.id));
         members::promote_member(&self.0, request.into_inner()).await
     }
 
     async fn remove_member(&self, request: Request<RemoveMemberRequest>) -> RpcResult<RemoveMemberResponse> {
+        audit::describe(&request, |remove| format!("replica {}, force {}", remove.id, remove.force));
         members::remove_member(&self.0, request.into_inner()).await
     }
 
     async fn want_members(&self, request: Request<WantMembersRequest>) -> RpcResult<WantMembersResponse> {
+        audit::describe(&request, |want| format!("{}, force {}", want.names.join(" "), want.force));
         want_members::want_members(&self.0, request).await
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> RpcResult<DrainResponse> {
+        audit::describe(&request, |drain| format!("force {}", drain.force));
         drain::drain(&self.0, request.into_inner()).await
     }
 
@@ -88,6 +97,10 @@ impl ClusterService for Cluster {
     }
 
     async fn resolve_htlc(&self, request: Request<ResolveHtlcRequest>) -> RpcResult<ResolveHtlcResponse> {
+        audit::describe(&request, |htlc| {
+            let (node, resolution) = (hex::encode(&htlc.front_node), htlc.resolution());
+            format!("front node {node}, channel {}, HTLC {}: {resolution:?}", htlc.chan_id, htlc.htlc_id)
+        });
         htlcs::resolve_htlc(&self.0, request).await
     }
 
@@ -95,6 +108,7 @@ impl ClusterService for Cluster {
         &self,
         request: Request<UpdateSettingsRequest>,
     ) -> RpcResult<UpdateSettingsResponse> {
+        audit::describe(&request, |update| format!("{:?}", update.settings.unwrap_or_default()));
         settings::update_settings(&self.0, request).await
     }
 
@@ -103,6 +117,10 @@ impl ClusterService for Cluster {
     }
 
     async fn add_front_node(&self, request: Request<AddFrontNodeRequest>) -> RpcResult<AddFrontNodeResponse> {
+        audit::describe(&request, |add| {
+            let addresses: Vec<&str> = add.endpoints.iter().map(|one| one.address.as_str()).collect();
+            format!("front node {} at {}", hex::encode(&add.pub_key), addresses.join(" "))
+        });
         front_nodes::add_front_node(&self.0, request).await
     }
 
@@ -110,6 +128,9 @@ impl ClusterService for Cluster {
         &self,
         request: Request<SetFrontNodeModeRequest>,
     ) -> RpcResult<SetFrontNodeModeResponse> {
+        audit::describe(&request, |set| {
+            format!("front node {}: {:?}", hex::encode(&set.pub_key), set.mode())
+        });
         front_nodes::set_front_node_mode(&self.0, request).await
     }
 
@@ -117,6 +138,9 @@ impl ClusterService for Cluster {
         &self,
         request: Request<RemoveFrontNodeRequest>,
     ) -> RpcResult<RemoveFrontNodeResponse> {
+        audit::describe(&request, |remove| {
+            format!("front node {}, force {}", hex::encode(&remove.pub_key), remove.force)
+        });
         front_nodes::remove_front_node(&self.0, request).await
     }
 }

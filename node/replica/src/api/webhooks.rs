@@ -4,6 +4,7 @@ use super::RpcResult;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::view::bytes;
+use crate::audit;
 use crate::webhook::{Change, ConnectionPool, Message, SigningKey, Target};
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::webhook_service_server::WebhookService;
@@ -59,6 +60,7 @@ impl WebhookService for Webhooks {
         &self,
         request: Request<proto::UpdateWebhookRequest>,
     ) -> RpcResult<proto::UpdateWebhookResponse> {
+        audit::describe(&request, |request| format!("webhook {}", request.id));
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
         let proto::UpdateWebhookRequest { id, url, description, paused } = request.into_inner();
         let (url, warnings) = match url {
@@ -81,6 +83,7 @@ impl WebhookService for Webhooks {
         &self,
         request: Request<proto::RemoveWebhookRequest>,
     ) -> RpcResult<proto::RemoveWebhookResponse> {
+        audit::describe(&request, |request| format!("webhook {}", request.id));
         let (deadline, id) = (deadline(request.metadata()), request.get_ref().id);
         self.0.submit(Command::RemoveWebhook { id }, fresh_request(), deadline).await?;
         tracing::info!(webhook = id, "webhook removed");
@@ -91,6 +94,7 @@ impl WebhookService for Webhooks {
         &self,
         request: Request<proto::GetWebhookSecretRequest>,
     ) -> RpcResult<proto::GetWebhookSecretResponse> {
+        audit::describe(&request, |request| format!("webhook {}", request.id));
         let id = self.0.current(request.get_ref().id).await?.id;
         let secret = SigningKey::of(&self.0.keys, id).to_text().to_string();
         Ok(Response::new(proto::GetWebhookSecretResponse { secret }))
@@ -100,6 +104,7 @@ impl WebhookService for Webhooks {
         &self,
         request: Request<proto::TestWebhookRequest>,
     ) -> RpcResult<proto::TestWebhookResponse> {
+        audit::describe(&request, |request| format!("webhook {}", request.id));
         let webhook = self.0.current(request.get_ref().id).await?;
         let message = Message::test(webhook.id, self.0.wiring.clock.wall_ms());
         let attempt = Some(self.0.attempt(&webhook, &message).await?);
@@ -110,6 +115,7 @@ impl WebhookService for Webhooks {
         &self,
         request: Request<proto::RedeliverEventRequest>,
     ) -> RpcResult<proto::RedeliverEventResponse> {
+        audit::describe(&request, |request| format!("webhook {}", request.id));
         let is_awaited_until = request.metadata().get("grpc-timeout").map(|_| deadline(request.metadata()));
         let proto::RedeliverEventRequest { id, sequence } = request.into_inner();
         let webhook = self.0.current(id).await?;

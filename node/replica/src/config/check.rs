@@ -2,6 +2,7 @@
 
 use super::names::cluster_name;
 use super::sections::{Config, FrontNode};
+use super::security::Security;
 use crate::founding_order::founding;
 use mux_raft::machine::model::Settings;
 use mux_raft::types::Msat;
@@ -50,9 +51,9 @@ impl Config {
     /// Returns the errors and the warnings, each with a suggested fix. Reads the referenced files, but does not check
     /// ports or the data directory (see `check_machine`).
     #[must_use]
-    pub(super) fn check(&self) -> (Vec<Problem>, Vec<Problem>) {
+    pub(super) fn check(&self, security: &Security) -> (Vec<Problem>, Vec<Problem>) {
         let mut problems = Vec::new();
-        self.check_cluster(&mut problems);
+        self.check_cluster(security, &mut problems);
         let mut files = FileChecker::default();
         self.check_raft(&mut problems, &mut files);
         problems.append(&mut files.problems);
@@ -73,6 +74,7 @@ impl Config {
             let remedy = "write it as browsers send it, as in \"https://shop.example\", or \"*\" for all";
             problems.push(Problem::new(format!("api.rest_cors[{place}]"), wrong, remedy));
         }
+        security.check(self, &mut files);
         files.key_pair(("api.tls_cert", &self.api.tls_cert), ("api.tls_key", &self.api.tls_key));
         problems.append(&mut files.problems);
         let mut warnings = self.warnings();
@@ -180,7 +182,7 @@ impl Config {
         }
     }
 
-    fn check_cluster(&self, problems: &mut Vec<Problem>) {
+    fn check_cluster(&self, security: &Security, problems: &mut Vec<Problem>) {
         let cluster = &self.cluster;
         if let Err(wrong) = cluster_name(&cluster.name) {
             let (wrong, remedy) = wrong.rsplit_once(": ").unwrap_or((&wrong, ""));
@@ -211,7 +213,9 @@ impl Config {
                 problems.push(Problem::new("cluster.initial_members", wrong, remedy));
             }
         }
-        seed_file(problems, &cluster.seed_file);
+        if security.seed_command.is_empty() {
+            seed_file(problems, &cluster.seed_file);
+        }
         if let Err(wrong) = founding(cluster.founding_order.as_deref(), &cluster.seed_file) {
             let remedy = "restore the file that `muxd init` wrote";
             problems.push(Problem::new("cluster.founding_order", wrong, remedy));

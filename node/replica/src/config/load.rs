@@ -4,6 +4,7 @@ use super::EXAMPLE;
 use super::print::{self, ValueSources};
 use super::read::{ParsedConfig, read};
 use super::sections::Config;
+use super::security::Security;
 use figment::value::{Dict, Value};
 use muxd_common::config::{ConfigError, Problem, example_of, is_below, placed};
 use muxd_common::config::{ConfigSources, misnamed};
@@ -12,10 +13,16 @@ use muxd_common::logs::filter_of_environment;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+/// Keys that [`keys_of`] does not find in the example, and whose misspelled variable would leave a protection off.
+const UNLISTED_KEYS: [&str; 3] =
+    ["security.revoked_root_keys", "security.client_ca", "security.seed_command"];
+
 /// A loaded configuration with its errors and warnings.
 pub struct CheckedConfig {
     /// The configuration. Do not use it unless `problems` is empty.
     pub config: Config,
+    /// The `[security]` section. Do not use it unless `problems` is empty.
+    pub security: Security,
     /// Errors that make the configuration unusable.
     pub problems: Vec<Problem>,
     /// Settings that work but are probably unintended.
@@ -33,7 +40,7 @@ impl CheckedConfig {
         let filter = filter_of_environment();
         let sources =
             ValueSources { layers: &self.layers, replaced: &self.replaced, filter: filter.as_deref() };
-        print::print(&self.config, &sources)
+        print::print(&self.config, &self.security, &sources)
     }
 
     /// Adds the results of the host checks (ports and data directory). If `starting` is true, the replica is about to
@@ -47,13 +54,34 @@ impl CheckedConfig {
         self.warnings.extend(placed(warnings, &self.layers));
     }
 
-    /// Returns the configuration if it has no errors.
+    /// Runs `security.seed_command`, if it is set, and adds a problem unless it prints a seed. Loading does not run it.
+    pub fn examine_seed_command(&mut self) {
+        if let Some(Err(problem)) = self.security.seed_from_command(&self.config) {
+            self.problems.extend(placed(vec![problem], &self.layers));
+        }
+    }
+
+    /// Returns the configuration if it has no errors and does not use `[security]`.
+    ///
+    /// # Errors
+    /// [`ConfigError`] with every problem. Settings in `[security]` count as one, because the caller would run without
+    /// them: use [`CheckedConfig::into_parts`].
+    pub fn into_config(mut self) -> Result<Config, ConfigError> {
+        if self.security != Security::default() {
+            let wrong = "this program does not apply the section";
+            let problem = Problem::new("security", wrong, "use muxd, or remove the section");
+            self.problems.extend(placed(vec![problem], &self.layers));
+        }
+        self.into_parts().map(|(config, _)| config)
+    }
+
+    /// Returns the configuration and its `[security]` section if they have no errors.
     ///
     /// # Errors
     /// [`ConfigError`] with every problem.
-    pub fn into_config(self) -> Result<Config, ConfigError> {
+    pub fn into_parts(self) -> Result<(Config, Security), ConfigError> {
         if self.problems.is_empty() {
-            return Ok(self.config);
+            return Ok((self.config, self.security));
         }
         Err(ConfigError { file: self.file, problems: self.problems })
     }
@@ -64,7 +92,7 @@ impl Config {
     /// relative paths, and validates the result without starting the replica.
     ///
     /// # Errors
-    /// [`ConfigError`] with every problem.
+    /// As for [`CheckedConfig::into_config`].
     pub fn load(file: &Path, overrides: &[String]) -> Result<Self, ConfigError> {
         Self::examine(file, overrides)?.into_config()
     }
@@ -74,15 +102,18 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] if the file is missing or is not valid TOML.
     pub fn examine(file: &Path, overrides: &[String]) -> Result<CheckedConfig, ConfigError> {
-        let (layers, ParsedConfig { config, mut problems, replaced }) = Self::layered(file, overrides)?;
+        let (layers, ParsedConfig { config, security, mut problems, replaced }) =
+            Self::layered(file, overrides)?;
         let sound = |problem: &Problem| !replaced.iter().any(|key| is_below(&problem.key, key));
-        let (wrong, warnings) = config.check();
+        let (wrong, warnings) = config.check(&security);
         problems.extend(wrong.into_iter().filter(sound));
         let problems = placed(problems, &layers);
         let mut warnings = placed(warnings.into_iter().filter(sound).collect(), &layers);
         let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-        warnings.extend(misnamed(variables, &keys_of("", &example())));
-        Ok(CheckedConfig { config, problems, warnings, file: file.to_owned(), layers, replaced })
+        let mut keys = keys_of("", &example());
+        keys.extend(UNLISTED_KEYS.map(str::to_owned));
+        warnings.extend(misnamed(variables, &keys));
+        Ok(CheckedConfig { config, security, problems, warnings, file: file.to_owned(), layers, replaced })
     }
 
     /// Loads a configuration like [`Config::load`], but does not validate the values or the files that it refers to.
@@ -90,9 +121,17 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] if the configuration cannot be read or parsed.
     pub fn parse(file: &Path, overrides: &[String]) -> Result<Self, ConfigError> {
+        Self::parse_parts(file, overrides).map(|(config, _)| config)
+    }
+
+    /// Parses a configuration like [`Config::parse`], and also returns its `[security]` section.
+    ///
+    /// # Errors
+    /// As for [`Config::parse`].
+    pub fn parse_parts(file: &Path, overrides: &[String]) -> Result<(Self, Security), ConfigError> {
         let (layers, read) = Self::layered(file, overrides)?;
         if read.problems.is_empty() {
-            return Ok(read.config);
+            return Ok((read.config, read.security));
         }
         Err(ConfigError { file: file.to_owned(), problems: placed(read.problems, &layers) })
     }
@@ -104,6 +143,7 @@ impl Config {
         read.config.normalize_addresses();
         read.config.cluster.resolve_replica_id(&mut problems);
         read.config.resolve(file.parent().unwrap_or_else(|| Path::new(".")));
+        read.security.resolve(&read.config.dir);
         Ok((layers, ParsedConfig { problems, ..read }))
     }
 

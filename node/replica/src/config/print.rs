@@ -3,6 +3,7 @@
 //! Invalid values are printed as comments, so that the output is still valid TOML.
 
 use super::sections::Config;
+use super::security::Security;
 use muxd_common::config::ConfigSources;
 use muxd_common::input::mask;
 use std::collections::BTreeSet;
@@ -19,9 +20,12 @@ pub(super) struct ValueSources<'a> {
 }
 
 /// Renders TOML that can be loaded again, with the source of each value in a comment.
-pub(super) fn print(config: &Config, sources: &ValueSources<'_>) -> String {
+pub(super) fn print(config: &Config, security: &Security, sources: &ValueSources<'_>) -> String {
     let mut text = String::from("# The configuration in effect. Paths are resolved, secrets are masked.\n");
-    let table = Table::try_from(config).expect("serializing the configuration should not fail");
+    let mut table = Table::try_from(config).expect("serializing the configuration should not fail");
+    let seed_command = security.seed_command.iter().map(|word| mask::text(word)).collect();
+    let security = Value::try_from(Security { seed_command, ..security.clone() });
+    table.insert("security".into(), security.expect("serializing the section should not fail"));
     for (name, value) in &table {
         match value {
             Value::Array(list) => {

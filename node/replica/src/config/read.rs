@@ -1,6 +1,7 @@
 //! Deserializes a replica's [`Config`] from the merged values of the file, the environment and the flags.
 
 use super::sections::{Config, Endpoint, FrontNode, Lnurl, Telemetry};
+use super::security::Security;
 use figment::value::{Dict, Value};
 use muxd_common::config::{ConfigReader, Problem};
 use std::collections::BTreeSet;
@@ -8,6 +9,7 @@ use std::collections::BTreeSet;
 /// A deserialized configuration and the errors found while reading it.
 pub(super) struct ParsedConfig {
     pub(super) config: Config,
+    pub(super) security: Security,
     pub(super) problems: Vec<Problem>,
     /// Keys whose invalid or missing values were replaced by the example's values.
     pub(super) replaced: BTreeSet<String>,
@@ -18,6 +20,13 @@ pub(super) struct ParsedConfig {
 pub(super) fn read(mut given: Dict, example: &Dict) -> ParsedConfig {
     let mut reader = ConfigReader::new(example);
     let nodes = given.remove("front_nodes");
+    let has_seed_command = |security: &Value| security.find_ref("seed_command").is_some();
+    let is_command_given = given.get("security").is_some_and(has_seed_command);
+    let security: Security = reader.section(&mut given, "security");
+    if is_command_given && let Some(Value::Dict(_, cluster)) = given.get_mut("cluster") {
+        // The file is not read then, but its directory is where the bootstrap marker is looked for.
+        cluster.entry("seed_file".into()).or_insert_with(|| "seed".into());
+    }
     let config = Config {
         cluster: reader.section(&mut given, "cluster"),
         raft: reader.section(&mut given, "raft"),
@@ -35,7 +44,7 @@ pub(super) fn read(mut given: Dict, example: &Dict) -> ParsedConfig {
         dir: Default::default(),
     };
     let (problems, replaced) = reader.finish(&given);
-    ParsedConfig { config, problems, replaced }
+    ParsedConfig { config, security, problems, replaced }
 }
 
 fn telemetry(reader: &mut ConfigReader<'_>, given: &mut Dict) -> Telemetry {

@@ -2,6 +2,8 @@ mod mounted;
 
 mod printed;
 
+mod security;
+
 use super::*;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -81,7 +83,9 @@ fn what_init_writes_is_read_by_earlier_versions() {
 fn the_example_documents_every_key_and_no_other() {
     let (_dir, file) = dir_with_config(&full_example());
     let config = Config::load(&file, &[]).unwrap();
-    let written = toml::Value::try_from(&config).unwrap();
+    let mut written = toml::Table::try_from(&config).unwrap();
+    written.insert("security".into(), toml::Value::try_from(Security::default()).unwrap());
+    let written = toml::Value::Table(written);
     let example: toml::Value = full_example().parse::<toml::Table>().unwrap().into();
     let mut keys = Vec::new();
     all_keys("", &written, &mut keys);

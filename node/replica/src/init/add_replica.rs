@@ -62,7 +62,12 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
             ((pair.cert, pair.key), true)
         }
     };
-    let seed = read(&dir.join("seed"))?;
+    let security = |key: &str| table.get("security")?.get(key);
+    // A replica that gets the seed from a command must not have it on disk.
+    let has_seed_command =
+        security("seed_command").is_some_and(|words| words.as_array() != Some(&Vec::new()));
+    let seed = if has_seed_command { None } else { Some(read(&dir.join("seed"))?) };
+    let client_ca = security("client_ca").and_then(toml::Value::as_str);
     let macaroon = dir.join("admin.macaroon");
     let macaroon = std::fs::read(&macaroon).map_err(file_error(&macaroon))?;
 
@@ -71,7 +76,9 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
         error => error,
     })?;
     let config = write_new(&own, "muxd.toml", config(&template, replica).as_bytes(), FileVisibility::Public)?;
-    write_new(&own, "seed", seed.as_bytes(), FileVisibility::Secret)?;
+    if let Some(seed) = seed {
+        write_new(&own, "seed", seed.as_bytes(), FileVisibility::Secret)?;
+    }
     write_new(&own, "ca.pem", ca_cert.as_bytes(), FileVisibility::Public)?;
     write_new(&own, "raft.pem", raft.cert.as_bytes(), FileVisibility::Public)?;
     write_new(&own, "raft.key", raft.key.as_bytes(), FileVisibility::Secret)?;
@@ -82,6 +89,9 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
         let from = base.join(&file);
         let content = std::fs::read(&from).map_err(file_error(&from))?;
         write_new(&own, &file, &content, FileVisibility::Secret)?;
+    }
+    if let Some(file) = client_ca.filter(|file| !file.contains('/') && !own.join(file).exists()) {
+        write_new(&own, file, read(&base.join(file))?.as_bytes(), FileVisibility::Public)?;
     }
     let data_dir = own.join("data");
     let files = ReplicaFiles { id: replica.id, dir: own, config, data_dir };

@@ -5,6 +5,7 @@ use super::calls::DEFAULT_ROOT_KEY;
 use super::methods::{ErrorStyle, RequiredAccess, access};
 use super::revocations::RevocableKey;
 use super::{Bakery, Caller, Refusal, RootKeys};
+use crate::audit::{CallRecord, Credential, RefusalLog};
 use crate::macaroon::METADATA_KEY;
 use axum::body::Body;
 use futures::future::{Either, Ready, ready};
@@ -24,6 +25,10 @@ use zeroize::Zeroizing;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallerAddress(pub IpAddr);
 
+/// A request extension with the revocations against which the call was admitted, for the macaroon RPCs.
+#[derive(Clone)]
+pub(crate) struct AdmissionKeys(pub(crate) Arc<dyn RootKeys>);
+
 /// A tower layer that passes only authorized calls to the services.
 #[derive(Clone)]
 pub struct Admission(Option<Arc<MacaroonAuthorizer>>);
@@ -32,13 +37,14 @@ struct MacaroonAuthorizer {
     bakery: Bakery,
     keys: Arc<dyn RootKeys>,
     clock: Arc<dyn Clock>,
+    refusals: RefusalLog,
 }
 
 impl Admission {
     /// Creates a layer that checks each call's macaroon.
     #[must_use]
     pub fn by_macaroon(bakery: Bakery, keys: Arc<dyn RootKeys>, clock: Arc<dyn Clock>) -> Self {
-        Self(Some(Arc::new(MacaroonAuthorizer { bakery, keys, clock })))
+        Self(Some(Arc::new(MacaroonAuthorizer { bakery, keys, clock, refusals: RefusalLog::default() })))
     }
 
     /// Creates a layer that accepts every call without authentication.
@@ -55,8 +61,18 @@ impl MacaroonAuthorizer {
         let caller = Caller { address: address(request), now_ms: self.clock.wall_ms() };
         let permitted = sent(request.headers(), style)
             .and_then(|bytes| self.bakery.verify(&bytes, &caller, &*self.keys))
-            .and_then(|permitted| permitted.check(needs.iter().copied(), path).map(|()| permitted))
-            .map_err(|refusal| refuse(&refusal, style))?;
+            .and_then(|permitted| permitted.check(needs.iter().copied(), path).map(|()| permitted));
+        let credential = match &permitted {
+            Ok(Grant::Everything) => Credential::AdminToken,
+            Ok(Grant::These { root_key, .. }) => Credential::Macaroon(*root_key),
+            Err(Refusal::Count(0)) => Credential::None,
+            Err(_) => sent(request.headers(), style)
+                .map_or(Credential::Invalid, |bytes| self.bakery.identify(&bytes)),
+        };
+        request.extensions_mut().insert(credential);
+        let permitted =
+            permitted.map_err(|refusal| refuse(&self.refusals, &CallRecord::of(request), &refusal, style))?;
+        request.extensions_mut().insert(AdmissionKeys(Arc::clone(&self.keys)));
         // Only outgoing-payment RPCs need no permission. They send nothing, so they skip the revocation check.
         if let Grant::These { root_key, .. } = permitted
             && root_key != DEFAULT_ROOT_KEY
@@ -68,8 +84,14 @@ impl MacaroonAuthorizer {
     }
 }
 
-/// Counts a refusal and returns its status.
-pub(super) fn refuse(refusal: &Refusal, style: ErrorStyle) -> tonic::Status {
+/// Counts and logs a refusal, and returns its status.
+pub(super) fn refuse(
+    log: &RefusalLog,
+    call: &CallRecord,
+    refusal: &Refusal,
+    style: ErrorStyle,
+) -> tonic::Status {
+    log.record(call, refusal.reason());
     metrics::counter!("mux_api_refused_macaroons_total", "reason" => refusal.reason()).increment(1);
     refusal.status(style)
 }

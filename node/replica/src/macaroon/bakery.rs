@@ -5,6 +5,7 @@ use super::format::{Macaroon, keyed};
 use super::identifier::{self, RootKeyId};
 use super::permission::URI;
 use super::{Permission, Refusal, Standard};
+use crate::audit::Credential;
 use crate::macaroon::AdminToken;
 use muxd_lightning::keys::ClusterKeys;
 use std::fmt;
@@ -16,10 +17,15 @@ const LOCATION: &str = "lnd";
 /// Random bytes that make each macaroon unique. They are not secret.
 pub type Nonce = [u8; 16];
 
-/// The revocation status of root keys, as recorded in the Raft log.
+/// The revocation status of root keys and of the admin token.
 pub trait RootKeys: Send + Sync {
     /// Returns whether the root key is revoked, which invalidates every macaroon that it signed.
     fn is_revoked(&self, id: u64) -> bool;
+
+    /// Returns whether the admin token is refused.
+    fn is_admin_token_revoked(&self) -> bool {
+        false
+    }
 }
 
 impl<F: Fn(u64) -> bool + Send + Sync> RootKeys for F {
@@ -71,6 +77,20 @@ impl Bakery {
         keyed(self.root.as_slice(), format!("macaroon root key {id}").as_bytes())
     }
 
+    /// Identifies a credential by its signature alone, even if it is revoked or has expired.
+    pub(super) fn identify(&self, bytes: &[u8]) -> Credential {
+        if self.token.is(bytes) {
+            return Credential::AdminToken;
+        }
+        let Ok(macaroon) = Macaroon::parse(bytes) else { return Credential::Invalid };
+        match identifier::decode(macaroon.identifier()).map(|identifier| identifier.root_key) {
+            Ok(RootKeyId::Number(id)) if macaroon.is_signed_with(&self.root_key(id)) => {
+                Credential::Macaroon(id)
+            }
+            _ => Credential::Invalid,
+        }
+    }
+
     /// Verifies a macaroon or the admin token for this caller, and returns the permissions that it grants.
     pub(super) fn verify(
         &self,
@@ -79,7 +99,11 @@ impl Bakery {
         keys: &dyn RootKeys,
     ) -> Result<Grant, Refusal> {
         if self.token.is(bytes) {
-            return Ok(Grant::Everything);
+            return if keys.is_admin_token_revoked() {
+                Err(Refusal::ADMIN_TOKEN)
+            } else {
+                Ok(Grant::Everything)
+            };
         }
         let macaroon = Macaroon::parse(bytes)?;
         let identifier = identifier::decode(macaroon.identifier())?;

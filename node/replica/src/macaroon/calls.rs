@@ -12,7 +12,7 @@ use mux_proto::lndapi::lnrpc::{
 use std::collections::BTreeSet;
 use tonic::Status;
 
-/// The root key that LND uses if a request names none. It cannot be revoked.
+/// The root key that LND uses if a request names none. Only `security.revoked_root_keys` can revoke it.
 pub const DEFAULT_ROOT_KEY: u64 = 0;
 
 const ACTIONS: [&str; 3] = ["read", "write", "generate"];

@@ -5,6 +5,9 @@ use super::identifier::IdentifierError;
 use super::methods::ErrorStyle;
 use tonic::Status;
 
+const ADMIN_TOKEN_DISABLED: &str = "the admin token (admin.macaroon) is disabled by security.admin_token: send a \
+                                    macaroon instead, such as lnd-admin.macaroon or invoice.macaroon";
+
 /// The reason why a call's macaroon is refused. The messages mirror LND's, because LND's clients match on them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
@@ -47,6 +50,9 @@ impl From<IdentifierError> for Refusal {
 }
 
 impl Refusal {
+    /// The refusal of a disabled admin token. It has no variant of its own, because callers match on this enum.
+    pub(super) const ADMIN_TOKEN: Self = Self::Unreadable(ADMIN_TOKEN_DISABLED);
+
     /// All values of [`Refusal::reason`].
     pub const REASONS: &'static [&'static str] =
         &["missing", "malformed", "foreign", "revoked", "expired", "caveat", "insufficient"];
@@ -56,6 +62,7 @@ impl Refusal {
     pub fn reason(&self) -> &'static str {
         match self {
             Self::Count(0) => "missing",
+            Self::Unreadable(ADMIN_TOKEN_DISABLED) => "revoked",
             Self::Count(_) | Self::NotHex(_) | Self::Malformed(_) | Self::Unreadable(_) => "malformed",
             Self::UnknownKey(_) | Self::Foreign => "foreign",
             Self::Revoked(_) => "revoked",
@@ -70,8 +77,11 @@ impl Refusal {
             // LND returns plain Go errors, which gRPC reports as UNKNOWN.
             (ErrorStyle::Lnd, refusal) => Status::unknown(refusal.to_string()),
             (ErrorStyle::Own, Self::Count(_)) => Status::unauthenticated(
-                "missing macaroon: send admin.macaroon in hexadecimal as metadata `macaroon`",
+                "missing macaroon: send a macaroon in hexadecimal as metadata `macaroon`",
             ),
+            (ErrorStyle::Own, Self::Unreadable(ADMIN_TOKEN_DISABLED)) => {
+                Status::unauthenticated(ADMIN_TOKEN_DISABLED)
+            }
             (ErrorStyle::Own, Self::Revoked(id)) => Status::unauthenticated(format!(
                 "this macaroon is revoked because its root key {id} was deleted"
             )),

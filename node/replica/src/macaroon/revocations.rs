@@ -1,4 +1,4 @@
-//! Prevents a lagging replica from accepting a revoked macaroon.
+//! Prevents a lagging replica from accepting a revoked macaroon, and ends the open calls of a macaroon that is revoked.
 //!
 //! [`super::Admission`] checks a macaroon against the applied state, which may be old. If its root key can be revoked, this layer
 //! waits for a read barrier and checks again. One barrier serves all calls for [`REVOCATION_LEASE`].
@@ -6,15 +6,20 @@
 //! A replica that reaches no quorum cannot know of later revocations. It serves only the RPCs that need no quorum, and
 //! checks their macaroons against the state that it has applied.
 
+mod open_calls;
+
 use super::Refusal;
 use super::admission::refuse;
 use super::methods::ErrorStyle;
+use super::revoked::is_revoked_in_log;
+use crate::audit::{CallRecord, RefusalLog};
 use crate::grpc_timeout::parse_timeout;
 use crate::rpc;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use mux_raft::consensus::Consensus;
+use open_calls::KeyWatches;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,11 +51,19 @@ pub(crate) struct Revocations {
     started: Instant,
     /// The time at which the latest successful read barrier started.
     confirmed: Mutex<Option<Instant>>,
+    watches: KeyWatches,
+    refusals: RefusalLog,
 }
 
 impl Revocations {
     pub(crate) fn new(consensus: Arc<dyn Consensus>) -> Self {
-        Self { consensus, started: Instant::now(), confirmed: Mutex::new(None) }
+        Self {
+            consensus,
+            started: Instant::now(),
+            confirmed: Mutex::new(None),
+            watches: KeyWatches::default(),
+            refusals: RefusalLog::default(),
+        }
     }
 
     /// Waits at most `limit` until the applied state is current enough for the call.
@@ -89,9 +102,12 @@ impl Revocations {
         Ok(())
     }
 
-    fn refusal(&self, key: RevocableKey) -> Option<Response> {
-        let root_key = self.consensus.state().read(|state| state.root_keys().get(&key.id).copied())?;
-        root_key.revoked.then(|| refuse(&Refusal::Revoked(key.id), key.style).into_http())
+    fn is_revoked(&self, key: RevocableKey) -> bool {
+        is_revoked_in_log(&*self.consensus, key.id)
+    }
+
+    fn refuse(&self, key: RevocableKey, call: &CallRecord) -> Status {
+        refuse(&self.refusals, call, &Refusal::Revoked(key.id), key.style)
     }
 }
 
@@ -106,24 +122,29 @@ pub(crate) async fn check_revocation(
         return next.run(request).await;
     };
     let arrived = Instant::now();
-    let needs_quorum = rpc::find(request.uri().path()).is_none_or(|rpc| rpc.needs_quorum);
+    let rpc = rpc::find(request.uri().path());
+    let needs_quorum = rpc.is_none_or(|rpc| rpc.needs_quorum);
     let budget = request.headers().get(TIMEOUT_HEADER).and_then(|value| parse_timeout(value.to_str().ok()?));
     let limit = budget.map_or(Duration::MAX, |budget| budget / 4 * 3);
     if let Err(why) = this.catch_up(needs_quorum, limit).await {
         let text = format!("cannot check whether the macaroon is revoked: {why}; use another replica");
         return Status::unavailable(text).into_http();
     }
-    if let Some(refusal) = this.refusal(key) {
-        return refusal;
+    let call = CallRecord::of(&request);
+    if this.is_revoked(key) {
+        return this.refuse(key, &call).into_http();
     }
     // Handlers derive their deadline from this header, which has at most eight digits.
     let left_ms = budget.map(|budget| budget.saturating_sub(arrived.elapsed()).as_millis().min(99_999_999));
     if let Some(value) = left_ms.and_then(|left_ms| format!("{left_ms}m").parse().ok()) {
         request.headers_mut().insert(TIMEOUT_HEADER, value);
     }
+    if rpc.is_some_and(|rpc| rpc.is_long_lived) {
+        return open_calls::until_revoked(this, key, call, next.run(request)).await;
+    }
     let response = next.run(request).await;
     // The handler may have waited for the quorum to return and then read current data, so check for a revocation again.
-    if needs_quorum { response } else { this.refusal(key).unwrap_or(response) }
+    if !needs_quorum && this.is_revoked(key) { this.refuse(key, &call).into_http() } else { response }
 }
 
 #[cfg(test)]

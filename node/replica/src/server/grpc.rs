@@ -5,6 +5,7 @@ use super::readiness::CallClass;
 use crate::api::{
     Cluster, Context, Invoices, LndServices, LnmuxService, Webhooks, answer_elsewhere, fail_payments,
 };
+use crate::audit;
 use crate::macaroon::{Admission, Revocations, check_revocation};
 use crate::rest::connection::Http1;
 use crate::rest::{Origins, Rest};
@@ -117,6 +118,7 @@ impl ApiRoutes {
         let routes = services.into_axum_router();
         let routes = routes.layer(axum::middleware::from_fn_with_state(Arc::clone(&context), fail_payments));
         let routes = routes.layer(axum::middleware::from_fn_with_state(context, answer_elsewhere));
+        let routes = routes.layer(axum::middleware::from_fn(audit::log_action));
         let routes = routes.layer(axum::middleware::from_fn_with_state(revocations, check_revocation));
         let routes = routes.layer(admission).layer(InstrumentLayer { stop }).into();
         let this = Self { routes, health };
@@ -161,9 +163,22 @@ impl ApiServer {
         clients: usize,
         origins: Origins,
     ) -> Result<Self, String> {
+        Self::start_with(api, listener, tls, None, clients, origins)
+    }
+
+    /// Serves the API like [`ApiServer::start`]. With `client_ca` (PEM), every client needs a certificate from that CA.
+    pub(super) fn start_with(
+        api: &ApiRoutes,
+        listener: TcpListener,
+        tls: &ApiTls,
+        client_ca: Option<&[u8]>,
+        clients: usize,
+        origins: Origins,
+    ) -> Result<Self, String> {
         let address = listener.local_addr().map_err(|error| error.to_string())?;
-        let tls = ServerTls::new(&tls.cert, &tls.key, None)
-            .map_err(|error| format!("api.tls_cert, api.tls_key: {error}"))?
+        let also = if client_ca.is_some() { ", security.client_ca" } else { "" };
+        let tls = ServerTls::new(&tls.cert, &tls.key, client_ca)
+            .map_err(|error| format!("api.tls_cert, api.tls_key{also}: {error}"))?
             .with_http1();
         let rest = Rest::new(api.routes(), origins)?;
         let router = Server::builder()

@@ -5,10 +5,10 @@ use super::readiness::{CallClass, Readiness};
 use super::settings;
 use crate::NodeWiring;
 use crate::api::{ApiConfig, Context, DrainOrder, DrainReport, LinkView};
-use crate::config::{ApiAuth, Config};
+use crate::config::{ApiAuth, Config, Security};
 use crate::link::{Links, LinksConfig};
 use crate::lnurl::{Addresses, Issuer};
-use crate::macaroon::{Admission, Bakery};
+use crate::macaroon::{Admission, Bakery, RevokedCredentials};
 use crate::telemetry::Sampler;
 use crate::webhook::{self, Dispatcher};
 use futures::future::BoxFuture;
@@ -95,9 +95,24 @@ impl Node {
     ///
     /// # Errors
     /// The API's protobuf descriptors are invalid.
-    // Not an `async fn`, so that the services' code is compiled only in this crate: see `Replica::start_with`.
     pub fn start(
         config: NodeConfig,
+        keys: Arc<ClusterKeys>,
+        consensus: Arc<dyn Consensus>,
+        readiness: Arc<Readiness>,
+        wiring: NodeWiring,
+    ) -> BoxFuture<'static, Result<Self, String>> {
+        Self::start_with(config, Security::default(), keys, consensus, readiness, wiring)
+    }
+
+    /// Starts all parts like [`Node::start`], and refuses the credentials that `security` revokes.
+    ///
+    /// # Errors
+    /// As for [`Node::start`].
+    // Not an `async fn`, so that the services' code is compiled only in this crate: see `Replica::start_with`.
+    pub fn start_with(
+        config: NodeConfig,
+        security: Security,
         keys: Arc<ClusterKeys>,
         consensus: Arc<dyn Consensus>,
         readiness: Arc<Readiness>,
@@ -111,13 +126,10 @@ impl Node {
             let shown = links.clone();
             let view: LinkView = Arc::new(move || shown.status());
             let (streams, clock) = (CancellationToken::new(), Arc::clone(&wiring.clock));
-            let revoked = Arc::clone(&consensus);
-            let is_revoked = move |id| {
-                revoked.state().read(|state| state.root_keys().get(&id).is_some_and(|key| key.revoked))
-            };
+            let revoked = RevokedCredentials { consensus: Arc::clone(&consensus), security };
             let admission = match config.auth {
                 ApiAuth::Macaroon => {
-                    Admission::by_macaroon(Bakery::new(&keys), Arc::new(is_revoked), Arc::clone(&clock))
+                    Admission::by_macaroon(Bakery::new(&keys), Arc::new(revoked), Arc::clone(&clock))
                 }
                 ApiAuth::None => Admission::of_everybody(),
             };

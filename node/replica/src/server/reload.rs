@@ -9,6 +9,7 @@ use super::reloading::FileCheck;
 use crate::telemetry::{CertificateFile, ExpiryMonitor};
 use mux_raft::clock::{Clock as _, SystemClock};
 use mux_raft::network::ServerTls;
+use muxd_common::tls::read_client_ca;
 use muxd_front_node::{CertificateSource, FrontNodeConfig, PinnedCertificates};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
@@ -20,10 +21,11 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The files that can be reloaded, and the components that use them.
 pub(super) struct ReloadTargets {
-    /// The TLS configuration of the API listener, which is loaded from `api_cert` and `api_key`.
+    /// The TLS configuration of the API listener, which is loaded from `api_cert`, `api_key` and `client_ca`.
     pub(super) api: ServerTls,
     pub(super) api_cert: PathBuf,
     pub(super) api_key: PathBuf,
+    pub(super) client_ca: Option<PathBuf>,
     /// Reloads the Raft TLS files. Returns false if they are unchanged.
     pub(super) raft: Box<dyn FnMut() -> Result<bool, String> + Send>,
     /// Returns the front nodes, whose links read their files on every connect.
@@ -79,11 +81,12 @@ impl Reloader {
 
     fn reload_api(&mut self) -> bool {
         let tls = ApiTls::read(&self.targets.api_cert, &self.targets.api_key);
+        let tls = tls.and_then(|tls| Ok((tls, read_client_ca(self.targets.client_ca.as_deref())?)));
         let first = !self.seen.contains_key("api");
         if !self.has_changed("api", &digest_of(&tls)) {
             return false;
         }
-        match tls.and_then(|tls| self.targets.api.replace(&tls.cert, &tls.key, None)) {
+        match tls.and_then(|(tls, ca)| self.targets.api.replace(&tls.cert, &tls.key, ca.as_deref())) {
             // The first check most likely sees the files that were loaded at startup, so do not log a reload.
             Ok(()) if first => true,
             outcome => report("api", outcome),
@@ -162,9 +165,9 @@ fn report(what: &str, outcome: Result<(), String>) -> bool {
     }
 }
 
-fn digest_of(tls: &Result<ApiTls, String>) -> [u8; 32] {
+fn digest_of(tls: &Result<(ApiTls, Option<Vec<u8>>), String>) -> [u8; 32] {
     match tls {
-        Ok(tls) => sha256(&[&tls.cert, &tls.key]),
+        Ok((tls, ca)) => sha256(&[&tls.cert, &tls.key, ca.as_deref().unwrap_or_default()]),
         Err(why) => sha256(&[why.as_bytes()]),
     }
 }

@@ -12,7 +12,7 @@ use super::settings;
 use super::{HttpServer, router};
 use crate::NodeWiring;
 use crate::api::DrainReport;
-use crate::config::{Config, DataDirOwner};
+use crate::config::{Config, DataDirOwner, Security};
 use crate::lnurl;
 use crate::rest::Origins;
 use crate::shutdown::{self, step};
@@ -20,8 +20,9 @@ use crate::telemetry::{self, EXIT_FATAL};
 use mux_raft::clock::{Clock, OffsetClock, SystemClock};
 use mux_raft::consensus::Consensus;
 use mux_raft::replica::{Replica, ReplicaDependencies, StartError};
-use muxd_front_node::VerifiedNodes;
-use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_common::tls::read_client_ca;
+use muxd_front_node::{ClientIdentity, TlsNet, VerifiedNodes};
+use muxd_lightning::keys::ClusterKeys;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,6 +71,14 @@ pub enum RunError {
 /// # Errors
 /// The replica failed to start, hit a fatal error or must be restarted: see [`RunError`].
 pub async fn run(config: Config, disguise: TestOverrides) -> Result<(), RunError> {
+    run_with(config, Security::default(), disguise).await
+}
+
+/// Runs a replica like [`run`], with the settings of the `[security]` section.
+///
+/// # Errors
+/// As for [`run`].
+pub async fn run_with(config: Config, security: Security, disguise: TestOverrides) -> Result<(), RunError> {
     // Install the signal handlers first, so that from here on a signal causes a graceful shutdown.
     let signal = shutdown::on_signal().map_err(|error| RunError::Fatal(error.to_string()))?;
     let mut signal = Box::pin(signal);
@@ -80,17 +89,19 @@ pub async fn run(config: Config, disguise: TestOverrides) -> Result<(), RunError
             tracing::info!(signal = name, "received a shutdown signal during startup: exiting");
             return Ok(());
         }
-        running = Box::pin(start(config, disguise)) => running?,
+        running = Box::pin(start(config, security, disguise)) => running?,
     };
     running.until(signal, hangup).await
 }
 
-async fn start(config: Config, disguise: TestOverrides) -> Result<RunningReplica, RunError> {
+async fn start(
+    config: Config,
+    security: Security,
+    disguise: TestOverrides,
+) -> Result<RunningReplica, RunError> {
     let metrics = telemetry::install_metrics().map_err(RunError::Fatal)?;
-    let seed =
-        ClusterSeed::load(&config.cluster.seed_file).map_err(|error| RunError::Config(error.to_string()))?;
-    let keys = Arc::new(ClusterKeys::derive(&seed));
-    drop(seed);
+    let keys = Arc::new(load_keys(&config, &security).await?);
+    let client_ca = read_client_ca(security.client_ca.as_deref()).map_err(RunError::Config)?;
     let tls = ApiTls::read(&config.api.tls_cert, &config.api.tls_key).map_err(RunError::Config)?;
     let api_listener = bind("api.listen", config.api.listen).await?;
     let http_listener = bind("metrics.listen", config.metrics.listen).await?;
@@ -119,13 +130,22 @@ async fn start(config: Config, disguise: TestOverrides) -> Result<RunningReplica
     let met = VerifiedNodes::kept_in(&config.raft.data_dir);
     let of_node = NodeConfig::of(&config, &keys);
     let pages_clock = Arc::clone(&clock);
-    let wiring = NodeWiring { clock, met, webhooks, ..NodeWiring::default() };
-    let node = Node::start(of_node, Arc::clone(&keys), consensus, readiness, wiring);
+    // A proxy may require a client certificate. LND never asks for one.
+    let lnd = TlsNet::with_identity(ClientIdentity::new(&config.raft.tls_cert, &config.raft.tls_key));
+    let wiring = NodeWiring { lnd, clock, met, webhooks, ..NodeWiring::default() };
+    let node = Node::start_with(of_node, security.clone(), Arc::clone(&keys), consensus, readiness, wiring);
     let node = node.await.map_err(RunError::Config)?;
     let open_files = open_files::raise_limit();
     let clients = open_files::clients(open_files);
-    let api = ApiServer::start(node.api(), api_listener, &tls, clients, Origins::of(&config.api))
-        .map_err(RunError::Config)?;
+    let api = ApiServer::start_with(
+        node.api(),
+        api_listener,
+        &tls,
+        client_ca.as_deref(),
+        clients,
+        Origins::of(&config.api),
+    )
+    .map_err(RunError::Config)?;
     let lnurl = match lnurl_listener {
         Some(listener) => {
             let pages = lnurl::router(payees, node.issuer(), pages_clock);
@@ -147,7 +167,16 @@ async fn start(config: Config, disguise: TestOverrides) -> Result<RunningReplica
         open_files_max = open_files,
         "replica started"
     );
-    Ok(RunningReplica { config, replica, node, api, http, lnurl, metrics })
+    Ok(RunningReplica { config, security, replica, node, api, http, lnurl, metrics })
+}
+
+async fn load_keys(config: &Config, security: &Security) -> Result<ClusterKeys, RunError> {
+    // A secret store can be down for a while, and supervisors do not restart a replica after a configuration error.
+    let failed = if security.seed_command.is_empty() { RunError::Config } else { RunError::Fatal };
+    let (config, security) = (config.clone(), security.clone());
+    let load = move || security.seed(&config).map(|seed| ClusterKeys::derive(&seed));
+    let keys = tokio::task::spawn_blocking(load).await.map_err(|error| RunError::Fatal(error.to_string()))?;
+    keys.map_err(failed)
 }
 
 /// Records in the data directory which replica owns it, for `muxd check-config`.
@@ -161,6 +190,7 @@ async fn note_owner(config: &Config) {
 
 struct RunningReplica {
     config: Config,
+    security: Security,
     replica: Arc<Replica>,
     node: Node,
     api: ApiServer,
@@ -220,12 +250,13 @@ impl RunningReplica {
 
     fn reloader(&self) -> Reloader {
         let (replica, links) = (Arc::clone(&self.replica), self.node.links());
-        let own = settings::certificates(&self.config);
+        let own = settings::certificates(&self.config, &self.security);
         let reached = self.node.links();
         Reloader::new(ReloadTargets {
             api: self.api.tls(),
             api_cert: self.config.api.tls_cert.clone(),
             api_key: self.config.api.tls_key.clone(),
+            client_ca: self.security.client_ca.clone(),
             raft: Box::new(move || replica.reload_certificates()),
             front_nodes: Box::new(move || links.front_nodes()),
             ending: Box::new(move || {

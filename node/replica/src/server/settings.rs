@@ -1,6 +1,6 @@
 //! Converts the replica's configuration to the settings of its components.
 
-use crate::config::{Config, FrontNode, Webhooks};
+use crate::config::{Config, FrontNode, Security, Webhooks};
 use crate::founding_order::{ENDED, founding};
 use crate::link::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
 use crate::telemetry::CertificateFile;
@@ -111,10 +111,11 @@ pub(super) fn webhooks(config: &Webhooks) -> Result<webhook::WebhookConfig, Stri
 }
 
 /// Returns this replica's own certificates, for expiry monitoring.
-pub(super) fn certificates(config: &Config) -> Vec<CertificateFile> {
+pub(super) fn certificates(config: &Config, security: &Security) -> Vec<CertificateFile> {
     let own =
         [("api", &config.api.tls_cert), ("raft", &config.raft.tls_cert), ("raft-ca", &config.raft.tls_ca)];
-    let own = own.into_iter().map(|(name, path)| (name.to_owned(), path));
+    let client_ca = security.client_ca.as_ref().map(|path| ("client-ca", path));
+    let own = own.into_iter().chain(client_ca).map(|(name, path)| (name.to_owned(), path));
     own.map(|(name, path)| CertificateFile { name, source: path.clone().into() }).collect()
 }
 

@@ -62,6 +62,7 @@ impl ReloadFixture {
             api: api.clone(),
             api_cert: at("api.pem"),
             api_key: at("api.key"),
+            client_ca: None,
             raft: Box::new(move || outcomes.lock().pop_front().unwrap_or(Ok(false))),
             front_nodes: Box::new(move || vec![front.clone()]),
             ending: Box::new(move || watched.lock().clone()),

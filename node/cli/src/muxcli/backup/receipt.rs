@@ -1,0 +1,56 @@
+//! The receipt of a saved backup, with which a job verifies a stored copy without decrypting it.
+
+use super::local;
+use crate::muxcli::Failure;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use std::fs::File;
+use std::path::Path;
+
+/// The checksum and size of a backup file that was verified when it was saved.
+#[derive(PartialEq, Eq)]
+pub(super) struct Receipt {
+    pub(super) sha256: String,
+    pub(super) bytes: u64,
+}
+
+impl Receipt {
+    pub(super) fn of(backup: &Path) -> Result<Self, Failure> {
+        let mut hasher = Sha256::new();
+        let bytes = File::open(backup).and_then(|mut file| std::io::copy(&mut file, &mut hasher));
+        let bytes = bytes.map_err(|error| local(backup, &error))?;
+        Ok(Self { sha256: hex::encode(hasher.finalize()), bytes })
+    }
+
+    pub(super) fn write(&self, path: &Path) -> Result<(), Failure> {
+        let text = format!("{}\n", json!({ "sha256": self.sha256, "bytes": self.bytes }));
+        std::fs::write(path, text).map_err(|error| local(path, &error))
+    }
+
+    /// Returns the receipt at `path` if it belongs to `backup`.
+    pub(super) fn check(path: &Path, backup: &Path) -> Result<Self, Failure> {
+        let receipt =
+            Self::parse(&std::fs::read(path).map_err(|error| local(path, &error))?).ok_or_else(|| {
+                let name = path.display();
+                Failure::Refused(format!(
+                    "{name} is not a receipt: pass the file that `backup save --receipt` wrote"
+                ))
+            })?;
+        if receipt != Self::of(backup)? {
+            return Err(Failure::Refused(format!(
+                "{} does not match the receipt {}: it is damaged or is another backup; store the backup again",
+                backup.display(),
+                path.display()
+            )));
+        }
+        Ok(receipt)
+    }
+
+    fn parse(text: &[u8]) -> Option<Self> {
+        let fields: Value = serde_json::from_slice(text).ok()?;
+        Some(Self {
+            sha256: fields.get("sha256")?.as_str()?.to_owned(),
+            bytes: fields.get("bytes")?.as_u64()?,
+        })
+    }
+}

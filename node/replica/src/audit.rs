@@ -1,0 +1,135 @@
+//! The audit log: one log line with the target `audit` for each operator action, bake, revocation and refused call.
+//!
+//! Text that a caller chose is logged only as a string field, which both log formats escape.
+
+mod refusals;
+
+pub(crate) use refusals::RefusalLog;
+
+use crate::rpc;
+use axum::extract::Request;
+use axum::middleware::Next;
+use axum::response::Response;
+use http::Uri;
+use mux_raft::network::InboundConnectionInfo;
+use muxd_common::logs::AUDIT;
+use rustls::pki_types::CertificateDer;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use tonic::transport::server::TlsConnectInfo;
+use tonic::{Code, Status};
+
+/// The maximum number of characters in a field whose text a caller chose.
+const TEXT_MAX: usize = 500;
+
+/// The credential that a caller sent. It is a request extension once the call is admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Credential {
+    None,
+    /// Something that this cluster did not issue.
+    Invalid,
+    AdminToken,
+    /// A macaroon with a valid signature of this root key.
+    Macaroon(u64),
+}
+
+impl Credential {
+    fn kind(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Invalid => "invalid",
+            Self::AdminToken => "admin_token",
+            Self::Macaroon(_) => "macaroon",
+        }
+    }
+
+    fn root_key(self) -> Option<u64> {
+        if let Self::Macaroon(id) = self { Some(id) } else { None }
+    }
+}
+
+/// The RPC and the caller of one call.
+pub(crate) struct CallRecord {
+    uri: Uri,
+    credential: Credential,
+    address: Option<SocketAddr>,
+    certificates: Option<Arc<Vec<CertificateDer<'static>>>>,
+}
+
+impl CallRecord {
+    pub(crate) fn of<T>(request: &http::Request<T>) -> Self {
+        let connection = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>();
+        Self {
+            uri: request.uri().clone(),
+            credential: request.extensions().get().copied().unwrap_or(Credential::None),
+            address: connection.and_then(|connection| connection.get_ref().address),
+            certificates: connection.and_then(TlsConnectInfo::peer_certs),
+        }
+    }
+
+    fn log(&self, message: &str, result: &str, reason: Option<&str>, detail: Option<&str>) {
+        tracing::info!(
+            target: AUDIT,
+            action = shortened(self.uri.path().trim_start_matches('/')),
+            detail = detail.map(shortened),
+            result,
+            reason,
+            credential = self.credential.kind(),
+            root_key = self.credential.root_key(),
+            address = self.address.map(tracing::field::display),
+            client_certificate = self.subject().as_deref().map(shortened),
+            "{message}"
+        );
+    }
+
+    fn subject(&self) -> Option<String> {
+        let (_, certificate) =
+            x509_parser::parse_x509_certificate(self.certificates.as_ref()?.first()?).ok()?;
+        Some(certificate.subject().to_string())
+    }
+}
+
+fn shortened(text: &str) -> &str {
+    text.char_indices().nth(TEXT_MAX).and_then(|(end, _)| text.get(..end)).unwrap_or(text)
+}
+
+/// A request extension through which a handler describes its action.
+#[derive(Clone, Default)]
+struct Detail(Arc<OnceLock<String>>);
+
+/// Adds the arguments of an action to its audit line. The text must contain no secret, and so no webhook URL.
+pub(crate) fn describe<T>(request: &tonic::Request<T>, text: impl FnOnce(&T) -> String) {
+    if let Some(Detail(detail)) = request.extensions().get() {
+        detail.get_or_init(|| text(request.get_ref()));
+    }
+}
+
+/// An action in progress. It is logged on drop, because an action can take effect after its caller has disconnected.
+struct Action {
+    call: CallRecord,
+    detail: Detail,
+    code: Option<Code>,
+}
+
+impl Drop for Action {
+    fn drop(&mut self) {
+        let result = self.code.map_or_else(|| "Interrupted".to_owned(), |code| format!("{code:?}"));
+        self.call.log("operator action", &result, None, self.detail.0.get().map(String::as_str));
+    }
+}
+
+/// Logs each admitted call of an audited RPC with its result.
+pub(crate) async fn log_action(mut request: Request, next: Next) -> Response {
+    if !rpc::find(request.uri().path()).is_some_and(rpc::Rpc::is_audited) {
+        return next.run(request).await;
+    }
+    let mut action = Action { call: CallRecord::of(&request), detail: Detail::default(), code: None };
+    request.extensions_mut().insert(action.detail.clone());
+    let response = next.run(request).await;
+    action.code = Some(Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code()));
+    drop(action);
+    response
+}
+
+#[cfg(test)]
+mod tests;

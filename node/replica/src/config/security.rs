@@ -1,0 +1,138 @@
+//! The `[security]` section: revoked credentials, client certificates and the source of the seed.
+
+use super::sections::Config;
+use super::seed_command;
+use muxd_common::config::{FileChecker, Problem};
+use muxd_common::input::count::count;
+use muxd_lightning::keys::ClusterSeed;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use std::path::{Path, PathBuf};
+
+/// The `[security]` section. It is separate from [`Config`], to which no field can be added without breaking its users.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct Security {
+    /// Whether the API accepts the admin token, `admin.macaroon`.
+    pub admin_token: bool,
+    /// Root keys whose macaroons the API refuses, in addition to those that are revoked in the Raft log.
+    #[serde(deserialize_with = "root_keys_of", serialize_with = "root_keys_to_toml")]
+    pub revoked_root_keys: Vec<u64>,
+    /// PEM file with the CAs of the API's clients. If it is set, every client must present a certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_ca: Option<PathBuf>,
+    /// A program that prints the seed, and its arguments. If it is not empty, `cluster.seed_file` is not read.
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "command_of")]
+    pub seed_command: Vec<String>,
+}
+
+impl Default for Security {
+    fn default() -> Self {
+        Self { admin_token: true, revoked_root_keys: Vec::new(), client_ca: None, seed_command: Vec::new() }
+    }
+}
+
+impl Security {
+    /// Loads the seed from `seed_command`, or else from `cluster.seed_file`. Blocks until the command exits or times
+    /// out.
+    ///
+    /// # Errors
+    /// A message with the cause, which never contains the seed.
+    pub fn seed(&self, config: &Config) -> Result<ClusterSeed, String> {
+        match self.seed_from_command(config) {
+            Some(seed) => {
+                seed.map_err(|Problem { key, wrong, remedy, .. }| format!("{key}: {wrong}; {remedy}"))
+            }
+            None => ClusterSeed::load(&config.cluster.seed_file).map_err(|error| error.to_string()),
+        }
+    }
+
+    pub(super) fn seed_from_command(&self, config: &Config) -> Option<Result<ClusterSeed, Problem>> {
+        let (program, arguments) = self.seed_command.split_first()?;
+        Some(seed_command::run(program, arguments, &config.dir, seed_command::TIMEOUT))
+    }
+
+    /// Describes where the seed comes from, for messages.
+    pub(crate) fn seed_source(&self, config: &Config) -> String {
+        match self.seed_command.is_empty() {
+            true => config.cluster.seed_file.display().to_string(),
+            false => "from security.seed_command".to_owned(),
+        }
+    }
+
+    pub(super) fn resolve(&mut self, base: &Path) {
+        self.client_ca = self.client_ca.take().map(|path| base.join(path));
+    }
+
+    pub(super) fn check(&self, config: &Config, files: &mut FileChecker) {
+        if let Some(path) = &self.client_ca
+            && let Some(certificates) = files.certificates("security.client_ca", path)
+        {
+            files.warn_of_end("security.client_ca", &certificates);
+        }
+        let revokes = !self.admin_token || !self.revoked_root_keys.is_empty();
+        if revokes && config.api.auth == super::ApiAuth::None {
+            let wrong = "authentication is disabled, so the revocations in [security] have no effect";
+            files.warnings.push(Problem::new("api.auth", wrong, "use \"macaroon\""));
+        }
+    }
+}
+
+/// Any value. Environment variables, flags and templates each write a list of numbers in their own way.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum LooseValue {
+    Whole(u64),
+    Fraction(f64),
+    Text(String),
+    List(Vec<LooseValue>),
+    Other(de::IgnoredAny),
+}
+
+impl LooseValue {
+    fn root_keys(self) -> Option<Vec<u64>> {
+        /// Above this, a floating-point number may have been rounded to another id.
+        const EXACT_MAX: f64 = 9e15;
+        match self {
+            Self::Whole(id) => Some(vec![id]),
+            // Helm renders every number of a values file as a floating-point number.
+            Self::Fraction(id) if id < EXACT_MAX => id.to_string().parse().ok().map(|id| vec![id]),
+            Self::Text(text) => {
+                let ids = text.split(',').map(str::trim).filter(|id| !id.is_empty());
+                ids.map(|id| count(id).ok()).collect()
+            }
+            Self::List(list) => {
+                list.into_iter().map(Self::root_keys).collect::<Option<Vec<_>>>().map(|ids| ids.concat())
+            }
+            Self::Fraction(_) | Self::Other(_) => None,
+        }
+    }
+
+    fn command(self) -> Option<Vec<String>> {
+        let word = |value| if let Self::Text(word) = value { Some(word) } else { None };
+        let words: Vec<String> = match self {
+            Self::Text(program) if !program.contains(char::is_whitespace) => vec![program],
+            Self::List(list) => list.into_iter().map(word).collect::<Option<_>>()?,
+            _ => return None,
+        };
+        words.first().is_none_or(|program| !program.is_empty()).then_some(words)
+    }
+}
+
+fn root_keys_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u64>, D::Error> {
+    let wrong = "expected a list of root key ids: write whole numbers, as in [0, 1000002]";
+    LooseValue::deserialize(deserializer)?.root_keys().ok_or_else(|| de::Error::custom(wrong))
+}
+
+/// Writes the ids that exceed TOML's signed integers as text.
+fn root_keys_to_toml<S: Serializer>(ids: &[u64], serializer: S) -> Result<S::Ok, S::Error> {
+    let value = |id: &u64| i64::try_from(*id).map_or_else(|_| id.to_string().into(), toml::Value::Integer);
+    serializer.collect_seq(ids.iter().map(value))
+}
+
+/// The error does not quote the value, which may contain a token.
+fn command_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let wrong = "expected a program and its arguments: write a list of quoted words, as in \
+                 [\"vault\", \"kv\", \"get\", \"-field=seed\", \"secret/mux\"]";
+    LooseValue::deserialize(deserializer)?.command().ok_or_else(|| de::Error::custom(wrong))
+}
