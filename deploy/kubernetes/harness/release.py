@@ -47,7 +47,7 @@ class Release:
             self.wait_healthy()
 
     def refused_upgrade(self, *overrides: str) -> str:
-        """Checks that an upgrade fails without touching the pods, and returns the output of Helm and of its hook."""
+        """Checks that an upgrade fails without touching the pods, and returns the output of Helm and of its hooks."""
         before = self.stateful_set()["spec"], self.incarnations()
         try:
             self.upgrade(once=overrides, wait=False)
@@ -58,8 +58,9 @@ class Release:
         if (self.stateful_set()["spec"], self.incarnations()) != before:
             raise AssertionError(f"the upgrade failed, but changed the StatefulSet or restarted a pod: {output}")
         # Helm before 3.18 does not print the output of a failed hook.
-        with contextlib.suppress(CommandError):
-            output += self.kubectl("logs", f"job/{self.name}-members", "--all-containers", "--ignore-errors")
+        for hook in ("check", "members"):
+            with contextlib.suppress(CommandError):
+                output += self.kubectl("logs", f"job/{self.name}-{hook}", "--all-containers")
         return output
 
     def test(self) -> None:

@@ -66,8 +66,7 @@ def test_helm_template_and_kubectl_apply(new_release):
         manifests = release.helm("template", *arguments, "--skip-tests")
         # Checked first, because kubectl would create an object without a namespace outside the test's namespace.
         for manifest in filter(None, yaml.safe_load_all(manifests)):
-            if not manifest["kind"].startswith("Cluster"):
-                assert manifest["metadata"].get("namespace") == release.namespace.name, manifest["metadata"]["name"]
+            assert manifest["metadata"].get("namespace") == release.namespace.name, manifest["metadata"]["name"]
         dataclasses.replace(release.kubectl, namespace=None)("apply", "-f", "-", stdin=manifests)
         release.wait_healthy()
         assert len(release.members()) == replicas

@@ -32,15 +32,16 @@ def test_invalid_configuration_changes_nothing(release):
 
 
 def test_partitioned_change_reaches_only_the_last_pod(release):
-    def arguments():
-        return {name: pod["spec"]["containers"][0]["args"] for name, pod in release.pods().items()}
+    def configuration():
+        containers = {name: pod["spec"]["containers"][0] for name, pod in release.pods().items()}
+        return {name: (container["args"], container["env"]) for name, container in containers.items()}
 
-    before = arguments()
+    before = configuration()
     with payments(release):
         release.upgrade(once=["updatePartition=2", "config.links.rescue=false"])
         release.kubectl("delete", "pod", "mux-0")
         release.wait_healthy()
-        after = arguments()
+        after = configuration()
         release.upgrade()
     assert {name for name in before if before[name] != after[name]} == {"mux-2"}
 
