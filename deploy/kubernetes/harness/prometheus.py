@@ -39,7 +39,7 @@ class Prometheus:
         (directory / "prometheus.yaml").write_text(yaml.safe_dump(config))
         flags = [f"--config.file={directory}/prometheus.yaml", f"--storage.tsdb.path={directory}/data"]
         with self._cluster.process("prometheus", *flags, f"--web.listen-address={self._address}", log=directory / "log"):
-            until("Prometheus is ready", lambda: self._cluster.http_get(f"http://{self._address}/-/ready"))
+            until("Prometheus is ready", lambda: self._cluster.fetch(f"http://{self._address}/-/ready"))
             yield self
 
     def query(self, query: str) -> list[Manifest]:
@@ -57,7 +57,7 @@ class Prometheus:
         until(f"Prometheus scrapes {count} replicas", lambda: len(self.query(query)) == count)
 
     def _get(self, path: str, **parameters: str | float) -> list[Manifest]:
-        response = self._cluster.http_get(f"http://{self._address}/api/v1/{path}?{urllib.parse.urlencode(parameters)}")
+        response = self._cluster.fetch(f"http://{self._address}/api/v1/{path}?{urllib.parse.urlencode(parameters)}")
         return list(json.loads(response)["data"]["result"])
 
     def _job(self, name: str, port: str, relabelings: list[Manifest]) -> Manifest:

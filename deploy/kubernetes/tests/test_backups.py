@@ -21,7 +21,7 @@ def s3_url(local_cluster, tmp_path):
         skip_missing("not found: moto_server")
     port = 20000 + secrets.randbelow(10000)
     with local_cluster.process("moto_server", "-H", CONTROL_ADDRESS, "-p", port, log=tmp_path / "moto.log"):
-        until("moto responds", lambda: local_cluster.http_get(f"http://{CONTROL_ADDRESS}:{port}/"))
+        until("moto responds", lambda: local_cluster.fetch(f"http://{CONTROL_ADDRESS}:{port}/"))
         yield f"http://{CONTROL_ADDRESS}:{port}"
 
 
@@ -34,16 +34,18 @@ def test_failed_backup_does_not_advance_the_metric(release):
         assert release.run_backup()
         before = until("the metric shows the backup", last_backup, 30)
         # This path is outside the volume, on the container's read-only file system.
-        release.upgrade(once=["backup.repository=/read-only/mux"])
+        release.upgrade(once=["backup.repository=local:/read-only/mux"])
         assert not release.run_backup()
     assert last_backup() == before
 
 
 def test_backup_to_s3(s3_url, local_cluster, release):
+    # restic retries for 15 minutes if the bucket does not exist.
+    local_cluster.fetch(f"{s3_url}/mux", "PUT")
     release.kubectl.apply(secret("s3", {"AWS_ACCESS_KEY_ID": b"test", "AWS_SECRET_ACCESS_KEY": b"test"}))
     with payments(release):
         release.upgrade(*BACKUPS, once=[f"backup.repository=s3:{s3_url}/mux", "backup.existingSecret=s3"])
         # The first run creates the repository, and the second one finds it.
         assert release.run_backup()
         assert release.run_backup()
-    assert "<Key>snapshots/" in local_cluster.http_get(f"{s3_url}/mux?prefix=snapshots/")
+    assert "<Key>snapshots/" in local_cluster.fetch(f"{s3_url}/mux?prefix=snapshots/")

@@ -35,6 +35,12 @@ def assert_waiting_for_a_restore(release, *pods):
     assert not any(is_ready(release.pods()[pod]) for pod in pods)
 
 
+def disable(release, pod):
+    """Keeps a pod's replica from running, as a broken volume would, by giving it an image without muxd."""
+    release.kubectl("set", "image", f"pod/{pod}", f"muxd={release.namespace.settings.images.tools}")
+    until(f"{pod} is down", lambda: "running" not in release.pods()[pod]["status"]["containerStatuses"][0]["state"])
+
+
 def save_last_backup(release, pod):
     arguments = ["backup", "save", "--without-quorum", "/var/lib/mux/last.backup"]
     until(f"{pod} saves a backup", lambda: release.kubectl("exec", pod, "--", "muxcli", *arguments) is not None)
@@ -71,6 +77,7 @@ def test_restore_from_the_last_replica_and_replace_its_volume(new_release):
     restored = restore(release, invoices, source=["restore.fromClaim=data-mux-0"])
     with payments(restored):
         restored.upgrade("replicas=3")
+        disable(restored, "mux-b-0")
         # The first replica has a fixed numeric id, so it needs a new id before it gets a new volume.
         restored.namespace.add_replica_certificate(12)
         restored.upgrade("cluster.replicaIds={12}", wait=False)

@@ -78,7 +78,7 @@ def stateful_set(image):
 def extend_api_certificate(namespace):
     """Adds the name of the chart's Service to the API certificate. Clients trust the old and the new certificate."""
     replica, names = namespace.files / "replica-1", namespace.directory / "names"
-    names.write_text(f"subjectAltName = DNS:localhost, DNS:*.{namespace.name}.svc\n")
+    names.write_text(f"subjectAltName = DNS:localhost, IP:127.0.0.1, DNS:*.{namespace.name}.svc\n")
     old = (replica / "api.pem").read_text()
     new = run("openssl", "x509", "-clrext", "-days", 1825, "-extfile", names, "-signkey", replica / "api.key", stdin=old)
     (replica / "api.pem").write_text(new)

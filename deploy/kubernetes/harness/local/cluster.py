@@ -110,14 +110,15 @@ class LocalCluster:
             finally:
                 process.kill()
 
-    def http_get(self, url: str) -> str:
-        """Sends a request from the network namespace of the control plane."""
+    def fetch(self, url: str, method: str = "GET") -> str:
+        """Sends an HTTP request from the network namespace of the control plane."""
 
         def request() -> str:
             with self._network().open() as namespace:
                 if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
                     raise OSError(ctypes.get_errno(), "failed to enter the cluster's network namespace")
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=20) as response:
+            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+            with opener.open(urllib.request.Request(url, method=method), timeout=20) as response:
                 return str(response.read().decode())
 
         # setns affects only the calling thread.

@@ -10,6 +10,8 @@ ip address add "$NODE_ADDRESS/24" dev eth0
 ip link set eth0 up
 ip route add default via "$GATEWAY"
 for route in $ROUTES; do ip route add "${route%,*}" via "${route#*,}"; done
+# Otherwise the pods' gateway takes the MAC address of one pod, and all pods lose their network for 30 s when that pod exits.
+ip link add cni0 address 02:00:00:00:01:01 type bridge
 # These two settings belong to the node's network namespace.
 echo 1 >/proc/sys/net/ipv4/ip_forward
 echo 1 >/proc/sys/net/bridge/bridge-nf-call-iptables
