@@ -11,7 +11,7 @@ import yaml
 DEPLOY = Path(__file__).resolve().parents[1]
 RULES = DEPLOY / "prometheus" / "mux.rules.yaml"
 # Values for the variables that Grafana substitutes.
-VARIABLES = {"$job": "mux", "$__rate_interval": "1m", "$__range": "1h"}
+VARIABLES = {"$namespace": "", "$job": "mux", "$__rate_interval": "1m", "$__range": "1h"}
 # Metrics that kube-state-metrics exports.
 FOREIGN = {"kube_cronjob_status_last_successful_time", "kube_cronjob_created"}
 

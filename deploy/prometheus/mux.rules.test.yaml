@@ -273,3 +273,130 @@ tests:
               summary: "mux: LND alice has a channel that cannot carry hold invoices until LND restarts"
               runbook_url: deploy/runbooks/MuxChannelUnverified.md
       - {eval_time: 22m, alertname: MuxChannelUnverified}
+
+  - name: one zone holds a majority until a replica moves
+    interval: 1m
+    input_series:
+      - {series: 'mux_raft_has_quorum{job="mux",namespace="a",instance="mux-0"}', values: '1x30'}
+      - {series: 'mux_raft_voters{job="mux",namespace="a",instance="mux-0"}', values: '3x30'}
+      - {series: 'mux_zone_voters{job="mux",namespace="a",instance="mux-0",zone="x"}', values: '2x10 1x20'}
+      - {series: 'mux_zone_voters{job="mux",namespace="a",instance="mux-0",zone="y"}', values: '1x30'}
+      - {series: 'mux_zone_voters{job="mux",namespace="a",instance="mux-0",zone="z"}', values: '_x11 1x19'}
+      # A disconnected replica keeps its outdated view.
+      - {series: 'mux_raft_has_quorum{job="mux",namespace="a",instance="mux-1"}', values: '0x30'}
+      - {series: 'mux_raft_voters{job="mux",namespace="a",instance="mux-1"}', values: '3x30'}
+      - {series: 'mux_zone_voters{job="mux",namespace="a",instance="mux-1",zone="x"}', values: '2x30'}
+      # None of these must fire: a single replica, one known zone of three, and exactly half of the voters.
+      - {series: 'mux_raft_has_quorum{job="mux",namespace="b",instance="mux-0"}', values: '1x30'}
+      - {series: 'mux_raft_voters{job="mux",namespace="b",instance="mux-0"}', values: '1x30'}
+      - {series: 'mux_zone_voters{job="mux",namespace="b",instance="mux-0",zone="x"}', values: '1x30'}
+      - {series: 'mux_raft_has_quorum{job="mux",namespace="c",instance="mux-0"}', values: '1x30'}
+      - {series: 'mux_raft_voters{job="mux",namespace="c",instance="mux-0"}', values: '3x30'}
+      - {series: 'mux_zone_voters{job="mux",namespace="c",instance="mux-0",zone="x"}', values: '1x30'}
+      - {series: 'mux_raft_has_quorum{job="mux",namespace="d",instance="mux-0"}', values: '1x30'}
+      - {series: 'mux_raft_voters{job="mux",namespace="d",instance="mux-0"}', values: '4x30'}
+      - {series: 'mux_zone_voters{job="mux",namespace="d",instance="mux-0",zone="x"}', values: '2x30'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MuxZoneMajority}
+      - eval_time: 6m
+        alertname: MuxZoneMajority
+        exp_alerts:
+          - exp_labels: {job: mux, namespace: a, zone: x, severity: warning}
+            exp_annotations:
+              summary: "mux: zone x holds 2 voters, a majority, so losing it would stop the cluster"
+              runbook_url: deploy/runbooks/MuxZoneMajority.md
+      - {eval_time: 12m, alertname: MuxZoneMajority}
+
+  - name: a webhook receiver is down, and later an event becomes a dead letter
+    interval: 1m
+    input_series:
+      - {series: 'mux_webhook_oldest_undelivered_seconds{job="mux",namespace="a",instance="mux-0"}', values: '0+60x15 0x100'}
+      - {series: 'mux_webhook_deliveries_total{job="mux",namespace="a",instance="mux-0",result="dead"}', values: '0x29 1x90'}
+      - {series: 'mux_webhook_oldest_undelivered_seconds{job="mux",namespace="b",instance="mux-0"}', values: '0x120'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: MuxWebhookFails}
+      - eval_time: 12m
+        alertname: MuxWebhookFails
+        exp_alerts:
+          - exp_labels: {job: mux, namespace: a, severity: warning}
+            exp_annotations:
+              summary: "mux: a webhook event has been undelivered for 10 minutes, or became a dead letter"
+              runbook_url: deploy/runbooks/MuxWebhookFails.md
+      - {eval_time: 20m, alertname: MuxWebhookFails}
+      - eval_time: 35m
+        alertname: MuxWebhookFails
+        exp_alerts:
+          - exp_labels: {job: mux, namespace: a, severity: warning}
+            exp_annotations:
+              summary: "mux: a webhook event has been undelivered for 10 minutes, or became a dead letter"
+              runbook_url: deploy/runbooks/MuxWebhookFails.md
+      - {eval_time: 95m, alertname: MuxWebhookFails}
+
+  - name: a healthy release with the same name in another namespace hides no outage
+    interval: 15s
+    input_series:
+      - {series: 'mux_raft_has_quorum{job="mux",namespace="a",instance="mux-0"}', values: '1x4 0x20'}
+      - {series: 'mux_lnd_stream_up{job="mux",namespace="a",instance="mux-0",node="alice"}', values: '1x4 0x20'}
+      - {series: 'mux_lnd_stream_missing_seconds{job="mux",namespace="a",instance="mux-0",node="alice"}', values: '0x24'}
+      - {series: 'mux_raft_has_quorum{job="mux",namespace="b",instance="mux-0"}', values: '1x24'}
+      - {series: 'mux_lnd_stream_up{job="mux",namespace="b",instance="mux-0",node="alice"}', values: '1x24'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: MuxNoStream}
+      - eval_time: 3m
+        alertname: MuxNoQuorum
+        exp_alerts:
+          - exp_labels: {job: mux, namespace: a, severity: critical}
+            exp_annotations:
+              summary: "mux: the cluster has no quorum and cannot accept new payments"
+              runbook_url: deploy/runbooks/MuxNoQuorum.md
+      - eval_time: 3m
+        alertname: MuxNoStream
+        exp_alerts:
+          - exp_labels: {job: mux, namespace: a, node: alice, severity: critical}
+            exp_annotations:
+              summary: "mux: no replica holds the interceptor stream of LND alice, so it fails every new HTLC"
+              runbook_url: deploy/runbooks/MuxNoStream.md
+
+  - name: removed members, removed front nodes and reserved disk blocks fire no alert
+    interval: 1m
+    input_series:
+      - {series: 'mux_ready{job="mux",namespace="a",instance="mux-0"}', values: '1x20'}
+      - {series: 'mux_raft_members{job="mux",namespace="a",instance="mux-0"}', values: '1x20'}
+      - {series: 'mux_raft_replication_lag_entries{job="mux",namespace="a",instance="mux-0",peer="2"}', values: '0x20'}
+      - {series: 'mux_front_node_removed{job="mux",namespace="a",instance="mux-0",node="alice"}', values: '1x20'}
+      - {series: 'mux_front_node_healthy{job="mux",namespace="a",instance="mux-0",node="alice"}', values: '0x20'}
+      - {series: 'mux_lnd_stream_missing_seconds{job="mux",namespace="a",instance="mux-0",node="alice"}', values: '60x20'}
+      - {series: 'mux_data_dir_free_bytes{job="mux",namespace="a",instance="mux-0"}', values: '10x20'}
+      - {series: 'mux_data_dir_used_bytes{job="mux",namespace="a",instance="mux-0"}', values: '10x20'}
+      - {series: 'mux_data_dir_size_bytes{job="mux",namespace="a",instance="mux-0"}', values: '100x20'}
+      # Another program with the same names in another namespace.
+      - {series: 'process_open_fds{job="mux",namespace="b",instance="mux-0"}', values: '99x20'}
+      - {series: 'process_max_fds{job="mux",namespace="b",instance="mux-0"}', values: '100x20'}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: MuxReplicaMissing}
+      - {eval_time: 15m, alertname: MuxFrontNodeUnused}
+      - {eval_time: 15m, alertname: MuxNoStream}
+      - {eval_time: 15m, alertname: MuxRoomEnds}
+
+  - name: alerts name a peer by its instance
+    interval: 1m
+    input_series:
+      - {series: 'mux_raft_clock_differs{job="mux",namespace="a",instance="mux-0",peer="2"}', values: '1x20'}
+      - {series: 'mux_state_differs{job="mux",namespace="a",instance="mux-0",peer="2"}', values: '1x20'}
+      - {series: 'mux_replica_info{job="mux",namespace="a",instance="mux-1",peer="2"}', values: '1 stale'}
+      - {series: 'mux_replica_info{job="mux",namespace="b",instance="other",peer="2"}', values: '1x20'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MuxClockWrong
+        exp_alerts:
+          - exp_labels: {job: mux, namespace: a, instance: mux-1, peer: "2", severity: warning}
+            exp_annotations:
+              summary: "mux: the clock of replica mux-1 is wrong"
+              runbook_url: deploy/runbooks/MuxClockWrong.md
+      - eval_time: 10m
+        alertname: MuxStateDiffers
+        exp_alerts:
+          - exp_labels: {job: mux, namespace: a, instance: mux-1, peer: "2", severity: critical}
+            exp_annotations:
+              summary: "mux: the state of replica mux-1 has diverged, and the leader ordered it to stop"
+              runbook_url: deploy/runbooks/MuxStateDiffers.md

@@ -1,6 +1,7 @@
 # Alert rules for the Lightning multiplexer. Each alert has a runbook in deploy/runbooks.
 # `critical` means that payments are failing or funds are at risk now. `warning` needs a response on the same day.
-# The `job` label identifies a cluster, so all replicas of one cluster must have the same value.
+# The labels `job` and `namespace` (if present) identify a cluster, so all replicas of one cluster must have the same values.
+# The `instance` label names a replica. Rules map a `peer` id to it through mux_replica_info, and keep the id if that is missing.
 groups:
   - name: mux
     rules:
@@ -17,7 +18,15 @@ groups:
           runbook_url: deploy/runbooks/MuxNoQuorum.md
 
       - alert: MuxNoStream
-        expr: max by (job, namespace, node) (mux_lnd_stream_missing_seconds) > 10
+        # Only a leader reports the first metric, so the second clause covers a cluster without a quorum.
+        expr: |
+          (
+            max by (job, namespace, node) (mux_lnd_stream_missing_seconds) > 10
+            or
+            max by (job, namespace, node) (max_over_time(mux_lnd_stream_up[30s])) == 0
+            and on (job, namespace) max by (job, namespace) (mux_raft_has_quorum) == 0
+          )
+          unless on (job, namespace, node) mux_front_node_removed == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: no replica holds the interceptor stream of LND {{ $labels.node }}, so it fails every new HTLC"
@@ -56,22 +65,50 @@ groups:
           runbook_url: deploy/runbooks/MuxMoneyAtStake.md
 
       - alert: MuxStateDiffers
-        expr: max by (job, namespace, peer) (mux_state_differs) > 0
+        expr: |
+          (max by (job, namespace, peer) (mux_state_differs) > 0)
+          * on (job, namespace, peer) group_left (instance) topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
+          or on (job, namespace, peer) (max by (job, namespace, peer) (mux_state_differs) > 0)
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: the state of replica {{ $labels.peer }} has diverged, and the leader ordered it to stop"
+          summary: "{{ $labels.job }}: the state of replica {{ or $labels.instance $labels.peer }} has diverged, and the leader ordered it to stop"
           runbook_url: deploy/runbooks/MuxStateDiffers.md
 
       - alert: MuxReplicaMissing
-        # The number of members is the number of peers that a replica reports, plus one for the replica itself.
+        # Older versions do not report mux_raft_members. For them, the rule counts the peers of a replica and adds one.
         expr: |
-          sum by (job, namespace) (mux_ready)
-          < 1 + max by (job, namespace) (count by (job, namespace, instance) (mux_raft_replication_lag_entries))
+          sum by (job, namespace) (mux_ready) < (
+            max by (job, namespace) (mux_raft_members)
+            or 1 + max by (job, namespace) (count by (job, namespace, instance) (mux_raft_replication_lag_entries))
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: only {{ $value }} replicas are ready; another failure may stop the cluster"
           runbook_url: deploy/runbooks/MuxReplicaMissing.md
+
+      - alert: MuxZoneMajority
+        # A replica without a quorum may have an outdated member list.
+        expr: |
+          max by (job, namespace, zone) (
+            mux_zone_voters > on (job, namespace, instance) group_left () (mux_raft_voters > 1 and mux_raft_has_quorum == 1) / 2
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: zone {{ $labels.zone }} holds {{ $value }} voters, a majority, so losing it would stop the cluster"
+          runbook_url: deploy/runbooks/MuxZoneMajority.md
+
+      - alert: MuxWebhookFails
+        # max_over_time keeps the alert firing across a leader change.
+        expr: |
+          max by (job, namespace) (max_over_time(mux_webhook_oldest_undelivered_seconds[2m])) > 600
+          or
+          sum by (job, namespace) (increase(mux_webhook_deliveries_total{result="dead"}[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a webhook event has been undelivered for 10 minutes, or became a dead letter"
+          runbook_url: deploy/runbooks/MuxWebhookFails.md
 
       - alert: MuxProxyNoStandby
         expr: mux_proxy_standbys == 0 and mux_proxy_seat_held == 1
@@ -82,7 +119,7 @@ groups:
           runbook_url: deploy/runbooks/MuxProxyNoStandby.md
 
       - alert: MuxFrontNodeUnused
-        expr: max by (job, namespace, node) (mux_front_node_healthy) == 0
+        expr: max by (job, namespace, node) (mux_front_node_healthy) == 0 unless on (job, namespace, node) mux_front_node_removed == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -101,7 +138,7 @@ groups:
         # Like LND, the LND-compatible services return Unknown for invalid requests, so that code is not counted for them.
         expr: |
           sum by (job, namespace) (
-            rate(mux_grpc_server_handled_total{code=~"Unavailable|Internal|DataLoss|DeadlineExceeded"}[5m])
+            rate(mux_grpc_server_handled_total{code=~"Unavailable|Aborted|Internal|DataLoss|DeadlineExceeded"}[5m])
             or rate(mux_grpc_server_handled_total{code="Unknown",method!~"(lnrpc|invoicesrpc)[.].*"}[5m])
           )
           / sum by (job, namespace) (rate(mux_grpc_server_handled_total[5m])) > 0.05
@@ -116,20 +153,29 @@ groups:
         expr: |
           label_replace(histogram_quantile(0.99, sum by (job, namespace, instance, le) (rate(mux_log_fsync_duration_seconds_bucket[5m]))) > 0.5, "what", "disk", "", "")
           or
-          label_replace(histogram_quantile(0.99, sum by (job, namespace, peer, le) (rate(mux_raft_peer_round_trip_seconds_bucket[5m]))) > 0.15, "what", "network", "", "")
+          label_replace(
+            (histogram_quantile(0.99, sum by (job, namespace, peer, le) (rate(mux_raft_peer_round_trip_seconds_bucket[5m]))) > 0.15)
+            * on (job, namespace, peer) group_left (instance) topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
+            or on (job, namespace, peer) (histogram_quantile(0.99, sum by (job, namespace, peer, le) (rate(mux_raft_peer_round_trip_seconds_bucket[5m]))) > 0.15),
+            "what", "network", "", ""
+          )
           or
           label_replace(max by (job, namespace) (increase(mux_raft_elections_total[15m])) > 5, "what", "elections", "", "")
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: Raft commits are delayed by the {{ $labels.what }} ({{ $labels.instance }}{{ $labels.peer }})"
+          summary: "{{ $labels.job }}: Raft commits are delayed by the {{ $labels.what }} ({{ or $labels.instance $labels.peer }})"
           runbook_url: deploy/runbooks/MuxSlow.md
 
       - alert: MuxRoomEnds
+        # The size includes reserved blocks, so the rule uses it only for older versions that do not report the used space.
         expr: |
-          label_replace(mux_data_dir_free_bytes / mux_data_dir_size_bytes < 0.15, "what", "disk", "", "")
+          label_replace(
+            mux_data_dir_free_bytes / (mux_data_dir_free_bytes + mux_data_dir_used_bytes or mux_data_dir_size_bytes) < 0.15,
+            "what", "disk", "", ""
+          )
           or
-          label_replace(1 - process_open_fds / process_max_fds < 0.2 and on (job, instance) mux_ready, "what", "file descriptors", "", "")
+          label_replace(1 - process_open_fds / process_max_fds < 0.2 and on (job, namespace, instance) mux_ready, "what", "file descriptors", "", "")
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -137,11 +183,14 @@ groups:
           runbook_url: deploy/runbooks/MuxRoomEnds.md
 
       - alert: MuxClockWrong
-        expr: max by (job, namespace, peer) (mux_raft_clock_differs) > 0
+        expr: |
+          (max by (job, namespace, peer) (mux_raft_clock_differs) > 0)
+          * on (job, namespace, peer) group_left (instance) topk by (job, namespace, peer) (1, last_over_time(mux_replica_info[1d]))
+          or on (job, namespace, peer) (max by (job, namespace, peer) (mux_raft_clock_differs) > 0)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the clock of replica {{ $labels.peer }} is wrong"
+          summary: "{{ $labels.job }}: the clock of replica {{ or $labels.instance $labels.peer }} is wrong"
           runbook_url: deploy/runbooks/MuxClockWrong.md
 
       - alert: MuxCertificateEnds

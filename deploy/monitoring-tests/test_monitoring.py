@@ -1,0 +1,158 @@
+"""Injects faults and checks the dashboards' queries and the alerts. The tests share one cluster and run in order."""
+
+import contextlib
+import hashlib
+import math
+import subprocess
+
+import pytest
+from stack import PROXY, REPLICAS, until
+
+from chartlib.monitoring import dashboards
+
+NO_STREAM = ("front-nodes", "Time without an interceptor stream")
+# The values of the Replicas and Proxies panels.
+DOWN, NOT_READY, FOLLOWER, LEADER = range(4)
+HOLDS_STREAM = 2
+
+
+def shows(stack, dashboard, title, legend, condition):
+    def check():
+        value = stack.panel(dashboard, title).get(legend)
+        return value is not None and condition(value)
+
+    until(f"{title} shows the expected value for {legend!r}", check)
+
+
+def queries():
+    for dashboard in dashboards().values():
+        for panel in dashboard["panels"]:
+            for target in panel["targets"]:
+                yield panel["title"], target["expr"]
+
+
+@contextlib.contextmanager
+def killed(stack, *names):
+    stack.kill(*names)
+    try:
+        yield
+    finally:
+        for name in names:
+            stack.start(name)
+
+
+def followers(stack):
+    return [name for name, state in stack.panel("cluster", "Replicas").items() if state == FOLLOWER]
+
+
+@pytest.fixture(autouse=True)
+def healthy(stack):
+    """Waits until the cluster has recovered from the previous test."""
+    until("one leader and two followers", lambda: len(followers(stack)) == 2)
+    until("both streams are held", lambda: stack.query("sum(mux_lnd_stream_up) == 2"))
+    until("no alert fires", lambda: not stack.alerts())
+
+
+@pytest.fixture
+def shop(stack):
+    # A new shop for each test, because its payers avoid a node that failed.
+    stack.start_shop()
+    yield
+    stack.kill("shop")
+
+
+def test_a_payment_is_counted_once_despite_replicas_and_a_restart(stack):
+    def received():
+        return stack.query("sum(mux_received_msat_total) == 1000000")
+
+    subprocess.run(stack.demo("pay", stack.muxcli("invoice", "add", "1000sat")["payment_request"]), check=True, timeout=60)
+    until("the payment is counted", received)
+    shows(stack, "payments", "Received", "", lambda sat: sat >= 1000)
+    idle = {series["metric"]["instance"] for series in stack.query("mux_received_msat_total == 0")}
+    follower = min(idle & set(followers(stack)))
+    with killed(stack, follower):
+        shows(stack, "cluster", "Replicas", follower, lambda state: state == DOWN)
+        assert stack.panel("cluster", "Ready replicas") == {"": 2}
+        shows(stack, "payments", "Available", "cluster", lambda available: available == 1)
+    shows(stack, "cluster", "Replicas", follower, lambda state: state >= FOLLOWER)
+    assert received()
+
+
+def test_every_panel_has_data_and_a_single_failed_payment_shows(stack, shop, tmp_path):
+    stack.muxcli("backup", "save", str(tmp_path / "backup"))
+    payment_hash = hashlib.sha256(b"held").hexdigest()
+    invoice = stack.muxcli("invoice", "hold", "--hash", payment_hash, "500sat")
+    stack.start("payer", *stack.demo("pay", invoice["payment_request"]))
+
+    def empty():
+        with pytest.raises(subprocess.CalledProcessError):
+            stack.muxcli("invoice", "show", "11" * 32)
+        values = ((title, stack.query(stack.substitute(query))) for title, query in queries())
+        missing = {title for title, found in values if all(math.isnan(float(series["value"][1])) for series in found)}
+        print("without data:", missing)
+        return missing - {"Voters by zone"}  # Zones come from Kubernetes.
+
+    until("every panel has data", lambda: not empty())
+    # These two depend on the machine that runs the test.
+    assert stack.alerts("pending|firing") <= {"MuxRoomEnds", "MuxSlow"}
+    assert not stack.alerts()
+    assert set(stack.panel("cluster", "Replication lag")) == set(REPLICAS)
+    assert stack.panel("payments", "Availability") == {"": 1}
+    assert stack.panel("payments", "Settled, of answered HTLCs") == {"": 1}
+    assert [title for title, query in queries() if stack.query(stack.substitute(query, namespace="other"))] == []
+
+    stack.muxcli("invoice", "cancel", payment_hash)
+    shows(stack, "payments", "HTLC results", "failed", lambda rate: rate > 0)
+    assert stack.panel("payments", "Settled, of answered HTLCs")[""] < 1
+
+
+def test_a_failing_webhook_receiver_shows(stack, shop):
+    stack.receiver.status = 500
+    try:
+        shows(stack, "payments", "Webhook deliveries", "failed", lambda rate: rate > 0)
+        shows(stack, "payments", "Oldest undelivered webhook event", "age", lambda seconds: seconds > 2)
+    finally:
+        stack.receiver.status = 204
+    shows(stack, "payments", "Oldest undelivered webhook event", "age", lambda seconds: seconds < 2)
+
+
+def test_a_lost_lnd_shows_and_fires_an_alert(stack, shop):
+    shows(stack, *NO_STREAM, "bob", lambda seconds: seconds == 0)
+    with killed(stack, "bob"):
+        shows(stack, *NO_STREAM, "bob", lambda seconds: seconds >= 10)
+        until("MuxNoStream fires", lambda: "MuxNoStream" in stack.alerts())
+        assert stack.panel("payments", "Available") == {"cluster": 1}
+    until("MuxNoStream ends", lambda: "MuxNoStream" not in stack.alerts())
+    shows(stack, *NO_STREAM, "bob: reconnects", lambda seconds: seconds > 0)
+
+
+def test_a_killed_proxy_shows(stack, shop):
+    with killed(stack, "standby"):
+        shows(stack, "proxies", "Standbys", PROXY, lambda count: count == 0)
+        with killed(stack, PROXY):
+            shows(stack, "proxies", "Proxies", PROXY, lambda state: state == DOWN)
+            shows(stack, *NO_STREAM, "alice", lambda seconds: seconds > 0)
+        shows(stack, "proxies", "Proxies", PROXY, lambda state: state == HOLDS_STREAM)
+    shows(stack, "proxies", "Standbys", PROXY, lambda count: count == 1)
+
+
+def test_a_quorum_outage_shows_and_fires_an_alert(stack, shop):
+    (survivor, *others) = sorted(REPLICAS, key=followers(stack).__contains__, reverse=True)
+    shows(stack, *NO_STREAM, "bob", lambda seconds: seconds == 0)
+    failed = stack.panel("payments", "Failed API calls")[""]
+    with killed(stack, *others):
+        shows(stack, "payments", "Available", "cluster", lambda available: available == 0)
+        shows(stack, "cluster", "Replicas", survivor, lambda state: state == NOT_READY)
+        shows(stack, "payments", "Failed API calls", "", lambda count: count > failed + 1)
+        shows(stack, "payments", "Received per second", "received", lambda rate: rate == 0)
+        with killed(stack, survivor):
+            until("no replica is scraped", lambda: not stack.query("mux_ready"))
+            assert stack.panel("payments", "Available") == {"cluster": 0}
+            assert stack.panel("cluster", "Quorum") == {"": 0}
+            shows(stack, *NO_STREAM, "bob", lambda seconds: seconds >= 10)
+            until("MuxNoQuorum fires", lambda: "MuxNoQuorum" in stack.alerts())
+    until("all alerts end", lambda: not stack.alerts())
+    shows(stack, "payments", "Available", "cluster", lambda available: available == 1)
+    shows(stack, "payments", "Received per second", "received", lambda rate: rate > 0)
+    shows(stack, *NO_STREAM, "bob", lambda seconds: seconds == 0)
+    assert stack.panel("payments", "Availability")[""] < 0.95
