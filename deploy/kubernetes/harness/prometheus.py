@@ -3,18 +3,16 @@
 import contextlib
 import json
 import secrets
+import threading
 import urllib.parse
 from collections.abc import Iterator
 from pathlib import Path
 
 import yaml
 
-from harness.commands import until
+from harness.commands import CommandError, until
 from harness.kubectl import Manifest
 from harness.local.cluster import LocalCluster
-from harness.local.layout import API_URL
-
-POD = "__meta_kubernetes_pod"
 
 
 class Prometheus:
@@ -27,18 +25,16 @@ class Prometheus:
 
     @contextlib.contextmanager
     def running(self, rules: Path, directory: Path) -> Iterator["Prometheus"]:
-        replicas = [
-            {"action": "keep", "source_labels": [f"{POD}_label_app_kubernetes_io_component"], "regex": "replica"},
-            {"source_labels": [f"{POD}_label_app_kubernetes_io_instance"], "target_label": "job"},
-        ]
+        targets = directory / "targets.json"
         config = {
             "global": {"scrape_interval": "2s", "evaluation_interval": "2s"},
             "rule_files": [str(rules)],
-            "scrape_configs": [self._job("replicas", "metrics", replicas), self._job("mux-proxy", "mux-metrics", [])],
+            "scrape_configs": [{"job_name": "pods", "file_sd_configs": [{"files": [str(targets)], "refresh_interval": "2s"}]}],
         }
         (directory / "prometheus.yaml").write_text(yaml.safe_dump(config))
         flags = [f"--config.file={directory}/prometheus.yaml", f"--storage.tsdb.path={directory}/data"]
-        with self._cluster.process("prometheus", *flags, f"--web.listen-address={self._address}", log=directory / "log"):
+        flags.append(f"--web.listen-address={self._address}")
+        with self._discovery(targets), self._cluster.process("prometheus", *flags, log=directory / "log"):
             until("Prometheus is ready", lambda: self._cluster.fetch(f"http://{self._address}/-/ready"))
             yield self
 
@@ -60,16 +56,37 @@ class Prometheus:
         response = self._cluster.fetch(f"http://{self._address}/api/v1/{path}?{urllib.parse.urlencode(parameters)}")
         return list(json.loads(response)["data"]["result"])
 
-    def _job(self, name: str, port: str, relabelings: list[Manifest]) -> Manifest:
-        discovery = {
-            "role": "pod",
-            "api_server": API_URL,
-            "authorization": {"credentials_file": str(self._cluster.directory / "token")},
-            "tls_config": {"ca_file": str(self._cluster.directory / "api.pem")},
-        }
-        common = [
-            {"action": "keep", "source_labels": [f"{POD}_container_port_name"], "regex": port},
-            {"source_labels": ["__meta_kubernetes_namespace"], "target_label": "namespace"},
-            {"source_labels": [f"{POD}_name"], "target_label": "instance"},
-        ]
-        return {"job_name": name, "kubernetes_sd_configs": [discovery], "relabel_configs": [*common, *relabelings]}
+    @contextlib.contextmanager
+    def _discovery(self, path: Path) -> Iterator[None]:
+        """Keeps a file of targets up to date, because Debian builds Prometheus without Kubernetes service discovery."""
+        stopping = threading.Event()
+
+        def refresh() -> None:
+            while not stopping.is_set():
+                with contextlib.suppress(CommandError):
+                    pods = json.loads(self._cluster.kubectl("get", "--raw", "/api/v1/pods"))["items"]
+                    path.with_suffix(".new").write_text(json.dumps([target for pod in pods for target in _targets(pod)]))
+                    path.with_suffix(".new").replace(path)
+                stopping.wait(2)
+
+        thread = threading.Thread(target=refresh, daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            stopping.set()
+            thread.join()
+
+
+def _targets(pod: Manifest) -> Iterator[Manifest]:
+    metadata, labels = pod["metadata"], pod["metadata"].get("labels", {})
+    jobs = {"mux-metrics": "mux-proxy"}
+    if labels.get("app.kubernetes.io/component") == "replica":
+        jobs["metrics"] = labels["app.kubernetes.io/instance"]
+    for container in pod["spec"]["containers"] + pod["spec"].get("initContainers", []):
+        for port in container.get("ports", []):
+            if port.get("name") in jobs and "podIP" in pod["status"]:
+                yield {
+                    "targets": [f"{pod['status']['podIP']}:{port['containerPort']}"],
+                    "labels": {"job": jobs[port["name"]], "namespace": metadata["namespace"], "instance": metadata["name"]},
+                }

@@ -45,7 +45,7 @@ class LocalCluster:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.kubeconfig = directory / "kubeconfig"
-        self._kubectl = Kubectl(self.kubeconfig, directory / "cache")
+        self.kubectl = Kubectl(self.kubeconfig, directory / "cache")
         self._keeper: subprocess.Popen[bytes] | None = None
 
     def start(self, names: images.Images, programs: Path, previous_muxd: Path | None, detach: bool = False) -> None:
@@ -64,7 +64,7 @@ class LocalCluster:
             archives = [images.build_pause(self.directory), *images.build(names, programs, previous_muxd, self.directory)]
             until("all nodes are ready", self._nodes_ready, 240)
             self._import(archives)
-            self._kubectl.apply(*(_definition(kind, group) for kind, group in CUSTOM_KINDS.items()))
+            self.kubectl.apply(*(_definition(kind, group) for kind, group in CUSTOM_KINDS.items()))
         except BaseException as error:
             log.seek(0)
             error.add_note(log.read() + self._log_tails())
@@ -131,7 +131,7 @@ class LocalCluster:
     def _nodes_ready(self) -> bool:
         if self._keeper and self._keeper.poll() is not None:
             raise RuntimeError("the cluster's supervisor exited")
-        return self.kubeconfig.exists() and sum(map(is_ready, self._kubectl.items("nodes"))) == len(NODES)
+        return self.kubeconfig.exists() and sum(map(is_ready, self.kubectl.items("nodes"))) == len(NODES)
 
     def _import(self, archives: list[Path]) -> None:
         def load(node: str) -> None:

@@ -51,7 +51,6 @@ def start(directory: Path, host_port: int) -> Api:
         *["-keyout", str(key), "-out", str(certificate)],
     )
     token = secrets.token_hex(24)
-    (directory / "token").write_text(token)
     (directory / "tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
     kubeconfig.write_text(_kubeconfig(API_URL, certificate, token))
     (directory / "kubeconfig").write_text(_kubeconfig(f"https://127.0.0.1:{host_port}", certificate, token))
