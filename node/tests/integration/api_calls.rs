@@ -15,6 +15,7 @@ mod lnurl;
 mod macaroons;
 mod quorum;
 mod rest;
+mod revoked_streams;
 pub(crate) mod server;
 mod settle;
 mod webhooks;

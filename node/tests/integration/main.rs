@@ -23,4 +23,5 @@ mod ports;
 mod process_support;
 mod public_api;
 mod screen_htlcs;
+mod security;
 mod structure;

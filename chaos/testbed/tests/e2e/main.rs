@@ -23,5 +23,6 @@ mod proxy;
 mod readme_support;
 mod restore;
 mod rolling;
+mod security;
 mod support;
 mod webhooks;

@@ -3,7 +3,7 @@
 use super::args::ConnectionArgs;
 use super::endpoint::{CertificateTrust, ClientCertificate, ReplicaEndpoint};
 use super::failover::{CallEffect, Failover, FailoverAction};
-use super::failure::Failure;
+use super::failure::{Failure, client_certificate_remedy};
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
@@ -300,7 +300,9 @@ fn client_certificate(
         }
         (None, None, None) => return Ok(None),
         _ => {
-            return Err(Failure::Usage("pass both --tls-client-cert and --tls-client-key, or neither".into()));
+            return Err(Failure::Usage(
+                "pass both --tls-client-cert and --tls-client-key, or neither".into(),
+            ));
         }
     };
     let mut files = FileChecker::default();
@@ -383,6 +385,8 @@ fn explained(error: &dyn std::error::Error) -> String {
             " (the server's certificate does not match --tls-cert or is not valid for this address: pass the replica's current \
              api.tls_cert)",
         );
+    } else {
+        text.push_str(client_certificate_remedy(error));
     }
     text
 }

@@ -75,17 +75,23 @@ fn text(status: &Status) -> String {
         Code::DeadlineExceeded => "timed out: ",
         _ => "",
     };
-    format!("{named}{}{}", shown::line(&message), client_certificate_remedy(status))
+    let remedy = if is_local(status) { client_certificate_remedy(status) } else { "" };
+    format!("{named}{}{remedy}", shown::line(&message))
 }
 
-/// In TLS 1.3, a server refuses a client certificate after the handshake, so the first call fails instead.
-fn client_certificate_remedy(status: &Status) -> &'static str {
-    let causes = super::connect::chain(status);
-    // These fragments come from rustls' error messages.
-    if causes.contains("CertificateRequired") {
+/// Returns a remedy if `error` may mean that the replica refused the client certificate. In TLS 1.3 it does so after the
+/// client's handshake, so the client sees either the alert or only a closed connection.
+pub(super) fn client_certificate_remedy(error: &dyn std::error::Error) -> &'static str {
+    // These fragments come from the error messages of rustls, hyper and the operating system.
+    const CLOSED: [&str; 4] =
+        ["connection closed", "connection reset", "broken pipe", "operation was canceled"];
+    let causes = super::connect::chain(error).to_lowercase();
+    if causes.contains("certificaterequired") {
         " (the replica requires a client certificate: pass --tls-client-cert and --tls-client-key)"
     } else if causes.contains("received fatal alert") {
         " (the replica refused the client certificate: pass a valid one from security.client_ca as --tls-client-cert)"
+    } else if CLOSED.iter().any(|closed| causes.contains(closed)) {
+        " (the connection was closed; if the cluster sets security.client_ca, check --tls-client-cert)"
     } else {
         ""
     }

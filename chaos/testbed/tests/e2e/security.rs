@@ -1,0 +1,113 @@
+//! Client certificates on the proxy, and the runbook for a leaked seed.
+
+use crate::support::{ALICE, SOON, TestCluster};
+use mux_testbed::cluster::until;
+use mux_testbed::ledger::PaymentOutcome;
+use mux_testbed::payer::PaymentPlan;
+use muxd::NodeWiring;
+use muxd::config::Config;
+use muxd::init::{ClusterPlan, write_cluster};
+use muxd::lnd::EndpointConfig;
+use std::fs;
+use tower::ServiceExt as _;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_with_a_client_ca_serves_the_replicas_and_no_client_without_a_certificate() {
+    let mut world = TestCluster::start(|options| (options.replicas, options.lnd_proxies) = (1, true)).await;
+    let lnd = &world.cluster.lnds[ALICE];
+    let proxy = lnd.proxy.as_ref().unwrap();
+    let (config, ca) = (proxy.config.clone(), world.cluster.replicas[0].dir.join("ca.pem"));
+    let endpoint =
+        EndpointConfig { address: proxy.address.to_string(), tls_cert: lnd.tls_cert.clone().into() };
+    let is_served = async || {
+        let Ok(channel) = NodeWiring::default().lnd.listener(&endpoint).connect().await else { return false };
+        let call = http::Request::post("/lnrpc.State/GetState").body(tonic::body::Body::empty()).unwrap();
+        channel.oneshot(call).await.is_ok()
+    };
+    assert!(is_served().await);
+
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(&config, text.replacen("[lnd]\n", &format!("[lnd]\nclient_ca = {ca:?}\n"), 1)).unwrap();
+    world.cluster.lnds[ALICE].proxy.as_mut().unwrap().kill_all().await.unwrap();
+    world.cluster.restart_proxy(ALICE).await.unwrap();
+    world.cluster.wait_ready(SOON).await.unwrap();
+    let (text, _) = world.invoice(400_000).await;
+    world.pay_settled(PaymentPlan::new("through both proxies", text, 2)).await;
+    assert!(!is_served().await);
+    world.check_ledger().await;
+}
+
+/// Follows `deploy/runbooks/leaked-seed.md`, with the same step numbers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_runbook_for_a_leaked_seed_moves_the_front_nodes_to_a_new_cluster() {
+    let mut world = TestCluster::start(|options| options.replicas = 1).await;
+    let dir = world.cluster.replicas[0].dir.clone();
+    let at = |name: &str| dir.join(name).to_str().unwrap().to_owned();
+    let add = async |world: &TestCluster| {
+        let added = world.json(0, &["invoice", "add", "400sat"]).await;
+        ["payment_request", "hash"].map(|field| added[field].as_str().unwrap().to_owned())
+    };
+    let [unpaid, hash] = add(&world).await;
+    // The token is derived from the seed, so it stands for every credential that the seed yields.
+    fs::copy(at("admin.macaroon"), at("leaked.macaroon")).unwrap();
+    let rpc = world.cluster.replicas[0].grpc.to_string();
+    let leaked = ["webhook", "list", "--macaroon", &at("leaked.macaroon"), "--rpc", &rpc];
+    world.cli(0, &leaked).await;
+
+    world.step("1. the API requires a client certificate");
+    let open = fs::read_to_string(at("muxd.toml")).unwrap();
+    fs::write(at("remote.toml"), &open).unwrap();
+    fs::write(at("muxd.toml"), format!("{open}\n[security]\nclient_ca = \"ca.pem\"\n")).unwrap();
+    world.cluster.replicas[0].process.terminate(SOON).await.unwrap();
+    world.cluster.restart_replica(0).unwrap();
+    world.cli(0, &["webhook", "list"]).await;
+    let locked_out = world.try_cli(0, &[&leaked[..], &["--config", &at("remote.toml")]].concat()).await;
+    assert!(locked_out.err.contains("--tls-client-cert"), "{locked_out:?}");
+
+    world.step("2. the operator looks for changes");
+    assert!(world.log(0).contains("mux.v1.WebhookService/ListWebhooks"), "the audit log shows the call");
+    for command in [&["front-node", "list"][..], &["member", "list"], &["settings"]] {
+        world.cli(0, command).await;
+    }
+
+    world.step("3. the open invoices are cancelled, and no HTLC is unresolved");
+    assert!(world.cli(0, &["invoice", "list", "--state", "open", "--json"]).await.contains(&hash));
+    world.cli(0, &["invoice", "cancel", &hash]).await;
+    assert_eq!(world.json(0, &["htlc", "list", "--unresolved"]).await["htlcs"], serde_json::json!([]));
+
+    world.step("4. the records are saved, and the old cluster stops");
+    world.cli(0, &["backup", "save", &at("old.backup")]).await;
+    world.cluster.replicas[0].process.terminate(SOON).await.unwrap();
+
+    world.step("5. a cluster with a new seed takes over the front nodes");
+    let old = Config::parse(&dir.join("muxd.toml"), &[]).unwrap();
+    let mut plan = ClusterPlan::loopback(dir.join("new"), 1);
+    (plan.name, plan.front_nodes) = ("mux-2".into(), old.front_nodes);
+    let replica = &mut plan.replicas[0];
+    (replica.raft_address, replica.raft_listen) = (old.raft.listen.to_string(), old.raft.listen);
+    (replica.api_listen, replica.metrics_listen) = (old.api.listen, old.metrics.listen);
+    // The new files take the place of the old ones, where the test harness expects them.
+    for file in fs::read_dir(&write_cluster(&plan).unwrap().replicas[0].dir).unwrap().map(Result::unwrap) {
+        fs::rename(file.path(), dir.join(file.file_name())).unwrap();
+    }
+    fs::remove_dir_all(old.raft.data_dir).unwrap();
+    let restore = ["restore", "--new-cluster", "--config", &at("muxd.toml"), &at("old.backup")];
+    let refused = world.cluster.muxd(&restore).await.unwrap();
+    assert!(refused.err.contains("use the seed of the cluster that made the backup"), "{refused:?}");
+    world.cluster.restart_replica(0).unwrap();
+
+    world.step("6. new invoices are paid, and nothing that the old seed yields is accepted");
+    until("the front nodes are linked", SOON, || async {
+        let linked = async |lnd: usize| world.cluster.lnds[lnd].state().await.unwrap().interceptor_connected;
+        let can_invoice = world.try_cli(0, &["invoice", "add", "1sat"]).await.done();
+        (can_invoice && linked(0).await && linked(1).await).then_some(())
+    })
+    .await
+    .unwrap();
+    let [text, _] = add(&world).await;
+    world.pay_settled(PaymentPlan::new("an invoice of the new cluster", text, 1)).await;
+    let late = world.pay(PaymentPlan::new("an invoice of the old cluster", unpaid, 1)).await;
+    assert!(!late.ends.contains(&PaymentOutcome::Settled), "{late:?}");
+    let refused = world.try_cli(0, &leaked).await;
+    assert!(refused.err.contains("was not issued by this cluster"), "{refused:?}");
+}
