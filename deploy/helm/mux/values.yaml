@@ -182,6 +182,8 @@ lndProxy:
   # The user id that LND runs as, and the name of the volume in LND's pod that contains LND's files.
   runAsUser: 1000
   volume: lnd
+  # The namespaces of the LND pods, in which monitoring.podMonitor looks for proxies. Defaults to the release's namespace.
+  namespaces: []
 
 monitoring:
   # Whether to create a PodMonitor and a PrometheusRule. Both require the Prometheus Operator.

@@ -20,13 +20,17 @@ class Issuer:
         """Writes the Secret of every Certificate in the namespace."""
         for certificate in kubectl.items("certificates.cert-manager.io"):
             spec = certificate["spec"]
-            usages = [KEY_USAGES[usage] for usage in spec["usages"] if usage in KEY_USAGES]
             names = [f"DNS:{name}" for name in spec["dnsNames"]] + [f"IP:{ip}" for ip in spec.get("ipAddresses", [])]
-            signer: list[Argument] = ["-CA", self._directory / "ca.pem", "-CAkey", self._directory / "ca.key"]
-            extensions = ["-addext", f"subjectAltName={','.join(names)}", "-addext", f"extendedKeyUsage={','.join(usages)}"]
-            self._create("leaf", *signer, "-days", days, "-subj", "/CN=mux", *extensions)
-            files = {"tls.crt": "leaf.pem", "tls.key": "leaf.key", "ca.crt": "ca.pem"}
-            kubectl.apply(secret(spec["secretName"], {key: (self._directory / file).read_bytes() for key, file in files.items()}))
+            kubectl.apply(secret(spec["secretName"], self.certificate_files(days, spec["usages"], names)))
+
+    def certificate_files(self, days: int, usages: list[str], names: list[str]) -> dict[str, bytes]:
+        """Issues a certificate, and returns the contents of its Secret."""
+        purposes = ",".join(KEY_USAGES[usage] for usage in usages if usage in KEY_USAGES)
+        signer: list[Argument] = ["-CA", self._directory / "ca.pem", "-CAkey", self._directory / "ca.key"]
+        extensions = ["-addext", f"subjectAltName={','.join(names)}", "-addext", f"extendedKeyUsage={purposes}"]
+        self._create("leaf", *signer, "-days", days, "-subj", "/CN=mux", *extensions)
+        files = {"tls.crt": "leaf.pem", "tls.key": "leaf.key", "ca.crt": "ca.pem"}
+        return {key: (self._directory / file).read_bytes() for key, file in files.items()}
 
     def _create(self, name: str, *arguments: Argument) -> None:
         path = self._directory / name

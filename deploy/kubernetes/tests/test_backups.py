@@ -27,7 +27,9 @@ def s3_url(local_cluster, tmp_path):
 
 def test_failed_backup_does_not_advance_the_metric(release):
     def last_backup():
-        return max(release.namespace.metrics(pod)["mux_backup_stored_timestamp_seconds"] for pod in release.pods())
+        samples = [release.namespace.metrics(pod) for pod in release.pods()]
+        timestamps = [max(sample[f"mux_backup_{kind}_timestamp_seconds"] for sample in samples) for kind in ("saved", "stored")]
+        return all(timestamps) and timestamps
 
     with payments(release):
         release.upgrade(*BACKUPS)

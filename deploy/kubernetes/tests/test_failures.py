@@ -76,3 +76,16 @@ def test_outage(release, expect_alert, record_property):
     assert report.shop["longest_invoice_ms"] > 10_000
     with payments(release):
         release.pay_invoice()
+
+
+def test_zone_that_is_gone_for_good(local_cluster, new_release):
+    release = new_release
+    release.install()
+    (node,) = (node.name for node in NODES if node.zone == "zone-c")
+    (pod,) = (name for name, pod in release.pods().items() if pod["spec"]["nodeName"] == node)
+    with local_cluster.node_powered_off(node), payments(release, limit_seconds=20, per_replica=True):
+        release.kubectl("delete", "node", node)
+        release.kubectl("delete", "pvc", f"data-{pod}", "--wait=false")
+        release.kubectl("delete", "pod", pod, "--force", "--ignore-not-found")
+        release.wait_healthy()
+        until("the replicas are in two zones", lambda: {member["zone"] for member in release.members()} == {"zone-a", "zone-b"})

@@ -2,6 +2,7 @@
 
 import pytest
 
+from harness.commands import until
 from harness.images import image_values
 from harness.payments import payments
 from harness.release import Release
@@ -16,7 +17,8 @@ def previous(pytestconfig):
     return option.previous_chart, option.previous_muxd
 
 
-def test_upgrade_with_the_old_values_and_roll_back_a_later_change(previous, settings, namespace):
+@pytest.fixture
+def old_release(previous, settings, namespace):
     chart, muxd = previous
     namespace.init_cluster(muxd)
     release = Release(namespace)
@@ -25,7 +27,24 @@ def test_upgrade_with_the_old_values_and_roll_back_a_later_change(previous, sett
     release.values["cluster"]["zones"] = ["zone-a", "zone-b", "zone-c"]
     release.values["config"] = {"links": {"rescue": True}}
     release.install()
+    return release
 
+
+def test_new_chart_with_the_old_image_and_roll_back_to_the_old_chart(old_release, settings):
+    release = old_release
+    with payments(release):
+        release.helm("upgrade", release.name, settings.chart, "--reuse-values")
+        release.wait_healthy()
+        until("the members have their new addresses", lambda: all("-raft:" in member["address"] for member in release.members()))
+        release.test()
+        # This deletes the Services of the new addresses while the replicas still use them.
+        release.helm("rollback", release.name)
+        release.wait_healthy()
+    assert {pod["spec"]["containers"][0]["image"] for pod in release.pods().values()} == {settings.images.previous}
+
+
+def test_upgrade_with_the_old_values_and_roll_back_a_later_change(old_release, settings):
+    release = old_release
     release.chart = settings.chart
     with payments(release):
         release.upgrade(f"image.tag={image_values(settings.images.current)['tag']}")

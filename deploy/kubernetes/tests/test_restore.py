@@ -3,26 +3,7 @@
 from harness.commands import until
 from harness.kubectl import is_ready
 from harness.payments import payments
-from harness.release import Release
-
-
-def restore(old, invoices, *overrides, source=()):
-    """Replaces a release with `mux-b`, which has one replica and the same invoices."""
-    namespace = old.namespace
-    old.helm("uninstall", old.name)
-    until("the old replicas have stopped", lambda: not old.pods())
-    namespace.add_replica_certificate(11)
-    annotations = old.kubectl.get("secret", "mux-cluster")["metadata"].get("annotations", {})
-    assert "kubectl.kubernetes.io/last-applied-configuration" not in annotations
-
-    new = Release(namespace, "mux-b")
-    new.overrides = ["cluster.name=mux-b", "cluster.replicaIds={11}", *overrides]
-    new.helm("install", *new.chart_arguments("restore.enabled=true", *source))
-    assert namespace.wait_job("mux-b-restore")
-    new.upgrade("replicas=1")
-    assert new.invoice_hashes() == invoices
-    new.pay_invoice()
-    return new
+from harness.restoring import restore
 
 
 def wipe(release, *ordinals):

@@ -39,7 +39,7 @@ def test_scaling_down_into_a_zone_majority_is_refused(prometheus, new_release):
     release.install("replicas=5")
 
     def zones():
-        return {member.get("name"): member.get("zone") for member in release.members()}
+        return {member["address"].removesuffix("-raft:7401"): member["zone"] for member in release.members()}
 
     expected = {f"mux-{ordinal}": node.zone for ordinal, node in enumerate(placement)}
     until("the members report the zones of their nodes", lambda: zones() == expected, 60)

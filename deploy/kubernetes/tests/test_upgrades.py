@@ -3,7 +3,10 @@
 import contextlib
 import time
 
-from harness.commands import until
+import pytest
+
+from harness.commands import CommandError, until
+from harness.kubectl import is_ready
 from harness.payments import payments
 
 
@@ -19,6 +22,19 @@ def test_rolling_upgrade(release, pytestconfig, record_property):
     assert not before.items() & release.incarnations().items()
     if pytestconfig.option.timing:
         assert seconds <= 60
+
+
+def test_rollout_is_refused_during_another_one(release):
+    def last_pod_is_upgraded():
+        pod = release.pods().get("mux-2")
+        return pod and is_ready(pod) and "restart" in pod["metadata"]["annotations"]
+
+    with payments(release):
+        release.upgrade("podAnnotations.restart=first", wait=False)
+        until("mux-2 is upgraded", last_pod_is_upgraded)
+        with pytest.raises(CommandError, match="a rollout is in progress"):
+            release.upgrade("podAnnotations.restart=second", wait=False)
+        release.wait_healthy()
 
 
 def test_invalid_configuration_changes_nothing(release):

@@ -14,6 +14,7 @@ use futures::FutureExt as _;
 use muxd_common::config::{TILDE_REMEDY, is_in_tilde};
 use muxd_common::input::address::{Address, host, listener};
 use muxd_common::input::mask;
+use muxd_common::input::switch::switch;
 use muxd_lightning::keys::Network;
 use muxd_replica::config::{
     CheckedConfig, Cluster, Config, FEW_OR_EVEN_REMEDY, Problem, cluster_name, few_or_even, first_id,
@@ -70,7 +71,7 @@ enum Command {
     Run(ConfigArgs),
     /// Validate a configuration and report all errors, without starting the replica.
     #[command(alias = "check")]
-    CheckConfig(ConfigArgs),
+    CheckConfig(CheckArgs),
     /// Restore a backup into the data directory of a new cluster's first replica.
     Restore(RestoreArgs),
     /// Run the proxy that holds an LND node's interceptor stream and shares it with clients.
@@ -88,6 +89,16 @@ struct ConfigArgs {
     /// Print the effective configuration and the source of each value, then exit. Secrets are masked.
     #[arg(long)]
     print_config: bool,
+}
+
+#[derive(Debug, Args)]
+struct CheckArgs {
+    #[command(flatten)]
+    config: ConfigArgs,
+    /// Report missing files as warnings, and do not run the seed command. For checks that run before the files are
+    /// deployed.
+    #[arg(long, env = "MUXD_CHECK_BEFORE_DEPLOYMENT", value_parser = switch)]
+    before_deployment: bool,
 }
 
 #[derive(Debug, Args)]
@@ -240,9 +251,9 @@ fn dispatch(cli: Result<Cli, clap::Error>, disguise: TestOverrides) -> ExitCode 
         Command::Init(args) => init(&args),
         Command::AddReplica(args) => create_replica_files(&args),
         Command::KubernetesSecret(args) => kubernetes::print_secret(&args),
-        Command::CheckConfig(args) => check(&args),
+        Command::CheckConfig(args) => check(&args.config, args.before_deployment),
         Command::Restore(args) => restore(args),
-        Command::Run(args) if args.print_config => check(&args),
+        Command::Run(args) if args.print_config => check(&args, false),
         Command::Run(args) => return run(&args, disguise),
         Command::Proxy(args) => return proxy::run(&args),
     };
@@ -311,10 +322,15 @@ fn fatal_error(why: &str) -> ExitCode {
     ExitCode::from(EXIT_FATAL)
 }
 
-fn check(args: &ConfigArgs) -> Result<(), String> {
+fn check(args: &ConfigArgs, before_deployment: bool) -> Result<(), String> {
     let mut examined = Config::examine(&args.config, &args.overrides).map_err(|error| error.to_string())?;
     examined.examine_machine(false);
-    examined.examine_seed_command();
+    if before_deployment {
+        let missing = examined.problems.extract_if(.., |problem| problem.is_missing);
+        examined.warnings.extend(missing);
+    } else {
+        examined.examine_seed_command();
+    }
     for warning in &examined.warnings {
         eprintln!("warning: {warning}");
     }

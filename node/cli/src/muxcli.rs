@@ -24,6 +24,7 @@ mod member;
 mod output;
 mod paged_list;
 mod qr;
+mod rollout;
 mod settings;
 mod status;
 mod watch;

@@ -10,6 +10,7 @@ mod founding_order;
 mod grpc_timeout;
 pub mod init;
 mod ip_network;
+pub mod kubernetes;
 pub mod link;
 pub mod lnurl;
 pub mod macaroon;
@@ -21,5 +22,6 @@ pub mod shutdown;
 pub mod telemetry;
 pub mod webhook;
 mod wiring;
+mod zones;
 
 pub use wiring::NodeWiring;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 /// The top-level modules of `muxd-replica`. Each may use only those before it.
-const LAYERS: [&str; 19] = [
+const LAYERS: [&str; 21] = [
     "fault",
     "founding_order",
     "grpc_timeout",
@@ -17,6 +17,8 @@ const LAYERS: [&str; 19] = [
     "lnurl",
     "webhook",
     "wiring",
+    "zones",
+    "kubernetes",
     "link",
     "rest",
     "api",

@@ -7,10 +7,6 @@ env:
   {{- include "mux.client.env" . | nindent 2 }}
   - name: MUXCLI_BACKUP_RECEIPT
     value: /work/mux.receipt
-  {{- with .Values.backup.recipients }}
-  - name: MUXCLI_BACKUP_RECIPIENTS
-    value: {{ join "," . | quote }}
-  {{- end }}
 volumeMounts:
   - name: work
     mountPath: /work
@@ -60,7 +56,15 @@ spec:
           {{- include "mux.job.podSpec" . | nindent 10 }}
           initContainers:
             - name: save
-              args: [--timeout=10min, backup, save, /work/mux.backup]
+              args:
+                - --timeout=10min
+                - backup
+                - save
+                - /work/mux.backup
+                {{- /* A flag, so that an image that cannot encrypt fails. */}}
+                {{- range .Values.backup.recipients }}
+                - --recipient={{ . }}
+                {{- end }}
               {{- include "mux.backup.client" . | nindent 14 }}
             # `restic unlock` removes only stale locks, left by processes that have exited.
             - name: store

@@ -17,6 +17,27 @@ spec:
       relabelings:
         - sourceLabels: [__meta_kubernetes_pod_name]
           targetLabel: instance
+{{- if .Values.lndProxy.enabled }}
+---
+# Finds the proxies by the name of their port, because the chart does not know the labels of LND's pods.
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  {{- include "mux.metadata" (list . (print $name "-proxies") .Values.monitoring.labels) | nindent 2 }}
+spec:
+  selector:
+    matchLabels: {}
+  namespaceSelector:
+    matchNames: {{ .Values.lndProxy.namespaces | default (list .Release.Namespace) | toJson }}
+  podMetricsEndpoints:
+    - port: mux-metrics
+      interval: 15s
+      relabelings:
+        - sourceLabels: [__meta_kubernetes_pod_name]
+          targetLabel: instance
+        - targetLabel: job
+          replacement: {{ .Release.Name }}-proxies
+{{- end }}
 {{- end }}
 {{- if .Values.monitoring.rules }}
 ---

@@ -7,6 +7,7 @@ pub(super) use invoice::{
 };
 
 use super::macaroon::{BakeArgs, MacaroonCommand};
+use super::rollout::RolloutArgs;
 use super::webhook::WebhookCommand;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
@@ -269,6 +270,9 @@ pub struct WantArgs {
     /// cluster is not an error.
     #[arg(long, value_name = "FILE")]
     pub former: Option<PathBuf>,
+    /// Checks for the Helm chart.
+    #[command(flatten)]
+    pub rollout: RolloutArgs,
 }
 
 /// Parses a replica id. Rejects a replica name such as `mux-0`, because the id behind a name can change and only the

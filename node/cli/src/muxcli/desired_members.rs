@@ -3,8 +3,10 @@
 use super::args::{ConnectionArgs, WantArgs};
 use super::connect::Client;
 use super::failure::Failure;
+use super::member;
 use super::output::{self, json, note};
-use mux_proto::mux::v1::{ListMembersRequest, WantMembersRequest, WantMembersResponse};
+use super::rollout::Rollout;
+use mux_proto::mux::v1::{WantMembersRequest, WantMembersResponse};
 use mux_raft::types::ReplicaId;
 use muxd_common::input::mask;
 use muxd_replica::config::{Config, id_of_key};
@@ -38,11 +40,12 @@ pub(super) async fn run_in_place_of(
     let (before, after) = (members_of(former)?, ids_of(&args.names)?);
     let (began, retry_for) = (Instant::now(), target.timeout.map_or(RETRY_TIMEOUT, Duration::from_secs));
     loop {
-        let outcome = match Client::connect(target).await {
-            Ok(client) => run(&client, args, before.is_subset(&after), as_json).await,
-            Err(failure) => Err(failure),
+        let outcome = async {
+            let client = Client::connect(target).await?;
+            let scales_down = check_rollout(&client, former, args, before != after).await?;
+            run(&client, args, before.is_subset(&after) && !scales_down, as_json).await
         };
-        match outcome {
+        match outcome.await {
             Err(Failure::Unavailable(_) | Failure::Unknown(_)) if began.elapsed() < retry_for => {
                 sleep(PAUSE).await
             }
@@ -56,6 +59,33 @@ pub(super) async fn run_in_place_of(
             outcome => return outcome,
         }
     }
+}
+
+/// Checks the change to the chart's StatefulSet, if there is one. Returns whether members lose their pods, which `former`
+/// cannot tell if `kubectl apply` has already replaced it.
+async fn check_rollout(
+    client: &Client,
+    former: &Path,
+    args: &WantArgs,
+    changes_members: bool,
+) -> Result<bool, Failure> {
+    let options = &args.rollout;
+    let Some(statefulset) = &options.statefulset else { return Ok(false) };
+    let members = member::list(client).await.map_err(Failure::of_read)?.members;
+    let former_revision = std::fs::read_to_string(former.with_file_name("revision"));
+    let restarts = !former_revision.is_ok_and(|revision| revision.trim() == options.revision);
+    let rollout = Rollout {
+        statefulset,
+        replicas: args.names.len(),
+        restarts_from: restarts.then_some(options.partition),
+    };
+    if !options.allow_without_spare {
+        rollout.check_spare(&members).map_err(Failure::Refused)?;
+    }
+    if changes_members && !options.allow_zone_majority {
+        rollout.check_zones(&members).map_err(Failure::Refused)?;
+    }
+    Ok(rollout.scales_down(&members))
 }
 
 /// Declares the desired members. If `keep_members` is set, no member is removed.
@@ -98,9 +128,7 @@ async fn check_nothing_changes(
     ids: &BTreeSet<ReplicaId>,
     keep_members: bool,
 ) -> Result<(), Failure> {
-    let request = client.request(ListMembersRequest {});
-    let members =
-        client.cluster().list_members(request).await.map_err(Failure::of_read)?.into_inner().members;
+    let members = member::list(client).await.map_err(Failure::of_read)?.members;
     let members: BTreeSet<ReplicaId> = members.iter().map(|member| member.id).collect();
     if ids.is_subset(&members) && (keep_members || members.is_subset(ids)) {
         return Ok(());

@@ -30,7 +30,12 @@ pub(super) async fn run(mut client: Client, command: InvoiceCommand, as_json: bo
         InvoiceCommand::Settle { hash, preimage, set } => {
             settle(&mut client, settle_request(hash, preimage, set)?, as_json).await?
         }
-        InvoiceCommand::Try => try_out(&mut client, as_json).await?,
+        InvoiceCommand::Try { require_front_nodes } => {
+            if require_front_nodes {
+                super::status::await_front_nodes(&client).await?;
+            }
+            try_out(&mut client, as_json).await?
+        }
         InvoiceCommand::Cancel { hash, set, payment_request } => {
             let request = proto::CancelInvoiceRequest {
                 hash: hash.map_or_else(Default::default, |hash| hash.0.to_vec().into()),

@@ -78,7 +78,7 @@ fn exit_note(is_up: Option<bool>) -> &'static str {
     }
 }
 
-async fn list(client: &Client) -> Result<ListMembersResponse, Status> {
+pub(super) async fn list(client: &Client) -> Result<ListMembersResponse, Status> {
     let request = client.request(ListMembersRequest {});
     Ok(client.cluster().list_members(request).await?.into_inner())
 }
@@ -139,9 +139,10 @@ fn to_text(list: &ListMembersResponse) -> String {
     let awaited = |wanted: &&WantedMember| !is_member(list, wanted);
     let awaited = list.wanted.iter().filter(awaited).map(|wanted| {
         let (name, nothing) = (wanted.name.clone(), || "-".to_owned());
-        vec![name, nothing(), "wanted".to_owned(), "AWAITED".to_owned(), nothing(), nothing(), nothing()]
+        let row = [name, nothing(), "wanted".to_owned(), "AWAITED".to_owned()];
+        row.into_iter().chain(std::iter::repeat_with(nothing).take(4)).collect()
     });
-    let head = ["REPLICA", "ADDRESS", "ROLE", "STATE", "MATCHED", "LAG", "LAST CONTACT"];
+    let head = ["REPLICA", "ADDRESS", "ROLE", "STATE", "MATCHED", "LAG", "LAST CONTACT", "ZONE"];
     table(&head, list.members.iter().map(row).chain(awaited))
 }
 
@@ -174,6 +175,7 @@ fn row(member: &MemberInfo) -> Vec<String> {
         number(member.matched_index),
         number(member.lag_entries),
         heard,
+        if member.zone.is_empty() { "-".to_owned() } else { member.zone.clone() },
     ]
 }
 
@@ -189,6 +191,7 @@ fn to_json(list: &ListMembersResponse) -> Value {
             "matched_index": member.matched_index,
             "lag_entries": member.lag_entries,
             "heard_ms": member.heard_ms,
+            "zone": member.zone,
         })
     };
     let wanted = |wanted: &WantedMember| {

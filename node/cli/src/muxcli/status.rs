@@ -9,11 +9,40 @@ use mux_proto::mux::v1::{
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
 use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Default time that the front nodes have to become healthy.
+const FRONT_NODES_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn status(client: &mut Client, as_json: bool) -> Result<String, Failure> {
     let request = client.request(GetStatusRequest {});
     let status = client.cluster().get_status(request).await.map_err(Failure::of_read)?.into_inner();
     Ok(if as_json { json(&to_json(&status)) } else { to_text(&status) })
+}
+
+/// Waits until every enabled front node is healthy.
+pub(super) async fn await_front_nodes(client: &Client) -> Result<(), Failure> {
+    let deadline = Instant::now() + client.timeout_or(FRONT_NODES_MAX);
+    loop {
+        let request = client.request(GetStatusRequest {});
+        let status = client.cluster().get_status(request).await.map_err(Failure::of_read)?.into_inner();
+        let unhealthy = status.front_nodes.iter().filter(|node| !node.healthy && !node.disabled);
+        let unhealthy: Vec<String> =
+            unhealthy.map(|node| format!("{} ({})", node.alias, node.link_state)).collect();
+        if unhealthy.is_empty() {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            return Err(Failure::Unavailable(format!(
+                "these front nodes cannot receive payments: {}; check that the replicas can reach their endpoints, including \
+                 the port, and see `muxcli status`",
+                unhealthy.join(", ")
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 pub(super) async fn transfer_leader(

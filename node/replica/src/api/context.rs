@@ -9,6 +9,7 @@ use crate::config::{FrontNode, Invoices};
 use crate::grpc_timeout::parse_timeout;
 use crate::link::LinkStatus;
 use crate::lnurl::{Addresses, Payees};
+use crate::zones::Zones;
 use mux_proto::mux::v1::Consistency;
 use mux_raft::archive::FoundInvoice;
 use mux_raft::blocking::BlockingWork;
@@ -81,6 +82,8 @@ pub struct Context {
     pub(super) rotation: AtomicUsize,
     /// Sends drain requests to the task that shuts this replica down. Unset if only the API runs.
     pub(super) drains: OnceLock<mpsc::Sender<DrainOrder>>,
+    /// The replicas' zones. Unset if only the API runs.
+    pub(crate) zones: OnceLock<Zones>,
     /// The event reader that all subscriptions of the LND-compatible API share.
     pub(super) feed: InvoiceEventFeed,
     /// Notifies subscriptions of a lost quorum. The first subscription creates the channel.
@@ -112,6 +115,7 @@ impl Context {
             stop,
             rotation: AtomicUsize::new(0),
             drains: OnceLock::new(),
+            zones: OnceLock::new(),
             feed: InvoiceEventFeed::default(),
             outages: OnceLock::new(),
             shared_lookup: LookupBatchQueue::default(),

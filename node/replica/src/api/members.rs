@@ -3,6 +3,7 @@
 use super::RpcResult;
 use super::context::{Context, deadline};
 use super::error::ApiError;
+use crate::zones::ZonesById;
 use mux_proto::mux::v1 as proto;
 use mux_raft::members::{MemberChange, MemberError, MemberView, RefusalKind};
 use mux_raft::types::ReplicaId;
@@ -24,7 +25,10 @@ pub(super) async fn list_members(context: &Context) -> RpcResult<proto::ListMemb
     // The leader has just responded, so this read barrier rarely fails. If it does, the response may contain an
     // outdated list of desired members, which is acceptable.
     let _ = context.consensus.read_barrier().await;
-    let members = members.into_iter().map(info).collect();
+    let raft = context.consensus.status().borrow().clone();
+    let zones = context.zones.get().map(|zones| context.read(|state| zones.of_members(&raft, state)));
+    let zones = zones.unwrap_or_default();
+    let members = members.into_iter().map(|view| info(view, &zones)).collect();
     Ok(Response::new(proto::ListMembersResponse { members, wanted: wanted(context) }))
 }
 
@@ -98,8 +102,20 @@ fn wanted(context: &Context) -> Vec<proto::WantedMember> {
     })
 }
 
-fn info(view: MemberView) -> proto::MemberInfo {
+fn info(view: MemberView, zones: &ZonesById) -> proto::MemberInfo {
     let MemberView { id, address, voter, leader, heard_ms, reachable, leaving, .. } = view;
     let (matched_index, lag_entries) = (view.matched, view.lag);
-    proto::MemberInfo { id, address, voter, leader, matched_index, lag_entries, heard_ms, reachable, leaving }
+    let zone = zones.get(&id).cloned().unwrap_or_default();
+    proto::MemberInfo {
+        id,
+        address,
+        voter,
+        leader,
+        matched_index,
+        lag_entries,
+        heard_ms,
+        reachable,
+        leaving,
+        zone,
+    }
 }

@@ -425,7 +425,9 @@ fn seed_file(problems: &mut Vec<Problem>, path: &Path) {
                 "restore your copy of the cluster's seed: this file is damaged or is the wrong file"
             }
         };
-        problems.push(Problem::new("cluster.seed_file", error.to_string(), remedy));
+        let is_missing =
+            matches!(&error, SeedError::Io { source, .. } if source.kind() == ErrorKind::NotFound);
+        problems.push(Problem { is_missing, ..Problem::new("cluster.seed_file", error.to_string(), remedy) });
     }
 }
 

@@ -10,6 +10,7 @@ mod planner;
 mod vacancy;
 
 use crate::link::config::LinksConfig;
+use crate::zones::Zones;
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::Command;
 use planner::AssignmentPlanner;
@@ -27,6 +28,7 @@ const PROPOSAL_DEADLINE: Duration = Duration::from_secs(1);
 pub(crate) async fn run(
     config: Arc<LinksConfig>,
     consensus: Arc<dyn Consensus>,
+    zones: Zones,
     draining: watch::Receiver<bool>,
     stop: CancellationToken,
 ) {
@@ -61,6 +63,7 @@ pub(crate) async fn run(
         let all_held = vacant.iter().all(|vacancy| vacancy.lasts.is_zero());
         pace = config.assign.interval * if all_held { 2 } else { 1 };
         planner.observe(&status, ended.borrow().clone(), now);
+        planner.set_replica_zones(zones.learned(&status));
         let is_draining = *draining.borrow();
         let commands = consensus.state().read(|state| planner.plan(state, &status, is_draining, now));
         for command in commands {

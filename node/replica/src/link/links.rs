@@ -5,6 +5,7 @@ use super::supervisor::{Supervisor, SupervisorContext};
 use super::targets;
 use super::{LinkStatus, LinksConfig};
 use crate::NodeWiring;
+use crate::zones::Zones;
 use mux_raft::consensus::Consensus;
 use mux_raft::types::NodePubkey;
 use muxd_front_node::FrontNodeConfig;
@@ -36,6 +37,7 @@ const TARGETS_INTERVAL: Duration = Duration::from_millis(200);
 pub struct Links {
     running: Arc<RwLock<BTreeMap<NodePubkey, RunningLink>>>,
     node_locks: Arc<NodeLocks>,
+    zones: Zones,
     draining: watch::Sender<bool>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -83,19 +85,25 @@ impl Links {
         let links = Self {
             running: Arc::default(),
             node_locks: Arc::default(),
+            zones: Zones::new(config.assign.zones.clone()),
             draining: watch::Sender::new(false),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
         };
         let shared = LinkDependencies { config: Arc::new(config), consensus, screener, wiring };
         let (draining, stop) = (links.draining.subscribe(), links.stop.clone());
-        let assign = assign::run(Arc::clone(&shared.config), Arc::clone(&shared.consensus), draining, stop);
-        links.tasks.spawn(assign);
+        let (config, consensus) = (Arc::clone(&shared.config), Arc::clone(&shared.consensus));
+        links.tasks.spawn(assign::run(config, consensus, links.zones(), draining, stop));
         links.follow(&shared);
         let following = links.clone();
         links.tasks.spawn(async move { following.follow_targets(shared).await });
         links.tasks.close();
         links
+    }
+
+    /// Returns the replicas' zones, which the link assignment takes into account.
+    pub(crate) fn zones(&self) -> Zones {
+        self.zones.clone()
     }
 
     async fn follow_targets(self, shared: LinkDependencies) {

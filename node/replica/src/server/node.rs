@@ -11,6 +11,7 @@ use crate::lnurl::{Addresses, Issuer};
 use crate::macaroon::{Admission, Bakery, RevokedCredentials};
 use crate::telemetry::Sampler;
 use crate::webhook::{self, Dispatcher};
+use crate::zones::{ZoneGauge, Zones};
 use futures::future::BoxFuture;
 use mux_raft::clock::Clock;
 use mux_raft::consensus::{Consensus, RaftStatus};
@@ -143,12 +144,18 @@ impl Node {
             };
             let context =
                 Context::new(config.api, Arc::clone(&consensus), keys, view, wiring, streams.clone());
+            let zones = context.zones.get_or_init(|| links.zones()).clone();
             let drains = context.drain_orders();
             let api = ApiRoutes::new(Arc::clone(&context), admission).await?;
             let _webhooks = AbortOnDropHandle::new(tokio::spawn(webhook::run(dispatcher, streams.clone())));
             readiness.set_serving();
-            let housekeeping =
-                update_gauges_and_health(Arc::clone(&consensus), clock, api.clone(), Arc::clone(&readiness));
+            let housekeeping = update_gauges_and_health(
+                Arc::clone(&consensus),
+                clock,
+                zones,
+                api.clone(),
+                Arc::clone(&readiness),
+            );
             let _housekeeping = AbortOnDropHandle::new(tokio::spawn(housekeeping));
             Ok(Self {
                 consensus,
@@ -295,15 +302,18 @@ impl Node {
 async fn update_gauges_and_health(
     consensus: Arc<dyn Consensus>,
     clock: Arc<dyn Clock>,
+    zones: Zones,
     api: ApiRoutes,
     readiness: Arc<Readiness>,
 ) {
-    let mut sampler = Sampler::default();
+    let (mut sampler, mut zone_gauge) = (Sampler::default(), ZoneGauge::default());
     let mut sampled = tokio::time::interval(SAMPLE_INTERVAL);
     loop {
         sampled.tick().await;
         let cell = consensus.state();
         sampler.sample(|reader| cell.read(|state| reader(state)), clock.wall_ms());
+        let raft = consensus.status().borrow().clone();
+        zone_gauge.record(&raft, cell.read(|state| zones.of_members(&raft, state)));
         let in_doubt = cell.read(|state| state.restored().map_or(0, |restored| restored.in_doubt.len()));
         readiness.set_in_doubt(u64::try_from(in_doubt).unwrap_or(u64::MAX));
         let ready = readiness.is_ready_for(CallClass::Any);

@@ -13,6 +13,8 @@ use super::{HttpServer, router};
 use crate::NodeWiring;
 use crate::api::DrainReport;
 use crate::config::{Config, DataDirOwner, Security};
+use crate::founding_order::ENDED;
+use crate::kubernetes::{self, BootstrapRecord};
 use crate::lnurl;
 use crate::rest::Origins;
 use crate::shutdown::{self, step};
@@ -21,7 +23,7 @@ use mux_raft::clock::{Clock, OffsetClock, SystemClock};
 use mux_raft::consensus::Consensus;
 use mux_raft::replica::{Replica, ReplicaDependencies, StartError};
 use muxd_common::tls::read_client_ca;
-use muxd_front_node::{ClientIdentity, TlsNet, VerifiedNodes};
+use muxd_front_node::{ClientIdentity, LndNet, TlsNet, VerifiedNodes};
 use muxd_lightning::keys::ClusterKeys;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,6 +32,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::Signal;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 /// The interval between updates of the process gauges, which is shorter than a usual Prometheus scrape interval.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -123,29 +126,29 @@ async fn start(
         clock: Arc::clone(&clock),
         ..ReplicaDependencies::default()
     };
-    let replica =
-        Replica::start_with(settings::replica(&config, &keys), wiring).await.map_err(start_error)?;
+    let mut of_replica = settings::replica(&config, &keys);
+    let record = BootstrapRecord::of(&of_replica.cluster_id, &config.cluster.name);
+    if record.as_ref().is_some_and(BootstrapRecord::exists) {
+        tracing::info!(
+            "Kubernetes records that this cluster was bootstrapped, so the bootstrap marker counts as expired"
+        );
+        of_replica.founding = ENDED;
+    }
+    let replica = Replica::start_with(of_replica, wiring).await.map_err(start_error)?;
     note_owner(&config).await;
     let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;
     let met = VerifiedNodes::kept_in(&config.raft.data_dir);
     let of_node = NodeConfig::of(&config, &keys);
     let pages_clock = Arc::clone(&clock);
-    // A proxy may require a client certificate. LND never asks for one.
-    let lnd = TlsNet::with_identity(ClientIdentity::new(&config.raft.tls_cert, &config.raft.tls_key));
-    let wiring = NodeWiring { lnd, clock, met, webhooks, ..NodeWiring::default() };
+    let wiring = NodeWiring { lnd: lnd_net(&config), clock, met, webhooks, ..NodeWiring::default() };
     let node = Node::start_with(of_node, security.clone(), Arc::clone(&keys), consensus, readiness, wiring);
     let node = node.await.map_err(RunError::Config)?;
+    let _kubernetes = kubernetes::spawn(node.links().zones(), record, replica.status());
     let open_files = open_files::raise_limit();
     let clients = open_files::clients(open_files);
-    let api = ApiServer::start_with(
-        node.api(),
-        api_listener,
-        &tls,
-        client_ca.as_deref(),
-        clients,
-        Origins::of(&config.api),
-    )
-    .map_err(RunError::Config)?;
+    let (client_ca, origins) = (client_ca.as_deref(), Origins::of(&config.api));
+    let api = ApiServer::start_with(node.api(), api_listener, &tls, client_ca, clients, origins)
+        .map_err(RunError::Config)?;
     let lnurl = match lnurl_listener {
         Some(listener) => {
             let pages = lnurl::router(payees, node.issuer(), pages_clock);
@@ -167,7 +170,12 @@ async fn start(
         open_files_max = open_files,
         "replica started"
     );
-    Ok(RunningReplica { config, security, replica, node, api, http, lnurl, metrics })
+    Ok(RunningReplica { config, security, replica, node, api, http, lnurl, metrics, _kubernetes })
+}
+
+/// Returns a transport that presents the Raft certificate, which a proxy may require. LND never asks for one.
+fn lnd_net(config: &Config) -> Arc<dyn LndNet> {
+    TlsNet::with_identity(ClientIdentity::new(&config.raft.tls_cert, &config.raft.tls_key))
 }
 
 async fn load_keys(config: &Config, security: &Security) -> Result<ClusterKeys, RunError> {
@@ -197,6 +205,7 @@ struct RunningReplica {
     http: HttpServer,
     lnurl: Option<HttpServer>,
     metrics: metrics_exporter_prometheus::PrometheusHandle,
+    _kubernetes: Option<AbortOnDropHandle<()>>,
 }
 
 impl RunningReplica {

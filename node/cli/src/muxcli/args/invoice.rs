@@ -9,6 +9,7 @@ use muxd_common::input::count::{blocks, count};
 use muxd_common::input::duration;
 use muxd_common::input::identifier::parse_identifier;
 use muxd_common::input::payment_request::parse_payment_request;
+use muxd_common::input::switch::switch;
 use std::convert::Infallible;
 
 /// `muxcli invoice …`
@@ -59,7 +60,11 @@ pub enum InvoiceCommand {
         payment_request: Option<String>,
     },
     /// Create a 1 sat invoice and cancel it, to check that applications can use the cluster.
-    Try,
+    Try {
+        /// First wait until every enabled front node is healthy, and fail if one is not. [default --timeout: 30]
+        #[arg(long, env = "MUXCLI_REQUIRE_FRONT_NODES", value_parser = switch)]
+        require_front_nodes: bool,
+    },
 }
 
 /// Arguments shared by `muxcli invoice add` and `muxcli invoice hold`.

@@ -1,6 +1,7 @@
 use super::liveness::FollowerLiveness;
 use crate::link::config::LinksConfig;
 use crate::link::targets::is_removed;
+use crate::zones::ZonesById;
 use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::level::CLAIMS;
 use mux_raft::machine::model::FrontNode;
@@ -48,6 +49,8 @@ pub(super) struct AssignmentPlanner {
     ended: BTreeSet<ReplicaId>,
     links: BTreeMap<NodePubkey, LinkHistory>,
     zones: BTreeMap<NodePubkey, String>,
+    /// The replicas' zones as the platform reports them.
+    replica_zones: ZonesById,
     /// Maps a replica's id to the id of the replica that it replaced, whose configured zone it inherits.
     seats: BTreeMap<ReplicaId, ReplicaId>,
     unbalanced_since: Option<u64>,
@@ -120,6 +123,7 @@ impl AssignmentPlanner {
             ended: BTreeSet::new(),
             links: BTreeMap::new(),
             zones: BTreeMap::new(),
+            replica_zones: ZonesById::new(),
             seats: BTreeMap::new(),
             unbalanced_since: None,
             registered_at: None,
@@ -144,6 +148,10 @@ impl AssignmentPlanner {
     pub(super) fn observe(&mut self, raft: &RaftStatus, ended: BTreeSet<ReplicaId>, now: u64) {
         self.ended = ended;
         self.live.observe(raft, now);
+    }
+
+    pub(super) fn set_replica_zones(&mut self, zones: ZonesById) {
+        self.replica_zones = zones;
     }
 
     /// Returns the commands that the leader should propose now.
@@ -359,8 +367,12 @@ impl AssignmentPlanner {
     }
 
     fn same_zone(&self, node: NodePubkey, replica: ReplicaId) -> bool {
-        let zone = self.config.assign.zones.get(self.seats.get(&replica).unwrap_or(&replica));
-        self.zones.get(&node).is_some_and(|own| !own.is_empty() && zone == Some(own))
+        let Some(own) = self.zones.get(&node).filter(|own| !own.is_empty()) else { return false };
+        // An operator's own zone names mean nothing to the platform, so they are compared with the configuration.
+        if self.replica_zones.values().any(|zone| zone == own) {
+            return self.replica_zones.get(&replica) == Some(own);
+        }
+        self.config.assign.zones.get(self.seats.get(&replica).unwrap_or(&replica)) == Some(own)
     }
 
     fn assign(&mut self, node: NodePubkey, target: ReplicaId, now: u64) -> Command {

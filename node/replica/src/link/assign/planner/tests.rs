@@ -146,6 +146,14 @@ fn a_replica_in_the_nodes_zone_is_preferred() {
 }
 
 #[test]
+fn a_reported_zone_is_preferred_to_a_configured_one() {
+    let mut cluster = Cluster::new(vec![front(1, "a"), front(2, "rack")], &[(1, "a"), (2, "rack")]);
+    cluster.planner.set_replica_zones([(1, "b".into()), (3, "a".into())].into());
+    cluster.pass_healthy(500);
+    assert_eq!([1, 2].map(|number| cluster.owner(number)), [Some(3), Some(2)]);
+}
+
+#[test]
 fn a_dead_owner_is_replaced_within_a_second() {
     let mut cluster = Cluster::new(vec![front(1, "b")], &[(2, "b")]);
     cluster.pass_healthy(5_000);

@@ -1,0 +1,128 @@
+//! What a replica does when the Helm chart runs it: it learns the zones of the pods, and records the bootstrap.
+//!
+//! Payments never depend on the Kubernetes API. A failed call is logged and repeated.
+
+mod bootstrap_record;
+mod client;
+
+pub(crate) use bootstrap_record::BootstrapRecord;
+
+use crate::zones::Zones;
+use client::ApiClient;
+use mux_raft::consensus::RaftStatus;
+use serde_json::Value;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+/// The variable in which the chart passes the name of the StatefulSet, if the pod may call the Kubernetes API.
+const STATEFULSET: &str = "MUXD_KUBERNETES_STATEFULSET";
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Returns the ordinal of the pod behind a member's Raft address, or `None` if that is not a pod of `statefulset`.
+#[must_use]
+pub fn ordinal_of(address: &str, statefulset: &str) -> Option<usize> {
+    let (host, _port) = address.rsplit_once(':')?;
+    let rest = host.strip_prefix(statefulset)?.strip_prefix('-')?;
+    let ordinal = rest[..rest.find(|letter: char| !letter.is_ascii_digit())?].parse().ok()?;
+    hosts_of(&format!("{statefulset}-{ordinal}"), statefulset)
+        .iter()
+        .any(|own| own == host)
+        .then_some(ordinal)
+}
+
+/// Returns the host names that the chart gives a pod: its own Service, and the name that chart 0.1.0 used.
+fn hosts_of(pod: &str, statefulset: &str) -> [String; 2] {
+    [format!("{pod}-raft"), format!("{pod}.{statefulset}-replicas")]
+}
+
+/// Starts the calls to the Kubernetes API, if the chart has enabled them. Dropping the handle stops them.
+pub(crate) fn spawn(
+    zones: Zones,
+    record: Option<BootstrapRecord>,
+    raft: watch::Receiver<RaftStatus>,
+) -> Option<AbortOnDropHandle<()>> {
+    let statefulset = std::env::var(STATEFULSET).ok()?;
+    let api =
+        ApiClient::in_pod().inspect_err(|why| tracing::warn!("{STATEFULSET} is ignored: {why}")).ok()?;
+    Some(AbortOnDropHandle::new(tokio::spawn(async move {
+        let recording = async {
+            if let Some(record) = record {
+                record.keep(&api, &statefulset, raft).await;
+            }
+        };
+        tokio::join!(follow_zones(&api, &statefulset, &zones), recording);
+    })))
+}
+
+/// Polls the EndpointSlices of the headless Service. Unlike Nodes, a namespaced Role can read them.
+async fn follow_zones(api: &ApiClient, statefulset: &str, zones: &Zones) {
+    // With resourceVersion=0, the API server answers from its cache.
+    let query = format!(
+        "endpointslices?resourceVersion=0&labelSelector=kubernetes.io/service-name%3D{statefulset}-replicas"
+    );
+    let mut failures = FailureLog::default();
+    loop {
+        let slices = api.get("apis/discovery.k8s.io/v1", &query).await;
+        if let Some(slices) = failures.check(slices, "cannot learn the replicas' zones") {
+            zones.learn(zones_by_host(&slices, statefulset));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn zones_by_host(slices: &Value, statefulset: &str) -> Vec<(String, String)> {
+    let slices = slices["items"].as_array().into_iter().flatten();
+    let endpoints = slices.filter_map(|slice| slice["endpoints"].as_array()).flatten();
+    let pods = endpoints.filter_map(|pod| Some((pod["targetRef"]["name"].as_str()?, pod["zone"].as_str()?)));
+    pods.flat_map(|(pod, zone)| hosts_of(pod, statefulset).map(|host| (host, zone.to_owned()))).collect()
+}
+
+/// Logs a repeated failure only once.
+#[derive(Default)]
+struct FailureLog {
+    last: Option<String>,
+}
+
+impl FailureLog {
+    fn check<T>(&mut self, outcome: Result<T, String>, what: &str) -> Option<T> {
+        let error = outcome.as_ref().err().cloned();
+        if let Some(error) = error.as_ref().filter(|_| error != self.last) {
+            tracing::warn!(
+                error,
+                "{what} through the Kubernetes API: check the chart values rbac.create, networkPolicy.kubernetesApiPorts and \
+                 networkPolicy.kubernetesApiTo"
+            );
+        }
+        self.last = error;
+        outcome.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_the_charts_addresses_have_an_ordinal() {
+        assert_eq!(ordinal_of("mux-4-raft:7401", "mux"), Some(4));
+        assert_eq!(ordinal_of("mux-0.mux-replicas:7401", "mux"), Some(0));
+        for other in
+            ["mux-b-0-raft:7401", "mux-1.example:7401", "mux-1-0-raft:7401", "mux-1:7401", "mux-", ""]
+        {
+            assert_eq!(ordinal_of(other, "mux"), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn endpoints_without_a_zone_are_skipped() {
+        let endpoints =
+            json!([{"targetRef": {"name": "mux-1"}, "zone": "b"}, {"targetRef": {"name": "mux-2"}}]);
+        let slices = json!({"items": [{"endpoints": null}, {"endpoints": endpoints}]});
+        let expected = ["mux-1-raft", "mux-1.mux-replicas"].map(|host| (host.to_owned(), "b".to_owned()));
+        assert_eq!(zones_by_host(&slices, "mux"), expected);
+    }
+}

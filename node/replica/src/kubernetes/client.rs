@@ -1,0 +1,103 @@
+//! Calls the Kubernetes API from inside a pod, with the pod's service account.
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
+use http::{Method, Request};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use rustls::crypto::ring;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use serde_json::Value;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_util::task::AbortOnDropHandle;
+
+const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const CALL_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+type CallError = Box<dyn Error + Send + Sync>;
+
+/// A client for the objects in the pod's namespace.
+pub(super) struct ApiClient {
+    host: String,
+    port: u16,
+}
+
+impl ApiClient {
+    /// Finds the API server through the variables that the kubelet sets.
+    pub(super) fn in_pod() -> Result<Self, String> {
+        let variable = |name| std::env::var(name).map_err(|error| format!("{name}: {error}"));
+        let port = variable("KUBERNETES_SERVICE_PORT")?;
+        let port = port.parse().map_err(|error| format!("KUBERNETES_SERVICE_PORT: {error}"))?;
+        Ok(Self { host: variable("KUBERNETES_SERVICE_HOST")?, port })
+    }
+
+    pub(super) async fn get(&self, group: &str, resource: &str) -> Result<Value, String> {
+        self.call(Method::GET, group, resource, Bytes::new()).await
+    }
+
+    /// Applies a JSON merge patch.
+    pub(super) async fn patch(&self, group: &str, resource: &str, patch: &Value) -> Result<(), String> {
+        self.call(Method::PATCH, group, resource, patch.to_string().into()).await.map(drop)
+    }
+
+    async fn call(&self, method: Method, group: &str, resource: &str, body: Bytes) -> Result<Value, String> {
+        let outcome = timeout(CALL_MAX, self.send(method, group, resource, body)).await;
+        outcome.map_err(|_| "the API server did not respond".to_owned())?.map_err(|error| error.to_string())
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        group: &str,
+        resource: &str,
+        body: Bytes,
+    ) -> Result<Value, CallError> {
+        // The kubelet rotates these files, so every call reads them again.
+        let (namespace, token) = (read("namespace").await?, read("token").await?);
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("/{group}/namespaces/{}/{resource}", namespace.trim()))
+            .header(HOST, "kubernetes.default.svc")
+            .header(USER_AGENT, concat!("muxd/", env!("CARGO_PKG_VERSION")))
+            .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
+            .header(CONTENT_TYPE, "application/merge-patch+json")
+            .body(Full::new(body))?;
+        let tcp = TcpStream::connect((self.host.as_str(), self.port)).await?;
+        let name = ServerName::try_from(self.host.clone())?;
+        let tls = connector(&read("ca.crt").await?)?.connect(name, tcp).await?;
+        let (mut requests, connection) = http1::handshake(TokioIo::new(tls)).await?;
+        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+        let (head, body) = requests.send_request(request).await?.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
+        let body = serde_json::from_slice::<Value>(&body);
+        if !head.status.is_success() {
+            let message = body.as_ref().ok().and_then(|body| body["message"].as_str());
+            return Err(format!("{}: {}", head.status, message.unwrap_or("no message")).into());
+        }
+        Ok(body?)
+    }
+}
+
+async fn read(file: &str) -> Result<String, String> {
+    let path = format!("{SERVICE_ACCOUNT}/{file}");
+    tokio::fs::read_to_string(&path).await.map_err(|error| format!("{path}: {error}"))
+}
+
+fn connector(authorities: &str) -> Result<TlsConnector, CallError> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authorities.as_bytes()).flatten());
+    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    Ok(TlsConnector::from(Arc::new(config)))
+}
