@@ -26,8 +26,9 @@ jobs:
           python-version: "3.11"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: .ci/run
+      - run: .ci/run docs
 
-  # The stage real-lnd is not here, because it needs lnd and btcd.
+  # Two stages are not here: real-lnd needs lnd and btcd, and kubernetes needs cgroups v1.
   long:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
     runs-on: ubuntu-24.04
@@ -35,7 +36,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [long-tests, simulation, nemesis, storage, upgrade, fuzz, bench]
+        stage: [long-tests, simulation, nemesis, storage, upgrade, dashboards, fuzz, bench]
     steps:
       - uses: actions/checkout@v4
         with:

@@ -102,6 +102,7 @@ jobs:
   resources: {}
 
 serviceAccount:
+  # If true, the upgrade hooks use the account "default", because they can run before this one exists.
   create: true
   # Defaults to the name of the StatefulSet, or to "default" if create is false.
   name: ""

@@ -28,7 +28,7 @@ def s3_url(local_cluster, tmp_path):
 def test_failed_backup_does_not_advance_the_metric(release):
     def last_backup():
         samples = [release.namespace.metrics(pod) for pod in release.pods()]
-        timestamps = [max(sample[f"mux_backup_{kind}_timestamp_seconds"] for sample in samples) for kind in ("saved", "stored")]
+        timestamps = [max(sample[f"mux_backup_{kind}_timestamp_seconds"] for sample in samples) for kind in ("last", "stored")]
         return all(timestamps) and timestamps
 
     with payments(release):

@@ -21,6 +21,18 @@ def test_restarted_replica_does_not_wait_for_the_dns_cache(release, pytestconfig
     assert seconds <= (5 if pytestconfig.option.timing else 15)
 
 
+def test_overlapping_restarts_keep_the_quorum(release):
+    before = release.incarnations()
+    with payments(release):
+        release.kubectl("delete", "pod", "mux-0", "--wait=false")
+        # Less than the preStop delay, so mux-1 receives SIGTERM while mux-0 is down.
+        time.sleep(1.5)
+        release.kubectl("delete", "pod", "mux-1", "--wait=false")
+        until("mux-1 delays its shutdown", lambda: "delaying the shutdown" in release.kubectl("logs", "mux-1"), 20)
+        release.wait_healthy()
+    assert dict(before.items() & release.incarnations().items()).keys() == {"mux-2"}
+
+
 def test_lost_zone(local_cluster, release):
     (node,) = (node.name for node in NODES if node.zone == "zone-c")
     (pod,) = (name for name, pod in release.pods().items() if pod["spec"]["nodeName"] == node)

@@ -44,6 +44,12 @@ def test_invalid_configuration_changes_nothing(release):
     before = config_maps()
     with payments(release):
         assert "resque" in release.refused_upgrade("updatePartition=2", "config.links.resque=false")
+        nodes = release.values["frontNodes"]
+        release.values["frontNodes"] = [nodes[0], {**nodes[1], "existingSecret": "typo"}]
+        try:
+            assert "bob/mux.macaroon" in release.refused_upgrade()
+        finally:
+            release.values["frontNodes"] = nodes
     assert before.items() <= config_maps().items()
 
 

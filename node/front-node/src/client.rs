@@ -84,7 +84,7 @@ impl Macaroon {
         if bytes.is_empty() {
             return Err(refuse("the file is empty".into()));
         }
-        let mut value: MetadataValue<Ascii> = hex::encode(bytes)
+        let mut value: MetadataValue<Ascii> = hex::encode(encoded::sendable_to_lnd(&bytes))
             .parse()
             .map_err(|_| refuse("the macaroon cannot be encoded as a gRPC header".into()))?;
         value.set_sensitive(true);

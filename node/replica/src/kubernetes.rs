@@ -1,11 +1,14 @@
-//! What a replica does when the Helm chart runs it: it learns the zones of the pods, and records the bootstrap.
+//! What a replica does when the Helm chart runs it: it learns the zones of the pods, records the bootstrap, and delays a
+//! shutdown that would cost the quorum.
 //!
 //! Payments never depend on the Kubernetes API. A failed call is logged and repeated.
 
 mod bootstrap_record;
 mod client;
+mod spare;
 
 pub(crate) use bootstrap_record::BootstrapRecord;
+pub(crate) use spare::await_spare;
 
 use crate::zones::Zones;
 use client::ApiClient;

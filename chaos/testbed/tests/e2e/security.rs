@@ -48,6 +48,15 @@ async fn the_runbook_for_a_leaked_seed_moves_the_front_nodes_to_a_new_cluster() 
         ["payment_request", "hash"].map(|field| added[field].as_str().unwrap().to_owned())
     };
     let [unpaid, hash] = add(&world).await;
+    let held = world.json(0, &["invoice", "hold", "400sat"]).await;
+    let [request, held_hash, preimage] =
+        ["payment_request", "hash", "preimage"].map(|field| held[field].as_str().unwrap());
+    let paying = world.begin(PaymentPlan::new("a hold invoice in flight", request.to_owned(), 1));
+    let accepted =
+        async |world: &TestCluster| world.cli(0, &["invoice", "list", "--state", "accepted", "--json"]).await;
+    until("the payment is held", SOON, || async { accepted(&world).await.contains(held_hash).then_some(()) })
+        .await
+        .unwrap();
     // The token is derived from the seed, so it stands for every credential that the seed yields.
     fs::copy(at("admin.macaroon"), at("leaked.macaroon")).unwrap();
     let rpc = world.cluster.replicas[0].grpc.to_string();
@@ -70,10 +79,19 @@ async fn the_runbook_for_a_leaked_seed_moves_the_front_nodes_to_a_new_cluster() 
         world.cli(0, command).await;
     }
 
-    world.step("3. the open invoices are cancelled, and no HTLC is unresolved");
+    world.step("3. open invoices are cancelled, accepted ones are settled, and no HTLC is unresolved");
+    world.cli(0, &["settings", "--auto-settle", "false"]).await;
     assert!(world.cli(0, &["invoice", "list", "--state", "open", "--json"]).await.contains(&hash));
     world.cli(0, &["invoice", "cancel", &hash]).await;
-    assert_eq!(world.json(0, &["htlc", "list", "--unresolved"]).await["htlcs"], serde_json::json!([]));
+    assert!(accepted(&world).await.contains(held_hash));
+    world.cli(0, &["invoice", "settle", held_hash, "--preimage", preimage]).await;
+    assert_eq!(paying.await.unwrap().ends, [PaymentOutcome::Settled]);
+    let unresolved = async || world.json(0, &["htlc", "list", "--unresolved"]).await["htlcs"].clone();
+    until("no HTLC is unresolved", SOON, || async {
+        (unresolved().await == serde_json::json!([])).then_some(())
+    })
+    .await
+    .unwrap();
 
     world.step("4. the records are saved, and the old cluster stops");
     world.cli(0, &["backup", "save", &at("old.backup")]).await;

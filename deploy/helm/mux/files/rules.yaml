@@ -141,7 +141,7 @@ groups:
             rate(mux_grpc_server_handled_total{code=~"Unavailable|Aborted|Internal|DataLoss|DeadlineExceeded"}[5m])
             or rate(mux_grpc_server_handled_total{code="Unknown",method!~"(lnrpc|invoicesrpc)[.].*"}[5m])
           )
-          / sum by (job, namespace) (rate(mux_grpc_server_handled_total[5m])) > 0.05
+          / sum by (job, namespace) (rate(mux_grpc_server_handled_total{code!="Cancelled"}[5m])) > 0.05
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -23,8 +23,18 @@ priorityClassName: {{ . }}
 {{- /* The fields that the pods of Jobs and tests share. */}}
 {{- define "mux.job.podSpec" -}}
 restartPolicy: Never
+serviceAccountName: {{ include "mux.serviceAccount" . }}
 automountServiceAccountToken: false
 {{ include "mux.podSpec" . }}
+{{- end }}
+
+{{- /* A hook can run before the chart has created its ServiceAccount. */}}
+{{- define "mux.hook.podSpec" -}}
+{{- $spec := include "mux.job.podSpec" . | fromYaml }}
+{{- if dig "create" true (.Values.serviceAccount | default dict) }}
+{{- $spec = omit $spec "serviceAccountName" }}
+{{- end }}
+{{- toYaml $spec }}
 {{- end }}
 
 {{- /* The default of podSecurityContext, for `helm upgrade --reuse-values` from chart 0.1.0. */}}

@@ -90,6 +90,8 @@ spec:
         - name: MUXCLI_TLS_CLIENT_KEY
           value: /etc/mux/client-certificate/tls.key
         {{- end }}
+        - name: MUXD_WAIT_FOR_SPARE
+          value: "true"
         - name: MUXD_BOOTSTRAP_RECORDS
           value: /etc/mux/bootstrap
         {{- if $token }}

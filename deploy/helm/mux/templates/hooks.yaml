@@ -34,16 +34,22 @@ spec:
         mux/identity: |
           {{- include "mux.toml" (include "mux.identity.settings" (dict "root" . "ordinal" (sub $count 1)) | fromYaml) | nindent 10 }}
     spec:
-      {{- include "mux.job.podSpec" . | nindent 6 }}
+      {{- include "mux.hook.podSpec" . | nindent 6 }}
       containers:
         - name: check
           {{- include "mux.job.muxd" . | nindent 10 }}
           args: [check-config, --config=/etc/mux/config/identity.toml]
           # Options are passed as environment variables, because an older image would refuse an unknown flag.
           env:
+            # A missing file is an error, unless the Secrets may not exist yet or this pod lacks the replicas' extra volumes.
             - name: MUXD_CHECK_BEFORE_DEPLOYMENT
-              value: "true"
+              value: {{ or (not .Release.IsUpgrade) .Values.extraVolumeMounts (.Values.config.security).seed_command | empty | not | quote }}
             {{- include "mux.settings.env" . | nindent 12 }}
+            {{- range .Values.extraEnv }}
+            {{- if hasPrefix "MUX__" .name }}
+            - {{ toJson . }}
+            {{- end }}
+            {{- end }}
           volumeMounts:
             - name: data
               mountPath: /var/lib/mux/data
@@ -90,7 +96,7 @@ spec:
       labels:
         {{- include "mux.podLabels" (list . "members") | nindent 8 }}
     spec:
-      {{- include "mux.job.podSpec" . | nindent 6 }}
+      {{- include "mux.hook.podSpec" . | nindent 6 }}
       containers:
         - name: members
           {{- include "mux.job.muxd" . | nindent 10 }}

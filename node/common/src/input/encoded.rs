@@ -46,6 +46,15 @@ pub fn is_of_lnd(macaroon: &[u8]) -> bool {
     macaroon.len() > TOKEN_BYTES && macaroon.first() == Some(&MACAROON_VERSION)
 }
 
+/// Returns the content of a macaroon file, or a placeholder if it could be another secret.
+///
+/// An API caller chooses both a front node's address and its macaroon file, and could otherwise obtain the seed or a
+/// private key. LND rejects the placeholder like any other invalid macaroon, or ignores it with `--no-macaroons`.
+#[must_use]
+pub fn sendable_to_lnd(macaroon: &[u8]) -> &[u8] {
+    if is_of_lnd(macaroon) || macaroon.len() < TOKEN_BYTES { macaroon } else { b"not a macaroon" }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -58,6 +67,15 @@ mod tests {
         for file in ["", "macaroon", "m", "abcdef", "-----BEGIN CERTIFICATE-----\nAgED\n"] {
             assert_eq!(*macaroon(file.as_bytes()), *file.as_bytes());
         }
+    }
+
+    #[test]
+    fn a_seed_or_a_private_key_is_never_sent_as_a_macaroon() {
+        let seed = format!("{}\n", "02".repeat(32));
+        for file in [seed.as_bytes(), &[2; 32], b"-----BEGIN PRIVATE KEY-----\nMIGHAgEAMBMGByqGSM49\n"] {
+            assert_eq!(sendable_to_lnd(&macaroon(file)), b"not a macaroon");
+        }
+        assert_eq!(sendable_to_lnd(&[2; 33]), [2; 33]);
     }
 
     /// Wraps `text` at 76 characters, as mail programs and `base64` do.

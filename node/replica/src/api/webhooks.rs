@@ -60,7 +60,9 @@ impl WebhookService for Webhooks {
         &self,
         request: Request<proto::UpdateWebhookRequest>,
     ) -> RpcResult<proto::UpdateWebhookResponse> {
-        audit::describe(&request, |request| format!("webhook {}", request.id));
+        audit::describe(&request, |update| {
+            format!("webhook {}{}", update.id, if update.url.is_some() { ", new URL" } else { "" })
+        });
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
         let proto::UpdateWebhookRequest { id, url, description, paused } = request.into_inner();
         let (url, warnings) = match url {

@@ -23,7 +23,10 @@ pub(super) struct ValueSources<'a> {
 pub(super) fn print(config: &Config, security: &Security, sources: &ValueSources<'_>) -> String {
     let mut text = String::from("# The configuration in effect. Paths are resolved, secrets are masked.\n");
     let mut table = Table::try_from(config).expect("serializing the configuration should not fail");
-    let seed_command = security.seed_command.iter().map(|word| mask::text(word)).collect();
+    // An argument may be a token for the secret store.
+    let words = security.seed_command.iter().enumerate();
+    let seed_command =
+        words.map(|(at, word)| if at == 0 { mask::text(word) } else { "(masked)".to_owned() }).collect();
     let security = Value::try_from(Security { seed_command, ..security.clone() });
     table.insert("security".into(), security.expect("serializing the section should not fail"));
     for (name, value) in &table {

@@ -25,6 +25,9 @@ const OUTPUT_BYTES_MAX: usize = 4_096;
 /// The number of characters of the standard error that a message quotes.
 const QUOTE_MAX: usize = 500;
 
+/// The length of the seed in Base64, its shortest text form.
+const SEED_LETTERS_MIN: usize = 43;
+
 type Output = Zeroizing<Vec<u8>>;
 
 /// Runs `program` without a shell in `dir`, the directory of the configuration file.
@@ -104,7 +107,12 @@ fn wait(child: &mut Child, timeout: Duration) -> Option<ExitStatus> {
 
 /// Formats the standard error for a message. It is masked, because a script that traces its commands prints the seed.
 fn quote(stderr: &[u8]) -> String {
-    let masked = mask::message(String::from_utf8_lossy(stderr).trim());
+    let text = String::from_utf8_lossy(stderr);
+    // Escapes such as `\n` in JSON join the seed to other letters, so every long run of Base64 letters is masked too.
+    let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && !"+/_-".contains(letter);
+    let runs = text.trim().split_inclusive(is_separator);
+    let runs = runs.map(|run| if run.len() < SEED_LETTERS_MIN { run } else { "(masked) " });
+    let masked = mask::message(&runs.collect::<String>());
     let start: String = masked.chars().take(QUOTE_MAX).collect();
     if start.is_empty() { start } else { format!(": {}", shown::line(&start)) }
 }
@@ -133,6 +141,7 @@ mod tests {
         for (script, cause) in [
             (format!("echo {SEED}; echo vault is sealed >&2; exit 2"), "(exit status: 2): vault is sealed"),
             (format!("set -x; echo {SEED}; echo {base64}; false"), "failed (exit status: 1)"),
+            (format!(r#"printf %s '"a\n{base64}\n"' >&2; false"#), "failed (exit status: 1)"),
             (format!("echo seed={SEED}"), "printed 70 bytes that are not a valid seed"),
             ("true".to_owned(), "printed 0 bytes"),
         ] {

@@ -169,11 +169,14 @@ fn result_label(method: &str, code: Code) -> &'static str {
 }
 
 fn count(method: &'static str, code: Code, handling: Duration) {
+    // The duration of a canceled call shows only the client's timeout.
+    if code != Code::Cancelled {
+        metrics::histogram!("mux_grpc_server_handling_seconds", "method" => method)
+            .record(handling.as_secs_f64());
+    }
     let (result, code) = (result_label(method, code), format!("{code:?}"));
     metrics::counter!("mux_api_calls_total", "result" => result).increment(1);
     metrics::counter!("mux_grpc_server_handled_total", "method" => method, "code" => code).increment(1);
-    metrics::histogram!("mux_grpc_server_handling_seconds", "method" => method)
-        .record(handling.as_secs_f64());
 }
 
 /// Completes [`SHUTDOWN_GRACE`] after shutdown begins.

@@ -212,7 +212,7 @@ impl RunningReplica {
     /// Supervises the replica until a signal, a drain, its removal or a fatal error.
     async fn until(
         mut self,
-        mut signal: impl Future<Output = &'static str> + Unpin,
+        signal: impl Future<Output = &'static str>,
         mut hangup: Signal,
     ) -> Result<(), RunError> {
         let mut sampled = tokio::time::interval(SAMPLE_INTERVAL);
@@ -222,6 +222,9 @@ impl RunningReplica {
         let stopped = stopped.stopped();
         tokio::pin!(stopped);
         let grace = Duration::from_secs(self.config.shutdown.grace_secs);
+        let replica = Arc::clone(&self.replica);
+        let mut signal =
+            Box::pin(async move { (signal.await, kubernetes::await_spare(&*replica, grace).await) });
         let (why, grace, report) = loop {
             tokio::select! {
                 biased;
@@ -231,7 +234,7 @@ impl RunningReplica {
                     RunError::Fatal(format!("consensus stopped: {reason}"))
                 }),
                 why = self.api.ended() => return Err(RunError::Fatal(why)),
-                name = &mut signal => break (name, grace, None),
+                (name, left) = &mut signal => break (name, left, None),
                 end = self.node.ended() => match end {
                     NodeEnd::Drain(order) => break ("drain", order.timeout, Some(order.report)),
                     NodeEnd::Removed(reason) => {

@@ -78,6 +78,7 @@ fn with_a_receipt_the_timestamps_advance_only_once_the_stored_copy_is_verified()
         let flag =
             if is_encrypted { format!(" --recipient {}", keygen(&replica, "key")) } else { String::new() };
         job(&format!("save b{flag}")).is(0, "verified");
+        job("save newer --receipt ./b").is(1, "is not a receipt");
         damage(&replica, "b");
         job("inspect damaged").is(1, "does not match the receipt");
         job("inspect b --receipt api.pem").is(1, "is not a receipt");

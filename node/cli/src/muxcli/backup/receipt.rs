@@ -5,7 +5,10 @@ use crate::muxcli::Failure;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use std::fs::File;
+use std::io::Read as _;
 use std::path::Path;
+
+const RECEIPT_BYTES_MAX: u64 = 1_024;
 
 /// The checksum and size of a backup file that was verified when it was saved.
 #[derive(PartialEq, Eq)]
@@ -22,7 +25,19 @@ impl Receipt {
         Ok(Self { sha256: hex::encode(hasher.finalize()), bytes })
     }
 
+    /// Writes the receipt. Replaces only another receipt, so that a wrong path cannot destroy a backup.
     pub(super) fn write(&self, path: &Path) -> Result<(), Failure> {
+        let is_other = |file: File| {
+            let mut start = Vec::new();
+            file.take(RECEIPT_BYTES_MAX).read_to_end(&mut start).is_err()
+                || !(start.is_empty() || Self::parse(&start).is_some())
+        };
+        if File::open(path).is_ok_and(is_other) {
+            return Err(Failure::Refused(format!(
+                "the backup was saved, but {} exists and is not a receipt: pass another file name to --receipt",
+                path.display()
+            )));
+        }
         let text = format!("{}\n", json!({ "sha256": self.sha256, "bytes": self.bytes }));
         std::fs::write(path, text).map_err(|error| local(path, &error))
     }

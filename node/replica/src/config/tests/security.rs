@@ -51,8 +51,9 @@ fn a_seed_command_replaces_the_seed_file() {
     assert_eq!(*security.seed(&config).unwrap().to_file_text(), seed);
     assert_eq!(config.cluster.seed_file.parent(), Some(dir.path()), "where the bootstrap marker is");
 
-    let mut checked = examine(&file, &[&format!(r#"seed_command=["false", "{}"]"#, seed.trim())]);
-    assert!(!checked.print().contains(seed.trim()));
+    let mut checked =
+        examine(&file, &[&format!(r#"seed_command=["false", "{}", "-token=hvs.1"]"#, seed.trim())]);
+    assert!(!checked.print().contains(seed.trim()) && !checked.print().contains("hvs.1"));
     checked.examine_seed_command();
     assert_eq!(keys_of(&checked.problems), ["security.seed_command"]);
 }

@@ -295,7 +295,7 @@ pub const CATALOGUE: &[Metric] = &[
         gauge(
             "mux_backup_stored_timestamp_seconds",
             &[],
-            "Unix time at which `muxcli backup save` last stored and verified a backup from this replica; 0 if none since the replica started",
+            "Unix time at which `muxcli backup` last told this replica that a backup was stored and verified; 0 if none since the replica started",
         ),
     ),
     of(
@@ -303,7 +303,7 @@ pub const CATALOGUE: &[Metric] = &[
         gauge(
             "mux_backup_last_timestamp_seconds",
             &[],
-            "Unix time at which a complete backup was last downloaded from this replica; 0 if none since the replica started",
+            "Unix time at which a complete backup was last downloaded from this replica, or confirmed if it has a receipt; 0 if none since the replica started",
         ),
     ),
     // The process.
