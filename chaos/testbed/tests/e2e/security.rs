@@ -49,14 +49,9 @@ async fn the_runbook_for_a_leaked_seed_moves_the_front_nodes_to_a_new_cluster() 
     };
     let [unpaid, hash] = add(&world).await;
     let held = world.json(0, &["invoice", "hold", "400sat"]).await;
-    let [request, held_hash, preimage] =
-        ["payment_request", "hash", "preimage"].map(|field| held[field].as_str().unwrap());
-    let paying = world.begin(PaymentPlan::new("a hold invoice in flight", request.to_owned(), 1));
-    let accepted =
-        async |world: &TestCluster| world.cli(0, &["invoice", "list", "--state", "accepted", "--json"]).await;
-    until("the payment is held", SOON, || async { accepted(&world).await.contains(held_hash).then_some(()) })
-        .await
-        .unwrap();
+    let request = held["payment_request"].as_str().unwrap().to_owned();
+    let paying = world.begin(PaymentPlan::new("a hold invoice in flight", request, 1));
+    await_accepted(&world, &held).await;
     // The token is derived from the seed, so it stands for every credential that the seed yields.
     fs::copy(at("admin.macaroon"), at("leaked.macaroon")).unwrap();
     let rpc = world.cluster.replicas[0].grpc.to_string();
@@ -80,18 +75,8 @@ async fn the_runbook_for_a_leaked_seed_moves_the_front_nodes_to_a_new_cluster() 
     }
 
     world.step("3. open invoices are cancelled, accepted ones are settled, and no HTLC is unresolved");
-    world.cli(0, &["settings", "--auto-settle", "false"]).await;
-    assert!(world.cli(0, &["invoice", "list", "--state", "open", "--json"]).await.contains(&hash));
-    world.cli(0, &["invoice", "cancel", &hash]).await;
-    assert!(accepted(&world).await.contains(held_hash));
-    world.cli(0, &["invoice", "settle", held_hash, "--preimage", preimage]).await;
+    finish_payments(&world, &hash, &held).await;
     assert_eq!(paying.await.unwrap().ends, [PaymentOutcome::Settled]);
-    let unresolved = async || world.json(0, &["htlc", "list", "--unresolved"]).await["htlcs"].clone();
-    until("no HTLC is unresolved", SOON, || async {
-        (unresolved().await == serde_json::json!([])).then_some(())
-    })
-    .await
-    .unwrap();
 
     world.step("4. the records are saved, and the old cluster stops");
     world.cli(0, &["backup", "save", &at("old.backup")]).await;
@@ -128,4 +113,25 @@ async fn the_runbook_for_a_leaked_seed_moves_the_front_nodes_to_a_new_cluster() 
     assert!(!late.ends.contains(&PaymentOutcome::Settled), "{late:?}");
     let refused = world.try_cli(0, &leaked).await;
     assert!(refused.err.contains("was not issued by this cluster"), "{refused:?}");
+}
+
+async fn await_accepted(world: &TestCluster, invoice: &serde_json::Value) {
+    let list = async || world.cli(0, &["invoice", "list", "--state", "accepted", "--json"]).await;
+    let hash = invoice["hash"].as_str().unwrap();
+    until("the payment is held", SOON, || async { list().await.contains(hash).then_some(()) }).await.unwrap();
+}
+
+async fn finish_payments(world: &TestCluster, open_hash: &str, held: &serde_json::Value) {
+    world.cli(0, &["settings", "--auto-settle", "false"]).await;
+    assert!(world.cli(0, &["invoice", "list", "--state", "open", "--json"]).await.contains(open_hash));
+    world.cli(0, &["invoice", "cancel", open_hash]).await;
+    await_accepted(world, held).await;
+    let [held_hash, preimage] = ["hash", "preimage"].map(|field| held[field].as_str().unwrap());
+    world.cli(0, &["invoice", "settle", held_hash, "--preimage", preimage]).await;
+    let unresolved = async || world.json(0, &["htlc", "list", "--unresolved"]).await["htlcs"].clone();
+    until("no HTLC is unresolved", SOON, || async {
+        (unresolved().await == serde_json::json!([])).then_some(())
+    })
+    .await
+    .unwrap();
 }

@@ -175,6 +175,9 @@ front_nodes:
 {{- $items = append $items (include "mux.toml.value" .) }}
 {{- end }}
 {{- printf "[%s]" (join ", " $items) }}
+{{- else if kindIs "string" . }}
+{{- /* ASCII only: muxd's parser for variables drops text if a multi-byte character precedes an escape. */}}
+{{- printf "%+q" . }}
 {{- else }}
 {{- toJson . }}
 {{- end }}

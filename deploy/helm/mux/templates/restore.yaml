@@ -26,7 +26,9 @@ spec:
       # A seed command may need the replicas' identity.
       serviceAccountName: {{ include "mux.serviceAccount" . }}
       automountServiceAccountToken: {{ dig "automountToken" true (.Values.serviceAccount | default dict) }}
+      {{- if or .Values.extraInitContainers (not .Values.restore.fromClaim) }}
       initContainers:
+      {{- end }}
         {{- with .Values.extraInitContainers }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

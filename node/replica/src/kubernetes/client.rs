@@ -6,10 +6,8 @@ use http::{Method, Request};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use rustls::crypto::ring;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use muxd_front_node::PinnedCertificates;
+use rustls::pki_types::ServerName;
 use serde_json::Value;
 use std::error::Error;
 use std::sync::Arc;
@@ -92,12 +90,9 @@ async fn read(file: &str) -> Result<String, String> {
     tokio::fs::read_to_string(&path).await.map_err(|error| format!("{path}: {error}"))
 }
 
+/// Also accepts a server certificate that is itself in `authorities`, as kubectl does. Small clusters use one.
 fn connector(authorities: &str) -> Result<TlsConnector, CallError> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authorities.as_bytes()).flatten());
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let mut config = PinnedCertificates::from_pem(authorities.as_bytes())?.client_config()?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(TlsConnector::from(Arc::new(config)))
 }
