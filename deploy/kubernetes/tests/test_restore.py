@@ -78,6 +78,9 @@ def test_wiped_majority_does_not_bootstrap_and_the_restore_keeps_the_address(new
     release.scale_pods(2)
     assert_waiting_for_a_restore(release, "mux-0", "mux-1")
     release.scale_pods(3)
+    # A wiped replica may have taken the place of mux-2 in its zone.
+    release.replace_volume(0)
+    release.replace_volume(1)
     save_last_backup(release, "mux-2")
 
     restored = restore(release, invoices, "service.name=mux", source=["restore.fromClaim=data-mux-2"])

@@ -13,6 +13,8 @@ metadata:
 spec:
   {{- include "mux.podSpec" . | nindent 2 }}
   serviceAccountName: {{ include "mux.serviceAccount" . }}
+  # Kubernetes copies the name to this deprecated field. Unless Helm manages both, a rollback to chart 0.1.0 would keep it.
+  serviceAccount: {{ include "mux.serviceAccount" . }}
   automountServiceAccountToken: {{ $token }}
   terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
   # Retry a lost DNS query after 1 s instead of the default 5 s, because replicas resolve each other's names during a
@@ -33,30 +35,30 @@ spec:
         matchLabels:
           {{- include "mux.selector" . | nindent 10 }}
           app.kubernetes.io/component: replica
-    {{- if eq .Values.scheduling.zoneSpread "DoNotSchedule" }}
-    # Also spread the first three pods, which remain after a scale-down.
-    - topologyKey: topology.kubernetes.io/zone
-      maxSkew: 1
-      whenUnsatisfiable: ScheduleAnyway
-      labelSelector:
-        matchLabels:
-          {{- include "mux.selector" . | nindent 10 }}
-          app.kubernetes.io/component: replica
-        matchExpressions:
-          - key: apps.kubernetes.io/pod-index
-            operator: In
-            values: ["0", "1", "2"]
-    {{- end }}
-  {{- if .Values.scheduling.hostAntiAffinity }}
   affinity:
     podAntiAffinity:
+      # Also spread the first three pods, which remain after a scale-down. This cannot be a second spread constraint, because
+      # Helm 3 cannot patch two constraints with the same topologyKey.
+      preferredDuringSchedulingIgnoredDuringExecution:
+        - weight: 100
+          podAffinityTerm:
+            topologyKey: topology.kubernetes.io/zone
+            labelSelector:
+              matchLabels:
+                {{- include "mux.selector" . | nindent 16 }}
+                app.kubernetes.io/component: replica
+              matchExpressions:
+                - key: apps.kubernetes.io/pod-index
+                  operator: In
+                  values: ["0", "1", "2"]
+      {{- if .Values.scheduling.hostAntiAffinity }}
       requiredDuringSchedulingIgnoredDuringExecution:
         - topologyKey: kubernetes.io/hostname
           labelSelector:
             matchLabels:
               {{- include "mux.selector" . | nindent 14 }}
               app.kubernetes.io/component: replica
-  {{- end }}
+      {{- end }}
   {{- with .Values.extraInitContainers }}
   initContainers:
     {{- toYaml . | nindent 4 }}
