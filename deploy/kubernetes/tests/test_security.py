@@ -50,7 +50,7 @@ def test_protections_apply_to_hooks_backups_and_the_restore(new_release, tmp_pat
     release.pay_invoice()
     with pytest.raises(CommandError, match="admin token"):
         release.muxcli("--macaroon=/etc/mux/cluster/admin.macaroon", "status")
-    with pytest.raises(CommandError, match="client_ca|certificate"):
+    with pytest.raises(CommandError, match=r"client_ca|certificate"):
         release.muxcli("--tls-client-cert=/etc/mux/cluster/api.pem", "--tls-client-key=/etc/mux/cluster/api.key", "status")
     assert '"reason":"revoked"' in kubectl("logs", "mux-0")
 
