@@ -58,7 +58,7 @@ def test_scaling_down_into_a_zone_majority_is_refused(prometheus, new_release):
     until("MuxZoneMajority is pending or firing", alert_active, 60)
 
 
-def test_helm_template_and_kubectl_apply(new_release):
+def test_helm_template_and_kubectl_apply(new_release, tmp_path):
     release = new_release
 
     def apply(replicas):
@@ -75,3 +75,9 @@ def test_helm_template_and_kubectl_apply(new_release):
     with payments(release):
         apply(5)
         apply(3)
+        # The README's procedure runs the hooks first, so the surplus replicas leave before their pods are deleted.
+        hooks = tmp_path / "hooks.yaml"
+        hooks.write_text(release.helm("template", *release.chart_arguments("replicas=1"), "--show-only=templates/hooks.yaml"))
+        release.kubectl("create", "-f", hooks)
+        release.kubectl("wait", "--for=condition=complete", "--timeout=2m", "-f", hooks)
+        apply(1)
