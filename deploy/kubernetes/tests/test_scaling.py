@@ -75,9 +75,11 @@ def test_helm_template_and_kubectl_apply(new_release, tmp_path):
     with payments(release):
         apply(5)
         apply(3)
+        apply(5)
         # The README's procedure runs the hooks first, so the surplus replicas leave before their pods are deleted.
         hooks = tmp_path / "hooks.yaml"
-        hooks.write_text(release.helm("template", *release.chart_arguments("replicas=1"), "--show-only=templates/hooks.yaml"))
+        hooks.write_text(release.helm("template", *release.chart_arguments("replicas=3"), "--show-only=templates/hooks.yaml"))
         release.kubectl("create", "-f", hooks)
         release.kubectl("wait", "--for=condition=complete", "--timeout=2m", "-f", hooks)
-        apply(1)
+        assert len(release.members()) == 3
+        apply(3)
