@@ -12,9 +12,16 @@ use tokio::time::{Instant, sleep, timeout};
 /// The variable with which the chart enables the delay.
 const ENABLED: &str = "MUXD_WAIT_FOR_SPARE";
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Without a response from a leader within this time, there is no quorum to protect.
 const LEADER_MAX: Duration = Duration::from_secs(2);
+
+/// How long the replica must be spare without interruption. A leader that has just exited still counts as reachable
+/// for one election timeout, and its successor may never have received its shutdown notice.
+const SPARE_FOR: Duration = Duration::from_secs(1);
+/// The time added to [`SPARE_FOR`] for each voter with a lower id. Of two replicas that are terminated together, the
+/// second one then sees the shutdown notice of the first.
+const STAGGER: Duration = Duration::from_millis(300);
 
 /// Waits up to half of `grace` until this replica can stop without costing the quorum. Returns the rest of `grace`.
 pub(crate) async fn await_spare(consensus: &dyn Consensus, grace: Duration) -> Duration {
@@ -22,17 +29,37 @@ pub(crate) async fn await_spare(consensus: &dyn Consensus, grace: Duration) -> D
         return grace;
     }
     let (started, id) = (Instant::now(), consensus.status().borrow().id);
-    let is_needed = async || match timeout(LEADER_MAX, consensus.members()).await {
-        Ok(Ok(members)) => is_needed(&members, id),
-        Ok(Err(_)) | Err(_) => false,
-    };
-    if is_needed().await {
-        tracing::warn!("another replica is down: delaying the shutdown to keep the quorum");
-        while started.elapsed() + LEADER_MAX < grace / 2 && is_needed().await {
-            sleep(POLL_INTERVAL).await;
-        }
-    }
+    let members = || async { timeout(LEADER_MAX, consensus.members()).await.ok()?.ok() };
+    let _ = timeout(grace / 2, until_spare(id, members)).await;
     grace.saturating_sub(started.elapsed())
+}
+
+/// Returns when replica `id` is spare, or when there is no leader. `members` returns the leader's view, if any.
+async fn until_spare<F: Future<Output = Option<Vec<MemberView>>>>(id: ReplicaId, members: impl Fn() -> F) {
+    let (mut answered_at, mut needed_at) = (Instant::now(), Instant::now());
+    let mut is_logged = false;
+    loop {
+        let Some(members) = members().await else {
+            if answered_at.elapsed() >= LEADER_MAX {
+                return;
+            }
+            needed_at = Instant::now();
+            sleep(POLL_INTERVAL).await;
+            continue;
+        };
+        answered_at = Instant::now();
+        if is_needed(&members, id) {
+            needed_at = answered_at;
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!("another replica is down: delaying the shutdown to keep the quorum");
+            }
+        }
+        let earlier = members.iter().filter(|member| member.voter && member.id < id);
+        if needed_at.elapsed() >= SPARE_FOR + earlier.map(|_| STAGGER).sum::<Duration>() {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Returns whether stopping `id` costs the quorum now, and waiting for another voter could change that.
@@ -40,4 +67,55 @@ fn is_needed(members: &[MemberView], id: ReplicaId) -> bool {
     let is_away =
         |member: &MemberView| member.id != id && member.voter && (!member.reachable || member.leaving);
     members.iter().any(is_away) && judge_drain(members, id, false).is_err()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns three voters, of which `down` is unreachable.
+    fn voters(down: Option<ReplicaId>) -> Option<Vec<MemberView>> {
+        let voter = |id| MemberView {
+            id,
+            address: String::new(),
+            voter: true,
+            leader: id == 3,
+            matched: Some(1),
+            lag: Some(0),
+            heard_ms: Some(0),
+            reachable: Some(id) != down,
+            leaving: false,
+        };
+        Some([1, 2, 3].map(voter).into())
+    }
+
+    /// Returns how many milliseconds replica `id` waits. `view` gives the leader's response at each time.
+    async fn waited_ms(id: ReplicaId, view: impl Fn(u128) -> Option<Vec<MemberView>>) -> u128 {
+        let started = Instant::now();
+        until_spare(id, || std::future::ready(view(started.elapsed().as_millis()))).await;
+        started.elapsed().as_millis()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replicas_that_are_terminated_together_stop_at_different_times() {
+        assert_eq!(waited_ms(1, |_| voters(None)).await, 1_000);
+        assert_eq!(waited_ms(2, |_| voters(None)).await, 1_300);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_that_has_just_exited_is_awaited() {
+        // An election, then the old leader still counts as reachable, then it is down for nine seconds.
+        let view = |ms| match ms {
+            0..300 => None,
+            300..900 => voters(None),
+            900..10_000 => voters(Some(2)),
+            _ => voters(None),
+        };
+        assert!(waited_ms(1, view).await > 10_000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_a_leader_the_replica_stops() {
+        assert_eq!(waited_ms(1, |_| None).await, 2_000);
+    }
 }
