@@ -12,6 +12,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use http::Uri;
 use mux_raft::network::InboundConnectionInfo;
+use muxd_common::input::mask;
 use muxd_common::logs::AUDIT;
 use rustls::pki_types::CertificateDer;
 use std::net::SocketAddr;
@@ -21,6 +22,9 @@ use tonic::{Code, Status};
 
 /// The maximum number of characters in a field whose text a caller chose.
 const TEXT_MAX: usize = 500;
+
+/// The number of characters that are kept from the end of a path.
+const PATH_MAX: usize = 150;
 
 /// The credential that a caller sent. It is a request extension once the call is admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +95,13 @@ impl CallRecord {
 
 fn shortened(text: &str) -> &str {
     text.char_indices().nth(TEXT_MAX).and_then(|(end, _)| text.get(..end)).unwrap_or(text)
+}
+
+/// Formats a path that a caller chose. Padding is removed first, so that it cannot push the file's name out of the line.
+pub(crate) fn path(given: &str) -> String {
+    let plain: std::path::PathBuf = std::path::Path::new(given).components().collect();
+    let shown = mask::given(&plain.to_string_lossy());
+    shown.chars().skip(shown.chars().count().saturating_sub(PATH_MAX)).collect()
 }
 
 /// A request extension through which a handler describes its action.

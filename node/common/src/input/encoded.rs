@@ -52,7 +52,7 @@ pub fn is_of_lnd(macaroon: &[u8]) -> bool {
 /// private key. LND rejects the placeholder like any other invalid macaroon, or ignores it with `--no-macaroons`.
 #[must_use]
 pub fn sendable_to_lnd(macaroon: &[u8]) -> &[u8] {
-    if is_of_lnd(macaroon) || macaroon.len() < TOKEN_BYTES { macaroon } else { b"not a macaroon" }
+    if is_of_lnd(macaroon) { macaroon } else { b"not a macaroon" }
 }
 
 #[cfg(test)]
@@ -75,6 +75,7 @@ mod tests {
         for file in [seed.as_bytes(), &[2; 32], b"-----BEGIN PRIVATE KEY-----\nMIGHAgEAMBMGByqGSM49\n"] {
             assert_eq!(sendable_to_lnd(&macaroon(file)), b"not a macaroon");
         }
+        assert_eq!(sendable_to_lnd(b"a short password"), b"not a macaroon");
         assert_eq!(sendable_to_lnd(&[2; 33]), [2; 33]);
     }
 

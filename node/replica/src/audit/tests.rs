@@ -60,3 +60,10 @@ async fn an_interrupted_action_is_logged_and_its_text_cannot_forge_a_line() {
     assert!(line.ends_with(r#"result="Interrupted" credential="macaroon" root_key=7"#), "{line}");
     assert!(line.chars().count() < 2 * TEXT_MAX);
 }
+
+#[test]
+fn padding_cannot_hide_the_name_of_a_file() {
+    assert_eq!(path(&format!("/etc/mux/{}admin.macaroon", "./".repeat(300))), "/etc/mux/admin.macaroon");
+    let long = path(&format!("/etc/{}mux/admin.macaroon", "mux/../".repeat(100)));
+    assert!(long.len() == PATH_MAX && long.ends_with("mux/admin.macaroon"), "{long}");
+}
