@@ -37,6 +37,18 @@ def test_rollout_is_refused_during_another_one(release):
         release.wait_healthy()
 
 
+def test_stateful_set_is_recreated_with_a_larger_volume_size(release):
+    """Follows the README, except for expanding the PVCs, which depends on the storage class."""
+    before = release.incarnations()
+    with payments(release):
+        release.kubectl("delete", "statefulset", "mux", "--cascade=orphan")
+        release.upgrade("persistence.size=20Gi")
+        release.wait_healthy()
+    [claim] = release.stateful_set()["spec"]["volumeClaimTemplates"]
+    assert claim["spec"]["resources"]["requests"]["storage"] == "20Gi"
+    assert release.incarnations() == before
+
+
 def test_invalid_configuration_changes_nothing(release):
     def config_maps():
         return {item["metadata"]["name"]: item.get("data") for item in release.kubectl.items("configmaps")}
