@@ -20,6 +20,7 @@
 //!   subscribers.
 //! * `commitments`: the rules for accepted hold invoices. `deadlines`: the height at which an undecided set fails.
 //!   `channels`: which channels may carry hold invoices.
+//! * `competing_sets`, `junk_parts`, `channel_share`: the defenses against jamming. `firewall`: the proxies' rules.
 //! * `settle_index`: when LND's API reports an invoice as settled.
 //! * `front_nodes`: adding and removing front nodes. `links`: link owners and sessions. `heights`: which block height
 //!   applies.
@@ -41,20 +42,24 @@ pub mod apply;
 pub mod archive;
 mod archive_reads;
 mod archiving;
+mod channel_share;
 mod channels;
 mod clients;
 pub mod command;
 mod commitments;
+mod competing_sets;
 mod deadlines;
 mod delivery_cursor;
 mod desired_members;
 mod events;
 mod finals;
+mod firewall;
 mod front_nodes;
 pub mod gate;
 mod heights;
 mod index;
 mod invoices;
+mod junk_parts;
 pub mod level;
 mod links;
 mod member_slots;
@@ -77,11 +82,13 @@ mod webhooks;
 
 pub use apply::FatalApply;
 pub use archive::{ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, NewRecord};
+pub use channel_share::{CHANNEL_SLOTS_MAX, SLOTS_PER_ENTRY_MAX};
 pub use channels::CHANNELS_PER_ENTRY_MAX;
 pub use clients::{DELETED_MAX, ROOT_KEYS_MAX, RootKey};
 pub use command::{Command, Envelope, RequestId};
 pub use delivery_cursor::{DeliveryCursor, OPEN_EVENTS_MAX};
 pub use desired_members::{NAME_LENGTH_MAX, NAMES_MAX};
+pub use firewall::{FIREWALL_BYTES_PER_ENTRY_MAX, FIREWALL_RULES_MAX, FirewallChange};
 pub use gate::{GateObstacle, GateReport, ObstacleCause};
 pub use reply::{Alarm, ApplyOutcome, Rejection, Reply};
 pub use snapshot::SnapshotError;

@@ -50,6 +50,7 @@ use cluster::{Cluster, eventually};
 use files::{Checkpoint, RawEntry, directory, read_log, read_marks, unpack};
 use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::consensus::Consensus as _;
+use mux_raft::machine::FirewallChange;
 use mux_raft::machine::archive::NewRecord;
 use mux_raft::machine::command::{COMMAND_FORMAT, CancelScope, NewInvoice};
 use mux_raft::machine::model::{
@@ -165,6 +166,16 @@ fn current_commands() -> Vec<Command> {
         Command::raise_feature_level(),
         Command::SetRetention { keep_finished_ms: Some(86_400_000) },
         Command::AcceptRestoration,
+        Command::SetChannelSlots {
+            node: NodePubkey([2; 33]),
+            slots: vec![(write::SMALL_CHANNEL, 4), (9, 483)],
+        },
+        Command::ChangeFirewall {
+            changes: vec![
+                FirewallChange { name: vec![1], value: Some(vec![2, 3]) },
+                FirewallChange { name: vec![4], value: None },
+            ],
+        },
         Command::EnrolStore { replica: 1, store: StoreId([1; 16]) },
         Command::EnrolStore { replica: 1, store: StoreId([2; 16]) },
         Command::NoteLogs { ends: vec![(1, LogPosition { term: 1, index: 9 }), (2, LogPosition::default())] },

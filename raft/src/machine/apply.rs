@@ -233,6 +233,8 @@ impl State {
             Command::RemoveDeadLetter { id, sequence } => self.remove_dead_letter(*id, *sequence),
             Command::SetSettledAtDecision { enabled } => self.set_settled_at_decision(*enabled),
             Command::VerifyChannels { node, chan_ids } => self.verify_channels(*node, chan_ids),
+            Command::SetChannelSlots { node, slots } => self.set_channel_slots(*node, slots),
+            Command::ChangeFirewall { changes } => self.change_firewall(changes),
         }
     }
 
@@ -272,6 +274,8 @@ impl State {
             | Command::NoteDeliveries { .. }
             | Command::SetSettledAtDecision { .. }
             | Command::VerifyChannels { .. }
+            | Command::SetChannelSlots { .. }
+            | Command::ChangeFirewall { .. }
             | Command::RemoveDeadLetter { .. } => SetsToRecheck::None,
         };
         match scope {

@@ -108,6 +108,8 @@ impl State {
             | Command::NoteDeliveries { .. }
             | Command::SetSettledAtDecision { .. }
             | Command::VerifyChannels { .. }
+            | Command::SetChannelSlots { .. }
+            | Command::ChangeFirewall { .. }
             | Command::RemoveDeadLetter { .. } => {}
         }
         Ok(recall.recalled)

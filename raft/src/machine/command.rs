@@ -4,6 +4,7 @@
 //! or field: append a new variant instead. A replica that reads an unknown variant stops, so that it cannot diverge.
 
 use super::delivery_cursor::DeliveryCursor;
+use super::firewall::FirewallChange;
 use super::model::{FrontNodeAccess, FrontNodePolicy, InvoiceTerms, Settings};
 use super::state::LogPosition;
 use super::webhooks::DeadLetter;
@@ -17,7 +18,7 @@ use std::fmt;
 
 /// The highest feature level that this version supports (see [`super::level`]). An entry with a higher level stops the
 /// replica.
-pub const COMMAND_FORMAT: u16 = 8;
+pub const COMMAND_FORMAT: u16 = 9;
 
 /// A command with its metadata, as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -286,6 +287,19 @@ pub enum Command {
         node: NodePubkey,
         /// The channels, at most [`CHANNELS_PER_ENTRY_MAX`](super::CHANNELS_PER_ENTRY_MAX).
         chan_ids: Vec<u64>,
+    },
+    /// Records how many incoming HTLCs a front node's channels can hold. Requires feature level 9.
+    SetChannelSlots {
+        /// The front node.
+        node: NodePubkey,
+        /// The id and slot count of at most [`SLOTS_PER_ENTRY_MAX`](super::SLOTS_PER_ENTRY_MAX) channels. A count of
+        /// [`CHANNEL_SLOTS_MAX`](super::CHANNEL_SLOTS_MAX) removes the channel's record.
+        slots: Vec<(u64, u16)>,
+    },
+    /// Sets or removes firewall rules, all or none. Requires feature level 9.
+    ChangeFirewall {
+        /// The changes, at most [`FIREWALL_BYTES_PER_ENTRY_MAX`](super::FIREWALL_BYTES_PER_ENTRY_MAX) bytes in total.
+        changes: Vec<FirewallChange>,
     },
 }
 

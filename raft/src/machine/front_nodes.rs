@@ -104,11 +104,16 @@ impl State {
     /// HTLCs. An accepted hold invoice keeps its set, and the unreachable HTLCs become UNCONFIRMED.
     pub(super) fn fail_sets_at_removed(&mut self, step: &mut ApplyEffects) {
         for hash in self.index.sets.clone() {
-            let unreachable = self.parts_at_removed(&hash);
-            if self.is_committed(&hash) {
-                self.mark_unconfirmed(step, unreachable);
-            } else if !unreachable.is_empty() && !self.is_set_in_doubt(&hash) {
-                self.fail_set(step, hash, SetFailure::Temporary(TemporaryCause::FrontNodeRemoved));
+            for total_msat in self.totals_of(&hash) {
+                if !self.select_set(&hash, total_msat) {
+                    continue;
+                }
+                let unreachable = self.parts_at_removed(&hash);
+                if self.is_committed(&hash) {
+                    self.mark_unconfirmed(step, unreachable);
+                } else if !unreachable.is_empty() && !self.is_set_in_doubt(&hash) {
+                    self.fail_set(step, hash, SetFailure::Temporary(TemporaryCause::FrontNodeRemoved));
+                }
             }
         }
     }

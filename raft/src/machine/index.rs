@@ -244,6 +244,7 @@ impl State {
         let result = change(htlc);
         if htlc.verdict.is_some() {
             self.deadlines.remove(key);
+            self.competing.arrivals.remove(key);
         }
         self.index.add_htlc(htlc, self.deadlines.of(htlc, &self.core.settings));
         Some(result)

@@ -14,6 +14,7 @@
 //! | 6 | 0.6.0 | caller-supplied preimages, invoice deletion, macaroon root keys, webhooks; a hold invoice is canceled at its block deadline |
 //! | 7 | 0.7.0 | only a cancel or the block deadline fails an accepted hold invoice; an accepted set keeps its block deadline; `settle_index` can be assigned at the decision |
 //! | 8 | 0.7.0 | a new channel carries hold invoices only after a replica has verified it |
+//! | 9 | 0.7.0 | each total has its own set; junk parts give way; incomplete sets get half of a channel's slots; firewall rules |
 
 use super::apply::ApplyEffects;
 use super::command::{COMMAND_FORMAT, Command};
@@ -63,6 +64,10 @@ pub const COMMITMENTS: u16 = 7;
 /// The feature level from which a new channel must be verified before it carries hold invoices: see `channels`.
 pub const VERIFIED_CHANNELS: u16 = 8;
 
+/// The feature level from which the cluster resists jamming (see `competing_sets`, `junk_parts` and `channel_share`),
+/// and stores the firewall rules.
+pub const JAMMING: u16 = 9;
+
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {
@@ -73,7 +78,7 @@ pub fn version_of(level: u16) -> &'static str {
         4 => "0.4.0",
         5 => "0.5.0",
         6 => "0.6.0",
-        7 | 8 => "0.7.0",
+        7..=9 => "0.7.0",
         _ => "a later version",
     }
 }
@@ -117,6 +122,7 @@ impl Command {
             | Self::RemoveDeadLetter { .. } => CLIENTS,
             Self::SetSettledAtDecision { .. } => COMMITMENTS,
             Self::VerifyChannels { .. } => VERIFIED_CHANNELS,
+            Self::SetChannelSlots { .. } | Self::ChangeFirewall { .. } => JAMMING,
         }
     }
 
@@ -150,6 +156,9 @@ impl State {
             return invalid(format!("the cluster is at feature level {now}"));
         }
         self.extended.level = level;
+        if now < JAMMING && level >= JAMMING {
+            self.record_earlier_arrivals();
+        }
         if now < REMOVAL_FAILS_SETS && level >= REMOVAL_FAILS_SETS {
             // Fail the sets that were left waiting for front nodes removed at an earlier feature level.
             self.fail_sets_at_removed(step);

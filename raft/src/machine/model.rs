@@ -193,7 +193,7 @@ pub struct Invoice {
     pub finalized_at_ms: LogTimeMs,
     /// The number of the current or most recent payment attempt (HTLC set).
     pub attempt: u32,
-    /// The current HTLC set: incomplete, accepted or decided.
+    /// The current HTLC set: incomplete, accepted or decided. See [`super::State::sets_of`] for competing sets.
     pub set: Option<HtlcSet>,
     /// The total amount that LND confirmed as settled.
     pub received_msat: Msat,
@@ -268,7 +268,8 @@ pub enum FailReason {
         /// The specific cause, for operators and tests. Payers cannot distinguish the causes.
         cause: DetailsCause,
     },
-    /// `mpp_timeout`: the set stayed incomplete for too long.
+    /// `mpp_timeout`: the set stayed incomplete for too long. From feature level 9 on, also the reason for a part that
+    /// gave way to better funded ones.
     MppTimeout,
     /// `temporary_channel_failure`, attributed to the front node so that the payer tries another route hint.
     Temporary {
@@ -290,7 +291,8 @@ pub enum DetailsCause {
     Canceled,
     /// The invoice is already paid, or another set is being settled.
     AlreadyPaid,
-    /// `total_msat` is zero, below the invoice amount, above twice that amount, or different from the set's total.
+    /// `total_msat` is zero, below the invoice amount, or above twice that amount. Below feature level 9, also if it
+    /// differs from the set's total.
     WrongTotal,
     /// The set would exceed twice the invoice amount or the maximum number of HTLCs.
     TooMuch,

@@ -5,6 +5,7 @@
 
 use super::apply::ApplyEffects;
 use super::command::HtlcOffer;
+use super::junk_parts::JoinPlan;
 use super::level;
 use super::model::{
     ACCEPT_SLACK_BLOCKS, DetailsCause, FailReason, FinalState, FrontNode, Htlc, Invoice, InvoiceKind,
@@ -21,6 +22,8 @@ enum OfferRejection {
     /// Fail with `incorrect_or_unknown_payment_details`. The caller adds the height.
     Details(DetailsCause),
     Temporary(TemporaryCause),
+    /// Better funded incomplete sets use the channel's whole share.
+    ShareFull,
     /// No block height is known yet, so the link must propose the HTLC again later.
     NotYet,
 }
@@ -74,6 +77,7 @@ impl State {
             && on_chain
             && !self.is_set_in_doubt(&hash)
         {
+            self.select_set_of(&key);
             self.fail_set(step, hash, SetFailure::OnChain(key));
         }
         step.nodes.insert(key.node);
@@ -103,6 +107,7 @@ impl State {
         htlc.verdict = Some(Verdict::Fail(match refusal {
             OfferRejection::Details(cause) => FailReason::IncorrectDetails { height, cause },
             OfferRejection::Temporary(cause) => FailReason::Temporary { cause },
+            OfferRejection::ShareFull => FailReason::MppTimeout,
             OfferRejection::NotYet => return,
         }));
         htlc.decided_at_index = self.core.applied.index;
@@ -110,7 +115,8 @@ impl State {
         step.nodes.insert(key.node);
     }
 
-    /// Checks whether a new HTLC may join a set. For the first HTLC of a stateless invoice, also creates the invoice.
+    /// Checks whether a new HTLC may join a set, and fails the parts that give way to it. For the first HTLC of a
+    /// stateless invoice, also creates the invoice.
     fn check_new(
         &mut self,
         step: &mut ApplyEffects,
@@ -133,13 +139,23 @@ impl State {
         if self.known_invoice(&offer.hash).is_none() {
             self.create_stateless(step, offer)?;
         }
-        let unknown = OfferRejection::Details(DetailsCause::UnknownInvoice);
-        let invoice = self.known_invoice(&offer.hash).ok_or(unknown)?;
-        check_secret(invoice, offer)?;
+        let unknown = || OfferRejection::Details(DetailsCause::UnknownInvoice);
+        check_secret(self.known_invoice(&offer.hash).ok_or_else(unknown)?, offer)?;
+        let resists_jamming = self.feature_level() >= level::JAMMING;
+        if resists_jamming {
+            self.release_stalled_parts(step, offer.hash);
+        }
+        let invoice = self.known_invoice(&offer.hash).ok_or_else(unknown)?;
         if !in_doubt || invoice.state != InvoiceState::Open {
             self.check_state(invoice)?;
         }
-        self.check_amounts(invoice, offer)?;
+        let most_msat = check_total(invoice, offer)?;
+        let plan = if resists_jamming {
+            Some(self.plan_join(offer, most_msat).ok_or(OfferRejection::Details(DetailsCause::TooMuch))?)
+        } else {
+            self.check_only_set(invoice, offer, most_msat)?;
+            None
+        };
         if invoice.needs_preimage() && !in_doubt && !self.is_channel_verified(&key.node, key.chan_id) {
             return Err(OfferRejection::Temporary(TemporaryCause::GateClosed));
         }
@@ -147,7 +163,15 @@ impl State {
         if held >= self.core.settings.held_per_channel_max {
             return Err(OfferRejection::Temporary(TemporaryCause::ChannelFull));
         }
-        Ok(())
+        let Some(JoinPlan { released, completes }) = plan else { return Ok(()) };
+        if !released.is_empty() {
+            self.release_parts(step, offer.hash, offer.total_msat, &released);
+        }
+        if completes || self.is_protected(&offer.hash) || self.make_room(step, key.node, offer) {
+            Ok(())
+        } else {
+            Err(OfferRejection::ShareFull)
+        }
     }
 
     /// Chooses the response when no height is known. Waiting is better than failing, because a payer avoids the front
@@ -184,27 +208,17 @@ impl State {
         }
     }
 
-    /// Checks that all HTLCs declare the same total, that the total is between the expected amount and twice that
-    /// amount, and that their sum is at most twice that amount. The expected amount is the invoice amount, or the total
-    /// if the payer chooses the amount.
-    fn check_amounts(&self, invoice: &Invoice, offer: &HtlcOffer) -> Result<(), OfferRejection> {
-        let wrong_total = || OfferRejection::Details(DetailsCause::WrongTotal);
+    /// Checks an HTLC against the invoice's only set, below feature level 9: it must declare the same total, and fit.
+    fn check_only_set(
+        &self,
+        invoice: &Invoice,
+        offer: &HtlcOffer,
+        most_msat: Msat,
+    ) -> Result<(), OfferRejection> {
         let too_much = || OfferRejection::Details(DetailsCause::TooMuch);
-        let total_msat = offer.total_msat;
-        let backed = offer.incoming_amount_msat >= offer.outgoing_amount_msat;
-        if offer.outgoing_amount_msat == Msat::ZERO || total_msat == Msat::ZERO || !backed {
-            return Err(wrong_total());
-        }
-        let chosen_by_payer = invoice.terms.amount_msat == Msat::ZERO;
-        let base_msat = if chosen_by_payer { total_msat } else { invoice.terms.amount_msat };
-        // If doubling overflows, no representable sum can exceed the limit.
-        let most_msat = base_msat.checked_mul(2).unwrap_or(Msat(u64::MAX));
-        if total_msat < base_msat || total_msat > most_msat {
-            return Err(wrong_total());
-        }
         let set = invoice.set.as_ref();
-        if set.is_some_and(|set| set.total_msat != total_msat) {
-            return Err(wrong_total());
+        if set.is_some_and(|set| set.total_msat != offer.total_msat) {
+            return Err(OfferRejection::Details(DetailsCause::WrongTotal));
         }
         let sum_msat = set.map_or(Msat::ZERO, |set| set.sum_msat);
         let sum_msat = sum_msat.checked_add(offer.outgoing_amount_msat).ok_or_else(too_much)?;
@@ -215,6 +229,22 @@ impl State {
         }
         Ok(())
     }
+}
+
+/// Checks that the HTLC's total is between the expected amount and twice that amount, and returns that upper limit. The
+/// expected amount is the invoice amount, or the total if the payer chooses the amount.
+fn check_total(invoice: &Invoice, offer: &HtlcOffer) -> Result<Msat, OfferRejection> {
+    let total_msat = offer.total_msat;
+    let backed = offer.incoming_amount_msat >= offer.outgoing_amount_msat;
+    let chosen_by_payer = invoice.terms.amount_msat == Msat::ZERO;
+    let base_msat = if chosen_by_payer { total_msat } else { invoice.terms.amount_msat };
+    // If doubling overflows, no representable sum can exceed the limit.
+    let most_msat = base_msat.checked_mul(2).unwrap_or(Msat(u64::MAX));
+    let is_zero = offer.outgoing_amount_msat == Msat::ZERO || total_msat == Msat::ZERO;
+    if is_zero || !backed || total_msat < base_msat || total_msat > most_msat {
+        return Err(OfferRejection::Details(DetailsCause::WrongTotal));
+    }
+    Ok(most_msat)
 }
 
 /// Returns whether the HTLC is on chain, where it can only be settled, not failed.

@@ -20,7 +20,9 @@ use super::apply::ApplyEffects;
 use super::archive::{ArchiveLookup, ArchiveUnreadable, NewRecord};
 use super::command::{FinalOutcome, HtlcOffer};
 use super::level;
-use super::model::{EventKind, FinalState, GAP_GRACE_MS, Htlc, Invoice, InvoiceState, Verdict};
+use super::model::{
+    DetailsCause, EventKind, FinalState, GAP_GRACE_MS, Htlc, HtlcSet, Invoice, InvoiceState, Verdict,
+};
 use super::reply::{Reply, invalid};
 use super::sets::SetFailure;
 use super::state::{LogPosition, State};
@@ -213,14 +215,15 @@ impl State {
             restored.differences.push(BackupDifference { key, hash, kind });
         }
         if kind == DifferenceKind::SettledSince {
+            self.select_set_of(&key);
+            self.fail_competing_sets(step, hash, SetFailure::Details(DetailsCause::AlreadyPaid));
             self.decide_by_proof(step, hash);
         }
     }
 
-    /// Returns whether the first HTLC of the invoice's current set arrived at or before `time_ms`.
+    /// Returns whether the first HTLC of one of the invoice's sets arrived at or before `time_ms`.
     fn began_before(&self, hash: &PaymentHash, time_ms: LogTimeMs) -> bool {
-        let set = self.invoice(hash).and_then(|invoice| invoice.set.as_ref());
-        set.is_some_and(|set| set.started_at_ms <= time_ms)
+        self.sets_of(hash).any(|set| set.started_at_ms <= time_ms)
     }
 
     /// Records a settle decision because LND already has the invoice's preimage. All other held HTLCs of the set must
@@ -250,9 +253,20 @@ impl State {
         let proved = self.extended.restored.as_ref().is_some_and(|restored| restored.proved.contains(hash));
         let lacks = |invoice: &Invoice| {
             let set = invoice.set.as_ref().filter(|_| invoice.state == InvoiceState::Settling);
-            set.is_some_and(|set| set.sum_msat < set.total_msat)
+            set.is_some_and(|set| self.proved_sum(set) < set.total_msat)
         };
         proved && self.invoice(hash).is_some_and(lacks)
+    }
+
+    /// Returns the sum of a set whose settle decision was inferred. From feature level 9 on, it excludes failed HTLCs:
+    /// the original cluster may have failed them as junk, and settled later HTLCs in their place.
+    fn proved_sum(&self, set: &HtlcSet) -> Msat {
+        let is_failed = |key: &&CircuitKey| {
+            self.feature_level() >= level::JAMMING
+                && self.htlc(key).is_some_and(|htlc| htlc.final_state == FinalState::Failed)
+        };
+        let failed = set.parts.iter().filter(is_failed).map(|key| self.amount_of(key).0);
+        Msat(failed.fold(set.sum_msat.0, u64::saturating_sub))
     }
 
     /// Adds an HTLC that is not in the backup to a set whose settle decision was inferred from LND. The preimage is
@@ -286,12 +300,17 @@ impl State {
         true
     }
 
-    /// Returns whether an HTLC of this invoice's set is in doubt, in which case the set must not be failed.
+    /// Returns whether an HTLC of one of this invoice's sets is in doubt, in which case no set must be failed.
     pub(super) fn is_set_in_doubt(&self, hash: &PaymentHash) -> bool {
         let Some(restored) = &self.extended.restored else { return false };
-        let invoice = self.invoice(hash).filter(|_| !restored.in_doubt.is_empty());
-        let parts = invoice.and_then(|invoice| invoice.set.as_ref()).map(|set| &set.parts);
-        parts.is_some_and(|parts| !parts.is_disjoint(&restored.in_doubt))
+        !restored.in_doubt.is_empty()
+            && self.sets_of(hash).any(|set| !set.parts.is_disjoint(&restored.in_doubt))
+    }
+
+    /// Returns whether the invoice's sets must neither time out nor give way, because the original cluster may have
+    /// settled one of them.
+    pub(super) fn is_protected(&self, hash: &PaymentHash) -> bool {
+        self.awaits_ends(hash) || self.awaits_parts(hash)
     }
 
     /// Returns whether this invoice's set must wait until LND has reported the outcome of HTLCs in doubt.
@@ -306,7 +325,7 @@ impl State {
     /// Returns whether the set's timers are suspended because it may lack HTLCs that arrived after the backup. The
     /// original cluster may have settled the set and notified the application. Below feature level 4, timers are only
     /// suspended while an HTLC is in doubt.
-    pub(super) fn awaits_parts(&self, hash: &PaymentHash) -> bool {
+    fn awaits_parts(&self, hash: &PaymentHash) -> bool {
         let Some(restored) = self.extended.restored.as_ref().filter(|restored| !restored.closed) else {
             return false;
         };
@@ -331,14 +350,10 @@ impl State {
     fn go_on_with(&mut self, step: &mut ApplyEffects, undecided: Vec<PaymentHash>) {
         self.core.grace_until_ms = self.core.time_ms.saturating_add(GAP_GRACE_MS);
         for hash in undecided {
-            let parts = self.invoice(&hash).and_then(|invoice| invoice.set.as_ref());
-            let on_chain = parts.and_then(|set| {
-                set.parts
-                    .iter()
-                    .copied()
-                    .find(|key| self.core.htlcs.get(key).is_some_and(|htlc| htlc.on_chain))
-            });
-            if let Some(key) = on_chain {
+            let is_on_chain = |key: &CircuitKey| self.core.htlcs.get(key).is_some_and(|htlc| htlc.on_chain);
+            let on_chain = self.sets_of(&hash).filter_map(|set| set.parts.iter().copied().find(is_on_chain));
+            for key in on_chain.collect::<Vec<_>>() {
+                self.select_set_of(&key);
                 self.fail_set(step, hash, SetFailure::OnChain(key));
             }
         }
@@ -387,6 +402,9 @@ impl State {
             self.go_on_where_certain(step);
         }
         self.close_restoration(step);
+        if self.feature_level() >= level::JAMMING {
+            self.accept_deferred_sets(step);
+        }
     }
 
     /// Resumes the sets that have no HTLC in doubt, while other HTLCs are still in doubt.

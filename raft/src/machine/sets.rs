@@ -66,6 +66,7 @@ impl State {
     pub(super) fn join_set(&mut self, step: &mut ApplyEffects, htlc: Htlc, total_msat: Msat) {
         let (key, hash, amount_msat) = (htlc.key, htlc.hash, htlc.outgoing_amount_msat);
         let time_ms = self.core.time_ms;
+        self.prepare_join(&hash, key, total_msat);
         self.insert_htlc(htlc);
         self.change_invoice(&hash, |invoice| {
             let set = invoice.set.get_or_insert_with(|| {
@@ -90,8 +91,16 @@ impl State {
         self.accept_if_complete(step, hash);
     }
 
-    /// Marks an OPEN invoice as ACCEPTED if its set has reached the total amount.
-    fn accept_if_complete(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
+    /// Marks an OPEN invoice as ACCEPTED if its set has reached the total amount, and fails the competing sets.
+    pub(super) fn accept_if_complete(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
+        if self.sets_of(&hash).nth(1).is_some() {
+            let is_complete = self.sets_of(&hash).next().is_some_and(|set| set.sum_msat >= set.total_msat);
+            if !is_complete || self.is_protected(&hash) {
+                return;
+            }
+            // Not a final failure: the accepted set may still fail, and the other payer can then try again.
+            self.fail_competing_sets(step, hash, SetFailure::MppTimeout);
+        }
         let time_ms = self.core.time_ms;
         let accepted = self.change_invoice(&hash, |invoice| {
             let set = invoice.set.as_mut().filter(|_| invoice.state == InvoiceState::Open)?;
@@ -119,14 +128,17 @@ impl State {
         }
         let time_ms = self.core.time_ms;
         let cancels = failure == SetFailure::Canceled || self.ends_hold(&hash, failure);
+        let is_expired = self.invoice(&hash).is_some_and(|invoice| time_ms >= invoice.terms.expires_at_ms);
+        if cancels || failure == SetFailure::Details(DetailsCause::Canceled) {
+            self.fail_competing_sets(step, hash, failure);
+        } else if is_expired {
+            self.fail_competing_sets(step, hash, SetFailure::Details(DetailsCause::Expired));
+        }
         let taken = self.change_invoice(&hash, take_undecided_set);
         let Some(set) = taken.flatten() else { return };
         self.core.intents.remove(&hash);
-        for key in &set.parts {
-            let height = self.height_for(&key.node).unwrap_or(0);
-            self.record_fail(step, key, failure.reason(key, height));
-        }
-        let height = set.parts.first().and_then(|key| self.height_for(&key.node)).unwrap_or(0);
+        let reason = self.fail_parts(step, &set, failure);
+        self.select_next_set(&hash);
         let next = self.change_invoice(&hash, |invoice| {
             if cancels {
                 invoice.state = InvoiceState::Canceled;
@@ -137,13 +149,26 @@ impl State {
             }
             invoice.state
         });
-        let reason = failure.set_reason(height);
         self.emit(step, hash, EventKind::SetFailed { reason, amount_msat: set.sum_msat });
         match next {
             Some(InvoiceState::Canceled) => self.emit(step, hash, EventKind::Canceled),
             Some(InvoiceState::Expired) => self.emit(step, hash, EventKind::Expired),
             _ => {}
         }
+    }
+
+    /// Fails each HTLC of a set. Returns the reason for the set's `SetFailed` event.
+    pub(super) fn fail_parts(
+        &mut self,
+        step: &mut ApplyEffects,
+        set: &HtlcSet,
+        failure: SetFailure,
+    ) -> FailReason {
+        for key in &set.parts {
+            let height = self.height_for(&key.node).unwrap_or(0);
+            self.record_fail(step, key, failure.reason(key, height));
+        }
+        failure.set_reason(set.parts.first().and_then(|key| self.height_for(&key.node)).unwrap_or(0))
     }
 
     /// Returns whether the failure cancels a hold invoice that reached its block deadline undecided. As in LND, the
@@ -159,8 +184,31 @@ impl State {
     /// Removes an HTLC that LND no longer holds from its undecided set. The set then waits for a replacement.
     pub(super) fn drop_part(&mut self, step: &mut ApplyEffects, key: CircuitKey) {
         let Some(htlc) = self.core.htlcs.get(&key).filter(|htlc| htlc.verdict.is_none()) else { return };
-        let (hash, amount_msat) = (htlc.hash, htlc.outgoing_amount_msat);
+        let hash = htlc.hash;
         let reason = FailReason::Temporary { cause: TemporaryCause::FailedByLnd };
+        self.select_set_of(&key);
+        let was_last = self.remove_part(step, key, reason);
+        if let Some(htlc) = self.core.htlcs.get(&key) {
+            let kind = EventKind::HtlcFinal { key, state: htlc.final_state };
+            self.emit(step, hash, kind);
+        }
+        if was_last {
+            self.select_next_set(&hash);
+            self.emit(step, hash, EventKind::SetFailed { reason, amount_msat: Msat::ZERO });
+        } else {
+            self.accept_if_complete(step, hash);
+        }
+    }
+
+    /// Fails an HTLC of the selected set, and removes it from that set. Returns whether it was the set's last HTLC.
+    pub(super) fn remove_part(
+        &mut self,
+        step: &mut ApplyEffects,
+        key: CircuitKey,
+        reason: FailReason,
+    ) -> bool {
+        let Some(htlc) = self.core.htlcs.get(&key) else { return false };
+        let (hash, amount_msat) = (htlc.hash, htlc.outgoing_amount_msat);
         self.record_fail(step, &key, reason);
         self.core.intents.remove(&hash);
         let empty = self.change_invoice(&hash, |invoice| {
@@ -179,15 +227,7 @@ impl State {
             }
             Some(empty)
         });
-        if let Some(htlc) = self.core.htlcs.get(&key) {
-            let kind = EventKind::HtlcFinal { key, state: htlc.final_state };
-            self.emit(step, hash, kind);
-        }
-        if empty.flatten() == Some(true) {
-            self.emit(step, hash, EventKind::SetFailed { reason, amount_msat: Msat::ZERO });
-        } else {
-            self.accept_if_complete(step, hash);
-        }
+        empty.flatten() == Some(true)
     }
 
     /// Records a fail decision for an HTLC that is still undecided.

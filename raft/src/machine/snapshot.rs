@@ -91,6 +91,9 @@ impl State {
             (self.deadlines.is_empty(), encode(&self.deadlines)),
             (self.settle_modes.is_empty(), encode(&self.settle_modes)),
             (self.channels.is_empty(), encode(&self.channels)),
+            (self.competing.is_empty(), encode(&self.competing)),
+            (self.slots.is_empty(), encode(&self.slots)),
+            (self.firewall.is_empty(), encode(&self.firewall)),
         ];
         let empty = sections.iter().rev().take_while(|(is_empty, _)| *is_empty).count();
         for (_, section) in sections.iter().rev().skip(empty).rev() {
@@ -112,6 +115,9 @@ impl State {
             deadlines: self.deadlines.clone(),
             settle_modes: self.settle_modes.clone(),
             channels: self.channels.clone(),
+            competing: self.competing.clone(),
+            slots: self.slots.clone(),
+            firewall: self.firewall.clone(),
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }
@@ -174,6 +180,9 @@ impl State {
             deadlines: later.decode(level::COMMITMENTS)?,
             settle_modes: later.decode(level::COMMITMENTS)?,
             channels: later.decode(level::VERIFIED_CHANNELS)?,
+            competing: later.decode(level::JAMMING)?,
+            slots: later.decode(level::JAMMING)?,
+            firewall: later.decode(level::JAMMING)?,
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         };

@@ -5,11 +5,14 @@
 
 use super::archive::ArchiveTip;
 use super::archive_reads::LoadedRecords;
+use super::channel_share::ChannelSlots;
 use super::channels::VerifiedChannels;
 use super::clients::ApplicationData;
 use super::command::RequestId;
+use super::competing_sets::CompetingSets;
 use super::deadlines::PinnedDeadlines;
 use super::desired_members::DesiredMembers;
+use super::firewall::FirewallRules;
 use super::index::StateIndexes;
 use super::level;
 use super::member_slots::MemberSlots;
@@ -55,6 +58,12 @@ pub struct State {
     pub(super) settle_modes: Vec<SettleModeChange>,
     /// The channels that may carry hold invoices, from feature level 8 on.
     pub(super) channels: BTreeMap<NodePubkey, VerifiedChannels>,
+    /// Competing sets and the arrival of each undecided HTLC, from feature level 9 on.
+    pub(super) competing: CompetingSets,
+    /// The HTLC slots of channels, from feature level 9 on.
+    pub(super) slots: ChannelSlots,
+    /// The rules of the proxies' firewalls, from feature level 9 on.
+    pub(super) firewall: FirewallRules,
     pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,

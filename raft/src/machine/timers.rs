@@ -4,6 +4,7 @@
 //! grace period. Block deadlines and invoice expiry have no grace period.
 
 use super::apply::ApplyEffects;
+use super::level;
 use super::model::{DetailsCause, EventKind, InvoiceState, TemporaryCause};
 use super::sets::SetFailure;
 use super::state::State;
@@ -34,7 +35,11 @@ impl State {
                 if self.is_set_in_doubt(&hash) {
                     continue;
                 }
-                self.fail_set(step, hash, SetFailure::Details(DetailsCause::Deadline));
+                // An earlier iteration may have failed this HTLC's set, and another set may be selected now.
+                if self.verdict(&key).is_none() {
+                    self.select_set_of(&key);
+                    self.fail_set(step, hash, SetFailure::Details(DetailsCause::Deadline));
+                }
             }
         }
     }
@@ -43,12 +48,21 @@ impl State {
         if self.core.time_ms < self.core.grace_until_ms {
             return;
         }
-        for hash in due(&self.index.set_timers, self.core.time_ms) {
-            if self.awaits_ends(&hash) || self.awaits_parts(&hash) {
+        let (time_ms, timeout_ms) = (self.core.time_ms, self.core.settings.mpp_timeout_ms);
+        let selected = due(&self.index.set_timers, time_ms).into_iter();
+        let selected = selected.filter_map(|hash| Some((hash, self.sets_of(&hash).next()?.total_msat)));
+        let competing = self.competing.sets.iter();
+        let competing = competing.filter(|(_, set)| set.started_at_ms.saturating_add(timeout_ms) <= time_ms);
+        for (hash, total_msat) in selected.chain(competing.map(|(id, _)| *id)).collect::<Vec<_>>() {
+            if self.is_protected(&hash) {
                 continue;
             }
-            if let Some(failure) = self.timeout_failure(&hash) {
-                self.fail_set(step, hash, failure);
+            match self.timeout_failure(&hash) {
+                Some(SetFailure::MppTimeout) if self.feature_level() >= level::JAMMING => {
+                    self.time_out_parts(step, hash, total_msat);
+                }
+                Some(failure) => self.fail_set(step, hash, failure),
+                None => {}
             }
         }
     }
@@ -67,7 +81,7 @@ impl State {
 
     fn run_expiries(&mut self, step: &mut ApplyEffects) {
         for hash in due(&self.index.expiries, self.core.time_ms) {
-            if self.awaits_ends(&hash) || self.awaits_parts(&hash) {
+            if self.is_protected(&hash) {
                 continue;
             }
             self.fail_set(step, hash, SetFailure::Details(DetailsCause::Expired));

@@ -67,7 +67,7 @@ pub(crate) fn history() -> FixtureReplayer {
     for command in commands_of_clients(last_event) {
         append(&mut machine, &outside, Some(command));
     }
-    for command in commands_of_holds(&machine.state) {
+    for command in commands_of_holds(&machine.state).into_iter().chain(commands_of_jamming(&machine.state)) {
         // Append the command twice, because `append` gives some entries an earlier request id, and those are not
         // executed.
         append(&mut machine, &outside, Some(command.clone()));
@@ -136,6 +136,32 @@ fn commands_of_holds(state: &State) -> Vec<Command> {
     commands.push(Command::AddInvoice(Box::new(invoice)));
     commands.push(Command::OfferHtlcs { node, session, offers: offers.into() });
     commands
+}
+
+/// A channel with four HTLC slots.
+pub(crate) const SMALL_CHANNEL: u64 = 204;
+
+/// Returns commands that fill the share of [`SMALL_CHANNEL`] with junk, displace it, and leave competing sets.
+fn commands_of_jamming(state: &State) -> Vec<Command> {
+    let node = support::node(2);
+    let (session, height) = (state.front_node(&node).unwrap().last_session, state.height_for(&node).unwrap());
+    let parts = [(204, 1, 1_001), (204, 1, 1_000), (204, 500, 1_000), (204, 500, 1_000)];
+    let parts = parts.into_iter().chain([(205, 2, 1_001), (205, 2, 1_002), (205, 1, 1_003)]);
+    let offers = parts.zip(0..).map(|((invoice, amount_msat, total_msat), htlc_id)| {
+        let mut offer = support::part(invoice, htlc_id, amount_msat, total_msat);
+        offer.terms.expires_at_ms = state.time_ms() + 3_600_000;
+        HtlcOffer {
+            chan_id: SMALL_CHANNEL,
+            outgoing_expiry: height + 80,
+            incoming_expiry: height + 160,
+            auto_fail_height: height + 141,
+            ..offer
+        }
+    });
+    vec![
+        Command::SetChannelSlots { node, slots: vec![(SMALL_CHANNEL, 4)] },
+        Command::OfferHtlcs { node, session, offers: offers.collect() },
+    ]
 }
 
 fn act(machine: &mut FixtureReplayer, outside: &mut ScenarioGenerator, action: &ScenarioStep) {

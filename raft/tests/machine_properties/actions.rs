@@ -81,7 +81,7 @@ fn action() -> impl Strategy<Value = ScenarioStep> {
     ];
     let time = prop_oneof![8 => 1..2000_u64, 1 => 2000..12_000_u64, 1 => 50_000..70_000_u64];
     let amount = prop_oneof![4 => Just(500_u64), 3 => Just(1000), 1 => 0..1800_u64];
-    let total = prop_oneof![12 => Just(1000_u64), 1 => 900..2100_u64];
+    let total = prop_oneof![12 => Just(1000_u64), 2 => Just(1001), 1 => 900..2100_u64];
     let blocks = prop_oneof![6 => Just(160_u32), 1 => 30..60_u32];
     let flaw = prop_oneof![20 => Just(0_u8), 1 => 1..5_u8];
     let offer = (node.clone(), invoice.clone(), amount, total, 1..3_u64, blocks, flaw).prop_map(

@@ -12,6 +12,9 @@ impl ReferenceModel {
     pub(super) fn command(&mut self, command: &Command) {
         match command {
             Command::RaiseFeatureLevel { level, .. } => {
+                if self.level < 9 {
+                    self.parts.iter_mut().for_each(|part| part.arrived_ms = part.started_ms);
+                }
                 if std::mem::replace(&mut self.level, *level) < 7 && *level >= 7 {
                     self.try_all(None);
                 }
@@ -37,6 +40,8 @@ impl ReferenceModel {
             | Command::NoteDeliveries { .. }
             | Command::SetSettledAtDecision { .. }
             | Command::VerifyChannels { .. }
+            | Command::SetChannelSlots { .. }
+            | Command::ChangeFirewall { .. }
             | Command::RemoveDeadLetter { .. } => {}
             Command::Configure(settings) => {
                 for part in &mut self.parts {
@@ -138,8 +143,8 @@ impl ReferenceModel {
             part.on_chain |= on_chain;
             part.gone = part.end.is_some();
             if part.verdict.is_none() && on_chain && !committed {
-                let hash = part.hash;
-                self.fail(&hash, |height, part| {
+                let (hash, total) = (part.hash, part.total);
+                self.fail_group(&hash, total, |height, part| {
                     details(height, if part == key { Cause::OnChain } else { Cause::SetOnChain })
                 });
             }
@@ -151,19 +156,18 @@ impl ReferenceModel {
         }
         let verdict = self.judge(node, offer).err().map(Verdict::Fail);
         let time_ms = self.time_ms;
-        let first = self.set(&offer.hash).is_empty();
-        if verdict.is_none() {
-            let invoice = self.invoice(&offer.hash).unwrap();
-            if first {
-                invoice.attempt += 1;
-                invoice.total = u128::from(offer.total_msat.0);
-                invoice.started_ms = time_ms;
-            }
+        let total = u128::from(offer.total_msat.0);
+        let started_ms = self.group(&offer.hash, total).first().map(|part| part.started_ms);
+        if verdict.is_none() && started_ms.is_none() {
+            self.invoice(&offer.hash).unwrap().attempt += 1;
         }
         self.parts.push(ModelHtlc {
             key,
             hash: offer.hash,
             amount: u128::from(offer.outgoing_amount_msat.0),
+            total,
+            arrived_ms: time_ms,
+            started_ms: started_ms.unwrap_or(time_ms),
             expiry: offer.incoming_expiry,
             pinned: 0,
             session,
@@ -174,7 +178,7 @@ impl ReferenceModel {
             unconfirmed: false,
         });
         if verdict.is_none() {
-            self.accept_if_full(&offer.hash);
+            self.accept_if_full(&offer.hash, total);
         }
     }
 
@@ -203,36 +207,59 @@ impl ReferenceModel {
             }
             self.invoices.push(ModelInvoice::new(offer.hash, &offer.secret, offer.terms));
         }
-        let sum = self.sum(&offer.hash);
-        let parts = self.set(&offer.hash).len();
-        let settings = self.settings.clone();
         let invoice = self.invoice(&offer.hash).unwrap();
         if invoice.secret != offer.secret || invoice.terms != offer.terms {
             return fail(Cause::WrongSecret);
         }
+        if self.level >= 9 {
+            self.release_stalled(&offer.hash);
+        }
+        let invoice = self.invoice(&offer.hash).unwrap();
         match invoice.state {
             InvoiceState::Open => {}
             InvoiceState::Expired => return fail(Cause::Expired),
             InvoiceState::Canceled => return fail(Cause::Canceled),
             _ => return fail(Cause::AlreadyPaid),
         }
-        let (amount, total) = (u128::from(offer.outgoing_amount_msat.0), u128::from(offer.total_msat.0));
+        let total = u128::from(offer.total_msat.0);
         let invoiced = u128::from(invoice.terms.amount_msat.0);
         let base = if invoiced == 0 { total } else { invoiced };
-        let deviates = parts > 0 && total != invoice.total;
+        self.judge_amounts(key, offer, base, seen)
+    }
+
+    fn judge_amounts(
+        &mut self,
+        key: NodePubkey,
+        offer: &HtlcOffer,
+        base: u128,
+        seen: u32,
+    ) -> Result<(), FailReason> {
+        let (amount, total) = (u128::from(offer.outgoing_amount_msat.0), u128::from(offer.total_msat.0));
+        let (settings, parts) = (self.settings.clone(), self.set(&offer.hash));
+        let deviates = self.level < 9 && parts.iter().any(|part| part.total != total);
         if amount == 0 || total == 0 || total < base || total > 2 * base || deviates {
-            return fail(Cause::WrongTotal);
+            return Err(details(seen, Cause::WrongTotal));
         }
-        if sum + amount > 2 * base || parts >= settings.parts_per_set_max as usize {
-            return fail(Cause::TooMuch);
-        }
+        let fits = self.sum(&offer.hash, total) + amount <= 2 * base
+            && parts.len() < settings.parts_per_set_max as usize;
+        let displaced =
+            if self.level >= 9 { self.displaced_by(offer, 2 * base) } else { fits.then(Vec::new) };
+        let displaced = displaced.ok_or_else(|| details(seen, Cause::TooMuch))?;
         let on_channel = |part: &&ModelHtlc| {
             part.verdict.is_none() && part.key.node == key && part.key.chan_id == offer.chan_id
         };
         if self.parts.iter().filter(on_channel).count() >= settings.held_per_channel_max as usize {
             return Err(temporary(TemporaryCause::ChannelFull));
         }
-        Ok(())
+        if !displaced.is_empty() {
+            self.release(&offer.hash, total, &displaced);
+        }
+        let completes = self.sum(&offer.hash, total) + amount >= total;
+        if self.level < 9 || completes || self.make_room(key, offer) {
+            Ok(())
+        } else {
+            Err(FailReason::MppTimeout)
+        }
     }
 
     fn is_committed_part(&self, key: &CircuitKey) -> bool {
@@ -242,7 +269,7 @@ impl ReferenceModel {
     fn end(&mut self, key: CircuitKey, outcome: FinalOutcome) {
         let like_decided = self.is_committed_part(&key).then_some(Verdict::Settle);
         let Some(part) = self.parts.iter_mut().find(|part| part.key == key) else { return };
-        let hash = part.hash;
+        let (hash, total) = (part.hash, part.total);
         match (part.verdict.or(like_decided), outcome) {
             (Some(Verdict::Settle), FinalOutcome::FailedByLnd) => part.gone = true,
             (Some(Verdict::Settle), FinalOutcome::Unconfirmed) => {
@@ -273,7 +300,7 @@ impl ReferenceModel {
                 invoice.state = InvoiceState::Open;
                 invoice.intent = false;
                 if !self.set(&hash).is_empty() {
-                    self.accept_if_full(&hash);
+                    self.accept_if_full(&hash, total);
                 }
             }
         }

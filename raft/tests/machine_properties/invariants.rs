@@ -50,7 +50,7 @@ impl InvariantChecker {
             *counts.entry(invoice.state).or_default() += 1;
             states_only_move_forward(before.invoice(&invoice.hash).as_ref(), invoice);
             amounts_add_up(after, invoice);
-            one_verdict_per_set(&all, invoice);
+            one_verdict_per_set(after, &all, invoice);
             ends_are_honest(after, invoice);
             let was_decided = before.invoice(&invoice.hash).is_some_and(|invoice| invoice.state.is_decided());
             if invoice.state.is_decided() && !was_decided {
@@ -131,9 +131,8 @@ fn no_set_outlives_its_deadline(
         let deadline = htlc.settle_deadline(state.settings().margin_blocks);
         let deadline = deadline.max(accepted.get(&htlc.key).copied().unwrap_or(0));
         assert!(height.is_none_or(|height| height < deadline), "{} is undecided at {height:?}", htlc.key);
-        let invoice = state.invoice(&htlc.hash);
-        let set = invoice.and_then(|invoice| invoice.set);
-        assert!(set.is_some_and(|set| set.parts.contains(&htlc.key)), "{} is in no set", htlc.key);
+        let sets = state.sets_of(&htlc.hash).filter(|set| set.parts.contains(&htlc.key));
+        assert_eq!(sets.count(), 1, "{} must be in exactly one set", htlc.key);
     }
 }
 
@@ -172,8 +171,18 @@ fn states_only_move_forward(before: Option<&Invoice>, now: &Invoice) {
     assert!(now.set.is_some() || !matches!(now.state, Accepted | Settling | Settled | Partial));
 }
 
+/// Returns the invoice's own set and its competing sets.
+fn sets<'a>(state: &'a StateView, invoice: &'a Invoice) -> impl Iterator<Item = &'a HtlcSet> {
+    invoice.set.iter().chain(state.sets_of(&invoice.hash).skip(usize::from(invoice.set.is_some())))
+}
+
 fn amounts_add_up(state: &StateView, invoice: &Invoice) {
-    let Some(set) = &invoice.set else { return };
+    let may_compete = invoice.state == InvoiceState::Open && invoice.set.is_some();
+    assert!(may_compete || sets(state, invoice).count() == invoice.set.iter().count());
+    sets(state, invoice).for_each(|set| set_adds_up(state, invoice, set));
+}
+
+fn set_adds_up(state: &StateView, invoice: &Invoice, set: &HtlcSet) {
     let invoiced = u128::from(invoice.terms.amount_msat.0);
     let total = u128::from(set.total_msat.0);
     let base = if invoiced == 0 { total } else { invoiced };
@@ -186,11 +195,10 @@ fn amounts_add_up(state: &StateView, invoice: &Invoice) {
 }
 
 /// Checks that either all or none of a set's HTLCs are settled, and that no HTLC outside the decided set is.
-fn one_verdict_per_set(all: &BTreeMap<CircuitKey, Htlc>, invoice: &Invoice) {
+fn one_verdict_per_set(state: &StateView, all: &BTreeMap<CircuitKey, Htlc>, invoice: &Invoice) {
     let decided = invoice.state.is_decided();
-    let parts = invoice.set.as_ref().map(|set| &set.parts);
     for htlc in all.values().filter(|htlc| htlc.hash == invoice.hash) {
-        let in_set = parts.is_some_and(|parts| parts.contains(&htlc.key));
+        let in_set = sets(state, invoice).any(|set| set.parts.contains(&htlc.key));
         match htlc.verdict {
             Some(Verdict::Settle) => {
                 assert!(in_set && decided, "{} is settled outside a decided set", htlc.key)

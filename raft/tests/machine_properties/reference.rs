@@ -11,6 +11,8 @@ use mux_raft::types::*;
 
 #[path = "commands.rs"]
 mod commands;
+#[path = "jamming.rs"]
+mod jamming;
 
 struct ModelFrontNode {
     node: NodePubkey,
@@ -36,6 +38,10 @@ pub struct ModelHtlc {
     pub key: CircuitKey,
     pub hash: PaymentHash,
     amount: u128,
+    total: u128,
+    arrived_ms: u64,
+    /// The time from which the MPP timeout of the HTLC's set counts.
+    started_ms: u64,
     expiry: BlockHeight,
     /// The block deadline that the HTLC had when the settings last changed, or 0 if its set was not accepted then.
     pinned: BlockHeight,
@@ -59,8 +65,6 @@ pub struct ModelInvoice {
     terms: InvoiceTerms,
     pub state: InvoiceState,
     pub attempt: u32,
-    total: u128,
-    started_ms: u64,
     accepted_ms: u64,
     intent: bool,
     tombstone: bool,
@@ -207,13 +211,18 @@ impl ReferenceModel {
         self.invoices.iter_mut().find(|invoice| invoice.hash == *hash)
     }
 
-    /// Returns the undecided parts of the current payment attempt.
+    /// Returns the undecided parts of an invoice. From level 9 on, those of an open invoice can differ in their totals.
     fn set(&self, hash: &PaymentHash) -> Vec<&ModelHtlc> {
         self.parts.iter().filter(|part| part.hash == *hash && part.verdict.is_none()).collect()
     }
 
-    fn sum(&self, hash: &PaymentHash) -> u128 {
-        self.set(hash).iter().map(|part| part.amount).sum()
+    /// Returns the undecided parts with this total.
+    fn group(&self, hash: &PaymentHash, total: u128) -> Vec<&ModelHtlc> {
+        self.set(hash).into_iter().filter(|part| part.total == total).collect()
+    }
+
+    fn sum(&self, hash: &PaymentHash, total: u128) -> u128 {
+        self.group(hash, total).iter().map(|part| part.amount).sum()
     }
 
     /// Returns whether the invoice is an accepted hold invoice, which only a cancel or its deadline fails (level 7+).
@@ -232,11 +241,12 @@ impl ReferenceModel {
             this.deadline_height(&part.key.node).is_some_and(|height| height >= part.deadline(margin))
         };
         for hash in &hashes {
-            if self.set(hash).iter().any(|part| late(self, part)) {
+            while let Some(total) = self.set(hash).iter().find(|part| late(self, part)).map(|part| part.total)
+            {
                 let level = self.level;
                 let invoice = self.invoice(hash).unwrap();
                 let held = invoice.state == InvoiceState::Accepted && invoice.terms.kind == InvoiceKind::Hold;
-                self.fail(hash, |height, _| details(height, Cause::Deadline));
+                self.fail_group(hash, total, |height, _| details(height, Cause::Deadline));
                 if held && level >= 6 {
                     self.invoice(hash).unwrap().state = InvoiceState::Canceled;
                 }
@@ -250,9 +260,8 @@ impl ReferenceModel {
             let invoice = self.invoice(hash).unwrap();
             let hold = invoice.terms.kind == InvoiceKind::Hold;
             let accept_due = time_ms >= invoice.accepted_ms + settings.accept_timeout_ms;
-            if invoice.state == InvoiceState::Open && time_ms >= invoice.started_ms + settings.mpp_timeout_ms
-            {
-                self.fail(hash, |_, _| FailReason::MppTimeout);
+            if invoice.state == InvoiceState::Open {
+                self.time_out(hash);
             } else if invoice.state == InvoiceState::Accepted && !hold && accept_due {
                 if settings.auto_settle || invoice.intent {
                     self.fail(hash, |_, _| temporary(TemporaryCause::GateClosed));
@@ -271,9 +280,32 @@ impl ReferenceModel {
         }
     }
 
+    /// Fails the parts with one total. If the invoice has expired, its other parts fail too.
+    fn fail_group(
+        &mut self,
+        hash: &PaymentHash,
+        total: u128,
+        reason: impl Fn(u32, CircuitKey) -> FailReason,
+    ) {
+        let keys: Vec<_> = self.group(hash, total).iter().map(|part| part.key).collect();
+        self.fail_keys(hash, &keys, reason);
+        if self.invoice(hash).unwrap().state == InvoiceState::Expired {
+            self.fail(hash, |height, _| details(height, Cause::Expired));
+        }
+    }
+
     fn fail(&mut self, hash: &PaymentHash, reason: impl Fn(u32, CircuitKey) -> FailReason) {
         let keys: Vec<_> = self.set(hash).iter().map(|part| part.key).collect();
-        for key in &keys {
+        self.fail_keys(hash, &keys, reason);
+    }
+
+    fn fail_keys(
+        &mut self,
+        hash: &PaymentHash,
+        keys: &[CircuitKey],
+        reason: impl Fn(u32, CircuitKey) -> FailReason,
+    ) {
+        for key in keys {
             let height = self.height(&key.node).unwrap_or(0);
             let part = self.parts.iter_mut().find(|part| part.key == *key).unwrap();
             part.verdict = Some(Verdict::Fail(reason(height, *key)));
@@ -290,12 +322,17 @@ impl ReferenceModel {
         }
     }
 
-    fn accept_if_full(&mut self, hash: &PaymentHash) {
-        let (sum, time_ms) = (self.sum(hash), self.time_ms);
+    fn accept_if_full(&mut self, hash: &PaymentHash, total: u128) {
+        let (sum, time_ms) = (self.sum(hash, total), self.time_ms);
         let invoice = self.invoice(hash).unwrap();
-        if invoice.state == InvoiceState::Open && sum >= invoice.total {
+        if invoice.state == InvoiceState::Open && sum >= total {
             invoice.state = InvoiceState::Accepted;
             invoice.accepted_ms = time_ms;
+            let loses =
+                |part: &&mut ModelHtlc| part.hash == *hash && part.verdict.is_none() && part.total != total;
+            for part in self.parts.iter_mut().filter(loses) {
+                part.verdict = Some(Verdict::Fail(FailReason::MppTimeout));
+            }
         }
     }
 
@@ -391,8 +428,6 @@ impl ModelInvoice {
             terms,
             state: InvoiceState::Open,
             attempt: 0,
-            total: 0,
-            started_ms: 0,
             accepted_ms: 0,
             intent: false,
             tombstone: false,

@@ -135,9 +135,9 @@ fn a_damaged_cut_or_newer_snapshot_is_refused() {
     };
     let body = &bytes[..bytes.len() - 4];
     let mut newer = body.to_vec();
-    newer[0] = 9;
+    newer[0] = 99;
     let refusal = resealed(newer).unwrap_err();
-    assert!(refusal.to_string().contains("level 9, which needs a later version; this is muxd"), "{refusal}");
+    assert!(refusal.to_string().contains("level 99, which needs a later version; this is muxd"), "{refusal}");
     let mut longer = body.to_vec();
     longer.push(0);
     assert!(matches!(resealed(longer), Err(SnapshotError::Malformed(_))));

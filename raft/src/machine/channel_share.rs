@@ -1,0 +1,104 @@
+//! Limits incomplete sets to half of each channel's HTLC slots, from feature level 9 on.
+//!
+//! A part that completes its set is exempt. When the share is full, a new part displaces the least funded set. Sets are
+//! ranked by their smallest part on the channel, not by their sum: to displace a part, an attacker must then fill the
+//! whole share with parts of at least half its amount.
+
+use super::apply::ApplyEffects;
+use super::command::HtlcOffer;
+use super::competing_sets::Arrival;
+use super::links::unknown;
+use super::model::{Htlc, InvoiceState};
+use super::reply::{Reply, invalid};
+use super::state::State;
+use crate::types::{CircuitKey, Msat, NodePubkey};
+use std::collections::BTreeMap;
+
+/// The number of HTLC slots that BOLT 2 allows in one direction. It is assumed for a channel that has no record.
+pub const CHANNEL_SLOTS_MAX: u16 = 483;
+
+/// The maximum number of channels in one `SetChannelSlots` entry. Keeps an entry below the log store's 7 KB limit.
+pub const SLOTS_PER_ENTRY_MAX: usize = 400;
+
+/// The number of incoming HTLC slots of each channel that has fewer than [`CHANNEL_SLOTS_MAX`].
+pub(super) type ChannelSlots = BTreeMap<(NodePubkey, u64), u16>;
+
+impl State {
+    /// Returns the id and slot count of each of the node's channels that has fewer than [`CHANNEL_SLOTS_MAX`] slots.
+    pub fn channel_slots(&self, node: &NodePubkey) -> impl Iterator<Item = (u64, u16)> {
+        self.slots.range((*node, 0)..=(*node, u64::MAX)).map(|((_, chan_id), slots)| (*chan_id, *slots))
+    }
+
+    /// Returns the number of the node's channels on which incomplete sets use their whole share.
+    #[must_use]
+    pub fn channels_under_pressure(&self, node: &NodePubkey) -> usize {
+        let held = self.index.held.range((*node, 0)..=(*node, u64::MAX));
+        held.filter(|((_, chan_id), _)| self.is_share_full(*node, *chan_id)).count()
+    }
+
+    pub(super) fn set_channel_slots(&mut self, node: NodePubkey, slots: &[(u64, u16)]) -> Reply {
+        if self.front_node(&node).is_none() {
+            return unknown(node);
+        }
+        if slots.len() > SLOTS_PER_ENTRY_MAX {
+            return invalid(format!("an entry can set the slots of at most {SLOTS_PER_ENTRY_MAX} channels"));
+        }
+        for (chan_id, count) in slots {
+            if *count < CHANNEL_SLOTS_MAX {
+                self.slots.insert((node, *chan_id), *count);
+            } else {
+                self.slots.remove(&(node, *chan_id));
+            }
+        }
+        Reply::Done
+    }
+
+    /// Frees a slot of the channel's share for a part that leaves its set incomplete. Returns `false` if all parts that
+    /// could be failed back are better funded.
+    pub(super) fn make_room(&mut self, step: &mut ApplyEffects, node: NodePubkey, offer: &HtlcOffer) -> bool {
+        while self.is_share_full(node, offer.chan_id) {
+            let gives_way = |(htlc, arrival): &(&Htlc, &Arrival)| {
+                let is_own_set = htlc.hash == offer.hash && arrival.total_msat == offer.total_msat;
+                let is_smaller = match is_own_set {
+                    // A payment gains nothing by displacing its own parts, only by displacing junk.
+                    true => doubled(htlc.outgoing_amount_msat) < offer.outgoing_amount_msat,
+                    false => htlc.outgoing_amount_msat <= offer.outgoing_amount_msat,
+                };
+                is_smaller && !self.is_protected(&htlc.hash)
+            };
+            let candidates = self.incomplete_parts(node, offer.chan_id).filter(gives_way);
+            let least = candidates.min_by_key(|(htlc, arrival)| (htlc.outgoing_amount_msat, arrival.at_ms));
+            let Some((htlc, arrival)) = least else { return false };
+            // Much larger parts stay. Otherwise one junk part would get an honest payer's whole set failed.
+            let (hash, total_msat, most_msat) =
+                (htlc.hash, arrival.total_msat, doubled(htlc.outgoing_amount_msat));
+            let parts =
+                self.sets_of(&hash).filter(|set| set.total_msat == total_msat).flat_map(|set| &set.parts);
+            let keys: Vec<_> = parts.copied().filter(|key| self.amount_of(key) <= most_msat).collect();
+            if keys.is_empty() {
+                return false;
+            }
+            self.release_parts(step, hash, total_msat, &keys);
+        }
+        true
+    }
+
+    fn is_share_full(&self, node: NodePubkey, chan_id: u64) -> bool {
+        let slots = self.slots.get(&(node, chan_id)).copied().unwrap_or(CHANNEL_SLOTS_MAX);
+        let share = (u32::from(slots).min(self.core.settings.held_per_channel_max) / 2).max(1);
+        self.held_on_channel(&node, chan_id) >= share
+            && u32::try_from(self.incomplete_parts(node, chan_id).count()).is_ok_and(|parts| parts >= share)
+    }
+
+    fn incomplete_parts(&self, node: NodePubkey, chan_id: u64) -> impl Iterator<Item = (&Htlc, &Arrival)> {
+        let keys = CircuitKey { node, chan_id, htlc_id: 0 }..=CircuitKey { node, chan_id, htlc_id: u64::MAX };
+        self.competing.arrivals.range(keys).filter_map(|(key, arrival)| {
+            let htlc = self.core.htlcs.get(key)?;
+            (self.invoice(&htlc.hash)?.state == InvoiceState::Open).then_some((htlc, arrival))
+        })
+    }
+}
+
+fn doubled(amount_msat: Msat) -> Msat {
+    Msat(amount_msat.0.saturating_mul(2))
+}

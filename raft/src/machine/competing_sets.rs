@@ -1,0 +1,140 @@
+//! Several incomplete sets for one invoice, from feature level 9 on.
+//!
+//! Anyone who sees an invoice can send a part with a total of their choice. Each total therefore has its own set, and
+//! the first complete set wins. [`Invoice::set`](super::model::Invoice::set) holds the set that changed last, and the
+//! others are kept here. A rule that concerns one set first selects it, which swaps it into the invoice.
+//!
+//! An invoice has competing sets only while it is OPEN and has a selected set.
+
+use super::apply::ApplyEffects;
+use super::level;
+use super::model::{EventKind, HtlcSet, InvoiceState};
+use super::sets::SetFailure;
+use super::state::State;
+use crate::types::{CircuitKey, LogTimeMs, Msat, PaymentHash};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+/// The data on undecided sets that the frozen layouts of invoices and HTLCs have no field for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct CompetingSets {
+    /// The incomplete sets that are not selected, by payment hash and total.
+    pub(super) sets: BTreeMap<(PaymentHash, Msat), HtlcSet>,
+    /// An entry for each undecided HTLC.
+    pub(super) arrivals: BTreeMap<CircuitKey, Arrival>,
+}
+
+/// The set that an HTLC joined, and when.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Arrival {
+    pub(super) total_msat: Msat,
+    pub(super) at_ms: LogTimeMs,
+}
+
+impl CompetingSets {
+    pub(super) fn is_empty(&self) -> bool {
+        self.sets.is_empty() && self.arrivals.is_empty()
+    }
+}
+
+fn of_invoice(hash: &PaymentHash) -> RangeInclusive<(PaymentHash, Msat)> {
+    (*hash, Msat::ZERO)..=(*hash, Msat(u64::MAX))
+}
+
+impl State {
+    /// Returns the set of an in-memory invoice, followed by its competing incomplete sets.
+    pub fn sets_of(&self, hash: &PaymentHash) -> impl Iterator<Item = &HtlcSet> {
+        let selected = self.invoice(hash).and_then(|invoice| invoice.set.as_ref());
+        selected.into_iter().chain(self.competing.sets.range(of_invoice(hash)).map(|(_, set)| set))
+    }
+
+    /// Returns the incomplete sets of all invoices that are not the [`set`](super::model::Invoice::set) of their invoice.
+    pub fn competing_sets(&self) -> impl Iterator<Item = &HtlcSet> {
+        self.competing.sets.values()
+    }
+
+    pub(super) fn totals_of(&self, hash: &PaymentHash) -> Vec<Msat> {
+        self.sets_of(hash).map(|set| set.total_msat).collect()
+    }
+
+    /// Selects the invoice's set with this total. Returns `false`, and changes nothing, if there is no such set.
+    pub(super) fn select_set(&mut self, hash: &PaymentHash, total_msat: Msat) -> bool {
+        let Some(set) = self.competing.sets.remove(&(*hash, total_msat)) else {
+            return self.sets_of(hash).next().is_some_and(|set| set.total_msat == total_msat);
+        };
+        self.replace_set(hash, Some(set));
+        true
+    }
+
+    /// Selects the set of an undecided HTLC.
+    pub(super) fn select_set_of(&mut self, key: &CircuitKey) {
+        if let (Some(htlc), Some(arrival)) = (self.core.htlcs.get(key), self.competing.arrivals.get(key)) {
+            self.select_set(&{ htlc.hash }, arrival.total_msat);
+        }
+    }
+
+    /// Records an HTLC's arrival, and selects its set. If that set is new, the invoice has none until the HTLC joins.
+    pub(super) fn prepare_join(&mut self, hash: &PaymentHash, key: CircuitKey, total_msat: Msat) {
+        if self.feature_level() < level::JAMMING {
+            return;
+        }
+        self.competing.arrivals.insert(key, Arrival { total_msat, at_ms: self.core.time_ms });
+        if !self.select_set(hash, total_msat) && self.sets_of(hash).next().is_some() {
+            self.replace_set(hash, None);
+        }
+    }
+
+    /// Selects a competing set, if there is one, after the invoice's own set has ended.
+    pub(super) fn select_next_set(&mut self, hash: &PaymentHash) {
+        let next = self.competing.sets.range(of_invoice(hash)).next().map(|((_, total), _)| *total);
+        if let Some(total_msat) = next {
+            self.select_set(hash, total_msat);
+        }
+    }
+
+    fn replace_set(&mut self, hash: &PaymentHash, set: Option<HtlcSet>) {
+        let former = self.change_invoice(hash, |invoice| std::mem::replace(&mut invoice.set, set));
+        if let Some(former) = former.flatten() {
+            self.competing.sets.insert((*hash, former.total_msat), former);
+        }
+    }
+
+    /// Fails all sets of the invoice except the selected one.
+    pub(super) fn fail_competing_sets(
+        &mut self,
+        step: &mut ApplyEffects,
+        hash: PaymentHash,
+        failure: SetFailure,
+    ) {
+        let sets: Vec<_> = self.competing.sets.extract_if(of_invoice(&hash), |_, _| true).collect();
+        for (_, set) in sets {
+            let reason = self.fail_parts(step, &set, failure);
+            self.emit(step, hash, EventKind::SetFailed { reason, amount_msat: set.sum_msat });
+        }
+    }
+
+    /// Accepts the complete sets that had to wait after a restore, because a competing set might have been settled.
+    pub(super) fn accept_deferred_sets(&mut self, step: &mut ApplyEffects) {
+        let open = self.undecided_sets().filter(|invoice| invoice.state == InvoiceState::Open);
+        let complete = open.filter_map(|invoice| {
+            let set = self.sets_of(&invoice.hash).find(|set| set.sum_msat >= set.total_msat)?;
+            (!self.is_protected(&invoice.hash)).then_some((invoice.hash, set.total_msat))
+        });
+        for (hash, total_msat) in complete.collect::<Vec<_>>() {
+            self.select_set(&hash, total_msat);
+            self.accept_if_complete(step, hash);
+            self.decide_pending(step, None);
+        }
+    }
+
+    /// Records the arrivals of the HTLCs that were undecided when the feature level was raised.
+    pub(super) fn record_earlier_arrivals(&mut self) {
+        let sets = self.undecided_sets().flat_map(|invoice| &invoice.set);
+        let arrivals = sets.flat_map(|set| {
+            let arrival = Arrival { total_msat: set.total_msat, at_ms: set.started_at_ms };
+            set.parts.iter().map(move |key| (*key, arrival))
+        });
+        self.competing.arrivals = arrivals.collect();
+    }
+}

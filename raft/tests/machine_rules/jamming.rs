@@ -1,0 +1,209 @@
+//! Competing sets, junk parts and the share of incomplete sets (feature level 9).
+
+use crate::support::*;
+use mux_raft::machine::State;
+use mux_raft::machine::command::*;
+use mux_raft::machine::model::*;
+use mux_raft::machine::reply::*;
+
+const GAVE_WAY: Option<Verdict> = Some(Verdict::Fail(FailReason::MppTimeout));
+const SETTLE: Option<Verdict> = Some(Verdict::Settle);
+
+/// Returns a cluster with auto-settle and two front nodes. Channel 7 of node 1 has this many slots.
+fn cluster(slots: u16) -> MachineHarness {
+    let mut world = MachineHarness::auto(2);
+    world.run(Command::raise_feature_level());
+    world.run(Command::SetChannelSlots { node: node(1), slots: vec![(7, slots)] });
+    world
+}
+
+fn held(world: &MachineHarness) -> u32 {
+    world.state.held_on_channel(&node(1), 7)
+}
+
+/// Restores the state as from a backup, and reconnects both front nodes.
+fn restore(world: &mut MachineHarness) {
+    world.state = State::decode_snapshot(&world.state.for_backup().encode_snapshot()).unwrap();
+    world.state.begin_anew();
+    for number in [1, 2] {
+        world.assign(number, 1);
+        world.up(number, 1, 100 + number);
+        world.report(number, HEIGHT);
+    }
+}
+
+#[test]
+fn a_part_with_another_total_does_not_block_the_payer() {
+    let mut world = cluster(483);
+    world.hold(1, part(1, 0, 1, 1001));
+    world.hold(1, part(1, 1, 600, 1000));
+    world.hold(2, part(1, 2, 999, 1002));
+    assert_eq!(world.judge(2, part(1, 3, 400, 1000)), Verdict::Settle);
+    assert_eq!([world.verdict(1, 0), world.verdict(1, 1), world.verdict(2, 2)], [GAVE_WAY, SETTLE, GAVE_WAY]);
+    assert_eq!(details(world.judge(2, part(1, 4, 3, 1002))), DetailsCause::AlreadyPaid);
+}
+
+#[test]
+fn a_cancel_or_the_expiry_fails_all_competing_sets() {
+    let mut world = cluster(483);
+    for (htlc_id, total_msat) in (0..).zip([1000, 1001, 1002]) {
+        world.hold(1, part(1, htlc_id, 1, total_msat));
+        let mut expiring = part(2, htlc_id, 1, total_msat);
+        expiring.terms.expires_at_ms = NOW + 5_000;
+        world.hold(2, expiring);
+    }
+    world.cancel(1, CancelScope::Invoice);
+    world.pass(5_000);
+    for htlc_id in 0..3 {
+        assert_eq!(world.fail_of(1, htlc_id), DetailsCause::Canceled);
+        assert_eq!(world.fail_of(2, htlc_id), DetailsCause::Expired);
+    }
+    assert_eq!(world.state.competing_sets().count(), 0);
+}
+
+#[test]
+fn a_removed_front_node_or_a_closed_channel_fails_only_the_sets_with_a_part_there() {
+    let mut world = cluster(483);
+    world.hold(2, part(1, 0, 1, 1001));
+    world.hold(1, part(1, 1, 1, 1002));
+    world.hold(1, part(1, 2, 500, 1000));
+    world.run(Command::RemoveFrontNode { node: node(2), force: true });
+    assert_eq!(details(world.judge(1, on_chain(part(1, 1, 1, 1002)))), DetailsCause::OnChain);
+    assert_eq!(temporary(world.verdict(2, 0).unwrap()), TemporaryCause::FrontNodeRemoved);
+    assert_eq!(world.judge(1, part(1, 3, 500, 1000)), Verdict::Settle);
+}
+
+#[test]
+fn junk_neither_fills_a_set_nor_is_settled_with_it() {
+    let mut world = cluster(483);
+    (0..32).for_each(|htlc_id| world.hold(1, part(1, htlc_id, 1, 1000)));
+    assert_eq!(details(world.judge(1, part(1, 32, 1, 1000))), DetailsCause::TooMuch);
+    (100..103).for_each(|htlc_id| world.hold(2, part(1, htlc_id, 250, 1000)));
+    assert_eq!(world.judge(2, part(1, 103, 250, 1000)), Verdict::Settle);
+    assert!((0..32).all(|htlc_id| world.verdict(1, htlc_id) == GAVE_WAY));
+    assert!(world.invoice(1).set.as_ref().unwrap().parts.iter().all(|key| key.node == node(2)));
+}
+
+#[test]
+fn an_early_junk_part_does_not_time_out_a_payment() {
+    let mut world = cluster(483);
+    world.hold(1, part(1, 0, 1, 1000));
+    world.pass(59_000);
+    world.hold(2, part(1, 1, 500, 1000));
+    world.pass(59_000);
+    assert_eq!([world.verdict(1, 0), world.verdict(2, 1)], [GAVE_WAY, None]);
+    world.pass(1_000);
+    assert_eq!(world.verdict(2, 1), GAVE_WAY);
+}
+
+#[test]
+fn a_peer_that_completes_a_set_and_disconnects_does_not_block_the_payer() {
+    let mut world = cluster(483);
+    world.hold(1, part(1, 0, 600, 1000));
+    world.report_with(1, Some(HEIGHT), true, &[7]);
+    world.hold(2, part(1, 1, 500, 1000));
+    assert_eq!(world.state_of(1), InvoiceState::Accepted);
+    assert_eq!(world.judge(2, part(1, 2, 500, 1000)), Verdict::Settle);
+    assert_eq!([world.verdict(1, 0), world.verdict(2, 1)], [GAVE_WAY, SETTLE]);
+}
+
+#[test]
+fn unpaid_parts_get_half_of_the_slots_and_payments_still_pass() {
+    for (slots, share) in [(30, 15), (483, 200)] {
+        let mut world = cluster(slots);
+        let junk = (10..23).flat_map(|invoice| [invoice; 31]);
+        for (invoice, htlc_id) in junk.zip(1_000..) {
+            world.offer(1, part(invoice, htlc_id, 1, 1000));
+            assert!(held(&world) <= share);
+        }
+        for (invoice, htlc_id) in (30..).zip(2_000..).take((share - held(&world)) as usize) {
+            world.hold(1, part(invoice, htlc_id, 1, 1000));
+        }
+        assert_eq!(world.state.channels_under_pressure(&node(1)), 1);
+        assert_eq!(world.judge(1, offer(1, 0)), Verdict::Settle);
+        assert_eq!(held(&world), share, "a complete payment displaces nothing");
+        (1..4).for_each(|htlc_id| world.hold(1, part(2, htlc_id, 250, 1000)));
+        assert_eq!(world.judge(1, part(2, 4, 250, 1000)), Verdict::Settle);
+    }
+}
+
+#[test]
+fn the_least_funded_set_gives_way_and_only_under_pressure() {
+    let mut world = cluster(8);
+    world.hold(1, part(1, 0, 300, 1000));
+    world.hold(1, part(2, 1, 10, 1000));
+    world.hold(2, part(2, 2, 10, 1000));
+    world.hold(1, part(3, 3, 200, 1000));
+    world.hold(1, part(4, 4, 100, 1000));
+    assert_eq!(held(&world), 4);
+    assert_eq!(Some(world.judge(1, part(5, 5, 9, 1000))), GAVE_WAY);
+    world.hold(1, part(5, 6, 50, 1000));
+    assert_eq!([world.verdict(1, 1), world.verdict(2, 2)], [GAVE_WAY; 2], "the whole set, on all channels");
+    assert_eq!(held(&world), 4);
+}
+
+#[test]
+fn a_junk_part_does_not_get_its_set_displaced() {
+    let mut world = cluster(4);
+    world.hold(1, part(1, 0, 500, 1000));
+    world.hold(1, part(1, 1, 1, 1000));
+    world.hold(1, part(2, 2, 900, 1000));
+    assert_eq!([world.verdict(1, 0), world.verdict(1, 1)], [None, GAVE_WAY]);
+}
+
+#[test]
+fn accepted_sets_never_give_way_and_a_completing_part_passes_no_other_check() {
+    let mut world = cluster(2);
+    world.run(Command::Configure(Settings {
+        auto_settle: false,
+        held_per_channel_max: 3,
+        ..Settings::default()
+    }));
+    world.hold(1, part(1, 0, 1, 1000));
+    world.hold(1, part(1, 1, 999, 1000));
+    world.hold(1, part(2, 2, 900, 1000));
+    assert_eq!((world.state_of(1), held(&world)), (InvoiceState::Accepted, 3));
+    assert_eq!(temporary(world.judge(1, part(2, 3, 100, 1000))), TemporaryCause::ChannelFull);
+}
+
+#[test]
+fn a_set_in_doubt_never_gives_way() {
+    let mut world = cluster(2);
+    world.hold(1, part(1, 0, 1, 1001));
+    restore(&mut world);
+    assert_eq!(Some(world.judge(1, part(2, 1, 900, 1000))), GAVE_WAY);
+    world.hold(2, offer(1, 2));
+    assert_eq!((world.state_of(1), world.verdict(1, 0)), (InvoiceState::Open, None));
+
+    let mut replayed = world.clone();
+    replayed.hold(1, part(1, 0, 1, 1001));
+    replayed.pass(GAP_GRACE_MS + 1_000);
+    assert_eq!([replayed.verdict(1, 0), replayed.verdict(2, 2)], [GAVE_WAY, SETTLE]);
+
+    // The original cluster settled the competing set, so the invoice must not be paid again.
+    world.end(1, 0, FinalOutcome::Settled);
+    assert_eq!((world.verdict(1, 0), world.fail_of(2, 2)), (SETTLE, DetailsCause::AlreadyPaid));
+}
+
+#[test]
+fn after_a_restore_parts_replace_the_junk_that_the_original_cluster_failed() {
+    let mut world = cluster(483);
+    world.hold(1, part(1, 0, 300, 1000));
+    world.hold(2, part(1, 1, 400, 1000));
+    restore(&mut world);
+    world.end(2, 1, FinalOutcome::Settled);
+    world.end(1, 0, FinalOutcome::Failed);
+    for htlc_id in [2, 3] {
+        assert_eq!(world.offer(2, part(1, htlc_id, 300, 1000)), OfferReply::Decided(Verdict::Settle));
+    }
+}
+
+#[test]
+fn a_set_from_before_the_upgrade_follows_the_new_rules() {
+    let mut world = MachineHarness::auto(1);
+    world.hold(1, part(1, 0, 1, 1001));
+    world.run(Command::raise_feature_level());
+    world.hold(1, part(1, 1, 500, 1000));
+    world.end(1, 0, FinalOutcome::Failed);
+    assert_eq!(world.judge(1, part(1, 2, 500, 1000)), Verdict::Settle);
+}
