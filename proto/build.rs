@@ -13,6 +13,8 @@ const FILES: &[&str] = &[
     "lnmux/lnmux.proto",
     "mux/v1/mux.proto",
     "mux/v1/webhook.proto",
+    "mux/v1/firewall.proto",
+    "mux/v1/hints.proto",
     "mux/raft/v1/raft.proto",
     "mux/proxy/v1/proxy.proto",
     "lndsim/v1/control.proto",

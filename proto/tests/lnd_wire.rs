@@ -254,6 +254,7 @@ fn channel_bytes() -> Vec<u8> {
         block(15, htlc.concat()),
         number(17, 1),
         number(18, 1),
+        number(24, 9),
         block(29, limits.concat()),
         block(30, limits.concat()),
         // Repeated numbers are packed.
@@ -276,6 +277,7 @@ fn channel() -> Channel {
     });
     Channel {
         lifetime: 0,
+        uptime: 9,
         active: true,
         remote_pubkey: "03cd".into(),
         channel_point: "ab:1".into(),

@@ -15,7 +15,9 @@ mod drain;
 mod endpoint;
 mod failover;
 mod failure;
+mod firewall;
 mod front_node;
+mod hints;
 mod htlc;
 mod invoice;
 mod lnurl;
@@ -77,6 +79,9 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
     if let Command::Backup(command) = &cli.command {
         return output::print(&backup::run(command, &cli.target, json).await?);
     }
+    if let Command::Firewall(args) = &cli.command {
+        return output::print(&firewall::run(args, &cli.target, json).await?);
+    }
     if let Command::Member(MemberCommand::Want(args)) = &cli.command
         && let Some(former) = &args.former
     {
@@ -97,7 +102,12 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Macaroon(command) => macaroon::run(&client, command, json).await?,
         Command::Webhook(command) => webhook::run(&mut client, command, json).await?,
         Command::Settings(changes) => settings::run(&mut client, &changes, json).await?,
-        Command::Backup(_) | Command::Decode { .. } | Command::Completion { .. } | Command::Lnurl { .. } => {
+        Command::Hints { amount } => hints::run(&mut client, amount, json).await?,
+        Command::Backup(_)
+        | Command::Firewall(_)
+        | Command::Decode { .. }
+        | Command::Completion { .. }
+        | Command::Lnurl { .. } => {
             return Ok(());
         }
     };

@@ -10,6 +10,7 @@ mod toml_format;
 
 pub use alias::{ALIAS_LEN_MAX, wrong_alias};
 pub use example::{example_of, in_full};
+pub use figment::value::Dict;
 pub use files::{CertificateChain, FileChecker, TILDE_REMEDY, is_in_tilde, wrong_issuer};
 pub use layers::{ConfigSources, ValueSource, misnamed};
 pub use problem::{ConfigError, Problem, is_below, placed};

@@ -2,6 +2,8 @@
 
 mod blocks;
 mod channel_points;
+mod firewall_calls;
+mod graph_calls;
 mod preimages;
 mod proxy_calls;
 

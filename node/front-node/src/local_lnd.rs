@@ -31,14 +31,22 @@ impl LocalLnd {
     /// # Errors
     /// LND is unreachable or not active yet, or the address belongs to a proxy.
     pub async fn connect(&self) -> Result<LndClient, LndError> {
-        let (channel, _) = self.listener.connect_once().await?;
-        let client = LndClient::new(channel, &self.address, self.read_macaroon().await?);
+        let client = self.connect_unchecked().await?;
         client.require_active().await?;
         if client.is_shared() {
             let reason = "this address belongs to a proxy, not to LND: correct lnd.address".to_owned();
             return Err(LndError::Unreachable { endpoint: self.address.clone(), reason });
         }
         Ok(client)
+    }
+
+    /// Connects to the endpoint, which may also be a proxy.
+    ///
+    /// # Errors
+    /// The endpoint is unreachable, or the macaroon file is unusable.
+    pub async fn connect_unchecked(&self) -> Result<LndClient, LndError> {
+        let (channel, _) = self.listener.connect_once().await?;
+        Ok(LndClient::new(channel, &self.address, self.read_macaroon().await?))
     }
 
     /// Connects, and checks that a proxy could intercept on this connection.

@@ -11,17 +11,19 @@ mod create;
 mod fallback;
 mod parse;
 mod payable;
+mod selection;
 
 pub use create::{
     DEFAULT_EXPIRY_S, DEFAULT_MIN_FINAL_CLTV, DESCRIPTION_BYTES_MAX, EXPIRY_S_MAX, HINTS_MAX, Hint,
     InvoiceDescription, InvoiceError, InvoiceHash, InvoiceSpec, IssuedInvoice, MIN_FINAL_CLTV_RANGE,
-    PAYABLE_BLOCKS_MAX, amount_msat, create,
+    PAYABLE_BLOCKS_MAX, amount_msat, create, create_with_entry_hops,
 };
 pub use fallback::{FallbackAddress, FallbackError, fallback_text};
 pub use parse::{OwnInvoice, ParseError, offers_alike, parse};
 pub use payable::{
     FEE_REMEDY, LND_HOLD_EXPIRY_DELTA, blocks_needed, excessive_fee_warning, keep_hold_time, make_payable,
 };
+pub use selection::{HintCandidate, Receivable, select_hints};
 
 use crate::keys::Network;
 use lightning_invoice::Currency;

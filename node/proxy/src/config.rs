@@ -1,5 +1,6 @@
 //! The proxy's configuration file, `proxy.toml`.
 
+use super::firewall::FirewallConfig;
 use super::service::ListenerKind;
 use muxd_common::config::{
     ConfigError, ConfigReader, ConfigSources, FileChecker, Problem, example_of, is_below, placed, wrong_alias,
@@ -7,11 +8,13 @@ use muxd_common::config::{
 use muxd_common::input::address::{Address, GRPC_PORT, listener_of};
 use muxd_common::input::duration::milliseconds_of;
 use muxd_common::logs::{Log, check_filter, filter_of_environment};
+use muxd_front_node::{EndpointConfig, LocalLnd, TlsNet};
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// A commented configuration with every key.
 const EXAMPLE: &str = include_str!("example.toml");
@@ -56,6 +59,9 @@ pub struct LndConfig {
     /// interceptor's loopback listener.
     #[serde(default)]
     pub client_ca: Option<PathBuf>,
+    /// The firewall of this LND, from `[firewall]`. It is here because [`ProxyConfig`] cannot get new fields.
+    #[serde(skip)]
+    pub firewall: FirewallConfig,
 }
 
 /// The `[cluster]` section.
@@ -119,10 +125,20 @@ impl ProxyConfig {
             metrics: reader.section(&mut given, "metrics"),
             log: reader.section(&mut given, "log"),
         };
+        let base = file.parent().unwrap_or_else(|| Path::new("."));
+        let has_firewall = ["firewall", "firewall_limits"].iter().any(|name| given.contains_key(*name));
+        let (firewall, mut wrong) =
+            FirewallConfig::read(&mut reader, &mut given, file, config.cluster.is_some());
+        config.lnd.firewall = firewall;
         let (misread, replaced) = reader.finish(&given);
         problems.extend(misread);
-        config.resolve(file.parent().unwrap_or_else(|| Path::new(".")));
-        let (wrong, warnings) = config.check();
+        config.resolve(base);
+        if config.cluster.is_none() && config.interceptors.is_empty() && !has_firewall {
+            let remedy = "add [cluster] for the replicas of a cluster, an [[interceptors]] block for each other interceptor, or [firewall]";
+            wrong.push(Problem::new("(file)", "no gRPC listener is configured", remedy));
+        }
+        let (checked, warnings) = config.check();
+        wrong.extend(checked);
         // Do not report problems with the placeholders that replaced invalid values.
         let sound = |problem: &Problem| !replaced.iter().any(|key| is_below(&problem.key, key));
         problems.extend(wrong.into_iter().filter(sound));
@@ -132,12 +148,33 @@ impl ProxyConfig {
         Err(ConfigError { file: file.to_owned(), problems: placed(problems, &layers) })
     }
 
-    /// Returns the gRPC listeners: first the cluster's, then the interceptors'.
-    pub(super) fn listeners(&self) -> impl Iterator<Item = (ListenerKind, SocketAddr)> {
-        let cluster = self.cluster.iter().map(|cluster| (ListenerKind::Cluster, cluster.listen));
+    /// Returns the gRPC listeners: the cluster's, the interceptors', and then the firewall's, which has no kind.
+    pub(super) fn listeners(&self) -> impl Iterator<Item = (Option<ListenerKind>, SocketAddr)> {
+        let cluster = self.cluster.iter().map(|cluster| (Some(ListenerKind::Cluster), cluster.listen));
         let others = self.interceptors.iter().enumerate();
-        cluster
-            .chain(others.map(|(place, interceptor)| (ListenerKind::Interceptor(place), interceptor.listen)))
+        let others =
+            others.map(|(place, interceptor)| (Some(ListenerKind::Interceptor(place)), interceptor.listen));
+        cluster.chain(others).chain(self.lnd.firewall.listen.map(|listen| (None, listen)))
+    }
+
+    /// Returns a dialer for the running proxy's firewall API, if the proxy has a gRPC listener.
+    #[must_use]
+    pub fn firewall_dialer(&self) -> Option<LocalLnd> {
+        let (_, mut address) = self.listeners().last()?;
+        if address.ip().is_unspecified() {
+            address.set_ip(if address.is_ipv4() {
+                Ipv4Addr::LOCALHOST.into()
+            } else {
+                Ipv6Addr::LOCALHOST.into()
+            });
+        }
+        Some(self.dialer(address.to_string()))
+    }
+
+    /// Returns a dialer that uses LND's certificate and the proxy's macaroon.
+    pub(super) fn dialer(&self, address: String) -> LocalLnd {
+        let endpoint = EndpointConfig { address, tls_cert: self.lnd.tls_cert.clone().into() };
+        LocalLnd::new(Arc::new(TlsNet), &endpoint, self.lnd.macaroon.clone())
     }
 
     fn resolve(&mut self, base: &Path) {
@@ -165,10 +202,6 @@ impl ProxyConfig {
         if let Some(path) = &self.lnd.client_ca {
             files.certificates("lnd.client_ca", path);
         }
-        if self.cluster.is_none() && self.interceptors.is_empty() {
-            let remedy = "add [cluster] for the replicas of a cluster, or an [[interceptors]] block for each other interceptor";
-            problems.push(Problem::new("(file)", "no gRPC listener is configured", remedy));
-        }
         self.check_listeners(&mut problems);
         self.check_interceptors(&mut problems);
         let filter = filter_of_environment();
@@ -191,8 +224,9 @@ impl ProxyConfig {
         let cluster = self.cluster.iter().map(|cluster| ("cluster.listen".to_owned(), cluster.listen));
         let others = self.interceptors.iter().enumerate();
         let others = others.map(|(at, one)| (format!("interceptors[{at}].listen"), one.listen));
-        for (key, listen) in cluster.chain(others).chain([("metrics.listen".to_owned(), self.metrics.listen)])
-        {
+        let firewall = self.lnd.firewall.listen.map(|listen| ("firewall.listen".to_owned(), listen));
+        let metrics = ("metrics.listen".to_owned(), self.metrics.listen);
+        for (key, listen) in cluster.chain(others).chain(firewall).chain([metrics]) {
             // Port 0 selects any free port, so it cannot conflict.
             if listen.port() == 0 {
                 continue;

@@ -5,6 +5,7 @@
 //! as if it were LND.
 //!
 //! * `routing` decides which client gets each HTLC and whose response counts. `slot` is the task that holds the slot.
+//! * `firewall` connects the HTLC firewall to its API, its files and LND's channel acceptor.
 //! * `clients` serves the interceptor RPCs, and `access` authorizes callers.
 //! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client.
 //! * `service` combines these parts, `run` adds the listeners, and `config` loads `proxy.toml`.
@@ -18,6 +19,7 @@
 mod access;
 mod clients;
 mod config;
+mod firewall;
 mod hot_restart;
 mod http_server;
 mod listener_tls;

@@ -48,7 +48,7 @@ impl ListenerTls {
     }
 
     /// Returns the configuration for one listener.
-    pub(super) fn of(&self, kind: ListenerKind, address: SocketAddr) -> ServerTls {
+    pub(super) fn of(&self, kind: Option<ListenerKind>, address: SocketAddr) -> ServerTls {
         if is_exempt(kind, address) { self.open.clone() } else { self.guarded.clone() }
     }
 
@@ -80,8 +80,8 @@ impl ListenerTls {
 }
 
 /// Interceptors that were written for LND cannot present a certificate, so they may connect over loopback without one.
-fn is_exempt(kind: ListenerKind, address: SocketAddr) -> bool {
-    matches!(kind, ListenerKind::Interceptor(_)) && address.ip().is_loopback()
+fn is_exempt(kind: Option<ListenerKind>, address: SocketAddr) -> bool {
+    kind != Some(ListenerKind::Cluster) && address.ip().is_loopback()
 }
 
 #[cfg(test)]
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn only_an_interceptors_loopback_listener_needs_no_client_certificate() {
-        let exempt = |kind, address: &str| is_exempt(kind, address.parse().unwrap());
+        let exempt = |kind, address: &str| is_exempt(Some(kind), address.parse().unwrap());
         assert!(exempt(ListenerKind::Interceptor(0), "127.0.0.1:1"));
         assert!(!exempt(ListenerKind::Interceptor(0), "0.0.0.0:1"));
         assert!(!exempt(ListenerKind::Cluster, "127.0.0.1:1"));

@@ -5,6 +5,7 @@
 //! resumes, pass through the interceptors in configuration order. The first interceptor that settles or fails an HTLC
 //! resolves it.
 //!
+//! * `firewall` limits the HTLCs that all interceptors resumed.
 //! * `replays` detects forwards that may be replays.
 //! * `failure_guard` withholds failures that would end LND's stream.
 //! * `cluster` selects the active replica.
@@ -12,6 +13,7 @@
 
 mod cluster;
 mod failure_guard;
+mod firewall;
 mod replays;
 #[cfg(test)]
 mod tests;
@@ -19,6 +21,7 @@ mod validation;
 
 use failure_guard::HarmfulFailDetector;
 use mux_raft::mutant::{Mutant, planted};
+use muxd_firewall::Firewall;
 use muxd_front_node::{NewHtlcTracker, guarded_resume};
 use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, HtlcId, HtlcRequest, Resolution};
 use muxd_lightning::keys::is_virtual_scid;
@@ -106,6 +109,8 @@ enum HtlcStage {
     Unverified,
     /// The HTLC is a forward that is passing through the interceptors.
     Interceptors(InterceptorChainProgress),
+    /// The HTLC is a forward in a queue of the firewall. It will be resumed with the interceptors' changes.
+    Queued(HtlcChanges),
 }
 
 /// An HTLC's progress through the chain of interceptors.
@@ -120,7 +125,7 @@ struct InterceptorChainProgress {
     changes: HtlcChanges,
 }
 
-/// The routing state for one LND's interceptor stream. All times are durations since an arbitrary fixed instant.
+/// The routing state for one LND's interceptor stream. All times are Unix times that never decrease.
 #[derive(Debug)]
 pub(super) struct HtlcRouter {
     interceptors: Vec<WaitPolicy>,
@@ -131,6 +136,7 @@ pub(super) struct HtlcRouter {
     tracker: NewHtlcTracker,
     list_query: ChannelListQueryState,
     failure_guard: HarmfulFailDetector,
+    firewall: Firewall,
     /// The HTLCs that were withdrawn from a client before it answered. A late response to one is not an error.
     revoked: BTreeSet<(ClientId, HtlcId)>,
     height: u32,
@@ -147,6 +153,7 @@ impl HtlcRouter {
             tracker: NewHtlcTracker::default(),
             list_query: ChannelListQueryState::default(),
             failure_guard: HarmfulFailDetector::default(),
+            firewall: Firewall::default(),
             revoked: BTreeSet::new(),
             height: 0,
             outputs: Vec::new(),
@@ -170,13 +177,14 @@ impl HtlcRouter {
                 self.outputs.push(RouterOutput::End(client, why.clone()));
             }
         }
-        self.htlcs.clear();
+        std::mem::take(&mut self.htlcs).into_keys().for_each(|key| self.firewall.withdraw(key));
         self.revoked.clear();
         (self.tracker, self.list_query) = (NewHtlcTracker::default(), ChannelListQueryState::default());
     }
 
     pub(super) fn block(&mut self, height: u32) {
         self.height = height;
+        self.firewall.set_height(height);
         let is_over = |htlc: &HeldHtlc| {
             let end =
                 if htlc.is_on_chain { htlc.offer.incoming_expiry } else { auto_fail_height(&htlc.offer) };
@@ -238,7 +246,10 @@ impl HtlcRouter {
             && !planted(Mutant::ProxyShowsOurs);
         let was_there = self.htlcs.contains_key(&key);
         let is_first = !is_on_chain && self.tracker.is_first(key);
+        // A queued forward that LND delivers again is handled like any other replay.
+        self.firewall.withdraw(key);
         let stage = if is_ours {
+            self.firewall.count_receiving(now, key, offer.incoming_amount_msat);
             HtlcStage::Cluster { is_unseen: is_first && !was_there }
         } else {
             HtlcStage::Unverified
@@ -314,6 +325,7 @@ impl HtlcRouter {
         for key in timed_out {
             self.start_chain(now, key);
         }
+        self.with_firewall(now, |firewall| firewall.tick(now));
     }
 
     /// Counts the connected clients in this role. All of the cluster's clients count as the same role.
@@ -422,7 +434,7 @@ impl HtlcRouter {
         if chain.may_be_replay {
             self.resume_replay(key);
         } else if !is_late {
-            self.end(key, Some(Resolution::new(key, HtlcAction::Resume(changes))));
+            self.forward(now, key, changes);
         }
     }
 
@@ -477,6 +489,8 @@ impl HtlcRouter {
             (HtlcStage::Interceptors(chain), ClientRole::Interceptor(_)) => {
                 was_revoked || chain.asked.is_some_and(|(asked, _)| asked == client)
             }
+            // An optional interceptor that timed out can still settle the HTLC.
+            (HtlcStage::Queued(_), ClientRole::Interceptor(_)) => was_revoked,
             _ => false,
         };
         let Some(htlc) = self.htlcs.get(&key).filter(is_for) else {
@@ -536,6 +550,7 @@ impl HtlcRouter {
             HtlcStage::Interceptors(InterceptorChainProgress { asked: Some((client, _)), .. }) => {
                 self.revoke(*client, key)
             }
+            HtlcStage::Queued(_) => self.firewall.withdraw(key),
             HtlcStage::Interceptors(_) | HtlcStage::Unverified => {}
         }
         if htlc.is_on_chain {

@@ -1,13 +1,14 @@
 //! A running proxy: its listeners and the service behind them.
 
 use super::config::ProxyConfig;
+use super::firewall::FirewallSetup;
 use super::hot_restart::HandoverChannel;
 use super::http_server;
 use super::listener_tls::ListenerTls;
 use super::service::{ListenerKind, Service};
 use metrics_exporter_prometheus::PrometheusHandle;
 use mux_raft::network::{ConnectionLimiter, ServerTls, tls_incoming_until};
-use muxd_front_node::{EndpointConfig, LndClient, LndError, LocalLnd, TlsNet};
+use muxd_front_node::{LndClient, LndError, LocalLnd};
 use rustix::net::sockopt::set_socket_reuseport;
 use std::io;
 use std::net::SocketAddr;
@@ -98,7 +99,9 @@ impl Proxy {
     ) -> Result<Self, ProxyError> {
         let BoundListeners { grpc, http, ports, tls } = listeners;
         let stop = CancellationToken::new();
-        let service = Service::start(lnd, &config.interceptors, config.cluster.is_some(), stop.clone())
+        let has_cluster = config.cluster.is_some();
+        let firewall = FirewallSetup::load(&config.lnd.firewall, has_cluster);
+        let service = Service::start(lnd, &config.interceptors, has_cluster, firewall, stop.clone())
             .with_remote_unlock(config.lnd.allow_remote_unlock);
         let pages = http_server::serve(http, metrics, service.slot_status());
         let pages = pages.map_err(|error| ProxyError::Listen(config.metrics.listen, error))?;
@@ -112,7 +115,8 @@ impl Proxy {
         let mut this = Self { addresses: Vec::new(), service, http, ports, stop, listeners };
         for (side, listener, tls) in grpc {
             this.addresses.extend(listener.local_addr());
-            let routes = this.service.routes(side);
+            let routes =
+                side.map_or_else(|| this.service.firewall_routes(), |side| this.service.routes(side));
             this.serve(listener, tls, routes);
         }
         let (reloading, stop) = (tls.reload(config.lnd.clone()), this.stop.clone());
@@ -122,7 +126,7 @@ impl Proxy {
         Ok(this)
     }
 
-    /// Returns the gRPC listen addresses: first the cluster's, if any, then each interceptor's.
+    /// Returns the gRPC listen addresses: first the cluster's, if any, then each interceptor's, then the firewall's.
     #[must_use]
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
@@ -176,7 +180,7 @@ impl Drop for Proxy {
 
 /// A proxy's bound ports and its certificate.
 pub(super) struct BoundListeners {
-    grpc: Vec<(ListenerKind, TcpListener, ServerTls)>,
+    grpc: Vec<(Option<ListenerKind>, TcpListener, ServerTls)>,
     http: TcpListener,
     /// Duplicate file descriptors of all listeners.
     ports: Arc<Vec<OwnedFd>>,
@@ -202,9 +206,7 @@ impl BoundListeners {
 }
 
 pub(super) fn local_lnd(config: &ProxyConfig) -> LocalLnd {
-    let lnd = &config.lnd;
-    let endpoint = EndpointConfig { address: lnd.address.clone(), tls_cert: lnd.tls_cert.clone().into() };
-    LocalLnd::new(Arc::new(TlsNet), &endpoint, lnd.macaroon.clone())
+    config.dialer(config.lnd.address.clone())
 }
 
 /// Binds a listener. `is_shared` sets `SO_REUSEPORT`, so that two processes can share the port during a hot restart.

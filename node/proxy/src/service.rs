@@ -1,6 +1,7 @@
 //! The proxy's logic without its listeners, so that the simulation can supply its own.
 
 use super::config::Interceptor;
+use super::firewall::{FirewallHandle, FirewallSetup};
 use super::passthrough::{self, Passthrough};
 use super::routing::WaitPolicy;
 use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
@@ -25,6 +26,7 @@ pub enum ListenerKind {
 pub struct Service {
     slot: InterceptorSlotHandle,
     passthrough: Passthrough,
+    firewall: FirewallHandle,
     serves_others: bool,
 }
 
@@ -38,13 +40,20 @@ impl Service {
         interceptors: &[Interceptor],
         stop: CancellationToken,
     ) -> Self {
-        Self::start((LocalLnd::new(net, endpoint, macaroon), None), interceptors, true, stop)
+        Self::start(
+            (LocalLnd::new(net, endpoint, macaroon), None),
+            interceptors,
+            true,
+            FirewallSetup::default(),
+            stop,
+        )
     }
 
     pub(super) fn start(
         (lnd, client): (LocalLnd, Option<LndClient>),
         interceptors: &[Interceptor],
         has_cluster: bool,
+        firewall: FirewallSetup,
         stop: CancellationToken,
     ) -> Self {
         let named = interceptors.iter().map(|interceptor| {
@@ -55,9 +64,12 @@ impl Service {
             (interceptor.name.clone(), policy)
         });
         let listener = lnd.listener();
-        let slot = InterceptorSlotHandle::start(lnd, named.collect(), has_cluster, client, stop);
+        let rules = (firewall.rules.clone(), firewall.epoch);
+        let slot =
+            InterceptorSlotHandle::start(lnd, named.collect(), has_cluster, client, rules, stop.clone());
+        let firewall = FirewallHandle::start(slot.clone(), firewall, has_cluster, stop);
         let passthrough = Passthrough::new(listener, slot.slot_status());
-        Self { slot, passthrough, serves_others: !interceptors.is_empty() }
+        Self { slot, passthrough, firewall, serves_others: !interceptors.is_empty() }
     }
 
     /// Sets whether other hosts may call LND's `WalletUnlocker`.
@@ -69,7 +81,14 @@ impl Service {
     /// Returns the gRPC routes for one listener.
     #[must_use]
     pub fn routes(&self, side: ListenerKind) -> Routes {
-        passthrough::router(self.slot.clone(), (side, self.serves_others), self.passthrough.clone()).into()
+        let routes =
+            passthrough::router(self.slot.clone(), (side, self.serves_others), self.passthrough.clone());
+        routes.merge(self.firewall.routes(side == ListenerKind::Cluster)).into()
+    }
+
+    /// Returns the gRPC routes for `firewall.listen`, which passes no calls on to LND.
+    pub(super) fn firewall_routes(&self) -> Routes {
+        self.firewall.routes(false).into()
     }
 
     /// Releases LND's interceptor slot permanently.

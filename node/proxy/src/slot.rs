@@ -2,7 +2,7 @@
 //!
 //! * `task` owns LND's stream and drives the [`HtlcRouter`].
 //! * `retries` decides when to reconnect to LND.
-//! * `notifications` follows LND's blocks, channels and flags.
+//! * `notifications` follows LND's blocks, channels, HTLC events and flags.
 
 mod notifications;
 mod retries;
@@ -11,11 +11,14 @@ mod task;
 use super::routing::{ClientId, ClientRole, HtlcRouter, SharedRequest, WaitPolicy};
 use super::telemetry::ProxyMetrics;
 use mux_raft::types::LogIndex;
+use muxd_firewall::Firewall;
+use muxd_firewall::rules::Rules;
 use muxd_front_node::{LndClient, LocalLnd, LoggedErrors};
 use muxd_lightning::htlc::Resolution;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use task::SlotTask;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -28,6 +31,16 @@ const OFFERS_MAX: usize = 65_536;
 
 /// The capacity of each of the task's input queues.
 const EVENTS_MAX: usize = 4_096;
+
+/// The pause after LND refused the macaroon for an optional call. LND logs each refusal.
+pub(super) const PERMISSION_RETRY: Duration = Duration::from_secs(10);
+
+/// The warning for a macaroon from before the firewall existed.
+pub(super) const LACKS_EVENTS: &str = "the firewall cannot enforce limits or count outcomes, because the proxy's macaroon \
+     does not permit HTLC events: add uri:/routerrpc.Router/SubscribeHtlcEvents to lnd.macaroon";
+
+/// A function that the slot task calls with the firewall and the current Unix time.
+type FirewallCall = Box<dyn FnOnce(&mut Firewall, Duration) + Send>;
 
 /// A message from the proxy to a client.
 pub(super) enum ClientMessage {
@@ -46,6 +59,7 @@ enum SlotTaskEvent {
     Answered(ClientId, Result<Resolution, Status>, Instant),
     Claimed(ClientId, LogIndex),
     Left(ClientId),
+    Firewall(FirewallCall),
     /// A request to release LND's interceptor slot. The task replies once the slot is free.
     Resign(oneshot::Sender<()>),
 }
@@ -87,12 +101,14 @@ impl InterceptorSlotHandle {
     /// Starts the slot task, which runs until `stop` is cancelled.
     ///
     /// `interceptors` has each interceptor's name and timeout policy. With `has_cluster`, HTLCs with virtual scids go
-    /// to the replicas first. `client` is an existing connection to LND, if any.
+    /// to the replicas first. `client` is an existing connection to LND, if any. The firewall starts with `rules`, at
+    /// Unix time `epoch`.
     pub(super) fn start(
         lnd: LocalLnd,
         interceptors: Vec<(String, WaitPolicy)>,
         has_cluster: bool,
         client: Option<LndClient>,
+        (rules, epoch): (Rules, Duration),
         stop: CancellationToken,
     ) -> Self {
         let (events, input) = mpsc::channel(EVENTS_MAX);
@@ -100,8 +116,11 @@ impl InterceptorSlotHandle {
             watch::channel(InterceptorSlotStatus::NotHeld("the proxy has not connected to LND yet".into()));
         let connection = Arc::default();
         let (names, policy) = interceptors.into_iter().unzip();
+        let mut router = HtlcRouter::new(policy, has_cluster);
+        router.with_firewall(epoch, |firewall| firewall.set_rules(epoch, rules));
         let task = SlotTask {
-            router: HtlcRouter::new(policy, has_cluster),
+            router,
+            epoch,
             events: events.clone(),
             clients: BTreeMap::new(),
             last_client: 0,
@@ -132,6 +151,18 @@ impl InterceptorSlotHandle {
         let (reply, session) = oneshot::channel();
         self.events.send(SlotTaskEvent::Attach { role, reply }).await.map_err(|_| lnd_unavailable())?;
         session.await.map_err(|_| lnd_unavailable())?
+    }
+
+    /// Calls the firewall with the current Unix time. `call` must be quick, because HTLCs wait for it.
+    pub(super) async fn with_firewall<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&mut Firewall, Duration) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let (reply, result) = oneshot::channel();
+        let call: FirewallCall = Box::new(move |firewall, now| drop(reply.send(call(firewall, now))));
+        // Sending fails only after the task has exited, which also drops `reply`.
+        let _ = self.events.send(SlotTaskEvent::Firewall(call)).await;
+        result.await.map_err(|_| Status::unavailable("the proxy is shutting down"))
     }
 
     /// Releases LND's interceptor slot permanently, and returns once it is free. The clients' streams end.

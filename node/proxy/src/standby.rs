@@ -61,9 +61,10 @@ impl ParentProcess {
     }
 }
 
-/// Derives the socket name from the first gRPC listen address, which is unique in the network namespace.
-fn socket_name(first_listener: Option<SocketAddr>) -> String {
-    format!("mux-proxy-active-{}", first_listener.map(|address| address.to_string()).unwrap_or_default())
+/// Derives the socket name from the first listen address, which is unique in the network namespace. That is the address
+/// for metrics if there is no gRPC listener.
+fn socket_name(first_listener: SocketAddr) -> String {
+    format!("mux-proxy-active-{first_listener}")
 }
 
 /// Returns Tokio's notation for an abstract socket.

@@ -13,7 +13,8 @@
 //! * `targets` selects the front nodes to connect to, and `node_locks` ensures one supervisor for each.
 //! * `assign` is the leader's task that chooses link owners.
 //! * `supervisor` is the task of one link, and `core` is its HTLC logic.
-//! * `channel_verifier` finds the channels that may carry hold invoices.
+//! * `channel_verifier` finds the channels that may carry hold invoices, and `slot_reporter` records their HTLC slots.
+//! * `reach` calculates the liquidity that payers can use, and `view` gives it and the connection to the API.
 //! * `lnd_calls` has the LND calls other than the interceptor stream, and `spans` has the tracing spans.
 
 mod assign;
@@ -24,12 +25,17 @@ mod core;
 mod links;
 mod lnd_calls;
 mod node_locks;
+mod reach;
+mod slot_reporter;
 mod spans;
 mod status;
 mod supervisor;
 mod targets;
+mod view;
 
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
 pub use links::Links;
+pub(crate) use reach::Reach;
 pub use status::{ChannelSums, LinkPhase, LinkStatus};
 pub(crate) use targets::from_log;
+pub(crate) use view::FrontNodeView;

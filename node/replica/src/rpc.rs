@@ -75,6 +75,11 @@ pub(crate) const RPCS: &[Rpc] = &[
     rpc("/mux.v1.ClusterService/AddFrontNode", OPERATE),
     rpc("/mux.v1.ClusterService/SetFrontNodeMode", OPERATE),
     rpc("/mux.v1.ClusterService/RemoveFrontNode", OPERATE),
+    rpc("/mux.v1.RouteHintService/ExplainRouteHints", OFFCHAIN).without_quorum(),
+    rpc("/mux.v1.FirewallService/GetFirewallRules", OFFCHAIN),
+    rpc("/mux.v1.FirewallService/UpdateFirewallRules", OPERATE),
+    rpc("/mux.v1.FirewallService/GetFirewallStatus", OFFCHAIN).without_quorum(),
+    rpc("/mux.v1.FirewallService/ListForwards", OFFCHAIN).without_quorum(),
     // Webhooks make replicas send requests, and their URLs can be secret.
     rpc("/mux.v1.WebhookService/AddWebhook", OPERATE),
     rpc("/mux.v1.WebhookService/ListWebhooks", OPERATE),

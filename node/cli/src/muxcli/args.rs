@@ -6,13 +6,15 @@ pub(super) use invoice::{
     AddArgs, HoldArgs, InvoiceCommand, InvoiceStateArg, InvoiceTermsArgs, ListArgs, PreimageArg, WatchArgs,
 };
 
+use super::firewall::FirewallArgs;
 use super::macaroon::{BakeArgs, MacaroonCommand};
 use super::rollout::RolloutArgs;
 use super::webhook::WebhookCommand;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use invoice::parse_hash;
-use mux_raft::types::{NodePubkey, PaymentHash};
+use mux_raft::types::{Msat, NodePubkey, PaymentHash};
+use muxd_common::input::amount::parse_amount;
 use muxd_common::input::count::{blocks, channel, count, millisat};
 use muxd_common::input::duration::{self, Unit, parse_duration};
 use muxd_common::input::identifier::parse_identifier;
@@ -121,6 +123,14 @@ pub enum Command {
     /// List, add, disable, enable or remove front nodes.
     #[command(subcommand)]
     FrontNode(FrontNodeCommand),
+    /// Show the largest receivable payment, and which front nodes a new invoice would name and why.
+    Hints {
+        /// Amount of the invoice, with a unit such as 2500sat. Default: an invoice without an amount.
+        #[arg(value_parser = parse_amount)]
+        amount: Option<Msat>,
+    },
+    /// Show and change the HTLC firewall of the proxies.
+    Firewall(FirewallArgs),
     /// Print the LNURL of a Lightning address, for wallets to scan. Works offline.
     Lnurl {
         /// Lightning address, such as shop@pay.example.

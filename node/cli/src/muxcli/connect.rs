@@ -6,7 +6,9 @@ use super::failover::{CallEffect, Failover, FailoverAction};
 use super::failure::{Failure, client_certificate_remedy};
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
+use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
+use mux_proto::mux::v1::route_hint_service_client::RouteHintServiceClient;
 use mux_proto::mux::v1::webhook_service_client::WebhookServiceClient;
 use mux_raft::text_file;
 use muxd_common::config::FileChecker;
@@ -43,6 +45,8 @@ const ONE_TIME_ROOT_KEYS: std::ops::Range<u64> = 9_000_000_000_000..10_000_000_0
 /// Short names of the generated clients, for use with [`Client::call`].
 pub(super) type InvoiceApi = InvoiceServiceClient<Channel>;
 pub(super) type ClusterApi = ClusterServiceClient<Channel>;
+pub(super) type FirewallApi = FirewallServiceClient<Channel>;
+pub(super) type RouteHintApi = RouteHintServiceClient<Channel>;
 
 /// A generated gRPC client that [`Client::call`] can create for any replica's connection.
 pub(super) trait GrpcClient {
@@ -54,6 +58,15 @@ impl GrpcClient for InvoiceApi {
 }
 
 impl GrpcClient for ClusterApi {
+    const NEW: fn(Channel) -> Self = Self::new;
+}
+
+impl GrpcClient for FirewallApi {
+    // The peers of several large front nodes exceed gRPC's default limit of 4 MiB.
+    const NEW: fn(Channel) -> Self = |channel| Self::new(channel).max_decoding_message_size(200 << 20);
+}
+
+impl GrpcClient for RouteHintApi {
     const NEW: fn(Channel) -> Self = Self::new;
 }
 

@@ -10,7 +10,7 @@ use mux_raft::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};
 use rand::CryptoRng;
 use secp256k1::{PublicKey, SECP256K1};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -167,6 +167,18 @@ pub fn create(
     now_s: u64,
     rng: &mut (impl CryptoRng + ?Sized),
 ) -> Result<IssuedInvoice, InvoiceError> {
+    create_with_entry_hops(keys, network, (spec, &BTreeMap::new()), now_s, rng)
+}
+
+/// Creates an invoice like [`create`]. The hint of a front node in `entry_hops` gets two hops: the given one, from a
+/// peer over a private channel, and then the hop to the virtual node.
+pub fn create_with_entry_hops(
+    keys: &ClusterKeys,
+    network: Network,
+    (spec, entry_hops): (&InvoiceSpec, &BTreeMap<NodePubkey, Hint>),
+    now_s: u64,
+    rng: &mut (impl CryptoRng + ?Sized),
+) -> Result<IssuedInvoice, InvoiceError> {
     check(spec)?;
     let expires_at_s = now_s.checked_add(spec.expiry_s).ok_or(InvoiceError::Timestamp(now_s))?;
     let terms = InvoiceTerms {
@@ -192,7 +204,7 @@ pub fn create(
             InvoiceError::Timestamp(now_s)
         }
     })?;
-    let payment_request = sign(keys, network, spec, now_s, (&hash, &secret))?.to_string();
+    let payment_request = sign(keys, network, (spec, entry_hops), now_s, (&hash, &secret))?.to_string();
     Ok(IssuedInvoice { payment_request, hash, secret, terms })
 }
 
@@ -236,7 +248,7 @@ fn check_hints(hints: &[Hint]) -> Result<(), InvoiceError> {
 fn sign(
     keys: &ClusterKeys,
     network: Network,
-    spec: &InvoiceSpec,
+    (spec, entry_hops): (&InvoiceSpec, &BTreeMap<NodePubkey, Hint>),
     now_s: u64,
     (hash, secret): (&PaymentHash, &PaymentSecret),
 ) -> Result<Bolt11Invoice, InvoiceError> {
@@ -263,7 +275,8 @@ fn sign(
         builder = builder.fallback(fallback.0.clone());
     }
     for hint in &spec.hints {
-        builder = builder.private_route(route_hint(hint)?);
+        let hops = entry_hops.get(&hint.node).into_iter().chain([hint]).map(hop);
+        builder = builder.private_route(RouteHint(hops.collect::<Result<_, _>>()?));
     }
     let signed = builder.build_signed(|digest| SECP256K1.sign_ecdsa_recoverable(digest, keys.node_secret()));
     signed.map_err(|error| match error {
@@ -277,10 +290,10 @@ fn sign(
     })
 }
 
-fn route_hint(hint: &Hint) -> Result<RouteHint, InvoiceError> {
+fn hop(hint: &Hint) -> Result<RouteHintHop, InvoiceError> {
     let src_node_id =
         PublicKey::from_slice(&hint.node.0).map_err(|_| InvoiceError::InvalidHint(hint.node))?;
-    Ok(RouteHint(vec![RouteHintHop {
+    Ok(RouteHintHop {
         src_node_id,
         short_channel_id: hint.policy.scid,
         fees: RoutingFees {
@@ -290,5 +303,5 @@ fn route_hint(hint: &Hint) -> Result<RouteHint, InvoiceError> {
         cltv_expiry_delta: hint.policy.cltv_delta,
         htlc_minimum_msat: None,
         htlc_maximum_msat: None,
-    }]))
+    })
 }

@@ -11,6 +11,7 @@ use super::{
     auto_fail_height,
 };
 use mux_raft::mutant::{Mutant, planted};
+use muxd_firewall::Channel;
 use muxd_front_node::{ChannelSnapshot, Commitment};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,6 +29,7 @@ const PAUSE: u32 = 5;
 pub(super) struct ChannelListQueryState {
     since: Option<Duration>,
     not_before: Duration,
+    reconcile_not_before: Duration,
     /// Whether LND has returned a list on this stream.
     is_first_over: bool,
 }
@@ -55,14 +57,37 @@ impl HtlcRouter {
                 let is_soon_due = now >= htlc.since.saturating_add(FAIL_BACK_AFTER / 2);
                 *is_unseen && is_cluster_away && is_soon_due && !self.came_meanwhile(*key)
             }
-            HtlcStage::Interceptors(_) => false,
+            HtlcStage::Interceptors(_) | HtlcStage::Queued(_) => false,
         };
         let is_needed = !self.list_query.is_first_over || self.htlcs.iter().any(waits);
         if is_needed {
-            self.list_query.since = Some(now);
-            self.tracker.asked();
+            self.begin_list_query(now);
         }
         is_needed
+    }
+
+    /// Like [`Self::asks_for_list`], but for the firewall's reconciliation, which gives way to a slow LND.
+    pub(in super::super) fn asks_for_list_to_reconcile(&mut self, now: Duration) -> bool {
+        let query = &self.list_query;
+        let is_due =
+            query.since.is_none() && now >= query.reconcile_not_before && self.firewall.needs_list(now);
+        if is_due {
+            self.begin_list_query(now);
+        }
+        is_due
+    }
+
+    fn begin_list_query(&mut self, now: Duration) {
+        self.list_query.since = Some(now);
+        self.tracker.asked();
+        self.firewall.list_requested(now);
+    }
+
+    /// Passes the channels of a list to the firewall. Call this before [`Self::listed`], which releases forwards.
+    pub(in super::super) fn reconcile(&mut self, now: Duration, channels: Vec<Channel>) {
+        if let Some(asked) = self.list_query.since {
+            self.with_firewall(now, |firewall| firewall.listed(now, asked, channels));
+        }
     }
 
     /// Handles a channel list whose call lasted `took`. `forwarded` has the pending HTLCs for which LND still lists an
@@ -78,6 +103,7 @@ impl HtlcRouter {
         // next call's result before `UNVERIFIED_TIMEOUT` expires.
         let pause = took.saturating_mul(PAUSE).min(UNVERIFIED_TIMEOUT.saturating_sub(took.saturating_mul(3)));
         self.list_query.not_before = now.saturating_add(pause);
+        self.list_query.reconcile_not_before = now.saturating_add(took.saturating_mul(2 * PAUSE));
         self.list_query.is_first_over = true;
         let is_meant = |htlc: &HeldHtlc| matches!(htlc.stage, HtlcStage::Unverified) && htlc.since <= asked;
         let meant = self.htlcs.iter().filter(|(_, htlc)| is_meant(htlc));

@@ -1,4 +1,5 @@
 mod counterparties;
+mod firewall;
 
 use super::*;
 use mux_raft::types::{PaymentHash, Preimage};

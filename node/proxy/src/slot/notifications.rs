@@ -1,7 +1,13 @@
+use super::PERMISSION_RETRY;
 use super::retries::RETRY;
 use mux_proto::lnrpc::Channel;
 use mux_proto::lnrpc::channel_event_update::{Channel as Changed, UpdateType};
-use muxd_front_node::{ChannelSnapshot, Commitment, LndClient, LocalLnd, LoggedErrors, commitment, listing};
+use mux_proto::routerrpc::HtlcEvent;
+use mux_proto::routerrpc::htlc_event::Event;
+use muxd_firewall::{Outcome, Resolved};
+use muxd_front_node::{
+    ChannelSnapshot, Commitment, LndClient, LndError, LocalLnd, LoggedErrors, Refusal, commitment, listing,
+};
 use muxd_lightning::htlc::HtlcId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,8 +21,12 @@ const MACAROON_INTERVAL: Duration = Duration::from_secs(1);
 /// Information from LND that does not arrive on the interceptor stream.
 pub(super) enum LndNotification {
     Block(u32),
-    /// A channel list: the duration of the call, the list, and the incoming HTLCs that LND has already forwarded.
-    Listed(Duration, ChannelSnapshot, BTreeSet<HtlcId>),
+    Listed(Box<ChannelList>),
+    /// A channel opened, closed, or became active or inactive.
+    ChannelChanged,
+    /// LND accepted the subscription to HTLC events (`true`), or refused the macaroon for it.
+    Subscribed(bool),
+    Resolved(Resolved),
     Committed(u64, Commitment),
     /// LND runs without `--requireinterceptor`.
     NotRequired,
@@ -24,7 +34,16 @@ pub(super) enum LndNotification {
     NoRecords,
 }
 
-/// Reports blocks, commitments and missing LND flags, and lists the pending HTLCs whenever `ask` is notified. Also
+/// The result of a `ListChannels` call.
+pub(super) struct ChannelList {
+    pub(super) took: Duration,
+    pub(super) listing: ChannelSnapshot,
+    /// The incoming HTLCs that LND has already forwarded.
+    pub(super) forwarded: BTreeSet<HtlcId>,
+    pub(super) channels: Vec<muxd_firewall::Channel>,
+}
+
+/// Reports blocks, commitments, HTLC resolutions and missing LND flags, and lists the pending HTLCs whenever `ask` is notified. Also
 /// picks up a rotated macaroon.
 pub(super) async fn follow(
     client: LndClient,
@@ -73,29 +92,72 @@ pub(super) async fn follow(
                 sleep(RETRY).await;
             };
             logged_errors.forget();
-            let _ = notifications
-                .send(LndNotification::Listed(took, listing(&channels), forwarded(&channels)))
-                .await;
+            let (listing, forwarded) = (listing(&channels), forwarded(&channels));
+            let channels = channels.iter().filter_map(muxd_firewall::Channel::from_lnd).collect();
+            let list = ChannelList { took, listing, forwarded, channels };
+            let _ = notifications.send(LndNotification::Listed(Box::new(list))).await;
         }
     };
-    let commitments = async {
-        loop {
-            if let Ok(mut events) = client.channel_events().await {
+    let (channels, htlcs) = (follow_channels(&client, &notifications), follow_htlcs(&client, &notifications));
+    tokio::join!(blocks, macaroon, lists, channels, htlcs, report_missing_flags(&client, &notifications));
+}
+
+async fn follow_channels(client: &LndClient, notifications: &mpsc::Sender<LndNotification>) {
+    loop {
+        if let Ok(mut events) = client.channel_events().await {
+            while let Ok(Some(event)) = events.message().await {
+                let notification = match (event.r#type(), event.channel) {
+                    (UpdateType::ChannelUpdate, Some(Changed::UpdatedChannel(update))) => {
+                        let Some(channel) = update.channel else { continue };
+                        LndNotification::Committed(channel.chan_id, commitment(&channel))
+                    }
+                    (UpdateType::ChannelUpdate | UpdateType::PendingOpenChannel, _) => continue,
+                    _ => LndNotification::ChannelChanged,
+                };
+                let _ = notifications.send(notification).await;
+            }
+        }
+        sleep(RETRY).await;
+    }
+}
+
+async fn follow_htlcs(client: &LndClient, notifications: &mpsc::Sender<LndNotification>) {
+    loop {
+        match client.htlc_events().await {
+            Ok(mut events) => {
+                let _ = notifications.send(LndNotification::Subscribed(true)).await;
                 while let Ok(Some(event)) = events.message().await {
-                    if event.r#type() == UpdateType::ChannelUpdate
-                        && let Some(Changed::UpdatedChannel(update)) = event.channel
-                        && let Some(channel) = update.channel
-                    {
-                        let _ = notifications
-                            .send(LndNotification::Committed(channel.chan_id, commitment(&channel)))
-                            .await;
+                    if let Some(resolved) = resolution_in(&event) {
+                        let _ = notifications.send(LndNotification::Resolved(resolved)).await;
                     }
                 }
             }
-            sleep(RETRY).await;
+            Err(LndError::Refused(Refusal::Macaroon { .. })) => {
+                let _ = notifications.send(LndNotification::Subscribed(false)).await;
+                sleep(PERMISSION_RETRY).await;
+            }
+            Err(_) => {}
         }
+        sleep(RETRY).await;
+    }
+}
+
+/// Returns the resolution that an event reports. The first report frees a forward's place in the limits, as in
+/// circuitbreaker, although the HTLC stays in the channel for another round trip.
+fn resolution_in(event: &HtlcEvent) -> Option<Resolved> {
+    let outcome = match event.event.as_ref()? {
+        Event::SettleEvent(_) => Outcome::Settled,
+        Event::FinalHtlcEvent(end) if end.settled => Outcome::Settled,
+        Event::ForwardFailEvent(_) | Event::FinalHtlcEvent(_) => Outcome::Failed,
+        Event::LinkFailEvent(_) => Outcome::FailedLocally,
+        Event::ForwardEvent(_) | Event::SubscribedEvent(_) => return None,
     };
-    tokio::join!(blocks, macaroon, lists, commitments, report_missing_flags(&client, &notifications));
+    let id = HtlcId { chan_id: event.incoming_channel_id, htlc_id: event.incoming_htlc_id };
+    Some(Resolved {
+        id,
+        outgoing: HtlcId { chan_id: event.outgoing_channel_id, htlc_id: event.outgoing_htlc_id },
+        outcome,
+    })
 }
 
 /// Reports a required LND flag that is not set.

@@ -6,12 +6,13 @@
 use super::notifications::{LndNotification, follow};
 use super::retries::{InterceptorSlotBackoff, RETRY, connect};
 use super::{
-    ClientMessage, ClientSession, CloseReason, EVENTS_MAX, InterceptorSlotStatus, OFFERS_MAX, SlotTaskEvent,
-    lnd_unavailable,
+    ClientMessage, ClientSession, CloseReason, EVENTS_MAX, InterceptorSlotStatus, LACKS_EVENTS, OFFERS_MAX,
+    SlotTaskEvent, lnd_unavailable,
 };
 use crate::routing::{ClientId, HtlcRouter, RouterOutput, SharedRequest};
 use crate::telemetry::ProxyMetrics;
 use bytes::Bytes;
+use muxd_firewall::Firewall;
 use muxd_front_node::stream::{AnswerSender, Stream, StreamItem};
 use muxd_front_node::{LndClient, LndError, LocalLnd, LoggedErrors, Refusal};
 use parking_lot::RwLock;
@@ -36,6 +37,8 @@ pub(super) struct SlotTask {
     pub(super) clients: BTreeMap<ClientId, (mpsc::Sender<ClientMessage>, CloseReason)>,
     pub(super) last_client: u64,
     pub(super) began: Instant,
+    /// The Unix time at `began`.
+    pub(super) epoch: Duration,
     pub(super) lnd: Arc<RwLock<Option<LndClient>>>,
     pub(super) status_sender: watch::Sender<InterceptorSlotStatus>,
     /// The errors that have been logged since the slot was last reliably held.
@@ -100,7 +103,7 @@ impl SlotTask {
                         self.ask_for_list(up.as_ref());
                     }
                     LndInput::Stream(StreamItem::Request(offer)) => {
-                        self.router.offered(self.began.elapsed(), compact(offer));
+                        self.router.offered(self.now(), compact(offer));
                     }
                     LndInput::Stream(StreamItem::Ended(error)) => {
                         let was_held = up.take().is_some_and(|up| up.stream.held);
@@ -129,7 +132,7 @@ impl SlotTask {
                     None => return,
                 },
                 _ = tick.tick() => {
-                    let now = self.began.elapsed();
+                    let now = self.now();
                     self.router.tick(now);
                     self.metrics.update_gauges(&self.router, now);
                     self.settle();
@@ -138,6 +141,10 @@ impl SlotTask {
             }
             self.send(up.as_ref().map(|up| &up.stream.answers));
         }
+    }
+
+    fn now(&self) -> Duration {
+        self.epoch + self.began.elapsed()
     }
 
     /// Requests the interceptor slot on a new connection. The subscriptions start only after the slot is held.
@@ -187,8 +194,9 @@ impl SlotTask {
     /// Requests a channel list if the router needs one. The check scans all HTLCs, so it does not run after every
     /// event.
     fn ask_for_list(&mut self, up: Option<&LndConnection>) {
+        let now = self.now();
         if let Some(up) = up.filter(|up| up.stream.held)
-            && self.router.asks_for_list(self.began.elapsed())
+            && (self.router.asks_for_list(now) || self.router.asks_for_list_to_reconcile(now))
         {
             up.ask.notify_one();
         }
@@ -198,7 +206,7 @@ impl SlotTask {
         *self.lnd.write() = None;
         self.record_not_held(error);
         let why = Status::unavailable(format!("the proxy's interceptor stream to LND ended: {error}"));
-        self.router.stream_ended(self.began.elapsed(), &why);
+        self.router.stream_ended(self.now(), &why);
     }
 
     /// Records that the slot is not held. Each distinct error is logged once, even if several alternate.
@@ -216,11 +224,22 @@ impl SlotTask {
     }
 
     fn handle_notification(&mut self, notification: LndNotification) {
-        let now = self.began.elapsed();
+        let now = self.now();
         match notification {
             LndNotification::Block(height) => self.router.block(height),
-            LndNotification::Listed(took, listing, forwarded) => {
-                self.router.listed(now, took, (&listing, &forwarded))
+            LndNotification::Listed(list) => {
+                self.router.reconcile(now, list.channels);
+                self.router.listed(now, list.took, (&list.listing, &list.forwarded));
+            }
+            LndNotification::ChannelChanged => self.router.with_firewall(now, Firewall::request_list),
+            LndNotification::Subscribed(is_permitted) => {
+                if !is_permitted && !self.router.firewall().lacks_events() {
+                    tracing::warn!("{LACKS_EVENTS}");
+                }
+                self.router.with_firewall(now, |firewall| firewall.set_lacks_events(now, !is_permitted));
+            }
+            LndNotification::Resolved(event) => {
+                self.router.with_firewall(now, |firewall| firewall.resolve(now, event))
             }
             LndNotification::Committed(chan_id, commitment) => {
                 self.router.committed(now, chan_id, &commitment)
@@ -236,7 +255,7 @@ impl SlotTask {
     }
 
     fn event(&mut self, event: SlotTaskEvent, is_held: bool) {
-        let now = self.began.elapsed();
+        let now = self.now();
         match event {
             SlotTaskEvent::Attach { role, reply } => {
                 self.last_client = self.last_client.saturating_add(1);
@@ -258,13 +277,14 @@ impl SlotTask {
             }
             SlotTaskEvent::Claimed(client, at) => self.router.claimed(client, at),
             SlotTaskEvent::Left(client) => self.left(client),
+            SlotTaskEvent::Firewall(call) => self.router.with_firewall(now, |firewall| call(firewall, now)),
             SlotTaskEvent::Resign(_) => unreachable!("`SlotTask::run` handles this case itself"),
         }
     }
 
     fn left(&mut self, client: ClientId) {
         self.clients.remove(&client);
-        self.router.disconnect(self.began.elapsed(), client);
+        self.router.disconnect(self.now(), client);
     }
 
     /// Sends the router's pending outputs without blocking.
@@ -297,7 +317,7 @@ impl SlotTask {
         if let Err(mpsc::error::TrySendError::Full(_)) = messages.try_send(what) {
             let why = "the client has too many unread HTLCs: read the stream without blocking";
             self.close_client(client, Status::resource_exhausted(why));
-            self.router.disconnect(self.began.elapsed(), client);
+            self.router.disconnect(self.now(), client);
         }
     }
 
@@ -358,6 +378,7 @@ mod tests {
             clients: BTreeMap::new(),
             last_client: 0,
             began: Instant::now(),
+            epoch: Duration::ZERO,
             lnd: Arc::default(),
             status_sender: watch::channel(InterceptorSlotStatus::Held).0,
             logged_errors: LoggedErrors::default(),

@@ -30,7 +30,7 @@ pub async fn become_active(
     mode: StandbyMode,
     parent: Option<&ParentProcess>,
 ) -> Result<Option<Proxy>, ProxyError> {
-    let first = config.listeners().next().map(|(_, address)| address);
+    let first = config.listeners().next().map_or(config.metrics.listen, |(_, address)| address);
     let name = parent.map_or_else(|| socket_name(first), |parent| parent.socket.clone());
     let is_standby = parent.is_some() || mode == StandbyMode::Peer;
     let mut lnd = ReadyLndConnection { lnd: local_lnd(config), client: None };

@@ -38,7 +38,7 @@ pub async fn supervise(proxy: &Proxy, mode: StandbyMode, is_orphan: bool) {
     }
     let ready = gauge!("mux_proxy_standbys");
     ready.set(0.0);
-    let name = socket_name(proxy.addresses().first().copied());
+    let name = socket_name(proxy.addresses().first().copied().unwrap_or_else(|| proxy.http()));
     let listener = listen(&name).await;
     tokio::select! {
         () = serve(&listener, &ready, is_orphan) => {}

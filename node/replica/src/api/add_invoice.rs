@@ -148,7 +148,7 @@ impl Context {
         deadline: Instant,
     ) -> Result<CreatedInvoice, ApiError> {
         check_key(params)?;
-        let (mut spec, mut warnings) = match self.spec(params) {
+        let (mut spec, entry_hops, mut warnings) = match self.spec(params) {
             // A new or lagging replica may not know any front node yet.
             Err(ApiError::Precondition(_)) => {
                 self.catch_up(deadline).await?;
@@ -162,8 +162,14 @@ impl Context {
         }
         warnings.extend(invoice::make_payable(&mut spec, margin_blocks));
         let now_secs = self.now_secs();
-        let issued = invoice::create(&self.keys, self.config.network, &spec, now_secs, &mut rand::rng())
-            .map_err(|error| ApiError::Invalid(error.to_string()))?;
+        let issued = invoice::create_with_entry_hops(
+            &self.keys,
+            self.config.network,
+            (&spec, &entry_hops),
+            now_secs,
+            &mut rand::rng(),
+        )
+        .map_err(|error| ApiError::Invalid(error.to_string()))?;
         if params.origin == PreimageSource::Stateless {
             record_payment_hash(&issued.hash);
             return Ok(CreatedInvoice {
@@ -192,19 +198,19 @@ impl Context {
         )))
     }
 
-    /// Builds the invoice's specification. Also returns warnings about its route hints.
-    fn spec(&self, params: &InvoiceParams) -> Result<(InvoiceSpec, Vec<String>), ApiError> {
+    /// Builds the invoice's specification. Also returns the first hops of two-hop hints, and warnings about the hints.
+    fn spec(&self, params: &InvoiceParams) -> Result<(InvoiceSpec, hints::EntryHops, Vec<String>), ApiError> {
         let defaults = &self.config.invoices;
         let min_final_cltv = match params.min_final_cltv {
             0 => defaults.min_final_cltv,
             blocks => u16::try_from(blocks)
                 .map_err(|_| ApiError::Invalid(format!("min_final_cltv of {blocks} blocks is too large")))?,
         };
-        let links = (self.links)();
+        let facts = self.node_facts();
         let turn = self.rotation.fetch_add(1, Ordering::Relaxed);
         let amount_msat = params.amount_msat;
-        let hints::HintSelection { hints, warnings } =
-            self.read(|state| hints::choose(state, &links, amount_msat, defaults.hints, turn))?;
+        let hints::HintSelection { hints, entry_hops, warnings } =
+            self.read(|state| hints::choose(state, &facts, amount_msat, defaults.hints, turn))?;
         let spec = InvoiceSpec {
             hash: match &params.origin {
                 PreimageSource::Own => InvoiceHash::Stored,
@@ -220,7 +226,7 @@ impl Context {
             fallback: params.fallback.clone(),
             hints,
         };
-        Ok((spec, warnings))
+        Ok((spec, entry_hops, warnings))
     }
 
     /// Returns the current Unix time in seconds for a new invoice. Expiry is based on log time. With a quorum, log time

@@ -7,7 +7,7 @@ use super::shared_lookup::LookupBatchQueue;
 use crate::NodeWiring;
 use crate::config::{FrontNode, Invoices};
 use crate::grpc_timeout::parse_timeout;
-use crate::link::LinkStatus;
+use crate::link::{LinkStatus, Links};
 use crate::lnurl::{Addresses, Payees};
 use crate::zones::Zones;
 use mux_proto::mux::v1::Consistency;
@@ -84,6 +84,8 @@ pub struct Context {
     pub(super) drains: OnceLock<mpsc::Sender<DrainOrder>>,
     /// The replicas' zones. Unset if only the API runs.
     pub(crate) zones: OnceLock<Zones>,
+    /// The links themselves. Unset if only the API runs.
+    pub(crate) running_links: OnceLock<Links>,
     /// The event reader that all subscriptions of the LND-compatible API share.
     pub(super) feed: InvoiceEventFeed,
     /// Notifies subscriptions of a lost quorum. The first subscription creates the channel.
@@ -116,6 +118,7 @@ impl Context {
             rotation: AtomicUsize::new(0),
             drains: OnceLock::new(),
             zones: OnceLock::new(),
+            running_links: OnceLock::new(),
             feed: InvoiceEventFeed::default(),
             outages: OnceLock::new(),
             shared_lookup: LookupBatchQueue::default(),

@@ -1,37 +1,96 @@
-//! Selects the front nodes for an invoice's route hints.
+//! Selects the front nodes for an invoice's route hints, and explains the selection.
 //!
-//! Payers try the hints in their own order, so the selection does not have to be optimal. It rotates between invoices
-//! to spread the load, and prefers healthy front nodes.
-//!
-//! If no front node is healthy (for a second after a leader change, or because all LND nodes are down), any enabled
-//! front node is used and the client gets a warning. The node may be back when the invoice is paid, so this is better
-//! than issuing no invoice. Nodes that were healthy until recently come first.
+//! Healthy nodes fill the hints even if they have no liquidity now: a poor hint costs the payer an attempt, and a missing
+//! one the payment. [`select_hints`] chooses among them if there are more nodes than hints.
 //!
 //! If there are fewer healthy nodes than hints, nodes whose link is failing over fill the remaining hints. Otherwise, a
 //! payer that can only reach such a node could never pay an invoice that was created during the failover.
+//!
+//! If no front node is healthy (for a second after a leader change, or because all LND nodes are down), any enabled
+//! front node is used and the client gets a warning. The node may be back when the invoice is paid, so this is better
+//! than issuing no invoice.
 
+mod explain;
+
+pub(crate) use explain::RouteHints;
+
+use super::context::Context;
 use super::error::ApiError;
-use crate::link::LinkStatus;
+use crate::link::{LinkStatus, Reach};
 use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNode;
 use mux_raft::types::{Msat, NodePubkey};
-use muxd_lightning::invoice::Hint;
+use muxd_lightning::invoice::{Hint, HintCandidate, Receivable, select_hints};
+use std::collections::BTreeMap;
+
+/// The first hop of each two-hop hint, by front node.
+pub(super) type EntryHops = BTreeMap<NodePubkey, Hint>;
 
 #[derive(Debug)]
 pub(super) struct HintSelection {
     pub(super) hints: Vec<Hint>,
+    pub(super) entry_hops: EntryHops,
     pub(super) warnings: Vec<String>,
 }
 
-/// Selects at most `count` route hints. `links` provides this replica's view of each node's inbound liquidity, and
-/// `turn` is a round-robin counter.
+/// What this replica knows about a front node. `reach` is `None` if it has no channel list.
+#[derive(Clone, Debug, Default)]
+pub(super) struct NodeFacts {
+    zone: String,
+    reach: Option<Reach>,
+}
+
+type FactsByNode = BTreeMap<NodePubkey, NodeFacts>;
+
+impl Context {
+    pub(super) fn node_facts(&self) -> FactsByNode {
+        match self.running_links.get() {
+            Some(links) => links
+                .views()
+                .into_iter()
+                .map(|one| (one.node, NodeFacts { zone: one.zone, reach: one.reach }))
+                .collect(),
+            None => (self.links)().iter().map(|link| (link.node, NodeFacts::of_status(link))).collect(),
+        }
+    }
+}
+
+impl NodeFacts {
+    /// Estimates the reach from a link's status, for a program that runs the API without this crate's links.
+    fn of_status(link: &LinkStatus) -> Self {
+        let liquidity_msat = if link.is_public == Some(false) { Some(0) } else { link.receivable_msat };
+        Self {
+            zone: String::new(),
+            reach: liquidity_msat.map(|liquidity_msat| Reach { liquidity_msat, ..Reach::default() }),
+        }
+    }
+}
+
+/// Describes a node for the selection. A node whose liquidity is unknown is assumed to have just enough.
+fn candidate<'a>(front: &FrontNode, facts: &'a FactsByNode, amount: Msat) -> HintCandidate<'a> {
+    let known = facts.get(&front.node);
+    let reach = known.and_then(|known| known.reach);
+    let main_peer = reach.and_then(|reach| reach.main_peer);
+    HintCandidate {
+        liquidity_msat: match reach {
+            Some(reach) if (1..reach.min_htlc_msat).contains(&amount.0) => 0,
+            Some(reach) => reach.liquidity_msat,
+            None => amount.0.max(1),
+        },
+        zone: known.map_or("", |known| &known.zone),
+        peer: main_peer.map(|(peer, _)| peer),
+        score: main_peer.map_or(0, |(_, score)| score),
+    }
+}
+
+/// Selects at most `count` route hints. `turn` is a round-robin counter.
 ///
 /// # Errors
 /// Returns [`ApiError::Precondition`] if no front node is registered and enabled.
 pub(super) fn choose(
     state: &State,
-    links: &[LinkStatus],
-    amount_msat: Msat,
+    facts: &FactsByNode,
+    amount: Msat,
     count: usize,
     turn: usize,
 ) -> Result<HintSelection, ApiError> {
@@ -43,73 +102,61 @@ pub(super) fn choose(
                 .into(),
         ));
     }
-    let has_liquidity = |node: &NodePubkey| {
-        let known = links.iter().find(|link| link.node == *node).and_then(|link| link.receivable_msat);
-        known.is_none_or(|liquidity_msat| liquidity_msat > 0 && liquidity_msat >= amount_msat.0)
-    };
-    let is_public = |node: &NodePubkey| {
-        let known = links.iter().find(|link| link.node == *node).and_then(|link| link.is_public);
-        known != Some(false)
-    };
     let healthy: Vec<_> = state.healthy_front_nodes().collect();
-    let public: Vec<_> = healthy.iter().copied().filter(|front| is_public(&front.node)).collect();
-    let hidden = public.is_empty() && !healthy.is_empty();
-    let healthy = if hidden { healthy } else { public };
-    let with_liquidity: Vec<_> = healthy.iter().copied().filter(|front| has_liquidity(&front.node)).collect();
-    let mut warnings: Vec<String> = warning(&all, &healthy, &with_liquidity).into_iter().collect();
-    if hidden {
-        warnings.push(format!(
-            "no healthy front node ({}) has a public channel, as far as this replica knows: only direct peers can find a route to it",
-            names(&healthy)
-        ));
+    // After a leader change, no front node counts as healthy until the new leader receives its link report.
+    let interrupted = state.interrupted_front_nodes().collect();
+    let last_resort = if healthy.is_empty() { all.clone() } else { Vec::new() };
+    let is_healthy = !healthy.is_empty();
+    let mut chosen: Vec<&FrontNode> = Vec::new();
+    for mut tier in [healthy, interrupted, last_resort] {
+        tier.retain(|front| chosen.iter().all(|other| other.node != front.node));
+        let candidates: Vec<_> = tier.iter().map(|front| candidate(front, facts, amount)).collect();
+        let places = count.saturating_sub(chosen.len());
+        chosen.extend(select_hints(&candidates, amount, places, turn).into_iter().map(|at| tier[at]));
     }
-    let from = if with_liquidity.is_empty() { healthy } else { with_liquidity };
-    let mut chosen = in_turn(&from, turn);
-    chosen.truncate(count);
-    // After a leader change, no front node counts as healthy until the new leader receives its link report. Prefer the
-    // nodes that were healthy before the change.
-    let interrupted = state.interrupted_front_nodes().filter(|front| is_public(&front.node));
-    let others = if chosen.is_empty() { in_turn(&all, turn) } else { Vec::new() };
-    for front in interrupted.chain(others) {
-        if chosen.len() < count && chosen.iter().all(|other| other.node != front.node) {
-            chosen.push(front);
-        }
-    }
-    let hints = chosen.iter().map(|front| Hint { node: front.node, policy: front.policy }).collect();
-    Ok(HintSelection { hints, warnings })
-}
-
-/// Returns the nodes rotated by `turn` positions.
-fn in_turn<'s>(nodes: &[&'s FrontNode], turn: usize) -> Vec<&'s FrontNode> {
-    let start = turn.checked_rem(nodes.len()).unwrap_or(0);
-    nodes.iter().copied().cycle().skip(start).take(nodes.len()).collect()
+    let warning = if is_healthy {
+        liquidity_warning(&chosen, facts, amount)
+    } else {
+        Some(format!(
+            "no front node is healthy now ({}): the invoice cannot be paid until a node in its route hints recovers; \
+             run `muxcli status` for the cause",
+            names(&all)
+        ))
+    };
+    let entry_hop = |front: &&FrontNode| Some((front.node, facts.get(&front.node)?.reach?.entry_hop?));
+    Ok(HintSelection {
+        hints: chosen.iter().map(|front| Hint { node: front.node, policy: front.policy }).collect(),
+        entry_hops: chosen.iter().filter_map(entry_hop).collect(),
+        warnings: warning.into_iter().collect(),
+    })
 }
 
 fn names(nodes: &[&FrontNode]) -> String {
     nodes.iter().map(|front| front.alias.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-fn warning(all: &[&FrontNode], healthy: &[&FrontNode], with_liquidity: &[&FrontNode]) -> Option<String> {
-    if healthy.is_empty() {
-        return Some(format!(
-            "no front node is healthy now ({}): the invoice cannot be paid until a node in its route hints recovers; \
-             run `muxcli status` for the cause",
-            names(all)
-        ));
-    }
-    with_liquidity.is_empty().then(|| {
-        format!(
-            "no healthy front node ({}) has a channel with enough inbound liquidity for this amount, as far as this \
-             replica knows: the invoice may only be payable in several parts, or after rebalancing",
-            names(healthy)
-        )
-    })
+/// Returns a warning if no named node can carry the amount alone. It states no figure, because the client may be any
+/// application.
+fn liquidity_warning(chosen: &[&FrontNode], facts: &FactsByNode, amount: Msat) -> Option<String> {
+    let set = Receivable::of(chosen.iter().map(|front| candidate(front, facts, amount).liquidity_msat));
+    let needed_msat = amount.0.max(1);
+    let consequence = match set.all_msat {
+        all_msat if all_msat - set.after_loss_msat >= needed_msat => return None,
+        all_msat if all_msat >= needed_msat => "the invoice is only payable in several parts",
+        _ => {
+            "the invoice may only be payable by direct peers, or after rebalancing; run `muxcli hints` for the cause"
+        }
+    };
+    Some(format!(
+        "no healthy front node ({}) has enough inbound liquidity that payers can reach, as far as this replica knows: \
+         {consequence}",
+        names(chosen)
+    ))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::link::LinkPhase;
     use mux_raft::consensus::Consensus as _;
     use mux_raft::local::LocalConsensus;
     use mux_raft::machine::RequestId;
@@ -136,39 +183,39 @@ mod tests {
         consensus
     }
 
-    fn link(number: u8, receivable_msat: u64, is_public: bool) -> LinkStatus {
-        LinkStatus {
-            phase: LinkPhase::Up,
-            receivable_msat: Some(receivable_msat),
-            is_public: Some(is_public),
-            ..LinkStatus::new(NodePubkey([number; 33]), &format!("n{number}"))
-        }
-    }
-
     #[test]
-    fn a_node_to_which_nobody_finds_a_way_is_named_only_if_there_is_no_other() {
+    fn all_healthy_nodes_are_named_with_the_most_useful_one_first() {
         let consensus = cluster();
-        let chosen = |links: &[LinkStatus]| {
-            let HintSelection { hints, warnings } =
-                consensus.state().read(|state| choose(state, links, Msat(1_000), 3, 0)).unwrap();
+        let chosen = |reaches: [Reach; 2]| {
+            let known = |(number, reach)| {
+                (NodePubkey([number; 33]), NodeFacts { zone: String::new(), reach: Some(reach) })
+            };
+            let facts = (1..).zip(reaches).map(known).collect();
+            consensus.state().read(|state| choose(state, &facts, Msat(1_000), 3, 0)).unwrap()
+        };
+        let named = |reaches| {
+            let HintSelection { hints, warnings, .. } = chosen(reaches);
             (hints.iter().map(|hint| hint.node.0[0]).collect::<Vec<_>>(), warnings.join("; "))
         };
-        assert_eq!(chosen(&[]), (vec![1, 2], String::new()), "without link status, both nodes are used");
-        assert_eq!(chosen(&[link(1, 5_000, false), link(2, 5_000, true)]), (vec![2], String::new()));
-        let (named, warning_text) = chosen(&[link(1, 5_000, false), link(2, 5_000, false)]);
-        assert!(named == [1, 2] && warning_text.contains("(n1, n2) has a public channel"), "{warning_text}");
-        let (named, warning_text) = chosen(&[link(1, 5_000, false), link(2, 0, true)]);
-        assert!(
-            named == [2] && warning_text.contains("(n2) has a channel with enough inbound liquidity"),
-            "{warning_text}"
-        );
+        let with = |liquidity_msat| Reach { liquidity_msat, ..Reach::default() };
+        assert_eq!(named([with(900), with(1_000)]), (vec![2, 1], String::new()));
+        assert_eq!(named([Reach { min_htlc_msat: 1_001, ..with(9_000) }, with(1_000)]).0, [2, 1]);
+        assert!(named([with(900), with(900)]).1.contains("only payable in several parts"));
+        assert!(named([with(0), with(900)]).1.contains("after rebalancing"));
+
+        let entry = chosen([with(0), with(0)]).hints[0];
+        let entry_hops = chosen([with(1), Reach { entry_hop: Some(entry), ..with(1) }]).entry_hops;
+        assert_eq!(entry_hops, [(NodePubkey([2; 33]), entry)].into());
     }
 
     #[test]
     fn a_node_whose_link_is_being_taken_over_is_named_too() {
         let consensus = cluster();
         let named = |count| {
-            let chosen = consensus.state().read(|state| choose(state, &[], Msat(1_000), count, 0)).unwrap();
+            let chosen = consensus
+                .state()
+                .read(|state| choose(state, &FactsByNode::new(), Msat(1_000), count, 0))
+                .unwrap();
             chosen.hints.iter().map(|hint| hint.node.0[0]).collect::<Vec<_>>()
         };
         consensus.commit(Command::LinkDown { node: NodePubkey([1; 33]), session: 1 }, None);
@@ -191,7 +238,10 @@ mod tests {
         consensus.commit(Command::LinkReport { node, session: 1, tip, inactive_channels: Vec::new() }, None);
         consensus.commit(Command::LinkDown { node, session: 1 }, None);
         for turn in 0..2 {
-            let chosen = consensus.state().read(|state| choose(state, &[], Msat(1_000), 1, turn)).unwrap();
+            let chosen = consensus
+                .state()
+                .read(|state| choose(state, &FactsByNode::new(), Msat(1_000), 1, turn))
+                .unwrap();
             assert_eq!(chosen.hints[0].node, node, "turn {turn}");
         }
     }

@@ -3,6 +3,7 @@ use super::node_locks::NodeLocks;
 use super::status::LinkPhase;
 use super::supervisor::{Supervisor, SupervisorContext};
 use super::targets;
+use super::view::{CurrentConnection, FrontNodeView};
 use super::{LinkStatus, LinksConfig};
 use crate::NodeWiring;
 use crate::zones::Zones;
@@ -46,6 +47,7 @@ pub struct Links {
 struct RunningLink {
     front: FrontNodeConfig,
     status: Arc<RwLock<LinkStatus>>,
+    connection: CurrentConnection,
     stop: CancellationToken,
 }
 
@@ -152,7 +154,7 @@ impl Links {
     /// Spawns a supervisor, which first waits for the node's previous link, if any, to stop.
     fn start_link(&self, shared: &LinkDependencies, front: FrontNodeConfig) -> RunningLink {
         let status = Arc::new(RwLock::new(LinkStatus::new(front.node, &front.alias)));
-        let stop = self.stop.child_token();
+        let (connection, stop) = (CurrentConnection::default(), self.stop.child_token());
         let parts = SupervisorContext {
             front: front.clone(),
             config: Arc::clone(&shared.config),
@@ -160,6 +162,7 @@ impl Links {
             screener: Arc::clone(&shared.screener),
             wiring: shared.wiring.clone(),
             status: Arc::clone(&status),
+            connection: connection.clone(),
             draining: self.draining.subscribe(),
             stop: stop.clone(),
         };
@@ -169,13 +172,17 @@ impl Links {
                 Supervisor::run(parts, lock).await;
             }
         });
-        RunningLink { front, status, stop }
+        RunningLink { front, status, connection, stop }
     }
 
     /// Returns this replica's view of every front node.
     #[must_use]
     pub fn status(&self) -> Vec<LinkStatus> {
         self.running.read().values().map(|link| link.status.read().clone()).collect()
+    }
+
+    pub(crate) fn views(&self) -> Vec<FrontNodeView> {
+        self.running.read().values().map(|link| link.connection.view(&link.front)).collect()
     }
 
     /// Returns the settings with which this replica connects to each front node.

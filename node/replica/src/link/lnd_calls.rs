@@ -3,10 +3,13 @@
 //! * `watch` monitors LND's liveness, chain tip (`tips`) and channels.
 //! * `lookup` checks whether delivered HTLCs are still pending.
 //! * `finals` finds their final resolutions, and `claims` verifies who spent them on chain.
+//! * `graph` finds the liquidity that payers can reach. `firewall` sends the firewall rules to the proxy.
 //! * `rescue` force-closes a channel, so that LND claims its HTLCs on chain.
 
 pub(super) mod claims;
 pub(super) mod finals;
+pub(super) mod firewall;
+pub(super) mod graph;
 pub(super) mod lookup;
 pub(super) mod rescue;
 mod tips;

@@ -29,7 +29,10 @@ use super::lnd_calls::finals::{self, HtlcUpdate};
 use super::lnd_calls::rescue;
 use super::lnd_calls::watch::{self, FrontNodeUpdate, InboundLiquidity};
 use super::node_locks::NodeLock;
+use super::reach::{ChannelList, ListedChannel};
+use super::slot_reporter::SlotReporter;
 use super::status::{LinkPhase, LinkStatus};
+use super::view::CurrentConnection;
 use crate::NodeWiring;
 use jobs::{JobResult, JobSpawner};
 use link_metrics::LinkMetrics;
@@ -101,6 +104,7 @@ pub(super) struct SupervisorContext {
     pub(super) screener: Arc<dyn HtlcScreener>,
     pub(super) wiring: NodeWiring,
     pub(super) status: Arc<RwLock<LinkStatus>>,
+    pub(super) connection: CurrentConnection,
     pub(super) draining: state_watch::Receiver<bool>,
     pub(super) stop: CancellationToken,
 }
@@ -111,6 +115,7 @@ pub(super) struct Supervisor {
     lock: Arc<NodeLock>,
     core: LinkCore,
     channels: ChannelVerifier,
+    slots: SlotReporter,
     ownership: OwnershipPolicy,
     metrics: LinkMetrics,
     jobs: JobSpawner,
@@ -175,6 +180,7 @@ impl Supervisor {
         let mut supervisor = Self {
             core: LinkCore::new(core_config, Arc::clone(&parts.screener)),
             channels: ChannelVerifier::default(),
+            slots: SlotReporter::default(),
             ownership: OwnershipPolicy::new(&timing),
             logged_errors: LoggedErrors::default(),
             metrics: LinkMetrics::new(&parts.front.alias),
@@ -207,6 +213,7 @@ impl Supervisor {
             started: now,
         };
         supervisor.work(events).await;
+        supervisor.parts.connection.lost();
         supervisor.reaches(false);
         supervisor.close_stream();
         supervisor.metrics.room(InboundLiquidity::default());
@@ -341,6 +348,11 @@ impl Supervisor {
             FrontNodeUpdate::Connected { client, is_checked } => {
                 self.parts.status.write().endpoint = Some(client.endpoint().to_owned());
                 tracing::info!(front_node = %self.parts.front.alias, endpoint = client.endpoint(), "connected to LND");
+                self.parts.connection.connected(
+                    LndClient::clone(&client),
+                    &self.parts.front,
+                    Arc::clone(&self.parts.consensus),
+                );
                 self.client = Some(*client);
                 self.is_checked = is_checked;
                 self.listed_at = Instant::now();
@@ -365,9 +377,19 @@ impl Supervisor {
                 self.with_core(|core, state, now| core.committed(chan_id, &commitment, state, now));
             }
             FrontNodeUpdate::Opened(chan_id) => self.channels.saw_opening(chan_id),
-            FrontNodeUpdate::Channels { active, room, sums, is_public, listing, lifetimes, asked_at } => {
+            FrontNodeUpdate::Channels {
+                active,
+                room,
+                sums,
+                is_public,
+                listing,
+                lifetimes,
+                channels,
+                asked_at,
+            } => {
                 self.listed_at = Instant::now();
                 self.channels.listed(&lifetimes);
+                self.publish_channels(channels);
                 self.verify_channels();
                 let mut status = self.parts.status.write();
                 status.receivable_msat = Some(room.receivable_msat);
@@ -421,6 +443,7 @@ impl Supervisor {
             _ => {}
         }
         self.client = None;
+        self.parts.connection.lost();
         self.reaches(false);
         self.metrics.room(InboundLiquidity::default());
         self.close_stream();
@@ -466,6 +489,24 @@ impl Supervisor {
         self.with_core(LinkCore::tick);
         self.metrics.outstanding(self.core.held());
         self.verify_channels();
+        self.report_slots();
+    }
+
+    fn publish_channels(&mut self, channels: Arc<[ListedChannel]>) {
+        self.slots.listed(channels.iter().map(|listed| (listed.channel.id, listed.channel.slots)));
+        let height = self.parts.status.read().tip.map_or(0, |tip| tip.height);
+        self.parts.connection.listed(ChannelList { channels, height });
+    }
+
+    /// Only the holder of the stream reports, so that replicas with lists of different ages do not alternate.
+    fn report_slots(&mut self) {
+        let (node, now, slots) = (self.parts.front.node, self.now(), &mut self.slots);
+        if self.held_since.is_some()
+            && self.raft.quorum
+            && let Some(command) = self.parts.consensus.state().read(|state| slots.check(node, state, now))
+        {
+            self.jobs.try_propose(command);
+        }
     }
 
     fn verify_channels(&mut self) {
@@ -489,6 +530,7 @@ impl Supervisor {
     fn channels_unknown(&mut self) {
         let mut status = self.parts.status.write();
         if status.receivable_msat.replace(0) != Some(0) {
+            self.parts.connection.listed(ChannelList::default());
             tracing::warn!(
                 front_node = %self.parts.front.alias,
                 "LND has not listed its channels for five minutes; new invoices use other front nodes if possible"

@@ -3,7 +3,8 @@
 use super::handled::InstrumentLayer;
 use super::readiness::CallClass;
 use crate::api::{
-    Cluster, Context, Invoices, LndServices, LnmuxService, Webhooks, answer_elsewhere, fail_payments,
+    Cluster, Context, FirewallApi, Invoices, LndServices, LnmuxService, RouteHints, Webhooks,
+    answer_elsewhere, fail_payments,
 };
 use crate::audit;
 use crate::macaroon::{Admission, Revocations, check_revocation};
@@ -15,7 +16,9 @@ use mux_proto::lndapi::lnrpc::state_server::StateServer;
 use mux_proto::lndapi::verrpc::versioner_server::VersionerServer;
 use mux_proto::lnmux::service_server::ServiceServer;
 use mux_proto::mux::v1::cluster_service_server::ClusterServiceServer;
+use mux_proto::mux::v1::firewall_service_server::FirewallServiceServer;
 use mux_proto::mux::v1::invoice_service_server::InvoiceServiceServer;
+use mux_proto::mux::v1::route_hint_service_server::RouteHintServiceServer;
 use mux_proto::mux::v1::webhook_service_server::WebhookServiceServer;
 use mux_raft::network::{ConnectionLimiter, ServerTls, tls_incoming_until};
 use muxd_common::tls::ApiTls;
@@ -76,7 +79,9 @@ fn reflection() -> Result<Routes, String> {
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .with_service_name("lnmux.Service")
         .with_service_name("mux.v1.ClusterService")
+        .with_service_name("mux.v1.FirewallService")
         .with_service_name("mux.v1.InvoiceService")
+        .with_service_name("mux.v1.RouteHintService")
         .with_service_name("mux.v1.WebhookService")
         .with_service_name("lnrpc.Lightning")
         .with_service_name("lnrpc.State")
@@ -109,6 +114,8 @@ impl ApiRoutes {
             .add_service(ServiceServer::new(LnmuxService(Arc::clone(&context))))
             .add_service(ClusterServiceServer::new(Cluster(Arc::clone(&context))))
             .add_service(WebhookServiceServer::new(Webhooks(Arc::clone(&context))))
+            .add_service(FirewallServiceServer::new(FirewallApi(Arc::clone(&context))))
+            .add_service(RouteHintServiceServer::new(RouteHints(Arc::clone(&context))))
             .add_service(InvoiceServiceServer::new(Invoices(Arc::clone(&context))))
             .add_service(LightningServer::new(LndServices(Arc::clone(&context))))
             .add_service(StateServer::new(LndServices(Arc::clone(&context))))

@@ -145,12 +145,13 @@ impl Node {
             let context =
                 Context::new(config.api, Arc::clone(&consensus), keys, view, wiring, streams.clone());
             let zones = context.zones.get_or_init(|| links.zones()).clone();
+            context.running_links.get_or_init(|| links.clone());
             let drains = context.drain_orders();
             let api = ApiRoutes::new(Arc::clone(&context), admission).await?;
             let _webhooks = AbortOnDropHandle::new(tokio::spawn(webhook::run(dispatcher, streams.clone())));
             readiness.set_serving();
             let housekeeping = update_gauges_and_health(
-                Arc::clone(&consensus),
+                Arc::clone(&context),
                 clock,
                 zones,
                 api.clone(),
@@ -300,18 +301,20 @@ impl Node {
 
 /// Updates the gauges and the health status periodically. Never returns.
 async fn update_gauges_and_health(
-    consensus: Arc<dyn Consensus>,
+    context: Arc<Context>,
     clock: Arc<dyn Clock>,
     zones: Zones,
     api: ApiRoutes,
     readiness: Arc<Readiness>,
 ) {
+    let consensus = context.consensus();
     let (mut sampler, mut zone_gauge) = (Sampler::default(), ZoneGauge::default());
     let mut sampled = tokio::time::interval(SAMPLE_INTERVAL);
     loop {
         sampled.tick().await;
         let cell = consensus.state();
         sampler.sample(|reader| cell.read(|state| reader(state)), clock.wall_ms());
+        context.record_receivable();
         let raft = consensus.status().borrow().clone();
         zone_gauge.record(&raft, cell.read(|state| zones.of_members(&raft, state)));
         let in_doubt = cell.read(|state| state.restored().map_or(0, |restored| restored.in_doubt.len()));

@@ -37,6 +37,7 @@ struct StateSample {
 struct NodeSample {
     alias: String,
     held: u64,
+    under_pressure: usize,
     min_blocks: Option<i64>,
     unresolved: usize,
     unconfirmed: usize,
@@ -90,6 +91,7 @@ fn record_node(node: &NodeSample) {
     let gauge =
         |name: &'static str, value: f64| metrics::gauge!(name, "node" => node.alias.clone()).set(value);
     gauge("mux_htlc_held", node.held as f64);
+    gauge("mux_channels_under_pressure", node.under_pressure as f64);
     gauge("mux_htlc_min_blocks_to_deadline", blocks_or_infinity(node.min_blocks));
     gauge("mux_htlc_unresolved", node.unresolved as f64);
     gauge("mux_htlc_unconfirmed", node.unconfirmed as f64);
@@ -118,6 +120,10 @@ impl StateSample {
                 min_blocks = min_blocks.into_iter().chain(blocks).min();
             }
         }
+        for set in state.competing_sets() {
+            collecting += 1;
+            held_msat = held_msat.saturating_add(set.sum_msat.0);
+        }
         // Include removed front nodes, so that their unresolved HTLCs stay visible.
         let nodes = state.all_front_nodes().map(|front| {
             let unresolved = state.unresolved_htlcs(&front.node).take(HTLCS_SCANNED_MAX);
@@ -138,6 +144,7 @@ impl StateSample {
                 min_blocks: deadline.zip(height).map(blocks),
                 alias: front.alias.clone(),
                 held: state.held_count(&front.node),
+                under_pressure: state.channels_under_pressure(&front.node),
                 unresolved: count,
                 unconfirmed,
                 healthy: healthy.contains(&front.node),

@@ -33,10 +33,10 @@ use tonic::transport::{Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status, Streaming};
 
 /// The macaroon that the fake LND accepts.
-pub const MACAROON: &[u8] = b"macaroon";
+pub const MACAROON: &[u8] = b"\x02 a macaroon that permits every call";
 
 /// A macaroon that permits everything except the interceptor.
-pub const NARROW_MACAROON: &[u8] = b"narrow";
+pub const NARROW_MACAROON: &[u8] = b"\x02 a macaroon that lacks one permission";
 
 /// The public key of the fake LND.
 pub const NODE: NodePubkey = NodePubkey([2; 33]);

@@ -7,6 +7,7 @@
 
 use super::tips::TipTracker;
 use crate::link::backoff::{Backoff, jitter};
+use crate::link::reach::ListedChannel;
 use crate::link::{ChannelSums, LinkTiming};
 use mux_proto::lnrpc::Channel;
 use mux_proto::lnrpc::channel_event_update::{Channel as Changed, UpdateType};
@@ -80,6 +81,7 @@ pub(crate) enum FrontNodeUpdate {
         listing: ChannelSnapshot,
         /// The id and `lifetime` of each channel.
         lifetimes: Vec<(u64, i64)>,
+        channels: Arc<[ListedChannel]>,
         /// Time at which the list was requested.
         asked_at: Instant,
     },
@@ -337,6 +339,7 @@ fn summarise(channels: &[Channel], asked_at: Instant) -> FrontNodeUpdate {
         is_public,
         listing: listing(channels),
         lifetimes: channels.iter().map(|channel| (channel.chan_id, channel.lifetime)).collect(),
+        channels: channels.iter().filter_map(ListedChannel::from_lnd).collect(),
         asked_at,
     }
 }

@@ -114,7 +114,7 @@ impl JobSpawner {
         let consensus = Arc::clone(&self.consensus);
         tokio::spawn(async move {
             if let Ok(Err(error)) = timeout(PROPOSAL_DEADLINE, consensus.propose(command, None)).await {
-                tracing::debug!(%error, "failed to propose a link transfer or a channel verification to Raft");
+                tracing::debug!(%error, "failed to propose a link transfer or a channel's details to Raft");
             }
         });
     }

@@ -221,6 +221,21 @@ pub const CATALOGUE: &[Metric] = &[
         "Inbound liquidity of a front node's active channels, in msat; 0 if this replica is not connected to it",
     ),
     gauge(
+        "mux_receivable_msat",
+        &[],
+        "Largest payment that the front nodes in one invoice can receive from a payer without a channel to them, in msat",
+    ),
+    gauge(
+        "mux_receivable_after_loss_msat",
+        &[],
+        "The same as `mux_receivable_msat`, if any one of those front nodes is lost",
+    ),
+    gauge(
+        "mux_channels_under_pressure",
+        &["node"],
+        "Channels of a front node on which incomplete payments use their whole share of the HTLC slots",
+    ),
+    gauge(
         "mux_front_node_unverified_channels",
         &["node"],
         "Channels that may not carry hold invoices until LND restarts, because LND may have restarted while they were opening",
@@ -428,5 +443,41 @@ pub const CATALOGUE: &[Metric] = &[
         "mux_proxy_answers_total",
         &["action"],
         "`muxd proxy`: responses sent to LND: settle, fail, resume",
+    ),
+    gauge(
+        "mux_firewall_enforcing",
+        &[],
+        "`muxd proxy`: 1 if the firewall refuses forwards, 0 if it only observes",
+    ),
+    gauge(
+        "mux_firewall_degraded",
+        &[],
+        "`muxd proxy`: 1 if the firewall cannot apply its rules, or cannot keep them across a restart",
+    ),
+    gauge(
+        "mux_firewall_htlcs",
+        &["state"],
+        "`muxd proxy`: pending HTLCs by state: forwarded, queued, receiving",
+    ),
+    counter("mux_firewall_forwards_total", &[], "`muxd proxy`: new forwards that the firewall resumed"),
+    counter(
+        "mux_firewall_resolved_total",
+        &["result"],
+        "`muxd proxy`: resolved forwards by result: settled, failed",
+    ),
+    counter(
+        "mux_firewall_limited_total",
+        &["action", "rule"],
+        "`muxd proxy`: forwards that broke a rule, by action (rejected, queued, would_reject) and the rule that decided",
+    ),
+    counter(
+        "mux_firewall_reconciled_total",
+        &[],
+        "`muxd proxy`: HTLCs whose start or resolution the firewall learned only from LND's channel list",
+    ),
+    counter(
+        "mux_firewall_channels_total",
+        &["result"],
+        "`muxd proxy`: decisions of the channel acceptance policy: accepted, rejected",
     ),
 ];

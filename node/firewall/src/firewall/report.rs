@@ -1,0 +1,110 @@
+//! The firewall's status for the API.
+
+use super::{Firewall, HtlcState, TrackedHtlc};
+use crate::counts::RecentCounts;
+use crate::score::{ForwardRecord, score};
+use mux_proto::mux::v1::{FirewallPeer, FirewallStatus, HtlcTraffic, RuleCounts};
+use mux_raft::types::NodePubkey;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+impl Firewall {
+    /// Returns the pending and queued forwards, and the pending HTLCs for the virtual node, without any counts.
+    #[must_use]
+    pub fn pending(&self) -> (HtlcTraffic, HtlcTraffic) {
+        let (mut forwards, mut receiving) = (HtlcTraffic::default(), HtlcTraffic::default());
+        for htlc in self.htlcs.values() {
+            add_htlc(if htlc.state == HtlcState::Receiving { &mut receiving } else { &mut forwards }, htlc);
+        }
+        (forwards, receiving)
+    }
+
+    /// Returns the status. The caller adds the revision, the warnings and the peers' aliases.
+    #[must_use]
+    pub fn status(&self, now: Duration, with_peers: bool) -> FirewallStatus {
+        let (mut forwards, mut receiving) = self.pending();
+        for peer in self.peers.values() {
+            add_counts(&mut forwards, now, &peer.incoming);
+            add_counts(&mut receiving, now, &peer.receiving);
+        }
+        let recent = self.rule_counts.iter().filter(|(_, counts)| !counts.is_idle(now));
+        let rules = recent.map(|((scope, cause), counts)| {
+            let mut rule =
+                RuleCounts { scope: scope.map(Into::into), rule: cause.name().into(), ..Default::default() };
+            counts.add_to(now, &mut rule.last_hour, &mut rule.last_day);
+            rule
+        });
+        FirewallStatus {
+            enforcing: self.is_enforcing(),
+            forwards: Some(forwards),
+            receiving: Some(receiving),
+            rules: rules.collect(),
+            peers: if with_peers { self.peer_reports(now) } else { Vec::new() },
+            ..FirewallStatus::default()
+        }
+    }
+
+    fn peer_reports(&self, now: Duration) -> Vec<FirewallPeer> {
+        let mut reports = BTreeMap::new();
+        for ((key, peer), record) in self.peers.iter().zip(self.forward_records(now).values()) {
+            let all = [&peer.incoming, &peer.outgoing, &peer.receiving];
+            if peer.channels.channels == 0 && all.iter().all(|counts| counts.is_idle(now)) {
+                continue;
+            }
+            let [incoming, outgoing, receiving] = all.map(|counts| {
+                let mut traffic = HtlcTraffic::default();
+                add_counts(&mut traffic, now, counts);
+                Some(traffic)
+            });
+            let report = FirewallPeer {
+                peer: key.0.to_vec().into(),
+                channels: peer.channels.channels,
+                incoming,
+                outgoing,
+                receiving,
+                score: Some(score(&peer.channels, record, self.height)),
+                alias: String::new(),
+            };
+            reports.insert(*key, report);
+        }
+        for htlc in self.htlcs.values() {
+            if let Some(from) = reports.get_mut(&htlc.incoming_peer) {
+                let traffic =
+                    if htlc.state == HtlcState::Receiving { &mut from.receiving } else { &mut from.incoming };
+                add_htlc(traffic.get_or_insert_default(), htlc);
+            }
+            if let Some(to) = htlc.outgoing_peer.and_then(|peer| reports.get_mut(&peer)) {
+                add_htlc(to.outgoing.get_or_insert_default(), htlc);
+            }
+        }
+        let mut reports: Vec<_> = reports.into_values().collect();
+        reports.sort_by_key(|report| Reverse(report.score.map(|score| score.total)));
+        reports
+    }
+
+    /// Returns each peer's record at this time. It includes the time for which the peer has held its pending forwards.
+    pub(super) fn forward_records(&self, now: Duration) -> BTreeMap<NodePubkey, ForwardRecord> {
+        let mut records: BTreeMap<_, _> =
+            self.peers.iter().map(|(key, peer)| (*key, peer.record.aged(now))).collect();
+        for htlc in self.htlcs.values().filter(|htlc| !matches!(htlc.state, HtlcState::Queued(_))) {
+            if let Some(record) = htlc.outgoing_peer.and_then(|peer| records.get_mut(&peer)) {
+                record.add(now, None, now.saturating_sub(htlc.since));
+            }
+        }
+        records
+    }
+}
+
+fn add_counts(traffic: &mut HtlcTraffic, now: Duration, counts: &RecentCounts) {
+    counts.add_to(now, &mut traffic.last_hour, &mut traffic.last_day);
+}
+
+fn add_htlc(traffic: &mut HtlcTraffic, htlc: &TrackedHtlc) {
+    if let HtlcState::Queued(_) = htlc.state {
+        traffic.queued += 1;
+    } else {
+        traffic.pending += 1;
+        traffic.pending_msat = traffic.pending_msat.saturating_add(htlc.incoming_msat);
+    }
+}

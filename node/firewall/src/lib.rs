@@ -1,0 +1,22 @@
+//! The HTLC firewall that `muxd proxy` applies to forwards.
+//!
+//! * [`rules`] has the limits and settings. [`raft_log`] converts them to and from the replicated state, and
+//!   [`text`] to and from what operators type.
+//! * [`Firewall`] decides on each forward and counts the outcomes. It does no I/O and has no clock.
+//! * [`Channel`] is what the firewall needs from LND's channel list.
+//! * [`score`] rates peers.
+//! * [`store`] keeps the last known rules and the forwarding history on disk.
+
+mod channel;
+mod counts;
+mod firewall;
+pub mod raft_log;
+pub mod rules;
+pub mod score;
+pub mod store;
+pub mod text;
+
+pub use channel::{Channel, IncomingHtlc};
+pub use firewall::{
+    Action, Cause, ChannelRefusal, Decision, Firewall, ForwardRequest, Outcome, Release, Resolved, Totals,
+};

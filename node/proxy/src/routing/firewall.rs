@@ -1,0 +1,61 @@
+//! Applies the firewall to new forwards, after the interceptors: an HTLC that one of them settles is not a forward.
+
+use super::{HtlcId, HtlcRouter, HtlcStage};
+use mux_raft::types::NodePubkey;
+use muxd_firewall::{Decision, Firewall, ForwardRequest, Release};
+use muxd_lightning::htlc::{HtlcAction, HtlcChanges, Resolution};
+use std::time::Duration;
+
+impl HtlcRouter {
+    pub(in super::super) const fn firewall(&self) -> &Firewall {
+        &self.firewall
+    }
+
+    /// Calls the firewall, and then answers the queued forwards that it released.
+    pub(in super::super) fn with_firewall<T>(
+        &mut self,
+        now: Duration,
+        call: impl FnOnce(&mut Firewall) -> T,
+    ) -> T {
+        let result = call(&mut self.firewall);
+        for release in self.firewall.take_releases() {
+            self.release(now, release);
+        }
+        result
+    }
+
+    /// Resumes, queues or fails an HTLC that is certainly new.
+    pub(super) fn forward(&mut self, now: Duration, key: HtlcId, changes: HtlcChanges) {
+        let Some(htlc) = self.htlcs.get_mut(&key) else { return };
+        let offer = &htlc.offer;
+        let request = ForwardRequest {
+            id: key,
+            incoming_msat: offer.incoming_amount_msat,
+            outgoing_msat: if changes.out_amount_msat == 0 {
+                offer.outgoing_amount_msat
+            } else {
+                changes.out_amount_msat
+            },
+            outgoing_scid: offer.outgoing_requested_chan_id,
+            outgoing_node: NodePubkey::try_from(&*offer.outgoing_requested_node_id).ok(),
+        };
+        match self.firewall.decide(now, request) {
+            Decision::Forward => self.end(key, Some(Resolution::new(key, HtlcAction::Resume(changes)))),
+            Decision::Queue => htlc.stage = HtlcStage::Queued(changes),
+            Decision::Refuse => self.refuse(now, key, Resolution::new(key, HtlcAction::Fail(None))),
+        }
+    }
+
+    fn release(&mut self, now: Duration, Release { id: key, is_allowed }: Release) {
+        let Some(htlc) = self.htlcs.get(&key).filter(|htlc| !self.is_late(htlc)) else { return };
+        let HtlcStage::Queued(changes) = &htlc.stage else { return };
+        if is_allowed {
+            self.end(key, Some(Resolution::new(key, HtlcAction::Resume(changes.clone()))));
+        } else if self.firewall.is_active(key.chan_id) {
+            self.refuse(now, key, Resolution::new(key, HtlcAction::Fail(None)));
+        } else {
+            // The peer may have closed the channel meanwhile. A FAIL would then end the stream for all clients.
+            self.resume_replay(key);
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The inbound liquidity of a front node that a stranger can reach: a payer that has no channel with the node.
+
+use mux_proto::lnrpc::{self, RoutingPolicy};
+use mux_raft::machine::model::FrontNodePolicy;
+use mux_raft::types::{BlockHeight, NodePubkey};
+use muxd_firewall::Channel;
+use muxd_firewall::score::{ChannelTotals, ForwardRecord, score};
+use muxd_lightning::invoice::Hint;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The largest CLTV delta of a peer that a two-hop hint may use. LDK allows 1,008 blocks for the whole route.
+const ENTRY_DELTA_MAX: u16 = 432;
+
+/// A channel in LND's list.
+#[derive(Clone, Debug)]
+pub(crate) struct ListedChannel {
+    pub(crate) channel: Channel,
+    pub(crate) is_private: bool,
+    /// The scid under which the peer forwards to the node. An alias does not reveal the funding output.
+    hint_scid: u64,
+    min_htlc_msat: u64,
+}
+
+impl ListedChannel {
+    pub(crate) fn from_lnd(listed: &lnrpc::Channel) -> Option<Self> {
+        Some(Self {
+            channel: Channel::from_lnd(listed)?,
+            is_private: listed.private,
+            hint_scid: if listed.peer_scid_alias == 0 { listed.chan_id } else { listed.peer_scid_alias },
+            min_htlc_msat: listed.remote_constraints.unwrap_or_default().min_htlc_msat,
+        })
+    }
+
+    /// Returns the amount that the peer can send now.
+    pub(crate) fn usable_msat(&self) -> u64 {
+        if self.channel.is_active && self.channel.free_slots() > 0 { self.channel.free_msat() } else { 0 }
+    }
+}
+
+/// A front node's channels, and the block height at which they were listed.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ChannelList {
+    pub(crate) channels: Arc<[ListedChannel]>,
+    pub(crate) height: BlockHeight,
+}
+
+/// What LND's graph and the proxy add to the channel list.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GraphFacts {
+    /// The peer's policy by channel id. A private channel has one only if payers can find its peer.
+    pub(crate) policies: BTreeMap<u64, RoutingPolicy>,
+    /// Whether the macaroon does not permit the graph queries.
+    pub(crate) is_refused: bool,
+    /// The firewall's peer scores. Without them, a score has only the factors that the channel list shows.
+    pub(crate) scores: BTreeMap<NodePubkey, u32>,
+}
+
+/// How strangers can pay through a front node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Reach {
+    pub(crate) liquidity_msat: u64,
+    /// The smallest HTLC that one of the channels accepts.
+    pub(crate) min_htlc_msat: u64,
+    /// The peer that provides most of the liquidity, and its score.
+    pub(crate) main_peer: Option<(NodePubkey, u32)>,
+    /// The first hop of the node's route hint, if only a private channel leads to the node.
+    pub(crate) entry_hop: Option<Hint>,
+    /// Why the node has no reachable liquidity.
+    pub(crate) obstacle: Option<&'static str>,
+}
+
+impl Reach {
+    pub(crate) fn of(list: &ChannelList, facts: &GraphFacts) -> Self {
+        let policy = |one: &ListedChannel| facts.policies.get(&one.channel.id);
+        let liquidity = |one: &ListedChannel| match policy(one) {
+            Some(policy) if policy.disabled => 0,
+            Some(policy) if policy.max_htlc_msat > 0 => {
+                one.usable_msat().min(policy.max_htlc_msat.saturating_mul(one.channel.free_slots() as u64))
+            }
+            _ => one.usable_msat(),
+        };
+        let usable = list.channels.iter().filter(|one| liquidity(one) > 0);
+        let mut reachable: Vec<_> = usable.clone().filter(|one| !one.is_private).collect();
+        // One hint for each node: payers drop hints that repeat an scid, and each hint has the node's virtual scid.
+        let entries = usable
+            .filter(|_| reachable.is_empty())
+            .filter_map(|one| Some((one, entry_hop(one, policy(one)?)?)));
+        let entry = entries.max_by_key(|(one, _)| liquidity(one));
+        reachable.extend(entry.map(|(one, _)| one));
+
+        let mut by_peer: BTreeMap<NodePubkey, u64> = BTreeMap::new();
+        for one in &reachable {
+            let sum = by_peer.entry(one.channel.peer).or_default();
+            *sum = sum.saturating_add(liquidity(one));
+        }
+        let main_peer = by_peer.iter().max_by_key(|(_, msat)| **msat).map(|(peer, _)| *peer);
+        let min_htlc = |one: &&ListedChannel| {
+            one.min_htlc_msat
+                .max(policy(one).and_then(|policy| u64::try_from(policy.min_htlc).ok()).unwrap_or(0))
+        };
+        Self {
+            liquidity_msat: by_peer.values().copied().fold(0, u64::saturating_add),
+            min_htlc_msat: reachable.iter().map(min_htlc).min().unwrap_or(0),
+            main_peer: main_peer.map(|peer| (peer, score_of(peer, list, facts))),
+            entry_hop: entry.map(|(_, hop)| hop),
+            obstacle: reachable.is_empty().then(|| obstacle(list, facts)),
+        }
+    }
+}
+
+fn entry_hop(one: &ListedChannel, policy: &RoutingPolicy) -> Option<Hint> {
+    let policy = FrontNodePolicy {
+        scid: one.hint_scid,
+        fee_base_msat: policy.fee_base_msat.try_into().ok()?,
+        fee_ppm: policy.fee_rate_milli_msat.try_into().ok()?,
+        cltv_delta: policy.time_lock_delta.try_into().ok().filter(|delta| *delta <= ENTRY_DELTA_MAX)?,
+    };
+    Some(Hint { node: one.channel.peer, policy })
+}
+
+fn score_of(peer: NodePubkey, list: &ChannelList, facts: &GraphFacts) -> u32 {
+    facts.scores.get(&peer).copied().unwrap_or_else(|| {
+        let mut totals = ChannelTotals::default();
+        list.channels.iter().filter(|one| one.channel.peer == peer).for_each(|one| totals.add(&one.channel));
+        score(&totals, &ForwardRecord::default(), list.height).total
+    })
+}
+
+fn obstacle(list: &ChannelList, facts: &GraphFacts) -> &'static str {
+    let any = |test: fn(&ListedChannel) -> bool| list.channels.iter().any(test);
+    if any(|one| one.usable_msat() > 0 && !one.is_private) {
+        "its peers have disabled its public channels"
+    } else if any(|one| one.usable_msat() > 0) && facts.is_refused {
+        "only private channels have inbound liquidity; for two-hop hints, add uri:/lnrpc.Lightning/GetNodeInfo and \
+         uri:/lnrpc.Lightning/GetChanInfo to its macaroon"
+    } else if any(|one| one.usable_msat() > 0) {
+        "only private channels have inbound liquidity, and LND knows no public route to their peers"
+    } else if any(|one| one.channel.is_active && one.channel.free_msat() > 0) {
+        "its channels have no free HTLC slot"
+    } else if any(|one| one.channel.is_active) {
+        "its active channels have no inbound liquidity"
+    } else {
+        "it has no active channel"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns an active public channel with two slots, to the peer of the same number.
+    fn channel(number: u8, remote_balance: i64) -> lnrpc::Channel {
+        lnrpc::Channel {
+            active: true,
+            chan_id: number.into(),
+            remote_pubkey: NodePubkey([number; 33]).to_string(),
+            remote_balance,
+            remote_constraints: Some(lnrpc::ChannelConstraints {
+                max_accepted_htlcs: 2,
+                ..Default::default()
+            }),
+            ..Default::default()
+        }
+    }
+
+    fn reach(channels: &[lnrpc::Channel], facts: &GraphFacts) -> Reach {
+        Reach::of(
+            &ChannelList {
+                channels: channels.iter().filter_map(ListedChannel::from_lnd).collect(),
+                height: 0,
+            },
+            facts,
+        )
+    }
+
+    #[test]
+    fn only_liquidity_that_a_stranger_can_use_counts() {
+        let htlc = lnrpc::Htlc { incoming: true, ..Default::default() };
+        let channels = [
+            channel(1, 1),
+            lnrpc::Channel { active: false, ..channel(2, 20) },
+            lnrpc::Channel { private: true, ..channel(3, 300) },
+            lnrpc::Channel { pending_htlcs: vec![htlc.clone(), htlc], ..channel(4, 4_000) },
+            channel(5, 50_000),
+            channel(6, 600_000),
+        ];
+        let policies = [
+            (3, RoutingPolicy::default()),
+            (5, RoutingPolicy { disabled: true, ..Default::default() }),
+            (6, RoutingPolicy { max_htlc_msat: 3_000, min_htlc: 9, ..Default::default() }),
+        ];
+        let facts = GraphFacts {
+            policies: policies.into(),
+            scores: [(NodePubkey([6; 33]), 77)].into(),
+            is_refused: false,
+        };
+        let expected =
+            Reach { liquidity_msat: 7_000, main_peer: Some((NodePubkey([6; 33]), 77)), ..Reach::default() };
+        assert_eq!(reach(&channels, &facts), expected);
+        for (one, why) in channels[1..5].iter().zip(["no active", "", "no free HTLC slot", "disabled"]) {
+            assert!(
+                reach(std::slice::from_ref(one), &facts).obstacle.unwrap_or_default().contains(why),
+                "{why}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_private_node_is_reached_over_its_largest_channel_with_a_public_peer() {
+        let private = |number, sat| lnrpc::Channel {
+            private: true,
+            peer_scid_alias: 1_000 + u64::from(number),
+            ..channel(number, sat)
+        };
+        let channels = [private(1, 10), private(2, 20), private(3, 30), private(4, 40)];
+        let policy = |time_lock_delta| RoutingPolicy {
+            time_lock_delta,
+            fee_base_msat: 5,
+            fee_rate_milli_msat: 6,
+            ..Default::default()
+        };
+        let facts = GraphFacts {
+            policies: [(1, policy(40)), (2, policy(40)), (4, policy(2_000))].into(),
+            ..Default::default()
+        };
+        let found = reach(&channels, &facts);
+        let policy = FrontNodePolicy { scid: 1_002, fee_base_msat: 5, fee_ppm: 6, cltv_delta: 40 };
+        assert_eq!(
+            (found.liquidity_msat, found.entry_hop),
+            (20_000, Some(Hint { node: NodePubkey([2; 33]), policy }))
+        );
+        let refused = reach(&channels, &GraphFacts { is_refused: true, ..Default::default() });
+        assert!(refused.liquidity_msat == 0 && refused.obstacle.unwrap().contains("GetChanInfo"));
+    }
+}

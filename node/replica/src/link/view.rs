@@ -1,0 +1,85 @@
+//! What the API needs from the links beyond their status.
+
+use super::lnd_calls::{firewall, graph};
+use super::reach::{ChannelList, Reach};
+use mux_raft::consensus::Consensus;
+use mux_raft::types::NodePubkey;
+use muxd_front_node::{FrontNodeConfig, LndClient};
+use parking_lot::RwLock;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+/// This replica's connection to one front node, and what it learned through it.
+#[derive(Clone, Debug)]
+pub(crate) struct FrontNodeView {
+    pub(crate) node: NodePubkey,
+    pub(crate) alias: String,
+    pub(crate) zone: String,
+    /// `None` while the node is unreachable.
+    pub(crate) client: Option<LndClient>,
+    /// `None` until LND has listed its channels on this connection.
+    pub(crate) reach: Option<Reach>,
+}
+
+/// The latest [`Reach`] of a connection.
+type SharedReach = Arc<RwLock<Option<Reach>>>;
+
+/// A link's current connection, if any. Clones refer to the same value.
+#[derive(Clone, Default)]
+pub(super) struct CurrentConnection(Arc<RwLock<Option<Connection>>>);
+
+/// A connection with its background task, which ends when this is dropped.
+struct Connection {
+    client: LndClient,
+    lists: watch::Sender<ChannelList>,
+    reach: SharedReach,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl CurrentConnection {
+    /// Starts following the node's reach and, behind a proxy, sending it the firewall rules.
+    pub(super) fn connected(
+        &self,
+        client: LndClient,
+        front: &FrontNodeConfig,
+        consensus: Arc<dyn Consensus>,
+    ) {
+        let ((lists, listed), reach) = (watch::channel(ChannelList::default()), SharedReach::default());
+        let (lnd, published, node, alias) =
+            (client.clone(), Arc::clone(&reach), front.node, front.alias.clone());
+        let task = tokio::spawn(Box::pin(async move {
+            let rules = async {
+                if lnd.is_shared() {
+                    firewall::distribute_rules(&lnd, &*consensus, &alias).await;
+                }
+            };
+            tokio::join!(
+                rules,
+                graph::follow_reach(&lnd, node, listed, |reach| *published.write() = Some(reach))
+            );
+        }));
+        *self.0.write() = Some(Connection { client, lists, reach, _task: AbortOnDropHandle::new(task) });
+    }
+
+    pub(super) fn lost(&self) {
+        *self.0.write() = None;
+    }
+
+    pub(super) fn listed(&self, list: ChannelList) {
+        if let Some(connection) = &*self.0.read() {
+            connection.lists.send_replace(list);
+        }
+    }
+
+    pub(super) fn view(&self, front: &FrontNodeConfig) -> FrontNodeView {
+        let connection = self.0.read();
+        FrontNodeView {
+            node: front.node,
+            alias: front.alias.clone(),
+            zone: front.zone.clone(),
+            client: connection.as_ref().map(|connection| connection.client.clone()),
+            reach: connection.as_ref().and_then(|connection| *connection.reach.read()),
+        }
+    }
+}
