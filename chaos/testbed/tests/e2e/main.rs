@@ -14,6 +14,7 @@ mod demo_command;
 mod drain;
 mod failover;
 mod faults;
+mod firewall;
 mod lnd;
 mod lnd_api;
 mod members;
