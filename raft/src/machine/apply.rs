@@ -173,7 +173,10 @@ impl State {
 
     fn execute(&mut self, step: &mut ApplyEffects, command: &Command) -> Reply {
         match command {
-            Command::Tick => Reply::Done,
+            Command::Tick => {
+                self.accept_deferred_sets(step);
+                Reply::Done
+            }
             Command::Configure(settings) => self.configure(settings),
             Command::PutFrontNode { node, alias, policy } => self.put_front_node(step, *node, alias, *policy),
             Command::AssignLink { node, replica } => self.assign_link(step, *node, *replica),

@@ -54,7 +54,7 @@ impl State {
     }
 
     /// Frees a slot of the channel's share for a part that leaves its set incomplete. Returns `false` if all parts that
-    /// could be failed back are better funded.
+    /// could be failed back are funded at least as well.
     pub(super) fn make_room(&mut self, step: &mut ApplyEffects, node: NodePubkey, offer: &HtlcOffer) -> bool {
         while self.is_share_full(node, offer.chan_id) {
             let gives_way = |(htlc, arrival): &(&Htlc, &Arrival)| {
@@ -62,19 +62,21 @@ impl State {
                 let is_smaller = match is_own_set {
                     // A payment gains nothing by displacing its own parts, only by displacing junk.
                     true => doubled(htlc.outgoing_amount_msat) < offer.outgoing_amount_msat,
-                    false => htlc.outgoing_amount_msat <= offer.outgoing_amount_msat,
+                    false => htlc.outgoing_amount_msat < offer.outgoing_amount_msat,
                 };
                 is_smaller && !self.is_protected(&htlc.hash)
             };
             let candidates = self.incomplete_parts(node, offer.chan_id).filter(gives_way);
             let least = candidates.min_by_key(|(htlc, arrival)| (htlc.outgoing_amount_msat, arrival.at_ms));
             let Some((htlc, arrival)) = least else { return false };
-            // Much larger parts stay. Otherwise one junk part would get an honest payer's whole set failed.
+            // Much larger parts stay, and so do those on other channels. Otherwise a junk part, or a part on a channel
+            // that the attacker controls, would get an honest payer's whole set failed.
             let (hash, total_msat, most_msat) =
                 (htlc.hash, arrival.total_msat, doubled(htlc.outgoing_amount_msat));
             let parts =
-                self.sets_of(&hash).filter(|set| set.total_msat == total_msat).flat_map(|set| &set.parts);
-            let keys: Vec<_> = parts.copied().filter(|key| self.amount_of(key) <= most_msat).collect();
+                self.set_with_total(&hash, total_msat).into_iter().flat_map(|set| &set.parts).copied();
+            let on_channel = parts.filter(|key| (key.node, key.chan_id) == (node, offer.chan_id));
+            let keys: Vec<_> = on_channel.filter(|key| self.amount_of(key) <= most_msat).collect();
             if keys.is_empty() {
                 return false;
             }

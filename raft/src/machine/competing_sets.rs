@@ -4,11 +4,12 @@
 //! the first complete set wins. [`Invoice::set`](super::model::Invoice::set) holds the set that changed last, and the
 //! others are kept here. A rule that concerns one set first selects it, which swaps it into the invoice.
 //!
-//! An invoice has competing sets only while it is OPEN and has a selected set.
+//! An invoice has competing sets only while it is OPEN and has a selected set. A `SetFailed` event means that it has no
+//! set left. The HTLCs of any other failed set are reported one by one, like parts that leave a set.
 
 use super::apply::ApplyEffects;
 use super::level;
-use super::model::{EventKind, HtlcSet, InvoiceState};
+use super::model::HtlcSet;
 use super::sets::SetFailure;
 use super::state::State;
 use crate::types::{CircuitKey, LogTimeMs, Msat, PaymentHash};
@@ -54,6 +55,11 @@ impl State {
         self.competing.sets.values()
     }
 
+    pub(super) fn set_with_total(&self, hash: &PaymentHash, total_msat: Msat) -> Option<&HtlcSet> {
+        let selected = self.sets_of(hash).next().filter(|set| set.total_msat == total_msat);
+        selected.or_else(|| self.competing.sets.get(&(*hash, total_msat)))
+    }
+
     pub(super) fn totals_of(&self, hash: &PaymentHash) -> Vec<Msat> {
         self.sets_of(hash).map(|set| set.total_msat).collect()
     }
@@ -63,6 +69,7 @@ impl State {
         let Some(set) = self.competing.sets.remove(&(*hash, total_msat)) else {
             return self.sets_of(hash).next().is_some_and(|set| set.total_msat == total_msat);
         };
+        self.index.competing.remove(&(set.started_at_ms, (*hash, total_msat)));
         self.replace_set(hash, Some(set));
         true
     }
@@ -85,17 +92,16 @@ impl State {
         }
     }
 
-    /// Selects a competing set, if there is one, after the invoice's own set has ended.
-    pub(super) fn select_next_set(&mut self, hash: &PaymentHash) {
+    /// Selects a competing set after the invoice's own set has ended. Returns `false` if there is none.
+    pub(super) fn select_next_set(&mut self, hash: &PaymentHash) -> bool {
         let next = self.competing.sets.range(of_invoice(hash)).next().map(|((_, total), _)| *total);
-        if let Some(total_msat) = next {
-            self.select_set(hash, total_msat);
-        }
+        next.is_some_and(|total_msat| self.select_set(hash, total_msat))
     }
 
     fn replace_set(&mut self, hash: &PaymentHash, set: Option<HtlcSet>) {
         let former = self.change_invoice(hash, |invoice| std::mem::replace(&mut invoice.set, set));
         if let Some(former) = former.flatten() {
+            self.index.competing.insert((former.started_at_ms, (*hash, former.total_msat)));
             self.competing.sets.insert((*hash, former.total_msat), former);
         }
     }
@@ -108,23 +114,10 @@ impl State {
         failure: SetFailure,
     ) {
         let sets: Vec<_> = self.competing.sets.extract_if(of_invoice(&hash), |_, _| true).collect();
-        for (_, set) in sets {
-            let reason = self.fail_parts(step, &set, failure);
-            self.emit(step, hash, EventKind::SetFailed { reason, amount_msat: set.sum_msat });
-        }
-    }
-
-    /// Accepts the complete sets that had to wait after a restore, because a competing set might have been settled.
-    pub(super) fn accept_deferred_sets(&mut self, step: &mut ApplyEffects) {
-        let open = self.undecided_sets().filter(|invoice| invoice.state == InvoiceState::Open);
-        let complete = open.filter_map(|invoice| {
-            let set = self.sets_of(&invoice.hash).find(|set| set.sum_msat >= set.total_msat)?;
-            (!self.is_protected(&invoice.hash)).then_some((invoice.hash, set.total_msat))
-        });
-        for (hash, total_msat) in complete.collect::<Vec<_>>() {
-            self.select_set(&hash, total_msat);
-            self.accept_if_complete(step, hash);
-            self.decide_pending(step, None);
+        for (id, set) in sets {
+            self.index.competing.remove(&(set.started_at_ms, id));
+            self.fail_parts(step, &set, failure);
+            self.emit_departures(step, hash, &set.parts);
         }
     }
 

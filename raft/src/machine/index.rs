@@ -13,7 +13,7 @@ use super::model::{
 use super::shared::CopyOnWrite;
 use super::state::{State, StateSinceLevel1};
 use crate::mutant::{Mutant, planted};
-use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, PaymentHash, SessionId};
+use crate::types::{BlockHeight, CircuitKey, LogTimeMs, Msat, NodePubkey, PaymentHash, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a tombstone (the record of a stateless invoice that was canceled before its first HTLC) is kept after the
@@ -38,6 +38,8 @@ pub(super) struct StateIndexes {
     pub(super) sets: BTreeSet<PaymentHash>,
     /// Undecided sets by the time at which their MPP timeout or accept timeout fires.
     pub(super) set_timers: BTreeSet<(LogTimeMs, PaymentHash)>,
+    /// Competing sets by the arrival of their first HTLC.
+    pub(super) competing: BTreeSet<(LogTimeMs, (PaymentHash, Msat))>,
     /// Accepted sets that settle as soon as they meet the settlement preconditions, by the front nodes of their HTLCs.
     pub(super) pending: BTreeSet<(NodePubkey, PaymentHash)>,
     /// HTLCs without a final resolution.
@@ -65,7 +67,7 @@ pub(super) struct StateIndexes {
 }
 
 impl StateIndexes {
-    /// Builds all indexes from the records, except for the heights (see `State::refresh_heights`).
+    /// Builds all indexes from the records, except for the heights and competing sets (see `State::rebuild_index`).
     pub(super) fn of(core: &StateSinceLevel1, deadlines: &PinnedDeadlines) -> Self {
         let mut index = Self::default();
         for invoice in core.invoices.values() {

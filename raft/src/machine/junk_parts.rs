@@ -3,10 +3,15 @@
 //! Anyone who sees an invoice can add parts to its set, and the cluster cannot tell who sent a part. It relies on
 //! amounts instead: a small part gives way to a larger one, and a payment is accepted without the parts that it does
 //! not need. A part that gives way is failed with `mpp_timeout`, which payers do not hold against the front node.
+//!
+//! A set that needs a part on an inactive channel could not be settled, so it is not accepted until the channel is
+//! back. Otherwise a peer could complete a set and disconnect: that would fail the real payer's last part for good, and
+//! occupy slots outside the share of incomplete sets.
 
 use super::apply::ApplyEffects;
 use super::command::HtlcOffer;
-use super::model::{EventKind, FailReason, FinalState, InvoiceState};
+use super::level;
+use super::model::{EventKind, FailReason, FinalState, HtlcSet, Invoice, InvoiceState};
 use super::sets::SetFailure;
 use super::state::State;
 use crate::types::{CircuitKey, Msat, PaymentHash};
@@ -19,63 +24,136 @@ pub(super) struct JoinPlan {
     pub(super) completes: bool,
 }
 
+/// The reason why a part does not fit into its set.
+pub(super) enum Misfit {
+    /// The set has the maximum number of parts, and none of them is smaller.
+    Full,
+    /// The set's sum would be too large.
+    TooMuch,
+    /// The set is complete, and waits for the reconciliation after a restore.
+    Complete,
+}
+
 impl State {
-    /// Decides how a part joins the set with its total. Returns `None` if the set would have too many parts, or a sum
-    /// above `most_msat`.
-    pub(super) fn plan_join(&self, offer: &HtlcOffer, most_msat: Msat) -> Option<JoinPlan> {
-        let set = self.sets_of(&offer.hash).find(|set| set.total_msat == offer.total_msat);
-        let (amount, total) = (u128::from(offer.outgoing_amount_msat.0), u128::from(offer.total_msat.0));
-        let mut sum = amount.saturating_add(set.map_or(0, |set| set.sum_msat.0.into()));
-        let parts = set.map_or(0, |set| set.parts.len());
+    /// Decides how a part joins the set with its total, whose sum must not exceed `most_msat`.
+    pub(super) fn plan_join(
+        &self,
+        key: &CircuitKey,
+        offer: &HtlcOffer,
+        most_msat: Msat,
+    ) -> Result<JoinPlan, Misfit> {
+        let (hash, amount, total) = (&offer.hash, offer.outgoing_amount_msat, offer.total_msat);
+        let counted = if self.counts(hash, key, amount, total) { amount } else { Msat::ZERO };
+        let Some(set) = self.set_with_total(hash, total) else {
+            let plan = JoinPlan { released: Vec::new(), completes: amount >= total };
+            return (amount <= most_msat).then_some(plan).ok_or(Misfit::TooMuch);
+        };
+        let is_protected = self.is_protected(hash);
+        if is_protected && set.sum_msat >= total {
+            return Err(Misfit::Complete);
+        }
+        let fits = |released: &[CircuitKey]| {
+            let staying =
+                released.iter().fold(set.sum_msat.0, |sum, key| sum.saturating_sub(self.amount_of(key).0));
+            staying.checked_add(amount.0).is_some_and(|sum| sum <= most_msat.0)
+        };
+        let surplus = self.surplus(hash, set, counted);
+        let mut plan = JoinPlan {
+            completes: surplus.is_some(),
+            released: surplus.filter(|_| !is_protected).unwrap_or_default(),
+        };
+        if !plan.completes && !fits(&[]) {
+            plan.released = set.parts.iter().copied().filter(|key| !self.counts_in(hash, set, key)).collect();
+        }
         let parts_max = usize::try_from(self.core.settings.parts_per_set_max).unwrap_or(usize::MAX);
-
-        // The parts that may leave, least useful first.
-        let movable = set.filter(|_| !self.is_protected(&offer.hash)).into_iter().flat_map(|set| &set.parts);
-        let rank =
-            |key: &CircuitKey| (!self.is_on_inactive_channel(key), u128::from(self.amount_of(key).0), *key);
-        let mut movable: Vec<_> = movable.map(rank).collect();
-        movable.sort_unstable();
-
-        let mut released = Vec::new();
-        for (_, part, key) in &movable {
-            if sum.saturating_sub(*part) >= total {
-                sum = sum.saturating_sub(*part);
-                released.push(*key);
-            }
+        let staying = set.parts.len().saturating_sub(plan.released.len());
+        if staying >= parts_max {
+            let movable = set
+                .parts
+                .iter()
+                .filter(|key| !is_protected && staying == parts_max && !plan.released.contains(key));
+            let smallest =
+                movable.min_by_key(|key| self.amount_of(key)).filter(|key| self.amount_of(key) < amount);
+            plan.released.push(*smallest.ok_or(Misfit::Full)?);
+            plan.completes = false;
         }
-        if parts.saturating_sub(released.len()) >= parts_max {
-            let staying = movable.iter().filter(|(.., key)| !released.contains(key));
-            let (part, key) = staying.map(|(_, part, key)| (*part, *key)).min()?;
-            if part >= amount || parts.saturating_sub(released.len()) > parts_max {
-                return None;
-            }
-            sum = sum.saturating_sub(part);
-            released.push(key);
-        }
-        (sum <= most_msat.0.into()).then_some(JoinPlan { released, completes: sum >= total })
+        fits(&plan.released).then_some(plan).ok_or(Misfit::TooMuch)
     }
 
-    /// Reopens an accepted invoice that cannot be settled because of parts on inactive channels, when another part
-    /// arrives. Otherwise a peer could complete the set, disconnect, and make the real payer's last part fail for good.
-    pub(super) fn release_stalled_parts(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
-        let Some(invoice) = self.invoice(&hash) else { return };
-        let may_reopen = invoice.state == InvoiceState::Accepted
-            && self.core.time_ms < invoice.terms.expires_at_ms
-            && !self.is_commitment(invoice)
-            && !self.is_protected(&hash);
-        let Some(set) = invoice.set.as_ref().filter(|set| may_reopen && set.parts.len() > 1) else { return };
-        let stalled: Vec<_> =
-            set.parts.iter().copied().filter(|key| self.is_on_inactive_channel(key)).collect();
-        if !stalled.is_empty() {
-            self.release_parts(step, hash, set.total_msat, &stalled);
-            self.accept_if_complete(step, hash);
+    /// Returns the parts that a set does not need once it has `added_msat` more, or `None` if it is then incomplete.
+    fn surplus(&self, hash: &PaymentHash, set: &HtlcSet, added_msat: Msat) -> Option<Vec<CircuitKey>> {
+        let (mut counted, mut surplus): (Vec<_>, Vec<_>) =
+            set.parts.iter().copied().partition(|key| self.counts_in(hash, set, key));
+        let amount = |key: &CircuitKey| u128::from(self.amount_of(key).0);
+        let sum = counted.iter().map(amount).fold(added_msat.0.into(), u128::saturating_add);
+        let mut excess = sum.checked_sub(set.total_msat.0.into())?;
+        counted.sort_by_key(|key| (!self.is_on_inactive_channel(key), amount(key)));
+        for key in counted {
+            if let Some(left) = excess.checked_sub(amount(&key)) {
+                excess = left;
+                surplus.push(key);
+            }
         }
+        Some(surplus)
+    }
+
+    /// Returns whether a part counts towards its set's completion. An inactive channel does not matter for a payment in
+    /// one part or for a hold invoice, which are settled regardless, or for a set that may have been settled before a
+    /// restore.
+    fn counts(&self, hash: &PaymentHash, key: &CircuitKey, amount_msat: Msat, total_msat: Msat) -> bool {
+        !self.is_on_inactive_channel(key)
+            || amount_msat >= total_msat
+            || self.invoice(hash).is_some_and(Invoice::needs_preimage)
+            || self.is_protected(hash)
+    }
+
+    fn counts_in(&self, hash: &PaymentHash, set: &HtlcSet, key: &CircuitKey) -> bool {
+        self.counts(hash, key, self.amount_of(key), set.total_msat)
+    }
+
+    /// Returns whether the set has a part that does not count.
+    pub(super) fn is_stalled(&self, hash: &PaymentHash, set: &HtlcSet) -> bool {
+        set.parts.iter().any(|key| !self.counts_in(hash, set, key))
+    }
+
+    /// Accepts the complete sets that waited for a channel, or for the reconciliation after a restore.
+    pub(super) fn accept_deferred_sets(&mut self, step: &mut ApplyEffects) {
+        if self.feature_level() < level::JAMMING {
+            return;
+        }
+        let open = self.undecided_sets().filter(|invoice| invoice.state == InvoiceState::Open);
+        let is_complete =
+            |invoice: &&Invoice| self.sets_of(&invoice.hash).any(|set| set.sum_msat >= set.total_msat);
+        for hash in open.filter(is_complete).map(|invoice| invoice.hash).collect::<Vec<_>>() {
+            let mut totals = self.totals_of(&hash);
+            totals.sort_unstable();
+            if totals.into_iter().any(|total_msat| self.accept_deferred_set(step, hash, total_msat)) {
+                self.decide_pending(step, None);
+            }
+        }
+    }
+
+    /// Accepts the invoice's set with this total, if it no longer has to wait. Returns whether it did.
+    pub(super) fn accept_deferred_set(
+        &mut self,
+        step: &mut ApplyEffects,
+        hash: PaymentHash,
+        total_msat: Msat,
+    ) -> bool {
+        let may_accept = self.invoice(&hash).is_some_and(|invoice| invoice.state == InvoiceState::Open)
+            && !self.is_protected(&hash);
+        let set =
+            self.set_with_total(&hash, total_msat).filter(|set| may_accept && set.sum_msat >= total_msat);
+        let Some(surplus) = set.and_then(|set| self.surplus(&hash, set, Msat::ZERO)) else { return false };
+        self.release_parts(step, hash, total_msat, &surplus);
+        self.accept_if_complete(step, hash);
+        true
     }
 
     /// Handles the MPP timeout of a set. Parts that arrived in the second half of the timeout stay, so that an early
     /// junk part cannot make a payment time out as soon as it arrives.
     pub(super) fn time_out_parts(&mut self, step: &mut ApplyEffects, hash: PaymentHash, total_msat: Msat) {
-        let Some(set) = self.sets_of(&hash).find(|set| set.total_msat == total_msat) else { return };
+        let Some(set) = self.set_with_total(&hash, total_msat) else { return };
         let latest_ms = self.core.time_ms.saturating_sub(self.core.settings.mpp_timeout_ms / 2);
         let is_old =
             |key: &CircuitKey| self.competing.arrivals.get(key).is_none_or(|one| one.at_ms <= latest_ms);
@@ -102,11 +180,23 @@ impl State {
         };
         for key in keys {
             self.remove_part(step, *key, FailReason::MppTimeout);
-            self.emit(step, hash, EventKind::HtlcFinal { key: *key, state: FinalState::Open });
         }
+        self.emit_departures(step, hash, keys);
         self.change_invoice(&hash, |invoice| {
             invoice.set.iter_mut().for_each(|set| set.started_at_ms = started_at_ms);
         });
+    }
+
+    /// Reports that HTLCs were failed back while their invoice still has a set.
+    pub(super) fn emit_departures<'k>(
+        &mut self,
+        step: &mut ApplyEffects,
+        hash: PaymentHash,
+        keys: impl IntoIterator<Item = &'k CircuitKey>,
+    ) {
+        for key in keys {
+            self.emit(step, hash, EventKind::HtlcFinal { key: *key, state: FinalState::Open });
+        }
     }
 
     pub(super) fn amount_of(&self, key: &CircuitKey) -> Msat {

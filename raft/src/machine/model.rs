@@ -133,7 +133,7 @@ impl Default for Settings {
 /// The lifecycle state of an invoice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum InvoiceState {
-    /// The invoice is payable. It may have an incomplete HTLC set.
+    /// The invoice is payable. It may have HTLC sets that are not accepted yet.
     Open,
     /// A complete HTLC set is held, with no settle or fail decision yet.
     Accepted,
@@ -294,7 +294,7 @@ pub enum DetailsCause {
     /// `total_msat` is zero, below the invoice amount, or above twice that amount. Below feature level 9, also if it
     /// differs from the set's total.
     WrongTotal,
-    /// The set would exceed twice the invoice amount or the maximum number of HTLCs.
+    /// The set would exceed twice the invoice amount or, below feature level 9, the maximum number of HTLCs.
     TooMuch,
     /// The HTLC expires too soon.
     TooSoon,

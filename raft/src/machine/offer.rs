@@ -5,7 +5,7 @@
 
 use super::apply::ApplyEffects;
 use super::command::HtlcOffer;
-use super::junk_parts::JoinPlan;
+use super::junk_parts::{JoinPlan, Misfit};
 use super::level;
 use super::model::{
     ACCEPT_SLACK_BLOCKS, DetailsCause, FailReason, FinalState, FrontNode, Htlc, Invoice, InvoiceKind,
@@ -22,10 +22,20 @@ enum OfferRejection {
     /// Fail with `incorrect_or_unknown_payment_details`. The caller adds the height.
     Details(DetailsCause),
     Temporary(TemporaryCause),
-    /// Better funded incomplete sets use the channel's whole share.
-    ShareFull,
+    /// Parts that are funded at least as well fill the set, or the channel's share for incomplete sets.
+    NoRoom,
     /// No block height is known yet, so the link must propose the HTLC again later.
     NotYet,
+}
+
+impl From<Misfit> for OfferRejection {
+    fn from(misfit: Misfit) -> Self {
+        match misfit {
+            Misfit::Full => Self::NoRoom,
+            Misfit::TooMuch => Self::Details(DetailsCause::TooMuch),
+            Misfit::Complete => Self::Details(DetailsCause::AlreadyPaid),
+        }
+    }
 }
 
 impl State {
@@ -105,9 +115,12 @@ impl State {
         };
         let height = self.height_for(&key.node).unwrap_or(0);
         htlc.verdict = Some(Verdict::Fail(match refusal {
+            OfferRejection::Details(DetailsCause::AlreadyPaid) if self.may_need_another_part(&offer.hash) => {
+                return;
+            }
             OfferRejection::Details(cause) => FailReason::IncorrectDetails { height, cause },
             OfferRejection::Temporary(cause) => FailReason::Temporary { cause },
-            OfferRejection::ShareFull => FailReason::MppTimeout,
+            OfferRejection::NoRoom => FailReason::MppTimeout,
             OfferRejection::NotYet => return,
         }));
         htlc.decided_at_index = self.core.applied.index;
@@ -143,7 +156,7 @@ impl State {
         check_secret(self.known_invoice(&offer.hash).ok_or_else(unknown)?, offer)?;
         let resists_jamming = self.feature_level() >= level::JAMMING;
         if resists_jamming {
-            self.release_stalled_parts(step, offer.hash);
+            self.accept_deferred_set(step, offer.hash, offer.total_msat);
         }
         let invoice = self.known_invoice(&offer.hash).ok_or_else(unknown)?;
         if !in_doubt || invoice.state != InvoiceState::Open {
@@ -151,7 +164,7 @@ impl State {
         }
         let most_msat = check_total(invoice, offer)?;
         let plan = if resists_jamming {
-            Some(self.plan_join(offer, most_msat).ok_or(OfferRejection::Details(DetailsCause::TooMuch))?)
+            Some(self.plan_join(&key, offer, most_msat)?)
         } else {
             self.check_only_set(invoice, offer, most_msat)?;
             None
@@ -170,7 +183,7 @@ impl State {
         if completes || self.is_protected(&offer.hash) || self.make_room(step, key.node, offer) {
             Ok(())
         } else {
-            Err(OfferRejection::ShareFull)
+            Err(OfferRejection::NoRoom)
         }
     }
 

@@ -313,6 +313,14 @@ impl State {
         self.awaits_ends(hash) || self.awaits_parts(hash)
     }
 
+    /// Returns whether an invoice that looks paid may still lack a part, from feature level 9 on. The original cluster
+    /// may have failed an HTLC that is in doubt as junk, and settled a later one in its place.
+    pub(super) fn may_need_another_part(&self, hash: &PaymentHash) -> bool {
+        let is_proved = self.restored().is_some_and(|restored| restored.proved.contains(hash));
+        let is_undecided = self.invoice(hash).is_some_and(|invoice| !invoice.state.is_decided());
+        self.feature_level() >= level::JAMMING && (is_proved || is_undecided) && self.is_set_in_doubt(hash)
+    }
+
     /// Returns whether this invoice's set must wait until LND has reported the outcome of HTLCs in doubt.
     pub(super) fn awaits_ends(&self, hash: &PaymentHash) -> bool {
         if self.feature_level() >= level::DOUBT_OF_SETS {
@@ -402,9 +410,7 @@ impl State {
             self.go_on_where_certain(step);
         }
         self.close_restoration(step);
-        if self.feature_level() >= level::JAMMING {
-            self.accept_deferred_sets(step);
-        }
+        self.accept_deferred_sets(step);
     }
 
     /// Resumes the sets that have no HTLC in doubt, while other HTLCs are still in doubt.

@@ -93,8 +93,14 @@ impl State {
 
     /// Marks an OPEN invoice as ACCEPTED if its set has reached the total amount, and fails the competing sets.
     pub(super) fn accept_if_complete(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
+        if self.feature_level() >= level::JAMMING
+            && self.sets_of(&hash).next().is_some_and(|set| self.is_stalled(&hash, set))
+        {
+            return;
+        }
         if self.sets_of(&hash).nth(1).is_some() {
             let is_complete = self.sets_of(&hash).next().is_some_and(|set| set.sum_msat >= set.total_msat);
+            // After a restore, the original cluster may have settled one of the other sets.
             if !is_complete || self.is_protected(&hash) {
                 return;
             }
@@ -138,7 +144,9 @@ impl State {
         let Some(set) = taken.flatten() else { return };
         self.core.intents.remove(&hash);
         let reason = self.fail_parts(step, &set, failure);
-        self.select_next_set(&hash);
+        if self.select_next_set(&hash) {
+            return self.emit_departures(step, hash, &set.parts);
+        }
         let next = self.change_invoice(&hash, |invoice| {
             if cancels {
                 invoice.state = InvoiceState::Canceled;
@@ -192,11 +200,10 @@ impl State {
             let kind = EventKind::HtlcFinal { key, state: htlc.final_state };
             self.emit(step, hash, kind);
         }
-        if was_last {
-            self.select_next_set(&hash);
-            self.emit(step, hash, EventKind::SetFailed { reason, amount_msat: Msat::ZERO });
-        } else {
+        if !was_last {
             self.accept_if_complete(step, hash);
+        } else if !self.select_next_set(&hash) {
+            self.emit(step, hash, EventKind::SetFailed { reason, amount_msat: Msat::ZERO });
         }
     }
 

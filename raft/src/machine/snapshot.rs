@@ -196,6 +196,7 @@ impl State {
     /// Rebuilds the indexes and the derived heights from the records.
     pub(super) fn rebuild_index(&mut self) {
         self.index = StateIndexes::of(&self.core, &self.deadlines);
+        self.index.competing = self.competing.sets.iter().map(|(id, set)| (set.started_at_ms, *id)).collect();
         self.refresh_heights();
     }
 }

@@ -17,6 +17,10 @@ impl State {
     pub(super) fn run_due(&mut self, step: &mut ApplyEffects) {
         self.refresh_heights();
         self.run_deadlines(step);
+        if self.may_parts_follow() {
+            // Before the timers, which fire as soon as the protection after a restore ends.
+            self.accept_deferred_sets(step);
+        }
         self.run_set_timers(step);
         self.run_expiries(step);
     }
@@ -51,9 +55,9 @@ impl State {
         let (time_ms, timeout_ms) = (self.core.time_ms, self.core.settings.mpp_timeout_ms);
         let selected = due(&self.index.set_timers, time_ms).into_iter();
         let selected = selected.filter_map(|hash| Some((hash, self.sets_of(&hash).next()?.total_msat)));
-        let competing = self.competing.sets.iter();
-        let competing = competing.filter(|(_, set)| set.started_at_ms.saturating_add(timeout_ms) <= time_ms);
-        for (hash, total_msat) in selected.chain(competing.map(|(id, _)| *id)).collect::<Vec<_>>() {
+        let competing =
+            time_ms.checked_sub(timeout_ms).map(|started_ms| due(&self.index.competing, started_ms));
+        for (hash, total_msat) in selected.chain(competing.into_iter().flatten()).collect::<Vec<_>>() {
             if self.is_protected(&hash) {
                 continue;
             }

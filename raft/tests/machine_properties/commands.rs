@@ -19,8 +19,8 @@ impl ReferenceModel {
                     self.try_all(None);
                 }
             }
-            Command::Tick
-            | Command::SetRetention { .. }
+            Command::Tick => self.accept_all_deferred(),
+            Command::SetRetention { .. }
             | Command::EnrolStore { .. }
             | Command::NoteLogs { .. }
             | Command::AcceptRestoration
@@ -211,9 +211,7 @@ impl ReferenceModel {
         if invoice.secret != offer.secret || invoice.terms != offer.terms {
             return fail(Cause::WrongSecret);
         }
-        if self.level >= 9 {
-            self.release_stalled(&offer.hash);
-        }
+        self.accept_deferred(&offer.hash, offer.total_msat.0.into());
         let invoice = self.invoice(&offer.hash).unwrap();
         match invoice.state {
             InvoiceState::Open => {}
@@ -242,9 +240,12 @@ impl ReferenceModel {
         }
         let fits = self.sum(&offer.hash, total) + amount <= 2 * base
             && parts.len() < settings.parts_per_set_max as usize;
-        let displaced =
-            if self.level >= 9 { self.displaced_by(offer, 2 * base) } else { fits.then(Vec::new) };
-        let displaced = displaced.ok_or_else(|| details(seen, Cause::TooMuch))?;
+        let too_much = details(seen, Cause::TooMuch);
+        let (displaced, completes) = match self.level {
+            9.. => self.displaced_by(key, offer, 2 * base, too_much)?,
+            _ if fits => (Vec::new(), true),
+            _ => return Err(too_much),
+        };
         let on_channel = |part: &&ModelHtlc| {
             part.verdict.is_none() && part.key.node == key && part.key.chan_id == offer.chan_id
         };
@@ -254,12 +255,7 @@ impl ReferenceModel {
         if !displaced.is_empty() {
             self.release(&offer.hash, total, &displaced);
         }
-        let completes = self.sum(&offer.hash, total) + amount >= total;
-        if self.level < 9 || completes || self.make_room(key, offer) {
-            Ok(())
-        } else {
-            Err(FailReason::MppTimeout)
-        }
+        if completes || self.make_room(key, offer) { Ok(()) } else { Err(FailReason::MppTimeout) }
     }
 
     fn is_committed_part(&self, key: &CircuitKey) -> bool {

@@ -191,7 +191,10 @@ fn set_adds_up(state: &StateView, invoice: &Invoice, set: &HtlcSet) {
     assert_eq!(sum, u128::from(set.sum_msat.0));
     assert!(base > 0 && base <= total && total <= 2 * base && sum <= 2 * base && sum > 0);
     let complete = sum >= total;
-    assert_eq!(complete, invoice.state != InvoiceState::Open, "complete means accepted or decided");
+    let is_open = invoice.state == InvoiceState::Open;
+    // From level 9 on, a set of several parts waits while one of its channels is inactive.
+    let may_wait = state.feature_level() >= 9 && set.parts.len() > 1 && !invoice.needs_preimage();
+    assert!(complete != is_open || (complete && may_wait), "complete means accepted or decided");
 }
 
 /// Checks that either all or none of a set's HTLCs are settled, and that no HTLC outside the decided set is.

@@ -4,6 +4,7 @@ use super::{ModelHtlc, ReferenceModel};
 use mux_raft::machine::command::HtlcOffer;
 use mux_raft::machine::model::*;
 use mux_raft::types::*;
+use std::collections::BTreeSet;
 
 impl ReferenceModel {
     /// Applies the MPP timeout to each set of an open invoice.
@@ -40,40 +41,81 @@ impl ReferenceModel {
         node.session.as_ref().is_some_and(|link| link.inactive.contains(&key.chan_id))
     }
 
-    pub(super) fn release_stalled(&mut self, hash: &PaymentHash) {
-        let (now, committed) = (self.time_ms, self.committed(hash));
-        let invoice = self.invoice(hash).unwrap();
-        if invoice.state != InvoiceState::Accepted || committed || now >= invoice.terms.expires_at_ms {
-            return;
+    /// Returns whether a part counts towards the total of its set.
+    fn counts(&self, hash: &PaymentHash, key: &CircuitKey, amount: u128, total: u128) -> bool {
+        let is_hold =
+            self.invoices.iter().any(|one| one.hash == *hash && one.terms.kind == InvoiceKind::Hold);
+        self.level < 9 || is_hold || amount >= total || !self.is_inactive(key)
+    }
+
+    pub(super) fn part_counts(&self, part: &ModelHtlc) -> bool {
+        self.counts(&part.hash, &part.key, part.amount, part.total)
+    }
+
+    /// Returns the fewest parts that complete a set together with `added`, if there are enough.
+    fn needed(&self, hash: &PaymentHash, total: u128, added: u128) -> Option<Vec<&ModelHtlc>> {
+        let sum = |parts: &[&ModelHtlc]| added + parts.iter().map(|part| part.amount).sum::<u128>();
+        let mut kept = self.group(hash, total);
+        kept.retain(|part| self.part_counts(part));
+        kept.sort_by_key(|part| (!self.is_inactive(&part.key), part.amount, part.key));
+        while let Some(unneeded) = kept.iter().position(|part| sum(&kept) - part.amount >= total) {
+            kept.remove(unneeded);
         }
-        let parts = self.set(hash);
-        let stalled: Vec<_> = parts.iter().map(|part| part.key).filter(|key| self.is_inactive(key)).collect();
-        if parts.len() > 1 && !stalled.is_empty() {
-            let total = parts[0].total;
-            self.release(hash, total, &stalled);
+        (sum(&kept) >= total).then_some(kept)
+    }
+
+    fn others(&self, hash: &PaymentHash, total: u128, kept: &[&ModelHtlc]) -> Vec<CircuitKey> {
+        let keys = self.group(hash, total).into_iter().map(|part| part.key);
+        keys.filter(|key| kept.iter().all(|part| part.key != *key)).collect()
+    }
+
+    /// Accepts the set of an open invoice if its channels are active again.
+    pub(super) fn accept_deferred(&mut self, hash: &PaymentHash, total: u128) {
+        let is_open = self.level >= 9 && self.invoice(hash).unwrap().state == InvoiceState::Open;
+        if let Some(kept) = self.needed(hash, total, 0).filter(|kept| is_open && !kept.is_empty()) {
+            self.release(hash, total, &self.others(hash, total, &kept));
             self.accept_if_full(hash, total);
         }
     }
 
-    /// Returns the parts of its own set that a new part displaces, or `None` if it does not fit into that set.
-    pub(super) fn displaced_by(&self, offer: &HtlcOffer, most: u128) -> Option<Vec<CircuitKey>> {
+    pub(super) fn accept_all_deferred(&mut self) {
+        let undecided = self.parts.iter().filter(|part| part.verdict.is_none());
+        for (hash, total) in undecided.map(|part| (part.hash, part.total)).collect::<BTreeSet<_>>() {
+            let before = self.invoice(&hash).unwrap().state;
+            self.accept_deferred(&hash, total);
+            if self.invoice(&hash).unwrap().state != before {
+                self.try_all(None);
+            }
+        }
+    }
+
+    /// Returns the parts of its own set that a new part displaces, and whether it completes the set.
+    pub(super) fn displaced_by(
+        &self,
+        node: NodePubkey,
+        offer: &HtlcOffer,
+        most: u128,
+        too_much: FailReason,
+    ) -> Result<(Vec<CircuitKey>, bool), FailReason> {
         let (amount, total) = (u128::from(offer.outgoing_amount_msat.0), u128::from(offer.total_msat.0));
-        let all = self.group(&offer.hash, total);
+        let (hash, key) = (&offer.hash, CircuitKey { node, chan_id: offer.chan_id, htlc_id: offer.htlc_id });
         let sum = |parts: &[&ModelHtlc]| amount + parts.iter().map(|part| part.amount).sum::<u128>();
-        let mut kept = all.clone();
-        kept.sort_by_key(|part| (!self.is_inactive(&part.key), part.amount, part.key));
-        while let Some(unneeded) = kept.iter().position(|part| sum(&kept) - part.amount >= total) {
-            kept.remove(unneeded);
+        let needed =
+            self.needed(hash, total, if self.counts(hash, &key, amount, total) { amount } else { 0 });
+        let mut completes = needed.is_some();
+        let mut kept = needed.unwrap_or_else(|| self.group(hash, total));
+        if !completes && sum(&kept) > most {
+            kept.retain(|part| self.part_counts(part));
         }
         let parts_max = self.settings.parts_per_set_max as usize;
         if kept.len() >= parts_max {
             kept.sort_by_key(|part| (part.amount, part.key));
             if kept.remove(0).amount >= amount || kept.len() >= parts_max {
-                return None;
+                return Err(FailReason::MppTimeout);
             }
+            completes = false;
         }
-        let keys = all.iter().map(|part| part.key);
-        (sum(&kept) <= most).then(|| keys.filter(|key| kept.iter().all(|part| part.key != *key)).collect())
+        if sum(&kept) > most { Err(too_much) } else { Ok((self.others(hash, total, &kept), completes)) }
     }
 
     /// Fails the least funded parts until the channel's share has a free slot. Returns whether that was possible.
@@ -90,11 +132,15 @@ impl ReferenceModel {
                 return true;
             }
             let is_own = |part: &ModelHtlc| part.hash == offer.hash && part.total == total;
-            parts.retain(|part| if is_own(part) { 2 * part.amount < amount } else { part.amount <= amount });
+            parts.retain(|part| if is_own(part) { 2 * part.amount < amount } else { part.amount < amount });
             parts.sort_by_key(|part| (part.amount, part.arrived_ms, part.key));
             let Some(least) = parts.first() else { return false };
             let (hash, total) = (least.hash, least.total);
-            let similar = self.group(&hash, total).into_iter().filter(|part| part.amount <= 2 * least.amount);
+            let similar = self
+                .group(&hash, total)
+                .into_iter()
+                .filter(on_channel)
+                .filter(|part| part.amount <= 2 * least.amount);
             let keys: Vec<_> = similar.map(|part| part.key).collect();
             self.release(&hash, total, &keys);
         }

@@ -324,6 +324,9 @@ impl ReferenceModel {
 
     fn accept_if_full(&mut self, hash: &PaymentHash, total: u128) {
         let (sum, time_ms) = (self.sum(hash, total), self.time_ms);
+        if !self.group(hash, total).iter().all(|part| self.part_counts(part)) {
+            return;
+        }
         let invoice = self.invoice(hash).unwrap();
         if invoice.state == InvoiceState::Open && sum >= total {
             invoice.state = InvoiceState::Accepted;

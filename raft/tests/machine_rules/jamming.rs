@@ -77,7 +77,7 @@ fn a_removed_front_node_or_a_closed_channel_fails_only_the_sets_with_a_part_ther
 fn junk_neither_fills_a_set_nor_is_settled_with_it() {
     let mut world = cluster(483);
     (0..32).for_each(|htlc_id| world.hold(1, part(1, htlc_id, 1, 1000)));
-    assert_eq!(details(world.judge(1, part(1, 32, 1, 1000))), DetailsCause::TooMuch);
+    assert_eq!(Some(world.judge(1, part(1, 32, 1, 1000))), GAVE_WAY, "a full set is no final failure");
     (100..103).for_each(|htlc_id| world.hold(2, part(1, htlc_id, 250, 1000)));
     assert_eq!(world.judge(2, part(1, 103, 250, 1000)), Verdict::Settle);
     assert!((0..32).all(|htlc_id| world.verdict(1, htlc_id) == GAVE_WAY));
@@ -101,10 +101,40 @@ fn a_peer_that_completes_a_set_and_disconnects_does_not_block_the_payer() {
     let mut world = cluster(483);
     world.hold(1, part(1, 0, 600, 1000));
     world.report_with(1, Some(HEIGHT), true, &[7]);
-    world.hold(2, part(1, 1, 500, 1000));
-    assert_eq!(world.state_of(1), InvoiceState::Accepted);
-    assert_eq!(world.judge(2, part(1, 2, 500, 1000)), Verdict::Settle);
+    (1..4).for_each(|htlc_id| world.hold(2, part(1, htlc_id, 250, 1000)));
+    assert_eq!(world.state_of(1), InvoiceState::Open);
+
+    let mut reconnected = world.clone();
+    reconnected.report(1, HEIGHT);
+    reconnected.pass(1_000);
+    let verdicts =
+        [(1, 0), (2, 1), (2, 2), (2, 3)].map(|(number, htlc_id)| reconnected.verdict(number, htlc_id));
+    assert_eq!(verdicts, [SETTLE, GAVE_WAY, SETTLE, SETTLE]);
+
+    assert_eq!(world.judge(2, part(1, 4, 250, 1000)), Verdict::Settle);
     assert_eq!([world.verdict(1, 0), world.verdict(2, 1)], [GAVE_WAY, SETTLE]);
+}
+
+#[test]
+fn a_set_that_waits_for_a_channel_stays_within_the_share() {
+    let mut world = cluster(4);
+    for invoice in 1..4 {
+        let htlc_id = u64::from(invoice);
+        world.hold(2, part(invoice, htlc_id, 999, 1000));
+        world.report_with(2, Some(HEIGHT), true, &[7]);
+        world.offer(1, part(invoice, htlc_id, 1, 1000));
+    }
+    assert_eq!(held(&world), 2);
+}
+
+#[test]
+fn only_the_end_of_the_last_set_is_reported_as_a_failed_set() {
+    let mut world = cluster(483);
+    (0..3).for_each(|htlc_id| world.hold(1, part(1, htlc_id, 1, 1000 + htlc_id)));
+    world.pass(60_000);
+    let is_set_failed: Vec<_> =
+        world.last_events(3).iter().map(|kind| matches!(kind, EventKind::SetFailed { .. })).collect();
+    assert_eq!(is_set_failed, [false, false, true]);
 }
 
 #[test]
@@ -136,9 +166,13 @@ fn the_least_funded_set_gives_way_and_only_under_pressure() {
     world.hold(1, part(3, 3, 200, 1000));
     world.hold(1, part(4, 4, 100, 1000));
     assert_eq!(held(&world), 4);
-    assert_eq!(Some(world.judge(1, part(5, 5, 9, 1000))), GAVE_WAY);
+    assert_eq!(Some(world.judge(1, part(5, 5, 10, 1000))), GAVE_WAY);
     world.hold(1, part(5, 6, 50, 1000));
-    assert_eq!([world.verdict(1, 1), world.verdict(2, 2)], [GAVE_WAY; 2], "the whole set, on all channels");
+    assert_eq!(
+        [world.verdict(1, 1), world.verdict(2, 2)],
+        [GAVE_WAY, None],
+        "only on the channel under pressure"
+    );
     assert_eq!(held(&world), 4);
 }
 
@@ -170,13 +204,22 @@ fn accepted_sets_never_give_way_and_a_completing_part_passes_no_other_check() {
 fn a_set_in_doubt_never_gives_way() {
     let mut world = cluster(2);
     world.hold(1, part(1, 0, 1, 1001));
+    world.hold(2, part(1, 5, 400, 1000));
+    world.time_ms += 600_000;
     restore(&mut world);
     assert_eq!(Some(world.judge(1, part(2, 1, 900, 1000))), GAVE_WAY);
-    world.hold(2, offer(1, 2));
+    world.hold(2, part(1, 5, 400, 1000));
+    world.hold(2, part(1, 2, 600, 1000));
+    assert_eq!(
+        world.offer(2, offer(1, 3)),
+        OfferReply::Stale,
+        "a second payment must not join the complete set"
+    );
     assert_eq!((world.state_of(1), world.verdict(1, 0)), (InvoiceState::Open, None));
 
     let mut replayed = world.clone();
     replayed.hold(1, part(1, 0, 1, 1001));
+    assert_eq!(details(replayed.judge(2, offer(1, 3))), DetailsCause::AlreadyPaid);
     replayed.pass(GAP_GRACE_MS + 1_000);
     assert_eq!([replayed.verdict(1, 0), replayed.verdict(2, 2)], [GAVE_WAY, SETTLE]);
 
@@ -192,10 +235,10 @@ fn after_a_restore_parts_replace_the_junk_that_the_original_cluster_failed() {
     world.hold(2, part(1, 1, 400, 1000));
     restore(&mut world);
     world.end(2, 1, FinalOutcome::Settled);
+    assert_eq!(world.judge(2, part(1, 2, 300, 1000)), Verdict::Settle);
+    assert_eq!(world.offer(2, part(1, 3, 300, 1000)), OfferReply::Stale, "the junk part is still in doubt");
     world.end(1, 0, FinalOutcome::Failed);
-    for htlc_id in [2, 3] {
-        assert_eq!(world.offer(2, part(1, htlc_id, 300, 1000)), OfferReply::Decided(Verdict::Settle));
-    }
+    assert_eq!(world.judge(2, part(1, 3, 300, 1000)), Verdict::Settle);
 }
 
 #[test]

@@ -533,7 +533,7 @@ impl LinkCore {
 /// Builds the `OfferHtlcs` item for a replayed HTLC from its record in the state, without validating it again.
 fn recorded_offer(known: &Htlc, request: &HtlcRequest, state: &State) -> Option<HtlcOffer> {
     let invoice = state.invoice(&known.hash)?;
-    let set = invoice.set.as_ref().filter(|set| set.parts.contains(&known.key))?;
+    let set = state.sets_of(&known.hash).find(|set| set.parts.contains(&known.key))?;
     Some(HtlcOffer {
         chan_id: known.key.chan_id,
         htlc_id: known.key.htlc_id,
