@@ -3,6 +3,7 @@
 use mux_proto::lnrpc;
 use mux_raft::machine::CHANNEL_SLOTS_MAX;
 use mux_raft::types::{BlockHeight, NodePubkey};
+use muxd_lightning::htlc::HtlcId;
 
 /// An open channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,8 +20,10 @@ pub struct Channel {
     pub is_peer_initiated: bool,
     /// The number of HTLCs that the peer can have pending.
     pub slots: u16,
-    /// The amount that the peer can have pending, including its current HTLCs.
-    pub inbound_msat: u64,
+    /// The peer's balance above its reserve, including its pending HTLCs.
+    pub balance_msat: u64,
+    /// The channel's limit on the sum of the peer's pending HTLCs.
+    pub max_pending_msat: u64,
     /// The channel's capacity.
     pub capacity_sat: u64,
     /// The height of the funding transaction, or a higher number if it has not confirmed.
@@ -31,6 +34,8 @@ pub struct Channel {
     pub uptime_s: u64,
     /// The peer's pending HTLCs.
     pub incoming: Vec<IncomingHtlc>,
+    /// The incoming HTLCs, on any channel, whose outgoing HTLC is pending on this one.
+    pub carries: Vec<HtlcId>,
 }
 
 /// A pending HTLC from a channel's peer.
@@ -55,10 +60,11 @@ impl Channel {
             forwarded_to: htlc.forwarding_channel,
         });
         let incoming: Vec<_> = incoming.collect();
+        let outgoing = channel.pending_htlcs.iter().filter(|htlc| !htlc.incoming);
         let remote = channel.remote_constraints.unwrap_or_default();
         let spendable_msat =
             unsigned(channel.remote_balance).saturating_sub(remote.chan_reserve_sat).saturating_mul(1_000);
-        let inbound_msat =
+        let balance_msat =
             incoming.iter().map(|htlc| htlc.amount_msat).fold(spendable_msat, u64::saturating_add);
         // Eclair and CLN also apply their own limit to the HTLCs that they send, so the smaller limit counts.
         let slots =
@@ -78,22 +84,33 @@ impl Channel {
             is_active: channel.active,
             is_peer_initiated: !channel.initiator,
             slots: slots.fold(CHANNEL_SLOTS_MAX, u16::min),
-            inbound_msat: match remote.max_pending_amt_msat {
-                0 => inbound_msat,
-                most_msat => inbound_msat.min(most_msat),
+            balance_msat,
+            max_pending_msat: if remote.max_pending_amt_msat == 0 {
+                u64::MAX
+            } else {
+                remote.max_pending_amt_msat
             },
             capacity_sat: unsigned(channel.capacity),
             opened_at: BlockHeight::try_from(scid >> 40).unwrap_or(BlockHeight::MAX),
             lifetime_s: unsigned(channel.lifetime),
             uptime_s: unsigned(channel.uptime),
             incoming,
+            carries: outgoing
+                .map(|htlc| HtlcId { chan_id: htlc.forwarding_channel, htlc_id: htlc.forwarding_htlc_index })
+                .collect(),
         })
+    }
+
+    /// Returns the amount that the peer can have pending, including its current HTLCs.
+    #[must_use]
+    pub fn inbound_msat(&self) -> u64 {
+        self.balance_msat.min(self.max_pending_msat)
     }
 
     /// Returns the amount that the peer can send now.
     #[must_use]
     pub fn free_msat(&self) -> u64 {
-        self.incoming.iter().map(|htlc| htlc.amount_msat).fold(self.inbound_msat, u64::saturating_sub)
+        self.incoming.iter().map(|htlc| htlc.amount_msat).fold(self.inbound_msat(), u64::saturating_sub)
     }
 
     /// Returns the number of further HTLCs that the peer can send now.
@@ -124,7 +141,7 @@ mod tests {
             };
             let channel = Channel::from_lnd(&channel).unwrap();
             assert_eq!((channel.slots, channel.free_slots()), (slots, usize::from(slots) - 1));
-            assert_eq!((channel.inbound_msat, channel.free_msat()), (97_000, 90_000));
+            assert_eq!((channel.inbound_msat(), channel.free_msat()), (97_000, 90_000));
         }
     }
 }

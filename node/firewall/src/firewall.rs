@@ -117,6 +117,9 @@ struct TrackedHtlc {
     since: Duration,
     /// Whether the HTLC was found in the channel list, so that its start and exact amounts are unknown.
     is_adopted: bool,
+    /// When the outgoing HTLC was found to be resolved while the incoming peer was offline. LND reports a resolution
+    /// only once that peer is back, and the outgoing peer must not be charged for the wait.
+    stranded_at: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -198,6 +201,8 @@ impl Firewall {
     /// Sets whether LND refuses to report resolutions. While it does, the firewall only observes.
     pub fn set_lacks_events(&mut self, now: Duration, lacks_events: bool) {
         if std::mem::replace(&mut self.lacks_events, lacks_events) != lacks_events {
+            // Forwards whose resolution was missed would count against the limits until the next regular list.
+            self.request_list();
             self.recount(now);
         }
     }
@@ -239,8 +244,14 @@ impl Firewall {
             outgoing_msat: request.outgoing_msat,
             since: now,
             is_adopted: false,
+            stranded_at: None,
         };
-        let violations = self.violations(now, id, &htlc, true);
+        let mut violations = self.violations(now, id, &htlc, true);
+        // Without events, resolved forwards count as pending until the next channel list.
+        violations.retain(|one| {
+            !self.lacks_events
+                || matches!(one.cause, Cause::Block | Cause::MaxHtlcAmount | Cause::MaxHourlyRate)
+        });
         if violations.is_empty() {
             self.forward(now, id, htlc);
             return Decision::Forward;

@@ -36,7 +36,7 @@ pub(super) async fn run(
     let (mut source, updates);
     match &args.command {
         FirewallCommand::Status { front_node } => {
-            return Ok(status::summary(&connect().await?.status(front_node, false).await?, as_json));
+            return status::summary(&connect().await?.status(front_node, false).await?, as_json);
         }
         FirewallCommand::Peers { front_node } => {
             return status::peers(&connect().await?.status(front_node, true).await?, as_json);

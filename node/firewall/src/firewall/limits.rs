@@ -132,10 +132,18 @@ impl Limiter {
 }
 
 impl TrackedHtlc {
+    /// Returns the time for which the outgoing peer has held the forward.
+    pub(super) fn hold(&self, now: Duration) -> Duration {
+        self.stranded_at.unwrap_or(now).saturating_sub(self.since)
+    }
+
     /// Returns the scopes of the forward's own peers.
     pub(super) fn scopes(&self) -> impl Iterator<Item = Scope> + use<> {
         let from = self.incoming_peer;
-        let outgoing = self.outgoing_peer.map(|to| [Scope::Outgoing(Some(to)), Scope::Pair(from, to)]);
+        let outgoing = self
+            .outgoing_peer
+            .filter(|_| self.stranded_at.is_none())
+            .map(|to| [Scope::Outgoing(Some(to)), Scope::Pair(from, to)]);
         [Scope::Incoming(Some(from))].into_iter().chain(outgoing.into_iter().flatten())
     }
 }
@@ -163,7 +171,7 @@ impl Firewall {
             }
             if invades(
                 usage.msat.saturating_add(msat),
-                channel.listed.inbound_msat,
+                channel.listed.inbound_msat(),
                 rules.reserved_liquidity_percent,
             ) {
                 violations.push(Violation::of_setting(Cause::ReservedLiquidity));

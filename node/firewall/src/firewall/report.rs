@@ -89,7 +89,7 @@ impl Firewall {
             self.peers.iter().map(|(key, peer)| (*key, peer.record.aged(now))).collect();
         for htlc in self.htlcs.values().filter(|htlc| !matches!(htlc.state, HtlcState::Queued(_))) {
             if let Some(record) = htlc.outgoing_peer.and_then(|peer| records.get_mut(&peer)) {
-                record.add(now, None, now.saturating_sub(htlc.since));
+                record.add(now, None, htlc.hold(now));
             }
         }
         records

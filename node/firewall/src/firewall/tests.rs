@@ -23,12 +23,14 @@ fn channel(number: u64) -> Channel {
         is_active: true,
         is_peer_initiated: number % 2 == 1,
         slots: 30,
-        inbound_msat: INBOUND_MSAT,
+        balance_msat: INBOUND_MSAT,
+        max_pending_msat: u64::MAX,
         capacity_sat: 1_000_000,
         opened_at: 0,
         lifetime_s: 0,
         uptime_s: 0,
         incoming: Vec::new(),
+        carries: Vec::new(),
     }
 }
 
@@ -144,6 +146,37 @@ fn forwards_leave_the_reserve_and_receiving_is_only_counted() {
     assert_eq!([750_001, 750_000, 1].map(|msat| node.send_amount(3, 2, msat)), [Refuse, Forward, Refuse]);
     node.resolve(14, Outcome::Settled);
     assert_eq!(node.send_amount(2, 3, 1_200_000), Forward, "the settled forward became inbound liquidity");
+}
+
+#[test]
+fn the_liquidity_reserve_follows_settlements_between_channel_lists() {
+    let mut node = Node::new(Rules { enforce: true, ..Rules::default() });
+    node.firewall.list_requested(node.now);
+    node.send_amount(1, 2, 740_000);
+    node.resolve(0, Outcome::Settled);
+    assert_eq!([260_000, 195_000].map(|msat| node.send_amount(1, 2, msat)), [Refuse, Forward]);
+    assert!(!node.firewall.needs_list(node.now + SECOND));
+    let (id, outgoing) = (HtlcId { chan_id: 0, htlc_id: 1 }, HtlcId { chan_id: 1, htlc_id: 1 });
+    node.firewall.resolve(node.now, Resolved { id, outgoing, outcome: Outcome::Settled });
+    assert!(node.firewall.needs_list(node.now + SECOND), "LND's own payment moved an unknown amount");
+}
+
+#[test]
+fn an_offline_incoming_peer_does_not_lock_out_the_outgoing_peer() {
+    let mut node = Node::new(only([(Scope::Outgoing(None), pending(2, Mode::Fail))]));
+    node.send::<2>(1, 2);
+    node.pass(SECOND);
+    let incoming = [0, 1].map(|htlc_id| IncomingHtlc { htlc_id, amount_msat: 1_000, forwarded_to: 2 }).into();
+    let offline = Channel { is_active: false, incoming, ..channel(1) };
+    node.firewall.listed(
+        node.now,
+        node.now,
+        vec![offline, Channel { carries: vec![node.htlcs[1]], ..channel(2) }, channel(3)],
+    );
+    assert_eq!(node.send(3, 2), [Forward, Refuse]);
+    node.pass(SECOND * 600);
+    node.resolve(0, Outcome::Failed);
+    assert_eq!(node.peer(2).outgoing.unwrap().last_day.unwrap().hold_ms, 1_000);
 }
 
 #[test]
@@ -265,6 +298,10 @@ fn without_events_the_firewall_only_observes() {
     node.send::<2>(1, 2);
     node.firewall.set_lacks_events(node.now, true);
     assert_eq!((node.released(), node.send(1, 2)), (vec![(1, true)], [Forward]));
+    assert!(node.rule_counts().is_empty(), "the pending counts lag, so they would raise false alerts");
+    node.firewall.list_requested(node.now);
+    node.firewall.set_lacks_events(node.now, false);
+    assert!(node.firewall.needs_list(node.now), "the missed resolutions are reconciled at once");
 }
 
 #[test]

@@ -14,6 +14,9 @@ use std::time::Duration;
 /// The interval between reconciliations.
 const LIST_INTERVAL: Duration = Duration::from_secs(15);
 
+/// The delay of the next reconciliation after LND made a payment of its own.
+const LIST_SOON: Duration = Duration::from_secs(1);
+
 /// The maximum number of resolutions that are remembered while LND does not list its channels.
 const RESOLVED_MAX: usize = 100_000;
 
@@ -58,6 +61,7 @@ impl Firewall {
                 outgoing_msat: 0,
                 since: now,
                 is_adopted: false,
+                stranded_at: None,
             };
             self.track(id, htlc);
         }
@@ -66,6 +70,13 @@ impl Firewall {
     /// Handles a resolution. LND reports most HTLCs twice, and the first report counts.
     pub fn resolve(&mut self, now: Duration, event: Resolved) {
         if !self.channels.contains_key(&event.id.chan_id) {
+            // LND's own payment creates inbound liquidity, but the event does not have the amount.
+            if event.outcome == Outcome::Settled
+                && self.rules.reserved_liquidity_percent > 0
+                && self.is_enforcing()
+            {
+                self.listed_at = self.listed_at.min(Some((now + LIST_SOON).saturating_sub(LIST_INTERVAL)));
+            }
             return;
         }
         if self.resolved.len() >= RESOLVED_MAX {
@@ -73,6 +84,9 @@ impl Firewall {
         }
         self.resolved.insert(event.id, now);
         let Some(htlc) = self.untrack(event.id) else { return };
+        if event.outcome == Outcome::Settled {
+            self.move_liquidity(&htlc, event);
+        }
         let counter = if event.outcome == Outcome::Settled { Counter::Settled } else { Counter::Failed };
         match htlc.state {
             HtlcState::Receiving => {
@@ -86,15 +100,20 @@ impl Firewall {
         }
     }
 
+    /// Keeps the base of the liquidity reserve current between channel lists.
+    fn move_liquidity(&mut self, htlc: &TrackedHtlc, event: Resolved) {
+        if let Some(OpenChannel { listed, .. }) = self.channels.get_mut(&event.id.chan_id) {
+            listed.balance_msat = listed.balance_msat.saturating_sub(htlc.incoming_msat);
+        }
+        if let Some(OpenChannel { listed, .. }) = self.channels.get_mut(&event.outgoing.chan_id) {
+            listed.balance_msat = listed.balance_msat.saturating_add(htlc.outgoing_msat);
+        }
+    }
+
     fn record_forward(&mut self, now: Duration, htlc: &TrackedHtlc, event: Resolved) {
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let settled = event.outcome == Outcome::Settled;
         *if settled { &mut self.totals.settled } else { &mut self.totals.failed } += 1;
-        // The payment became inbound liquidity of the outgoing channel. Without this, the reserve could refuse a forward
-        // in the other direction until the next channel list.
-        if let Some(channel) = self.channels.get_mut(&event.outgoing.chan_id).filter(|_| settled) {
-            channel.listed.inbound_msat = channel.listed.inbound_msat.saturating_add(htlc.outgoing_msat);
-        }
         self.last_resolved_ns = nanos(now).max(self.last_resolved_ns.saturating_add(1));
         let bytes = |peer: NodePubkey| peer.0.to_vec().into();
         let forward = Forward {
@@ -109,6 +128,7 @@ impl Firewall {
             settled,
             failed_locally: event.outcome == Outcome::FailedLocally,
             added_at_ns: nanos(htlc.since),
+            hold_ns: nanos(htlc.hold(now)),
             resolved_at_ns: self.last_resolved_ns,
         };
         self.count_forward(&forward);
@@ -128,7 +148,7 @@ impl Firewall {
         if let Ok(peer) = NodePubkey::try_from(&*forward.outgoing_peer)
             && !forward.failed_locally
         {
-            let hold = at.saturating_sub(Duration::from_nanos(forward.added_at_ns));
+            let hold = Duration::from_nanos(forward.hold_ns);
             let peer = self.peers.entry(peer).or_default();
             peer.outgoing.add(at, counter, 1);
             peer.outgoing.add(at, Counter::HoldMs, u32::try_from(hold.as_millis()).unwrap_or(u32::MAX));
@@ -181,6 +201,7 @@ impl Firewall {
             self.adopt_forwards(now, &mut listed);
             self.channels.insert(listed.id, OpenChannel { listed, usage: Usage::default() });
         }
+        self.mark_stranded(now);
         let is_crowded = self.peers.len() > PEERS_MAX;
         self.peers.retain(|_, peer| {
             let is_idle =
@@ -188,6 +209,21 @@ impl Firewall {
             peer.channels.channels > 0 || !(is_crowded || is_idle && peer.record.aged(now).is_negligible())
         });
         self.recount(now);
+    }
+
+    /// Finds the forwards from offline peers that no longer have an outgoing HTLC.
+    fn mark_stranded(&mut self, now: Duration) {
+        let carried: BTreeSet<_> =
+            self.channels.values_mut().flat_map(|one| std::mem::take(&mut one.listed.carries)).collect();
+        for (id, htlc) in &mut self.htlcs {
+            let is_offline = self.channels.get(&id.chan_id).is_some_and(|channel| !channel.listed.is_active);
+            let is_forwarded = matches!(htlc.state, HtlcState::Forwarded | HtlcState::Observed);
+            if carried.contains(id) {
+                htlc.stranded_at = None;
+            } else if is_offline && is_forwarded {
+                htlc.stranded_at.get_or_insert(now);
+            }
+        }
     }
 
     /// Starts counting the channel's forwards that the firewall did not see, such as those from before a restart.
@@ -205,6 +241,7 @@ impl Firewall {
                     outgoing_msat: found.amount_msat,
                     since: now,
                     is_adopted: true,
+                    stranded_at: None,
                 };
                 self.htlcs.insert(id, htlc);
             }

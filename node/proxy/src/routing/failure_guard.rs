@@ -1,9 +1,12 @@
 use super::HtlcId;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// If LND's stream ends within this time after a FAIL response, that response is suspected of having ended it.
 const BLAMED_FOR: Duration = Duration::from_secs(1);
+
+/// How long a channel stays suspected after a FAIL response on it preceded the end of a stream.
+const CHANNEL_SUSPECTED_FOR: Duration = Duration::from_secs(600);
 
 /// The maximum number of HTLCs in each of the [`HarmfulFailDetector`]'s collections.
 const KEPT_MAX: usize = 10_000;
@@ -19,6 +22,8 @@ pub(super) struct HarmfulFailDetector {
     sent: VecDeque<(Duration, HtlcId)>,
     suspected: BTreeSet<HtlcId>,
     harmful: BTreeSet<HtlcId>,
+    /// The time at which each channel was last suspected.
+    channels: BTreeMap<u64, Duration>,
 }
 
 impl HarmfulFailDetector {
@@ -32,7 +37,9 @@ impl HarmfulFailDetector {
 
     /// After LND's stream has ended, marks the FAIL responses that were sent just before as possible causes.
     pub(super) fn blame(&mut self, now: Duration) {
+        self.channels.retain(|_, at| now.saturating_sub(*at) < CHANNEL_SUSPECTED_FOR);
         for (_, key) in self.sent.drain(..).filter(|(at, _)| now.saturating_sub(*at) <= BLAMED_FOR) {
+            self.channels.insert(key.chan_id, now);
             if !self.suspected.insert(key) {
                 self.harmful.insert(key);
             }
@@ -42,6 +49,10 @@ impl HarmfulFailDetector {
                 keys.pop_first();
             }
         }
+    }
+
+    pub(super) fn is_channel_suspected(&self, now: Duration, chan_id: u64) -> bool {
+        self.channels.get(&chan_id).is_some_and(|at| now.saturating_sub(*at) < CHANNEL_SUSPECTED_FOR)
     }
 
     pub(super) fn is_harmful(&self, key: &HtlcId) -> bool {

@@ -42,7 +42,7 @@ impl HtlcRouter {
         match self.firewall.decide(now, request) {
             Decision::Forward => self.end(key, Some(Resolution::new(key, HtlcAction::Resume(changes)))),
             Decision::Queue => htlc.stage = HtlcStage::Queued(changes),
-            Decision::Refuse => self.refuse(now, key, Resolution::new(key, HtlcAction::Fail(None))),
+            Decision::Refuse => self.reject(now, key),
         }
     }
 
@@ -51,10 +51,18 @@ impl HtlcRouter {
         let HtlcStage::Queued(changes) = &htlc.stage else { return };
         if is_allowed {
             self.end(key, Some(Resolution::new(key, HtlcAction::Resume(changes.clone()))));
-        } else if self.firewall.is_active(key.chan_id) {
+        } else {
+            self.reject(now, key);
+        }
+    }
+
+    /// Fails a forward back. A FAIL ends the stream for all clients if the channel is not in LND's graph, as happens
+    /// while it opens or closes. If that is likely, a guarded resume makes LND fail the HTLC instead.
+    fn reject(&mut self, now: Duration, key: HtlcId) {
+        if self.firewall.is_active(key.chan_id) && !self.failure_guard.is_channel_suspected(now, key.chan_id)
+        {
             self.refuse(now, key, Resolution::new(key, HtlcAction::Fail(None)));
         } else {
-            // The peer may have closed the channel meanwhile. A FAIL would then end the stream for all clients.
             self.resume_replay(key);
         }
     }

@@ -21,7 +21,7 @@ use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNode;
 use mux_raft::types::{Msat, NodePubkey};
 use muxd_lightning::invoice::{Hint, HintCandidate, Receivable, select_hints};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The first hop of each two-hop hint, by front node.
 pub(super) type EntryHops = BTreeMap<NodePubkey, Hint>;
@@ -124,9 +124,13 @@ pub(super) fn choose(
         ))
     };
     let entry_hop = |front: &&FrontNode| Some((front.node, facts.get(&front.node)?.reach?.entry_hop?));
+    // LND peers number their aliases alike, and payers drop hints that repeat an scid. The more useful node keeps it.
+    let mut scids = BTreeSet::new();
+    let entry_hops =
+        chosen.iter().filter_map(entry_hop).filter(|(_, hop)| scids.insert(hop.policy.scid)).collect();
     Ok(HintSelection {
         hints: chosen.iter().map(|front| Hint { node: front.node, policy: front.policy }).collect(),
-        entry_hops: chosen.iter().filter_map(entry_hop).collect(),
+        entry_hops,
         warnings: warning.into_iter().collect(),
     })
 }
@@ -206,6 +210,7 @@ mod tests {
         let entry = chosen([with(0), with(0)]).hints[0];
         let entry_hops = chosen([with(1), Reach { entry_hop: Some(entry), ..with(1) }]).entry_hops;
         assert_eq!(entry_hops, [(NodePubkey([2; 33]), entry)].into());
+        assert_eq!(chosen([Reach { entry_hop: Some(entry), ..with(1) }; 2]).entry_hops.len(), 1);
     }
 
     #[test]

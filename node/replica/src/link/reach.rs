@@ -6,11 +6,15 @@ use mux_raft::types::{BlockHeight, NodePubkey};
 use muxd_firewall::Channel;
 use muxd_firewall::score::{ChannelTotals, ForwardRecord, score};
 use muxd_lightning::invoice::Hint;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The largest CLTV delta of a peer that a two-hop hint may use. LDK allows 1,008 blocks for the whole route.
 const ENTRY_DELTA_MAX: u16 = 432;
+
+/// A node gets a two-hop hint if a private channel has this many times the liquidity of all its public channels. The
+/// hint reveals that channel, so a node with enough public liquidity gets none.
+pub(crate) const PRIVATE_FACTOR: u64 = 10;
 
 /// A channel in LND's list.
 #[derive(Clone, Debug)]
@@ -50,10 +54,18 @@ pub(crate) struct ChannelList {
 pub(crate) struct GraphFacts {
     /// The peer's policy by channel id. A private channel has one only if payers can find its peer.
     pub(crate) policies: BTreeMap<u64, RoutingPolicy>,
+    /// The public channels that payers cannot find yet, because they are too new to be announced.
+    pub(crate) unannounced: BTreeSet<u64>,
     /// Whether the macaroon does not permit the graph queries.
     pub(crate) is_refused: bool,
     /// The firewall's peer scores. Without them, a score has only the factors that the channel list shows.
     pub(crate) scores: BTreeMap<NodePubkey, u32>,
+}
+
+impl GraphFacts {
+    pub(crate) fn is_hidden(&self, one: &ListedChannel) -> bool {
+        one.is_private || self.unannounced.contains(&one.channel.id)
+    }
 }
 
 /// How strangers can pay through a front node.
@@ -80,14 +92,18 @@ impl Reach {
             }
             _ => one.usable_msat(),
         };
-        let usable = list.channels.iter().filter(|one| liquidity(one) > 0);
-        let mut reachable: Vec<_> = usable.clone().filter(|one| !one.is_private).collect();
+        let (hidden, mut reachable): (Vec<_>, Vec<_>) =
+            list.channels.iter().partition(|one| facts.is_hidden(one));
+        let public_msat = reachable.iter().map(|one| liquidity(one)).fold(0, u64::saturating_add);
+        // A node without a public channel gets its hint even while the channel is down, because invoices outlive that.
+        let is_needed =
+            |one: &&ListedChannel| reachable.is_empty() || liquidity(one) / PRIVATE_FACTOR > public_msat;
         // One hint for each node: payers drop hints that repeat an scid, and each hint has the node's virtual scid.
-        let entries = usable
-            .filter(|_| reachable.is_empty())
-            .filter_map(|one| Some((one, entry_hop(one, policy(one)?)?)));
-        let entry = entries.max_by_key(|(one, _)| liquidity(one));
+        let entries =
+            hidden.into_iter().filter(is_needed).filter_map(|one| Some((one, entry_hop(one, policy(one)?)?)));
+        let entry = entries.max_by_key(|(one, _)| (liquidity(one), one.channel.inbound_msat()));
         reachable.extend(entry.map(|(one, _)| one));
+        reachable.retain(|one| liquidity(one) > 0);
 
         let mut by_peer: BTreeMap<NodePubkey, u64> = BTreeMap::new();
         for one in &reachable {
@@ -129,13 +145,15 @@ fn score_of(peer: NodePubkey, list: &ChannelList, facts: &GraphFacts) -> u32 {
 
 fn obstacle(list: &ChannelList, facts: &GraphFacts) -> &'static str {
     let any = |test: fn(&ListedChannel) -> bool| list.channels.iter().any(test);
-    if any(|one| one.usable_msat() > 0 && !one.is_private) {
-        "its peers have disabled its public channels"
+    let is_disabled =
+        |one: &ListedChannel| facts.policies.get(&one.channel.id).is_some_and(|policy| policy.disabled);
+    if list.channels.iter().any(|one| one.usable_msat() > 0 && is_disabled(one)) {
+        "its peers have disabled their side of its channels"
     } else if any(|one| one.usable_msat() > 0) && facts.is_refused {
         "only private channels have inbound liquidity; for two-hop hints, add uri:/lnrpc.Lightning/GetNodeInfo and \
          uri:/lnrpc.Lightning/GetChanInfo to its macaroon"
     } else if any(|one| one.usable_msat() > 0) {
-        "only private channels have inbound liquidity, and LND knows no public route to their peers"
+        "only private or unannounced channels have inbound liquidity, and LND knows no public route to their peers"
     } else if any(|one| one.channel.is_active && one.channel.free_msat() > 0) {
         "its channels have no free HTLC slot"
     } else if any(|one| one.channel.is_active) {
@@ -186,19 +204,18 @@ mod tests {
             channel(6, 600_000),
         ];
         let policies = [
-            (3, RoutingPolicy::default()),
             (5, RoutingPolicy { disabled: true, ..Default::default() }),
             (6, RoutingPolicy { max_htlc_msat: 3_000, min_htlc: 9, ..Default::default() }),
         ];
         let facts = GraphFacts {
             policies: policies.into(),
             scores: [(NodePubkey([6; 33]), 77)].into(),
-            is_refused: false,
+            ..Default::default()
         };
         let expected =
             Reach { liquidity_msat: 7_000, main_peer: Some((NodePubkey([6; 33]), 77)), ..Reach::default() };
         assert_eq!(reach(&channels, &facts), expected);
-        for (one, why) in channels[1..5].iter().zip(["no active", "", "no free HTLC slot", "disabled"]) {
+        for (one, why) in channels[1..5].iter().zip(["no active", "no public route", "no free HTLC slot", "disabled"]) {
             assert!(
                 reach(std::slice::from_ref(one), &facts).obstacle.unwrap_or_default().contains(why),
                 "{why}"
@@ -229,6 +246,14 @@ mod tests {
         assert_eq!(
             (found.liquidity_msat, found.entry_hop),
             (20_000, Some(Hint { node: NodePubkey([2; 33]), policy }))
+        );
+        let offline = reach(&[lnrpc::Channel { active: false, ..private(2, 20) }], &facts);
+        assert_eq!((offline.liquidity_msat, offline.entry_hop), (0, found.entry_hop));
+        let with_public = |sat, facts| reach(&[private(2, 20), channel(9, sat)], facts).liquidity_msat;
+        let unannounced = GraphFacts { unannounced: [9].into(), ..facts.clone() };
+        assert_eq!(
+            [with_public(1, &facts), with_public(2, &facts), with_public(99, &unannounced)],
+            [21_000, 2_000, 20_000]
         );
         let refused = reach(&channels, &GraphFacts { is_refused: true, ..Default::default() });
         assert!(refused.liquidity_msat == 0 && refused.obstacle.unwrap().contains("GetChanInfo"));

@@ -11,11 +11,12 @@ use serde_json::{Value, json as value};
 
 const LEGEND: &str = "Counts are for the last hour/the last day.\n";
 
-pub(super) fn summary(nodes: &[FirewallStatus], as_json: bool) -> String {
+pub(super) fn summary(nodes: &[FirewallStatus], as_json: bool) -> Result<String, Failure> {
+    require_one(nodes)?;
     if as_json {
-        return json(
+        return Ok(json(
             &value!({ "front_nodes": nodes.iter().map(|node| node_json(node, false)).collect::<Vec<_>>() }),
-        );
+        ));
     }
     report_problems(nodes);
     let row = |node: &FirewallStatus| {
@@ -46,15 +47,21 @@ pub(super) fn summary(nodes: &[FirewallStatus], as_json: bool) -> String {
         sections.push(table(&["FRONT NODE", "RULE", "FROM", "TO", "REJECTED", "WOULD REJECT"], rules));
     }
     sections.push(LEGEND.to_owned());
-    sections.join("\n")
+    Ok(sections.join("\n"))
+}
+
+/// Fails if no front node's status is available.
+fn require_one(nodes: &[FirewallStatus]) -> Result<(), Failure> {
+    let errors: Vec<_> = nodes.iter().map(|node| format!("{}: {}", node.front_node, node.error)).collect();
+    if nodes.is_empty() || nodes.iter().any(|node| node.error.is_empty()) {
+        Ok(())
+    } else {
+        Err(Failure::Unavailable(errors.join("; ")))
+    }
 }
 
 pub(super) fn peers(nodes: &[FirewallStatus], as_json: bool) -> Result<String, Failure> {
-    if !nodes.is_empty() && nodes.iter().all(|node| !node.error.is_empty()) {
-        let errors: Vec<_> =
-            nodes.iter().map(|node| format!("{}: {}", node.front_node, node.error)).collect();
-        return Err(Failure::Unavailable(errors.join("; ")));
-    }
+    require_one(nodes)?;
     if as_json {
         return Ok(json(
             &value!({ "front_nodes": nodes.iter().map(|node| node_json(node, true)).collect::<Vec<_>>() }),
@@ -121,7 +128,7 @@ pub(super) fn history(forwards: &[Forward], as_json: bool) -> String {
             short(&forward.outgoing_peer),
             format_amount(forward.outgoing_amount_msat),
             format_amount(forward.incoming_amount_msat.saturating_sub(forward.outgoing_amount_msat)),
-            format!("{} ms", forward.resolved_at_ns.saturating_sub(forward.added_at_ns) / 1_000_000),
+            format!("{} ms", forward.hold_ns / 1_000_000),
         ]
     };
     table(&["RESOLVED", "RESULT", "FROM", "TO", "AMOUNT", "FEE", "HELD"], forwards.iter().map(row))
@@ -246,6 +253,7 @@ fn forward_json(forward: &Forward) -> Value {
         "result": result(forward),
         "added_at_ms": forward.added_at_ns / 1_000_000,
         "resolved_at_ms": forward.resolved_at_ns / 1_000_000,
+        "hold_ms": forward.hold_ns / 1_000_000,
         "incoming_peer": hex::encode(&forward.incoming_peer),
         "incoming_chan_id": forward.incoming_chan_id.to_string(),
         "incoming_htlc_id": forward.incoming_htlc_id,

@@ -102,3 +102,16 @@ fn a_queued_forward_that_lnd_no_longer_holds_gets_no_response() {
         assert_eq!((resolve(&mut rig, 1), rig.router.firewall().pending().0), (vec![], Default::default()));
     }
 }
+
+#[test]
+fn a_rejection_that_ended_the_stream_is_not_repeated_on_its_channel() {
+    let (mut rig, opener) = limited(Mode::Block);
+    assert_eq!(send(&mut rig, opener, 1), [Lnd(1, ActionKind::Fail)]);
+    rig.router.stream_ended(rig.now, &Status::unknown("edge not found"));
+    rig.list(&[], &[]);
+    rig.router.committed(rig.now, CHANNEL, &Commitment { height: 1, incoming: vec![1] });
+    let opener = rig.connect(OPENER);
+    assert_eq!(send(&mut rig, opener, 2), [Guard(2)]);
+    rig.pass(Duration::from_secs(600));
+    assert_eq!(send(&mut rig, opener, 3), [Lnd(3, ActionKind::Fail)]);
+}

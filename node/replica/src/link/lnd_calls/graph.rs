@@ -3,7 +3,7 @@
 //! The graph queries are optional. Without permission for them, every active public channel counts as reachable, and
 //! no private channel does.
 
-use crate::link::reach::{ChannelList, GraphFacts, Reach};
+use crate::link::reach::{ChannelList, GraphFacts, PRIVATE_FACTOR, Reach};
 use mux_proto::lnrpc::{ChannelEdge, RoutingPolicy};
 use mux_raft::types::NodePubkey;
 use muxd_front_node::{LndClient, LndError, Refusal};
@@ -57,7 +57,8 @@ async fn keep_querying(
     }
     loop {
         let (list, started) = (lists.borrow().clone(), Instant::now());
-        let found = query(client, node, &list).await;
+        let earlier = facts.borrow().clone();
+        let found = query(client, node, &list, earlier).await;
         let has_liquidity = list.channels.iter().any(|one| one.usable_msat() > 0);
         let may_change_soon =
             has_liquidity && !found.is_refused && Reach::of(&list, &found).liquidity_msat == 0;
@@ -71,10 +72,13 @@ async fn keep_querying(
     }
 }
 
-async fn query(client: &LndClient, node: NodePubkey, list: &ChannelList) -> GraphFacts {
-    let mut facts = GraphFacts::default();
+async fn query(client: &LndClient, node: NodePubkey, list: &ChannelList, earlier: GraphFacts) -> GraphFacts {
+    let mut facts = GraphFacts { scores: earlier.scores.clone(), ..GraphFacts::default() };
     if let Err(error) = query_policies(client, node, list, &mut facts).await {
-        facts.is_refused = matches!(error, LndError::Refused(Refusal::Macaroon { .. }));
+        facts = match error {
+            LndError::Refused(Refusal::Macaroon { .. }) => GraphFacts { is_refused: true, ..facts },
+            _ => earlier,
+        };
         tracing::debug!(endpoint = client.endpoint(), %error, "cannot query LND's graph for route hints");
     }
     if client.is_shared()
@@ -99,18 +103,18 @@ async fn query_policies(
     let announced = client.node_info(&node, true).await?.channels;
     let policies: BTreeMap<_, _> =
         announced.iter().map(|edge| (edge.channel_id, peer_policy(edge, &own))).collect();
-    for one in list.channels.iter() {
-        let mut scids = one.channel.aliases.iter().chain([&one.channel.id]);
-        facts
-            .policies
-            .extend(scids.find_map(|scid| *policies.get(scid)?).map(|policy| (one.channel.id, policy)));
+    for one in list.channels.iter().filter(|one| !one.is_private) {
+        match one.channel.aliases.iter().chain([&one.channel.id]).find_map(|scid| policies.get(scid)) {
+            Some(policy) => facts.policies.extend(policy.map(|policy| (one.channel.id, policy))),
+            None => facts.unannounced.extend([one.channel.id]),
+        }
     }
-    if Reach::of(list, facts).liquidity_msat > 0 {
-        return Ok(());
-    }
-    let mut private: Vec<_> =
-        list.channels.iter().filter(|one| one.is_private && one.usable_msat() > 0).collect();
-    private.sort_by_key(|one| Reverse(one.usable_msat()));
+    let public_msat = Reach::of(list, facts).liquidity_msat;
+    let hidden = list.channels.iter().filter(|one| facts.is_hidden(one));
+    let mut private: Vec<_> = hidden
+        .filter(|one| one.channel.capacity_sat.saturating_mul(1_000) / PRIVATE_FACTOR >= public_msat)
+        .collect();
+    private.sort_by_key(|one| Reverse((one.usable_msat(), one.channel.inbound_msat())));
     for channel in private.into_iter().take(PRIVATE_CHANNELS_MAX).map(|one| &one.channel) {
         // LND's graph has a node's announced channels, and its private channels with LND itself.
         let with_us = list.channels.iter().filter(|one| one.channel.peer == channel.peer).count();
