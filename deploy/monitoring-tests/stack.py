@@ -64,6 +64,7 @@ class Stack:
 
     def __init__(self, programs: Path, root: Path) -> None:
         self.programs, self.root, self.files = programs, root, root / "cluster"
+        self.firewall_state = root / "firewall"
         self.commands: dict[str, list[str | Path]] = {}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.receiver = WebhookReceiver()
@@ -121,6 +122,7 @@ class Stack:
             f'[lnd]\naddress = "{self.lnd["alice"]}"\ntls_cert = "{home}/tls.cert"\ntls_key = "{home}/tls.key"\n'
             f'macaroon = "{home}/admin.macaroon"\n'
             f'[cluster]\nlisten = "{self.proxy}"\n[metrics]\nlisten = "{self.proxy_metrics}"\n'
+            f'[firewall]\nstate_dir = "{self.firewall_state}"\n'
         )
         # With `peer`, the standby is a child of this process too, so a test can kill both.
         for name in (PROXY, "standby"):
@@ -191,7 +193,7 @@ class Stack:
         """Substitutes the dashboard variables. The time range is the whole run."""
         variables = {
             "$namespace": namespace,
-            "$job": "proxy" if "mux_proxy_" in query else "mux",
+            "$job": "proxy" if "mux_proxy_" in query or "mux_firewall_" in query else "mux",
             "$__rate_interval": RATE_INTERVAL,
             "$__range": f"{max(1, int(time.time() - self.started))}s",
         }

@@ -6,7 +6,7 @@ import math
 import subprocess
 
 import pytest
-from stack import PROXY, REPLICAS, until
+from stack import PROXY, REPLICAS, Stack, until
 
 from chartlib.monitoring import dashboards
 
@@ -14,6 +14,8 @@ NO_STREAM = ("front-nodes", "Time without an interceptor stream")
 # The values of the Replicas and Proxies panels.
 DOWN, NOT_READY, FOLLOWER, LEADER = range(4)
 HOLDS_STREAM = 2
+# The values of the Firewalls panel.
+OBSERVING, ENFORCING, DEGRADED = range(3)
 
 
 def shows(stack, dashboard, title, legend, condition):
@@ -114,6 +116,32 @@ def test_a_failing_webhook_receiver_shows(stack, shop):
     finally:
         stack.receiver.status = 204
     shows(stack, "payments", "Oldest undelivered webhook event", "age", lambda seconds: seconds < 2)
+
+
+def test_the_firewall_shows_its_mode_and_an_unwritable_state_directory(stack: Stack) -> None:
+    shows(stack, "firewall", "Firewalls", PROXY, lambda state: state == OBSERVING)
+    stack.firewall_state.write_text("not a directory")
+    try:
+        stack.muxcli("firewall", "settings", "--enforce=true")
+        shows(stack, "firewall", "Firewalls", PROXY, lambda state: state == DEGRADED)
+        until("MuxFirewallDegraded is pending", lambda: "MuxFirewallDegraded" in stack.alerts("pending"))
+    finally:
+        stack.firewall_state.unlink()
+    shows(stack, "firewall", "Firewalls", PROXY, lambda state: state == ENFORCING)
+
+
+def test_the_receivable_amount_follows_the_front_nodes(stack: Stack) -> None:
+    receivable, after_loss = ("front-nodes", "Largest receivable payment"), "after losing one node"
+    shows(stack, *receivable, after_loss, lambda sat: sat > 0)
+    both = stack.panel(*receivable)["now"]
+    stack.muxcli("front-node", "disable", "bob")
+    try:
+        shows(stack, *receivable, after_loss, lambda sat: sat == 0)
+        shows(stack, *receivable, "now", lambda sat: 0 < sat < both)
+        until("MuxReceivableLow is inactive", lambda: "MuxReceivableLow" not in stack.alerts("pending|firing"))
+    finally:
+        stack.muxcli("front-node", "enable", "bob")
+    shows(stack, *receivable, after_loss, lambda sat: sat > 0)
 
 
 def test_a_lost_lnd_shows_and_fires_an_alert(stack, shop):

@@ -400,3 +400,116 @@ tests:
             exp_annotations:
               summary: "mux: the state of replica mux-1 has diverged, and the leader ordered it to stop"
               runbook_url: deploy/runbooks/MuxStateDiffers.md
+
+  - name: a low receivable amount fires, and the loss of a front node counts only if there are several
+    interval: 1m
+    input_series:
+      # One front node with enough liquidity.
+      - {series: 'mux_receivable_msat{job="one",instance="mux-0"}', values: '5000000000x40'}
+      - {series: 'mux_receivable_after_loss_msat{job="one",instance="mux-0"}', values: '0x40'}
+      - {series: 'mux_front_node_healthy{job="one",instance="mux-0",node="alice"}', values: '1x40'}
+      - {series: 'mux_receivable_msat{job="one-low",instance="mux-0"}', values: '90000000x40'}
+      - {series: 'mux_receivable_after_loss_msat{job="one-low",instance="mux-0"}', values: '0x40'}
+      - {series: 'mux_front_node_healthy{job="one-low",instance="mux-0",node="alice"}', values: '1x40'}
+      # Two front nodes that each have enough.
+      - {series: 'mux_receivable_msat{job="two",instance="mux-0"}', values: '5000000000x40'}
+      - {series: 'mux_receivable_after_loss_msat{job="two",instance="mux-0"}', values: '2000000000x40'}
+      - {series: 'mux_front_node_healthy{job="two",instance="mux-0",node="alice"}', values: '1x40'}
+      - {series: 'mux_front_node_healthy{job="two",instance="mux-0",node="bob"}', values: '1x40'}
+      - {series: 'mux_receivable_msat{job="two-skewed",instance="mux-0"}', values: '5000000000x40'}
+      - {series: 'mux_receivable_after_loss_msat{job="two-skewed",instance="mux-0"}', values: '20000000x40'}
+      - {series: 'mux_front_node_healthy{job="two-skewed",instance="mux-0",node="alice"}', values: '1x40'}
+      - {series: 'mux_front_node_healthy{job="two-skewed",instance="mux-0",node="bob"}', values: '1x40'}
+      - {series: 'mux_receivable_msat{job="two-low",instance="mux-0"}', values: '90000000x40'}
+      - {series: 'mux_receivable_after_loss_msat{job="two-low",instance="mux-0"}', values: '20000000x40'}
+      - {series: 'mux_front_node_healthy{job="two-low",instance="mux-0",node="alice"}', values: '1x40'}
+      - {series: 'mux_front_node_healthy{job="two-low",instance="mux-0",node="bob"}', values: '1x40'}
+      # MuxFrontNodeUnused covers these two clusters.
+      - {series: 'mux_receivable_msat{job="maintenance",instance="mux-0"}', values: '5000000000x40'}
+      - {series: 'mux_receivable_after_loss_msat{job="maintenance",instance="mux-0"}', values: '0x40'}
+      - {series: 'mux_front_node_healthy{job="maintenance",instance="mux-0",node="alice"}', values: '1x40'}
+      - {series: 'mux_front_node_healthy{job="maintenance",instance="mux-0",node="bob"}', values: '0x40'}
+      - {series: 'mux_receivable_msat{job="down",instance="mux-0"}', values: '0x40'}
+      - {series: 'mux_receivable_after_loss_msat{job="down",instance="mux-0"}', values: '0x40'}
+      - {series: 'mux_front_node_healthy{job="down",instance="mux-0",node="alice"}', values: '0x40'}
+      # A second replica that cannot reach the front node.
+      - {series: 'mux_receivable_msat{job="one",instance="mux-1"}', values: '0x40'}
+      - {series: 'mux_front_node_healthy{job="one",instance="mux-1",node="alice"}', values: '1x40'}
+    alert_rule_test:
+      - {eval_time: 29m, alertname: MuxReceivableLow}
+      - eval_time: 35m
+        alertname: MuxReceivableLow
+        exp_alerts:
+          - exp_labels: {job: one-low, when: now, severity: warning}
+            exp_annotations:
+              summary: "one-low: the largest receivable payment is 90000 sat now"
+              runbook_url: deploy/runbooks/MuxReceivableLow.md
+          - exp_labels: {job: two-low, when: now, severity: warning}
+            exp_annotations:
+              summary: "two-low: the largest receivable payment is 90000 sat now"
+              runbook_url: deploy/runbooks/MuxReceivableLow.md
+          - exp_labels: {job: two-skewed, when: after losing one front node, severity: warning}
+            exp_annotations:
+              summary: "two-skewed: the largest receivable payment is 20000 sat after losing one front node"
+              runbook_url: deploy/runbooks/MuxReceivableLow.md
+
+  - name: pressure on a channel fires if it lasts, even with short gaps
+    interval: 1m
+    input_series:
+      - {series: 'mux_channels_under_pressure{job="mux",instance="mux-0",node="alice"}', values: '1x4 0 1x4 0 1x4'}
+      - {series: 'mux_channels_under_pressure{job="mux",instance="mux-0",node="bob"}', values: '0x5 1x2 0x10'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: MuxChannelsUnderPressure}
+      - eval_time: 12m
+        alertname: MuxChannelsUnderPressure
+        exp_alerts:
+          - exp_labels: {job: mux, node: alice, severity: warning}
+            exp_annotations:
+              summary: "mux: incomplete payments use their whole share of the HTLC slots on a channel of LND alice"
+              runbook_url: deploy/runbooks/MuxChannelsUnderPressure.md
+
+  - name: a degraded firewall fires unless it recovers
+    interval: 1m
+    input_series:
+      - {series: 'mux_firewall_degraded{job="proxy",instance="alice"}', values: '1x20'}
+      - {series: 'mux_firewall_degraded{job="proxy",instance="bob"}', values: '1x5 0x15'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: MuxFirewallDegraded}
+      - eval_time: 12m
+        alertname: MuxFirewallDegraded
+        exp_alerts:
+          - exp_labels: {job: proxy, instance: alice, severity: warning}
+            exp_annotations:
+              summary: "alice: the firewall cannot apply its rules, or cannot keep them across a restart"
+              runbook_url: deploy/runbooks/MuxFirewallDegraded.md
+
+  - name: the firewall fires for a sustained share of forwards, but not for a burst, a trickle or a blocked peer
+    interval: 1m
+    input_series:
+      - {series: 'mux_firewall_forwards_total{job="proxy",instance="enforcing"}', values: '0+30x60'}
+      - {series: 'mux_firewall_limited_total{job="proxy",instance="enforcing",action="rejected",rule="reserved_slots"}', values: '0+10x60'}
+      - {series: 'mux_firewall_forwards_total{job="proxy",instance="observing"}', values: '0+40x60'}
+      - {series: 'mux_firewall_limited_total{job="proxy",instance="observing",action="rejected",rule="max_pending"}', values: '0x60'}
+      - {series: 'mux_firewall_limited_total{job="proxy",instance="observing",action="would_reject",rule="max_pending"}', values: '0+20x60'}
+      - {series: 'mux_firewall_forwards_total{job="proxy",instance="busy"}', values: '0+100x60'}
+      - {series: 'mux_firewall_limited_total{job="proxy",instance="busy",action="rejected",rule="max_pending"}', values: '0+5x60'}
+      - {series: 'mux_firewall_forwards_total{job="proxy",instance="burst"}', values: '0+10x60'}
+      - {series: 'mux_firewall_limited_total{job="proxy",instance="burst",action="rejected",rule="max_pending"}', values: '0x30 500x30'}
+      - {series: 'mux_firewall_forwards_total{job="proxy",instance="trickle"}', values: '0x60'}
+      - {series: 'mux_firewall_limited_total{job="proxy",instance="trickle",action="rejected",rule="max_pending"}', values: '0+0.5x60'}
+      - {series: 'mux_firewall_forwards_total{job="proxy",instance="blocking"}', values: '0+10x60'}
+      - {series: 'mux_firewall_limited_total{job="proxy",instance="blocking",action="rejected",rule="block"}', values: '0+50x60'}
+      - {series: 'mux_firewall_limited_total{job="proxy",instance="blocking",action="rejected",rule="max_pending"}', values: '0x60'}
+    alert_rule_test:
+      - {eval_time: 29m, alertname: MuxFirewallRejects}
+      - eval_time: 40m
+        alertname: MuxFirewallRejects
+        exp_alerts:
+          - exp_labels: {job: proxy, instance: enforcing, action: rejected, severity: warning}
+            exp_annotations:
+              summary: "enforcing: the firewall rejects 25% of forwards"
+              runbook_url: deploy/runbooks/MuxFirewallRejects.md
+          - exp_labels: {job: proxy, instance: observing, action: would_reject, severity: warning}
+            exp_annotations:
+              summary: "observing: the firewall would reject 50% of forwards"
+              runbook_url: deploy/runbooks/MuxFirewallRejects.md

@@ -183,6 +183,10 @@ lndProxy:
   # The user id that LND runs as, and the name of the volume in LND's pod that contains LND's files.
   runAsUser: 1000
   volume: lnd
+  # The name of a persistent volume in LND's pod for the firewall's history and last known rules. It can be LND's own volume: the
+  # proxies mount only its directory mux-proxy, which runAsUser must be able to write to. Defaults to an emptyDir, which is lost
+  # with the pod.
+  stateVolume: ""
   # The namespaces of the LND pods, in which monitoring.podMonitor looks for proxies. Defaults to the release's namespace.
   namespaces: []
 
@@ -195,6 +199,9 @@ monitoring:
   # Labels by which your Prometheus selects PodMonitors and PrometheusRules.
   labels: {}
   runbookUrl: ""
+  # MuxReceivableLow fires if the cluster cannot receive a payment of this size, or could not after losing one of several front
+  # nodes. 0 disables the alert.
+  minReceivableSat: 100000
 
 backup:
   enabled: false

@@ -46,6 +46,12 @@ podLabels: {team: payments}
 networkPolicy:
   apiFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: shop}}}]
   metricsFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
-lndProxy: {enabled: true, runAsUser: 1001, volume: lnd-data}
-monitoring: {podMonitor: true, rules: true, dashboards: true, labels: {release: prometheus}, runbookUrl: "https://wiki.example/mux/"}
+lndProxy: {enabled: true, runAsUser: 1001, volume: lnd-data, stateVolume: lnd-data}
+monitoring:
+  podMonitor: true
+  rules: true
+  dashboards: true
+  labels: {release: prometheus}
+  runbookUrl: "https://wiki.example/mux/"
+  minReceivableSat: 25000000
 backup: {enabled: true, repository: "s3:https://s3.example/mux", existingSecret: s3, recipients: [age1qqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqq]}

@@ -19,6 +19,8 @@ spec:
           image: registry.example/mux:0.7.0
           args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
                  --standby, peer, --livez-listen, "0.0.0.0:9103"]
+          env: &env
+            - {name: STATE_DIRECTORY, value: /var/lib/mux-proxy}
           ports:
             - {name: mux, containerPort: 10019}
             - {name: mux-metrics, containerPort: 9102}
@@ -38,11 +40,15 @@ spec:
           volumeMounts: &mounts
             - {name: lnd, mountPath: /lnd, readOnly: true}
             - {name: mux-proxy, mountPath: /etc/mux-proxy, readOnly: true}
+            # The firewall's forwarding history and last known rules. An emptyDir is lost with the pod. To keep them, name a
+            # persistent volume of LND's pod here, and add `subPath: mux-proxy`.
+            - {name: mux-proxy-state, mountPath: /var/lib/mux-proxy}
         - name: mux-proxy-2
           restartPolicy: Always
           image: registry.example/mux:0.7.0
           args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
                  --standby, peer, --livez-listen, "0.0.0.0:9104"]
+          env: *env
           livenessProbe:
             httpGet: {path: /livez, port: 9104}
           resources: *resources
@@ -51,3 +57,4 @@ spec:
       volumes:
         - name: mux-proxy
           secret: {secretName: mux-proxy}
+        - {name: mux-proxy-state, emptyDir: {}}

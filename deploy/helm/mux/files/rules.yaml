@@ -134,6 +134,53 @@ groups:
           summary: "{{ $labels.job }}: LND {{ $labels.node }} has a channel that cannot carry hold invoices until LND restarts"
           runbook_url: deploy/runbooks/MuxChannelUnverified.md
 
+      - alert: MuxReceivableLow
+        # The threshold is in satoshis, and the chart replaces it with monitoring.minReceivableSat. The second clause needs two healthy
+        # front nodes, because losing the only one always leaves nothing. Other alerts cover a cluster without any.
+        expr: |
+          label_replace(max by (job, namespace) (mux_receivable_msat) / 1000 < 100000, "when", "now", "", "")
+          and on (job, namespace) max by (job, namespace) (mux_front_node_healthy) == 1
+          or on (job, namespace)
+          label_replace(max by (job, namespace) (mux_receivable_after_loss_msat) / 1000 < 100000, "when", "after losing one front node", "", "")
+          and on (job, namespace) sum by (job, namespace) (max by (job, namespace, node) (mux_front_node_healthy)) > 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.job }}: the largest receivable payment is {{ $value | printf "%.0f" }} sat {{ $labels.when }}'
+          runbook_url: deploy/runbooks/MuxReceivableLow.md
+
+      - alert: MuxChannelsUnderPressure
+        # max_over_time keeps the alert firing while junk parts time out and are sent again.
+        expr: max by (job, namespace, node) (max_over_time(mux_channels_under_pressure[2m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: incomplete payments use their whole share of the HTLC slots on a channel of LND {{ $labels.node }}"
+          runbook_url: deploy/runbooks/MuxChannelsUnderPressure.md
+
+      - alert: MuxFirewallDegraded
+        expr: mux_firewall_degraded == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the firewall cannot apply its rules, or cannot keep them across a restart"
+          runbook_url: deploy/runbooks/MuxFirewallDegraded.md
+
+      - alert: MuxFirewallRejects
+        # mux_firewall_forwards_total counts resumed forwards, which include those that the firewall would have rejected. Rejections by
+        # the mode `block` are intended, so they are not counted.
+        expr: |
+          (sum by (job, namespace, instance, action) (increase(mux_firewall_limited_total{action=~"rejected|would_reject",rule!="block"}[15m])) > 10)
+          / on (job, namespace, instance) group_left () (
+            sum by (job, namespace, instance) (increase(mux_firewall_forwards_total[15m]))
+            + sum by (job, namespace, instance) (increase(mux_firewall_limited_total{action="rejected",rule!="block"}[15m]))
+          ) > 0.1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }}: the firewall {{ if eq $labels.action "rejected" }}rejects{{ else }}would reject{{ end }} {{ $value | humanizePercentage }} of forwards'
+          runbook_url: deploy/runbooks/MuxFirewallRejects.md
+
       - alert: MuxApiFails
         # Like LND, the LND-compatible services return Unknown for invalid requests, so that code is not counted for them.
         expr: |

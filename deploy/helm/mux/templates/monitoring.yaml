@@ -50,6 +50,10 @@ spec:
   {{- with .Values.monitoring.runbookUrl }}
   {{- $rules = replace "runbook_url: deploy/runbooks" (printf "runbook_url: %s" (trimSuffix "/" .)) $rules }}
   {{- end }}
+  {{- /* `helm upgrade --reuse-values` from an older chart does not have the key. */}}
+  {{- if hasKey .Values.monitoring "minReceivableSat" }}
+  {{- $rules = replace "/ 1000 < 100000" (printf "/ 1000 < %d" (int64 .Values.monitoring.minReceivableSat)) $rules }}
+  {{- end }}
   {{- $rules | nindent 2 }}
 {{- end }}
 {{- if .Values.monitoring.dashboards }}
