@@ -5,6 +5,7 @@
 //!   LND nodes record.
 //! * `idle`, `latency`, `throughput` (with `invoices`), `failover`, `restart`, `clients`, `api`, `history`, `lost_disk`
 //!   (with `catch_up`), `open` and `proxy` are the measurements.
+//! * `firewall` and `hints` are measurements that run inside this process, without a cluster.
 //! * `machine` describes the host, `usage` reads resource usage, and `report` prints the results.
 
 mod api;
@@ -13,7 +14,9 @@ mod catch_up;
 mod clients;
 mod drive;
 mod failover;
+mod firewall;
 mod generator;
+mod hints;
 mod history;
 mod idle;
 mod interceptor_gaps;
@@ -36,6 +39,8 @@ pub use catch_up::CatchUpResults;
 pub use clients::ClientResults;
 pub use drive::PaymentCounts;
 pub use failover::FailoverResults;
+pub use firewall::{CallTimes, FirewallCalls, FirewallMemory, FirewallResults};
+pub use hints::{HintComparison, HintResults, HintRuleStats};
 pub use history::{HistoryResults, ReplicaUsage, RestartResult, UsageSample};
 pub use idle::{IdleReplica, IdleResults};
 pub use invoices::InvoiceCreationStats;
@@ -99,6 +104,9 @@ async fn measure(command: Measurement, options: &BenchOptions) -> Result<()> {
             }
         };
     }
+    // The firewall runs first, because it reports the memory of this process.
+    run_if_selected!(Firewall, firewall, firewall);
+    run_if_selected!(Hints, hints, hints);
     run_if_selected!(Idle, idle, idle);
     run_if_selected!(Latency, latency, latency);
     run_if_selected!(Throughput, throughput, throughput);

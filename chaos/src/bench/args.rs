@@ -63,6 +63,9 @@ pub struct BenchOptions {
     /// Number of settled invoices in `history` and `lost-disk`, or of open invoices in `open`.
     #[arg(long, global = true, value_name = "N", default_value_t = 1_000_000)]
     pub invoices: usize,
+    /// Number of payments for each rule and scenario in `hints`.
+    #[arg(long, global = true, value_name = "N", default_value_t = 2_000)]
+    pub payments: u32,
 }
 
 /// The measurement that a `bench` subcommand selects.
@@ -92,6 +95,10 @@ pub enum Measurement {
     /// Measure the proxy's memory with many pending HTLCs, and how long LND's interceptor slot is empty when the proxy
     /// restarts.
     Proxy,
+    /// Measure the firewall's time per decision with 2,000 peers, and its memory under forwards to invented scids.
+    Firewall,
+    /// Compare rules for choosing route hints by success rate and attempts at LDK's router.
+    Hints,
     /// Run all measurements.
     All,
 }

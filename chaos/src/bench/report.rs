@@ -1,10 +1,13 @@
 //! The benchmark report, printed as Markdown tables and as one line of JSON.
 
+mod firewall;
+mod hints;
+
 use super::{
     ApiResults, BenchOptions, CatchUpResults, ClientResults, CpuUsage, ExpiryResults, FailoverResults,
-    HistoryResults, HostInfo, IdleResults, LatencyResults, LostDiskResults, OpenInvoiceResults, ProxyResults,
-    Quantiles, RestartResult, RollingRestartResults, SaturationResults, ThroughputResults, UsageSample,
-    setup,
+    FirewallResults, HintResults, HistoryResults, HostInfo, IdleResults, LatencyResults, LostDiskResults,
+    OpenInvoiceResults, ProxyResults, Quantiles, RestartResult, RollingRestartResults, SaturationResults,
+    ThroughputResults, UsageSample, setup,
 };
 use crate::progress::ProgressLog;
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
@@ -52,6 +55,12 @@ pub struct BenchReport {
     /// Results of `bench proxy`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy: Option<ProxyResults>,
+    /// Results of `bench firewall`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub firewall: Option<FirewallResults>,
+    /// Results of `bench hints`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hints: Option<HintResults>,
 }
 
 impl BenchReport {
@@ -95,6 +104,12 @@ impl BenchReport {
         }
         if let Some(proxy) = &self.proxy {
             print_proxy(progress, proxy);
+        }
+        if let Some(results) = &self.firewall {
+            firewall::print(progress, results);
+        }
+        if let Some(results) = &self.hints {
+            hints::print(progress, results);
         }
         if self.quick || !self.machine.release_build {
             progress.print("\nThese figures are not meaningful: this run used --quick or a debug build.");

@@ -167,3 +167,47 @@ fn open_invoices_are_measured_and_none_is_lost() {
         (3, 6)
     );
 }
+
+#[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
+fn the_firewall_is_timed_with_every_kind_of_decision() {
+    let report = bench(&["firewall", "--quick", "--json"]);
+    let firewall = &report["firewall"];
+    assert_eq!(count(firewall, "peers"), 2_000);
+    let decisions = |mode: &str| ["forwarded", "queued", "refused"].map(|name| count(&firewall[mode], name));
+    assert!(decisions("enforcing").iter().all(|decided| *decided > 500), "{firewall}");
+    assert_eq!(decisions("observing"), [15_000, 0, 0]);
+    for calls in [&firewall["enforcing"], &firewall["observing"]] {
+        assert_eq!(count(&calls["decision"], "count"), 15_000);
+        assert!(count(calls, "pending") > 2_000, "{calls}");
+        for call in ["decision", "resolution", "queue_check", "reconciliation"] {
+            let times = ["p50_us", "p99_us", "max_us"].map(|name| calls[call][name].as_f64().unwrap());
+            assert!(times.is_sorted() && times[2] > 0.0, "{call} in {calls}");
+        }
+    }
+    let memory = firewall["memory"].as_array().unwrap();
+    assert_eq!(
+        memory.iter().map(|sample| count(sample, "forwards")).collect::<Vec<_>>(),
+        [0, 10_000, 20_000]
+    );
+    assert!(memory.iter().all(|sample| count(sample, "resident_bytes") > 1 << 20));
+}
+
+#[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
+fn hint_rules_are_compared_on_the_same_payments_in_every_run() {
+    let hints = &bench(&["hints", "--quick", "--json"])["hints"];
+    assert_eq!(hints, &bench(&["hints", "--quick", "--json"])["hints"]);
+    let scenarios = hints["scenarios"].as_array().unwrap();
+    assert_eq!(scenarios.len(), 8);
+    for scenario in scenarios {
+        let [old, new] = ["old", "new"].map(|rule| count(&scenario[rule], "paid"));
+        assert!(count(scenario, "payments") == 5 && new > 0, "{scenario}");
+        assert_eq!(old + count(scenario, "only_new"), new + count(scenario, "only_old"), "{scenario}");
+    }
+    for scenario in &scenarios[..4] {
+        assert_eq!(scenario["new"], scenario["all"], "three hints name all three nodes");
+    }
+    let by_amount = hints["amounts"].as_array().unwrap().iter().map(|range| count(range, "payments"));
+    assert_eq!(by_amount.sum::<u64>(), 20, "each payment without a lost node is in one range");
+}
