@@ -66,7 +66,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The feature levels that have fixtures.
-const LEVELS: [u16; 8] = [1, 2, 3, 4, 5, 6, 7, 8];
+const LEVELS: [u16; 9] = [1, 2, 3, 4, 5, 6, 7, 8, 9];
 /// The cluster id in the fixtures' data directories.
 const CLUSTER: [u8; 32] = [0xf1; 32];
 
@@ -303,6 +303,14 @@ fn verified_channels_are_in_the_fixtures() {
     let state = FixtureReplayer::replay(level::VERIFIED_CHANNELS).state;
     let is_verified = |chan_id| state.is_channel_verified(&support::node(2), chan_id);
     assert!(is_verified(write::NEW_CHANNEL) && !is_verified(write::NEW_CHANNEL + 1));
+}
+
+#[test]
+fn the_defenses_against_jamming_are_in_the_fixtures() {
+    let state = FixtureReplayer::replay(level::JAMMING).state;
+    assert_eq!(state.sets_of(&support::hash(205)).count(), 2);
+    assert_eq!(state.channels_under_pressure(&support::node(2)), 1);
+    assert!(state.firewall_rules().eq([[2, 3]]));
 }
 
 #[test]

@@ -173,10 +173,7 @@ impl State {
 
     fn execute(&mut self, step: &mut ApplyEffects, command: &Command) -> Reply {
         match command {
-            Command::Tick => {
-                self.accept_deferred_sets(step);
-                Reply::Done
-            }
+            Command::Tick => Reply::Done,
             Command::Configure(settings) => self.configure(settings),
             Command::PutFrontNode { node, alias, policy } => self.put_front_node(step, *node, alias, *policy),
             Command::AssignLink { node, replica } => self.assign_link(step, *node, *replica),
@@ -242,6 +239,10 @@ impl State {
     }
 
     fn try_gates(&mut self, step: &mut ApplyEffects, command: &Command) {
+        // A busy leader proposes no ticks, but every link reports its inactive channels once per second.
+        if matches!(command, Command::Tick | Command::LinkReport { .. }) {
+            self.accept_deferred_sets(step);
+        }
         let scope = match command {
             Command::Tick | Command::Configure(_) => SetsToRecheck::All,
             Command::LinkUp { node, .. }

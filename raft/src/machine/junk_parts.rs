@@ -111,9 +111,13 @@ impl State {
         self.counts(hash, key, self.amount_of(key), set.total_msat)
     }
 
-    /// Returns whether the set has a part that does not count.
-    pub(super) fn is_stalled(&self, hash: &PaymentHash, set: &HtlcSet) -> bool {
+    /// Returns whether the selected set must not be accepted yet, because it has a part that does not count. A hold
+    /// invoice also waits for parts that are in doubt: the original cluster may have failed them, and accepting it is a
+    /// commitment.
+    pub(super) fn must_wait(&self, hash: &PaymentHash) -> bool {
+        let Some((invoice, set)) = self.invoice(hash).zip(self.sets_of(hash).next()) else { return false };
         set.parts.iter().any(|key| !self.counts_in(hash, set, key))
+            || (invoice.needs_preimage() && self.is_set_in_doubt(hash))
     }
 
     /// Accepts the complete sets that waited for a channel, or for the reconciliation after a restore.

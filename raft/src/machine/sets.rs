@@ -93,9 +93,7 @@ impl State {
 
     /// Marks an OPEN invoice as ACCEPTED if its set has reached the total amount, and fails the competing sets.
     pub(super) fn accept_if_complete(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
-        if self.feature_level() >= level::JAMMING
-            && self.sets_of(&hash).next().is_some_and(|set| self.is_stalled(&hash, set))
-        {
+        if self.feature_level() >= level::JAMMING && self.must_wait(&hash) {
             return;
         }
         if self.sets_of(&hash).nth(1).is_some() {

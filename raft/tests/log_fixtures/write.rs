@@ -1,6 +1,6 @@
 //! Writes the fixtures of the current feature level.
 
-use crate::actions::{INVOICES, ScenarioStep};
+use crate::actions::ScenarioStep;
 use crate::cluster::Cluster;
 use crate::files::{Checkpoint, RawEntry, directory, pack, write_log, write_marks};
 use crate::state_view::StateView;
@@ -180,10 +180,9 @@ fn remove_under_sets(machine: &mut FixtureReplayer, outside: &mut ScenarioGenera
         act(machine, outside, &ScenarioStep::Reconnect(node));
     }
     act(machine, outside, &ScenarioStep::Report(1));
-    for (invoice, nodes) in
-        (1..=INVOICES).zip([vec![removed], vec![stays], vec![removed, stays]].iter().cycle())
-    {
-        for node in nodes.iter().copied() {
+    // Stateless invoices that the random history does not use.
+    for (invoice, nodes) in [(102, vec![removed]), (103, vec![stays]), (108, vec![removed, stays])] {
+        for node in nodes {
             let (amount, total, chan, blocks, flaw) = (300, 1_000, 1, 160, 0);
             act(machine, outside, &ScenarioStep::Offer { node, invoice, amount, total, chan, blocks, flaw });
         }

@@ -19,8 +19,8 @@ impl ReferenceModel {
                     self.try_all(None);
                 }
             }
-            Command::Tick => self.accept_all_deferred(),
-            Command::SetRetention { .. }
+            Command::Tick
+            | Command::SetRetention { .. }
             | Command::EnrolStore { .. }
             | Command::NoteLogs { .. }
             | Command::AcceptRestoration

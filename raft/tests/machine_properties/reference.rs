@@ -102,6 +102,9 @@ impl ReferenceModel {
         self.due();
         self.command(command);
         self.due();
+        if matches!(command, Command::Tick | Command::LinkReport { .. }) {
+            self.accept_all_deferred();
+        }
         match command {
             Command::Tick | Command::Configure(_) => self.try_all(None),
             Command::LinkUp { node, .. }

@@ -106,7 +106,6 @@ fn a_peer_that_completes_a_set_and_disconnects_does_not_block_the_payer() {
 
     let mut reconnected = world.clone();
     reconnected.report(1, HEIGHT);
-    reconnected.pass(1_000);
     let verdicts =
         [(1, 0), (2, 1), (2, 2), (2, 3)].map(|(number, htlc_id)| reconnected.verdict(number, htlc_id));
     assert_eq!(verdicts, [SETTLE, GAVE_WAY, SETTLE, SETTLE]);
@@ -239,6 +238,21 @@ fn after_a_restore_parts_replace_the_junk_that_the_original_cluster_failed() {
     assert_eq!(world.offer(2, part(1, 3, 300, 1000)), OfferReply::Stale, "the junk part is still in doubt");
     world.end(1, 0, FinalOutcome::Failed);
     assert_eq!(world.judge(2, part(1, 3, 300, 1000)), Verdict::Settle);
+}
+
+#[test]
+fn after_a_restore_a_hold_invoice_does_not_commit_to_a_part_in_doubt() {
+    let mut world = cluster(483);
+    world.add(1, InvoiceKind::Hold, 1000);
+    let half = |htlc_id| of_kind(InvoiceKind::Hold, part(1, htlc_id, 500, 1000));
+    world.hold(1, half(0));
+    restore(&mut world);
+    world.hold(2, half(1));
+    assert_eq!((world.offer(2, half(2)), world.state_of(1)), (OfferReply::Stale, InvoiceState::Open));
+    world.end(1, 0, FinalOutcome::Failed);
+    world.hold(2, half(2));
+    assert_eq!(world.state_of(1), InvoiceState::Accepted);
+    assert!(world.invoice(1).set.as_ref().unwrap().parts.iter().eq(&[key(2, 1), key(2, 2)]));
 }
 
 #[test]

@@ -44,6 +44,7 @@ async fn forward(world: &TestCluster) -> bool {
         incoming_expiry: height + 200,
         outgoing_expiry: height + 100,
         outgoing_requested_chan_id: OUTGOING,
+        onion_blob: vec![0; 1_366].into(),
         ..Default::default()
     };
     let htlc_id = lnd.control().add_htlc(request).await.unwrap().into_inner().htlc_id;

@@ -20,7 +20,7 @@ use crate::link::{LinkStatus, Reach};
 use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNode;
 use mux_raft::types::{Msat, NodePubkey};
-use muxd_lightning::invoice::{Hint, HintCandidate, Receivable, select_hints};
+use muxd_lightning::invoice::{Hint, HintCandidate, Receivable, excessive_fee_warning, select_hints};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first hop of each two-hop hint, by front node.
@@ -123,15 +123,27 @@ pub(super) fn choose(
             names(&all)
         ))
     };
-    let entry_hop = |front: &&FrontNode| Some((front.node, facts.get(&front.node)?.reach?.entry_hop?));
-    // LND peers number their aliases alike, and payers drop hints that repeat an scid. The more useful node keeps it.
-    let mut scids = BTreeSet::new();
-    let entry_hops =
-        chosen.iter().filter_map(entry_hop).filter(|(_, hop)| scids.insert(hop.policy.scid)).collect();
+    let mut warnings: Vec<_> = warning.into_iter().collect();
+    let (mut entry_hops, mut scids) = (EntryHops::new(), BTreeSet::new());
+    for (front, hop) in
+        chosen.iter().filter_map(|front| Some((front, facts.get(&front.node)?.reach?.entry_hop?)))
+    {
+        // LND peers number their aliases alike, and payers drop hints that repeat an scid. The more useful node keeps it.
+        let problem = if scids.insert(hop.policy.scid) {
+            entry_hops.insert(front.node, hop);
+            excessive_fee_warning(hop.policy.fee_base_msat, hop.policy.fee_ppm, amount)
+        } else {
+            Some(
+                "its scid alias is the same as another front node's, so it is left out: open another channel"
+                    .into(),
+            )
+        };
+        warnings.extend(problem.map(|problem| format!("the private channel of {}: {problem}", front.alias)));
+    }
     Ok(HintSelection {
         hints: chosen.iter().map(|front| Hint { node: front.node, policy: front.policy }).collect(),
         entry_hops,
-        warnings: warning.into_iter().collect(),
+        warnings,
     })
 }
 

@@ -215,7 +215,9 @@ mod tests {
         let expected =
             Reach { liquidity_msat: 7_000, main_peer: Some((NodePubkey([6; 33]), 77)), ..Reach::default() };
         assert_eq!(reach(&channels, &facts), expected);
-        for (one, why) in channels[1..5].iter().zip(["no active", "no public route", "no free HTLC slot", "disabled"]) {
+        for (one, why) in
+            channels[1..5].iter().zip(["no active", "no public route", "no free HTLC slot", "disabled"])
+        {
             assert!(
                 reach(std::slice::from_ref(one), &facts).obstacle.unwrap_or_default().contains(why),
                 "{why}"

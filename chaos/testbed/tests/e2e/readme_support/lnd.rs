@@ -11,12 +11,15 @@ use std::{
 use tokio::process::{Child, Command};
 
 /// Source code of the replica's LND client. The underlying gRPC clients are private to these files, so they contain
-/// every call that a replica makes to LND.
+/// every call that a replica makes to LND, except for [`GRAPH_CALLS`].
 const CLIENT: &str = concat!(
     include_str!("../../../../../node/front-node/src/client.rs"),
     include_str!("../../../../../node/front-node/src/client/blocks.rs"),
     include_str!("../../../../../node/front-node/src/client/preimages.rs")
 );
+
+/// The calls in `client/graph_calls.rs`, which does not use the generated clients for all of them.
+const GRAPH_CALLS: [&str; 2] = ["GetChanInfo", "GetNodeInfo"];
 
 /// The service whose calls need no macaroon.
 const FREE: &str = "lnrpc.State";
@@ -67,7 +70,7 @@ impl Lnd {
     }
 }
 
-/// Returns the permission for every call in [`CLIENT`], in the syntax of `lncli bakemacaroon`.
+/// Returns the permission for every call of a replica, in the syntax of `lncli bakemacaroon`.
 pub fn calls() -> BTreeSet<String> {
     let services = [
         ("self.lightning.clone()", "lnrpc.Lightning"),
@@ -78,7 +81,9 @@ pub fn calls() -> BTreeSet<String> {
         ("self.state.clone()", FREE),
         ("self.seat.clone()", SHARED),
     ];
-    let (mut calls, mut at) = (BTreeSet::new(), "");
+    let mut calls: BTreeSet<_> =
+        GRAPH_CALLS.iter().map(|method| format!("uri:/lnrpc.Lightning/{method}")).collect();
+    let mut at = "";
     for line in CLIENT.lines().filter(|line| !line.trim_start().starts_with("//")) {
         if let Some((_, service)) = services.iter().find(|(client, _)| line.contains(client)) {
             at = service;

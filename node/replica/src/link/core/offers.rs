@@ -490,7 +490,10 @@ impl LinkCore {
             match reply {
                 OfferReply::Held | OfferReply::Decided(_) => offer.stage = OfferStage::Held,
                 OfferReply::Stale => {
-                    offer.retry_at = now.saturating_add(super::RETRY_MS);
+                    // After a restore, the state machine can defer an HTLC for as long as another one is in doubt.
+                    let pause_ms =
+                        (now.saturating_sub(offer.since) / 20).clamp(super::RETRY_MS, LOOK_AGAIN_MS);
+                    offer.retry_at = now.saturating_add(pause_ms);
                     stream.enqueue(*htlc);
                 }
             }
