@@ -7,17 +7,20 @@
 //! * `host`: the host that runs them.
 //! * `kind`: the kinds of payments.
 //! * `runner`: runs one payment, from its invoice to its resolution.
+//! * `flood`: the HTLCs of jamming peers.
 //! * `after_recovery`: the payments made after all faults have ended.
 //! * `replica_views`: each replica's view of the invoices at the end of a run.
 //! * `webhook`: the webhook receiver.
 
 mod after_recovery;
+mod flood;
 mod host;
 mod kind;
 mod replica_views;
 mod runner;
 mod webhook;
 
+pub use flood::{JUNK_MAX_MSAT, JammingAttack};
 pub use host::PaymentsHost;
 pub use kind::PaymentKind;
 pub use replica_views::ReplicaViews;

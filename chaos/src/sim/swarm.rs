@@ -11,6 +11,7 @@ use super::disk::DiskLatency;
 use super::net::NetConditions;
 use super::random;
 pub use kind::FaultKind;
+use mux_raft::machine::CHANNEL_SLOTS_MAX;
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::replica::Timing;
 use rand::Rng as _;
@@ -68,6 +69,8 @@ pub struct SimLndConfig {
     pub nodes: usize,
     /// The initial number of channels per node, excluding the channel for forwards.
     pub channels: u32,
+    /// The number of incoming HTLCs that each initial channel can hold.
+    pub slots: u32,
     /// Whether each node has a standby with its own address, which takes over on a restart.
     pub standbys: bool,
     /// Whether each node has a `muxd proxy` sidecar that the replicas connect to.
@@ -101,6 +104,9 @@ const LEAST_DELAYS_MS: [u64; 4] = [5, 10, 20, 20];
 
 /// Proxies are used only in runs whose minimum message delay is at most this many milliseconds.
 const PROXIED_DELAY_MS: u64 = 10;
+
+/// The default number of HTLC slots in Eclair and CLN. Most runs with jamming peers use it.
+const FEW_SLOTS: u32 = 30;
 
 /// The longest disk sync, in milliseconds, that does not delay Raft heartbeats.
 pub const QUICK_SYNC_MS: u64 = 25;
@@ -187,31 +193,8 @@ impl RunConfig {
     /// Derives the configuration from a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
-        let (rng, late) = (&mut random::stream(seed, "swarm"), &mut random::stream(seed, "more faults"));
-        let mut faults = Vec::new();
-        for kind in FaultKind::all() {
-            // By default, a fault is enabled in one of four runs, with a mean interval of 3 to 60 seconds. Crashes at
-            // fault points are more frequent because there are many points.
-            let (chance, least, most) = match kind {
-                FaultKind::CrashAtPoint => (0.3, 1_000.0_f64, 8_000.0_f64),
-                // These faults take several seconds and often cannot start because a precondition is not met, so they
-                // are attempted more often.
-                FaultKind::StaleTail
-                | FaultKind::LaggingOwner
-                | FaultKind::LndStrands
-                | FaultKind::LastBlocks
-                | FaultKind::ListsWait
-                | FaultKind::HostilePeer
-                | FaultKind::Leaves => (0.25, 2_000.0, 10_000.0),
-                _ => (0.25, 3_000.0, 60_000.0),
-            };
-            let rng = if kind.is_late() { &mut *late } else { &mut *rng };
-            if rng.random_bool(chance) {
-                let mean = rng.random_range(least.ln()..most.ln()).exp();
-                let mean = Duration::from_secs_f64(mean / 1000.0);
-                faults.push((kind, u64::try_from(mean.as_millis()).unwrap_or(u64::MAX)));
-            }
-        }
+        let rng = &mut random::stream(seed, "swarm");
+        let mut faults = faults(rng, &mut random::stream(seed, "more faults"));
         let (replicas, torn_writes) = (*pick(rng, &[3, 3, 3, 4, 5]), rng.random_bool(0.5));
         let (snapshot_every, keep_logs) =
             (*pick(rng, &[50, 200, 1_000, 5_000]), *pick(rng, &[10, 100, 1_000]));
@@ -230,6 +213,12 @@ impl RunConfig {
         let adds_bulk = random::stream(seed, "hoard").random_bool(0.1);
         // A proxy needs a fast connection to its node, but no simulated message is faster than one tick.
         let is_quick = *network.delay_ms.start() <= PROXIED_DELAY_MS;
+        let proxies = is_quick && random::stream(seed, "proxies").random_bool(0.6);
+        let is_jammed = has(FaultKind::Flood) || has(FaultKind::SlowHolder);
+        let has_few_slots = is_jammed && random::stream(seed, "slots").random_bool(0.7);
+        if proxies {
+            pair_firewall_faults(&mut faults);
+        }
         Self {
             seed,
             replicas,
@@ -247,10 +236,53 @@ impl RunConfig {
             },
             payments: payments(rng, (lags, replays_ghosts), blocks_jump, has_hostile_peer),
             lnds: SimLndConfig {
-                proxies: is_quick && random::stream(seed, "proxies").random_bool(0.6),
+                proxies,
+                slots: if has_few_slots { FEW_SLOTS } else { CHANNEL_SLOTS_MAX.into() },
                 ..lnds(rng, &mut random::stream(seed, "commitments"), replays_ghosts)
             },
         }
+    }
+}
+
+/// Draws the enabled faults and their mean intervals. See [`FaultKind::is_late`] for the second stream.
+fn faults(rng: &mut StdRng, late: &mut StdRng) -> Vec<(FaultKind, u64)> {
+    let mut faults = Vec::new();
+    for kind in FaultKind::all() {
+        // By default, a fault is enabled in one of four runs, with a mean interval of 3 to 60 seconds. Crashes at
+        // fault points are more frequent because there are many points.
+        let (chance, least, most) = match kind {
+            FaultKind::CrashAtPoint => (0.3, 1_000.0_f64, 8_000.0_f64),
+            // These faults take several seconds and often cannot start because a precondition is not met, so they
+            // are attempted more often.
+            FaultKind::StaleTail
+            | FaultKind::LaggingOwner
+            | FaultKind::LndStrands
+            | FaultKind::LastBlocks
+            | FaultKind::ListsWait
+            | FaultKind::HostilePeer
+            | FaultKind::FirewallRules
+            | FaultKind::Leaves => (0.25, 2_000.0, 10_000.0),
+            // Each attack sends dozens of HTLCs, which makes frequent ones expensive.
+            FaultKind::Flood | FaultKind::SlowHolder => (0.25, 10_000.0, 30_000.0),
+            _ => (0.25, 3_000.0, 60_000.0),
+        };
+        let rng = if kind.is_late() { &mut *late } else { &mut *rng };
+        if rng.random_bool(chance) {
+            let mean = rng.random_range(least.ln()..most.ln()).exp();
+            let mean = Duration::from_secs_f64(mean / 1000.0);
+            faults.push((kind, u64::try_from(mean.as_millis()).unwrap_or(u64::MAX)));
+        }
+    }
+    faults
+}
+
+/// Enables both slow-holding peers and rule changes if either is enabled, because limits matter only under load.
+fn pair_firewall_faults(faults: &mut Vec<(FaultKind, u64)>) {
+    let pair = [(FaultKind::SlowHolder, 15_000), (FaultKind::FirewallRules, 5_000)];
+    let missing: Vec<_> =
+        pair.into_iter().filter(|(kind, _)| faults.iter().all(|(other, _)| other != kind)).collect();
+    if let [one] = missing[..] {
+        faults.push(one);
     }
 }
 
@@ -333,6 +365,7 @@ fn lnds(rng: &mut StdRng, commitments: &mut StdRng, replays_ghosts: bool) -> Sim
         channels: rng.random_range(1..=2),
         standbys: rng.random_bool(0.3),
         proxies: false,
+        slots: CHANNEL_SLOTS_MAX.into(),
         block_ms: *pick(rng, &[4_000, 15_000, 60_000]),
         commitment_ms: *pick(
             commitments,

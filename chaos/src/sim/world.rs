@@ -11,7 +11,8 @@
 //!
 //! * Replicas: `faults`, `fault_points`, `member_replacement`, `rejoin`, `bootstrap`, `rolling_upgrade`,
 //!   `stale_replicas`, `graceful_shutdown`.
-//! * LND and the chain: `lnd_faults`, `backends`, `blocks`, `stalling_peers`, `hostile_peers`.
+//! * LND and the chain: `lnd_faults`, `backends`, `blocks`, `stalling_peers`, `hostile_peers`, `jamming_peers`.
+//! * Proxies: `firewall_rules`.
 //! * `swaps`: a last phase, in which hostile payers try to get accepted hold invoices refunded.
 //!
 //! Checks, whose results `outcome` reports:
@@ -21,6 +22,7 @@
 //! * `leader_stability`: a healthy leader is not replaced.
 //! * `takeovers`, `link_balance`: streams get a new owner quickly, and links are spread evenly.
 //! * `settlements`, `decisions`, `set_timeouts`, `link_guarantees`, `ghost_htlcs`: the safety of funds.
+//! * `firewall_checks`: the firewalls refuse only forwards, and recover their counts and rules.
 //! * `final_checks`: at the end, everything is resolved and payers, LND nodes and replicas agree.
 
 mod availability;
@@ -32,11 +34,14 @@ mod direct_payments;
 mod fault_points;
 mod faults;
 mod final_checks;
+mod firewall_checks;
+mod firewall_rules;
 mod front_nodes;
 mod ghost_htlcs;
 mod graceful_shutdown;
 mod hostile_peers;
 mod invariants;
+mod jamming_peers;
 mod leader_stability;
 mod link_balance;
 mod link_guarantees;
@@ -143,6 +148,8 @@ pub struct World {
     ways: AvailabilityTracker,
     stability: LeaderStability,
     takeovers: TakeoverChecker,
+    /// The Unix time of the first request to enforce the firewall rules.
+    enforced_since_ms: Option<u64>,
 }
 
 impl World {
@@ -200,6 +207,7 @@ impl World {
             ways: AvailabilityTracker::default(),
             stability: LeaderStability::default(),
             takeovers: TakeoverChecker::default(),
+            enforced_since_ms: None,
             ghosts: GhostHtlcs::default(),
             owners: LinkOwners::default(),
             spread: LinkImbalance::default(),

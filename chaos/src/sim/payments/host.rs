@@ -1,4 +1,5 @@
 use super::PaymentWorkload;
+use super::flood::JammingAttack;
 use super::runner::PaymentRunner;
 use super::{after_recovery, replica_views};
 use crate::cluster::ReplicaClient;
@@ -15,7 +16,7 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 /// The settings for API connections, with generous timeouts.
 const API: ChannelSettings = ChannelSettings {
@@ -40,11 +41,15 @@ const PAYERS: usize = 8;
 
 const IN_FLIGHT_MAX: usize = 12;
 
+/// The number of attacks that can wait for the payers to start.
+const ATTACKS_MAX: usize = 2;
+
 /// The host of payers and applications.
 pub struct PaymentsHost {
     host: Host,
     payments: PaymentWorkload,
     replicas: Vec<(u64, String)>,
+    attacks: mpsc::Sender<JammingAttack>,
 }
 
 impl PaymentsHost {
@@ -58,14 +63,48 @@ impl PaymentsHost {
         replicas: Vec<(u64, String)>,
     ) -> Self {
         let mut host = Host::new(id, network.clone());
-        let main = PaymentsProcess { payments: payments.clone(), peers, replicas: replicas.clone() };
+        let (attacks, requested) = mpsc::channel(ATTACKS_MAX);
+        let main = PaymentsProcess {
+            payments: payments.clone(),
+            peers,
+            replicas: replicas.clone(),
+            attacks: requested,
+        };
         host.start(now, 0, |port, _| main.run(port));
-        Self { host, payments: payments.clone(), replicas }
+        Self { host, payments: payments.clone(), replicas, attacks }
     }
 
     /// Runs the host from `now` to `until`.
     pub fn step(&mut self, now: SimTime, until: SimTime) {
         self.host.step(now, until);
+    }
+
+    /// Starts an attack in the next step. Returns false if too many are waiting.
+    #[must_use]
+    pub fn attack(&self, attack: JammingAttack) -> bool {
+        self.attacks.try_send(attack).is_ok()
+    }
+
+    /// Returns a new channel from this host to a gRPC address.
+    #[must_use]
+    pub fn channel(&self, address: &str) -> Option<PeerChannel> {
+        Some(channel(self.host.port()?, address))
+    }
+
+    /// Returns a new channel from this host to the API of the replica with this index.
+    #[must_use]
+    pub fn replica_channel(&self, at: usize) -> Option<PeerChannel> {
+        self.channel(&self.replicas.get(at)?.1)
+    }
+
+    /// Runs a call on this host, even if the receiver is dropped.
+    pub fn call<T: Send + 'static>(
+        &self,
+        call: impl Future<Output = T> + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (sender, receiver) = oneshot::channel();
+        self.host.spawn(async move { drop(sender.send(call.await)) });
+        receiver
     }
 
     /// Retries a call on each replica in turn, until it returns a value or the receiver is dropped.
@@ -124,10 +163,15 @@ struct PaymentsProcess {
     payments: PaymentWorkload,
     peers: Vec<Arc<dyn FrontPeer>>,
     replicas: Vec<(u64, String)>,
+    attacks: mpsc::Receiver<JammingAttack>,
+}
+
+fn channel(port: &NetEndpoint, address: &str) -> PeerChannel {
+    PeerChannel::new(SimChannel::new(port.clone(), address, API))
 }
 
 fn client(port: &NetEndpoint, address: &str) -> ReplicaClient {
-    ReplicaClient::over(PeerChannel::new(SimChannel::new(port.clone(), address, API)))
+    ReplicaClient::over(channel(port, address))
 }
 
 impl PaymentsProcess {
@@ -165,7 +209,9 @@ impl PaymentsProcess {
         let payer =
             Payer::new(self.peers, Arc::clone(&shared.ledger), patience, rng.random()).remembering(PAYERS);
         *shared.payer.lock() = Some(payer.clone());
-        pay_until_over(&PaymentRunner { payments: self.payments, clients, payer }, &mut rng).await;
+        let runner = PaymentRunner { payments: self.payments, clients, payer };
+        tokio::spawn(begin_attacks(runner.clone(), self.attacks, random::stream(seed, "attacks")));
+        pay_until_over(&runner, &mut rng).await;
     }
 }
 
@@ -179,6 +225,12 @@ async fn configure(roster: &ReplicaList, auto_settle: bool, rng: &mut StdRng) {
     };
     while roster.any(rng).update_settings(settings).await.is_err() {
         tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn begin_attacks(runner: PaymentRunner, mut attacks: mpsc::Receiver<JammingAttack>, mut rng: StdRng) {
+    while let Some(attack) = attacks.recv().await.filter(|_| !runner.clients.is_over()) {
+        runner.begin_attack(attack, &mut rng);
     }
 }
 

@@ -46,15 +46,20 @@ impl PaymentRunner {
     /// Starts one payment in a new task.
     pub(super) fn begin(&self, rng: &mut StdRng) {
         let kind = PaymentKind::draw(&self.payments.shared.plan.mix, rng);
+        self.begin_payment(kind, false, rng);
+    }
+
+    /// Starts a payment of this kind in a new task. With `is_flooded`, another peer sends junk parts for its invoice.
+    pub(super) fn begin_payment(&self, kind: PaymentKind, is_flooded: bool, rng: &mut StdRng) {
         let (this, rng) = (self.clone(), StdRng::from_rng(rng));
         let in_flight = InFlightGuard::begin(&self.payments);
         tokio::spawn(async move {
-            Box::pin(this.play(kind, rng)).await;
+            Box::pin(this.play(kind, is_flooded, rng)).await;
             drop(in_flight);
         });
     }
 
-    async fn play(&self, kind: PaymentKind, mut rng: StdRng) {
+    async fn play(&self, kind: PaymentKind, is_flooded: bool, mut rng: StdRng) {
         let rng = &mut rng;
         if kind == PaymentKind::Forward {
             let peer = rng.random_range(0..self.payer.peers().len());
@@ -91,6 +96,9 @@ impl PaymentRunner {
             let (clients, rng) = (self.clients.clone(), StdRng::from_rng(rng));
             AbortOnDropHandle::new(tokio::spawn(deal_with_held(clients, hash, rng)))
         });
+        if is_flooded {
+            self.flood_invoice(&invoice.payment_request, amount, rng).await;
+        }
         self.pay_as(kind, (&invoice, hash), (amount, open), rng).await;
         drop(dealing);
         if let Some(watching) = watching {

@@ -97,6 +97,13 @@ pub enum FaultKind {
     FoundedShort,
     /// A peer reconnects during a forward, settles the outgoing HTLC and withholds its revocation.
     HostilePeer,
+    /// A peer sends many tiny unpaid parts, for its own invoice and for those of honest payers, and forwards to invented
+    /// scids.
+    Flood,
+    /// A peer sends many forwards, and the next hop holds them for a long time.
+    SlowHolder,
+    /// An operator changes the firewall rules. This fault needs a run with proxies.
+    FirewallRules,
 }
 
 impl FaultKind {

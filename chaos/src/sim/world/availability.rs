@@ -35,6 +35,11 @@ impl AvailabilityTracker {
         *known = (*known).max(until);
     }
 
+    /// Returns whether a node was available for the whole interval, in Unix milliseconds.
+    pub(super) fn was_available(&self, node: &NodePubkey, from_ms: u64, to_ms: u64) -> bool {
+        self.open.get(node).is_some_and(|intervals| intervals.cover(from_ms, to_ms))
+    }
+
     pub(super) fn into_counts(self) -> AvailabilityCounts {
         self.counts
     }

@@ -74,7 +74,7 @@ fn deadline(state: &State, event: &Event) -> Option<String> {
 /// flagged are skipped. The cluster must fail such a set earlier (docs/promises.md).
 pub(super) fn overdue(state: &State) -> Option<String> {
     state.undecided_sets().find_map(|invoice| {
-        let parts = invoice.set.iter().flat_map(|set| &set.parts).filter_map(|key| state.htlc(key));
+        let parts = state.sets_of(&invoice.hash).flat_map(|set| &set.parts).filter_map(|key| state.htlc(key));
         parts.filter(|part| part.verdict.is_none()).find_map(|part| {
             let front = state.front_node(&part.key.node).filter(|front| !front.height_flagged)?;
             let height = front.tip?.height;

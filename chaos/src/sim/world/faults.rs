@@ -183,6 +183,7 @@ impl World {
             FaultKind::Upgrade => self.upgrade_one(),
             FaultKind::Leaves => self.begin_shutdown(),
             FaultKind::StaleTail => self.begin_stale_tail(),
+            FaultKind::FirewallRules => self.change_firewall_rules(),
             FaultKind::Shrink => self.shrink(),
             FaultKind::LaggingOwner => self.let_owner_lag(),
             FaultKind::CrashAtPoint => self.points.arm(self.now, &mut self.faults.rng),

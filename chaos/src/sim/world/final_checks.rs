@@ -2,6 +2,7 @@
 //! agree.
 
 use super::direct_payments::is_own;
+use super::jamming_peers::with_junk_detached;
 use super::replica_host::ReplicaHost;
 use super::{CHECK_INTERVAL, HEALED_WITHIN, World};
 use crate::ledger::{ClusterView, HtlcView, LndView, PartOutcome, PartRecord, PaymentRecord, check};
@@ -68,6 +69,7 @@ impl World {
                 format!("payments settled through only {paid} of {nodes} nodes after convergence: {why:?}");
             return self.checker.violated(self.now, text);
         }
+        self.check_firewalls();
         let Some(newest) = self.compare_records() else { return };
         self.look_at_the_last_events(newest);
         self.check_state_after_restart();
@@ -209,8 +211,9 @@ impl World {
         let mut view = self.view(books);
         let mut payments = self.payments.ledger().snapshot();
         self.settlements.look_back(&payments, &view.lnds, &self.coverage);
-        self.check_availability(&payments, &view.lnds);
         self.coverage.met_times(Condition::FinalUnheard, self.silences.unheard(&view.lnds));
+        self.excuse_refused_forwards(&mut view.lnds);
+        self.check_availability(&payments, &with_junk_detached(&view.lnds));
         let decided = |hash: &[u8]| self.settlements.is_decided(hash);
         let claimed = leave_out_claimed(&mut view, &mut payments, decided);
         self.coverage.met_times(Condition::FailedAndClaimed, claimed);

@@ -40,6 +40,7 @@ pub(super) fn nodes(swarm: &RunConfig, first: usize, chain: &SimChain, network: 
             seed: swarm.seed,
             height: chain.height(),
             channels: swarm.lnds.channels,
+            max_accepted_htlcs: swarm.lnds.slots,
             ..LndConfig::new(alias)
         };
         // Connections to sidecars have a constant delay, so LND's messages stay in order across connections.

@@ -88,8 +88,8 @@ impl InvariantChecker {
         (0..self.replicas.len()).all(|at| self.may_vote(at))
     }
 
-    pub(super) fn replay(&self, upto: LogPosition) -> Result<State, String> {
-        self.logs.replay(upto)
+    pub(super) fn replay(&self, upto: LogPosition, coverage: &Coverage) -> Result<State, String> {
+        self.logs.replay(upto, coverage)
     }
 
     pub(super) fn healed_in_ms(&self) -> Option<u64> {

@@ -42,6 +42,8 @@ pub(super) enum LndFaultStep {
     ReplayForward(usize),
     /// The peer that withheld its revocation settles forwards and revokes normally again.
     ReleaseForwards(usize),
+    /// The next hop stops holding forwards.
+    SettleForwards(usize),
     Resume(usize),
     /// The node loses the responses that it has not committed, and then works normally.
     Forget(usize),
@@ -130,6 +132,8 @@ impl World {
                 true
             }
             FaultKind::HostilePeer => self.hold_forwards(at),
+            FaultKind::Flood => self.flood(at),
+            FaultKind::SlowHolder => self.hold_slowly(at),
             FaultKind::LndCutOff => self.cut_off(at),
             FaultKind::BackendStops => self.stop_backend(at),
             FaultKind::BlocksLeap => self.leap(),
@@ -158,6 +162,7 @@ impl World {
         match *end {
             // Retry later if the node is down, because it would restart with the fault still active.
             LndFaultStep::ReleaseForwards(at)
+            | LndFaultStep::SettleForwards(at)
             | LndFaultStep::Sign(at)
             | LndFaultStep::Backend(at)
             | LndFaultStep::Lists(at)
@@ -171,6 +176,7 @@ impl World {
                     self.start_lnd(at);
                 }
             }
+            LndFaultStep::SettleForwards(at) => self.set_downstream(at, Behaviour::Settle),
             LndFaultStep::ReplayForward(at) => self.replay_forward(at),
             LndFaultStep::ReleaseForwards(at) => {
                 self.set_downstream(at, Behaviour::Settle);
@@ -230,6 +236,9 @@ impl World {
             self.end_lnd_fault(&LndFaultStep::Start(at));
             if self.swarm.has(FaultKind::HostilePeer) {
                 self.end_lnd_fault(&LndFaultStep::ReleaseForwards(at));
+            }
+            if self.swarm.has(FaultKind::SlowHolder) {
+                self.end_lnd_fault(&LndFaultStep::SettleForwards(at));
             }
             for replica in self.hosts.iter().map(super::ReplicaHost::host_id) {
                 self.network.release(replica, self.lnds[at].host_id());

@@ -1,20 +1,14 @@
-//! Checks that no HTLC set is failed before its timeout, measured in log time.
+//! Checks that no accepted HTLC set is failed before its timeout, measured in log time. `logs/replay/incomplete_sets`
+//! checks incomplete sets, because that needs the state after every entry.
 
 use mux_raft::machine::State;
 use mux_raft::machine::model::{DetailsCause, Event, EventKind, FailReason, Settings, TemporaryCause};
 use mux_raft::types::{LogTimeMs, PaymentHash};
 use std::collections::BTreeMap;
 
-/// The times at which each open HTLC set started and was accepted. A set that lost a part keeps its original times,
-/// which makes the check more lenient.
+/// The time at which each undecided HTLC set was last accepted.
 #[derive(Debug, Default)]
-pub(super) struct SetTimeoutChecker(BTreeMap<PaymentHash, HtlcSetTimestamps>);
-
-#[derive(Debug, Default)]
-struct HtlcSetTimestamps {
-    joined_ms: LogTimeMs,
-    accepted_ms: Option<LogTimeMs>,
-}
+pub(super) struct SetTimeoutChecker(BTreeMap<PaymentHash, LogTimeMs>);
 
 impl SetTimeoutChecker {
     /// Returns a violation for each HTLC set that these events fail too early.
@@ -25,28 +19,20 @@ impl SetTimeoutChecker {
     fn see(&mut self, event: &Event, settings: &Settings) -> Option<String> {
         let (hash, now_ms) = (event.hash, event.time_ms);
         match &event.kind {
-            EventKind::HtlcJoined { .. } => {
-                self.0.entry(hash).or_insert(HtlcSetTimestamps { joined_ms: now_ms, accepted_ms: None });
-                None
-            }
             EventKind::Accepted { .. } => {
-                let times = self.0.entry(hash).or_default();
-                times.accepted_ms = Some(now_ms);
+                self.0.insert(hash, now_ms);
                 None
             }
             EventKind::SetFailed { reason, .. } => {
-                let times = self.0.remove(&hash)?;
-                let (since_ms, least_ms, what) = match reason {
-                    FailReason::MppTimeout => (times.joined_ms, settings.mpp_timeout_ms, "incomplete"),
+                let (waited_ms, least_ms) =
+                    (now_ms.saturating_sub(self.0.remove(&hash)?), settings.accept_timeout_ms);
+                let is_timeout = matches!(
+                    reason,
                     FailReason::IncorrectDetails { cause: DetailsCause::AcceptTimeout, .. }
-                    | FailReason::Temporary { cause: TemporaryCause::GateClosed } => {
-                        (times.accepted_ms?, settings.accept_timeout_ms, "accepted")
-                    }
-                    _ => return None,
-                };
-                let waited_ms = now_ms.saturating_sub(since_ms);
-                (waited_ms < least_ms).then(|| {
-                    format!("the {what} HTLC set of {hash} was failed after {waited_ms} ms, but its timeout is {least_ms} ms")
+                        | FailReason::Temporary { cause: TemporaryCause::GateClosed }
+                );
+                (is_timeout && waited_ms < least_ms).then(|| {
+                    format!("the accepted HTLC set of {hash} was failed after {waited_ms} ms, but its timeout is {least_ms} ms")
                 })
             }
             EventKind::Settling { .. } => {
@@ -85,21 +71,18 @@ mod tests {
 
     #[test]
     fn a_set_that_is_failed_before_its_time_is_noticed() {
-        let settings = Settings { mpp_timeout_ms: 8_000, accept_timeout_ms: 12_000, ..Settings::default() };
-        let mpp = FailReason::MppTimeout;
+        let settings = Settings { accept_timeout_ms: 12_000, ..Settings::default() };
         let gate = FailReason::Temporary { cause: TemporaryCause::GateClosed };
         let on_chain = FailReason::IncorrectDetails { height: 9, cause: DetailsCause::OnChain };
         let unheard = FailReason::IncorrectDetails { height: 9, cause: DetailsCause::AcceptTimeout };
         for (events, wrong) in [
-            (vec![joined(1_000), joined(8_999), failed(9_000, mpp)], false),
-            (vec![joined(1_000), failed(8_999, mpp)], true),
             (vec![joined(1_000), accepted(4_000), failed(16_000, gate)], false),
             (vec![joined(1_000), accepted(4_000), failed(15_999, gate)], true),
             (vec![joined(1_000), accepted(4_000), failed(15_999, unheard)], true),
             (vec![joined(1_000), accepted(4_000), failed(4_001, on_chain)], false),
             // A second attempt gets its own timeout.
-            (vec![joined(1_000), failed(9_000, mpp), joined(9_500), failed(17_000, mpp)], true),
-            (vec![failed(1_000, mpp)], false),
+            (vec![accepted(1_000), failed(13_000, gate), accepted(13_500), failed(25_000, gate)], true),
+            (vec![failed(1_000, gate)], false),
         ] {
             let mut patience = SetTimeoutChecker::default();
             let found: Vec<String> =

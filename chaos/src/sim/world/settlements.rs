@@ -26,7 +26,7 @@ pub(super) struct SettlementChecker {
     sequence: u64,
     /// The index of the last entry that any replica has applied.
     applied: LogIndex,
-    /// The undecided HTLC set of each invoice.
+    /// The undecided HTLCs of each invoice, for coverage. The failure of any competing set resets them.
     sets: BTreeMap<PaymentHash, HtlcSet>,
     /// The settle decisions that at least one replica has applied.
     decided: BTreeMap<PaymentHash, SettleDecision>,
@@ -156,7 +156,12 @@ impl SettlementChecker {
                         Some(format!("invoice {} became {:?} after its decision", event.hash, event.kind));
                 }
             }
-            EventKind::Added | EventKind::HtlcFinal { .. } => {}
+            EventKind::HtlcFinal { key, .. } => {
+                if let Some(set) = self.sets.get_mut(&event.hash) {
+                    set.keys.remove(key);
+                }
+            }
+            EventKind::Added => {}
         }
         (met, wrong)
     }
@@ -171,7 +176,6 @@ impl SettlementChecker {
 
 fn condition_of(reason: &FailReason, accepted: bool) -> Option<Condition> {
     match reason {
-        FailReason::MppTimeout => Some(Condition::SetTimedOut),
         FailReason::IncorrectDetails { cause: DetailsCause::Canceled, .. } if accepted => {
             Some(Condition::AcceptedCanceled)
         }

@@ -27,7 +27,7 @@ impl World {
         let first = self.hosts.iter().find_map(|host| Some((host.id(), host.replica()?)));
         let Some((id, seen)) = first else { return };
         let (upto, theirs) = seen.read(|state| (state.applied(), digest_of(state)));
-        let replayed = self.checker.replay(upto).map(|state| digest_of(&state));
+        let replayed = self.checker.replay(upto, &self.coverage).map(|state| digest_of(&state));
         if let Some(problem) = replay_mismatch(replayed, (id, theirs)) {
             self.checker
                 .violated(self.now, format!("{problem} (up to entry {} of term {})", upto.index, upto.term));

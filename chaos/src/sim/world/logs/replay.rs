@@ -1,19 +1,28 @@
 //! Applies the Raft log from its first entry to a new state machine, independently of any replica's snapshots, archive
 //! and restarts.
 
+mod incomplete_sets;
 mod numbers;
 
 use super::{LogChecker, describe};
+use crate::sim::coverage::Coverage;
+use incomplete_sets::IncompleteSetChecker;
 use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::machine::{LogPosition, State};
 use mux_raft::store::InspectedEntry;
 use numbers::SequenceNumbers;
 
 impl LogChecker {
-    /// Returns the state after applying all entries up to this one, and checks the sequence numbers along the way.
-    pub(in crate::sim::world) fn replay(&self, upto: LogPosition) -> Result<State, String> {
+    /// Returns the state after applying all entries up to this one, and checks the sequence numbers and the incomplete
+    /// HTLC sets along the way.
+    pub(in crate::sim::world) fn replay(
+        &self,
+        upto: LogPosition,
+        coverage: &Coverage,
+    ) -> Result<State, String> {
         let (mut state, archive, mut numbers) =
             (State::default(), MemoryArchive::default(), SequenceNumbers::default());
+        let mut sets = IncompleteSetChecker::default();
         for at in self.leading_to(upto)? {
             let wrong = |why: &dyn std::fmt::Display| format!("cannot replay {}: {why}", describe(at));
             let (bytes, _) =
@@ -24,6 +33,9 @@ impl LogChecker {
             for event in &applied.changes {
                 numbers.look(&state, &archive, event).map_err(|error| wrong(&error))?;
             }
+            let command = command.as_ref().map(|envelope| &envelope.command);
+            sets.look(&state, command, &applied.changes, coverage)
+                .map_err(|why| format!("{}: {why}", describe(at)))?;
         }
         Ok(state)
     }
@@ -50,6 +62,7 @@ impl LogChecker {
 #[cfg(test)]
 mod tests {
     use super::super::tests::{at, durable_commands};
+    use crate::sim::coverage::Coverage;
     use mux_raft::machine::Command;
 
     #[test]
@@ -57,21 +70,27 @@ mod tests {
         let ticks = [(1, 0), (1, 1), (1, 2), (1, 3), (2, 3), (2, 4)];
         let time_ms = |(term, index): (u64, u64)| 1_000 * term + index;
         let logs = durable_commands(ticks.map(|entry| (entry, time_ms(entry), Command::Tick)));
-        let state = logs.replay(at(2, 4)).unwrap();
+        let state = logs.replay(at(2, 4), &Coverage::default()).unwrap();
         assert_eq!((state.applied(), state.time_ms()), (at(2, 4), 2_004));
-        let state = logs.replay(at(1, 3)).unwrap();
+        let state = logs.replay(at(1, 3), &Coverage::default()).unwrap();
         assert_eq!(
             (state.applied(), state.time_ms()),
             (at(1, 3), 1_003),
             "an overwritten entry can still be replayed"
         );
-        assert_eq!(logs.replay(at(2, 5)), Err("entry 5 of term 2 was never in any log".into()));
+        assert_eq!(
+            logs.replay(at(2, 5), &Coverage::default()),
+            Err("entry 5 of term 2 was never in any log".into())
+        );
     }
 
     #[test]
     fn a_log_of_which_the_beginning_is_missing_is_not_read() {
         let mut logs = durable_commands([((1, 0), 1, Command::Tick), ((1, 1), 2, Command::Tick)]);
         logs.entries.get_mut(&(1, 1)).unwrap().1 = None;
-        assert_eq!(logs.replay(at(1, 1)), Err("the predecessor of entry 1 of term 1 is unknown".into()));
+        assert_eq!(
+            logs.replay(at(1, 1), &Coverage::default()),
+            Err("the predecessor of entry 1 of term 1 is unknown".into())
+        );
     }
 }

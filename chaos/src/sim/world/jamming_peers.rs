@@ -1,0 +1,36 @@
+//! Peers that flood a node with junk, or fill its channels with forwards that the next hop holds. The payments host sends
+//! their HTLCs, and `logs/replay/incomplete_sets` checks how the cluster reacts.
+
+use super::World;
+use super::lnd_faults::LndFaultStep;
+use crate::ledger::LndView;
+use crate::sim::payments::{JUNK_MAX_MSAT, JammingAttack};
+use mux_proto::lndsim::v1::set_downstream_request::Behaviour;
+use mux_raft::machine::{State, level};
+
+impl World {
+    /// Starts a flood, unless the cluster is at a feature level that has no defense against it.
+    pub(super) fn flood(&self, at: usize) -> bool {
+        let resists = self.ahead().is_some_and(|seen| seen.read(State::feature_level) >= level::JAMMING);
+        resists && self.payers.attack(JammingAttack::Flood(at))
+    }
+
+    /// Makes the next hop hold all forwards of this node for a long time, and sends many of them.
+    pub(super) fn hold_slowly(&mut self, at: usize) -> bool {
+        self.set_downstream(at, Behaviour::Hold);
+        let time = self.faults.time(3_000..=25_000);
+        self.faults.lnd_ends_in(self.now, time, LndFaultStep::SettleForwards(at));
+        self.payers.attack(JammingAttack::SlowForwards(at))
+    }
+}
+
+/// Returns the nodes' records without the payment hashes of junk parts, so that nothing that happened to a junk part
+/// excuses an honest payment's failure.
+pub(super) fn with_junk_detached(lnds: &[LndView]) -> Vec<LndView> {
+    let mut lnds = lnds.to_vec();
+    let htlcs = lnds.iter_mut().flat_map(|lnd| &mut lnd.htlcs);
+    htlcs
+        .filter(|htlc| htlc.outgoing_amount_msat <= JUNK_MAX_MSAT)
+        .for_each(|htlc| htlc.payment_hash.clear());
+    lnds
+}
