@@ -4,8 +4,16 @@
 #![allow(clippy::unwrap_used, clippy::panic)] // test code, outside of test functions
 
 mod chain;
+mod circuitbreaker;
+mod firewall;
+mod forward_script;
 mod forwards;
+mod hints;
 mod hold_invoice;
+mod hub;
+mod jammer;
+mod jamming;
+mod jamming_figures;
 mod node;
 mod payments;
 mod proxy;
@@ -58,7 +66,7 @@ const PAYER: &[&str] = &[
 /// HTLC as UNCONFIRMED.
 pub const CSV_DELAY: u32 = 200;
 
-/// The macaroon permissions listed in docs/getting-started.md.
+/// The permissions that a replica's macaroon needs. Two-hop route hints need two more.
 pub const PERMISSIONS: &[&str] = &[
     "/lnrpc.Lightning/GetInfo",
     "/lnrpc.Lightning/ListChannels",
@@ -83,10 +91,6 @@ pub struct LndAndBtcdPaths {
 impl LndAndBtcdPaths {
     /// Finds the executables on the PATH. The error names the missing ones.
     pub fn find() -> Result<Self, String> {
-        let on_path = |name: &str| {
-            let path = std::env::var_os("PATH").unwrap_or_default();
-            std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file())
-        };
         match (on_path("lnd"), on_path("btcd")) {
             (Some(lnd), Some(btcd)) => Ok(Self { lnd, btcd }),
             (None, Some(_)) => Err("put lnd on the PATH".to_owned()),
@@ -94,6 +98,11 @@ impl LndAndBtcdPaths {
             (None, None) => Err("put lnd and btcd on the PATH".to_owned()),
         }
     }
+}
+
+fn on_path(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file())
 }
 
 /// Payers with a channel to each front node, and a cluster that receives through those nodes.
@@ -121,10 +130,28 @@ impl Network {
         fronts: &[&'static str],
         is_proxied: bool,
     ) -> Self {
+        let mut network = Self::without_channels(programs, (payers, PAYER), (fronts, &[])).await;
+        for payer in &network.payers {
+            for front in &network.fronts {
+                network.open_channel(payer, front, rpc::OpenChannel::to(&front.pubkey, CAPACITY)).await;
+            }
+        }
+        network.mine(6).await;
+        network.wait_channels().await;
+        network.add_front_nodes(is_proxied).await;
+        network
+    }
+
+    /// Starts and funds the nodes, given as names and LND flags, and starts a cluster that has no front nodes yet.
+    async fn without_channels(
+        programs: &LndAndBtcdPaths,
+        (payers, payer_flags): (&[&'static str], &[&str]),
+        (fronts, front_flags): (&[&'static str], &[&str]),
+    ) -> Self {
         let began = Instant::now();
         let dir = NetworkDir(tempfile::Builder::new().prefix("mux-real-lnd-").tempdir().unwrap());
         let mut chain = Chain::start(programs, dir.0.path(), "btcd", None).await;
-        let payers = start_all(programs, dir.0.path(), payers, &chain, PAYER).await;
+        let payers = start_all(programs, dir.0.path(), payers, &chain, payer_flags).await;
         chain.restart_for(&payers[0].address().await).await;
         chain.mine(BLOCKS_FIRST).await;
         let fronts_chain = Chain::start(programs, dir.0.path(), "btcd-of-front-nodes", Some(&chain)).await;
@@ -133,7 +160,8 @@ impl Network {
         })
         .await
         .unwrap();
-        let fronts = start_all(programs, dir.0.path(), fronts, &fronts_chain, node::FRONT_NODE).await;
+        let front_flags = [node::FRONT_NODE, front_flags].concat();
+        let fronts = start_all(programs, dir.0.path(), fronts, &fronts_chain, &front_flags).await;
         // Copy the executable, so that a concurrent build cannot change what restarted replicas run.
         let executable = dir.0.path().join("demo");
         let source = std::env::var_os(EXECUTABLE).unwrap_or_else(|| env!("CARGO_BIN_EXE_demo").into());
@@ -148,22 +176,48 @@ impl Network {
             ],
             ..ClusterOptions::new(Executable::at(executable))
         };
-        let executable = options.executable.clone();
         let cluster = Cluster::start(options).await.unwrap();
         let proxies = Vec::new();
-        let mut network = Self { cluster, proxies, payers, fronts, fronts_chain, chain, began, dir };
+        let network = Self { cluster, proxies, payers, fronts, fronts_chain, chain, began, dir };
         network.fund().await;
-        for at in 0..network.fronts.len() {
-            let mut endpoint = network.fronts[at].grpc;
-            if is_proxied {
-                let proxy = proxy::start(&executable, network.dir.0.path(), &network.fronts[at]).await;
-                endpoint = proxy.address;
-                network.proxies.push(proxy);
-            }
-            network.add(&network.fronts[at], endpoint).await;
-        }
-        network.wait_ready().await;
         network
+    }
+
+    async fn add_front_nodes(&mut self, is_proxied: bool) {
+        for front in &self.fronts {
+            let mut endpoint = front.grpc;
+            if is_proxied {
+                let proxy = proxy::start(&self.cluster.options().executable, self.dir.0.path(), front).await;
+                endpoint = proxy.address;
+                self.proxies.push(proxy);
+            }
+            self.add(front, endpoint).await;
+        }
+        self.wait_ready().await;
+    }
+
+    /// Runs `muxcli --json` with these space-separated arguments, and returns its output.
+    async fn muxcli(&self, arguments: &str) -> serde_json::Value {
+        let arguments: Vec<_> = ["--json"].into_iter().chain(arguments.split(' ')).collect();
+        let output = self.cluster.muxcli(0, &arguments).await.unwrap();
+        assert!(output.done(), "{arguments:?}: {output:?}");
+        serde_json::from_str(&output.out).unwrap()
+    }
+
+    /// Repeats a `muxcli` command until its output fits, and returns that output.
+    async fn wait_output(
+        &self,
+        arguments: &str,
+        fits: impl Fn(&serde_json::Value) -> bool,
+    ) -> serde_json::Value {
+        let last = RefCell::default();
+        // Replicas query LND's graph only once a minute.
+        let found = until("muxcli shows the expected output", 2 * TIMEOUT, || async {
+            last.replace(self.muxcli(arguments).await);
+            fits(&last.borrow()).then_some(())
+        });
+        found.await.unwrap_or_else(|error| panic!("{error}: {arguments}: {:#}", last.borrow()));
+        last.take()
     }
 
     /// Mines blocks and waits until every running node has seen them.
@@ -192,32 +246,17 @@ impl Network {
         let fund = rpc::SendMany { sat_by_address, sat_per_vbyte: 10 };
         self.publish(first, "/lnrpc.Lightning/SendMany", &fund).await;
         self.mine(1).await;
-        for payer in &self.payers {
-            for front in &self.fronts {
-                self.open_channel(payer, front).await;
-            }
-        }
-        self.mine(6).await;
-        self.wait_channels().await;
     }
 
-    async fn open_channel(&self, payer: &Lnd, front: &Lnd) {
-        let addr = rpc::PeerAddress { pubkey: front.pubkey.clone(), host: front.peers.to_string() };
-        let connect = rpc::ConnectPeer { addr: Some(addr) };
-        let _: rpc::EmptyMessage = payer.client.call("/lnrpc.Lightning/ConnectPeer", connect).await.unwrap();
-        let open = rpc::OpenChannel {
-            sat_per_vbyte: 10,
-            node_pubkey: hex::decode(&front.pubkey).unwrap(),
-            local_funding_amount: CAPACITY,
-        };
-        self.publish(payer, "/lnrpc.Lightning/OpenChannelSync", &open).await;
+    async fn open_channel(&self, from: &Lnd, to: &Lnd, open: rpc::OpenChannel) {
+        from.connect(to).await;
+        self.publish(from, "/lnrpc.Lightning/OpenChannelSync", &open).await;
         self.mine(1).await;
     }
 
     /// Publishes the funding transaction of another channel from this payer to the first front node.
     pub async fn begin_opening(&self, payer: usize) {
-        let node_pubkey = hex::decode(&self.fronts[0].pubkey).unwrap();
-        let open = rpc::OpenChannel { sat_per_vbyte: 10, node_pubkey, local_funding_amount: CAPACITY / 2 };
+        let open = rpc::OpenChannel::to(&self.fronts[0].pubkey, CAPACITY / 2);
         self.publish(&self.payers[payer], "/lnrpc.Lightning/OpenChannelSync", &open).await;
     }
 
@@ -256,13 +295,17 @@ impl Network {
 
     /// Writes the macaroon that replicas use for this front node, and returns its path.
     pub async fn bake(&self, front: &Lnd, calls: &[&str]) -> PathBuf {
+        self.bake_to("mux.macaroon", front, calls).await
+    }
+
+    async fn bake_to(&self, file_name: &str, front: &Lnd, calls: &[&str]) -> PathBuf {
         let permission =
             |call: &&str| rpc::Permission { entity: "uri".to_owned(), action: (*call).to_owned() };
         let permissions = calls.iter().map(permission).collect();
         let bake = rpc::BakeMacaroon { permissions, allow_external_permissions: true };
         let baked = front.client.call("/lnrpc.Lightning/BakeMacaroon", bake).await;
         let rpc::Macaroon { hex } = baked.unwrap();
-        let macaroon = self.dir.0.path().join(front.name).join("mux.macaroon");
+        let macaroon = self.dir.0.path().join(front.name).join(file_name);
         std::fs::write(&macaroon, hex::decode(hex).unwrap()).unwrap();
         macaroon
     }

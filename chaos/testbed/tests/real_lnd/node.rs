@@ -167,14 +167,35 @@ impl Lnd {
     pub async fn usable_channels(&self) -> usize {
         let mut usable = 0;
         for channel in self.channels().await.iter().filter(|channel| channel.active) {
-            let ask = rpc::GetChannel { chan_id: channel.chan_id };
-            let said = self.client.call("/lnrpc.Lightning/GetChanInfo", ask).await;
-            let known = said.is_ok_and(|edge: rpc::ChannelEdge| {
-                edge.node1_policy.is_some() && edge.node2_policy.is_some()
-            });
-            usable += usize::from(known);
+            usable += usize::from(self.knows_policies(channel.chan_id).await);
         }
         usable
+    }
+
+    /// Returns whether this node's graph has both policies of a channel.
+    pub async fn knows_policies(&self, chan_id: u64) -> bool {
+        let edge = self.client.call("/lnrpc.Lightning/GetChanInfo", rpc::GetChannel { chan_id }).await;
+        edge.is_ok_and(|edge: rpc::ChannelEdge| edge.node1_policy.is_some() && edge.node2_policy.is_some())
+    }
+
+    /// Waits until this node has an active channel with `peer`, and returns it.
+    pub async fn channel_with(&self, peer: &Lnd) -> Channel {
+        let is_wanted = |channel: &Channel| channel.active && channel.remote_pubkey == peer.pubkey;
+        let found = || async { self.channels().await.into_iter().find(is_wanted) };
+        until(&format!("{} has a channel with {}", self.name, peer.name), TIMEOUT, found).await.unwrap()
+    }
+
+    /// Waits until this node can route over the channel between two nodes.
+    pub async fn wait_in_graph(&self, from: &Lnd, to: &Lnd) {
+        let chan_id = from.channel_with(to).await.chan_id;
+        let what = format!("{} knows the channel from {} to {}", self.name, from.name, to.name);
+        until(&what, TIMEOUT, || async { self.knows_policies(chan_id).await.then_some(()) }).await.unwrap();
+    }
+
+    pub async fn connect(&self, peer: &Lnd) {
+        let addr = rpc::PeerAddress { pubkey: peer.pubkey.clone(), host: peer.peers.to_string() };
+        let connect = rpc::ConnectPeer { addr: Some(addr) };
+        let _: rpc::EmptyMessage = self.client.call("/lnrpc.Lightning/ConnectPeer", connect).await.unwrap();
     }
 
     /// Waits until LND has synced to the tip of `chain`.

@@ -17,7 +17,9 @@ use tokio_stream::wrappers::ReceiverStream;
 pub async fn start(executable: &Executable, dir: &Path, lnd: &Lnd) -> ProxyProcess {
     let macaroon = lnd.macaroon_file();
     let own = LndEndpoint { alias: lnd.name, grpc: lnd.grpc, tls_cert: &lnd.tls_cert, macaroon: &macaroon };
-    let proxy = ProxyProcess::start(executable, (&ProcessPlacement::here(), dir), &own, 1).unwrap();
+    // The firewall's state directory is next to the configuration file, so each proxy needs its own directory.
+    let dir = dir.join(lnd.name);
+    let proxy = ProxyProcess::start(executable, (&ProcessPlacement::here(), &dir), &own, 1).unwrap();
     wait_attached(&proxy).await;
     proxy
 }

@@ -68,6 +68,27 @@ pub struct OpenChannel {
     pub node_pubkey: Vec<u8>,
     #[prost(int64, tag = "4")]
     pub local_funding_amount: i64,
+    #[prost(int64, tag = "5")]
+    pub push_sat: i64,
+    #[prost(bool, tag = "8")]
+    pub private: bool,
+    #[prost(uint32, tag = "10")]
+    pub remote_csv_delay: u32,
+    #[prost(uint32, tag = "17")]
+    pub max_local_csv: u32,
+    /// `CommitmentType`: 0 the default, 3 anchors.
+    #[prost(int32, tag = "18")]
+    pub commitment_type: i32,
+    #[prost(bool, tag = "20")]
+    pub scid_alias: bool,
+}
+
+impl OpenChannel {
+    /// Builds a request for a public channel with LND's default terms.
+    pub fn to(pubkey: &str, local_funding_amount: i64) -> Self {
+        let node_pubkey = hex::decode(pubkey).unwrap();
+        Self { sat_per_vbyte: 10, node_pubkey, local_funding_amount, ..Self::default() }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -114,6 +135,8 @@ pub struct SendPayment {
     pub timeout_seconds: i32,
     #[prost(int64, tag = "7")]
     pub fee_limit_sat: i64,
+    #[prost(bytes = "vec", tag = "14")]
+    pub last_hop_pubkey: Vec<u8>,
     #[prost(uint32, tag = "17")]
     pub max_parts: u32,
     #[prost(bool, tag = "18")]
@@ -227,14 +250,47 @@ pub struct Attempt {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Route {
+    #[prost(uint32, tag = "1")]
+    pub total_time_lock: u32,
     #[prost(message, repeated, tag = "4")]
     pub hops: Vec<Hop>,
+    #[prost(uint64, tag = "6")]
+    pub total_amt_msat: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Hop {
+    #[prost(uint64, tag = "1")]
+    pub chan_id: u64,
+    #[prost(uint32, tag = "5")]
+    pub expiry: u32,
+    #[prost(uint64, tag = "6")]
+    pub amt_to_forward_msat: u64,
     #[prost(string, tag = "8")]
     pub pub_key: String,
+    #[prost(message, optional, tag = "10")]
+    pub mpp_record: Option<MppRecord>,
+    #[prost(bytes = "vec", tag = "13")]
+    pub metadata: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct MppRecord {
+    #[prost(uint64, tag = "10")]
+    pub total_amt_msat: u64,
+    #[prost(bytes = "vec", tag = "11")]
+    pub payment_addr: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct SendToRoute {
+    #[prost(bytes = "vec", tag = "1")]
+    pub payment_hash: Vec<u8>,
+    #[prost(message, optional, tag = "2")]
+    pub route: Option<Route>,
+    /// Whether the payment stays open for further parts after a temporary failure.
+    #[prost(bool, tag = "3")]
+    pub skip_temp_err: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -309,6 +365,13 @@ impl Client {
             last = Some(update);
         }
         last.ok_or_else(|| Status::unknown("the payment stream closed without an update"))
+    }
+
+    /// Sends one HTLC and waits for its outcome, without a timeout.
+    pub async fn send_to_route(&self, request: SendToRoute) -> Result<Attempt, Status> {
+        let (request, mut grpc) = (self.with_macaroon(request), self.ready().await?);
+        let path = PathAndQuery::from_static("/routerrpc.Router/SendToRouteV2");
+        Ok(grpc.unary(request, path, ProstCodec::default()).await?.into_inner())
     }
 
     /// Starts a streaming call and waits for its first message.
