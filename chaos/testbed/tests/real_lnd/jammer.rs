@@ -107,7 +107,7 @@ impl<'a> Jammer<'a> {
             JunkHtlc::Forward(forward) => forward.cancel().await,
             JunkHtlc::Part(invoice, _) => self.net.cancel(invoice).await,
         };
-        stream::iter(in_flight()).for_each_concurrent(CANCELED_AT_ONCE, |junk| cancel(junk)).await;
+        stream::iter(in_flight()).for_each_concurrent(CANCELED_AT_ONCE, cancel).await;
         let resolved = || async { in_flight().next().is_none().then_some(()) };
         until("the attacker's HTLCs have failed", 2 * TIMEOUT, resolved).await.unwrap();
         self.wait_arrived().await;
