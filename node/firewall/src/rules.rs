@@ -74,9 +74,9 @@ impl Default for Rules {
     fn default() -> Self {
         Self {
             enforce: false,
-            // Incomplete payments to a cluster can use half of the slots. This leaves a tenth for complete ones, even
-            // if a channel is jammed by forwards and by unpaid parts at once.
-            reserved_slots_percent: 60,
+            // Incomplete payments to a cluster can use half of the slots. Under both attacks at once, the rest must hold
+            // the honest parts and the attacker's refused HTLCs, which occupy a slot for a round trip.
+            reserved_slots_percent: 80,
             reserved_liquidity_percent: 25,
             queue_max_secs: 30,
             queue_max_htlcs: 100,

@@ -7,7 +7,8 @@
 //! * `routing` decides which client gets each HTLC and whose response counts. `slot` is the task that holds the slot.
 //! * `firewall` connects the HTLC firewall to its API, its files and LND's channel acceptor.
 //! * `clients` serves the interceptor RPCs, and `access` authorizes callers.
-//! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client.
+//! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client. `event_filter` hides the
+//!   cluster's settlements from other interceptors.
 //! * `service` combines these parts, `run` adds the listeners, and `config` loads `proxy.toml`.
 //! * `listener_tls` loads and reloads the certificates of the listeners.
 //! * `hot_restart` hands over to a new process. `standby` is the process that takes over after a crash.
@@ -19,6 +20,7 @@
 mod access;
 mod clients;
 mod config;
+mod event_filter;
 mod firewall;
 mod hot_restart;
 mod http_server;

@@ -2,6 +2,7 @@
 
 use super::access;
 use super::clients::{InterceptorHandler, ReplicaStreamHandler};
+use super::event_filter::{SUBSCRIBE_HTLC_EVENTS, without_cluster_settlements};
 use super::routing::ClientRole;
 use super::service::ListenerKind;
 use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
@@ -39,6 +40,7 @@ pub(super) struct Passthrough {
     slot_status: watch::Receiver<InterceptorSlotStatus>,
     pairs: Arc<Mutex<Vec<ConnectionPair>>>,
     pub(super) allows_remote_unlock: bool,
+    pub(super) hides_cluster_settlements: bool,
 }
 
 /// A weak reference to a client's connection, and the matching connection to LND.
@@ -53,7 +55,13 @@ impl Passthrough {
         listener: Arc<dyn LndListener>,
         slot_status: watch::Receiver<InterceptorSlotStatus>,
     ) -> Self {
-        Self { listener, slot_status, pairs: Arc::default(), allows_remote_unlock: false }
+        Self {
+            listener,
+            slot_status,
+            pairs: Arc::default(),
+            allows_remote_unlock: false,
+            hides_cluster_settlements: false,
+        }
     }
 
     /// Returns the client's connection to LND, and opens one if there is none or it has closed.
@@ -99,9 +107,11 @@ impl Passthrough {
         if access::needs_macaroon(request.uri().path()) {
             upstream.require_macaroons().await?;
         }
+        let is_filtered = self.hides_cluster_settlements && request.uri().path() == SUBSCRIBE_HTLC_EVENTS;
         let ready = upstream.channel.ready().await.map_err(broken)?;
         let answer = ready.call(request.map(tonic::body::Body::new)).await.map_err(broken)?;
-        Ok(answer.map(Body::new))
+        let answer = answer.map(Body::new);
+        Ok(if is_filtered { answer.map(without_cluster_settlements) } else { answer })
     }
 }
 

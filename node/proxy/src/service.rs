@@ -27,6 +27,7 @@ pub struct Service {
     slot: InterceptorSlotHandle,
     passthrough: Passthrough,
     firewall: FirewallHandle,
+    has_cluster: bool,
     serves_others: bool,
 }
 
@@ -69,7 +70,7 @@ impl Service {
             InterceptorSlotHandle::start(lnd, named.collect(), has_cluster, client, rules, stop.clone());
         let firewall = FirewallHandle::start(slot.clone(), firewall, has_cluster, stop);
         let passthrough = Passthrough::new(listener, slot.slot_status());
-        Self { slot, passthrough, firewall, serves_others: !interceptors.is_empty() }
+        Self { slot, passthrough, firewall, has_cluster, serves_others: !interceptors.is_empty() }
     }
 
     /// Sets whether other hosts may call LND's `WalletUnlocker`.
@@ -81,8 +82,9 @@ impl Service {
     /// Returns the gRPC routes for one listener.
     #[must_use]
     pub fn routes(&self, side: ListenerKind) -> Routes {
-        let routes =
-            passthrough::router(self.slot.clone(), (side, self.serves_others), self.passthrough.clone());
+        let mut passthrough = self.passthrough.clone();
+        passthrough.hides_cluster_settlements = self.has_cluster && side != ListenerKind::Cluster;
+        let routes = passthrough::router(self.slot.clone(), (side, self.serves_others), passthrough);
         routes.merge(self.firewall.routes(side == ListenerKind::Cluster)).into()
     }
 

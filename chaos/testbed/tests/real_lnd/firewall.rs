@@ -62,9 +62,9 @@ async fn the_firewall_observes_enforces_and_keeps_count() {
     forwards.run(&net, &[(Wait, "FPPR")]).await;
     forwards.clear().await;
 
-    net.network.step("the reserve leaves forwards 12 of the channel's 30 slots");
+    net.network.step("the reserve leaves forwards 6 of the channel's 30 slots");
     net.change_rules("clear --from default").await;
-    forwards.run(&net, &[(FromHub(12), "PPPPPPPPPPPP"), (FromHub(1), "PPPPPPPPPPPPR")]).await;
+    forwards.run(&net, &[(FromHub(6), "PPPPPP"), (FromHub(1), "PPPPPPR")]).await;
     forwards.clear().await;
 
     net.network.step("with a macaroon from 0.6.0, forwards pass and the status says what to add");

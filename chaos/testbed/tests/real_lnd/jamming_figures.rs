@@ -22,9 +22,8 @@ const FORWARDS: usize = 10;
 enum Defence {
     /// The proxy only observes.
     NoFirewall,
-    /// The proxy enforces circuitbreaker's default limits, without reserves. The real circuitbreaker cannot take part:
-    /// it exits when LND reports a settled HTLC with a virtual scid.
-    CircuitbreakerLimits,
+    /// The real circuitbreaker runs behind the proxy, with its default limits.
+    Circuitbreaker,
     /// The proxy enforces its reserves, and has no other limits.
     Firewall,
 }
@@ -41,35 +40,29 @@ struct Measurement {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes minutes, and needs lnd, btcd and circuitbreaker"]
 async fn payers_while_30_slots_are_jammed() {
-    // With a reserve of 60 %, both attacks together leave three slots. That is too few for multi-part payments, because
-    // the attacker's refused HTLCs also occupy a slot for a round trip.
-    compare_defences(30, 80, 1).await;
+    compare_defences(30, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes minutes, and needs lnd, btcd and circuitbreaker"]
 async fn payers_while_483_slots_are_jammed() {
-    compare_defences(483, 60, 10).await;
+    compare_defences(483, 10).await;
 }
 
 /// `at_once` is the number of concurrent honest payments.
-async fn compare_defences(slots: usize, reserved_percent: u32, at_once: usize) {
+async fn compare_defences(slots: usize, at_once: usize) {
     let net = HubNetwork::start(slots).await;
-    let database = Circuitbreaker::start(&net).await.stop().await;
-    net.change_rules(&format!("import {}", database.display())).await;
-    net.change_rules("settings --enforce true --reserved-slots-percent 0 --reserved-liquidity-percent 0")
-        .await;
-    measure_all(&net, Defence::CircuitbreakerLimits, slots, at_once).await;
-    net.change_rules("clear --from default").await;
-    net.change_rules("settings --enforce false").await;
+    let circuitbreaker = Circuitbreaker::start(&net).await;
+    measure_all(&net, Defence::Circuitbreaker, slots, at_once).await;
+    assert_eq!(circuitbreaker.queued().await, 0, "circuitbreaker must still be running");
+    circuitbreaker.stop().await;
     let unprotected = measure_all(&net, Defence::NoFirewall, slots, at_once).await;
-    let reserves = format!("--reserved-slots-percent {reserved_percent} --reserved-liquidity-percent 25");
-    net.change_rules(&format!("settings --enforce true {reserves}")).await;
+    net.change_rules("settings --enforce true").await;
     let ours = measure_all(&net, Defence::Firewall, slots, at_once).await;
 
     for (ours, unprotected) in ours.iter().zip(&unprotected) {
         assert!(ours.paid * 100 >= PAYMENTS * 99, "{ours:?}");
-        assert!(ours.attacks.is_empty() || ours.jammed >= slots / 5, "the attack was too weak: {ours:?}");
+        assert!(ours.attacks.is_empty() || ours.jammed >= slots / 6, "the attack was too weak: {ours:?}");
         if ours.attacks.contains(&Attack::Forwards) {
             assert!(unprotected.paid < COMPARED_PAYMENTS / 2, "the attack was too weak: {unprotected:?}");
         } else {

@@ -124,11 +124,11 @@ impl Node {
 fn the_default_refuses_nothing_and_shows_what_it_would_refuse() {
     let mut node = Node::new(Rules::default());
     assert_eq!(node.send(1, 2), [Forward; 30]);
-    assert_eq!(node.rule_counts(), [("reserved_slots".into(), 0, 18)]);
+    assert_eq!(node.rule_counts(), [("reserved_slots".into(), 0, 24)]);
     assert_eq!(node.peer(1).incoming.unwrap().pending, 30);
     node.resolve(0, Outcome::Failed);
     node.send::<2>(1, 2);
-    assert_eq!(node.rule_counts(), [("reserved_slots".into(), 0, 19)], "as if the excess had been refused");
+    assert_eq!(node.rule_counts(), [("reserved_slots".into(), 0, 25)], "as if the excess had been refused");
 
     node.firewall.set_rules(node.now, Rules { enforce: true, ..Rules::default() });
     node.resolve(1, Outcome::Failed);
@@ -142,9 +142,9 @@ fn forwards_leave_the_reserve_and_receiving_is_only_counted() {
         node.firewall.count_receiving(node.now, HtlcId { chan_id: 1, htlc_id }, INBOUND_MSAT);
     }
     assert_eq!(node.peer(1).receiving.unwrap().pending, 2);
-    assert_eq!((node.send(1, 2), node.send(1, 3)), ([Forward; 12], [Refuse]));
+    assert_eq!((node.send(1, 2), node.send(1, 3)), ([Forward; 6], [Refuse]));
     assert_eq!([750_001, 750_000, 1].map(|msat| node.send_amount(3, 2, msat)), [Refuse, Forward, Refuse]);
-    node.resolve(14, Outcome::Settled);
+    node.resolve(8, Outcome::Settled);
     assert_eq!(node.send_amount(2, 3, 1_200_000), Forward, "the settled forward became inbound liquidity");
 }
 
