@@ -1,7 +1,8 @@
 //! Checks these guarantees by observing the replicas' states and their responses to LND:
 //!
 //! * An HTLC set is decided only while the links of all its HTLCs are up.
-//! * A replica fails an HTLC only after it has applied everything that was acknowledged before it opened the stream.
+//! * A replica fails an HTLC for the virtual node only after it has applied everything that was acknowledged before it
+//!   opened the stream.
 //! * A valid HTLC is failed only after the Raft log has recorded that decision.
 
 use super::World;
@@ -16,6 +17,7 @@ use mux_raft::machine::level::COMMITMENTS;
 use mux_raft::machine::model::{Event, EventKind, FailReason, FrontNode, SESSION_FRESH_MS, Verdict};
 use mux_raft::replica::Replica;
 use mux_raft::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash, SessionId};
+use muxd_lightning::keys::is_virtual_scid;
 use std::time::Duration;
 
 /// The minimum delay before failing an HTLC because of a temporary cluster problem. LND payers retry immediately.
@@ -144,6 +146,12 @@ pub(super) fn look_at_gates(
     gates
 }
 
+/// Returns whether the Raft log can hold a decision for an HTLC with this outgoing scid, or with an unknown one. It has
+/// none for a forward, so a replica that is behind may fail a forward that LND replays after resolving it.
+fn may_have_decision(outgoing_scid: Option<u64>) -> bool {
+    outgoing_scid.is_none_or(is_virtual_scid)
+}
+
 impl World {
     /// Checks that every replica that sent a preimage has applied the settle decision.
     pub(super) fn check_sent_settles(&mut self) {
@@ -172,7 +180,9 @@ impl World {
             let Some((id, seen)) = by.and_then(|host| Some((host.id(), host.replica()?))) else { continue };
             let applied = seen.read(|state| state.applied().index);
             let known = self.proposed.reaches_before(sent.opened);
-            if applied < known {
+            let (chan_id, htlc_id) = sent.htlc;
+            let entry = self.lnd_at(sent.at).and_then(|lnd| lnd.running()?.htlc(chan_id, htlc_id));
+            if applied < known && may_have_decision(entry.map(|entry| entry.outgoing_requested_chan_id)) {
                 let opened = sent.opened;
                 let text = format!(
                     "replica {id} failed an HTLC with applied index {applied}, but entry {known} was acknowledged before \
@@ -264,6 +274,13 @@ mod tests {
         let session =
             session.map(|(confirmed_term, heard_at_ms)| ObservedSession { confirmed_term, heard_at_ms });
         LinksSnapshot { applied: 9, term, links: vec![ObservedLink { node: NODE, last_session, session }] }
+    }
+
+    #[test]
+    fn only_forwards_are_exempt_from_the_read_barrier() {
+        assert!(!may_have_decision(Some(FORWARD_CHANNEL)));
+        assert!(may_have_decision(Some(9_000_000 << 40)));
+        assert!(may_have_decision(None));
     }
 
     #[test]
