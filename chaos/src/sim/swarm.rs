@@ -126,6 +126,8 @@ pub struct PaymentsConfig {
     /// Whether many blocks may be mined at once. A payer then cannot predict how a lagging cluster evaluates an HTLC's
     /// expiry.
     pub blocks_jump: bool,
+    /// Whether every part of a payment is above the dust limit. A dust HTLC ends the fault in which peers stop signing.
+    pub avoids_dust: bool,
 }
 
 /// The relative weights of the payment kinds.
@@ -210,6 +212,7 @@ impl RunConfig {
         let (installs, lags) = (has(FaultKind::CrashInInstall), has(FaultKind::LaggingOwner));
         let replays_ghosts = has(FaultKind::LndRestart) || has(FaultKind::ListsWait);
         let has_hostile_peer = has(FaultKind::HostilePeer);
+        let avoids_dust = has(FaultKind::LndStrands);
         let adds_bulk = random::stream(seed, "hoard").random_bool(0.1);
         // A proxy needs a fast connection to its node, but no simulated message is faster than one tick.
         let is_quick = *network.delay_ms.start() <= PROXIED_DELAY_MS;
@@ -234,7 +237,7 @@ impl RunConfig {
                 pause_ms: *pick(rng, &LOADS_MS),
                 bulk_invoices: if adds_bulk { BULK_INVOICES } else { 0 },
             },
-            payments: payments(rng, (lags, replays_ghosts), blocks_jump, has_hostile_peer),
+            payments: payments(rng, (lags, replays_ghosts), (blocks_jump, avoids_dust), has_hostile_peer),
             lnds: SimLndConfig {
                 proxies,
                 slots: if has_few_slots { FEW_SLOTS } else { CHANNEL_SLOTS_MAX.into() },
@@ -326,7 +329,7 @@ fn disk(rng: &mut StdRng) -> DiskLatency {
 fn payments(
     rng: &mut StdRng,
     (lags, replays_ghosts): (bool, bool),
-    blocks_jump: bool,
+    (blocks_jump, avoids_dust): (bool, bool),
     has_hostile_peer: bool,
 ) -> PaymentsConfig {
     let mut weight = || *pick(rng, &[0, 0, 1, 3, 10]);
@@ -354,7 +357,7 @@ fn payments(
     let mix = PaymentMix { forward: mix.forward + if has_hostile_peer { 30 } else { 0 }, ..mix };
     // Two-phase payments require the application to settle.
     let auto_settle = mix.two_phase == 0;
-    PaymentsConfig { mix, pause_ms: *pick(rng, &[700, 1_500, 4_000]), auto_settle, blocks_jump }
+    PaymentsConfig { mix, pause_ms: *pick(rng, &[700, 1_500, 4_000]), auto_settle, blocks_jump, avoids_dust }
 }
 
 /// Draws the LND configuration. With `replays_ghosts`, commitments are batched, which makes LND replay already resolved

@@ -17,6 +17,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 const AMOUNT_MSAT: Range<u64> = 20_000..2_000_000;
 
+/// The amounts at which each of four equal parts is above the dust limit.
+const DUST_FREE_AMOUNT_MSAT: Range<u64> = 1_600_000..2_000_000;
+
 /// The probability that an invoice has no amount, for the payment kinds that allow this.
 const OPEN: f64 = 0.1;
 
@@ -66,7 +69,8 @@ impl PaymentRunner {
             self.payer.pay_foreign(peer, lnd::FORWARD_CHANNEL, rng.random_range(AMOUNT_MSAT)).await;
             return;
         }
-        let amount = rng.random_range(AMOUNT_MSAT);
+        let avoids_dust = self.payments.shared.plan.avoids_dust;
+        let amount = rng.random_range(if avoids_dust { DUST_FREE_AMOUNT_MSAT } else { AMOUNT_MSAT });
         let expiry_secs = if kind == PaymentKind::Expired { SHORT_S } else { 0 };
         let stateless = matches!(kind, PaymentKind::Stateless(_));
         // For an invoice without an amount, the payer chooses the amount.
