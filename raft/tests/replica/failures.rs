@@ -72,6 +72,8 @@ async fn an_io_error_stops_the_replica_and_the_others_go_on() {
     cluster.start_all().await;
     let leader = cluster.leader().await;
     cluster.commit(leader).await;
+    // A replica that started late votes only once it has caught up, and the next election needs both followers.
+    cluster.converged().await;
     faults[usize::try_from(leader).unwrap() - 1].fail();
     // The followers alone may still commit this proposal, without the leader's disk.
     let _ = cluster.propose(leader).await;
