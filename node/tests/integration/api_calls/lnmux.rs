@@ -206,18 +206,18 @@ async fn with_auto_settle_a_decided_set_is_settled_and_another_is_unknown() {
     let other = SettleInvoiceRequest { set_id: vec![1; 32].into(), ..settle };
     assert_eq!(client.settle_invoice(other).await.unwrap_err().code(), Code::NotFound);
 
-    // An inactive channel blocks the settlement of this accepted HTLC set. `SettleInvoice` returns only when the
+    // A link that is down blocks the settlement of this accepted HTLC set. `SettleInvoice` returns only when the
     // cluster settles the set.
     let made = add(&server, 2_000).await;
-    server.report(2, vec![7]);
-    server.offer(1, 2, &made.payment_request, 1_000, 2_000);
     server.offer(2, 1, &made.payment_request, 1_000, 2_000);
+    server.run(Command::LinkDown { node: front_node(2), session: 1 });
+    server.offer(1, 2, &made.payment_request, 1_000, 2_000);
     let set_id = next(&mut accepted).await.set_id;
     let settle = SettleInvoiceRequest { hash: made.hash.clone(), set_id };
     let waiting = tokio::spawn(async move { client.settle_invoice(settle).await });
     intent_is_kept(&server, &made.hash).await;
     assert!(!waiting.is_finished());
-    server.report(2, Vec::new());
+    server.reconnect(2, vec![server.part(1, &made.payment_request, 1_000, 2_000)]);
     soon(waiting).await.unwrap().unwrap();
 }
 

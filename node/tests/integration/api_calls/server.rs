@@ -330,6 +330,15 @@ impl Server {
         self.run(Command::LinkReport { node: front_node(number), session: 1, tip, inactive_channels });
     }
 
+    /// Starts a front node's second session, in which LND replays these HTLCs.
+    pub(crate) fn reconnect(&self, number: u8, offers: Vec<HtlcOffer>) {
+        let (node, session) = (front_node(number), 2);
+        self.run(Command::LinkUp { node, replica: 1, stream: RequestId([!number; 16]) });
+        let tip = Some(ChainTip { height: HEIGHT, hash: [1; 32], synced: true });
+        self.run(Command::LinkReport { node, session, tip, inactive_channels: Vec::new() });
+        self.run(Command::OfferHtlcs { node, session, offers });
+    }
+
     /// Commits an intercepted HTLC that pays part of an invoice.
     pub(crate) fn offer(
         &self,
