@@ -81,7 +81,7 @@ async fn decide(shared: &Shared, request: ChannelAcceptRequest) -> Option<Channe
     Some(match verdict {
         Ok(min_htlc_in) => ChannelAcceptResponse { accept: true, min_htlc_in, ..response },
         Err(refusal) => {
-            tracing::info!(%peer, size_sat, ?refusal, "refused a channel");
+            tracing::info!(remote_pubkey = %peer, size_sat, ?refusal, "refused a channel");
             ChannelAcceptResponse { error: refusal.to_string(), ..response }
         }
     })
