@@ -21,6 +21,8 @@
 //! * `level6` (0.6.0): application data in the Raft log.
 //! * `level7` (0.7.0): accepted hold invoices, pinned deadlines, and SETTLED at the decision.
 //! * `level8` (0.7.0): verified channels.
+//! * `level9` (0.7.0): competing sets, the share of a channel, and firewall rules.
+//! * `level10` (0.7.0): a part that goes on chain leaves an incomplete set.
 //!
 //! For a new level, add a command of each new kind to `current_commands` (a test reports the missing ones). When the
 //! level is complete, and before it is released, write its fixtures with
@@ -66,7 +68,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The feature levels that have fixtures.
-const LEVELS: [u16; 9] = [1, 2, 3, 4, 5, 6, 7, 8, 9];
+const LEVELS: [u16; 10] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10];
 /// The cluster id in the fixtures' data directories.
 const CLUSTER: [u8; 32] = [0xf1; 32];
 
@@ -311,6 +313,13 @@ fn the_defenses_against_jamming_are_in_the_fixtures() {
     assert_eq!(state.sets_of(&support::hash(205)).count(), 2);
     assert_eq!(state.channels_under_pressure(&support::node(2)), 1);
     assert!(state.firewall_rules().eq([[2, 3]]));
+}
+
+#[test]
+fn a_set_that_lost_an_on_chain_part_is_in_the_fixtures() {
+    let state = FixtureReplayer::replay(level::ON_CHAIN_PARTS).state;
+    let set = state.sets_of(&support::hash(206)).next().unwrap();
+    assert_eq!((set.parts.len(), set.sum_msat), (1, Msat(600)));
 }
 
 #[test]

@@ -11,7 +11,7 @@
 use super::apply::ApplyEffects;
 use super::command::HtlcOffer;
 use super::level;
-use super::model::{EventKind, FailReason, FinalState, HtlcSet, Invoice, InvoiceState};
+use super::model::{EventKind, FinalState, HtlcSet, Invoice, InvoiceState};
 use super::sets::SetFailure;
 use super::state::State;
 use crate::types::{CircuitKey, Msat, PaymentHash};
@@ -173,17 +173,42 @@ impl State {
         total_msat: Msat,
         keys: &[CircuitKey],
     ) {
-        if !self.select_set(&hash, total_msat) {
-            return;
+        if self.select_set(&hash, total_msat) {
+            self.fail_some_parts(step, hash, keys, SetFailure::MppTimeout);
         }
+    }
+
+    /// Fails an undecided HTLC that went on chain. An incomplete set continues without it, because it may be junk. An
+    /// accepted set needs each of its parts, so it fails, unless it pays a hold invoice.
+    pub(super) fn fail_on_chain_part(&mut self, step: &mut ApplyEffects, key: CircuitKey) {
+        let Some(htlc) = self.core.htlcs.get(&key).filter(|htlc| htlc.verdict.is_none()) else { return };
+        let (hash, failure) = (htlc.hash, SetFailure::OnChain(key));
+        self.select_set_of(&key);
+        let is_open = self.invoice(&hash).is_some_and(|invoice| invoice.state == InvoiceState::Open);
+        if is_open && self.feature_level() >= level::ON_CHAIN_PARTS {
+            self.fail_some_parts(step, hash, &[key], failure);
+        } else {
+            self.fail_set(step, hash, failure);
+        }
+    }
+
+    /// Fails these parts of the selected set, and restarts its MPP timeout from the oldest remaining part.
+    fn fail_some_parts(
+        &mut self,
+        step: &mut ApplyEffects,
+        hash: PaymentHash,
+        keys: &[CircuitKey],
+        failure: SetFailure,
+    ) {
         let parts = self.sets_of(&hash).take(1).flat_map(|set| &set.parts);
         let staying =
             parts.filter(|key| !keys.contains(key)).filter_map(|key| self.competing.arrivals.get(key));
         let Some(started_at_ms) = staying.map(|arrival| arrival.at_ms).min() else {
-            return self.fail_set(step, hash, SetFailure::MppTimeout);
+            return self.fail_set(step, hash, failure);
         };
         for key in keys {
-            self.remove_part(step, *key, FailReason::MppTimeout);
+            let height = self.height_for(&key.node).unwrap_or(0);
+            self.remove_part(step, *key, failure.reason(key, height));
         }
         self.emit_departures(step, hash, keys);
         self.change_invoice(&hash, |invoice| {

@@ -15,6 +15,7 @@
 //! | 7 | 0.7.0 | only a cancel or the block deadline fails an accepted hold invoice; an accepted set keeps its block deadline; `settle_index` can be assigned at the decision |
 //! | 8 | 0.7.0 | a new channel carries hold invoices only after a replica has verified it |
 //! | 9 | 0.7.0 | each total has its own set; junk parts give way; incomplete sets get half of a channel's slots; firewall rules |
+//! | 10 | 0.7.0 | a part that goes on chain leaves an incomplete set, instead of failing it |
 
 use super::apply::ApplyEffects;
 use super::command::{COMMAND_FORMAT, Command};
@@ -68,6 +69,9 @@ pub const VERIFIED_CHANNELS: u16 = 8;
 /// and stores the firewall rules.
 pub const JAMMING: u16 = 9;
 
+/// The feature level from which a part that goes on chain leaves an incomplete set, instead of failing it.
+pub const ON_CHAIN_PARTS: u16 = 10;
+
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {
@@ -78,7 +82,7 @@ pub fn version_of(level: u16) -> &'static str {
         4 => "0.4.0",
         5 => "0.5.0",
         6 => "0.6.0",
-        7..=9 => "0.7.0",
+        7..=10 => "0.7.0",
         _ => "a later version",
     }
 }

@@ -12,7 +12,6 @@ use super::model::{
     InvoiceState, LND_INTERCEPT_DELTA, MIN_FINAL_SLACK_BLOCKS, TemporaryCause, Verdict,
 };
 use super::reply::{OfferReply, Rejection, Reply};
-use super::sets::SetFailure;
 use super::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, Msat, NodePubkey, SessionId};
@@ -87,8 +86,7 @@ impl State {
             && on_chain
             && !self.is_set_in_doubt(&hash)
         {
-            self.select_set_of(&key);
-            self.fail_set(step, hash, SetFailure::OnChain(key));
+            self.fail_on_chain_part(step, key);
         }
         step.nodes.insert(key.node);
     }

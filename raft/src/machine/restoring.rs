@@ -359,10 +359,9 @@ impl State {
         self.core.grace_until_ms = self.core.time_ms.saturating_add(GAP_GRACE_MS);
         for hash in undecided {
             let is_on_chain = |key: &CircuitKey| self.core.htlcs.get(key).is_some_and(|htlc| htlc.on_chain);
-            let on_chain = self.sets_of(&hash).filter_map(|set| set.parts.iter().copied().find(is_on_chain));
+            let on_chain = self.sets_of(&hash).flat_map(|set| &set.parts).copied().filter(is_on_chain);
             for key in on_chain.collect::<Vec<_>>() {
-                self.select_set_of(&key);
-                self.fail_set(step, hash, SetFailure::OnChain(key));
+                self.fail_on_chain_part(step, key);
             }
         }
         if self.feature_level() >= level::REMOVAL_FAILS_SETS {

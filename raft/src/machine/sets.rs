@@ -37,7 +37,7 @@ impl SetFailure {
     }
 
     /// Returns the failure reason for one HTLC of the set.
-    fn reason(self, key: &CircuitKey, height: BlockHeight) -> FailReason {
+    pub(super) fn reason(self, key: &CircuitKey, height: BlockHeight) -> FailReason {
         let details = |cause| FailReason::IncorrectDetails { height, cause };
         match self {
             Self::MppTimeout => FailReason::MppTimeout,

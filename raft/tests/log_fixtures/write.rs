@@ -141,26 +141,31 @@ fn commands_of_holds(state: &State) -> Vec<Command> {
 /// A channel with four HTLC slots.
 pub(crate) const SMALL_CHANNEL: u64 = 204;
 
-/// Returns commands that fill the share of [`SMALL_CHANNEL`] with junk, displace it, and leave competing sets.
+/// Returns commands that fill the share of [`SMALL_CHANNEL`] with junk, displace it, and leave competing sets. On the
+/// next channel, a junk part goes on chain.
 fn commands_of_jamming(state: &State) -> Vec<Command> {
     let node = support::node(2);
     let (session, height) = (state.front_node(&node).unwrap().last_session, state.height_for(&node).unwrap());
     let parts = [(204, 1, 1_001), (204, 1, 1_000), (204, 500, 1_000), (204, 500, 1_000)];
     let parts = parts.into_iter().chain([(205, 2, 1_001), (205, 2, 1_002), (205, 1, 1_003)]);
+    let parts = parts.chain([(206, 600, 1_000), (206, 1, 1_000)]);
     let offers = parts.zip(0..).map(|((invoice, amount_msat, total_msat), htlc_id)| {
         let mut offer = support::part(invoice, htlc_id, amount_msat, total_msat);
         offer.terms.expires_at_ms = state.time_ms() + 3_600_000;
         HtlcOffer {
-            chan_id: SMALL_CHANNEL,
+            chan_id: SMALL_CHANNEL + u64::from(invoice == 206),
             outgoing_expiry: height + 80,
             incoming_expiry: height + 160,
             auto_fail_height: height + 141,
             ..offer
         }
     });
+    let offers: Vec<_> = offers.collect();
+    let on_chain = support::on_chain(offers.last().unwrap().clone());
     vec![
         Command::SetChannelSlots { node, slots: vec![(SMALL_CHANNEL, 4)] },
-        Command::OfferHtlcs { node, session, offers: offers.collect() },
+        Command::OfferHtlcs { node, session, offers },
+        Command::OfferHtlcs { node, session, offers: vec![on_chain] },
     ]
 }
 

@@ -144,9 +144,18 @@ impl ReferenceModel {
             part.gone = part.end.is_some();
             if part.verdict.is_none() && on_chain && !committed {
                 let (hash, total) = (part.hash, part.total);
-                self.fail_group(&hash, total, |height, part| {
+                let is_open = self.invoice(&hash).unwrap().state == InvoiceState::Open;
+                let leaves = self.level >= 10 && is_open && self.group(&hash, total).len() > 1;
+                let reason = |height, part| {
                     details(height, if part == key { Cause::OnChain } else { Cause::SetOnChain })
-                });
+                };
+                if leaves {
+                    self.release(&hash, total, &[key]);
+                    let verdict = Verdict::Fail(reason(self.height(&node).unwrap_or(0), key));
+                    self.parts.iter_mut().find(|part| part.key == key).unwrap().verdict = Some(verdict);
+                } else {
+                    self.fail_group(&hash, total, reason);
+                }
             }
             return;
         }

@@ -53,7 +53,7 @@ fn a_set_from_before_the_backup_waits_for_parts_at_nodes_that_were_not_heard() {
 }
 
 #[test]
-fn what_went_on_chain_while_its_set_was_in_doubt_fails_with_that_doubt() {
+fn a_part_that_went_on_chain_while_its_set_was_in_doubt_fails_when_the_doubt_ends() {
     let mut world = with_doubt(|world| {
         world.hold(2, part(3, 1, 400, 1000));
         world.hold(2, part(3, 2, 400, 1000));
@@ -62,7 +62,7 @@ fn what_went_on_chain_while_its_set_was_in_doubt_fails_with_that_doubt() {
     assert_eq!(world.verdict(2, 1), None);
     world.offer(2, part(3, 2, 400, 1000));
     assert_eq!(world.fail_of(2, 1), DetailsCause::OnChain);
-    assert_eq!(world.fail_of(2, 2), DetailsCause::SetOnChain);
+    assert_eq!(world.verdict(2, 2), None);
     assert!(world.state.is_reconciling());
 }
 

@@ -44,6 +44,29 @@ fn a_part_with_another_total_does_not_block_the_payer() {
 }
 
 #[test]
+fn a_junk_part_that_goes_on_chain_leaves_the_payers_set() {
+    let mut world = cluster(483);
+    world.hold(1, part(1, 0, 1, 1000));
+    world.pass(20_000);
+    world.hold(2, part(1, 1, 600, 1000));
+    assert_eq!(details(world.judge(1, on_chain(part(1, 0, 1, 1000)))), DetailsCause::OnChain);
+    world.pass(50_000);
+    world.hold(2, part(1, 2, 399, 1000));
+    assert_eq!(world.judge(2, part(1, 3, 1, 1000)), Verdict::Settle);
+    assert_eq!([world.verdict(2, 1), world.verdict(2, 2)], [SETTLE, SETTLE]);
+    assert_eq!(world.fail_of(1, 0), DetailsCause::OnChain);
+}
+
+#[test]
+fn at_level_9_a_part_that_goes_on_chain_still_fails_its_set() {
+    let mut world = MachineHarness::auto(2).at_level(9);
+    world.hold(1, part(1, 0, 1, 1000));
+    world.hold(2, part(1, 1, 600, 1000));
+    world.judge(1, on_chain(part(1, 0, 1, 1000)));
+    assert_eq!(world.fail_of(2, 1), DetailsCause::SetOnChain);
+}
+
+#[test]
 fn a_cancel_or_the_expiry_fails_all_competing_sets() {
     let mut world = cluster(483);
     for (htlc_id, total_msat) in (0..).zip([1000, 1001, 1002]) {
