@@ -15,7 +15,9 @@ const FILES: &[&str] = &[
     "mux/v1/webhook.proto",
     "mux/v1/firewall.proto",
     "mux/v1/hints.proto",
+    "mux/v1/console.proto",
     "mux/raft/v1/raft.proto",
+    "mux/raft/v1/relay.proto",
     "mux/proxy/v1/proxy.proto",
     "lndsim/v1/control.proto",
 ];

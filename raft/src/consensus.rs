@@ -10,12 +10,14 @@ use crate::beat::Ticker;
 use crate::machine::{Command, LogPosition, Reply, RequestId, State};
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberView, Refusal, RefusalKind};
 use crate::types::{LogIndex, NodePubkey, ReplicaId};
+use mux_proto::mux::raft::v1::{RelayResponse, relay_request::Call};
 use parking_lot::RwLock;
 pub(crate) use recent_hashes::{RecentHashes, StateHash};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tonic::Status;
 
 /// One replica's interface to consensus. Every replica accepts proposals and forwards them to the leader.
 #[async_trait::async_trait]
@@ -98,6 +100,17 @@ pub trait Consensus: Send + Sync + 'static {
         watch::channel(TakeoverRequests::default()).1
     }
 
+    /// Passes a call to the [`RelayHandler`] of another replica. The caller must limit the time that it waits.
+    ///
+    /// # Errors
+    /// The replica is unreachable, its version does not know the call, or its handler fails.
+    async fn relay(&self, target: ReplicaId, _call: Call) -> Result<RelayResponse, Status> {
+        Err(Status::not_found(format!("there is no replica {target}")))
+    }
+
+    /// Sets the handler of the calls that other replicas relay. Only the first handler is kept.
+    fn set_relay_handler(&self, _handler: Weak<dyn RelayHandler>) {}
+
     /// Returns the tick source of this replica's periodic tasks. A task that shares it causes no additional wake-ups.
     fn beat(&self) -> Ticker {
         Ticker::default()
@@ -106,6 +119,16 @@ pub trait Consensus: Send + Sync + 'static {
     /// Announces that this replica is about to shut down. The replica keeps notifying the leader from now on, so that
     /// its links and leadership move to other replicas.
     fn leave(&self);
+}
+
+/// Handles the calls that another replica makes on behalf of an API client.
+#[async_trait::async_trait]
+pub trait RelayHandler: Send + Sync + 'static {
+    /// Handles one call from the replica `source`, which has authorized the client.
+    ///
+    /// # Errors
+    /// The call is invalid or cannot be carried out.
+    async fn handle(&self, source: ReplicaId, call: Call) -> Result<RelayResponse, Status>;
 }
 
 /// For each front node, the replica that is waiting to take over its stream and the time of that replica's last

@@ -30,13 +30,16 @@ mod propose;
 mod quarantine;
 mod read;
 mod read_rounds;
+mod relay;
 mod startup;
 mod status_keeper;
 mod stream_takeover;
 mod upgrade;
 
 use crate::beat::Ticker;
-use crate::consensus::{Committed, Consensus, ProposeError, RaftStatus, StateCell, TakeoverRequests};
+use crate::consensus::{
+    Committed, Consensus, ProposeError, RaftStatus, RelayHandler, StateCell, TakeoverRequests,
+};
 pub use crate::damage::blame;
 pub use crate::latch::FatalErrorLatch;
 use crate::machine::{Command, RequestId};
@@ -50,6 +53,7 @@ pub use config::{
 };
 use core::ReplicaCore;
 use futures::future::{BoxFuture, FutureExt as _};
+use mux_proto::mux::raft::v1::{RelayResponse, relay_request::Call};
 use startup::StartedReplica;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -316,6 +320,14 @@ impl Consensus for Replica {
 
     fn awaited(&self) -> watch::Receiver<TakeoverRequests> {
         self.core.awaited.subscribe()
+    }
+
+    async fn relay(&self, target: ReplicaId, call: Call) -> Result<RelayResponse, tonic::Status> {
+        self.core.relay(target, call).await
+    }
+
+    fn set_relay_handler(&self, handler: std::sync::Weak<dyn RelayHandler>) {
+        self.core.relay_handler.get_or_init(|| handler);
     }
 
     fn beat(&self) -> Ticker {

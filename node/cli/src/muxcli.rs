@@ -7,12 +7,14 @@ mod args;
 mod backup;
 mod completion;
 mod connect;
+mod console;
 mod create_invoice;
 mod decode;
 mod desired_members;
 mod disable_wait;
 mod drain;
 mod endpoint;
+mod export;
 mod failover;
 mod failure;
 mod firewall;
@@ -102,6 +104,7 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Macaroon(command) => macaroon::run(&client, command, json).await?,
         Command::Webhook(command) => webhook::run(&mut client, command, json).await?,
         Command::Settings(changes) => settings::run(&mut client, &changes, json).await?,
+        Command::Console { url } => console::run(&mut client, url, json).await?,
         Command::Hints { amount } => hints::run(&mut client, amount, json).await?,
         Command::Backup(_)
         | Command::Firewall(_)

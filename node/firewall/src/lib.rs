@@ -4,12 +4,13 @@
 //!   [`text`] to and from what operators type.
 //! * [`Firewall`] decides on each forward and counts the outcomes. It does no I/O and has no clock.
 //! * [`Channel`] is what the firewall needs from LND's channel list.
-//! * [`score`] rates peers.
+//! * [`score`] rates peers, and [`peer_list`] searches them.
 //! * [`store`] keeps the last known rules and the forwarding history on disk.
 
 mod channel;
 mod counts;
 mod firewall;
+pub mod peer_list;
 pub mod raft_log;
 pub mod rules;
 pub mod score;

@@ -20,6 +20,7 @@
 mod access;
 mod clients;
 mod config;
+mod console;
 mod event_filter;
 mod firewall;
 mod hot_restart;

@@ -1,6 +1,7 @@
 //! The proxy's logic without its listeners, so that the simulation can supply its own.
 
 use super::config::Interceptor;
+use super::console::with_console;
 use super::firewall::{FirewallHandle, FirewallSetup};
 use super::passthrough::{self, Passthrough};
 use super::routing::WaitPolicy;
@@ -88,9 +89,9 @@ impl Service {
         routes.merge(self.firewall.routes(side == ListenerKind::Cluster)).into()
     }
 
-    /// Returns the gRPC routes for `firewall.listen`, which passes no calls on to LND.
+    /// Returns the gRPC routes and the console for `firewall.listen`, which passes no calls on to LND.
     pub(super) fn firewall_routes(&self) -> Routes {
-        self.firewall.routes(false).into()
+        with_console(self.firewall.routes(false), self.firewall.clone()).into()
     }
 
     /// Releases LND's interceptor slot permanently.

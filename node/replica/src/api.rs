@@ -9,6 +9,7 @@
 mod add_invoice;
 mod backup;
 mod cancel_invoice;
+mod console;
 mod context;
 mod drain;
 mod error;
@@ -34,6 +35,7 @@ mod webhooks;
 
 pub use crate::macaroon::{AdminToken, METADATA_KEY};
 pub use backup::UNCONFIRMED_BACKUP;
+pub(crate) use console::ConsoleApi;
 pub use context::{ApiConfig, Context, LinkView};
 pub use drain::{DrainOrder, DrainReport};
 pub use error::ApiError;

@@ -52,10 +52,15 @@ impl Credential {
     }
 }
 
+/// A request extension that marks a call with a console token.
+#[derive(Clone, Copy)]
+pub(crate) struct FromConsole;
+
 /// The RPC and the caller of one call.
 pub(crate) struct CallRecord {
     uri: Uri,
     credential: Credential,
+    is_from_console: bool,
     address: Option<SocketAddr>,
     certificates: Option<Arc<Vec<CertificateDer<'static>>>>,
 }
@@ -66,6 +71,7 @@ impl CallRecord {
         Self {
             uri: request.uri().clone(),
             credential: request.extensions().get().copied().unwrap_or(Credential::None),
+            is_from_console: request.extensions().get::<FromConsole>().is_some(),
             address: connection.and_then(|connection| connection.get_ref().address),
             certificates: connection.and_then(TlsConnectInfo::peer_certs),
         }
@@ -80,6 +86,7 @@ impl CallRecord {
             reason,
             credential = self.credential.kind(),
             root_key = self.credential.root_key(),
+            console = self.is_from_console.then_some(true),
             address = self.address.map(tracing::field::display),
             client_certificate = self.subject().as_deref().map(shortened),
             "{message}"
@@ -131,7 +138,8 @@ impl Drop for Action {
 
 /// Logs each admitted call of an audited RPC with its result.
 pub(crate) async fn log_action(mut request: Request, next: Next) -> Response {
-    if !rpc::find(request.uri().path()).is_some_and(rpc::Rpc::is_audited) {
+    let is_from_console = request.extensions().get::<FromConsole>().is_some();
+    if !rpc::find(request.uri().path()).is_some_and(|rpc| rpc.is_audited(is_from_console)) {
         return next.run(request).await;
     }
     let mut action = Action { call: CallRecord::of(&request), detail: Detail::default(), code: None };

@@ -15,6 +15,7 @@
 //! * `supervisor` is the task of one link, and `core` is its HTLC logic.
 //! * `channel_verifier` finds the channels that may carry hold invoices, and `slot_reporter` records their HTLC slots.
 //! * `reach` calculates the liquidity that payers can use, and `view` gives it and the connection to the API.
+//! * `refusals` remembers the HTLCs that a link failed back.
 //! * `lnd_calls` has the LND calls other than the interceptor stream, and `spans` has the tracing spans.
 
 mod assign;
@@ -26,6 +27,7 @@ mod links;
 mod lnd_calls;
 mod node_locks;
 mod reach;
+mod refusals;
 mod slot_reporter;
 mod spans;
 mod status;
@@ -36,6 +38,7 @@ mod view;
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
 pub use links::Links;
 pub(crate) use reach::Reach;
+pub(crate) use refusals::RefusalCause;
 pub use status::{ChannelSums, LinkPhase, LinkStatus};
 pub(crate) use targets::from_log;
 pub(crate) use view::FrontNodeView;

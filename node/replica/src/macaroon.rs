@@ -28,8 +28,8 @@ mod revocations;
 mod revoked;
 
 pub use admin_token::{AdminToken, METADATA_KEY};
-pub(crate) use admission::AdmissionKeys;
 pub use admission::{Admission, CallerAddress};
+pub(crate) use admission::{AdmissionKeys, AdmittedCaller};
 pub use bakery::{Bakery, Nonce, RootKeys};
 pub use caveat::{Caller, expiry_caveat, ip_caveat};
 pub use format::{Macaroon, Malformed};

@@ -1,4 +1,5 @@
-//! An LND-compatible REST gateway for the gRPC services in the same process.
+//! An LND-compatible REST gateway for the gRPC services in the same process. It also serves the JSON routes of `mux.v1`
+//! and the files of the console.
 //!
 //! The gateway responds like LND's (grpc-gateway v2 with LND's options): LND's paths, proto3 JSON with the original
 //! field names, streams as lines of `{"result": …}`, and errors as `{"code": …, "message": …, "details": []}`. There
@@ -11,9 +12,8 @@
 //! type is gRPC. Every other request is REST, over HTTP/1.1 ([`connection`]) or HTTP/2.
 //!
 //! * `table`, `unserved`, `request`: map an HTTP request to an RPC.
-//! * `url`, `fields`, `read`: parse the request message from the URL or the JSON body.
 //! * `call`: calls the gRPC service.
-//! * `json`, `lines`, `refusal`: write responses, streams and errors.
+//! * `lines`: writes streams. `muxd_common::rest` parses requests, and writes other responses and errors.
 //! * `leftover`: drains an unread request body.
 //! * `websocket`, `cors`: support browsers.
 //! * `openapi`: generates the document that is served at [`OPENAPI`].
@@ -21,19 +21,14 @@
 mod call;
 pub mod connection;
 mod cors;
-mod fields;
-mod json;
 mod leftover;
 mod lines;
 mod openapi;
-mod read;
-mod refusal;
 mod request;
 mod table;
 #[cfg(test)]
 mod tests;
 mod unserved;
-mod url;
 mod websocket;
 
 pub use cors::Origins;
@@ -46,6 +41,8 @@ use axum::http::{Method, Request, Response};
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use json::{HtmlEscaping, MessageDescriptors};
+use muxd_common::rest::{fields, json, read, refusal, url};
+use muxd_console::files;
 use prost_reflect::MethodDescriptor;
 use refusal::RestError;
 use request::RequestedRpc;
@@ -139,7 +136,11 @@ impl Rest {
     /// Handles a REST request. The request's extensions carry the connection info.
     pub async fn answer(&self, request: Request<Body>) -> Response<Body> {
         let (parts, body) = request.into_parts();
-        let cors = self.shared.origins.headers(&parts.headers);
+        if let Some(file) = files::serve(&parts) {
+            return file;
+        }
+        let (cors, is_own) =
+            (self.shared.origins.headers(&parts.headers), parts.uri.path().starts_with("/mux/"));
         let mut response = if cors.is_some() && parts.method == Method::OPTIONS {
             Response::new(Body::empty())
         } else if self.shared.origins.refuse(&parts.headers) {
@@ -150,6 +151,9 @@ impl Rest {
         } else {
             self.answer_call(parts, body).await
         };
+        if is_own {
+            files::protect(response.headers_mut());
+        }
         response.headers_mut().extend(cors.unwrap_or_default());
         response
     }

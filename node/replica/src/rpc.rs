@@ -11,11 +11,16 @@ const READ_INVOICES: &[RequiredPermission] = &[("invoices", "read")];
 const WRITE_INVOICES: &[RequiredPermission] = &[("invoices", "write")];
 const ONCHAIN: &[RequiredPermission] = &[("onchain", "read")];
 const OFFCHAIN: &[RequiredPermission] = &[("offchain", "read")];
+const OVERVIEW: &[RequiredPermission] = &[("info", "read"), ("offchain", "read")];
 const READ_MACAROONS: &[RequiredPermission] = &[("macaroon", "read")];
 const WRITE_MACAROONS: &[RequiredPermission] = &[("macaroon", "write")];
 const BAKE_MACAROONS: &[RequiredPermission] = &[("macaroon", "generate")];
 /// The permissions for RPCs that can stop the cluster or cost money. Only an administrator's macaroon has both.
 pub(crate) const OPERATE: &[RequiredPermission] = &[("info", "write"), ("offchain", "write")];
+
+pub(crate) const CREATE_TICKET: &str = "/mux.v1.ConsoleService/CreateLoginTicket";
+pub(crate) const LOGIN: &str = "/mux.v1.ConsoleService/Login";
+pub(crate) const GET_SESSION: &str = "/mux.v1.ConsoleService/GetSession";
 
 /// Every RPC that a replica serves, except gRPC health checks and reflection.
 pub(crate) const RPCS: &[Rpc] = &[
@@ -49,16 +54,16 @@ pub(crate) const RPCS: &[Rpc] = &[
     rpc("/lnmux.Service/SettleInvoice", WRITE_INVOICES),
     rpc("/lnmux.Service/CancelInvoice", WRITE_INVOICES),
     rpc("/lnmux.Service/ListInvoices", READ_INVOICES),
-    rpc("/mux.v1.InvoiceService/AddInvoice", WRITE_INVOICES).without_quorum(),
-    rpc("/mux.v1.InvoiceService/GetInvoice", READ_INVOICES).without_quorum(),
-    rpc("/mux.v1.InvoiceService/ListInvoices", READ_INVOICES).without_quorum(),
+    rpc("/mux.v1.InvoiceService/AddInvoice", WRITE_INVOICES).post("/mux/v1/invoices").without_quorum(),
+    rpc("/mux.v1.InvoiceService/GetInvoice", READ_INVOICES).get("/mux/v1/invoice").without_quorum(),
+    rpc("/mux.v1.InvoiceService/ListInvoices", READ_INVOICES).get("/mux/v1/invoices").without_quorum(),
     rpc("/mux.v1.InvoiceService/SubscribeEvents", READ_INVOICES).long_lived(),
-    rpc("/mux.v1.InvoiceService/SettleInvoice", WRITE_INVOICES),
-    rpc("/mux.v1.InvoiceService/CancelInvoice", WRITE_INVOICES),
-    rpc("/mux.v1.ClusterService/GetStatus", INFO).without_quorum(),
+    rpc("/mux.v1.InvoiceService/SettleInvoice", WRITE_INVOICES).post("/mux/v1/invoice/settle"),
+    rpc("/mux.v1.InvoiceService/CancelInvoice", WRITE_INVOICES).post("/mux/v1/invoice/cancel"),
+    rpc("/mux.v1.ClusterService/GetStatus", INFO).get("/mux/v1/status").without_quorum(),
     rpc("/mux.v1.ClusterService/ListMembers", INFO).without_quorum(),
     rpc("/mux.v1.ClusterService/ListFrontNodes", INFO).without_quorum(),
-    rpc("/mux.v1.ClusterService/ListHtlcs", OFFCHAIN),
+    rpc("/mux.v1.ClusterService/ListHtlcs", OFFCHAIN).get("/mux/v1/htlcs"),
     rpc("/mux.v1.ClusterService/FoundCluster", OPERATE).without_quorum(),
     rpc("/mux.v1.ClusterService/TransferLeader", OPERATE),
     rpc("/mux.v1.ClusterService/AddMember", OPERATE),
@@ -73,21 +78,43 @@ pub(crate) const RPCS: &[Rpc] = &[
     rpc("/mux.v1.ClusterService/AcceptRestoration", OPERATE),
     rpc("/mux.v1.ClusterService/ConfirmBackup", OPERATE).without_quorum(),
     rpc("/mux.v1.ClusterService/AddFrontNode", OPERATE),
-    rpc("/mux.v1.ClusterService/SetFrontNodeMode", OPERATE),
+    rpc("/mux.v1.ClusterService/SetFrontNodeMode", OPERATE).post("/mux/v1/front-node/mode"),
     rpc("/mux.v1.ClusterService/RemoveFrontNode", OPERATE),
-    rpc("/mux.v1.RouteHintService/ExplainRouteHints", OFFCHAIN).without_quorum(),
-    rpc("/mux.v1.FirewallService/GetFirewallRules", OFFCHAIN),
-    rpc("/mux.v1.FirewallService/UpdateFirewallRules", OPERATE),
-    rpc("/mux.v1.FirewallService/GetFirewallStatus", OFFCHAIN).without_quorum(),
-    rpc("/mux.v1.FirewallService/ListForwards", OFFCHAIN).without_quorum(),
+    rpc("/mux.v1.RouteHintService/ExplainRouteHints", OFFCHAIN).get("/mux/v1/hints").without_quorum(),
+    rpc("/mux.v1.FirewallService/GetFirewallRules", OFFCHAIN).get("/mux/v1/firewall/rules"),
+    rpc("/mux.v1.FirewallService/UpdateFirewallRules", OPERATE).post("/mux/v1/firewall/rules"),
+    rpc("/mux.v1.FirewallService/GetFirewallStatus", OFFCHAIN)
+        .get("/mux/v1/firewall/status")
+        .without_quorum(),
+    rpc("/mux.v1.FirewallService/ListForwards", OFFCHAIN).get("/mux/v1/firewall/forwards").without_quorum(),
+    rpc("/mux.v1.FirewallService/ListFirewallPeers", OFFCHAIN).get("/mux/v1/firewall/peers").without_quorum(),
+    rpc("/mux.v1.FirewallService/ListChannelSlots", OFFCHAIN).get("/mux/v1/firewall/slots").without_quorum(),
+    // A token has only the permissions of the caller's macaroon, which each later call checks.
+    rpc(CREATE_TICKET, ANY_MACAROON).without_quorum(),
+    rpc(LOGIN, ANY_MACAROON).post("/mux/v1/login").without_quorum(),
+    rpc(GET_SESSION, ANY_MACAROON).get("/mux/v1/session").without_quorum(),
+    rpc("/mux.v1.ConsoleService/GetOverview", OVERVIEW).get("/mux/v1/overview").without_quorum(),
+    rpc("/mux.v1.ConsoleService/GetPaymentSeries", READ_INVOICES)
+        .get("/mux/v1/payments/series")
+        .without_quorum(),
+    rpc("/mux.v1.ConsoleService/ParseInvoiceReference", READ_INVOICES)
+        .post("/mux/v1/invoice/reference")
+        .without_quorum(),
+    rpc("/mux.v1.ConsoleService/GetInvoiceTimeline", READ_INVOICES)
+        .get("/mux/v1/invoice/timeline")
+        .without_quorum(),
+    rpc("/mux.v1.ConsoleService/GetQrCode", READ_INVOICES).post("/mux/v1/invoice/qr").without_quorum(),
+    rpc("/mux.v1.ConsoleService/ExportInvoices", READ_INVOICES).get("/mux/v1/invoices/export"),
+    rpc("/mux.v1.ConsoleService/DrainReplica", OPERATE).post("/mux/v1/replica/drain"),
     // Webhooks make replicas send requests, and their URLs can be secret.
     rpc("/mux.v1.WebhookService/AddWebhook", OPERATE),
-    rpc("/mux.v1.WebhookService/ListWebhooks", OPERATE),
+    rpc("/mux.v1.WebhookService/ListWebhooks", OPERATE).get("/mux/v1/webhooks"),
+    rpc("/mux.v1.ConsoleService/ListWebhookFailures", OPERATE).get("/mux/v1/webhooks/failures"),
     rpc("/mux.v1.WebhookService/UpdateWebhook", OPERATE),
     rpc("/mux.v1.WebhookService/RemoveWebhook", OPERATE),
     rpc("/mux.v1.WebhookService/GetWebhookSecret", OPERATE),
-    rpc("/mux.v1.WebhookService/TestWebhook", OPERATE),
-    rpc("/mux.v1.WebhookService/RedeliverEvent", OPERATE),
+    rpc("/mux.v1.WebhookService/TestWebhook", OPERATE).post("/mux/v1/webhook/test"),
+    rpc("/mux.v1.WebhookService/RedeliverEvent", OPERATE).post("/mux/v1/webhook/redeliver"),
     // Clients check the server's state before they have a macaroon.
     open("/lnrpc.State/SubscribeState").get("/v1/state/subscribe"),
     open("/lnrpc.State/GetState").get("/v1/state"),
@@ -168,9 +195,21 @@ impl Rpc {
         Self { is_long_lived: true, ..self }
     }
 
-    /// Returns whether the audit log records every call: operator actions, bakes and revocations.
-    pub(crate) fn is_audited(&self) -> bool {
+    /// Returns whether the audit log records a call: operator actions, bakes, revocations and logins, and from the
+    /// console also changes to invoices.
+    pub(crate) fn is_audited(&self, is_from_console: bool) -> bool {
+        // An open console repeats its reads every few seconds. Its login is recorded instead.
+        if is_from_console && matches!(self.rest, Some((Verb::Get, _))) {
+            return false;
+        }
         matches!(self.permissions, Some(OPERATE | BAKE_MACAROONS | WRITE_MACAROONS))
+            || matches!(self.path, CREATE_TICKET | LOGIN)
+            || (is_from_console && self.permissions == Some(WRITE_INVOICES))
+    }
+
+    /// Returns whether a session token is valid for this RPC. A session can neither bake a macaroon nor renew itself.
+    pub(crate) fn is_for_console(&self) -> bool {
+        self.rest.is_some() && self.path.starts_with("/mux.v1.") && self.path != LOGIN
     }
 
     /// Returns the path without its leading slash: `package.Service/Method`.
@@ -234,11 +273,13 @@ mod tests {
     }
 
     #[test]
-    fn only_state_and_outgoing_payments_need_no_permission() {
+    fn only_state_logins_and_outgoing_payments_need_no_permission() {
         for Rpc { path, permissions, .. } in RPCS {
-            let is_payment = path.contains("Payment") || path.contains("/SendToRoute");
+            let is_payment =
+                !path.starts_with("/mux.") && (path.contains("Payment") || path.contains("/SendToRoute"));
+            let is_login = [CREATE_TICKET, LOGIN, GET_SESSION].contains(path);
             assert_eq!(permissions.is_none(), path.starts_with("/lnrpc.State/"), "{path}");
-            assert_eq!(*permissions == Some(ANY_MACAROON), is_payment, "{path}");
+            assert_eq!(*permissions == Some(ANY_MACAROON), is_payment || is_login, "{path}");
         }
     }
 }

@@ -13,6 +13,7 @@ mod certificates;
 mod otlp;
 mod panic;
 mod process;
+pub(crate) mod recent;
 mod sampler;
 mod subscriber;
 

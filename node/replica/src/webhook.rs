@@ -13,6 +13,7 @@
 mod allowed;
 mod deliveries;
 mod dispatcher;
+mod failures;
 mod key;
 mod message;
 mod sender;
@@ -22,6 +23,7 @@ pub use crate::ip_network::{IpRangeParseError, Network};
 pub use allowed::AllowedNetworks;
 pub use deliveries::{DeadLetteredEvent, Deliveries, DeliveryPolicy, Failure, Progress};
 pub(crate) use dispatcher::{Dispatcher, run};
+pub(crate) use failures::LatestFailures;
 pub use key::SigningKey;
 pub use message::{Change, Message};
 pub use sender::{ByteStream, ConnectionPool, ResolveError, Sender, SystemNetwork, WebhookNetwork};

@@ -7,7 +7,7 @@ use super::peer_status::KnownPeers;
 use super::read::ReadIndexError;
 use super::read_rounds::ReadBatcher;
 use crate::beat::Ticker;
-use crate::consensus::{ProposeError, RaftStatus, StateCell, TakeoverRequests};
+use crate::consensus::{ProposeError, RaftStatus, RelayHandler, StateCell, TakeoverRequests};
 use crate::latch::FatalErrorLatch;
 use crate::log::LogStore;
 use crate::network::{LeaderContact, ParticipationGate, PeerConnections};
@@ -17,7 +17,7 @@ use openraft::RaftMetrics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -65,6 +65,8 @@ pub(crate) struct ReplicaCore {
     pub(crate) detector: FailureDetector,
     /// Streams that other replicas are waiting to take over; see `stream_takeover`.
     pub(crate) awaited: watch::Sender<TakeoverRequests>,
+    /// The handler of calls from other replicas' client APIs; see `relay`.
+    pub(crate) relay_handler: OnceLock<Weak<dyn RelayHandler>>,
     /// Number of archive records fetched from other replicas since startup.
     pub(crate) archive_fetched: Arc<AtomicU64>,
     /// The message for the operator, set once this replica learns that it was removed.
@@ -147,6 +149,7 @@ impl ReplicaCore {
             addresses: AdvertisedAddresses::default(),
             detector: FailureDetector::default(),
             awaited: watch::Sender::default(),
+            relay_handler: OnceLock::new(),
             archive_fetched: Arc::default(),
             removed: OnceLock::new(),
             changing: tokio::sync::Mutex::new(()),

@@ -23,6 +23,7 @@ use crate::types::ReplicaId;
 use mux_proto::mux::raft::v1::archive_transfer_server::ArchiveTransferServer;
 use mux_proto::mux::raft::v1::leader_gateway_server::LeaderGatewayServer;
 use mux_proto::mux::raft::v1::raft_transport_server::RaftTransportServer;
+use mux_proto::mux::raft::v1::relay_server::RelayServer;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -301,10 +302,12 @@ fn routes(core: &Arc<ReplicaCore>, guard: PeerAuthorizer, snapshots: &SnapshotDi
     let records =
         ArchiveTransferService { archive: Arc::clone(core.cell.archive()), guard: guard.clone(), blocking };
     let records = ArchiveTransferServer::new(records).max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let gateway = LeaderGatewayServer::new(LeaderGatewayService { core: Arc::clone(core), guard })
+    let gateway = LeaderGatewayService { core: Arc::clone(core), guard };
+    let relay = RelayServer::new(gateway.clone());
+    let gateway = LeaderGatewayServer::new(gateway)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    Routes::new(transport).add_service(gateway).add_service(records)
+    Routes::new(transport).add_service(gateway).add_service(records).add_service(relay)
 }
 
 fn serve(

@@ -84,7 +84,13 @@ pub struct ConnectionArgs {
 pub enum Command {
     /// Show the status of the cluster, its replicas and its front nodes.
     Status,
-    /// Create, show, list, watch, settle or cancel invoices.
+    /// Print a link that logs a browser in to the web console. It is valid for five minutes.
+    Console {
+        /// The address at which browsers reach the replicas, such as that of an Ingress. Default: the replica's API.
+        #[arg(long, env = "MUXCLI_CONSOLE_URL", value_parser = super::console::parse_url)]
+        url: Option<String>,
+    },
+    /// Create, show, list, export, watch, settle or cancel invoices.
     #[command(subcommand)]
     Invoice(InvoiceCommand),
     /// List HTLCs, or resolve one manually.

@@ -6,6 +6,7 @@ use super::failover::{CallEffect, Failover, FailoverAction};
 use super::failure::{Failure, client_certificate_remedy};
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
+use mux_proto::mux::v1::console_service_client::ConsoleServiceClient;
 use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
 use mux_proto::mux::v1::route_hint_service_client::RouteHintServiceClient;
@@ -45,6 +46,7 @@ const ONE_TIME_ROOT_KEYS: std::ops::Range<u64> = 9_000_000_000_000..10_000_000_0
 /// Short names of the generated clients, for use with [`Client::call`].
 pub(super) type InvoiceApi = InvoiceServiceClient<Channel>;
 pub(super) type ClusterApi = ClusterServiceClient<Channel>;
+pub(super) type ConsoleApi = ConsoleServiceClient<Channel>;
 pub(super) type FirewallApi = FirewallServiceClient<Channel>;
 pub(super) type RouteHintApi = RouteHintServiceClient<Channel>;
 
@@ -59,6 +61,10 @@ impl GrpcClient for InvoiceApi {
 
 impl GrpcClient for ClusterApi {
     const NEW: fn(Channel) -> Self = Self::new;
+}
+
+impl GrpcClient for ConsoleApi {
+    const NEW: fn(Channel) -> Self = |channel| Self::new(channel).max_decoding_message_size(200 << 20);
 }
 
 impl GrpcClient for FirewallApi {
@@ -140,11 +146,16 @@ impl Client {
     async fn connect_to_next(&mut self, limit: Duration) -> Result<(), String> {
         if self.replicas.len() > 1 {
             self.replicas.rotate_left(1);
-            let endpoints = self.replicas.first().map(Vec::as_slice).unwrap_or_default();
+            let endpoints = self.replicas.first_mut().map(Vec::as_mut_slice).unwrap_or_default();
             self.channel =
                 reach(endpoints, Some(limit), HANDSHAKE_TIMEOUT).await.map_err(|errors| errors.join("; "))?;
         }
         Ok(())
+    }
+
+    /// Returns the `host:port` of the connected replica.
+    pub(super) fn address(&self) -> &str {
+        self.replicas.first().and_then(|endpoints| endpoints.first()).map_or("", ReplicaEndpoint::address)
     }
 
     /// Prefixes `failure` with the address of the connected replica, if several replicas are listed.
@@ -227,7 +238,7 @@ async fn first(replicas: &mut [ReplicaEndpoints], limit: Option<Duration>) -> Re
         for at in 0..replicas.len() {
             let waiting = u32::try_from(replicas.len() - at).unwrap_or(u32::MAX);
             let share = ends.map(|ends| ends.saturating_duration_since(Instant::now()) / waiting);
-            let endpoints = replicas.get(at).map(Vec::as_slice).unwrap_or_default();
+            let endpoints = replicas.get_mut(at).map(Vec::as_mut_slice).unwrap_or_default();
             match reach(endpoints, share, *endpoint_timeout).await {
                 Ok(channel) => {
                     replicas.rotate_left(at);
@@ -241,21 +252,23 @@ async fn first(replicas: &mut [ReplicaEndpoints], limit: Option<Duration>) -> Re
 }
 
 /// Connects to one replica, or returns an error for each of its endpoints. `limit` is the total timeout, and `endpoint_timeout`
-/// is the timeout per endpoint.
+/// is the timeout per endpoint. The connected endpoint becomes the first.
 async fn reach(
-    endpoints: &[ReplicaEndpoint],
+    endpoints: &mut [ReplicaEndpoint],
     limit: Option<Duration>,
     endpoint_timeout: Duration,
 ) -> Result<Channel, Vec<String>> {
     let ends = limit.map(|limit| Instant::now() + limit);
     let mut errors = Vec::new();
-    for (endpoint, left) in
-        endpoints.iter().zip((1..=u32::try_from(endpoints.len()).unwrap_or(u32::MAX)).rev())
-    {
+    for (at, endpoint) in endpoints.iter().enumerate() {
+        let left = u32::try_from(endpoints.len() - at).unwrap_or(u32::MAX);
         let share = ends.map(|ends| ends.saturating_duration_since(Instant::now()) / left);
         let limit = share.map_or(endpoint_timeout, |share| share.min(endpoint_timeout));
         let why = match timeout(limit, endpoint.connect()).await {
-            Ok(Ok(channel)) => return Ok(channel),
+            Ok(Ok(channel)) => {
+                endpoints.rotate_left(at);
+                return Ok(channel);
+            }
             Ok(Err(error)) => explained(&error),
             Err(_) => {
                 "connection timed out: check that this is the API address of a running replica".to_owned()

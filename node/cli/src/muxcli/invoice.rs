@@ -26,6 +26,7 @@ pub(super) async fn run(mut client: Client, command: InvoiceCommand, as_json: bo
             return show(&mut client, &hash, stale, qr, as_json).await;
         }
         InvoiceCommand::List(args) => return list(&mut client, &args, as_json).await,
+        InvoiceCommand::Export(args) => return super::export::run(&mut client, &args, as_json).await,
         InvoiceCommand::Watch(args) => return watch::watch(client, &args, as_json).await,
         InvoiceCommand::Settle { hash, preimage, set } => {
             settle(&mut client, settle_request(hash, preimage, set)?, as_json).await?

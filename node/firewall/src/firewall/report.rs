@@ -1,13 +1,19 @@
 //! The firewall's status for the API.
 
 use super::{Firewall, HtlcState, TrackedHtlc};
+use crate::Channel;
 use crate::counts::RecentCounts;
 use crate::score::{ForwardRecord, score};
-use mux_proto::mux::v1::{FirewallPeer, FirewallStatus, HtlcTraffic, RuleCounts};
+use mux_proto::mux::v1::{
+    ChannelSlots, FirewallPeer, FirewallStatus, HtlcTraffic, ListChannelSlotsResponse, RuleCounts, SlotHolder,
+};
 use mux_raft::types::NodePubkey;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// The number of channels in [`Firewall::channel_slots`].
+const CHANNELS_SHOWN: usize = 6;
 
 impl Firewall {
     /// Returns the pending and queued forwards, and the pending HTLCs for the virtual node, without any counts.
@@ -43,6 +49,54 @@ impl Firewall {
             peers: if with_peers { self.peer_reports(now) } else { Vec::new() },
             ..FirewallStatus::default()
         }
+    }
+
+    /// Returns who occupies the slots of the fullest channels. The caller adds the aliases.
+    #[must_use]
+    pub fn channel_slots(&self) -> ListChannelSlotsResponse {
+        let mut pending: BTreeMap<u64, Vec<&TrackedHtlc>> = BTreeMap::new();
+        for (id, htlc) in &self.htlcs {
+            pending.entry(id.chan_id).or_default().push(htlc);
+        }
+        let htlcs = |channel: &Channel| pending.get(&channel.id).map_or(&[][..], Vec::as_slice);
+        let mut channels: Vec<_> = self.channels.values().map(|channel| &channel.listed).collect();
+        channels.sort_by_cached_key(|channel| {
+            Reverse(htlcs(channel).len() * 1_000 / usize::from(channel.slots.max(1)))
+        });
+        let fullest =
+            channels.iter().take(CHANNELS_SHOWN).map(|channel| self.slots_of(channel, htlcs(channel)));
+        ListChannelSlotsResponse {
+            channels: fullest.collect(),
+            total: channels.len().try_into().unwrap_or(u32::MAX),
+        }
+    }
+
+    fn slots_of(&self, channel: &Channel, htlcs: &[&TrackedHtlc]) -> ChannelSlots {
+        let slots = u32::from(channel.slots);
+        let mut report = ChannelSlots {
+            chan_id: channel.id,
+            peer: channel.peer.0.to_vec().into(),
+            slots,
+            forward_slots: slots * 100_u32.saturating_sub(self.rules.reserved_slots_percent) / 100,
+            ..ChannelSlots::default()
+        };
+        let mut holders = BTreeMap::new();
+        for htlc in htlcs {
+            match htlc.state {
+                HtlcState::Receiving => report.receiving += 1,
+                HtlcState::Queued(_) => report.queued += 1,
+                HtlcState::Forwarded | HtlcState::Observed => {
+                    *holders.entry(htlc.outgoing_peer).or_default() += 1
+                }
+            }
+        }
+        report.forwards.extend(holders.into_iter().map(|(peer, htlcs)| SlotHolder {
+            peer: peer.map(|peer| peer.0.to_vec().into()).unwrap_or_default(),
+            htlcs,
+            alias: String::new(),
+        }));
+        report.forwards.sort_by_key(|holder| Reverse(holder.htlcs));
+        report
     }
 
     fn peer_reports(&self, now: Duration) -> Vec<FirewallPeer> {

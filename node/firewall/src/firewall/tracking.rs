@@ -130,6 +130,7 @@ impl Firewall {
             added_at_ns: nanos(htlc.since),
             hold_ns: nanos(htlc.hold(now)),
             resolved_at_ns: self.last_resolved_ns,
+            ..Forward::default()
         };
         self.count_forward(&forward);
         // Forwards to invented scids are free to send, and would push real ones out of the history.

@@ -8,6 +8,7 @@ use mux_proto::mux::proxy::v1::rules_service_client::RulesServiceClient;
 use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
 use mux_proto::mux::v1::{
     FirewallRules, FirewallStatus, Forward, GetFirewallRulesRequest, GetFirewallStatusRequest,
+    ListChannelSlotsRequest, ListChannelSlotsResponse, ListFirewallPeersRequest, ListFirewallPeersResponse,
     ListForwardsRequest,
 };
 use tokio_stream::Stream;
@@ -47,6 +48,21 @@ impl LndClient {
             FirewallServiceClient::new(self.authorized()).max_decoding_message_size(ANSWER_BYTES_MAX);
         let call = client.get_firewall_status(GetFirewallStatusRequest { with_peers, ..Default::default() });
         Ok(self.once("GetFirewallStatus", call).await?.front_nodes.pop().unwrap_or_default())
+    }
+
+    /// Returns one page of the peers of a proxy's LND.
+    pub async fn list_firewall_peers(
+        &self,
+        request: ListFirewallPeersRequest,
+    ) -> Result<ListFirewallPeersResponse, LndError> {
+        let mut client = FirewallServiceClient::new(self.authorized());
+        self.once("ListFirewallPeers", client.list_firewall_peers(request)).await
+    }
+
+    /// Returns the fullest channels of a proxy's LND.
+    pub async fn list_channel_slots(&self) -> Result<ListChannelSlotsResponse, LndError> {
+        let mut client = FirewallServiceClient::new(self.authorized());
+        self.once("ListChannelSlots", client.list_channel_slots(ListChannelSlotsRequest::default())).await
     }
 
     /// Returns one page of a proxy's forwarding history.

@@ -1,15 +1,11 @@
 //! The aliases of peers, looked up in LND's graph when an operator lists the peers.
 
-use mux_proto::mux::v1::FirewallPeer;
 use mux_raft::types::NodePubkey;
 use muxd_front_node::{LndClient, LndError};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
-
-/// The time for the lookups of one call. The next call continues with the remaining peers.
-const LOOKUPS_MAX: Duration = Duration::from_secs(2);
 
 const VALID_FOR: Duration = Duration::from_secs(6 * 3_600);
 
@@ -18,21 +14,21 @@ const VALID_FOR: Duration = Duration::from_secs(6 * 3_600);
 pub(super) struct AliasCache(Mutex<BTreeMap<NodePubkey, (String, Instant)>>);
 
 impl AliasCache {
-    /// Sets the aliases that are known or can be looked up in time.
-    pub(super) async fn fill(&self, lnd: &LndClient, peers: &mut [FirewallPeer]) {
+    /// Sets the alias for each public key, if it is known or can be looked up within `limit`. The next call continues
+    /// with the remaining peers.
+    pub(super) async fn fill(&self, lnd: &LndClient, limit: Duration, peers: Vec<(&[u8], &mut String)>) {
         self.0.lock().retain(|_, (_, at)| at.elapsed() < VALID_FOR);
-        let key = |peer: &FirewallPeer| NodePubkey::try_from(&*peer.peer).ok();
-        let unknown: Vec<_> =
-            peers.iter().filter_map(key).filter(|key| !self.0.lock().contains_key(key)).collect();
-        let _ = timeout(LOOKUPS_MAX, self.look_up(lnd, unknown)).await;
+        let keys = peers.iter().filter_map(|(key, _)| NodePubkey::try_from(*key).ok());
+        let unknown: BTreeSet<_> = keys.filter(|key| !self.0.lock().contains_key(key)).collect();
+        let _ = timeout(limit, self.look_up(lnd, unknown)).await;
         let known = self.0.lock();
-        for peer in peers {
-            peer.alias =
-                key(peer).and_then(|key| known.get(&key)).map(|(alias, _)| alias.clone()).unwrap_or_default();
+        for (key, alias) in peers {
+            let found = NodePubkey::try_from(key).ok().and_then(|key| known.get(&key));
+            *alias = found.map(|(alias, _)| alias.clone()).unwrap_or_default();
         }
     }
 
-    async fn look_up(&self, lnd: &LndClient, peers: Vec<NodePubkey>) {
+    async fn look_up(&self, lnd: &LndClient, peers: BTreeSet<NodePubkey>) {
         for peer in peers {
             let alias = match lnd.node_info(&peer, false).await {
                 Ok(info) => info.node.unwrap_or_default().alias,

@@ -8,8 +8,14 @@ use mux_proto::mux::proxy::v1::rules_service_server::{RulesService, RulesService
 use mux_proto::mux::proxy::v1::{ClusterRules, SetRulesResponse};
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::firewall_service_server::{FirewallService, FirewallServiceServer};
+use muxd_firewall::peer_list;
 use muxd_firewall::rules::Rules;
+use std::time::Duration;
 use tonic::{Request, Response, Status};
+
+/// The time for looking up aliases in a call for the whole status, and in the calls that the console repeats.
+const STATUS_LOOKUPS: Duration = Duration::from_secs(2);
+const PAGE_LOOKUPS: Duration = Duration::from_millis(100);
 
 impl FirewallHandle {
     /// Returns the routes of the read-only API. With `takes_rules`, replicas can also send the cluster's rules.
@@ -22,7 +28,8 @@ impl FirewallHandle {
         routes.route_service("/mux.proxy.v1.RulesService/{method}", RulesServiceServer::new(self.clone()))
     }
 
-    async fn admit<T>(&self, request: Request<T>) -> Result<T, Status> {
+    /// Checks the caller's macaroon with LND, and returns the request's message.
+    pub(crate) async fn admit<T>(&self, request: Request<T>) -> Result<T, Status> {
         let (metadata, _, message) = request.into_parts();
         access::check(&self.0.slot.lnd()?, &metadata.into_headers()).await?;
         Ok(message)
@@ -111,9 +118,38 @@ impl FirewallService for FirewallHandle {
         status.warnings.extend(lacks_events.then(|| LACKS_EVENTS.to_owned()));
         status.warnings.extend(shared.warnings.lock().values().cloned());
         if with_peers {
-            shared.aliases.fill(&shared.slot.lnd()?, &mut status.peers).await;
+            shared.aliases.fill(&shared.slot.lnd()?, STATUS_LOOKUPS, aliases_of(&mut status.peers)).await;
         }
         Ok(Response::new(proto::GetFirewallStatusResponse { front_nodes: vec![status] }))
+    }
+
+    async fn list_firewall_peers(
+        &self,
+        request: Request<proto::ListFirewallPeersRequest>,
+    ) -> Result<Response<proto::ListFirewallPeersResponse>, Status> {
+        let (request, shared) = (self.admit(request).await?, &self.0);
+        let read = shared
+            .slot
+            .with_firewall(|firewall, now| (firewall.status(now, true).peers, firewall.rules().into()));
+        let (mut peers, rules) = read.await?;
+        shared.aliases.fill(&shared.slot.lnd()?, PAGE_LOOKUPS, aliases_of(&mut peers)).await;
+        let (peers, total) = peer_list::select(peers, &request);
+        let rules = Some(peer_list::rules_for(rules, &peers));
+        Ok(Response::new(proto::ListFirewallPeersResponse { peers, total, rules }))
+    }
+
+    async fn list_channel_slots(
+        &self,
+        request: Request<proto::ListChannelSlotsRequest>,
+    ) -> Result<Response<proto::ListChannelSlotsResponse>, Status> {
+        self.admit(request).await?;
+        let mut slots = self.0.slot.with_firewall(|firewall, _| firewall.channel_slots()).await?;
+        let peers = slots.channels.iter_mut().flat_map(|channel| {
+            let holders = channel.forwards.iter_mut().map(|holder| (&holder.peer[..], &mut holder.alias));
+            holders.chain([(&channel.peer[..], &mut channel.alias)])
+        });
+        self.0.aliases.fill(&self.0.slot.lnd()?, PAGE_LOOKUPS, peers.collect()).await;
+        Ok(Response::new(slots))
     }
 
     async fn list_forwards(
@@ -122,8 +158,18 @@ impl FirewallService for FirewallHandle {
     ) -> Result<Response<proto::ListForwardsResponse>, Status> {
         let request = self.admit(request).await?;
         let forwards = self.0.with_store(move |store| store.list_history(&request)).await;
-        Ok(Response::new(proto::ListForwardsResponse {
-            forwards: forwards.map_err(Status::failed_precondition)?,
-        }))
+        let mut forwards = forwards.map_err(Status::failed_precondition)?;
+        let peers = forwards.iter_mut().flat_map(|one| {
+            [
+                (&one.incoming_peer[..], &mut one.incoming_alias),
+                (&one.outgoing_peer[..], &mut one.outgoing_alias),
+            ]
+        });
+        self.0.aliases.fill(&self.0.slot.lnd()?, PAGE_LOOKUPS, peers.collect()).await;
+        Ok(Response::new(proto::ListForwardsResponse { forwards }))
     }
+}
+
+fn aliases_of(peers: &mut [proto::FirewallPeer]) -> Vec<(&[u8], &mut String)> {
+    peers.iter_mut().map(|peer| (&peer.peer[..], &mut peer.alias)).collect()
 }

@@ -1,5 +1,6 @@
 //! The state that all API calls share, with helpers to propose commands and read the replicated state.
 
+use super::console::PaymentHistory;
 use super::drain::DrainOrder;
 use super::error::ApiError;
 use super::lnd::InvoiceEventFeed;
@@ -9,6 +10,7 @@ use crate::config::{FrontNode, Invoices};
 use crate::grpc_timeout::parse_timeout;
 use crate::link::{LinkStatus, Links};
 use crate::lnurl::{Addresses, Payees};
+use crate::webhook::LatestFailures;
 use crate::zones::Zones;
 use mux_proto::mux::v1::Consistency;
 use mux_raft::archive::FoundInvoice;
@@ -24,7 +26,7 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
@@ -86,10 +88,14 @@ pub struct Context {
     pub(crate) zones: OnceLock<Zones>,
     /// The links themselves. Unset if only the API runs.
     pub(crate) running_links: OnceLock<Links>,
+    /// The failures of the webhook dispatcher. Unset if only the API runs.
+    pub(crate) webhook_failures: OnceLock<LatestFailures>,
     /// The event reader that all subscriptions of the LND-compatible API share.
     pub(super) feed: InvoiceEventFeed,
     /// Notifies subscriptions of a lost quorum. The first subscription creates the channel.
     pub(super) outages: OnceLock<watch::Sender<()>>,
+    /// The sums of payments over time, for the console.
+    pub(super) payment_history: Arc<Mutex<PaymentHistory>>,
     shared_lookup: LookupBatchQueue,
 }
 
@@ -119,8 +125,10 @@ impl Context {
             drains: OnceLock::new(),
             zones: OnceLock::new(),
             running_links: OnceLock::new(),
+            webhook_failures: OnceLock::new(),
             feed: InvoiceEventFeed::default(),
             outages: OnceLock::new(),
+            payment_history: Arc::default(),
             shared_lookup: LookupBatchQueue::default(),
         })
     }

@@ -91,6 +91,23 @@ impl FirewallService for FirewallApi {
         Ok(Response::new(proto::GetFirewallStatusResponse { front_nodes }))
     }
 
+    async fn list_firewall_peers(
+        &self,
+        request: Request<proto::ListFirewallPeersRequest>,
+    ) -> RpcResult<proto::ListFirewallPeersResponse> {
+        let view = &self.one_view(&request.get_ref().front_node)?;
+        let peers = proxy_of(view)?.list_firewall_peers(request.into_inner()).await;
+        Ok(Response::new(peers.map_err(|error| failed(view, &error))?))
+    }
+
+    async fn list_channel_slots(
+        &self,
+        request: Request<proto::ListChannelSlotsRequest>,
+    ) -> RpcResult<proto::ListChannelSlotsResponse> {
+        let view = &self.one_view(&request.get_ref().front_node)?;
+        Ok(Response::new(proxy_of(view)?.list_channel_slots().await.map_err(|error| failed(view, &error))?))
+    }
+
     async fn list_forwards(
         &self,
         request: Request<proto::ListForwardsRequest>,
@@ -102,10 +119,7 @@ impl FirewallService for FirewallApi {
             ))
             .into());
         }
-        let views = self.views(&request.front_node)?;
-        let [view] = &views[..] else {
-            return Err(ApiError::Invalid(format!("front_node: choose one of {}", aliases(&views))).into());
-        };
+        let view = &self.one_view(&request.front_node)?;
         let forwards = proxy_of(view)?.list_forwards(request).await.map_err(|error| failed(view, &error))?;
         Ok(Response::new(proto::ListForwardsResponse { forwards }))
     }
@@ -118,6 +132,14 @@ impl FirewallApi {
         Ok((&rules
             .map_err(|error| ApiError::Internal(format!("a stored firewall rule is invalid: {error}")))?)
             .into())
+    }
+
+    /// Returns the front node with this name, or the only one if `name` is empty.
+    fn one_view(&self, name: &str) -> Result<FrontNodeView, ApiError> {
+        match &self.views(name)?[..] {
+            [view] => Ok(view.clone()),
+            views => Err(ApiError::Invalid(format!("front_node: choose one of {}", aliases(views)))),
+        }
     }
 
     /// Returns the front node with this alias or public key, or all of them if `name` is empty.

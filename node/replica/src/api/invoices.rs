@@ -7,8 +7,8 @@ use super::{RpcResult, view};
 use mux_proto::mux::v1 as proto;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::consensus::StateCell;
-use mux_raft::machine::ArchiveUnreadable;
 use mux_raft::machine::model::InvoiceState;
+use mux_raft::machine::{ArchiveUnreadable, State};
 use tonic::Response;
 
 const PAGE_DEFAULT: usize = 100;
@@ -20,6 +20,9 @@ const SCAN_BATCH_MIN: usize = 250;
 /// Maximum number of batches that one list call reads while it filters invoices by state. At the limit, the call
 /// returns the index from which the client can continue.
 const SCAN_BATCHES_MAX: usize = 20;
+
+/// The states in which an invoice is always in memory.
+const IN_FLIGHT: [InvoiceState; 2] = [InvoiceState::Accepted, InvoiceState::Settling];
 
 pub(super) async fn get_invoice(
     context: &Context,
@@ -65,6 +68,13 @@ impl InvoiceScan {
     /// Returns the page and the cursor for the next page, which is 0 after the last page.
     fn run(&self, cell: &StateCell) -> Result<(Vec<FoundInvoice>, u64), ArchiveUnreadable> {
         let (mut page, mut last) = (Vec::new(), self.after);
+        if !self.wanted.is_empty() && self.wanted.iter().all(|state| IN_FLIGHT.contains(state)) {
+            return Ok(self.in_flight(cell));
+        }
+        let counts = cell.read(State::invoice_counts);
+        if !self.wanted.is_empty() && !self.wanted.iter().any(|state| counts.contains_key(state)) {
+            return Ok((page, 0));
+        }
         for _ in 0..SCAN_BATCHES_MAX {
             let batch = cell.list_invoices(self.batch_after(last))?;
             if batch.is_empty() {
@@ -86,6 +96,26 @@ impl InvoiceScan {
             }
         }
         Ok((page, last))
+    }
+
+    /// Lists invoices in the states of [`IN_FLIGHT`] without reading the archive.
+    fn in_flight(&self, cell: &StateCell) -> (Vec<FoundInvoice>, u64) {
+        let range = self.batch_after(self.after);
+        let mut matching: Vec<_> = cell.read(|state| {
+            let invoices = state.accepted_sets().chain(state.decided_from(0));
+            let invoices = invoices.filter(|invoice| {
+                self.wanted.contains(&invoice.state)
+                    && (range.first..=range.last).contains(&invoice.add_index)
+            });
+            invoices.map(|invoice| (invoice.add_index, invoice.hash)).collect()
+        });
+        matching.sort_unstable();
+        if self.newest_first {
+            matching.reverse();
+        }
+        let next = if matching.len() > self.limit { matching[self.limit - 1].0 } else { 0 };
+        let page = matching.iter().take(self.limit).filter_map(|(_, hash)| cell.invoice_in_memory(hash));
+        (page.filter(|found| self.wanted.contains(&found.invoice.state)).collect(), next)
     }
 
     fn batch_after(&self, last: u64) -> InvoicePage {

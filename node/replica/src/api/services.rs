@@ -151,6 +151,7 @@ impl InvoiceService for Invoices {
     type SubscribeEventsStream = EventStream;
 
     async fn add_invoice(&self, request: Request<AddInvoiceRequest>) -> RpcResult<AddInvoiceResponse> {
+        audit::describe(&request, |add| format!("{} msat", add.amount_msat));
         add_invoice::add_invoice(&self.0, request).await
     }
 
@@ -170,6 +171,7 @@ impl InvoiceService for Invoices {
         &self,
         request: Request<SettleInvoiceRequest>,
     ) -> RpcResult<SettleInvoiceResponse> {
+        audit::describe(&request, |settle| format!("invoice {}", hex::encode(&settle.hash)));
         settle_invoice::settle_invoice(&self.0, request).await
     }
 
@@ -177,6 +179,7 @@ impl InvoiceService for Invoices {
         &self,
         request: Request<CancelInvoiceRequest>,
     ) -> RpcResult<CancelInvoiceResponse> {
+        audit::describe(&request, |cancel| format!("invoice {}", hex::encode(&cancel.hash)));
         cancel_invoice::cancel_invoice(&self.0, request).await
     }
 }

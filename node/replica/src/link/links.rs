@@ -1,5 +1,6 @@
 use super::assign;
 use super::node_locks::NodeLocks;
+use super::refusals::{RecentRefusals, RefusedHtlc};
 use super::status::LinkPhase;
 use super::supervisor::{Supervisor, SupervisorContext};
 use super::targets;
@@ -8,7 +9,7 @@ use super::{LinkStatus, LinksConfig};
 use crate::NodeWiring;
 use crate::zones::Zones;
 use mux_raft::consensus::Consensus;
-use mux_raft::types::NodePubkey;
+use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_front_node::FrontNodeConfig;
 use muxd_front_node::adapter::compat::{Screener, ScreenerAdapter};
 use muxd_lightning::screen::HtlcScreener;
@@ -48,6 +49,7 @@ struct RunningLink {
     front: FrontNodeConfig,
     status: Arc<RwLock<LinkStatus>>,
     connection: CurrentConnection,
+    refusals: RecentRefusals,
     stop: CancellationToken,
 }
 
@@ -155,7 +157,9 @@ impl Links {
     fn start_link(&self, shared: &LinkDependencies, front: FrontNodeConfig) -> RunningLink {
         let status = Arc::new(RwLock::new(LinkStatus::new(front.node, &front.alias)));
         let (connection, stop) = (CurrentConnection::default(), self.stop.child_token());
+        let refusals = RecentRefusals::default();
         let parts = SupervisorContext {
+            refusals: refusals.clone(),
             front: front.clone(),
             config: Arc::clone(&shared.config),
             consensus: Arc::clone(&shared.consensus),
@@ -172,7 +176,7 @@ impl Links {
                 Supervisor::run(parts, lock).await;
             }
         });
-        RunningLink { front, status, connection, stop }
+        RunningLink { front, status, connection, refusals, stop }
     }
 
     /// Returns this replica's view of every front node.
@@ -183,6 +187,15 @@ impl Links {
 
     pub(crate) fn views(&self) -> Vec<FrontNodeView> {
         self.running.read().values().map(|link| link.connection.view(&link.front)).collect()
+    }
+
+    /// Returns the HTLCs with this hash that the links recently failed back, each with its front node's alias.
+    pub(crate) fn refusals(&self, hash: &PaymentHash) -> Vec<(String, RefusedHtlc)> {
+        let running = self.running.read();
+        let of_link = |link: &RunningLink| -> Vec<_> {
+            link.refusals.of(hash).into_iter().map(|refused| (link.front.alias.clone(), refused)).collect()
+        };
+        running.values().flat_map(of_link).collect()
     }
 
     /// Returns the settings with which this replica connects to each front node.

@@ -30,6 +30,7 @@ use super::lnd_calls::rescue;
 use super::lnd_calls::watch::{self, FrontNodeUpdate, InboundLiquidity};
 use super::node_locks::NodeLock;
 use super::reach::{ChannelList, ListedChannel};
+use super::refusals::RecentRefusals;
 use super::slot_reporter::SlotReporter;
 use super::status::{LinkPhase, LinkStatus};
 use super::view::CurrentConnection;
@@ -105,6 +106,7 @@ pub(super) struct SupervisorContext {
     pub(super) wiring: NodeWiring,
     pub(super) status: Arc<RwLock<LinkStatus>>,
     pub(super) connection: CurrentConnection,
+    pub(super) refusals: RecentRefusals,
     pub(super) draining: state_watch::Receiver<bool>,
     pub(super) stop: CancellationToken,
 }

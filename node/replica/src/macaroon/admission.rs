@@ -5,13 +5,15 @@ use super::calls::DEFAULT_ROOT_KEY;
 use super::methods::{ErrorStyle, RequiredAccess, access};
 use super::revocations::RevocableKey;
 use super::{Bakery, Caller, Refusal, RootKeys};
-use crate::audit::{CallRecord, Credential, RefusalLog};
+use crate::audit::{CallRecord, Credential, FromConsole, RefusalLog};
 use crate::macaroon::METADATA_KEY;
+use crate::rpc::{self, Rpc};
 use axum::body::Body;
 use futures::future::{Either, Ready, ready};
 use http::{HeaderMap, Request, Response};
 use mux_raft::clock::Clock;
 use mux_raft::network::InboundConnectionInfo;
+use muxd_console::token::{Purpose, TokenError, TokenKey};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,12 +31,27 @@ pub struct CallerAddress(pub IpAddr);
 #[derive(Clone)]
 pub(crate) struct AdmissionKeys(pub(crate) Arc<dyn RootKeys>);
 
+/// A request extension with the caller's verified macaroon, for the console's login RPCs.
+#[derive(Clone)]
+pub(crate) struct AdmittedCaller(Arc<(Zeroizing<Vec<u8>>, Grant)>);
+
+impl AdmittedCaller {
+    pub(crate) fn macaroon(&self) -> &[u8] {
+        &self.0.0
+    }
+
+    pub(crate) fn may(&self, rpc: &Rpc) -> bool {
+        self.0.1.check(rpc.permissions.unwrap_or_default().iter().copied(), rpc.path).is_ok()
+    }
+}
+
 /// A tower layer that passes only authorized calls to the services.
 #[derive(Clone)]
 pub struct Admission(Option<Arc<MacaroonAuthorizer>>);
 
 struct MacaroonAuthorizer {
     bakery: Bakery,
+    tokens: TokenKey,
     keys: Arc<dyn RootKeys>,
     clock: Arc<dyn Clock>,
     refusals: RefusalLog,
@@ -44,7 +61,14 @@ impl Admission {
     /// Creates a layer that checks each call's macaroon.
     #[must_use]
     pub fn by_macaroon(bakery: Bakery, keys: Arc<dyn RootKeys>, clock: Arc<dyn Clock>) -> Self {
-        Self(Some(Arc::new(MacaroonAuthorizer { bakery, keys, clock, refusals: RefusalLog::default() })))
+        let tokens = bakery.token_key();
+        Self(Some(Arc::new(MacaroonAuthorizer {
+            bakery,
+            tokens,
+            keys,
+            clock,
+            refusals: RefusalLog::default(),
+        })))
     }
 
     /// Creates a layer that accepts every call without authentication.
@@ -59,28 +83,58 @@ impl MacaroonAuthorizer {
         let path = request.uri().path();
         let RequiredAccess::Needs(style, needs) = access(path) else { return Ok(()) };
         let caller = Caller { address: address(request), now_ms: self.clock.wall_ms() };
-        let permitted = sent(request.headers(), style)
-            .and_then(|bytes| self.bakery.verify(&bytes, &caller, &*self.keys))
+        let opened = sent(request.headers(), style).and_then(|bytes| self.open(&bytes, path, caller.now_ms));
+        let permitted = (opened.as_ref().map_err(Refusal::clone))
+            .and_then(|(macaroon, _)| self.bakery.verify(macaroon, &caller, &*self.keys))
             .and_then(|permitted| permitted.check(needs.iter().copied(), path).map(|()| permitted));
-        let credential = match &permitted {
-            Ok(Grant::Everything) => Credential::AdminToken,
-            Ok(Grant::These { root_key, .. }) => Credential::Macaroon(*root_key),
-            Err(Refusal::Count(0)) => Credential::None,
-            Err(_) => sent(request.headers(), style)
-                .map_or(Credential::Invalid, |bytes| self.bakery.identify(&bytes)),
+        let credential = match (&permitted, &opened) {
+            (Ok(Grant::Everything), _) => Credential::AdminToken,
+            (Ok(Grant::These { root_key, .. }), _) => Credential::Macaroon(*root_key),
+            (Err(Refusal::Count(0)), _) => Credential::None,
+            (Err(_), Ok((macaroon, _))) => self.bakery.identify(macaroon),
+            (Err(_), Err(_)) => Credential::Invalid,
         };
+        let is_login = matches!(path, rpc::CREATE_TICKET | rpc::LOGIN | rpc::GET_SESSION);
+        if matches!(opened, Ok((_, Some(_)))) {
+            request.extensions_mut().insert(FromConsole);
+        }
         request.extensions_mut().insert(credential);
         let permitted =
             permitted.map_err(|refusal| refuse(&self.refusals, &CallRecord::of(request), &refusal, style))?;
         request.extensions_mut().insert(AdmissionKeys(Arc::clone(&self.keys)));
-        // Only outgoing-payment RPCs need no permission. They send nothing, so they skip the revocation check.
+        // The RPCs that need no permission change nothing, so they skip the revocation check.
         if let Grant::These { root_key, .. } = permitted
             && root_key != DEFAULT_ROOT_KEY
             && !needs.is_empty()
         {
             request.extensions_mut().insert(RevocableKey { id: root_key, style });
         }
+        if is_login && let Ok((macaroon, _)) = opened {
+            request.extensions_mut().insert(AdmittedCaller(Arc::new((macaroon, permitted))));
+        }
         Ok(())
+    }
+
+    /// Returns the macaroon that a client sent, or the one inside its console token if that is valid for the call.
+    fn open(
+        &self,
+        sent: &[u8],
+        path: &str,
+        now_ms: u64,
+    ) -> Result<(Zeroizing<Vec<u8>>, Option<Purpose>), Refusal> {
+        let (macaroon, purpose) = self.tokens.open(sent, now_ms).map_err(|error| match error {
+            TokenError::Foreign => Refusal::Foreign,
+            TokenError::TicketExpired | TokenError::SessionExpired => Refusal::Expired(error.to_string()),
+        })?;
+        let is_valid = match purpose {
+            None => true,
+            Some(Purpose::Ticket) => path == rpc::LOGIN,
+            Some(Purpose::Session) => rpc::find(path).is_some_and(Rpc::is_for_console),
+        };
+        if !is_valid {
+            return Err(Refusal::Caveat("it is a console token: send the macaroon itself".into()));
+        }
+        Ok((macaroon, purpose))
     }
 }
 

@@ -7,6 +7,7 @@ use super::permission::URI;
 use super::{Permission, Refusal, Standard};
 use crate::audit::Credential;
 use crate::macaroon::AdminToken;
+use muxd_console::token::TokenKey;
 use muxd_lightning::keys::ClusterKeys;
 use std::fmt;
 use zeroize::Zeroizing;
@@ -70,6 +71,10 @@ impl Bakery {
     #[must_use]
     pub fn bake_standard(&self, which: Standard, nonce: &Nonce) -> Macaroon {
         self.bake(which.root_key_id(), &which.permissions(), nonce)
+    }
+
+    pub(crate) fn token_key(&self) -> TokenKey {
+        TokenKey::derive(self.root.as_slice())
     }
 
     /// Derives a root key. The result is the same on every replica and must never change.

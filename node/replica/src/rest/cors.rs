@@ -49,6 +49,8 @@ impl Origins {
     /// Returns whether to refuse a request because of its origin. This applies only if authentication is off: then any
     /// web page open in a local browser could call the API. With authentication, a page needs a macaroon from its user.
     pub(super) fn refuse(&self, request: &HeaderMap) -> bool {
-        self.is_open && request.get(ORIGIN).is_some_and(|origin| !self.allow(origin))
+        // Only the browser can set this header. It marks the console's own requests.
+        let is_same_origin = request.get("sec-fetch-site").is_some_and(|site| site == "same-origin");
+        self.is_open && !is_same_origin && request.get(ORIGIN).is_some_and(|origin| !self.allow(origin))
     }
 }

@@ -26,9 +26,10 @@ pub(super) fn describe(messages: &MessageDescriptors) -> String {
     let document = json!({
         "openapi": "3.0.3",
         "info": {
-            "title": "LND's REST interface",
+            "title": "The multiplexer's REST interface",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "The part of LND's REST interface that replicas serve. Bytes are base64 (in URLs: the URL-safe \
+            "description": "The part of LND's REST interface that replicas serve, and the JSON routes of mux.v1. \
+                Bytes are base64 (in URLs: the URL-safe \
                 alphabet), 64-bit integers are strings. Subscriptions return a stream with one JSON object per line.",
         },
         "security": [{ "macaroon": [] }],

@@ -3,7 +3,7 @@
 use super::handled::InstrumentLayer;
 use super::readiness::CallClass;
 use crate::api::{
-    Cluster, Context, FirewallApi, Invoices, LndServices, LnmuxService, RouteHints, Webhooks,
+    Cluster, ConsoleApi, Context, FirewallApi, Invoices, LndServices, LnmuxService, RouteHints, Webhooks,
     answer_elsewhere, fail_payments,
 };
 use crate::audit;
@@ -16,6 +16,7 @@ use mux_proto::lndapi::lnrpc::state_server::StateServer;
 use mux_proto::lndapi::verrpc::versioner_server::VersionerServer;
 use mux_proto::lnmux::service_server::ServiceServer;
 use mux_proto::mux::v1::cluster_service_server::ClusterServiceServer;
+use mux_proto::mux::v1::console_service_server::ConsoleServiceServer;
 use mux_proto::mux::v1::firewall_service_server::FirewallServiceServer;
 use mux_proto::mux::v1::invoice_service_server::InvoiceServiceServer;
 use mux_proto::mux::v1::route_hint_service_server::RouteHintServiceServer;
@@ -79,6 +80,7 @@ fn reflection() -> Result<Routes, String> {
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .with_service_name("lnmux.Service")
         .with_service_name("mux.v1.ClusterService")
+        .with_service_name("mux.v1.ConsoleService")
         .with_service_name("mux.v1.FirewallService")
         .with_service_name("mux.v1.InvoiceService")
         .with_service_name("mux.v1.RouteHintService")
@@ -113,6 +115,7 @@ impl ApiRoutes {
             .add_service(health_service)
             .add_service(ServiceServer::new(LnmuxService(Arc::clone(&context))))
             .add_service(ClusterServiceServer::new(Cluster(Arc::clone(&context))))
+            .add_service(ConsoleServiceServer::new(ConsoleApi(Arc::clone(&context))))
             .add_service(WebhookServiceServer::new(Webhooks(Arc::clone(&context))))
             .add_service(FirewallServiceServer::new(FirewallApi(Arc::clone(&context))))
             .add_service(RouteHintServiceServer::new(RouteHints(Arc::clone(&context))))

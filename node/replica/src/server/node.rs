@@ -134,7 +134,9 @@ impl Node {
                 }
                 ApiAuth::None => Admission::of_everybody(),
             };
+            let failures = webhook::LatestFailures::default();
             let dispatcher = Dispatcher {
+                failures: failures.clone(),
                 setup: wiring.webhooks.clone(),
                 keys: Arc::clone(&keys),
                 addresses: Arc::new(Addresses::new(&config.api.payees, Arc::clone(&keys))),
@@ -146,6 +148,8 @@ impl Node {
                 Context::new(config.api, Arc::clone(&consensus), keys, view, wiring, streams.clone());
             let zones = context.zones.get_or_init(|| links.zones()).clone();
             context.running_links.get_or_init(|| links.clone());
+            context.webhook_failures.get_or_init(|| failures);
+            consensus.set_relay_handler(Arc::<Context>::downgrade(&context));
             let drains = context.drain_orders();
             let api = ApiRoutes::new(Arc::clone(&context), admission).await?;
             let _webhooks = AbortOnDropHandle::new(tokio::spawn(webhook::run(dispatcher, streams.clone())));

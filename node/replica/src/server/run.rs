@@ -37,6 +37,9 @@ use tokio_util::task::AbortOnDropHandle;
 /// The interval between updates of the process gauges, which is shorter than a usual Prometheus scrape interval.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The interval between the snapshots of the metrics, from which the console derives alarms.
+const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(60);
+
 /// The connection limit of the LNURL listener, which a reverse proxy forwards wallets' requests to.
 const WALLETS_MAX: usize = 128;
 
@@ -216,6 +219,7 @@ impl RunningReplica {
         mut hangup: Signal,
     ) -> Result<(), RunError> {
         let mut sampled = tokio::time::interval(SAMPLE_INTERVAL);
+        let mut snapshots = tokio::time::interval(SNAPSHOT_INTERVAL);
         let mut reloading = BackgroundCheck::default();
         let mut reload = tokio::time::interval(RELOAD_INTERVAL);
         let stopped = self.replica.clone();
@@ -247,6 +251,7 @@ impl RunningReplica {
                     telemetry::record_disk(&self.config.raft.data_dir);
                     self.metrics.run_upkeep();
                 }
+                _ = snapshots.tick() => telemetry::recent::take_snapshot(),
                 _ = reload.tick() => reloading.begin(|| self.reloader()),
                 Some(()) = hangup.recv() => {
                     tracing::info!("SIGHUP: reloading certificates and macaroons");

@@ -59,6 +59,7 @@ pub fn install_metrics() -> Result<PrometheusHandle, String> {
         .map_err(|error| error.to_string())?;
     describe();
     begin_at_zero();
+    super::recent::follow(handle.clone());
     Ok(handle)
 }
 

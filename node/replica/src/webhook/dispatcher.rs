@@ -6,11 +6,13 @@
 
 use super::WebhookConfig;
 use super::deliveries::{Deliveries, Failure, Progress};
+use super::failures::LatestFailures;
 use super::key::SigningKey;
 use super::message::{Change, Message};
 use super::sender::ConnectionPool;
 use super::target::Target;
 use crate::lnurl::Addresses;
+use mux_proto::mux::v1::WebhookFailure;
 use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::clock::Clock;
 use mux_raft::consensus::Consensus;
@@ -46,6 +48,7 @@ pub(crate) struct Dispatcher {
     pub(crate) consensus: Arc<dyn Consensus>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) blocking: BlockingRunner,
+    pub(crate) failures: LatestFailures,
 }
 
 /// Runs the dispatcher until `stop` is cancelled. It is idle unless this replica is the leader.
@@ -63,6 +66,7 @@ pub(crate) async fn run(dispatcher: Dispatcher, stop: CancellationToken) {
             () = dispatcher.lead() => {}
         }
         set_gauges(Duration::ZERO, 0);
+        dispatcher.failures.clear();
     }
 }
 
@@ -233,6 +237,7 @@ impl Dispatcher {
         let Ok(AttemptResult { webhook, sequence, outcome }) = ended else { return };
         let Some(route) = routes.get_mut(&webhook) else { return };
         let now = self.clock.monotonic();
+        self.failures.completed(webhook, sequence);
         let result = match outcome {
             Ok(()) => {
                 route.deliveries.delivered(sequence, now);
@@ -250,6 +255,8 @@ impl Dispatcher {
                     "dead"
                 } else {
                     tracing::debug!(webhook, sequence, error, "webhook delivery failed; it will be retried");
+                    let time_ms = self.clock.wall_ms();
+                    self.failures.failed(WebhookFailure { webhook_id: webhook, sequence, error, time_ms });
                     "failed"
                 }
             }

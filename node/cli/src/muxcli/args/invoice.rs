@@ -1,5 +1,6 @@
 //! The arguments of `muxcli invoice …`.
 
+use crate::muxcli::export::ExportArgs;
 use crate::muxcli::failure::Failure;
 use bitcoin::hashes::Hash as _;
 use clap::{Args, Subcommand, ValueEnum};
@@ -33,6 +34,8 @@ pub enum InvoiceCommand {
     },
     /// List invoices, newest first.
     List(ListArgs),
+    /// Write the invoices that were paid in a period to standard output as CSV, and their total to standard error.
+    Export(ExportArgs),
     /// Stream invoice events. Resumes on another replica if the connection is lost.
     Watch(WatchArgs),
     /// Settle the accepted payment of an invoice.

@@ -94,6 +94,7 @@ fn lead(consensus: &Arc<LocalConsensus>) -> JoinHandle<()> {
         ..DeliveryPolicy::default()
     };
     let dispatcher = Dispatcher {
+        failures: LatestFailures::default(),
         setup: WebhookConfig { sender: Arc::new(sender), rules },
         keys: keys(),
         addresses: Arc::new(Addresses::new(&payees(), keys())),

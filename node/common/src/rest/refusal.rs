@@ -9,10 +9,13 @@ use tonic::{Code, Status};
 
 /// A REST error: HTTP status, gRPC code and message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RestError {
-    pub(super) http: StatusCode,
-    pub(super) code: Code,
-    pub(super) text: String,
+pub struct RestError {
+    /// The HTTP status.
+    pub http: StatusCode,
+    /// The gRPC code.
+    pub code: Code,
+    /// The message.
+    pub text: String,
 }
 
 /// The non-standard HTTP status for a request that the client cancelled.
@@ -20,7 +23,7 @@ const CLIENT_CLOSED_REQUEST: u16 = 499;
 
 impl RestError {
     /// Creates an error with the HTTP status that corresponds to the gRPC code.
-    pub(super) fn new(code: Code, text: impl Into<String>) -> Self {
+    pub fn new(code: Code, text: impl Into<String>) -> Self {
         let http = match code {
             Code::Ok => StatusCode::OK,
             Code::Cancelled => {
@@ -41,16 +44,18 @@ impl RestError {
     }
 
     /// Creates an INVALID_ARGUMENT error for a request that cannot be parsed.
-    pub(super) fn unreadable(text: impl Into<String>) -> Self {
+    pub fn unreadable(text: impl Into<String>) -> Self {
         Self::new(Code::InvalidArgument, text)
     }
 
-    pub(super) fn with_http(self, http: StatusCode) -> Self {
+    /// Replaces the HTTP status.
+    #[must_use]
+    pub fn with_http(self, http: StatusCode) -> Self {
         Self { http, ..self }
     }
 
     /// Appends the error as `{"code":5,"message":"…","details":[]}`.
-    pub(super) fn write(&self, markup: HtmlEscaping, out: &mut String) {
+    pub fn write(&self, markup: HtmlEscaping, out: &mut String) {
         // Writing to a `String` cannot fail.
         let _ = write!(out, "{{\"code\":{},\"message\":", self.code as i32);
         write_text(&self.text, markup, out);
@@ -58,7 +63,7 @@ impl RestError {
     }
 
     /// Formats the error as a line of a streaming response.
-    pub(super) fn line(&self) -> String {
+    pub fn line(&self) -> String {
         let mut line = "{\"error\":".to_owned();
         self.write(HtmlEscaping::Escaped, &mut line);
         line.push_str("}\n");
@@ -66,7 +71,7 @@ impl RestError {
     }
 
     /// Converts the error to the response of a unary call.
-    pub(super) fn into_response(self) -> Response<Body> {
+    pub fn into_response(self) -> Response<Body> {
         let mut body = String::new();
         self.write(HtmlEscaping::Plain, &mut body);
         let mut response = json(body.into());
@@ -86,7 +91,8 @@ impl From<Status> for RestError {
     }
 }
 
-pub(super) fn json(body: Body) -> Response<Body> {
+/// Returns a response with a JSON body.
+pub fn json(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response

@@ -20,7 +20,7 @@ const LENIENT: GeneralPurposeConfig =
 ///
 /// # Errors
 /// The JSON is invalid or does not match the message type. The error gives the position.
-pub(super) fn read(kind: &MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, String> {
+pub fn read(kind: &MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, String> {
     if text.iter().all(u8::is_ascii_whitespace) {
         return Ok(DynamicMessage::new(kind.clone()));
     }
@@ -31,7 +31,7 @@ pub(super) fn read(kind: &MessageDescriptor, text: &[u8]) -> Result<DynamicMessa
 
 /// Returns whether to ignore unknown JSON fields, which is done only in requests for outgoing payments. Our protos omit
 /// some of LND's fields there, and the client must get a failed payment instead of a parse error.
-pub(super) fn ignores_unknown_fields(kind: &MessageDescriptor) -> bool {
+pub fn ignores_unknown_fields(kind: &MessageDescriptor) -> bool {
     matches!(kind.parent_file().name(), "lndapi/payments.proto" | "lndapi/router.proto")
 }
 

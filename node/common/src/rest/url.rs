@@ -1,12 +1,13 @@
 //! Decodes percent escapes and query parameters like Go's `net/url`.
 
-pub(super) const PARAMETERS_MAX: usize = 100;
+/// The maximum number of parameters in a query.
+pub const PARAMETERS_MAX: usize = 100;
 
 /// Decodes percent escapes, such as `%41` to `A`. If `plus` is true, also decodes `+` to a space.
 ///
 /// # Errors
 /// An escape is invalid, or the result is not UTF-8.
-pub(super) fn unescape(text: &str, plus: bool) -> Result<String, String> {
+pub fn unescape(text: &str, plus: bool) -> Result<String, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, after)) = rest.split_first() {
@@ -32,7 +33,7 @@ pub(super) fn unescape(text: &str, plus: bool) -> Result<String, String> {
 }
 
 /// Returns each parameter name with its values, in order of first appearance.
-pub(super) fn parameters(query: &str) -> Result<Vec<(String, Vec<String>)>, String> {
+pub fn parameters(query: &str) -> Result<Vec<(String, Vec<String>)>, String> {
     let mut all: Vec<(String, Vec<String>)> = Vec::new();
     for (count, one) in query.split('&').filter(|one| !one.is_empty()).enumerate() {
         if count >= PARAMETERS_MAX {

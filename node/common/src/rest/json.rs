@@ -7,6 +7,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use prost::Message as _;
+use prost_reflect::prost_types::FileDescriptorSet;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, MethodDescriptor,
     ReflectMessage as _, Value,
@@ -16,8 +18,9 @@ use std::fmt::Write as _;
 
 /// The protobuf descriptors of all messages, and a JSON writer for them.
 #[derive(Debug)]
-pub(super) struct MessageDescriptors {
-    pub(super) pool: DescriptorPool,
+pub struct MessageDescriptors {
+    /// All descriptors.
+    pub pool: DescriptorPool,
     /// Each message's fields in declaration order, which is also their order in JSON.
     fields: HashMap<String, Vec<FieldDescriptor>>,
 }
@@ -25,15 +28,23 @@ pub(super) struct MessageDescriptors {
 /// Whether to escape HTML characters, such as `<` as `\u003c`. LND escapes them only in streams, whose messages pass
 /// through Go's JSON encoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum HtmlEscaping {
+pub enum HtmlEscaping {
+    /// Write them unchanged.
     Plain,
+    /// Escape them.
     Escaped,
 }
 
 impl MessageDescriptors {
-    /// Decodes a file descriptor set.
-    pub(super) fn new(descriptors: &[u8]) -> Result<Self, String> {
-        let pool = DescriptorPool::decode(descriptors).map_err(|error| error.to_string())?;
+    /// Decodes a file descriptor set, and adds the files of `mux.v1`.
+    ///
+    /// # Errors
+    /// The descriptors are invalid.
+    pub fn new(descriptors: &[u8]) -> Result<Self, String> {
+        let mut pool = DescriptorPool::decode(descriptors).map_err(|error| error.to_string())?;
+        let own = FileDescriptorSet::decode(mux_proto::DESCRIPTORS).map_err(|error| error.to_string())?;
+        let own = own.file.into_iter().filter(|file| file.package() == "mux.v1");
+        pool.add_file_descriptor_protos(own).map_err(|error| error.to_string())?;
         let in_order = |message: MessageDescriptor| {
             let described = message.descriptor_proto().field.iter();
             let fields = described.filter_map(|field| message.get_field_by_name(field.name())).collect();
@@ -44,24 +55,24 @@ impl MessageDescriptors {
     }
 
     /// Returns the descriptor of the RPC named `service/method`.
-    pub(super) fn method(&self, call: &str) -> Option<MethodDescriptor> {
+    pub fn method(&self, call: &str) -> Option<MethodDescriptor> {
         let (service, name) = call.split_once('/')?;
         self.pool.get_service_by_name(service)?.methods().find(|method| method.name() == name)
     }
 
     /// Returns a message's fields in declaration order.
-    pub(super) fn fields_of(&self, message: &MessageDescriptor) -> &[FieldDescriptor] {
+    pub fn fields_of(&self, message: &MessageDescriptor) -> &[FieldDescriptor] {
         self.fields.get(message.full_name()).map_or(&[], Vec::as_slice)
     }
 
     /// Appends a message to `out` as JSON.
-    pub(super) fn write(&self, message: &DynamicMessage, markup: HtmlEscaping, out: &mut String) {
+    pub fn write(&self, message: &DynamicMessage, markup: HtmlEscaping, out: &mut String) {
         JsonWriter { messages: self, markup, out }.message(message);
     }
 }
 
 /// Appends `text` to `out` as a JSON string.
-pub(super) fn write_text(text: &str, markup: HtmlEscaping, out: &mut String) {
+pub fn write_text(text: &str, markup: HtmlEscaping, out: &mut String) {
     out.push('"');
     for c in text.chars() {
         match c {

@@ -9,7 +9,7 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Re
 ///
 /// # Errors
 /// The field is unknown or its value is invalid. The message mirrors grpc-gateway's.
-pub(super) fn from_path(message: &mut DynamicMessage, name: &str, text: &str) -> Result<(), String> {
+pub fn from_path(message: &mut DynamicMessage, name: &str, text: &str) -> Result<(), String> {
     let Some(field) = message.descriptor().get_field_by_name(name) else {
         return Err(format!("missing parameter {name}"));
     };
@@ -23,7 +23,7 @@ pub(super) fn from_path(message: &mut DynamicMessage, name: &str, text: &str) ->
 ///
 /// # Errors
 /// The query or a value is invalid. The message mirrors grpc-gateway's.
-pub(super) fn from_query(
+pub fn from_query(
     message: &mut DynamicMessage,
     query: &str,
     taken: &[(&'static str, String)],

@@ -1,0 +1,94 @@
+//! `muxcli invoice export`.
+
+use super::connect::{Client, ConsoleApi};
+use super::failover::CallEffect;
+use super::failure::Failure;
+use super::output::{note, print, print_own, warn};
+use clap::Args;
+use mux_proto::mux::v1::ExportInvoicesRequest;
+use std::io::IsTerminal as _;
+use std::ops::Range;
+use time::format_description::well_known::Rfc3339;
+use time::{Date, Month, OffsetDateTime};
+
+const DAY_MS: u64 = 86_400_000;
+
+/// `muxcli invoice export`
+#[derive(Debug, Args)]
+pub struct ExportArgs {
+    /// First day or month in UTC, such as 2026-03-01 or 2026-03, or an RFC 3339 time. Default: the oldest invoice.
+    #[arg(long, value_name = "DATE", value_parser = parse_period)]
+    pub from: Option<Range<u64>>,
+    /// Last day or month, which is included, or an RFC 3339 time, which is not. Default: now.
+    #[arg(long, value_name = "DATE", value_parser = parse_period)]
+    pub to: Option<Range<u64>>,
+    /// Also export canceled and expired invoices.
+    #[arg(long)]
+    pub unpaid: bool,
+}
+
+pub(super) async fn run(client: &mut Client, args: &ExportArgs, as_json: bool) -> Result<(), Failure> {
+    if as_json {
+        return Err(Failure::Usage("export writes CSV: omit --json, or use `muxcli invoice list`".into()));
+    }
+    let mut request = ExportInvoicesRequest {
+        from_ms: args.from.as_ref().map_or(0, |period| period.start),
+        to_ms: args.to.as_ref().map_or(0, |period| period.end.max(1)),
+        include_unpaid: args.unpaid,
+        after_sequence: 0,
+    };
+    // A file must get the descriptions unchanged, but a terminal must not interpret their control characters.
+    let write = if std::io::stdout().is_terminal() { print } else { print_own };
+    let (mut invoices, mut received_msat) = (0, 0_u128);
+    loop {
+        let page = client.call(CallEffect::Reads, request, ConsoleApi::export_invoices).await?;
+        warn(&page.warnings);
+        write(&page.csv)?;
+        invoices += page.invoices;
+        received_msat += u128::from(page.received_msat);
+        if page.next_sequence == 0 {
+            note(&format!("invoices: {invoices}, received: {received_msat} msat"));
+            return Ok(());
+        }
+        request.after_sequence = page.next_sequence;
+    }
+}
+
+/// Parses a month, a day or an instant into its start and end, in milliseconds since the Unix epoch.
+fn parse_period(text: &str) -> Result<Range<u64>, String> {
+    let text = text.trim();
+    let ms = |time: OffsetDateTime| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok();
+    let days = |year: &str, month: &str, day: Option<&str>| {
+        let (year, month) = (year.parse().ok()?, Month::try_from(month.parse::<u8>().ok()?).ok()?);
+        let first = Date::from_calendar_date(year, month, day.unwrap_or("1").parse().ok()?).ok()?;
+        let start = ms(first.midnight().assume_utc())?;
+        Some(start..start + DAY_MS * u64::from(if day.is_some() { 1 } else { month.length(year) }))
+    };
+    let period = match text.split(['-', '/']).collect::<Vec<_>>()[..] {
+        [year, month] => days(year, month, None),
+        [year, month, day] => days(year, month, Some(day)),
+        _ => None,
+    };
+    let instant = || ms(OffsetDateTime::parse(text, &Rfc3339).ok()?).map(|at| at..at);
+    period.or_else(instant).ok_or_else(|| {
+        "expected an existing date with the year first, such as 2026-03-31, 2026-03 or 2026-03-31T12:00:00+02:00".into()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_day_or_month_is_included_whole_and_an_ambiguous_date_is_refused() {
+        const FEBRUARY_2024: u64 = 1_706_745_600_000;
+        assert_eq!(parse_period("2024-02"), Ok(FEBRUARY_2024..FEBRUARY_2024 + 29 * DAY_MS));
+        assert_eq!(parse_period(" 2024/2/1 "), Ok(FEBRUARY_2024..FEBRUARY_2024 + DAY_MS));
+        for instant in ["2024-02-01T02:00:00+02:00", "2024-01-31T22:00:00-02:00", "2024-02-01 00:00:00Z"] {
+            assert_eq!(parse_period(instant), Ok(FEBRUARY_2024..FEBRUARY_2024), "{instant}");
+        }
+        for text in ["", "01/02/2024", "01-02-24", "2023-02-29", "2024-02-01T00:00:00", "2024"] {
+            assert!(parse_period(text).is_err(), "{text}");
+        }
+    }
+}

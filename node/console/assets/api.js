@@ -1,0 +1,143 @@
+// Calls the JSON routes of mux.v1. The types come from the server's OpenAPI description.
+//
+// The credential is a header and never a cookie, so another site cannot make the browser send it.
+
+/** @import { paths, components } from "#openapi" */
+/** @typedef {components["schemas"]} Schemas */
+/** @template {string} Name @typedef {Schemas[`mux.v1.${Name}` & keyof Schemas]} Message */
+/** @template T @typedef {T extends { responses: { 200: { content: { "application/json": infer R } } } } ? R : never} Output */
+/** @template T @typedef {T extends { parameters: { query?: infer Q } } ? Q : never} Query */
+/** @template T @typedef {T extends object ? { [K in keyof T]?: Sparse<T[K]> } : T} Sparse */
+/** @template T @typedef {T extends { requestBody?: { content: { "application/json": infer B } } } ? Sparse<B> : never} Body */
+/** @typedef {keyof paths extends infer P ? P extends `/mux/v1/${infer Route}` ? Route : never : never} Route */
+
+/** The gRPC status codes that the console distinguishes. */
+export const CODE = { NOT_FOUND: 5, PERMISSION_DENIED: 7, ABORTED: 10, UNAVAILABLE: 14, UNAUTHENTICATED: 16 };
+
+const TOKEN_KEY = "mux-session";
+const READ_TIMEOUT_MS = 6_000;
+const WRITE_TIMEOUT_MS = 40_000;
+const RETRY_PAUSES_MS = [100, 300, 800];
+
+export class ApiError extends Error {
+  /**
+   * @param {number} code The gRPC status code.
+   * @param {string} message
+   * @param {boolean} [isFromServer] False if no replica responded.
+   */
+  constructor(code, message, isFromServer = true) {
+    super(message);
+    this.code = code;
+    this.isFromServer = isFromServer;
+  }
+}
+
+/** @type {{ current: Message<"GetSessionResponse"> | null, receivedAt: number }} */
+export const session = { current: null, receivedAt: 0 };
+
+/**
+ * Returns whether the login permits an RPC, such as "InvoiceService/AddInvoice".
+ * @param {string} rpc
+ */
+export function may(rpc) {
+  return session.current?.permitted.includes(rpc) ?? false;
+}
+
+/** Returns the server's time, so that a wrong clock in the browser does not shift charts and countdowns. */
+export function now() {
+  return session.current ? Number(session.current.time_ms) + Date.now() - session.receivedAt : Date.now();
+}
+
+/** Returns the consistency of reads. Without a quorum, the replica's own state is the best there is. */
+export function consistency() {
+  return session.current?.quorum ? "CONSISTENCY_LINEARIZABLE" : "CONSISTENCY_STALE";
+}
+
+export function hasToken() {
+  return localStorage.getItem(TOKEN_KEY) !== null;
+}
+
+/**
+ * Exchanges a macaroon or a login ticket for a session token. The browser keeps only the token.
+ * @param {string} credential In hexadecimal.
+ */
+export async function logIn(credential) {
+  const response = await retried(() => send("POST", "login", {}, credential));
+  localStorage.setItem(TOKEN_KEY, /** @type {Message<"LoginResponse">} */ (response).token);
+}
+
+export function forgetToken() {
+  localStorage.removeItem(TOKEN_KEY);
+  session.current = null;
+}
+
+/**
+ * @template {Route} R
+ * @param {R} route
+ * @param {Query<paths[`/mux/v1/${R}`]["get"]>} [query]
+ * @returns {Promise<Output<paths[`/mux/v1/${R}`]["get"]>>}
+ */
+export function get(route, query) {
+  const pairs = Object.entries(query ?? {}).flatMap(([name, values]) =>
+    [values ?? []].flat().map((value) => [name, String(value)]),
+  );
+  return /** @type {never} */ (retried(() => send("GET", `${route}?${new URLSearchParams(pairs)}`)));
+}
+
+/**
+ * @template {Route} R
+ * @param {R} route
+ * @param {Body<paths[`/mux/v1/${R}`]["post"]>} body
+ * @param {{ idempotent?: boolean }} [options] Only an idempotent call is retried.
+ * @returns {Promise<Output<paths[`/mux/v1/${R}`]["post"]>>}
+ */
+export function post(route, body, { idempotent = false } = {}) {
+  const call = () => send("POST", route, body);
+  return /** @type {never} */ (idempotent ? retried(call) : call());
+}
+
+/**
+ * Repeats a call that no replica responded to. A load balancer then sends it to another one.
+ * @param {() => Promise<unknown>} call
+ */
+async function retried(call) {
+  for (const pause of RETRY_PAUSES_MS) {
+    try {
+      return await call();
+    } catch (error) {
+      if (!(error instanceof ApiError) || error.isFromServer) throw error;
+      await new Promise((resolve) => setTimeout(resolve, pause));
+    }
+  }
+  return call();
+}
+
+/**
+ * @param {"GET" | "POST"} method
+ * @param {string} path
+ * @param {unknown} [body]
+ * @param {string | null} [credential]
+ * @returns {Promise<unknown>}
+ */
+async function send(method, path, body, credential = localStorage.getItem(TOKEN_KEY)) {
+  const response = await fetch(`../mux/v1/${path}`, {
+    method,
+    headers: { "Content-Type": "application/json", ...(credential ? { "Grpc-Metadata-Macaroon": credential } : {}) },
+    body: JSON.stringify(body),
+    signal: AbortSignal.timeout(method === "GET" ? READ_TIMEOUT_MS : WRITE_TIMEOUT_MS),
+  }).catch(() => null);
+  const json = await response?.json().catch(() => null);
+  if (response?.ok && json) return json;
+  if (typeof json?.code === "number") throw new ApiError(json.code, String(json.message));
+  const hint = method === "GET" ? "" : " The action may have taken effect, so check before you repeat it.";
+  throw new ApiError(CODE.UNAVAILABLE, `The server did not respond.${hint}`, false);
+}
+
+/**
+ * @param {unknown} error
+ * @returns {string}
+ */
+export function messageOf(error) {
+  const text = error instanceof Error ? error.message : String(error);
+  return text.charAt(0).toUpperCase() + text.slice(1);
+}

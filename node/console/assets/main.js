@@ -1,0 +1,178 @@
+// The frame around the pages: the login state, the navigation and the banner.
+
+import { ApiError, CODE, forgetToken, get, hasToken, logIn, may, messageOf, session } from "./api.js";
+import { focusSoon, h, mount, redraw } from "./dom.js";
+import { Live } from "./live.js";
+import { loginForm, loginView } from "./login.js";
+import { firewallPage } from "./pages/firewall.js";
+import { frontNodesPage } from "./pages/front-nodes.js";
+import { invoicePage } from "./pages/invoice.js";
+import { invoicesPage } from "./pages/invoices.js";
+import { overviewPage } from "./pages/overview.js";
+import { webhooksPage } from "./pages/webhooks.js";
+import { badge, button, empty, foreign, loaded } from "./parts.js";
+
+/** @import { Location, Page } from "./live.js" */
+/** @typedef {{ path: string, name: string, needs: string, open: (location: Location) => Page }} Section */
+
+/** @type {Section[]} */
+const SECTIONS = [
+  { path: "overview", name: "Overview", needs: "ConsoleService/GetOverview", open: overviewPage },
+  {
+    path: "invoices",
+    name: "Invoices",
+    needs: "InvoiceService/ListInvoices",
+    open: (location) => (location.id ? invoicePage(location) : invoicesPage(location)),
+  },
+  { path: "front-nodes", name: "Front nodes", needs: "ConsoleService/GetOverview", open: frontNodesPage },
+  { path: "firewall", name: "Firewall", needs: "FirewallService/GetFirewallStatus", open: firewallPage },
+  { path: "webhooks", name: "Webhooks", needs: "WebhookService/ListWebhooks", open: webhooksPage },
+];
+
+const THEME_KEY = "mux-theme";
+
+/** @type {{ path: string, id: string, page: Page, closer: AbortController } | null} */
+let shown = null;
+let needsLogin = false;
+
+const login = loginForm(() => connection.refresh());
+
+/** Logs in with the ticket of a link from `muxcli console`, after removing it from the address bar. */
+async function useTicket() {
+  const ticket = /^#login=(\w+)/.exec(location.hash)?.[1];
+  if (!ticket) return;
+  history.replaceState(null, "", location.pathname);
+  await logIn(ticket).catch((error) => {
+    forgetToken();
+    login.error = messageOf(error);
+  });
+}
+
+async function loadSession() {
+  await useTicket();
+  if (needsLogin && !hasToken()) return null;
+  try {
+    Object.assign(session, { current: await get("session"), receivedAt: Date.now() });
+    needsLogin = false;
+    if (!shown) openPage();
+  } catch (error) {
+    if (!(error instanceof ApiError && error.code === CODE.UNAUTHENTICATED)) throw error;
+    if (hasToken()) login.error = messageOf(error);
+    logOut();
+  }
+  return null;
+}
+
+function logOut() {
+  forgetToken();
+  shown?.closer.abort();
+  [shown, needsLogin] = [null, true];
+  document.querySelector("dialog")?.close();
+  document.title = "Log in · Lightning multiplexer";
+  redraw();
+}
+
+function openPage() {
+  const [route = "", query] = location.hash.split("?");
+  const [, path, id = ""] = route.split("/");
+  const section = SECTIONS.find((one) => (path ? one.path === path : may(one.needs)));
+  const [previous, closer] = [shown, new AbortController()];
+  previous?.closer.abort();
+  const page =
+    section && may(section.needs)
+      ? section.open({ id, query: new URLSearchParams(query), signal: closer.signal })
+      : refusal(section);
+  shown = { path: section?.path ?? "", id, page, closer };
+  document.title = `${page.title} · ${session.current?.cluster_name || "Lightning multiplexer"}`;
+  // A changed filter keeps the focus on its control.
+  if (previous && (previous.path !== shown.path || previous.id !== id)) focusSoon("h1");
+  redraw();
+}
+
+/**
+ * @param {Section | undefined} section
+ * @returns {Page}
+ */
+function refusal(section) {
+  const title = section?.name ?? "Not found";
+  const content = section
+    ? empty("Your login cannot view this page", `It needs a macaroon that permits ${section.needs}.`)
+    : empty(
+        "There is no page here that your login can view",
+        "Choose one from the navigation, or log in with another macaroon.",
+      );
+  return { title, view: () => [h("h1", { tabindex: -1 }, title), h("div.card", {}, content)] };
+}
+
+function toggleTheme() {
+  const root = document.documentElement;
+  const isDark =
+    (root.dataset.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light")) === "dark";
+  root.dataset.theme = isDark ? "light" : "dark";
+  localStorage.setItem(THEME_KEY, root.dataset.theme);
+}
+
+function banner() {
+  const [title, text] = connection.error
+    ? ["No connection.", "The server does not respond, so this page shows what it last knew. The console keeps trying."]
+    : [
+        "No quorum.",
+        `Replica ${session.current?.replica_id} cannot reach a majority. Its data may be stale, and changes will fail.`,
+      ];
+  const isShown = Boolean(connection.error) || !session.current?.quorum;
+  return h("div.banners", { role: "alert" }, isShown && h("p.banner", {}, h("strong", {}, title), " ", text));
+}
+
+function view() {
+  if (needsLogin) return loginView(login);
+  if (!shown || !session.current)
+    return h(
+      "main.login",
+      {},
+      h(
+        "div.card",
+        {},
+        loaded(connection, () => null),
+      ),
+    );
+  const { cluster_name: name, network, replica_id: replica } = session.current;
+  const links = SECTIONS.filter((section) => may(section.needs)).map(({ path, name }) =>
+    h("a", { href: `#/${path}`, "aria-current": path === shown?.path && "page" }, name),
+  );
+  return [
+    h(
+      "header",
+      {},
+      button("Skip to content", () => focusSoon("h1"), { class: "skip" }),
+      h(
+        "p.brand",
+        {},
+        h("img", { src: "icon.svg", alt: "", width: 26, height: 26 }),
+        foreign(name || "Proxy"),
+        network && badge("plain", network),
+      ),
+      h("nav", { "aria-label": "Pages" }, links),
+      h(
+        "div.actions",
+        {},
+        replica !== "0" && h("span.muted", { id: "served-by" }, `via replica ${replica}`),
+        button("◐", toggleTheme, { class: "quiet", "aria-label": "Switch between light and dark" }),
+        hasToken() && button("Log out", logOut, { class: "quiet" }),
+      ),
+    ),
+    banner(),
+    h("main.stack", { key: `${shown.path}/${shown.id}` }, shown.page.view()),
+  ];
+}
+
+const theme = localStorage.getItem(THEME_KEY);
+if (theme) document.documentElement.dataset.theme = theme;
+
+const connection = new Live(new AbortController().signal, 1_000, loadSession);
+addEventListener("resize", redraw);
+addEventListener("hashchange", () => {
+  if (!location.hash.startsWith("#login=")) return shown && openPage();
+  logOut();
+  connection.refresh();
+});
+mount(/** @type {Element} */ (document.getElementById("app")), view);

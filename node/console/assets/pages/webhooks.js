@@ -1,0 +1,128 @@
+// The Webhooks page: each webhook's failures and dead letters.
+
+import { get, may, post } from "../api.js";
+import { h } from "../dom.js";
+import { count, plural, time } from "../format.js";
+import { Live } from "../live.js";
+import { actionButton, badge, empty, foreign, hiddenHeader, loaded, table } from "../parts.js";
+import { invoiceLink } from "./invoices.js";
+
+/** @import { Message } from "../api.js" */
+/** @import { Location, Page } from "../live.js" */
+/** @typedef {Message<"Webhook">} Webhook */
+
+/**
+ * @param {Location} location
+ * @returns {Page}
+ */
+export function webhooksPage({ signal }) {
+  const live = new Live(signal, 2_000, () => Promise.all([get("webhooks"), get("webhooks/failures")]));
+  const view = () => [
+    h("h1", { tabindex: -1 }, "Webhooks"),
+    loaded(live, ([{ webhooks }, { failures }]) =>
+      webhooks.length
+        ? h(
+            "div.stack",
+            {},
+            webhooks.map((one) =>
+              webhookCard(
+                one,
+                failures.find((failure) => failure.webhook_id === one.id),
+                () => live.refresh(),
+              ),
+            ),
+          )
+        : h(
+            "div.card",
+            {},
+            empty("No webhooks yet", [
+              "Add one with ",
+              h("code", {}, "muxcli webhook add"),
+              " to be notified of payments.",
+            ]),
+          ),
+    ),
+  ];
+  return { title: "Webhooks", view };
+}
+
+/**
+ * @param {Webhook} webhook
+ * @param {Message<"WebhookFailure"> | undefined} failure
+ * @param {() => unknown} refresh
+ */
+function webhookCard(webhook, failure, refresh) {
+  const { id, dead_letters: letters } = webhook;
+  const state = webhook.paused
+    ? badge("plain", "Paused")
+    : failure
+      ? badge("bad", "Failing")
+      : letters.length
+        ? badge("warn", "Has dead letters")
+        : badge("good", "Delivering");
+  const test = async () => {
+    const { attempt } = await post("webhook/test", { id });
+    if (!attempt?.delivered) throw new Error(`The test event was not delivered: ${attempt?.error}`);
+    return `The receiver accepted the test event in ${attempt.duration_ms} ms.`;
+  };
+  /** @param {Message<"DeadLetter">[]} chosen */
+  const redeliver = async (chosen) => {
+    for (const { sequence } of chosen) {
+      const { attempt } = await post("webhook/redeliver", { id, sequence });
+      refresh();
+      if (!attempt?.delivered) throw new Error(`Event ${sequence} was not delivered: ${attempt?.error}`);
+    }
+    return `Delivered ${plural(chosen.length, "event")}.`;
+  };
+  const canRedeliver = may("WebhookService/RedeliverEvent");
+  const rows = letters.toReversed().map((letter) =>
+    h(
+      "tr",
+      { key: letter.sequence },
+      h("td", {}, invoiceLink(letter.hash)),
+      h(
+        "td",
+        {},
+        canRedeliver &&
+          actionButton("Redeliver", () => redeliver([letter]), {
+            "aria-label": `Redeliver event ${letter.sequence}`,
+          }),
+      ),
+      h("td.number", {}, count(letter.sequence)),
+      h("td.number", {}, letter.attempts),
+      h("td.muted", {}, time(letter.time_ms)),
+      h("td.clip", { title: letter.error }, foreign(letter.error)),
+    ),
+  );
+  const actions = [
+    may("WebhookService/TestWebhook") && actionButton("Send a test event", test, { key: "test" }),
+    canRedeliver &&
+      letters.length > 1 &&
+      actionButton("Redeliver all", () => redeliver(letters), { key: "all", class: "primary" }),
+  ];
+  return h(
+    "section.card.stack",
+    { key: id },
+    h(
+      "div.card-head",
+      {},
+      h("h2", {}, foreign(webhook.description || `Webhook ${id}`), " ", state),
+      h("div.actions", {}, actions),
+    ),
+    h("p", {}, h("code", {}, foreign(webhook.url))),
+    h("p.muted", {}, `${plural(webhook.pending_events, "event")} pending, ${plural(letters.length, "dead letter")}.`),
+    failure &&
+      h(
+        "p.verdict.bad",
+        {},
+        `Event ${failure.sequence} failed at ${time(failure.time_ms)}, and will be retried: `,
+        foreign(failure.error),
+      ),
+    letters.length > 0 &&
+      table(
+        `Dead letters of webhook ${id}`,
+        ["Invoice", hiddenHeader("Actions"), "Event#", "Attempts#", "Dead since", "Last error"],
+        rows,
+      ),
+  );
+}

@@ -1,0 +1,7 @@
+//! The parts of the web console that replicas and proxies share.
+//!
+//! * [`files`] serves the browser code in `assets/`, which is compiled into the program.
+//! * [`token`] wraps a macaroon in a short-lived token.
+
+pub mod files;
+pub mod token;

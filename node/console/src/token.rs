@@ -1,0 +1,150 @@
+//! Login tickets and session tokens.
+//!
+//! A token is a macaroon, encrypted together with a purpose and an expiry time. The server stores nothing, so every
+//! holder of the key accepts it. It verifies the macaroon inside at every call, so permissions, caveats and revocations
+//! apply as they do to the macaroon itself.
+//!
+//! The encoding is `PREFIX ‖ nonce ‖ ChaCha20-Poly1305(purpose ‖ expiry ‖ macaroon)`.
+
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce};
+use ring::hkdf::{HKDF_SHA256, Salt};
+use std::fmt;
+use zeroize::Zeroizing;
+
+/// The first bytes of a token. A macaroon starts with the byte 2.
+const PREFIX: &[u8] = b"console1";
+
+/// What a token permits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// Only a login. A link contains such a ticket, and can end up in a terminal's or a browser's history.
+    Ticket = 1,
+    /// The console's calls, but no further login.
+    Session = 2,
+}
+
+impl Purpose {
+    const fn lifetime_ms(self) -> u64 {
+        match self {
+            Self::Ticket => 5 * 60_000,
+            Self::Session => 12 * 3_600_000,
+        }
+    }
+}
+
+/// Why a token was refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    /// The token was modified, or sealed with another key.
+    #[error("the login is not from this server: log in again")]
+    Foreign,
+    /// The ticket is too old.
+    #[error("the login link has expired: run `muxcli console` again")]
+    TicketExpired,
+    /// The session is too old.
+    #[error("the session has expired: log in again")]
+    SessionExpired,
+}
+
+/// A new token.
+pub struct Token {
+    /// The token in hexadecimal, as clients send it.
+    pub text: String,
+    /// The expiry, in milliseconds since the Unix epoch.
+    pub expires_at_ms: u64,
+}
+
+/// The key that seals and opens tokens. Its `Debug` output is redacted.
+#[derive(Clone)]
+pub struct TokenKey(LessSafeKey);
+
+impl TokenKey {
+    /// Derives the key from a secret.
+    #[must_use]
+    pub fn derive(secret: &[u8]) -> Self {
+        let extracted = Salt::new(HKDF_SHA256, b"console token v1").extract(secret);
+        let key = extracted.expand(&[], &CHACHA20_POLY1305).expect("HKDF should be able to produce 32 bytes");
+        Self(LessSafeKey::new(key.into()))
+    }
+
+    /// Wraps a macaroon in a token.
+    #[must_use]
+    pub fn seal(&self, purpose: Purpose, macaroon: &[u8], now_ms: u64) -> Token {
+        let expires_at_ms = now_ms.saturating_add(purpose.lifetime_ms());
+        let nonce: [u8; NONCE_LEN] = rand::random();
+        let mut body = [&[purpose as u8][..], &expires_at_ms.to_be_bytes(), macaroon].concat();
+        let tag =
+            self.0.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut body);
+        let tag = tag.expect("a macaroon should be far below the cipher's size limit");
+        Token { text: hex::encode([PREFIX, &nonce, &body, tag.as_ref()].concat()), expires_at_ms }
+    }
+
+    /// Returns the macaroon in a client's credential, and the token's purpose. A credential that is not a token is
+    /// returned unchanged, without a purpose.
+    ///
+    /// # Errors
+    /// The credential is a token, but is not valid.
+    pub fn open(
+        &self,
+        sent: &[u8],
+        now_ms: u64,
+    ) -> Result<(Zeroizing<Vec<u8>>, Option<Purpose>), TokenError> {
+        let Some(token) = sent.strip_prefix(PREFIX) else { return Ok((sent.to_vec().into(), None)) };
+        let (nonce, sealed) = token.split_first_chunk().ok_or(TokenError::Foreign)?;
+        let mut sealed = Zeroizing::new(sealed.to_vec());
+        let body = self.0.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), &mut sealed);
+        let (purpose, expired, rest) = match &*body.map_err(|_| TokenError::Foreign)? {
+            [1, rest @ ..] => (Purpose::Ticket, TokenError::TicketExpired, rest),
+            [2, rest @ ..] => (Purpose::Session, TokenError::SessionExpired, rest),
+            _ => return Err(TokenError::Foreign),
+        };
+        let (expiry, macaroon) = rest.split_first_chunk().ok_or(TokenError::Foreign)?;
+        if now_ms >= u64::from_be_bytes(*expiry) {
+            return Err(expired);
+        }
+        Ok((macaroon.to_vec().into(), Some(purpose)))
+    }
+}
+
+impl fmt::Debug for TokenKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenKey(…)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MACAROON: &[u8] = b"\x02the macaroon";
+
+    #[test]
+    fn a_token_opens_until_it_expires_and_hides_its_macaroon() {
+        for (purpose, expired) in
+            [(Purpose::Ticket, TokenError::TicketExpired), (Purpose::Session, TokenError::SessionExpired)]
+        {
+            let token = TokenKey::derive(b"seed").seal(purpose, MACAROON, 1_000);
+            assert!(!token.text.contains(&hex::encode(MACAROON)));
+            let (key, sent) = (TokenKey::derive(b"seed"), hex::decode(token.text).unwrap());
+            assert_eq!(
+                key.open(&sent, token.expires_at_ms - 1),
+                Ok((MACAROON.to_vec().into(), Some(purpose)))
+            );
+            assert_eq!(key.open(&sent, token.expires_at_ms), Err(expired));
+        }
+    }
+
+    #[test]
+    fn a_changed_truncated_or_foreign_token_is_refused() {
+        let key = TokenKey::derive(b"seed");
+        let sent = hex::decode(key.seal(Purpose::Ticket, MACAROON, 0).text).unwrap();
+        assert_eq!(TokenKey::derive(b"other").open(&sent, 0), Err(TokenError::Foreign));
+        for at in PREFIX.len()..sent.len() {
+            let mut changed = sent.clone();
+            changed[at] ^= 3;
+            assert_eq!(key.open(&changed, 0), Err(TokenError::Foreign));
+            assert_eq!(key.open(&sent[..at], 0), Err(TokenError::Foreign));
+        }
+        assert_eq!(key.open(MACAROON, 0), Ok((MACAROON.to_vec().into(), None)));
+    }
+}
