@@ -6,12 +6,14 @@
 //! * `idle`, `latency`, `throughput` (with `invoices`), `failover`, `restart`, `clients`, `api`, `history`, `lost_disk`
 //!   (with `catch_up`), `open` and `proxy` are the measurements.
 //! * `firewall` and `hints` are measurements that run inside this process, without a cluster.
+//! * `console` prepares a cluster for a measurement in a browser.
 //! * `machine` describes the host, `usage` reads resource usage, and `report` prints the results.
 
 mod api;
 mod args;
 mod catch_up;
 mod clients;
+mod console;
 mod drive;
 mod failover;
 mod firewall;
@@ -96,6 +98,9 @@ async fn measure(command: Measurement, options: &BenchOptions) -> Result<()> {
     let progress = ProgressLog::begin(
         "Benchmark: three replicas with durable writes and two simulated LND nodes, as processes.",
     );
+    if command == Measurement::Console {
+        return Box::pin(console::prepare(options, &progress)).await;
+    }
     let mut report = BenchReport::new(HostInfo::look(&setup::data_root(options)?)?, options);
     macro_rules! run_if_selected {
         ($command:ident, $field:ident, $module:ident) => {

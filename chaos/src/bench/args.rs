@@ -60,7 +60,7 @@ pub struct BenchOptions {
     /// Number of idle clients in `clients`, or of subscriptions in `api`.
     #[arg(long, global = true, value_name = "N", default_value_t = 5_000)]
     pub clients: usize,
-    /// Number of settled invoices in `history` and `lost-disk`, or of open invoices in `open`.
+    /// Number of settled invoices in `history`, `lost-disk` and `console`, or of open invoices in `open`.
     #[arg(long, global = true, value_name = "N", default_value_t = 1_000_000)]
     pub invoices: usize,
     /// Number of payments for each rule and scenario in `hints`.
@@ -99,6 +99,8 @@ pub enum Measurement {
     Firewall,
     /// Compare rules for choosing route hints by success rate and attempts at LDK's router.
     Hints,
-    /// Run all measurements.
+    /// Prepare a cluster with many settled invoices and 2,000 peers for `chaos/console/measure.js`, and keep it running.
+    Console,
+    /// Run all measurements except `console`.
     All,
 }

@@ -2,9 +2,10 @@
 //! in flight, and finally checks that the money adds up.
 //!
 //! `scenario` runs the steps, `load` generates the payments, `failover` measures failover times, and `report` prints
-//! the result.
+//! the result. With `--keep`, `console` then serves the web console.
 
 mod args;
+mod console;
 mod examples;
 mod failover;
 mod load;
@@ -22,6 +23,7 @@ use crate::{
     ledger::{PaymentTotals, check::Violation},
     progress::ProgressLog,
 };
+use console::ConsoleServer;
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use muxd::cli::TestOverrides;
 use std::{process::ExitCode, time::Duration};
@@ -93,23 +95,27 @@ fn with_runtime(work: LocalBoxFuture<'_, Result<ExitCode, DemoError>>) -> ExitCo
 async fn demo(options: DemoOptions) -> Result<ExitCode, DemoError> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
+    let console = if options.keep { Some(ConsoleServer::bind().await?) } else { None };
     let (cluster, code) = tokio::select! {
-        result = Box::pin(run_and_report(&options)) => result?,
+        result = Box::pin(run_and_report(&options, console.as_ref().map(ConsoleServer::link))) => result?,
         // Dropping the demo's future kills every process and removes the directory.
         _ = interrupt.recv() => return Ok(ExitCode::from(INTERRUPTED)),
         _ = terminate.recv() => return Ok(ExitCode::from(TERMINATED)),
     };
-    if options.keep {
+    if let Some(console) = console {
         tokio::select! {
+            served = Box::pin(console.serve(cluster, options.traffic)) => served?,
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
     }
-    drop(cluster);
     Ok(code)
 }
 
-async fn run_and_report(options: &DemoOptions) -> Result<(Cluster, ExitCode), DemoError> {
+async fn run_and_report(
+    options: &DemoOptions,
+    link: Option<String>,
+) -> Result<(Cluster, ExitCode), DemoError> {
     let progress = ProgressLog::begin(
         "Replicated Lightning multiplexer: one virtual node, two LND nodes, three replicas.",
     );
@@ -117,6 +123,9 @@ async fn run_and_report(options: &DemoOptions) -> Result<(Cluster, ExitCode), De
     setup.dir.clone_from(&options.dir);
     setup.seed = options.seed;
     setup.lnd_proxies = true;
+    if options.keep {
+        console::prepare(&mut setup);
+    }
     progress.say(
         "Starting 2 simulated LND nodes, a proxy for each, and 3 replicas as separate processes on localhost.",
     );
@@ -135,11 +144,12 @@ async fn run_and_report(options: &DemoOptions) -> Result<(Cluster, ExitCode), De
         cluster.keep_files();
     }
     report::summary(&progress, &outcome, &cluster, options.keep || options.dir.is_some() || !balanced);
-    let endpoints = if options.keep {
+    let endpoints = if let Some(link) = link {
         cluster.wait_newest_level(NEWEST_DEADLINE).await.map_err(ClusterError::from)?;
         examples::commands(&progress, &cluster);
+        progress.print(&format!("\nOpen the console: {link}\n"));
         progress.say("The cluster keeps running until you press Ctrl-C or send SIGTERM.");
-        Some(report::endpoints(&cluster))
+        Some(report::endpoints(&cluster, &link))
     } else {
         None
     };

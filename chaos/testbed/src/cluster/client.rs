@@ -5,10 +5,11 @@ use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
 use mux_proto::lnmux::{self, service_client::ServiceClient as LnmuxClient};
 use mux_proto::mux::v1::{
     AddInvoiceRequest, AddInvoiceResponse, AddMemberRequest, AddWebhookRequest, AddWebhookResponse,
-    CancelInvoiceRequest, Consistency, GetInvoiceRequest, GetStatusRequest, GetStatusResponse, Invoice,
-    ListInvoicesRequest, ListInvoicesResponse, ListMembersRequest, ListWebhooksRequest, MemberInfo,
-    RemoveMemberRequest, Settings, SettleInvoiceRequest, SubscribeEventsRequest, SubscribeEventsResponse,
-    TransferLeaderRequest, UpdateSettingsRequest, Webhook, cluster_service_client::ClusterServiceClient,
+    CancelInvoiceRequest, Consistency, CreateLoginTicketRequest, GetInvoiceRequest, GetStatusRequest,
+    GetStatusResponse, Invoice, ListInvoicesRequest, ListInvoicesResponse, ListMembersRequest,
+    ListWebhooksRequest, MemberInfo, RemoveMemberRequest, Settings, SettleInvoiceRequest,
+    SubscribeEventsRequest, SubscribeEventsResponse, TransferLeaderRequest, UpdateSettingsRequest, Webhook,
+    cluster_service_client::ClusterServiceClient, console_service_client::ConsoleServiceClient,
     invoice_service_client::InvoiceServiceClient, webhook_service_client::WebhookServiceClient,
 };
 use mux_raft::{
@@ -109,6 +110,7 @@ type Service = InterceptedService<PeerChannel, Macaroon>;
 #[derive(Clone)]
 pub struct ReplicaClient {
     cluster: ClusterServiceClient<Service>,
+    console: ConsoleServiceClient<Service>,
     invoices: InvoiceServiceClient<Service>,
     webhooks: WebhookServiceClient<Service>,
     lnmux: LnmuxClient<Service>,
@@ -148,6 +150,7 @@ impl ReplicaClient {
     fn with(channel: PeerChannel, macaroon: Macaroon) -> Self {
         Self {
             cluster: ClusterServiceClient::with_interceptor(channel.clone(), macaroon.clone()),
+            console: ConsoleServiceClient::with_interceptor(channel.clone(), macaroon.clone()),
             invoices: InvoiceServiceClient::with_interceptor(channel.clone(), macaroon.clone()),
             webhooks: WebhookServiceClient::with_interceptor(channel.clone(), macaroon.clone()),
             lnmux: LnmuxClient::with_interceptor(channel.clone(), macaroon.clone()),
@@ -162,6 +165,16 @@ impl ReplicaClient {
     /// [`CallError`].
     pub async fn status(&self) -> Result<GetStatusResponse, CallError> {
         call(STATUS_TIMEOUT, self.cluster.clone().get_status(GetStatusRequest {})).await
+    }
+
+    /// Returns a ticket that logs a browser in to the console.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn login_ticket(&self) -> Result<String, CallError> {
+        Ok(call(STATUS_TIMEOUT, self.console.clone().create_login_ticket(CreateLoginTicketRequest {}))
+            .await?
+            .ticket)
     }
 
     /// Creates an invoice.

@@ -25,9 +25,12 @@ pub struct DemoOptions {
     /// Print one JSON object with the result as the last line.
     #[arg(long)]
     pub json: bool,
-    /// Leave the cluster running until SIGINT or SIGTERM.
+    /// Leave the cluster running until SIGINT or SIGTERM, and print a link to its console.
     #[arg(long)]
     pub keep: bool,
+    /// Start the console with simulated traffic, which includes a jamming peer. The console has a switch for it too.
+    #[arg(long, requires = "keep")]
+    pub traffic: bool,
     /// Keep data and logs in this directory instead of a temporary one. It must be empty or not exist.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,

@@ -90,7 +90,7 @@ pub(super) fn json(outcome: &DemoResult, endpoints: Option<Value>) -> Value {
 }
 
 /// Lists the addresses, credentials and process IDs of the replicas and LND nodes.
-pub(super) fn endpoints(cluster: &Cluster) -> Value {
+pub(super) fn endpoints(cluster: &Cluster, console: &str) -> Value {
     let replicas: Vec<_> = cluster
         .replicas
         .iter()
@@ -126,5 +126,5 @@ pub(super) fn endpoints(cluster: &Cluster) -> Value {
             })
         })
         .collect();
-    json!({ "dir": cluster.dir(), "replicas": replicas, "lnd": lnd })
+    json!({ "dir": cluster.dir(), "replicas": replicas, "lnd": lnd, "console": console })
 }

@@ -131,7 +131,11 @@ impl Control for NodeService {
         &self,
         request: Request<ctl::OpenChannelRequest>,
     ) -> RpcResult<ctl::OpenChannelResponse> {
-        match self.run(Command::OpenChannel(request.into_inner()))? {
+        let request = request.into_inner();
+        if !request.remote_alias.is_empty() {
+            self.node.aliases.lock().insert(request.remote_pubkey.clone(), request.remote_alias.clone());
+        }
+        match self.run(Command::OpenChannel(request))? {
             Reply::Opened(chan_id, channel_point) => {
                 Ok(Response::new(ctl::OpenChannelResponse { chan_id, channel_point }))
             }

@@ -4,10 +4,11 @@ use futures::StreamExt as _;
 use mux_proto::lndsim::lnrpc::{
     AddInvoiceResponse, ChanInfoRequest, ChannelCloseUpdate, ChannelEdge, ChannelEventSubscription,
     ChannelEventUpdate, CheckMacPermRequest, CheckMacPermResponse, CloseChannelRequest, CloseStatusUpdate,
-    ClosedChannelsRequest, ClosedChannelsResponse, GetInfoRequest, GetInfoResponse, Invoice,
+    ClosedChannelsRequest, ClosedChannelsResponse, GetInfoRequest, GetInfoResponse, Invoice, LightningNode,
     ListChannelsRequest, ListChannelsResponse, ListMacaroonIDsRequest, ListMacaroonIDsResponse,
-    LookupHtlcResolutionRequest, LookupHtlcResolutionResponse, PendingChannelsRequest,
-    PendingChannelsResponse, PendingUpdate, close_status_update::Update, lightning_server::Lightning,
+    LookupHtlcResolutionRequest, LookupHtlcResolutionResponse, NodeInfo, NodeInfoRequest,
+    PendingChannelsRequest, PendingChannelsResponse, PendingUpdate, close_status_update::Update,
+    lightning_server::Lightning,
 };
 use mux_raft::types::Preimage;
 use tokio::sync::mpsc;
@@ -46,6 +47,17 @@ impl Lightning for NodeService {
         guard::check(&self.node, &request, "/lnrpc.Lightning/GetChanInfo")?;
         let edge = self.node.read(|core| core.get_chan_info(request.get_ref()));
         edge.map(Response::new).ok_or_else(|| Status::not_found("edge not found"))
+    }
+
+    async fn get_node_info(&self, request: Request<NodeInfoRequest>) -> RpcResult<NodeInfo> {
+        if request.get_ref().include_channels {
+            return Err(Status::unimplemented("the simulated LND knows only the aliases of other nodes"));
+        }
+        guard::check(&self.node, &request, "/lnrpc.Lightning/GetNodeInfo")?;
+        let pub_key = request.into_inner().pub_key;
+        let alias = self.node.aliases.lock().get(&pub_key).cloned();
+        let alias = alias.ok_or_else(|| Status::not_found("unable to find node"))?;
+        Ok(Response::new(NodeInfo { node: Some(LightningNode { pub_key, alias }) }))
     }
 
     async fn subscribe_channel_events(

@@ -72,6 +72,8 @@ pub(super) struct NodeRuntime {
     inner: Mutex<LockedNodeState>,
     streams: Mutex<HashMap<StreamId, StreamHandle>>,
     streams_total: AtomicU64,
+    /// The aliases of peers, by public key in hexadecimal.
+    pub(super) aliases: Mutex<HashMap<String, String>>,
     pub(super) connections: Connections,
     pub(super) htlc_events: broadcast::Sender<HtlcEvent>,
     blocks: broadcast::Sender<BlockEpoch>,
@@ -109,6 +111,7 @@ impl NodeRuntime {
                 killed: false,
             }),
             streams: Mutex::default(),
+            aliases: Mutex::default(),
             streams_total: AtomicU64::new(0),
             connections: Connections::default(),
             htlc_events: broadcast::channel(events_max).0,
