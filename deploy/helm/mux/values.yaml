@@ -84,6 +84,18 @@ service:
   type: ClusterIP
   annotations: {}
 
+console:
+  ingress:
+    # Expose the web console through an Ingress. Add the ingress controller's pods to networkPolicy.apiFrom.
+    enabled: false
+    host: ""
+    className: ""
+    # The Secret with the certificate for `host`. Defaults to the ingress controller's own certificate.
+    tlsSecret: ""
+    annotations: {}
+    # Annotations of the console's Service, where some controllers expect the settings for TLS to the replicas.
+    serviceAnnotations: {}
+
 persistence:
   size: 10Gi
   # Storage class of the replicas' volumes, on which fsync must make writes durable. Defaults to the default storage class.

@@ -59,9 +59,16 @@ def test_install_with_the_values_of_the_readme(new_release):
     new_release.values["backup"]["enabled"] = True
     new_release.values["monitoring"] = {"podMonitor": True, "rules": True, "dashboards": True}
     new_release.values["networkPolicy"] = {"metricsFrom": [monitoring]}
+    new_release.values["console"] = {"ingress": {"enabled": True, "host": "mux.example", "className": "nginx"}}
     new_release.install()
     new_release.test()
     new_release.pay_invoice()
+
+    paths = new_release.kubectl.get("ingress", "mux-console")["spec"]["rules"][0]["http"]["paths"]
+    assert {path["backend"]["service"]["name"] for path in paths} == {"mux-console"}
+    [endpoints] = new_release.kubectl.items("endpointslices", "kubernetes.io/service-name=mux-console")
+    assert (len(endpoints["endpoints"]), endpoints["ports"][0]["port"]) == (3, 10009)
+    assert new_release.muxcli("console", "--url", "mux.example")["link"].startswith("https://mux.example/console/#login=")
 
 
 def test_hooks_backups_and_tests_respect_quotas_and_scheduling(new_release):

@@ -117,6 +117,19 @@ fn every_link_within_the_manual_leads_somewhere() {
 }
 
 #[test]
+fn the_commands_in_the_charts_notes_exist() {
+    let notes = fs::read_to_string(
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/helm/mux/templates/NOTES.txt"),
+    );
+    let notes = notes.unwrap().replace("{{ .Values.console.ingress.host }}", "mux.example");
+    let commands: Vec<_> =
+        notes.lines().filter_map(|line| line.trim().strip_prefix("{{ $exec }} ")).collect();
+    let found = lines_in(&format!("```console\n$ {}\n```\n", commands.join("\n$ ")));
+    assert_eq!(found.len(), 4);
+    assert_eq!(wrong(found), [""; 0]);
+}
+
+#[test]
 fn the_next_steps_that_are_printed_are_commands_that_exist() {
     let dir = tempfile::tempdir().unwrap();
     let plan = ClusterPlan::loopback(dir.path().join("cluster"), 3);

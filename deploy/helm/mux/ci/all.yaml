@@ -35,6 +35,8 @@ certManager:
   authorities: mux-authorities
   dnsNames: [mux.example]
 service: {name: payments, type: LoadBalancer, annotations: {example.com/internal: "true"}}
+console:
+  ingress: {enabled: true, host: mux.example, className: nginx, tlsSecret: mux-console, annotations: {example.com/internal: "true"}}
 persistence: {storageClass: fast}
 scheduling:
   zoneSpread: ScheduleAnyway
