@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
 import { readFileSync, readdirSync } from "node:fs";
 import { describe, test } from "node:test";
-import { DESKTOP, PHONE, audit, click, go, sees, until, withDemo } from "./support.js";
+import { DESKTOP, PHONE, audit, click, go, run, sees, until, withDemo } from "./support.js";
 
 const HOSTILE = `=1+1<img src=x onerror=alert(1)>"'&amp;\u202e`;
 
@@ -10,6 +10,7 @@ describe("a cluster's console", () => {
   const demo = withDemo();
   const hashOf = (page) => page.url().split("/").at(-1);
   const tokenOf = (page) => page.evaluate(() => localStorage.getItem("mux-session"));
+  const servedBy = async (page) => Number((await page.locator("#served-by").innerText()).split(" ").at(-1));
   const auditLines = () =>
     readdirSync(`${demo.dir}/logs`)
       .flatMap((name) => readFileSync(`${demo.dir}/logs/${name}`, "utf8").split("\n"))
@@ -31,7 +32,7 @@ describe("a cluster's console", () => {
 
   test("an empty cluster says what to do next", async () => {
     const page = await demo.page("overview");
-    await sees(page, "Receiving payments");
+    await sees(page, /^Receiving payments$/);
     await sees(page, "No payments in this period");
     await go(page, "invoices");
     await sees(page, "No invoices yet");
@@ -80,6 +81,18 @@ describe("a cluster's console", () => {
     }
   });
 
+  test("a payment that waits for the application shows its timeout, not its block deadline", async () => {
+    await demo.muxcli(["settings", "--auto-settle", "false"]);
+    const page = await demo.page("invoices");
+    const payment = demo.act({ pay: { hash: await create(page, { amount: "3" }) } });
+    await page.getByRole("button", { name: "Settle" }).waitFor();
+    await sees(page, /in \d+ s\. The payment then goes back/);
+    await click(page, "Cancel invoice");
+    await click(page.getByRole("dialog"), "Cancel invoice");
+    await payment;
+    await demo.muxcli(["settings", "--auto-settle", "true"]);
+  });
+
   test("hostile text stays text in the pages and in the export, whose total matches", async () => {
     const page = await demo.page("invoices");
     const hash = await create(page, { amount: "1001 msat", description: HOSTILE });
@@ -92,6 +105,8 @@ describe("a cluster's console", () => {
       assert.equal(await page.locator("main img").count(), 0, route);
     }
     await click(page, "Export CSV");
+    await page.getByLabel("First day").fill("2020-01-01");
+    await page.getByLabel("Last day").fill("2999-01-01");
     const [download] = await Promise.all([page.waitForEvent("download"), click(page, "Download")]);
     const csv = readFileSync(await download.path(), "utf8");
     const exported = await demo.muxcli(["invoice", "export"]);
@@ -131,18 +146,25 @@ describe("a cluster's console", () => {
     await page.getByRole("link", { name: "Older" }).click();
     await sees(page, "Order 0.");
     assert.equal(await page.locator("tbody tr").count(), 5);
-    await page.getByRole("link", { name: "Newer" }).click();
+    await page.getByRole("link", { name: "Newer" }).press("Enter");
     await sees(page, "Order 29.");
     assert.match(await page.locator("tbody").innerText(), /Order 29\.[\s\S]*Order 5\./);
-    for (const [text, result] of [
-      ["tea", "expected a payment hash"],
-      [` LIGHTNING:${added[7].payment_request.toUpperCase()} `, "Payment request"],
+    await page.getByRole("searchbox").fill("tea");
+    await click(page, "Find");
+    await sees(page, "expected a payment hash");
+    await page.getByRole("searchbox").fill(` LIGHTNING:${added[7].payment_request.toUpperCase()} `);
+    await click(page, "Find");
+    await page.waitForURL(new RegExp(`${Buffer.from(added[7].hash, "base64").toString("hex")}$`));
+    await click(page, "Cancel invoice");
+    await page.goBack();
+    await page.getByRole("dialog").waitFor({ state: "detached" });
+    for (const [route, field] of [
+      ["reference", "text"],
+      ["qr", "payment_request"],
     ]) {
-      await page.getByRole("searchbox").fill(text);
-      await click(page, "Find");
-      await sees(page, result);
+      const response = await demo.call("POST", `mux/v1/invoice/${route}`, admin, { [field]: "a".repeat(100_000) });
+      assert.match(await response.text(), /the limit is 8192 bytes/);
     }
-    await sees(page, "Order 7.");
   });
 
   test("a changed limit takes effect on the jamming peer, and many limits change at once", async () => {
@@ -172,12 +194,13 @@ describe("a cluster's console", () => {
       /Coffee shop[\s\S]*Exchange[\s\S]*Wallet/.test((await row.allInnerTexts()).join()),
     );
     await page.getByLabel("Select Exchange").check();
-    await page.getByLabel("Select Coffee shop").check();
+    await page.getByLabel("Select Jamming peer").check();
     await click(page, "Set limit: the selected peers");
     await page.getByLabel("Sat per HTLC").fill("1 000 000");
     await audit(page, "firewall-editor");
     await click(page, "Save");
     await until("both limits apply", async () => (await row.getByText("1,000,000 sat per HTLC").count()) === 2);
+    await sees(row, "1 pending, 1,000,000 sat per HTLC");
   });
 
   test("every page passes axe on a desktop and a phone, in light and dark", async () => {
@@ -220,17 +243,20 @@ describe("a cluster's console", () => {
     await page.getByLabel("Or paste a macaroon").clear();
     await page.getByLabel("Macaroon file").setInputFiles(demo.replicas[0].lnd_macaroons.readonly);
     await click(page, "Log in");
-    await sees(page, "Receiving payments");
+    await sees(page, /^Receiving payments$/);
     for (const [route, ready] of [
-      ["invoices", "Export CSV"],
-      ["front-nodes", "alice"],
-      ["firewall", "Jamming peer"],
-      ["webhooks", "Your login cannot view this page"],
+      ["invoices?state=INVOICE_STATE_OPEN", "tbody a"],
+      [`invoices/${(await demo.json("invoice", "add", "1sat")).hash}`, ".qr"],
+      ["front-nodes", "progress"],
+      ["firewall", "button.sort"],
+      ["webhooks", "text=Your login cannot view this page"],
     ]) {
       await go(page, route);
-      await sees(page, ready);
+      await page.locator(ready).first().waitFor();
       assert.equal(
-        await page.getByRole("button", { name: /New invoice|Disable|Drain|Edit|Enforce|observe/ }).count(),
+        await page
+          .getByRole("button", { name: /New invoice|Cancel|Settle$|Disable|Drain|Edit|Enforce|observe/ })
+          .count(),
         0,
         route,
       );
@@ -270,6 +296,35 @@ describe("a cluster's console", () => {
     await sees(page, "This macaroon is revoked");
   });
 
+  test("a link from a replica's configuration can be revoked, and a bad link ends no session", async () => {
+    const { link, root_key_id: id } = JSON.parse(
+      (await run(["--config", `${demo.dir}/cluster/replica-1/muxd.toml`, "--json", "console"])).stdout,
+    );
+    const page = await demo.open(link);
+    await sees(page, /^Receiving payments$/);
+    await page.evaluate(() => (location.hash = "#login=02ab"));
+    await sees(page, "malformed or was not issued");
+    await go(page, "front-nodes");
+    await page.locator("progress").first().waitFor();
+    await demo.muxcli(["macaroon", "revoke", String(id)]);
+    await sees(page, "This macaroon is revoked");
+  });
+
+  test("a server that hangs makes the data stale, and an error survives its closed form", async () => {
+    const page = await demo.page("firewall");
+    await click(page, "Edit: limit of Exchange");
+    const stalled = [];
+    await page.route("**/mux/v1/**", (route) => route.request().method() === "POST" && stalled.push(route));
+    await click(page, "Save");
+    await page.keyboard.press("Escape");
+    await page.locator(".editor").waitFor({ state: "detached" });
+    await until("the request is sent", () => stalled.length);
+    await stalled[0].fulfill({ status: 503, json: { code: 14, message: "no leader is known" } });
+    await sees(page, "No leader is known");
+    await sees(page, "The server has not responded yet.");
+    await sees(page, "No connection.");
+  });
+
   test("a failing webhook shows its error, and a dead letter is redelivered", async () => {
     const page = await demo.page("webhooks");
     await sees(page, "and will be retried");
@@ -294,13 +349,13 @@ describe("a cluster's console", () => {
       await sees(page, effect);
       await click(page.getByRole("dialog"), verb);
     }
-    await sees(page, "via replica 1");
-    await click(page, "Drain replica 2");
+    const other = ((await servedBy(page)) % 3) + 1;
+    await click(page, `Drain replica ${other}`);
     await sees(page, "the failure of another replica stops payments");
     await click(page.getByRole("dialog"), "Drain");
-    await click(page, "Start replica 2");
-    assert(auditLines().some((line) => /DrainReplica.*replica 2.*Ok/.test(line)));
-    await until("replica 2 is back", async () =>
+    await click(page, `Start replica ${other}`);
+    assert(auditLines().some((line) => new RegExp(`DrainReplica.*replica ${other}.*Ok`).test(line)));
+    await until("the replica is back", async () =>
       (await demo.json("member", "list")).members.every((member) => member.reachable),
     );
   });
@@ -308,21 +363,22 @@ describe("a cluster's console", () => {
   test("the page carries on when its replica dies, and marks stale data without a quorum", async () => {
     const page = await demo.page("invoices");
     const hash = await create(page, { amount: "5" });
-    await sees(page, "via replica 1");
-    await click(page, "Kill replica 1");
-    await sees(page, "via replica 2");
+    const first = await servedBy(page);
+    await click(page, `Kill replica ${first}`);
+    await until("another replica serves the page", async () => (await servedBy(page)) !== first);
+    const second = await servedBy(page);
     await click(page, "Pay this invoice");
     await sees(page, "LND has confirmed every part.");
     await go(page, "overview");
-    await sees(page, "Replica 1 is unreachable.");
-    await sees(page, "Losing zone south or west would stop payments.");
-    await click(page, "Kill replica 3");
+    await sees(page, `Replica ${first} is unreachable.`);
+    await sees(page, /Losing zone \w+ or \w+ would stop payments/);
+    await click(page, `Kill replica ${6 - first - second}`);
     await sees(page, "No quorum.");
-    await sees(page, "Not receiving payments");
+    await sees(page, "This replica cannot receive payments");
     await audit(page, "overview-no-quorum");
     await go(page, `invoices/${hash}`);
     await sees(page, "Not confirmed by a quorum.");
-    await click(page, "Kill replica 2");
+    await click(page, `Kill replica ${second}`);
     await sees(page, "No connection.");
     await sees(page, "Last updated");
     for (const id of [1, 2, 3]) await click(page, `Start replica ${id}`);

@@ -25,6 +25,8 @@ test("amounts are understood as people type them, and never guessed", () => {
     "-1",
     "1e3",
     "5k",
+    "5Msat",
+    "2 Msats",
     "$5",
     "0,001 btc",
     "9".repeat(20),

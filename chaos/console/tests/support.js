@@ -10,6 +10,11 @@ import { DEMO, launchBrowser, startDemo } from "../harness.js";
 export const DESKTOP = { width: 1280, height: 800 };
 export const PHONE = { width: 375, height: 740 };
 
+/** Runs muxcli. */
+export function run(args) {
+  return promisify(execFile)(DEMO, ["__muxcli", ...args], { maxBuffer: 1 << 26 });
+}
+
 export async function until(what, condition, seconds = 30) {
   for (const deadline = Date.now() + seconds * 1_000; !(await condition()); await sleep(100)) {
     assert(Date.now() < deadline, `timed out waiting until ${what}`);
@@ -63,9 +68,7 @@ export function withDemo() {
         "--tls-cert",
         demo.replicas[0].tls_cert,
       ];
-      return promisify(execFile)(DEMO, ["__muxcli", ...target, "--macaroon", macaroon, ...args], {
-        maxBuffer: 1 << 26,
-      });
+      return run([...target, "--macaroon", macaroon, ...args]);
     },
     async json(...args) {
       return JSON.parse((await demo.muxcli(["--json", ...args])).stdout);

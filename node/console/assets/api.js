@@ -53,8 +53,8 @@ export function consistency() {
   return session.current?.quorum ? "CONSISTENCY_LINEARIZABLE" : "CONSISTENCY_STALE";
 }
 
-export function hasToken() {
-  return localStorage.getItem(TOKEN_KEY) !== null;
+export function token() {
+  return localStorage.getItem(TOKEN_KEY);
 }
 
 /**
@@ -119,7 +119,7 @@ async function retried(call) {
  * @param {string | null} [credential]
  * @returns {Promise<unknown>}
  */
-async function send(method, path, body, credential = localStorage.getItem(TOKEN_KEY)) {
+async function send(method, path, body, credential = token()) {
   const response = await fetch(`../mux/v1/${path}`, {
     method,
     headers: { "Content-Type": "application/json", ...(credential ? { "Grpc-Metadata-Macaroon": credential } : {}) },

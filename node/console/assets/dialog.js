@@ -27,7 +27,6 @@ export function openDialog({ title, content, action, isDangerous = false }, subm
     ),
   );
   dialog.setAttribute("aria-labelledby", "dialog-title");
-  // An error must not go unseen, so Escape does not close the dialog during the action.
   dialog.oncancel = () => !form.isBusy;
   dialog.onclose = () => {
     unmount();

@@ -12,6 +12,9 @@ const SVG = "http://www.w3.org/2000/svg";
 /** The props that are set as properties, because the user can change them without changing the attribute. */
 const PROPERTIES = new Set(["checked", "selected"]);
 
+/** The id of the element that had the focus when it was removed. */
+let lostId = "";
+
 /** @type {WeakMap<Node, View>} */
 const rendered = new WeakMap();
 
@@ -46,10 +49,12 @@ function flatten(child) {
 export function render(parent, content) {
   const focused = document.activeElement;
   patchChildren(parent, flatten(content));
-  // Moving an element takes its focus away.
-  if (focused instanceof HTMLElement && focused.isConnected && document.activeElement === document.body) {
-    focused.focus({ preventScroll: true });
-  }
+  if (document.activeElement !== document.body) return void (lostId = "");
+  // Moving an element takes its focus away. One with an id also gets the focus back when it reappears after loading.
+  if (focused !== document.body) lostId = focused?.id ?? "";
+  const target =
+    focused !== document.body && focused?.isConnected ? focused : lostId && document.getElementById(lostId);
+  if (target instanceof HTMLElement) target.focus({ preventScroll: true });
 }
 
 /**

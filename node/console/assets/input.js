@@ -24,6 +24,9 @@ export function parseCount(label, text) {
  * @param {string} text
  */
 export function parseAmount(label, text) {
+  if (/M[Ss]ats?\s*$/.test(text.normalize("NFKC"))) {
+    throw new Error(`${label}: "Msat" can mean millions of sat or millisatoshis. Write 5,000,000 sat or 5 msat.`);
+  }
   const [, number = "", unit = "sat"] = /^(.*?)\s*(msat|sat|btc)?s?$/is.exec(text.normalize("NFKC").trim()) ?? [];
   if (unit.toLowerCase() === "btc") {
     const [, whole, fraction = ""] = /^(\d+)(?:\.(\d{1,11}))?$/.exec(number) ?? [];

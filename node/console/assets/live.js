@@ -8,7 +8,10 @@ import { redraw } from "./dom.js";
 
 /** A slow query runs less often, so that it occupies the server for at most a third of the time. */
 const PAUSE_PER_DURATION = 2;
-const PAUSE_MAX_MS = 5_000;
+const PAUSE_MAX_MS = 4_000;
+
+/** How late an update may be before the data counts as stale, although no request has failed yet. */
+const OVERDUE_MS = 6_000;
 
 /** @template T */
 export class Live {
@@ -34,6 +37,12 @@ export class Live {
     this.#signal = signal;
     document.addEventListener("visibilitychange", () => document.hidden || this.refresh(), { signal });
     this.refresh();
+  }
+
+  /** Whether there is data, but it could not be refreshed in time. */
+  get isStale() {
+    const isOverdue = Date.now() - this.updatedAt > this.#intervalMs + OVERDUE_MS;
+    return this.data !== undefined && (Boolean(this.error) || isOverdue);
   }
 
   /** Loads the data now. The result of an earlier request that is still in flight is dropped. */

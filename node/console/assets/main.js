@@ -1,6 +1,6 @@
 // The frame around the pages: the login state, the navigation and the banner.
 
-import { ApiError, CODE, forgetToken, get, hasToken, logIn, may, messageOf, session } from "./api.js";
+import { ApiError, CODE, forgetToken, get, logIn, may, messageOf, session, token } from "./api.js";
 import { focusSoon, h, mount, redraw } from "./dom.js";
 import { Live } from "./live.js";
 import { loginForm, loginView } from "./login.js";
@@ -10,7 +10,7 @@ import { invoicePage } from "./pages/invoice.js";
 import { invoicesPage } from "./pages/invoices.js";
 import { overviewPage } from "./pages/overview.js";
 import { webhooksPage } from "./pages/webhooks.js";
-import { badge, button, empty, foreign, loaded } from "./parts.js";
+import { badge, button, empty, foreign, loaded, notify } from "./parts.js";
 
 /** @import { Location, Page } from "./live.js" */
 /** @typedef {{ path: string, name: string, needs: string, open: (location: Location) => Page }} Section */
@@ -42,32 +42,47 @@ async function useTicket() {
   const ticket = /^#login=(\w+)/.exec(location.hash)?.[1];
   if (!ticket) return;
   history.replaceState(null, "", location.pathname);
-  await logIn(ticket).catch((error) => {
-    forgetToken();
-    login.error = messageOf(error);
-  });
+  try {
+    await logIn(ticket);
+    closePage();
+  } catch (error) {
+    // An old link must not end a session that is still valid.
+    if (token() === null) login.error = messageOf(error);
+    else notify(messageOf(error), "warn");
+  }
 }
 
 async function loadSession() {
   await useTicket();
-  if (needsLogin && !hasToken()) return null;
+  const sent = token();
+  if (needsLogin && sent === null) return null;
   try {
-    Object.assign(session, { current: await get("session"), receivedAt: Date.now() });
+    const current = await get("session");
+    // The user may have logged out or in during the request.
+    if (token() !== sent) return null;
+    Object.assign(session, { current, receivedAt: Date.now() });
     needsLogin = false;
     if (!shown) openPage();
   } catch (error) {
     if (!(error instanceof ApiError && error.code === CODE.UNAUTHENTICATED)) throw error;
-    if (hasToken()) login.error = messageOf(error);
+    if (token() !== sent) return null;
+    if (sent !== null) login.error = messageOf(error);
     logOut();
   }
   return null;
 }
 
+/** Stops the page's updates, and closes a confirmation that belongs to it. */
+function closePage() {
+  shown?.closer.abort();
+  shown = null;
+  document.querySelector("dialog")?.close();
+}
+
 function logOut() {
   forgetToken();
-  shown?.closer.abort();
-  [shown, needsLogin] = [null, true];
-  document.querySelector("dialog")?.close();
+  closePage();
+  needsLogin = true;
   document.title = "Log in · Lightning multiplexer";
   redraw();
 }
@@ -77,7 +92,7 @@ function openPage() {
   const [, path, id = ""] = route.split("/");
   const section = SECTIONS.find((one) => (path ? one.path === path : may(one.needs)));
   const [previous, closer] = [shown, new AbortController()];
-  previous?.closer.abort();
+  closePage();
   const page =
     section && may(section.needs)
       ? section.open({ id, query: new URLSearchParams(query), signal: closer.signal })
@@ -113,13 +128,13 @@ function toggleTheme() {
 }
 
 function banner() {
-  const [title, text] = connection.error
+  const [title, text] = connection.isStale
     ? ["No connection.", "The server does not respond, so this page shows what it last knew. The console keeps trying."]
     : [
         "No quorum.",
         `Replica ${session.current?.replica_id} cannot reach a majority. Its data may be stale, and changes will fail.`,
       ];
-  const isShown = Boolean(connection.error) || !session.current?.quorum;
+  const isShown = connection.isStale || !session.current?.quorum;
   return h("div.banners", { role: "alert" }, isShown && h("p.banner", {}, h("strong", {}, title), " ", text));
 }
 
@@ -157,7 +172,7 @@ function view() {
         {},
         replica !== "0" && h("span.muted", { id: "served-by" }, `via replica ${replica}`),
         button("◐", toggleTheme, { class: "quiet", "aria-label": "Switch between light and dark" }),
-        hasToken() && button("Log out", logOut, { class: "quiet" }),
+        token() !== null && button("Log out", logOut, { class: "quiet" }),
       ),
     ),
     banner(),
@@ -172,7 +187,8 @@ const connection = new Live(new AbortController().signal, 1_000, loadSession);
 addEventListener("resize", redraw);
 addEventListener("hashchange", () => {
   if (!location.hash.startsWith("#login=")) return shown && openPage();
-  logOut();
   connection.refresh();
 });
+// Countdowns and the marks of stale data change without a response.
+setInterval(redraw, 1_000);
 mount(/** @type {Element} */ (document.getElementById("app")), view);

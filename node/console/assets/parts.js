@@ -160,8 +160,9 @@ export function loaded(live, view, { isCurrentWithoutQuorum = false } = {}) {
     return h("div.empty", { role: "alert" }, h("p.strong.bad-text", {}, "Could not load this"), hint);
   }
   const isUnconfirmed = !isCurrentWithoutQuorum && !session.current?.quorum;
-  const why = error ? `Last updated ${time(live.updatedAt)}. ${messageOf(error)}` : "Not confirmed by a quorum.";
-  const mark = (Boolean(error) || isUnconfirmed) && h("p.stale-note", {}, badge("warn", "Stale"), " ", foreign(why));
+  const cause = error ? messageOf(error) : "The server has not responded yet.";
+  const why = live.isStale ? `Last updated ${time(live.updatedAt)}. ${cause}` : "Not confirmed by a quorum.";
+  const mark = (live.isStale || isUnconfirmed) && h("p.stale-note", {}, badge("warn", "Stale"), " ", foreign(why));
   return h("div.live", { class: mark && "stale" }, mark, view(data));
 }
 
@@ -185,13 +186,15 @@ export class Form {
     const onsubmit = async (event) => {
       event.preventDefault();
       if (this.isBusy) return;
-      const data = new FormData(event.target);
+      const [element, data] = [event.target, new FormData(event.target)];
       [this.isBusy, this.error] = [true, ""];
       redraw();
       await this.#submit((name) => String(data.get(name) ?? ""), data).catch(
         (error) => (this.error = messageOf(error)),
       );
       this.isBusy = false;
+      // The form may have been closed during the request, and its error must not go unseen.
+      if (this.error && !element.isConnected) notify(this.error, "bad");
       redraw();
     };
     const error = this.error && h("p.form-error", { role: "alert" }, foreign(this.error));

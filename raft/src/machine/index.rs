@@ -299,7 +299,7 @@ fn has_undecided_set(invoice: &Invoice) -> bool {
 
 /// Returns when the invoice's undecided set times out: the MPP timeout if it is incomplete, or the accept timeout if it
 /// is accepted. An accepted hold invoice has no timer and waits until its block deadline.
-fn set_timer_ms(invoice: &Invoice, settings: &Settings) -> Option<LogTimeMs> {
+pub(super) fn set_timer_ms(invoice: &Invoice, settings: &Settings) -> Option<LogTimeMs> {
     let set = invoice.set.as_ref()?;
     match invoice.state {
         InvoiceState::Open if planted(Mutant::MppTimeoutEarly) => {

@@ -127,6 +127,12 @@ impl State {
         Some(self.core.time_ms.saturating_add(left_ms))
     }
 
+    /// Returns when the invoice's undecided set reaches its MPP timeout or its accept timeout, if one applies.
+    #[must_use]
+    pub fn set_timeout_at_ms(&self, invoice: &Invoice) -> Option<LogTimeMs> {
+        super::index::set_timer_ms(invoice, self.settings())
+    }
+
     /// Returns the highest `add_index` and `settle_index` assigned so far.
     #[must_use]
     pub fn last_indexes(&self) -> (u64, u64) {

@@ -396,6 +396,18 @@ const LEADER_WRONG: &str = "this leader's wall clock is wrong";
 const OFF_MS: i64 = 60_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_replicas_clock_no_longer_counts_as_wrong() {
+    let mut world = TestCluster::start(slow_elections).await;
+    let leader = world.cluster.leader().await.unwrap();
+    let wrong = (leader + 1) % 3;
+    let id = world.cluster.replicas[wrong].id;
+    world.with_clock(wrong, OFF_MS).await;
+    world.tells(leader, 0, &[WRONG], &[(differs(id), 1.0)]).await;
+    world.cluster.replicas[leader].client.remove_member(id, true).await.unwrap();
+    world.tells(leader, 0, &[WRONG], &[(differs(id), 0.0)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
     // Slow elections keep the same leader, so that the clock skew is logged only once.
     let mut world = TestCluster::start(slow_elections).await;

@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
+use zeroize::Zeroizing;
 
 /// Timeout for connecting to one replica, including the handshake. The address may belong to another service that never
 /// responds.
@@ -85,6 +86,8 @@ pub(super) struct Client {
     replicas: Vec<ReplicaEndpoints>,
     channel: Channel,
     macaroon: Option<MetadataValue<Ascii>>,
+    /// Present if the macaroon is derived from the seed.
+    bakery: Option<Bakery>,
     timeout: Option<Duration>,
 }
 
@@ -101,7 +104,7 @@ impl Client {
         }
         let timeout = target.timeout.map(Duration::from_secs);
         let channel = first(&mut replicas, timeout).await?;
-        Ok(Self { replicas, channel, macaroon: reach.macaroon, timeout })
+        Ok(Self { replicas, channel, macaroon: reach.macaroon, bakery: reach.bakery, timeout })
     }
 
     /// Connects to the next replica that responds.
@@ -151,6 +154,15 @@ impl Client {
                 reach(endpoints, Some(limit), HANDSHAKE_TIMEOUT).await.map_err(|errors| errors.join("; "))?;
         }
         Ok(())
+    }
+
+    /// Replaces a credential that is derived from the seed with one that can be revoked alone, and returns its root key.
+    pub(super) fn make_revocable(&mut self) -> Result<Option<u64>, Failure> {
+        let Some((root_key, macaroon)) = self.bakery.as_ref().map(under_new_root_key) else {
+            return Ok(None);
+        };
+        self.macaroon = Some(metadata(&macaroon)?);
+        Ok(Some(root_key))
     }
 
     /// Returns the `host:port` of the connected replica.
@@ -285,6 +297,8 @@ struct ConnectionSettings {
     trust: CertificateTrust,
     own: Option<ClientCertificate>,
     macaroon: Option<MetadataValue<Ascii>>,
+    /// Present if the macaroon is derived from the seed.
+    bakery: Option<Bakery>,
 }
 
 impl ConnectionSettings {
@@ -304,13 +318,16 @@ impl ConnectionSettings {
             (None, Some(config)) => own_certificate(&config.api.tls_cert)?,
             (None, None) => return Err(missing("--tls-cert")),
         };
-        let macaroon = match (&target.macaroon, &config) {
-            (Some(path), _) => Some(metadata(&encoded::macaroon(&read("--macaroon", path)?))?),
-            (None, Some(config)) => derived(config, &security)?,
+        let (macaroon, bakery) = match (&target.macaroon, &config) {
+            (Some(path), _) => (Some(metadata(&encoded::macaroon(&read("--macaroon", path)?))?), None),
+            (None, Some(config)) if config.api.auth != ApiAuth::None => {
+                let (macaroon, bakery) = derived(config, &security)?;
+                (Some(macaroon), Some(bakery))
+            }
             // Send no macaroon. Only a cluster with api.auth = "none" accepts such a call.
-            (None, None) => None,
+            (None, _) => (None, None),
         };
-        Ok(Self { rpc, trust, own, macaroon })
+        Ok(Self { rpc, trust, own, macaroon, bakery })
     }
 }
 
@@ -361,21 +378,24 @@ fn local_address(config: &Config) -> String {
 }
 
 /// Derives an operator's credential from the seed.
-fn derived(config: &Config, security: &Security) -> Result<Option<MetadataValue<Ascii>>, Failure> {
-    if config.api.auth == ApiAuth::None {
-        return Ok(None);
-    }
+fn derived(config: &Config, security: &Security) -> Result<(MetadataValue<Ascii>, Bakery), Failure> {
     let seed = security
         .seed(config)
         .map_err(|error| Failure::Usage(format!("{error}; alternatively, pass --macaroon")))?;
     let keys = ClusterKeys::derive(&seed);
-    if security.admin_token {
-        return metadata(&AdminToken::derive(&keys).to_file_bytes()).map(Some);
-    }
-    // A new root key cannot have been revoked, so the seed always gives an operator access. The macaroon is never stored.
+    let bakery = Bakery::new(&keys);
+    let macaroon = if security.admin_token {
+        AdminToken::derive(&keys).to_file_bytes()
+    } else {
+        under_new_root_key(&bakery).1
+    };
+    Ok((metadata(&macaroon)?, bakery))
+}
+
+/// Bakes an administrator's macaroon. A new root key cannot have been revoked, so the seed always gives access.
+fn under_new_root_key(bakery: &Bakery) -> (u64, Zeroizing<Vec<u8>>) {
     let root_key = rand::random_range(ONE_TIME_ROOT_KEYS);
-    let macaroon = Bakery::new(&keys).bake(root_key, &Standard::Admin.permissions(), &rand::random());
-    metadata(&macaroon.to_bytes()).map(Some)
+    (root_key, bakery.bake(root_key, &Standard::Admin.permissions(), &rand::random()).to_bytes())
 }
 
 /// Encodes a macaroon as gRPC metadata, marked as sensitive so that it is never printed.

@@ -8,6 +8,7 @@ use mux_proto::mux::v1::CreateLoginTicketRequest;
 use serde_json::json as value;
 
 pub(super) async fn run(client: &mut Client, url: Option<String>, as_json: bool) -> Result<String, Failure> {
+    let root_key = client.make_revocable()?;
     let issued =
         client.call(CallEffect::Reads, CreateLoginTicketRequest {}, ConsoleApi::create_login_ticket).await?;
     let base = url.unwrap_or_else(|| format!("https://{}", client.address()));
@@ -15,9 +16,15 @@ pub(super) async fn run(client: &mut Client, url: Option<String>, as_json: bool)
     let fragment = if issued.ticket.is_empty() { String::new() } else { format!("#login={}", issued.ticket) };
     let link = format!("{base}/console/{fragment}");
     if as_json {
-        return Ok(json(&value!({ "link": link, "expires_at_ms": issued.expires_at_ms })));
+        return Ok(json(
+            &value!({ "link": link, "expires_at_ms": issued.expires_at_ms, "root_key_id": root_key }),
+        ));
     }
-    if !issued.ticket.is_empty() {
+    if let Some(id) = root_key {
+        note(&format!(
+            "For five minutes, this link logs anyone in as an administrator. `muxcli macaroon revoke {id}` ends its sessions."
+        ));
+    } else if !issued.ticket.is_empty() {
         note("For five minutes, this link logs anyone in with your macaroon's permissions:");
     }
     Ok(format!("{link}\n"))

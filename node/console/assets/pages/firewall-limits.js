@@ -1,10 +1,10 @@
 // Shows a firewall limit, and edits it for one or many scopes.
 
-import { messageOf, post } from "../api.js";
+import { get, messageOf, post } from "../api.js";
 import { h } from "../dom.js";
 import { count, sat } from "../format.js";
 import { amountText, parseAmount, parseCount } from "../input.js";
-import { Form, actionButton, button, field, notify, select } from "../parts.js";
+import { Form, actionButton, button, field, foreign, notify, select } from "../parts.js";
 
 /** @import { Message } from "../api.js" */
 /** @typedef {Message<"FirewallLimit">} Limit */
@@ -31,11 +31,21 @@ const VALUES = /** @type {const} */ ([
 /** @param {Limit | undefined} limit */
 export function limitText(limit) {
   if (limit?.mode === "FIREWALL_MODE_BLOCK") return "Blocked";
+  const queue = limit?.mode === "FIREWALL_MODE_FAIL" ? "" : " (then queue)";
   const values = VALUES.flatMap(({ name, suffix, isAmount }) =>
-    limit?.[name] ? `${(isAmount ? sat : count)(limit[name])} ${suffix}` : [],
+    // A forward that is too large fails in every mode.
+    limit?.[name] ? `${(isAmount ? sat : count)(limit[name])} ${suffix}${name === "max_htlc_msat" ? "" : queue}` : [],
   );
-  if (!values.length) return "Unlimited";
-  return `${values.join(", ")}${limit?.mode === "FIREWALL_MODE_FAIL" ? "" : ", then queue"}`;
+  return values.join(", ") || "Unlimited";
+}
+
+/**
+ * Returns the limit of a peer's incoming forwards, or the default limit if `peer` is empty.
+ * @param {Limit[]} limits
+ * @param {string | undefined} peer
+ */
+export function incomingLimit(limits, peer) {
+  return limits.find(({ scope }) => scope?.direction === "DIRECTION_INCOMING" && scope.incoming_peer === peer);
 }
 
 /**
@@ -57,23 +67,31 @@ async function inBatches(scopes, send) {
 }
 
 /**
- * Returns the view of a form that sets the same limit for all `scopes`.
- * @param {{ title: string, scopes: () => Scope[], initial: Limit | undefined, canRemove: boolean }} options
+ * Returns the view of a form that edits a limit. With `isBulk`, the scopes are incoming peers, and each keeps the values
+ * whose fields stay empty.
+ * @param {{ title: string, scopes: () => Scope[], initial?: Limit, canRemove: boolean, isBulk?: boolean }} options
  * @param {(isChanged: boolean) => void} close
  */
-export function limitEditor({ title, scopes, initial, canRemove }, close) {
+export function limitEditor({ title, scopes, initial, canRemove, isBulk = false }, close) {
   const form = new Form(async (text) => {
-    const values = VALUES.filter(({ name }) => !/^(unlimited)?$/i.test(text(name).trim())).map(
-      ({ name, label, isAmount }) => {
-        const value = (isAmount ? parseAmount : parseCount)(label, text(name));
-        if (value === 0n)
-          throw new Error(`${label}: 0 is not a limit. Leave it empty for none, or choose "Block every forward".`);
-        return [name, String(value)];
-      },
-    );
-    const limit = { ...Object.fromEntries(values), mode: text("mode") };
+    const filled = VALUES.filter(({ name }) => text(name).trim()).map(({ name, label, isAmount }) => {
+      if (text(name).trim().toLowerCase() === "unlimited") return [name, undefined];
+      const value = (isAmount ? parseAmount : parseCount)(label, text(name));
+      if (value === 0n)
+        throw new Error(`${label}: 0 is not a limit. Write "unlimited", or choose "Block every forward".`);
+      return [name, String(value)];
+    });
+    const changes = Object.fromEntries(text("mode") ? [...filled, ["mode", text("mode")]] : filled);
+    if (!Object.keys(changes).length) throw new Error("Fill in a value, or choose what happens above the limit.");
+    const current = isBulk ? ((await get("firewall/rules")).rules?.limits ?? []) : [];
+    /** @param {Scope} scope */
+    const changed = (scope) => ({
+      ...(incomingLimit(current, scope.incoming_peer) ?? incomingLimit(current, "")),
+      ...changes,
+      scope,
+    });
     await inBatches(scopes(), (batch) =>
-      post("firewall/rules", { set: { limits: batch.map((scope) => ({ ...limit, scope })) } }, { idempotent: true }),
+      post("firewall/rules", { set: { limits: batch.map(changed) } }, { idempotent: true }),
     );
     notify("The limit applies at every front node.");
     close(true);
@@ -89,16 +107,26 @@ export function limitEditor({ title, scopes, initial, canRemove }, close) {
     form.view(
       { class: "editor stack", "aria-label": title, onkeydown },
       h(
+        "p.muted",
+        {},
+        isBulk ? 'Each peer keeps its other values. Write "unlimited" to remove one.' : ["Editing: ", foreign(title)],
+      ),
+      h(
         "div.fields",
         {},
         VALUES.map(({ name, label, isAmount }) => {
           const value = initial?.[name] && (isAmount ? amountText(initial[name]) : initial[name]);
           return field(
             label,
-            h("input", { name, value, placeholder: "unlimited", inputmode: "numeric", autocomplete: "off" }),
+            h("input", { name, value, placeholder: isBulk ? "unchanged" : "unlimited", autocomplete: "off" }),
           );
         }),
-        field("Above the limit", select({ name: "mode" }, MODES, initial?.mode ?? "FIREWALL_MODE_FAIL")),
+        field(
+          "Above the limit",
+          isBulk
+            ? select({ name: "mode" }, [["", "Unchanged"], ...MODES], "")
+            : select({ name: "mode" }, MODES, initial?.mode ?? "FIREWALL_MODE_FAIL"),
+        ),
       ),
       h(
         "div.actions",

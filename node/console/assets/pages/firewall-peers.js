@@ -5,7 +5,7 @@ import { focusSoon, h, redraw } from "../dom.js";
 import { count, hex, plural, short } from "../format.js";
 import { Live } from "../live.js";
 import { button, card, empty, hiddenHeader, loaded, peerName, table } from "../parts.js";
-import { limitEditor, limitText } from "./firewall-limits.js";
+import { incomingLimit, limitEditor, limitText } from "./firewall-limits.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Child } from "../dom.js" */
@@ -42,6 +42,22 @@ function scopeName({ direction, incoming_peer: incoming, outgoing_peer: outgoing
   return `From ${name(incoming)}${direction === "DIRECTION_PAIR" ? ` to ${name(outgoing)}` : ""}`;
 }
 
+/**
+ * Updates the rows of a page without moving them, so that a click or an open editor stays with its peer.
+ * @param {Peers} shown
+ * @param {Peers} fresh
+ * @returns {Peers}
+ */
+function inSameOrder(shown, fresh) {
+  /** @param {string} key */
+  const updated = (key) => fresh.peers.find(({ peer }) => peer === key);
+  const kept = shown.peers.flatMap(({ peer }) =>
+    updated(peer) ? [] : (incomingLimit(shown.rules?.limits ?? [], peer) ?? []),
+  );
+  const rules = fresh.rules && { ...fresh.rules, limits: [...fresh.rules.limits, ...kept] };
+  return { ...fresh, rules, peers: shown.peers.map((old) => updated(old.peer) ?? old) };
+}
+
 export class PeerTable {
   #query = {
     search: "",
@@ -53,7 +69,7 @@ export class PeerTable {
   #selected = new Set();
   /** The open editor, and the id of the button that opened it. @type {{ id: string, view: () => Child } | null} */
   #editor = null;
-  /** @type {Live<Peers>} */
+  /** @type {Live<Peers & { query: object }>} */
   #live;
 
   /**
@@ -62,9 +78,12 @@ export class PeerTable {
    */
   constructor(frontNode, signal) {
     this.#live = new Live(signal, 2_000, async (previous) => {
-      // The rows must not move while one of them is being edited.
-      if (previous && this.#editor?.id.startsWith("peer-")) return previous;
-      return get("firewall/peers", { front_node: frontNode, limit: PAGE_SIZE, ...this.#query });
+      const query = this.#query;
+      const page = await get("firewall/peers", { front_node: frontNode, limit: PAGE_SIZE, ...query });
+      const isPointedAt =
+        matchMedia("(hover: hover)").matches && document.querySelector('[aria-label="Peers"] tbody:hover');
+      const isInUse = isPointedAt || this.#editor?.id.startsWith("peer-");
+      return { ...(isInUse && previous?.query === query ? inSameOrder(previous, page) : page), query };
     });
   }
 
@@ -94,7 +113,7 @@ export class PeerTable {
 
   /** @param {Partial<{ search: string, order: (typeof COLUMNS)[number][0], descending: boolean, offset: number }>} change */
   #ask(change) {
-    Object.assign(this.#query, { offset: 0 }, change);
+    this.#query = { ...this.#query, offset: 0, ...change };
     if (this.#editor?.id.startsWith("peer-")) this.#editor = null;
     this.#live.refresh();
   }
@@ -107,9 +126,11 @@ export class PeerTable {
   #editButton(id, label, options) {
     /** @param {boolean} isChanged */
     const close = (isChanged) => {
+      if (isChanged) setTimeout(() => this.#live.refresh(), PROPAGATION_MS);
+      // Another editor may have been opened during a slow save.
+      if (this.#editor?.id !== id) return;
       this.#editor = null;
       if (isChanged && id === "selected") this.#selected.clear();
-      if (isChanged) setTimeout(() => this.#live.refresh(), PROPAGATION_MS);
       focusSoon(isChanged && id === "selected" ? "input[type=search]" : `#${id}`);
     };
     const open = () => {
@@ -186,6 +207,8 @@ export class PeerTable {
 
   #selection() {
     if (!this.#selected.size) return null;
+    const elsewhere =
+      this.#selected.size - (this.#live.data?.peers.filter(({ peer }) => this.#selected.has(peer)).length ?? 0);
     const scopes = () => [...this.#selected].map(from);
     const clear = () => {
       this.#selected.clear();
@@ -195,7 +218,7 @@ export class PeerTable {
     const edit = this.#editButton("selected", "Set limit", {
       title: "the selected peers",
       scopes,
-      initial: undefined,
+      isBulk: true,
       canRemove: true,
     });
     return h(
@@ -205,6 +228,7 @@ export class PeerTable {
         "div.actions",
         {},
         h("strong", {}, `${plural(this.#selected.size, "peer")} selected`),
+        elsewhere > 0 && h("span", {}, `${count(elsewhere)} not on this page`),
         edit,
         button("Clear selection", clear),
       ),
@@ -219,8 +243,7 @@ export class PeerTable {
    */
   #row({ peer, alias, score, incoming }, limits, canEdit) {
     /** @param {string} key */
-    const limitOf = (key) =>
-      limits.find(({ scope }) => scope?.direction === "DIRECTION_INCOMING" && scope.incoming_peer === key);
+    const limitOf = (key) => incomingLimit(limits, key);
     const [own, id, name, day] = [limitOf(peer), `peer-${hex(peer)}`, alias || short(peer), incoming?.last_day];
     const factors =
       score &&

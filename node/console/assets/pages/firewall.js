@@ -40,7 +40,7 @@ export function firewallPage({ query, signal }) {
     const actions = [
       all.length > 1 &&
         select(
-          { "aria-label": "Front node" },
+          { id: "front-node", "aria-label": "Front node" },
           all.map((one) => [one.front_node, one.front_node]),
           status?.front_node ?? "",
           choose,

@@ -174,7 +174,7 @@ function replicaTable(overview, refresh) {
  */
 function confirmDrain(replica, links, overview, refresh) {
   const duties = [replica.leader && "the leadership", links && `the links of ${links}`].filter(Boolean).join(" and ");
-  const spare = overview.spare_replicas - Number(replica.voter);
+  const spare = overview.spare_replicas - Number(replica.voter && replica.ready);
   const content = () => [
     h(
       "p",

@@ -3,7 +3,7 @@
 import { get, now, post } from "../api.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { count, hex, hexOfBytes, plural, sat } from "../format.js";
+import { count, hex, hexOfBytes, plural, sat, short } from "../format.js";
 import { parseAmount, parseHash } from "../input.js";
 import { field, notify, select } from "../parts.js";
 
@@ -113,7 +113,7 @@ export function openSettleDialog(invoice, refresh) {
     ),
     field("Preimage", h("input.mono", { name: "preimage", autocomplete: "off" }), "Only a hold invoice needs it."),
   ];
-  openDialog({ title: "Settle this payment?", content, action: "Settle" }, async (text) => {
+  openDialog({ title: `Settle invoice ${short(invoice.hash)}?`, content, action: "Settle" }, async (text) => {
     const preimage = text("preimage").trim() && parseHash("Preimage", text("preimage"));
     // The set id makes sure that this is still the payment that the dialog describes.
     await post("invoice/settle", { hash: invoice.hash, set_id: invoice.set_id, preimage });
@@ -131,8 +131,11 @@ export function openCancelDialog(invoice, refresh) {
       ? `The held ${sat(invoice.amount_paid_msat)} go back to the payer, even if you have already delivered something for them.`
       : "A payment that is held for it by then goes back to the payer.";
   const content = () => h("p", {}, `The invoice can never be paid afterwards. ${effect}`);
-  openDialog({ title: "Cancel this invoice?", content, action: "Cancel invoice", isDangerous: true }, async () => {
-    await post("invoice/cancel", { hash: invoice.hash });
-    await refresh();
-  });
+  openDialog(
+    { title: `Cancel invoice ${short(invoice.hash)}?`, content, action: "Cancel invoice", isDangerous: true },
+    async () => {
+      await post("invoice/cancel", { hash: invoice.hash });
+      await refresh();
+    },
+  );
 }

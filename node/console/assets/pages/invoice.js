@@ -148,11 +148,21 @@ function qrCode(rows) {
   );
 }
 
+/**
+ * Describes the timeout or the block deadline of a held payment, whichever comes first.
+ * @param {Invoice} invoice
+ */
+function deadlineOf({ set_timeout_at_ms: timeout, settle_deadline_height: height, settle_deadline_ms: estimate }) {
+  const [timeoutMs, blockMs] = [Number(timeout), Number(estimate)];
+  if (timeoutMs && !(blockMs && blockMs < timeoutMs)) return `${time(timeoutMs)}, in ${duration(timeoutMs - now())}`;
+  return height > 0 && `Block ${count(height)}${blockMs ? `, in about ${duration(blockMs - now())}` : ""}`;
+}
+
 /** @param {Invoice} invoice */
 function terms(invoice) {
   const isOpen = invoice.state === "INVOICE_STATE_OPEN";
-  const [expiresMs, deadlineMs] = [Number(invoice.expires_at_ms), Number(invoice.settle_deadline_ms)];
-  const deadline = `Block ${count(invoice.settle_deadline_height)}${deadlineMs ? `, in about ${duration(deadlineMs - now())}` : ""}`;
+  const expiresMs = Number(invoice.expires_at_ms);
+  const deadline = deadlineOf(invoice);
   /** @type {[string, Child][]} */
   const facts = [
     ["Description", invoice.description && foreign(invoice.description)],
@@ -165,10 +175,7 @@ function terms(invoice) {
     ["Arrived so far", isOpen && invoice.amount_paid_msat !== "0" && sat(invoice.amount_paid_msat)],
     ["Created", time(invoice.created_at_ms)],
     ["Expires", isOpen && `${time(expiresMs)}, in ${duration(expiresMs - now())}`],
-    [
-      "Deadline",
-      invoice.settle_deadline_height > 0 && [h("strong", {}, deadline), ". The payment then goes back to the payer."],
-    ],
+    ["Deadline", deadline && [h("strong", {}, deadline), ". The payment then goes back to the payer."]],
     ["Finished", invoice.finalized_at_ms !== "0" && time(invoice.finalized_at_ms)],
     ["Payment hash", h("code", {}, hex(invoice.hash))],
     ["Preimage", invoice.preimage && h("code", {}, hex(invoice.preimage))],

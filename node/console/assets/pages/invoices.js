@@ -56,9 +56,9 @@ export function invoicesPage({ query, signal }) {
   const start = newer ?? query.get("older") ?? "0";
   /** @param {Record<string, string>} cursor */
   const link = (cursor) => `#/invoices?${new URLSearchParams({ ...(state && { state }), ...cursor })}`;
-  // Each call searches a limited number of invoices, so a rare state can need several. Later polls skip the stretch that
-  // had no match, but check the start again.
-  let resumeAt = start;
+  // Each call searches a limited number of invoices, so a rare state can need several. `resumeAt` is where the first
+  // match was found. Each later poll searches one more stretch before it again, starting at `sweepAt`.
+  let [resumeAt, sweepAt] = [start, start];
   /** @param {string} after */
   const read = (after) =>
     get("invoices", {
@@ -70,10 +70,11 @@ export function invoicesPage({ query, signal }) {
     });
   /** @type {Live<Listing>} */
   const list = new Live(signal, 2_000, async (previous) => {
-    let page = await read(previous?.complete === false ? resumeAt : start);
-    if (!page.invoices.length && previous?.complete && resumeAt !== start) page = await read(resumeAt);
+    let page = await read(sweepAt);
+    const isFound = page.invoices.length > 0 || page.next_add_index === "0";
+    [resumeAt, sweepAt] = isFound ? [sweepAt, start] : [resumeAt, page.next_add_index];
+    if (!isFound && previous?.complete) page = await read(resumeAt);
     const complete = page.invoices.length > 0 || page.next_add_index === "0";
-    if (!complete) resumeAt = page.next_add_index;
     return { ...page, invoices: newer ? page.invoices.toReversed() : page.invoices, complete };
   });
   const search = new Form(async (text) => {
@@ -96,9 +97,11 @@ export function invoicesPage({ query, signal }) {
       h(
         "nav.pager",
         { "aria-label": "Pages of invoices" },
-        start !== "0" && h("a.button", { key: "newest", href: link({}) }, "Newest"),
-        hasNewer && first && h("a.button", { key: "newer", href: link({ newer: first }) }, "Newer"),
-        hasOlder && last && h("a.button", { key: "older", href: link({ older: newer ? last : next }) }, "Older"),
+        start !== "0" && h("a.button", { key: "newest", id: "newest", href: link({}) }, "Newest"),
+        hasNewer && first && h("a.button", { key: "newer", id: "newer", href: link({ newer: first }) }, "Newer"),
+        hasOlder &&
+          last &&
+          h("a.button", { key: "older", id: "older", href: link({ older: newer ? last : next }) }, "Older"),
       ),
     ];
   };

@@ -64,7 +64,7 @@ function summary(overview, hints, firewalls) {
       tile(
         "Largest payment now",
         wholeSat(quorum ? hints.receivable_msat : 0),
-        `Through ${healthy.length} of ${plural(overview.front_nodes.length, "front node")}.`,
+        quorum && `Through ${healthy.length} of ${plural(overview.front_nodes.length, "front node")}.`,
       ),
       tile(
         "If a front node fails",
@@ -86,7 +86,13 @@ function summary(overview, hints, firewalls) {
 function verdict(overview, hints, alarms) {
   /** @param {string} text */
   const stopped = (text) => ({ tone: "bad", title: "Not receiving payments", text });
-  if (!overview.quorum) return stopped("This replica has no quorum. New HTLCs are held until a majority is back.");
+  if (!overview.quorum) {
+    return {
+      tone: "bad",
+      title: "This replica cannot receive payments",
+      text: "It has no quorum. Unless the other replicas form a majority without it, no payment is decided.",
+    };
+  }
   if (!overview.front_nodes.length) return stopped("There is no front node yet. Add one with `muxcli front-node add`.");
   if (!overview.front_nodes.some((node) => node.healthy)) return stopped("No front node is both healthy and enabled.");
   const isKnown = overview.front_nodes.every((node) => !node.healthy || node.reachable_msat !== undefined);

@@ -78,6 +78,7 @@ export function topology(overview) {
  */
 export function replicaState(replica) {
   if (!replica.reachable) return { tone: "bad", text: "Unreachable" };
+  if (!replica.ready) return { tone: "warn", text: "Not ready" };
   return replica.leader
     ? { tone: "info", text: "Leader" }
     : { tone: "plain", text: replica.voter ? "Follower" : "Learner" };

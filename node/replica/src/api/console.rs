@@ -35,6 +35,9 @@ use tonic::{Request, Response};
 /// The length above which a pasted text cannot be a payment hash.
 const HASH_TEXT_MAX: usize = 100;
 
+/// The limit for a payment request, with the URI and line breaks around it.
+const TEXT_BYTES_MAX: usize = 8_192;
+
 /// The implementation of `mux.v1.ConsoleService`.
 #[derive(Clone)]
 pub(crate) struct ConsoleApi(pub(crate) Arc<Context>);
@@ -73,7 +76,9 @@ impl ConsoleService for ConsoleApi {
         &self,
         request: Request<ParseInvoiceReferenceRequest>,
     ) -> RpcResult<ParseInvoiceReferenceResponse> {
-        let hash = hash_in(request.get_ref().text.trim()).map_err(ApiError::Invalid)?;
+        let text = within_limit("text", request.into_inner().text)?;
+        let hash =
+            self.0.console_work(move |_, _| Ok(hash_in(text.trim()))).await?.map_err(ApiError::Invalid)?;
         Ok(Response::new(ParseInvoiceReferenceResponse { hash: hash.into() }))
     }
 
@@ -92,15 +97,9 @@ impl ConsoleService for ConsoleApi {
     }
 
     async fn get_qr_code(&self, request: Request<GetQrCodeRequest>) -> RpcResult<GetQrCodeResponse> {
-        // Upper case uses the denser alphanumeric mode.
-        let text = format!("lightning:{}", request.get_ref().payment_request).to_ascii_uppercase();
-        let code = QrCode::with_error_correction_level(text, EcLevel::L).map_err(|error| {
-            ApiError::Invalid(format!("payment_request does not fit into a QR code: {error}"))
-        })?;
-        let row = |modules: &[Color]| modules.iter().map(|module| module.select('1', '0')).collect();
-        Ok(Response::new(GetQrCodeResponse {
-            rows: code.to_colors().chunks(code.width()).map(row).collect(),
-        }))
+        let text = within_limit("payment_request", request.into_inner().payment_request)?;
+        let rows = self.0.console_work(move |_, _| Ok(qr_rows(&text))).await?.map_err(ApiError::Invalid)?;
+        Ok(Response::new(GetQrCodeResponse { rows }))
     }
 
     async fn list_webhook_failures(
@@ -116,6 +115,24 @@ impl ConsoleService for ConsoleApi {
         audit::describe(&request, |drain| format!("replica {}", drain.replica_id));
         replicas::drain(&self.0, request.get_ref().replica_id).await.map(Response::new)
     }
+}
+
+fn within_limit(field: &str, text: String) -> Result<String, ApiError> {
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(ApiError::Invalid(format!(
+            "{field} is too long for a payment request: the limit is {TEXT_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(text)
+}
+
+fn qr_rows(payment_request: &str) -> Result<Vec<String>, String> {
+    // Upper case uses the denser alphanumeric mode.
+    let text = format!("lightning:{payment_request}").to_ascii_uppercase();
+    let code = QrCode::with_error_correction_level(text, EcLevel::L)
+        .map_err(|error| format!("payment_request does not fit into a QR code: {error}"))?;
+    let row = |modules: &[Color]| modules.iter().map(|module| module.select('1', '0')).collect();
+    Ok(code.to_colors().chunks(code.width()).map(row).collect())
 }
 
 fn hash_in(text: &str) -> Result<Vec<u8>, String> {

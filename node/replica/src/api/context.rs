@@ -94,8 +94,8 @@ pub struct Context {
     pub(super) feed: InvoiceEventFeed,
     /// Notifies subscriptions of a lost quorum. The first subscription creates the channel.
     pub(super) outages: OnceLock<watch::Sender<()>>,
-    /// The sums of payments over time, for the console.
-    pub(super) payment_history: Arc<Mutex<PaymentHistory>>,
+    /// Its lock also keeps the console's expensive calls to one at a time.
+    payment_history: Arc<Mutex<PaymentHistory>>,
     shared_lookup: LookupBatchQueue,
 }
 
@@ -167,6 +167,17 @@ impl Context {
         let read =
             read.map_err(|error| ApiError::Internal(format!("could not read the archive: {error}")))?;
         read.map_err(|error| ApiError::Internal(error.to_string()))
+    }
+
+    /// Runs an expensive part of a console call like [`Self::look_up`], but only one at a time, so that read-only
+    /// callers cannot take the CPU or the blocking threads from Raft and the links.
+    pub(super) async fn console_work<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&StateCell, &mut PaymentHistory) -> Result<T, ArchiveUnreadable> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        // The job owns the guard, so a caller that disconnects does not let the next job start early.
+        let mut history = Arc::clone(&self.payment_history).lock_owned().await;
+        self.look_up(move |cell| work(cell, &mut history)).await
     }
 
     /// Finds an invoice in memory or in the archive.

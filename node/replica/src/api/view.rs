@@ -57,6 +57,7 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
         settle_deadline_height: found.settle_deadline_height.unwrap_or(0),
         settle_deadline_ms: found.settle_deadline_ms.unwrap_or(0),
         lightning_address: address.to_owned(),
+        set_timeout_at_ms: context.read(|state| state.set_timeout_at_ms(invoice)).unwrap_or(0),
     }
 }
 

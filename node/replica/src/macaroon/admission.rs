@@ -95,7 +95,7 @@ impl MacaroonAuthorizer {
             (Err(_), Err(_)) => Credential::Invalid,
         };
         let is_login = matches!(path, rpc::CREATE_TICKET | rpc::LOGIN | rpc::GET_SESSION);
-        if matches!(opened, Ok((_, Some(_)))) {
+        if path == rpc::LOGIN || matches!(opened, Ok((_, Some(_)))) {
             request.extensions_mut().insert(FromConsole);
         }
         request.extensions_mut().insert(credential);

@@ -216,6 +216,17 @@ async fn pages_of_other_origins_may_call_if_they_are_named() {
     assert_eq!(asked(&[], open, "GET", None).await, (200, false, None));
 }
 
+#[test]
+fn without_authentication_only_the_consoles_own_origin_may_call() {
+    let (listen, tls) = ("127.0.0.1:0".parse().unwrap(), std::path::PathBuf::new());
+    let api = Api { listen, tls_cert: tls.clone(), tls_key: tls, auth: ApiAuth::None, rest_cors: Vec::new() };
+    for (site, is_refused) in [("same-origin", false), ("same-site", true), ("cross-site", true)] {
+        let request =
+            Request::post("/").header("origin", "https://mux.example").header("sec-fetch-site", site);
+        assert_eq!(Origins::of(&api).refuse(request.headers_ref().unwrap()), is_refused, "{site}");
+    }
+}
+
 #[tokio::test]
 async fn every_reference_of_the_description_leads_somewhere() {
     let (status, _, answer) = ask(&rest(), get(OPENAPI)).await;

@@ -219,7 +219,8 @@ impl RunningReplica {
         mut hangup: Signal,
     ) -> Result<(), RunError> {
         let mut sampled = tokio::time::interval(SAMPLE_INTERVAL);
-        let mut snapshots = tokio::time::interval(SNAPSHOT_INTERVAL);
+        let mut snapshots =
+            tokio::time::interval_at(Instant::now() + SNAPSHOT_INTERVAL / 4, SNAPSHOT_INTERVAL);
         let mut reloading = BackgroundCheck::default();
         let mut reload = tokio::time::interval(RELOAD_INTERVAL);
         let stopped = self.replica.clone();

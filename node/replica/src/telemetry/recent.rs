@@ -9,6 +9,10 @@ use std::sync::OnceLock;
 /// The number of snapshots that are kept, one per minute.
 const SNAPSHOTS_MAX: usize = 10;
 
+/// A counter that also counts old entries while a restarted replica applies them again. It counts from the first
+/// snapshot instead of from the start.
+pub(crate) const REPLAYED: &str = "mux_alarms_total";
+
 /// The recorder is global, so its history is too.
 static RECORDER: OnceLock<(PrometheusHandle, Mutex<VecDeque<MetricValues>>)> = OnceLock::new();
 
@@ -43,15 +47,24 @@ impl MetricValues {
 }
 
 pub(super) fn follow(handle: PrometheusHandle) {
-    // The first snapshot is empty, so that counters count from the start of the process.
+    // The initial entry is empty, so that counters count from the start of the process.
     RECORDER.get_or_init(|| (handle, Mutex::new(VecDeque::from([MetricValues::default()]))));
 }
 
-/// Takes a snapshot. Call this once per minute.
+/// Takes a snapshot. Call this once per minute, first when the replica has had time to catch up.
 pub(crate) fn take_snapshot() {
     let Some((handle, snapshots)) = RECORDER.get() else { return };
     let values = MetricValues::parse(&handle.render());
     let mut snapshots = snapshots.lock();
+    if let Some(start) = snapshots.front_mut().filter(|start| start.0.is_empty()) {
+        start.0.extend(
+            values
+                .0
+                .iter()
+                .filter(|((name, _), _)| name == REPLAYED)
+                .map(|(key, value)| (key.clone(), *value)),
+        );
+    }
     if snapshots.len() == SNAPSHOTS_MAX {
         snapshots.pop_front();
     }

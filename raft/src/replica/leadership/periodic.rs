@@ -110,14 +110,13 @@ async fn note_logs(core: &ReplicaCore) {
 async fn compare_clocks(core: &ReplicaCore) {
     let mut compared: Option<(u64, Instant)> = None;
     let mut logged = LoggedClockSkew::default();
+    let mut shown = Vec::new();
     loop {
         core.beat.next(STEP).await;
         let Some(term) = leads(core) else {
             if compared.take().is_some() {
                 // This replica is no longer the leader, so reset its clock gauges.
-                for (id, _) in core.other_voters() {
-                    show_difference(id, false);
-                }
+                shown.drain(..).for_each(|id| show_difference(id, false));
                 metrics::gauge!("mux_raft_clock_outvoted").set(0.0);
             }
             continue;
@@ -125,6 +124,9 @@ async fn compare_clocks(core: &ReplicaCore) {
         let due = compared.is_none_or(|(of, when)| of != term || when.elapsed() >= CLOCKS_EVERY);
         if due {
             compared = Some((term, Instant::now()));
+            let voters: Vec<_> = core.other_voters().into_iter().map(|(id, _)| id).collect();
+            shown.iter().filter(|id| !voters.contains(id)).for_each(|id| show_difference(*id, false));
+            shown = voters;
             compare_once(core, term, &mut logged).await;
         }
     }

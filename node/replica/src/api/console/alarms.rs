@@ -1,7 +1,7 @@
 //! The console's alarms and their remedies. They have the names and thresholds of the Prometheus alerts, but are raised
 //! without a delay.
 
-use crate::telemetry::recent::MetricValues;
+use crate::telemetry::recent::{MetricValues, REPLAYED};
 use mux_proto::mux::v1::{Alarm, GetOverviewResponse};
 use mux_raft::types::ReplicaId;
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ const RULES: &[MetricRule] = &[
     MetricRule {
         name: "MuxMoneyAtStake",
         critical: true,
-        metric: "mux_alarms_total",
+        metric: REPLAYED,
         condition: Condition::Rose,
         summary: "Funds are at risk: the alarm {} was raised in the last ten minutes.",
         remedy: "Search the replicas' log output for ALARM. The line names the HTLC and says what to do.",
@@ -150,7 +150,10 @@ pub(super) fn of_replica(
             let is_met = match rule.condition {
                 Condition::Above(limit) => value > limit,
                 Condition::Below(limit) => value < limit,
-                Condition::Rose => value > earlier.get(rule.metric, label).unwrap_or(0.0),
+                Condition::Rose => match earlier.get(rule.metric, label) {
+                    Some(earlier) => value > earlier,
+                    None => value > 0.0 && rule.metric != REPLAYED,
+                },
                 Condition::Within(seconds) => value - now_ms as f64 / 1_000.0 < seconds,
             };
             if is_met {
@@ -174,8 +177,7 @@ pub(super) fn of_cluster(cluster: &GetOverviewResponse, in_doubt: usize) -> Vec<
     let mut raise =
         |name, critical, summary: String, remedy| alarms.push(alarm(name, critical, summary, remedy));
     if !cluster.quorum {
-        let remedy =
-            "Start the stopped replicas, or repair the network between them. LND keeps holding the HTLCs.";
+        let remedy = "Start the stopped replicas, or repair the network between them.";
         raise(
             "MuxNoQuorum",
             true,
@@ -188,9 +190,11 @@ pub(super) fn of_cluster(cluster: &GetOverviewResponse, in_doubt: usize) -> Vec<
         let remedy = "Connect all front nodes. If one is lost for good, run `muxcli restore accept`.";
         raise("MuxMoneyAtStake", true, summary, remedy);
     }
-    for replica in cluster.replicas.iter().filter(|replica| !replica.reachable) {
-        let remedy = "Check its process and log output, and start it again. It catches up by itself.";
-        raise("MuxReplicaMissing", false, format!("Replica {} is unreachable.", replica.id), remedy);
+    for replica in cluster.replicas.iter().filter(|replica| !replica.ready) {
+        let state = if replica.reachable { "not ready" } else { "unreachable" };
+        let remedy =
+            "Check its process and log output. Once it runs and reaches the leader, it catches up by itself.";
+        raise("MuxReplicaMissing", false, format!("Replica {} is {state}.", replica.id), remedy);
     }
     let voters: Vec<_> = cluster.replicas.iter().filter(|replica| replica.voter).collect();
     let in_zone = |zone: &str| voters.iter().filter(|replica| replica.zone == zone).count();
@@ -204,7 +208,7 @@ pub(super) fn of_cluster(cluster: &GetOverviewResponse, in_doubt: usize) -> Vec<
     }
     let versions: BTreeSet<_> = cluster.replicas.iter().map(|replica| replica.version.as_str()).collect();
     if versions.iter().filter(|version| !version.is_empty()).count() > 1 {
-        let summary = "The replicas run different versions.".into();
+        let summary = "The replicas run different versions. Those before 0.7.0 report no alarms here.".into();
         raise("MuxVersionsDiffer", false, summary, "Finish the upgrade, or roll it back.");
     }
     // Without a quorum, the replicas release their streams on purpose.
@@ -242,6 +246,7 @@ mod tests {
              mux_htlc_unconfirmed{node=\"bob\"} 0\n\
              mux_htlc_min_blocks_to_deadline{node=\"bob\"} inf\n\
              mux_alarms_total{alarm=\"unconfirmed\"} 4\n\
+             mux_alarms_total{alarm=\"decided_part_lost\"} 1\n\
              mux_reload_failures_total 2\n\
              mux_certificate_expiry_timestamp_seconds{certificate=\"api\"} 2000000\n\
              mux_certificate_expiry_timestamp_seconds{certificate=\"raft\"} 9000000\n",

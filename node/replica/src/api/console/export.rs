@@ -46,7 +46,12 @@ pub(super) async fn export_invoices(
         return Err(ApiError::Invalid("the period is empty: its end must be after its start".into()));
     }
     context.barrier(Consistency::Linearizable.into()).await?;
-    let (rows, mut page) = context.look_up(move |cell| read_page(cell, request)).await?;
+    let (rows, mut page) = context.console_work(move |cell, _| read_page(cell, request)).await?;
+    if rows.iter().any(|row| row.invoice.is_none()) {
+        let warning = "some invoices were deleted or are past their retention, so their rows have only the time, state, \
+                       received amount and hash";
+        page.warnings.push(warning.into());
+    }
     let is_first = request.after_sequence == 0;
     page.csv =
         write(&rows, is_first, &context.addresses).map_err(|error| ApiError::Internal(error.to_string()))?;

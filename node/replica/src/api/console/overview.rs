@@ -10,9 +10,13 @@ use mux_proto::mux::raft::v1::{RelayResponse, ReportRequest};
 use mux_proto::mux::v1::{FrontNodeOverview, GetOverviewResponse, ReplicaOverview};
 use mux_raft::machine::State;
 use mux_raft::machine::model::{FrontNode, FrontNodeMode};
+use mux_raft::members::MemberView;
 use mux_raft::types::ReplicaId;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::timeout;
+
+/// The number of entries by which a replica may lag and still count as ready, as for its readiness probe.
+const LAG_MAX: u64 = 1_000;
 
 pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
     let (reports, leaders_view) = tokio::join!(
@@ -30,6 +34,10 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
         leader: raft.quorum && raft.leader == Some(*id),
         reachable: reports.contains_key(id)
             || leaders_view.iter().any(|view| view.id == *id && view.reachable),
+        ready: leaders_view
+            .iter()
+            .find(|view| view.id == *id)
+            .map_or_else(|| reports.contains_key(id), is_ready),
         version: member.program.as_ref().map(|program| program.version.clone()).unwrap_or_default(),
     });
     let replicas: Vec<_> = replicas.collect();
@@ -58,17 +66,20 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
     overview
 }
 
-/// Returns how many reachable voters exceed a majority after the loss of a zone, or `None` if too few remain.
+fn is_ready(view: &MemberView) -> bool {
+    view.reachable && !view.leaving && view.lag.is_some_and(|lag| lag <= LAG_MAX)
+}
+
+/// Returns how many ready voters exceed a majority after the loss of a zone, or `None` if too few remain.
 fn spare_without(replicas: &[ReplicaOverview], zone: Option<&str>) -> Option<u32> {
     let voters = replicas.iter().filter(|replica| replica.voter);
     let majority = voters.clone().count() / 2 + 1;
-    let remaining = voters.filter(|replica| replica.reachable && Some(replica.zone.as_str()) != zone).count();
+    let remaining = voters.filter(|replica| replica.ready && Some(replica.zone.as_str()) != zone).count();
     u32::try_from(remaining.checked_sub(majority)?).ok()
 }
 
 fn critical_zones(replicas: &[ReplicaOverview]) -> Vec<String> {
-    let voters =
-        replicas.iter().filter(|replica| replica.voter && replica.reachable && !replica.zone.is_empty());
+    let voters = replicas.iter().filter(|replica| replica.voter && replica.ready && !replica.zone.is_empty());
     let zones: BTreeSet<_> = voters.map(|replica| replica.zone.clone()).collect();
     zones.into_iter().filter(|zone| spare_without(replicas, Some(zone)).is_none()).collect()
 }
@@ -124,14 +135,14 @@ mod tests {
         let replica = |(at, zone): (usize, char)| ReplicaOverview {
             zone: zone.into(),
             voter: true,
-            reachable: at >= down,
+            ready: at >= down,
             ..Default::default()
         };
         zones.chars().enumerate().map(replica).collect()
     }
 
     #[test]
-    fn a_zone_is_critical_if_the_reachable_voters_elsewhere_are_no_majority() {
+    fn a_zone_is_critical_if_the_ready_voters_elsewhere_are_no_majority() {
         for (zones, down, spare, critical) in [
             ("abc", 0, Some(1), ""),
             ("abc", 1, Some(0), "bc"),

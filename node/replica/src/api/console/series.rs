@@ -11,7 +11,6 @@ use mux_raft::machine::model::{Event, EventKind};
 use mux_raft::machine::{ArchiveUnreadable, State};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 
 const STEP_MS: u64 = 15_000;
 const KEPT_MS: u64 = 32 * 86_400_000;
@@ -102,9 +101,7 @@ pub(super) async fn get_payment_series(
     if from_ms < oldest_ms {
         return Err(ApiError::Invalid("from_ms must be at most 32 days ago: export older periods".into()));
     }
-    // Waiting for the lock here keeps concurrent calls from occupying the threads that read the archive.
-    let mut history = Arc::clone(&context.payment_history).lock_owned().await;
-    let read = context.look_up(move |cell| {
+    let read = context.console_work(move |cell, history| {
         let last = cell.read(State::event_sequence);
         let complete = history.extend(|after| cell.list_events(after, BATCH), last, from_ms)?;
         history.steps = history.steps.split_off(&(oldest_ms / STEP_MS));

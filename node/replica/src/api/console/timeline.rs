@@ -26,7 +26,7 @@ pub(super) async fn get_timeline(
 ) -> Result<GetInvoiceTimelineResponse, ApiError> {
     let (hash, after) = (payment_hash(&request.hash)?, request.after_sequence);
     let (found, reports) = tokio::join!(
-        context.look_up(move |cell| search(cell, &hash, after)),
+        context.console_work(move |cell, _| search(cell, &hash, after)),
         replicas::call_all(context, Call::RefusalsOf(request.hash))
     );
     let (events, next_sequence, complete) = found?;
