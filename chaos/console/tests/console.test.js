@@ -328,15 +328,16 @@ describe("a cluster's console", () => {
   test("a failing webhook shows its error, and a dead letter is redelivered", async () => {
     const page = await demo.page("webhooks");
     await sees(page, "and will be retried");
-    const letter = page.getByRole("button", { name: /^Redeliver event/ }).last();
+    const webhook = page.locator("main section").first();
+    const letter = webhook.getByRole("button", { name: /^Redeliver event/ }).last();
     await letter.waitFor({ timeout: 180_000 });
     const name = await letter.getAttribute("aria-label");
     await audit(page, "webhooks-dead-letters");
-    await click(page, name);
+    await click(webhook, name);
     await sees(page, "was not delivered");
     await demo.act({ receiver: true });
-    await click(page, name);
-    await page.getByRole("button", { name, exact: true }).waitFor({ state: "detached" });
+    await click(webhook, name);
+    await webhook.getByRole("button", { name, exact: true }).waitFor({ state: "detached" });
   });
 
   test("a front node is disabled and another replica is drained, each after a confirmation", async () => {

@@ -24,6 +24,7 @@ const OF_OTHER_PROGRAMS: [&str; 4] = ["README.md", "benchmarks.md", "development
 fn pages() -> BTreeMap<PathBuf, String> {
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap();
     let pages = fs::read_dir(top.join("docs")).unwrap().map(|entry| entry.unwrap().path());
+    let pages = pages.filter(|path| path.extension().is_some_and(|ending| ending == "md"));
     let all = ["README.md", "ARCHITECTURE.md"].map(|name| top.join(name)).into_iter().chain(pages);
     all.map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }

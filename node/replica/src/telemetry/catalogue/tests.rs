@@ -8,7 +8,7 @@ const NAMES_MIN: usize = 30;
 /// A log target that looks like a metric name.
 const CRATE: &str = "mux_raft";
 
-/// Returns the source files of all crates that emit metrics, except the catalogue itself.
+/// Returns the source files of all crates that emit metrics, except the catalogue and the readers of metrics.
 fn sources() -> Vec<PathBuf> {
     let own = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut folders = ["../common", "../front-node", "../proxy", "../replica", "../cli", "../../raft"]
@@ -25,7 +25,8 @@ fn sources() -> Vec<PathBuf> {
             }
         }
     }
-    files.retain(|path| !path.to_string_lossy().contains("telemetry/catalogue"));
+    let readers = ["telemetry/catalogue", "telemetry/recent.rs", "console/alarms.rs"];
+    files.retain(|path| !readers.iter().any(|reader| path.to_string_lossy().contains(reader)));
     files
 }
 
