@@ -118,7 +118,7 @@ conditions! {
     AcceptedCanceled Required "an accepted set was cancelled",
     AcceptedTimedOut InMany "an accepted set found nobody to decide",
     DeadlineMet Required "a set was failed because blocks ran short",
-    UndecidedOnChain InMany "an undecided set was failed because a part went on chain",
+    UndecidedOnChain InMany "an undecided part went on chain, and was failed",
     DecidedOnChain Required "a decided HTLC went on chain and was settled there",
     Partial InMany "LND lost a part of a decided set",
     SettledAgain Required "a SETTLE was sent again",
