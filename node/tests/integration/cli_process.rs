@@ -1,6 +1,6 @@
 //! Tests a replica as a process: probes, metrics and graceful shutdown.
 
-use crate::process_support::{DEADLINE, Process, plan, until};
+use crate::process_support::{DEADLINE, PrintOnFailure, Process, plan, until};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command as LogCommand;
 use mux_raft::machine::command::COMMAND_FORMAT;
@@ -112,11 +112,15 @@ fn a_replica_with_an_authority_of_its_own_says_why_nobody_answers() {
     for file in ["ca.pem", "raft.pem", "raft.key"] {
         std::fs::copy(other.replicas[2].dir.join(file), written.replicas[2].dir.join(file)).unwrap();
     }
-    let _third = start(2);
+    let _logs = [0, 1, 2].map(|number| PrintOnFailure(log(number)));
+    let mut third = start(2);
     let lines = |number: usize, with: &str| {
         std::fs::read_to_string(log(number)).unwrap().lines().filter(|line| line.contains(with)).count()
     };
-    until("its word on both others", || lines(2, "were not issued by the same CA") >= 2);
+    until("the CA warning about both peers", || {
+        assert_eq!(third.0.try_wait().unwrap(), None, "the replica exited");
+        lines(2, "were not issued by the same CA") >= 2
+    });
     // By now, the leader's heartbeats to the third replica have been failing for seconds.
     for number in [0, 1] {
         let told = lines(number, "openraft");

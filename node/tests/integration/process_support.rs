@@ -44,6 +44,18 @@ impl Process {
     }
 }
 
+/// Prints a log file if the test fails, before its temporary directory is deleted.
+pub(crate) struct PrintOnFailure(pub(crate) std::path::PathBuf);
+
+impl Drop for PrintOnFailure {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let text = std::fs::read_to_string(&self.0).unwrap_or_else(|error| error.to_string());
+            eprintln!("{}:\n{text}", self.0.display());
+        }
+    }
+}
+
 /// Plans a cluster of `replicas` replicas on free ports.
 pub(crate) fn plan(dir: &Path, replicas: u16) -> ClusterPlan {
     let free = || crate::ports::free(1).unwrap()[0];
