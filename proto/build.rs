@@ -26,6 +26,7 @@ const FILES: &[&str] = &[
 /// shares no definitions with the client.
 const SIMULATED: &[&str] = &[
     "lndsim/lnd/lightning.proto",
+    "lndsim/lnd/payments.proto",
     "lndsim/lnd/state.proto",
     "lndsim/lnd/router.proto",
     "lndsim/lnd/chain.proto",

@@ -13,7 +13,7 @@ mod report;
 mod scenario;
 mod shop;
 
-pub use args::{Arguments, Command, DemoOptions, PayOptions, ShopOptions};
+pub use args::{Arguments, Command, DemoOptions, InvoiceOptions, PayOptions, ShopOptions};
 pub use failover::{ReplicaKill, failover_ms, percentile};
 pub use load::{LoadGenerator, LoadMix, LoadPaymentKind};
 
@@ -79,6 +79,7 @@ pub fn main(arguments: Arguments) -> ExitCode {
         Some(Command::Muxcli { arguments }) => child::muxcli(arguments),
         Some(Command::Lndsim { arguments }) => child::lndsim(arguments),
         Some(Command::Pay(options)) => with_runtime(examples::pay(options).boxed_local()),
+        Some(Command::Invoice(options)) => examples::invoice(&options),
         Some(Command::Shop(options)) => with_runtime(shop::run(options).boxed_local()),
         None => with_runtime(demo(arguments.demo).boxed_local()),
     }

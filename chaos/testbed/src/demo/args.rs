@@ -1,5 +1,6 @@
 //! Command-line arguments of the demo.
 
+use crate::lndsim::payee::RouteResult;
 use clap::{Args, Parser, Subcommand};
 use std::{ffi::OsString, net::SocketAddr, path::PathBuf};
 
@@ -44,6 +45,8 @@ pub struct DemoOptions {
 pub enum Command {
     /// Pay an invoice of a cluster that `demo --keep` left running.
     Pay(PayOptions),
+    /// Print an invoice of a node outside the cluster, which the simulated LND nodes can pay.
+    Invoice(InvoiceOptions),
     /// Create and pay invoices at a fixed rate until SIGTERM, then print the results as JSON.
     Shop(ShopOptions),
     /// Run `muxd` as a child process of the demo.
@@ -89,6 +92,20 @@ pub struct PayOptions {
     /// Number of parts to split the payment into.
     #[arg(long, default_value_t = 1)]
     pub parts: usize,
+}
+
+/// Options of `demo invoice`.
+#[derive(Debug, Args)]
+pub struct InvoiceOptions {
+    /// The amount of the invoice.
+    #[arg(long, value_name = "MSAT", value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000_000))]
+    pub amount_msat: u64,
+    /// How a payment of the invoice ends.
+    #[arg(long, value_enum, default_value = "succeed")]
+    pub result: RouteResult,
+    /// Time for which the receiver holds a payment before it settles or refuses it.
+    #[arg(long, value_name = "MS", default_value_t = 0)]
+    pub hold_ms: u64,
 }
 
 /// Options of `demo shop`.

@@ -1,6 +1,7 @@
-//! Example commands and `demo pay`, for a cluster that `demo --keep` left running.
+//! Example commands, `demo pay` and `demo invoice`, for a cluster that `demo --keep` left running.
 
-use super::{DemoError, PayOptions, shop::connect_payer};
+use super::{DemoError, InvoiceOptions, PayOptions, shop::connect_payer};
+use crate::lndsim::payee::{ForeignInvoice, PayeeBehavior};
 use crate::{cluster::Cluster, ledger::PaymentOutcome, payer::PaymentPlan, progress::ProgressLog};
 use muxd::macaroon::Standard;
 use std::process::ExitCode;
@@ -37,4 +38,10 @@ pub(super) async fn pay(options: PayOptions) -> Result<ExitCode, DemoError> {
     println!("{}", serde_json::to_string_pretty(&record).map_err(std::io::Error::from)?);
     let settled = record.ends.first() == Some(&PaymentOutcome::Settled);
     Ok(if settled { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+pub(super) fn invoice(options: &InvoiceOptions) -> ExitCode {
+    let behavior = PayeeBehavior { hold_ms: options.hold_ms, ..options.result.into() };
+    println!("{}", ForeignInvoice { behavior, ..ForeignInvoice::fresh(options.amount_msat) }.encode());
+    ExitCode::SUCCESS
 }

@@ -1,8 +1,9 @@
 //! The `lndsim` program: a simulated LND as a separate process, which can be killed, paused, and restarted in the same
 //! directory.
 //!
-//! It writes `tls.cert`, `admin.macaroon` and `multiplexer.macaroon` (all permissions except closing channels) to its
-//! directory. Once it is serving, it writes `ready.json` and prints that file's content as one line.
+//! It writes `tls.cert`, `paying.macaroon` (outgoing payments), `admin.macaroon` (all other calls) and
+//! `multiplexer.macaroon` (the same without closing channels) to its directory. Once it is serving, it writes
+//! `ready.json` and prints that file's content as one line.
 
 use super::{Config, Server};
 use std::{ffi::OsString, io::Write as _, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};

@@ -4,7 +4,7 @@
 //! and can run under a simulated clock and network. It has three parts:
 //!
 //! * persistent state, rebuilt from [`Record`]s: flags, chain, channels, HTLCs, final resolutions, the witness cache,
-//!   and the simulation's own ledger;
+//!   outgoing payments, and the simulation's own ledger;
 //! * volatile state: the mailbox, the held set, the interceptor slot and the event loop's queue;
 //! * LND's event loop (`switch`), which runs one step at a time. A client that stops reading blocks it, including
 //!   auto-fails and resolutions (htlcswitch/interceptable_switch.go).
@@ -26,6 +26,10 @@ mod memory;
 mod onchain;
 mod output;
 mod package;
+mod paying;
+mod payment;
+mod payment_request;
+mod payment_views;
 mod power;
 mod record;
 mod settings;
@@ -42,11 +46,12 @@ pub use chain::Chain;
 pub use channel::Channel;
 pub use failure::{Code, Failure};
 pub use htlc::{FinalResolution, HtlcKey, Outcome, Resolution};
-pub use input::{Command, Input, StreamId};
+pub use input::{Command, Input, SendPayment, StreamId};
 pub use output::{Output, Rejected, Reply, StepResult, StreamError};
 pub use package::{Package, PackageRef};
+pub use payment::Payment;
 pub use record::Record;
-pub use settings::Settings;
+pub use settings::{PayingSettings, Settings};
 pub use views::ResolutionLookupError;
 
 use channel::ChannelStatus;
@@ -73,6 +78,9 @@ struct PersistentState {
     witness: BTreeMap<PaymentHash, Preimage>,
     /// Payment hashes of the node's own invoices, whose preimages it knows.
     invoices: BTreeSet<PaymentHash>,
+    payments: BTreeMap<PaymentHash, Payment>,
+    /// The highest payment index.
+    payments_total: u64,
     outcomes: Vec<Outcome>,
     complaints: Vec<String>,
 }
@@ -156,6 +164,10 @@ impl Core {
                 drop(self.db.witness.insert(preimage.payment_hash(), preimage));
             }
             Record::Invoice(hash) => drop(self.db.invoices.insert(hash)),
+            Record::Payment(payment) => {
+                self.db.payments_total = self.db.payments_total.max(payment.index);
+                self.db.payments.insert(payment.terms.hash, *payment);
+            }
             Record::Outcome(outcome) => self.db.outcomes.push(outcome),
             Record::Complaint(text) => self.db.complaints.push(text),
         }
@@ -174,6 +186,7 @@ impl Core {
         records.extend(db.packages.iter().map(|(key, package)| Record::Package(*key, Some(package.clone()))));
         records.extend(db.witness.values().cloned().map(Record::Witness));
         records.extend(db.invoices.iter().copied().map(Record::Invoice));
+        records.extend(db.payments.values().cloned().map(Box::new).map(Record::Payment));
         records.extend(db.outcomes.iter().cloned().map(Record::Outcome));
         records.extend(db.complaints.iter().cloned().map(Record::Complaint));
         records
@@ -202,6 +215,8 @@ impl Core {
             Input::StreamClosed(stream) => self.stream_closed(stream),
             Input::CloseChannel(request) => return self.close_channel(&request),
             Input::AddInvoice(hash) => self.add_invoice(hash)?,
+            Input::SendPayment(send) => return self.send_payment(&send),
+            Input::CancelPayment(hash, index) => self.cancel_payment(hash, index),
             Input::BlocksAsked => self.blocks_asked(),
             Input::Tick => {}
             Input::Command(command) => return self.command(*command),
@@ -225,6 +240,8 @@ impl Core {
                 TimerEvent::NextPhase => self.next_phase(),
                 TimerEvent::CatchUp => self.catch_up(),
                 TimerEvent::HealthCheck => self.check_health(),
+                TimerEvent::RouteFound(hash) => self.send_payment_htlc(hash),
+                TimerEvent::PaymentHtlcDue(hash) => self.resolve_payment_htlc(hash),
             }
             self.run_loop();
         }

@@ -5,6 +5,7 @@
 //! plaintext. Every input goes through `NodeRuntime::apply`, which writes the journal before any effect is visible. As
 //! in LND, a stream's response headers are sent only with its first message (see `lazy_headers`).
 
+mod caveats;
 mod chain_kit;
 mod chain_notifier;
 mod config;
@@ -22,6 +23,7 @@ mod listener;
 mod load;
 mod macaroon;
 mod node;
+mod paying;
 mod router;
 mod running;
 mod state;

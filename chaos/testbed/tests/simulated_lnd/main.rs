@@ -4,6 +4,7 @@
 
 mod faults;
 mod grpc;
+mod paying;
 mod process;
 mod proxy;
 mod support;

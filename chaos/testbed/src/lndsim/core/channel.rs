@@ -184,6 +184,12 @@ impl Channel {
         self.remote_msat.saturating_sub(self.reserve_sat().saturating_mul(1000))
     }
 
+    /// Returns the largest amount that the node can still send in one HTLC.
+    #[must_use]
+    pub fn sendable_msat(&self) -> u64 {
+        self.local_msat.saturating_sub(self.reserve_sat().saturating_mul(1000))
+    }
+
     /// Returns the channel point as `txid:output`.
     #[must_use]
     pub fn point(&self) -> String {

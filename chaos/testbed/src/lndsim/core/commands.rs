@@ -37,6 +37,7 @@ impl Core {
                 self.set_stage_limit(&ctl::SetStageLimitRequest { chan_id, limit, release_after_ms: 0 })?;
             }
             Command::SetDownstream(request) => self.set_downstream(&request)?,
+            Command::SetPaying(request) => self.set_paying(&request),
             Command::MineBlocks(request) => return self.mine_blocks(&request),
             Command::SetHeight(request) => return self.set_height(&request),
             Command::Reorg(request) => return self.reorg(&request),

@@ -20,12 +20,27 @@ pub enum Input {
     CloseChannel(lnrpc::CloseChannelRequest),
     /// A client called `Lightning.AddInvoice` with the preimage of this hash.
     AddInvoice(PaymentHash),
+    /// A client's `Router.SendPaymentV2` request has passed the macaroon check.
+    SendPayment(Box<SendPayment>),
+    /// The caller of the cancelable payment with this hash and payment index has left.
+    CancelPayment(PaymentHash, u64),
     /// A client subscribed to block notifications from a given starting block.
     BlocksAsked,
     /// Time passed; see [`super::Core::next_deadline_ms`].
     Tick,
     /// A control command.
     Command(Box<Command>),
+}
+
+/// A `SendPaymentV2` request and the state of its call.
+#[derive(Clone, Debug, Default)]
+pub struct SendPayment {
+    /// The request.
+    pub request: routerrpc::SendPaymentRequest,
+    /// The call's gRPC deadline, in Unix milliseconds.
+    pub deadline_ms: Option<u64>,
+    /// Whether the node has already noticed that the caller left.
+    pub caller_is_gone: bool,
 }
 
 /// A command of the control API, `lndsim.v1.Control`.
@@ -56,6 +71,8 @@ pub enum Command {
     StopSigning(ctl::StopSigningRequest),
     /// Sets how the downstream peer handles forwarded HTLCs.
     SetDownstream(ctl::SetDownstreamRequest),
+    /// Changes how the node sends payments.
+    SetPaying(ctl::SetPayingRequest),
     /// Mines blocks.
     MineBlocks(ctl::MineBlocksRequest),
     /// Sets the height of the tip.

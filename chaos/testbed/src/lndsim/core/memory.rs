@@ -3,8 +3,10 @@ use super::{
     htlc::{HtlcKey, Resolution},
     input::StreamId,
     package::{PackageRef, PendingCommitment},
+    paying::PaymentSession,
 };
 use mux_proto::lndsim::{routerrpc, v1::Power};
+use mux_raft::types::PaymentHash;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The interceptor slot's occupant. LND allows only one interceptor client.
@@ -68,6 +70,10 @@ pub(super) enum TimerEvent {
     CatchUp,
     /// The health check of the chain backend times out.
     HealthCheck,
+    /// The search for an outgoing payment's next route ends.
+    RouteFound(PaymentHash),
+    /// The network settles or fails an outgoing payment's HTLC.
+    PaymentHtlcDue(PaymentHash),
 }
 
 /// The volatile state, which is lost when the process exits.
@@ -104,6 +110,8 @@ pub(super) struct VolatileState {
     pub(super) waiting: BTreeSet<HtlcKey>,
     /// HTLCs whose settle or fail was paused with `SetStageLimit` and has been released by its timer.
     pub(super) released: BTreeSet<HtlcKey>,
+    /// The outgoing payments for which the node may still send HTLCs.
+    pub(super) sessions: BTreeMap<PaymentHash, PaymentSession>,
     pub(super) timers: BTreeMap<(u64, u64), TimerEvent>,
     pub(super) timers_total: u64,
 }

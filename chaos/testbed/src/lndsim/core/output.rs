@@ -1,5 +1,6 @@
 use super::{htlc::HtlcKey, input::StreamId, record::Record};
 use mux_proto::lndsim::{chainrpc::BlockEpoch, lnrpc, routerrpc, v1 as ctl};
+use mux_raft::types::PaymentHash;
 
 /// An effect for the server to perform, in order. Records must be persisted before any other effect of the same step
 /// becomes visible.
@@ -26,6 +27,8 @@ pub enum Output {
     Listening(bool),
     /// Publish an HTLC event.
     HtlcEvent(routerrpc::HtlcEvent),
+    /// Publish the new state of an outgoing payment.
+    Payment(Box<lnrpc::Payment>),
     /// Publish a new block.
     Block(BlockEpoch),
     /// Publish a channel event.
@@ -76,6 +79,8 @@ pub enum Reply {
     Chain(ctl::ChainView),
     /// The channel is closing with this transaction (internal byte order).
     Closing(u64, [u8; 32]),
+    /// The node has recorded an outgoing payment with this hash and payment index.
+    Paying(PaymentHash, u64),
 }
 
 /// The result of handling one input.
@@ -105,4 +110,7 @@ pub enum Rejected {
     /// There is not enough liquidity, or no free HTLC slot.
     #[error("{0}")]
     Exhausted(String),
+    /// The node has a payment for this hash that has not failed.
+    #[error("{0}")]
+    Exists(&'static str),
 }

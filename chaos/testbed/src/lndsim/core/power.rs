@@ -125,6 +125,7 @@ impl Core {
         self.mem.loop_height = self.db.chain.height();
         self.mem.unheld_since_ms = self.now_ms;
         self.resume_on_chain();
+        self.resume_payments();
         let forwards: Vec<_> = self.db.forwards.iter().copied().collect();
         forwards.into_iter().for_each(|key| self.redeliver(key));
         let ids: Vec<u64> = self.db.channels.values().filter(|c| !c.stays_away).map(|c| c.chan_id).collect();

@@ -3,6 +3,7 @@ use super::{
     channel::Channel,
     htlc::{HtlcKey, HtlcProgress, HtlcTerms, Outcome},
     package::Package,
+    payment::Payment,
     settings::Settings,
 };
 use mux_raft::types::{PaymentHash, Preimage};
@@ -32,4 +33,6 @@ pub enum Record {
     Complaint(String),
     /// An invoice was added with the preimage of this hash.
     Invoice(PaymentHash),
+    /// An outgoing payment's current state.
+    Payment(Box<Payment>),
 }

@@ -1,4 +1,5 @@
 use super::version::VersionRules;
+use mux_proto::lndsim::v1::SetPayingRequest;
 use serde::{Deserialize, Serialize};
 
 /// The node's identity, flags and injected faults.
@@ -29,6 +30,41 @@ pub struct Settings {
     pub lists_wait: bool,
     /// Whether final HTLC events are recorded but not sent to subscribers.
     pub final_events_dropped: bool,
+    /// The settings and faults of outgoing payments.
+    pub paying: PayingSettings,
+}
+
+/// The settings and faults of outgoing payments. [`SetPayingRequest`] describes them in detail.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PayingSettings {
+    /// The delay of a request before its macaroon is checked.
+    pub delay_before_check_ms: u64,
+    /// The delay between a request's macaroon check and the writing of its record.
+    pub delay_before_record_ms: u64,
+    /// The time to find a route.
+    pub pathfinding_ms: u64,
+    /// Whether outgoing HTLCs stay unresolved.
+    pub hold_htlcs: bool,
+    /// Whether the node finds no route.
+    pub no_route: bool,
+    /// Whether LND's `--routerrpc.usestatusinitiated` flag is set.
+    pub use_status_initiated: bool,
+    /// Whether the node behaves like LND with the SQL payment store.
+    pub sql_store: bool,
+}
+
+impl PayingSettings {
+    pub(super) fn update(&mut self, request: &SetPayingRequest) {
+        *self = Self {
+            delay_before_check_ms: request.delay_before_check_ms.unwrap_or(self.delay_before_check_ms),
+            delay_before_record_ms: request.delay_before_record_ms.unwrap_or(self.delay_before_record_ms),
+            pathfinding_ms: request.pathfinding_ms.unwrap_or(self.pathfinding_ms),
+            hold_htlcs: request.hold_htlcs.unwrap_or(self.hold_htlcs),
+            no_route: request.no_route.unwrap_or(self.no_route),
+            use_status_initiated: request.use_status_initiated.unwrap_or(self.use_status_initiated),
+            sql_store: request.sql_store.unwrap_or(self.sql_store),
+        };
+    }
 }
 
 impl Settings {
@@ -49,6 +85,7 @@ impl Settings {
 
             miscounts: true,
             commitment_ms: 50,
+            paying: PayingSettings { use_status_initiated: true, ..PayingSettings::default() },
             ..Self::default()
         }
     }

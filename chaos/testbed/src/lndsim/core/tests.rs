@@ -5,6 +5,7 @@ mod chain;
 mod link;
 mod onchain;
 mod package;
+mod paying;
 mod power;
 mod random;
 mod switch;

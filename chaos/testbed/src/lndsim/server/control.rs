@@ -26,6 +26,7 @@ impl NodeService {
                 Rejected::Invalid(_) => Status::invalid_argument(text),
                 Rejected::Precondition(_) | Rejected::SlotTaken => Status::failed_precondition(text),
                 Rejected::Exhausted(_) => Status::resource_exhausted(text),
+                Rejected::Exists(_) => Status::already_exists(text),
             }
         })
     }
@@ -171,6 +172,17 @@ impl Control for NodeService {
 
     async fn set_downstream(&self, request: Request<ctl::SetDownstreamRequest>) -> RpcResult<ctl::Empty> {
         self.done(Command::SetDownstream(request.into_inner()))
+    }
+
+    async fn set_paying(&self, request: Request<ctl::SetPayingRequest>) -> RpcResult<ctl::Empty> {
+        self.done(Command::SetPaying(request.into_inner()))
+    }
+
+    async fn get_payouts(
+        &self,
+        _request: Request<ctl::GetPayoutsRequest>,
+    ) -> RpcResult<ctl::GetPayoutsResponse> {
+        Ok(Response::new(self.node.payouts()))
     }
 
     async fn mine_blocks(&self, request: Request<ctl::MineBlocksRequest>) -> RpcResult<ctl::ChainView> {

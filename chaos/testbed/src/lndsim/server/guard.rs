@@ -20,5 +20,5 @@ pub(super) fn check<T>(node: &NodeRuntime, request: &Request<T>, uri: &str) -> R
         }
         Power::RpcActive | Power::ServerActive => {}
     }
-    node.macaroons.check(request.metadata(), uri)
+    node.macaroons.check(request.metadata(), uri, node.now_ms())
 }

@@ -6,6 +6,7 @@ use mux_proto::lndsim::{
     routerrpc::router_server::RouterServer,
     v1::{self as ctl, Power, control_server::ControlServer},
 };
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::service::Routes;
 use tower::layer::layer_fn;
@@ -41,7 +42,8 @@ impl InProcessNode {
         let macaroons = Macaroons::of_seed(config.seed);
         let pubkey = identity::new_pubkey(&config.alias, config.seed)?;
         let place = JournalLocation::Memory(journal.clone());
-        let hosted = Self::open(config, pubkey, (macaroons, None), place, unix_ms.saturating_mul(1_000))?;
+        let started = (Instant::now(), unix_ms.saturating_mul(1_000));
+        let hosted = Self::open(config, pubkey, (macaroons, None), place, started)?;
         hosted.turn_on(config)?;
         Ok(hosted)
     }
@@ -51,11 +53,11 @@ impl InProcessNode {
         config: &Config,
         dir: &Path,
         tls: Arc<TlsIdentity>,
-        unix_us: u64,
+        started: (Instant, u64),
     ) -> Result<Self, StartError> {
         let pubkey = identity::load_or_create(dir, &config.alias, config.seed)?;
         let macaroons = Macaroons::load_or_create(dir)?;
-        Self::open(config, pubkey, (macaroons, Some(tls)), JournalLocation::Dir(dir.to_owned()), unix_us)
+        Self::open(config, pubkey, (macaroons, Some(tls)), JournalLocation::Dir(dir.to_owned()), started)
     }
 
     /// Restores the node from its journal. A new node gets its initial channels.
@@ -64,7 +66,7 @@ impl InProcessNode {
         identity_pubkey: String,
         (mut macaroons, tls): (Macaroons, Option<Arc<TlsIdentity>>),
         place: JournalLocation,
-        unix_us: u64,
+        started: (Instant, u64),
     ) -> Result<Self, StartError> {
         let settings = Settings::new(&config.alias, &identity_pubkey, &config.network);
         let records = place.read()?;
@@ -76,7 +78,7 @@ impl InProcessNode {
         let on_ports = tls.is_some();
         let events_max = if on_ports { EVENTS_MAX } else { EVENTS_FEW };
         macaroons.are_off = config.no_macaroons;
-        let node = NodeRuntime::new(core, journal, macaroons, tls, unix_us, events_max);
+        let node = NodeRuntime::new(core, journal, macaroons, tls, started, events_max);
         let node =
             if on_ports { node } else { node.with_keepalive(config.ping_interval + config.ping_timeout) };
         let node = Arc::new(node);
@@ -156,6 +158,18 @@ impl InProcessNode {
     pub fn identity(config: &Config) -> Result<(String, Vec<u8>), StartError> {
         let pubkey = identity::new_pubkey(&config.alias, config.seed)?;
         Ok((pubkey, Macaroons::of_seed(config.seed).admin))
+    }
+
+    /// Returns the paying macaroon that a node with this configuration has, without starting it.
+    #[must_use]
+    pub fn paying_macaroon(config: &Config) -> Vec<u8> {
+        Macaroons::of_seed(config.seed).paying
+    }
+
+    /// Returns the money that has left the node, like the control API's `GetPayouts` but without gRPC.
+    #[must_use]
+    pub fn payouts(&self) -> ctl::GetPayoutsResponse {
+        self.node.payouts()
     }
 
     /// Returns all HTLC outcomes except the first `known`, which the caller has already seen.

@@ -6,9 +6,9 @@ use mux_proto::lndsim::lnrpc::{
     ChannelEventUpdate, CheckMacPermRequest, CheckMacPermResponse, CloseChannelRequest, CloseStatusUpdate,
     ClosedChannelsRequest, ClosedChannelsResponse, GetInfoRequest, GetInfoResponse, Invoice, LightningNode,
     ListChannelsRequest, ListChannelsResponse, ListMacaroonIDsRequest, ListMacaroonIDsResponse,
-    LookupHtlcResolutionRequest, LookupHtlcResolutionResponse, NodeInfo, NodeInfoRequest,
-    PendingChannelsRequest, PendingChannelsResponse, PendingUpdate, close_status_update::Update,
-    lightning_server::Lightning,
+    ListPaymentsRequest, ListPaymentsResponse, LookupHtlcResolutionRequest, LookupHtlcResolutionResponse,
+    NodeInfo, NodeInfoRequest, PendingChannelsRequest, PendingChannelsResponse, PendingUpdate,
+    close_status_update::Update, lightning_server::Lightning,
 };
 use mux_raft::types::Preimage;
 use tokio::sync::mpsc;
@@ -115,7 +115,7 @@ impl Lightning for NodeService {
             ));
         }
         let CheckMacPermRequest { macaroon, full_method, .. } = request.get_ref();
-        let verified = self.node.macaroons.verify(macaroon, full_method);
+        let verified = self.node.macaroons.verify(macaroon, full_method, self.node.now_ms());
         verified.map_err(Status::invalid_argument)?;
         Ok(Response::new(CheckMacPermResponse { valid: true }))
     }
@@ -131,6 +131,12 @@ impl Lightning for NodeService {
             ));
         }
         Ok(Response::new(ListMacaroonIDsResponse { root_key_ids: vec![0] }))
+    }
+
+    async fn list_payments(&self, request: Request<ListPaymentsRequest>) -> RpcResult<ListPaymentsResponse> {
+        guard::check(&self.node, &request, "/lnrpc.Lightning/ListPayments")?;
+        let page = self.node.read(|core| core.list_payments(request.get_ref()));
+        page.map(Response::new).map_err(|rejected| Status::unknown(rejected.to_string()))
     }
 
     async fn add_invoice(&self, request: Request<Invoice>) -> RpcResult<AddInvoiceResponse> {

@@ -1,4 +1,4 @@
-//! Macaroons as a client sees them: opaque bytes that are valid, invalid, or lack a permission.
+//! Macaroons as a client sees them: bytes that are valid, invalid, expired, or lack a permission.
 
 use std::path::Path;
 
@@ -6,25 +6,30 @@ use hex::FromHexError;
 use rand::{Rng, SeedableRng as _, rngs::StdRng};
 use tonic::{Status, metadata::MetadataMap};
 
-use super::running::StartError;
+use super::{caveats, paying, running::StartError};
 
 pub(super) const ADMIN_FILE: &str = "admin.macaroon";
+pub(super) const PAYING_FILE: &str = "paying.macaroon";
 const LIMITED_FILE: &str = "multiplexer.macaroon";
 /// The first byte of an LND macaroon.
 const VERSION: u8 = 2;
 /// The only call that the limited macaroon does not permit.
 const ADMIN_ONLY: &str = "/lnrpc.Lightning/CloseChannel";
+/// The calls that only the paying macaroon permits. It permits no others.
+const PAYING_ONLY: [&str; 4] =
+    [paying::SEND, paying::TRACK, "/routerrpc.Router/EstimateRouteFee", "/lnrpc.Lightning/ListPayments"];
 
 pub(super) struct Macaroons {
     pub(super) admin: Vec<u8>,
+    pub(super) paying: Vec<u8>,
     limited: Vec<u8>,
     /// `--no-macaroons`: authentication is disabled.
     pub(super) are_off: bool,
 }
 
 impl Macaroons {
-    /// Loads or creates the macaroons in `dir`: `admin.macaroon` permits everything, and `multiplexer.macaroon`
-    /// everything except closing channels.
+    /// Loads or creates the macaroons in `dir`: `paying.macaroon` permits the calls about outgoing payments, and
+    /// `admin.macaroon` all others. `multiplexer.macaroon` is like `admin.macaroon`, but cannot close channels.
     pub(super) fn load_or_create(dir: &Path) -> Result<Self, StartError> {
         let load = |name: &str| {
             let path = dir.join(name);
@@ -33,18 +38,23 @@ impl Macaroons {
             }
             std::fs::read(&path).map_err(StartError::Disk)
         };
-        Ok(Self { admin: load(ADMIN_FILE)?, limited: load(LIMITED_FILE)?, are_off: false })
+        Ok(Self {
+            admin: load(ADMIN_FILE)?,
+            limited: load(LIMITED_FILE)?,
+            paying: load(PAYING_FILE)?,
+            are_off: false,
+        })
     }
 
     pub(super) fn of_seed(seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        Self { admin: new(&mut random), limited: new(&mut random), are_off: false }
+        Self { admin: new(&mut random), limited: new(&mut random), paying: new(&mut random), are_off: false }
     }
 
     /// Checks a request's macaroon as LND does (macaroons/service.go and its libraries). The errors are plain Go
     /// errors, with the code Unknown.
     #[allow(clippy::result_large_err)] // tonic's own error type
-    pub(super) fn check(&self, metadata: &MetadataMap, uri: &str) -> Result<(), Status> {
+    pub(super) fn check(&self, metadata: &MetadataMap, uri: &str, now_ms: u64) -> Result<(), Status> {
         if self.are_off {
             return Ok(());
         }
@@ -53,21 +63,22 @@ impl Macaroons {
             return Err(Status::unknown(format!("expected 1 macaroon, got {}", values.len())));
         };
         let bytes = hex::decode(value.as_bytes()).map_err(|error| Status::unknown(not_hex(error)))?;
-        self.verify(&bytes, uri).map_err(Status::unknown)
+        self.verify(&bytes, uri, now_ms).map_err(Status::unknown)
     }
 
     /// Checks that a macaroon permits a call. Returns LND's error text if it does not.
-    pub(super) fn verify(&self, bytes: &[u8], uri: &str) -> Result<(), &'static str> {
+    pub(super) fn verify(&self, bytes: &[u8], uri: &str, now_ms: u64) -> Result<(), String> {
         if let Some(text) = unreadable(bytes) {
-            return Err(text);
+            return Err(text.to_owned());
         }
-        if bytes == self.admin {
-            return Ok(());
-        }
-        if bytes != self.limited {
-            return Err("verification failed: signature mismatch after caveat verification");
-        }
-        if uri == ADMIN_ONLY { Err("permission denied") } else { Ok(()) }
+        let pays = PAYING_ONLY.contains(&uri);
+        let (conditions, permits) =
+            [(&self.admin, !pays), (&self.limited, !pays && uri != ADMIN_ONLY), (&self.paying, pays)]
+                .into_iter()
+                .find_map(|(original, permits)| Some((caveats::added_to(original, bytes)?, permits)))
+                .ok_or("verification failed: signature mismatch after caveat verification")?;
+        conditions.into_iter().try_for_each(|condition| caveats::check(condition, now_ms))?;
+        if permits { Ok(()) } else { Err("permission denied".to_owned()) }
     }
 }
 
@@ -97,7 +108,8 @@ fn not_hex(error: FromHexError) -> String {
 fn new(random: &mut impl Rng) -> Vec<u8> {
     let mut bytes = vec![0x02, 0x01, 0x03, b'l', b'n', b'd', 0x02, 0x20];
     bytes.extend(random.random::<[u8; 32]>());
-    bytes.extend([0x00, 0x00, 0x06, 0x20]);
+    bytes.push(0x00);
+    bytes.extend(caveats::BEFORE_SIGNATURE);
     bytes.extend(random.random::<[u8; 32]>());
     bytes
 }

@@ -2,16 +2,16 @@ use std::{
     collections::HashMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use mux_proto::lndsim::{
     chainrpc::BlockEpoch,
-    lnrpc::{ChannelEventUpdate, WalletState},
+    lnrpc::{ChannelEventUpdate, Payment, WalletState},
     routerrpc::{ForwardHtlcInterceptRequest, HtlcEvent},
-    v1::Power,
+    v1::{GetPayoutsResponse, Power},
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -78,6 +78,11 @@ pub(super) struct NodeRuntime {
     pub(super) htlc_events: broadcast::Sender<HtlcEvent>,
     blocks: broadcast::Sender<BlockEpoch>,
     pub(super) channel_events: broadcast::Sender<ChannelEventUpdate>,
+    pub(super) payment_updates: broadcast::Sender<Arc<Payment>>,
+    /// The number of `SendPaymentV2` requests that are being delayed.
+    pub(super) delayed_sends: AtomicU32,
+    /// The number of `SendPaymentV2` requests that the macaroon check has refused.
+    pub(super) refused_sends: AtomicU32,
     pub(super) wallet: watch::Sender<WalletState>,
     pub(super) listening: watch::Sender<bool>,
     /// Incremented after every input to the core, to wake the tasks that wait for a state change.
@@ -100,7 +105,7 @@ impl NodeRuntime {
         journal: Journal,
         macaroons: Macaroons,
         tls: Option<Arc<TlsIdentity>>,
-        unix_us: u64,
+        started: (Instant, u64),
         events_max: usize,
     ) -> Self {
         Self {
@@ -117,6 +122,9 @@ impl NodeRuntime {
             htlc_events: broadcast::channel(events_max).0,
             blocks: broadcast::channel(events_max).0,
             channel_events: broadcast::channel(events_max).0,
+            payment_updates: broadcast::channel(events_max).0,
+            delayed_sends: AtomicU32::new(0),
+            refused_sends: AtomicU32::new(0),
             wallet: watch::channel(WalletState::WaitingToStart).0,
             listening: watch::channel(false).0,
             changed: watch::channel(0).0,
@@ -124,7 +132,7 @@ impl NodeRuntime {
             tls,
             keepalive: None,
             timer: Notify::new(),
-            started: (Instant::now(), unix_us),
+            started,
             stop: CancellationToken::new(),
         }
     }
@@ -189,6 +197,14 @@ impl NodeRuntime {
         handled.reply
     }
 
+    pub(super) fn payouts(&self) -> GetPayoutsResponse {
+        GetPayoutsResponse {
+            delayed_requests: self.delayed_sends.load(Ordering::Relaxed),
+            refused_requests: self.refused_sends.load(Ordering::Relaxed),
+            ..self.read(Core::payouts)
+        }
+    }
+
     pub(super) fn is_up(&self) -> bool {
         *self.listening.borrow() && !self.stop.is_cancelled()
     }
@@ -225,6 +241,7 @@ impl NodeRuntime {
             }
             Output::Listening(up) => drop(self.listening.send_replace(up)),
             Output::HtlcEvent(event) => drop(self.htlc_events.send(event)),
+            Output::Payment(payment) => drop(self.payment_updates.send(payment.into())),
             Output::Block(epoch) => drop(self.blocks.send(epoch)),
             Output::ChannelEvent(event) => drop(self.channel_events.send(event)),
             // These events are frequent, so build them only if there is a subscriber.

@@ -1,19 +1,22 @@
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
+use mux_proto::lndsim::lnrpc::Payment;
 use mux_proto::lndsim::routerrpc::{
-    ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse, HtlcEvent, SubscribeHtlcEventsRequest,
-    SubscribedEvent, htlc_event, router_server::Router,
+    ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse, HtlcEvent, RouteFeeRequest, RouteFeeResponse,
+    SendPaymentRequest, SubscribeHtlcEventsRequest, SubscribedEvent, TrackPaymentRequest, htlc_event,
+    router_server::Router,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{BroadcastStream, ReceiverStream};
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     NodeService, RpcResult,
     conn::ConnId,
     guard, interceptor,
     lazy_headers::{ResponseStream, lazy},
+    paying,
 };
 
 /// Number of HTLCs buffered between the core and the connection. Once this buffer and the HTTP/2 window are full, a
@@ -25,6 +28,28 @@ const BODY_CAPACITY: usize = 1;
 impl Router for NodeService {
     type HtlcInterceptorStream = ResponseStream<ForwardHtlcInterceptRequest>;
     type SubscribeHtlcEventsStream = ResponseStream<HtlcEvent>;
+    type SendPaymentV2Stream = ResponseStream<Payment>;
+    type TrackPaymentV2Stream = ResponseStream<Payment>;
+
+    async fn send_payment_v2(
+        &self,
+        request: Request<SendPaymentRequest>,
+    ) -> RpcResult<Self::SendPaymentV2Stream> {
+        paying::send(&self.node, request).await
+    }
+
+    async fn track_payment_v2(
+        &self,
+        request: Request<TrackPaymentRequest>,
+    ) -> RpcResult<Self::TrackPaymentV2Stream> {
+        paying::track(&self.node, request).await
+    }
+
+    async fn estimate_route_fee(&self, request: Request<RouteFeeRequest>) -> RpcResult<RouteFeeResponse> {
+        guard::check(&self.node, &request, "/routerrpc.Router/EstimateRouteFee")?;
+        let estimate = self.node.read(|core| core.estimate_route_fee(request.get_ref()));
+        estimate.map(Response::new).map_err(|rejected| Status::unknown(rejected.to_string()))
+    }
 
     async fn htlc_interceptor(
         &self,

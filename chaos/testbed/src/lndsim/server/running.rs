@@ -9,7 +9,7 @@ use std::{
 
 use mux_proto::lndsim::v1::{self as ctl, Power};
 use serde::{Deserialize, Serialize};
-use tokio::{net::TcpListener, sync::mpsc, task::JoinSet};
+use tokio::{net::TcpListener, sync::mpsc, task::JoinSet, time::Instant};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 
 use super::{
@@ -67,6 +67,9 @@ pub struct ReadyInfo {
     pub tls_cert: PathBuf,
     /// The admin macaroon.
     pub macaroon: PathBuf,
+    /// The macaroon that permits outgoing payments.
+    #[serde(default)]
+    pub paying_macaroon: PathBuf,
     /// The process ID.
     pub pid: u32,
 }
@@ -92,8 +95,8 @@ impl Server {
 
         let tls = Arc::new(TlsIdentity::load_or_create(&dir, &config.alias)?);
         let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let unix_us = u64::try_from(unix.as_micros()).unwrap_or(u64::MAX);
-        let node = InProcessNode::in_dir(&config, &dir, Arc::clone(&tls), unix_us)?;
+        let started = (Instant::now(), u64::try_from(unix.as_micros()).unwrap_or(u64::MAX));
+        let node = InProcessNode::in_dir(&config, &dir, Arc::clone(&tls), started)?;
         let listener = bind(config.listen, before.as_ref().map(|ready| ready.grpc)).await?;
         let control = bind(config.control, before.as_ref().map(|ready| ready.control)).await?;
         let ready = ReadyInfo {
@@ -102,6 +105,7 @@ impl Server {
             identity_pubkey: node.identity_pubkey().to_owned(),
             tls_cert: dir.join("tls.cert"),
             macaroon: dir.join(macaroon::ADMIN_FILE),
+            paying_macaroon: dir.join(macaroon::PAYING_FILE),
             pid: std::process::id(),
         };
         let tasks = spawn(&node, &config, (listener, &tls), control);

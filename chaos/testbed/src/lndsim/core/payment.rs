@@ -1,0 +1,75 @@
+//! The record of an outgoing payment (payments/db).
+
+use crate::lndsim::payee::PayeeBehavior;
+use mux_proto::lndsim::lnrpc::{PaymentFailureReason, payment::PaymentStatus};
+use mux_raft::types::{PaymentHash, Preimage};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The node's only record for a payment hash. A new payment overwrites a FAILED one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Payment {
+    pub(super) terms: PaymentTerms,
+    /// LND's `payment_index`.
+    pub(super) index: u64,
+    pub(super) created_ms: u64,
+    /// The HTLCs that were sent, oldest first. Only the last one can be unresolved or settled.
+    pub(super) htlcs: Vec<PaymentHtlc>,
+    /// A [`PaymentFailureReason`], which is set once the node has given up.
+    pub(super) failure: Option<i32>,
+}
+
+/// What a valid `SendPaymentV2` request asks the node to pay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PaymentTerms {
+    pub(super) hash: PaymentHash,
+    pub(super) payment_request: String,
+    /// The receiver's public key, in hex.
+    pub(super) payee: String,
+    pub(super) amount_msat: u64,
+    pub(super) first_hop_records: BTreeMap<u64, Vec<u8>>,
+    /// The preimage with which the simulated receiver settles.
+    pub(super) preimage: Preimage,
+    pub(super) behavior: PayeeBehavior,
+}
+
+/// An HTLC that the node sent for a payment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PaymentHtlc {
+    pub(super) chan_id: u64,
+    pub(super) expiry: u32,
+    pub(super) sent_ms: u64,
+    /// The time at which the HTLC was resolved, and whether it was settled.
+    pub(super) resolved: Option<(u64, bool)>,
+}
+
+impl PaymentTerms {
+    /// Returns the amount of an HTLC on the first hop.
+    pub(super) fn total_msat(&self) -> u64 {
+        self.amount_msat.saturating_add(self.behavior.fee_msat)
+    }
+}
+
+impl Payment {
+    /// Derives the status as LND does (payments/db/payment_status.go).
+    pub(super) fn status(&self) -> PaymentStatus {
+        match (self.htlcs.last().map(|htlc| htlc.resolved), self.failure) {
+            (Some(Some((_, true))), _) => PaymentStatus::Succeeded,
+            (Some(None), _) | (Some(_), None) => PaymentStatus::InFlight,
+            (_, Some(_)) => PaymentStatus::Failed,
+            (None, None) => PaymentStatus::Initiated,
+        }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self.status(), PaymentStatus::Initiated | PaymentStatus::InFlight)
+    }
+
+    pub(super) fn htlc_in_flight(&self) -> Option<&PaymentHtlc> {
+        self.htlcs.last().filter(|htlc| htlc.resolved.is_none())
+    }
+
+    pub(super) fn fail(&mut self, reason: PaymentFailureReason) {
+        self.failure = Some(reason.into());
+    }
+}
