@@ -137,7 +137,11 @@ impl Readiness {
             checks.push(check("reconciled", false, seen));
         }
         let lag = raft.committed.saturating_sub(raft.applied);
-        checks.push(check("applied", lag <= APPLY_LAG_MAX, format!("{lag} entries behind")));
+        // A joining replica hears from the leader before it learns the commit index.
+        checks.push(match raft.applied {
+            0 if raft.quorum => check("applied", false, "no entry is applied yet".into()),
+            _ => check("applied", lag <= APPLY_LAG_MAX, format!("{lag} entries behind")),
+        });
         checks
     }
 
@@ -194,6 +198,8 @@ mod tests {
             raft.leader = Some(2);
             raft.quorum = true;
         });
+        assert_eq!(failed(&readiness), ["applied"], "a joining replica has an empty state");
+        sender.send_modify(|raft| raft.applied = 1);
         assert!(readiness.is_ready_for(CallClass::Any));
         assert!(readiness.text(CallClass::Any).ends_with("\nready\n"));
         sender.send_modify(|raft| raft.quorum = false);
@@ -204,7 +210,7 @@ mod tests {
         );
         assert_reports(&readiness, "[-]leader failed: lost contact with the last leader, replica 2");
         sender.send_modify(|raft| raft.quorum = true);
-        sender.send_modify(|raft| raft.committed = APPLY_LAG_MAX + 1);
+        sender.send_modify(|raft| raft.committed = APPLY_LAG_MAX + 2);
         assert_eq!(failed(&readiness), ["applied"]);
         sender.send_modify(|raft| {
             raft.committed = 0;
