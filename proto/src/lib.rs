@@ -77,7 +77,7 @@ pub mod lndapi {
     pub mod invoicesrpc {
         include!(concat!(env!("OUT_DIR"), "/lndapi/invoicesrpc.rs"));
     }
-    /// Outgoing payments, which all fail.
+    /// Outgoing payments.
     pub mod routerrpc {
         include!(concat!(env!("OUT_DIR"), "/lndapi/routerrpc.rs"));
     }

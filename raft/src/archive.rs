@@ -6,12 +6,13 @@
 //! replica.
 //!
 //! * `disk`: the on-disk archive for replicas. `memory`: the in-memory archive for tests.
-//! * `keys`: the index keys of records. `reading`: queries that combine the state and the archive.
+//! * `keys`: the index keys of records. `reading`, `payments`: queries that combine the state and the archive.
 
 mod bounds;
 mod disk;
 mod keys;
 mod memory;
+mod payments;
 mod reading;
 mod records;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use crate::damage::JOIN_ANEW;
 use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{ArchiveLookup, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord};
 use crate::machine::model::Event;
+use crate::machine::sending::OutgoingPayment;
 use crate::types::PaymentHash;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -121,6 +123,22 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
         newest_first: bool,
         limit: usize,
     ) -> Result<Vec<ArchivedInvoice>, ArchiveUnreadable>;
+
+    /// Returns up to `limit` starts and ends of finished outgoing payments, each with its sequence number, from the
+    /// records that have at least the number `first_record`. Pruning moves a payment to a new record, so there is no
+    /// upper bound.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    fn payments(
+        &self,
+        _first_record: u64,
+        _numbers: RangeInclusive<u64>,
+        _newest_first: bool,
+        _limit: usize,
+    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
+        Err(ArchiveUnreadable::no_payments())
+    }
 
     /// Returns up to `limit` archived events after a sequence number, oldest first.
     ///

@@ -29,7 +29,7 @@
 //! * `stores`: the binding of replicas to data directories. `member_slots`: replacing a replica that lost its disk.
 //!   `desired_members`: the desired members. [`restoring`]: reconciliation after a restore from a backup.
 //! * `clients`: macaroon root keys and deleted invoices. `webhooks`, `delivery_cursor`: webhooks and their delivery
-//!   progress.
+//!   progress. [`sending`]: outgoing payments and budgets.
 //!
 //! `index` holds indexes derived from the records, `shared` provides copy-on-write records, and `readers` has queries
 //! for other modules.
@@ -69,6 +69,7 @@ mod readers;
 pub mod reply;
 pub mod restoring;
 mod retention;
+pub mod sending;
 mod sets;
 mod settle;
 mod settle_index;

@@ -118,6 +118,14 @@ mutants! {
     ReportsRealExpiry "reports-real-expiry" "LND's API reports an expiry height from which applications compute a deadline that is too late.",
     LinkResumesReplay "link-resumes-replay" "A link resumes a replayed forward without the guard against a second outgoing HTLC.",
     ProxyResumesReplay "proxy-resumes-replay" "A proxy resumes a replayed forward without the guard against a second outgoing HTLC.",
+    SendSkipsFence "send-skips-fence" "An attempt fails as soon as LND has no record of it, although its request may still arrive.",
+    SendBelievesOldFailure "send-believes-old-failure" "The FAILED record of an earlier attempt ends the open attempt.",
+    SendRepeats "send-repeats" "A replica that finds no record of another replica's attempt sends its request again.",
+    SendNeverExpires "send-never-expires" "A payment is sent with a macaroon that does not expire.",
+    SendNotCancelable "send-not-cancelable" "A payment is sent without `cancelable`, so LND pays even after the request's deadline.",
+    SendStartsAgain "send-starts-again" "A repeated proposal starts a payment again after it has failed.",
+    SendTracksStale "send-tracks-stale" "A payment is reported as failed or unknown without a read barrier.",
+    SendIgnoresReserved "send-ignores-reserved" "A budget does not count its payments in flight.",
 }
 
 impl Mutant {

@@ -23,6 +23,7 @@
 //! * `level8` (0.7.0): verified channels.
 //! * `level9` (0.7.0): competing sets, the share of a channel, and firewall rules.
 //! * `level10` (0.7.0): a part that goes on chain leaves an incomplete set.
+//! * `level11` (0.7.0): outgoing payments and budgets.
 //!
 //! For a new level, add a command of each new kind to `current_commands` (a test reports the missing ones). When the
 //! level is complete, and before it is released, write its fixtures with
@@ -38,6 +39,8 @@ mod actions;
 mod cluster;
 #[path = "log_fixtures/files.rs"]
 mod files;
+#[path = "log_fixtures/sending.rs"]
+mod sending;
 #[path = "machine_properties/state_view.rs"]
 mod state_view;
 #[path = "machine_support/mod.rs"]
@@ -68,7 +71,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The feature levels that have fixtures.
-const LEVELS: [u16; 10] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10];
+const LEVELS: [u16; 11] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11];
 /// The cluster id in the fixtures' data directories.
 const CLUSTER: [u8; 32] = [0xf1; 32];
 

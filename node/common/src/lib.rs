@@ -1,10 +1,11 @@
-//! Code shared by the replica, the proxy and the command-line tools: input parsers, configuration files, log output, an
-//! HTTP server and the JSON encoding of the REST API.
+//! Code shared by the replica, the proxy and the command-line tools: input parsers, configuration files, log output,
+//! macaroons, an HTTP server and the JSON encoding of the REST API.
 
 pub mod config;
 pub mod http;
 pub mod input;
 pub mod logs;
+pub mod macaroon;
 pub mod rest;
 pub mod time;
 pub mod tls;

@@ -4,10 +4,12 @@ mod blocks;
 mod channel_points;
 mod firewall_calls;
 mod graph_calls;
+mod payment_calls;
 mod preimages;
 mod proxy_calls;
 
 pub(super) use channel_points::ChannelPoints;
+pub use payment_calls::{PaymentClient, TAG_RECORD, is_refusal};
 
 use super::error::{LndError, Refusal};
 use super::gate;

@@ -6,6 +6,7 @@
 //! * [`LocalLnd`] is the proxy's dialer. It has one endpoint and accepts any node identity.
 //! * [`LndNet`] abstracts the transport. [`TlsNet`] implements it with TCP, TLS and a pinned certificate.
 //! * [`LndClient`] makes the calls. Each call has a timeout, but open streams have none.
+//! * [`PaymentClient`] makes the calls for outgoing payments.
 //! * [`adapter`] converts between LND's interceptor messages and the backend-neutral HTLC types.
 //! * [`stream`] reads and writes one interceptor stream, to LND or to a proxy.
 //! * [`NewHtlcTracker`] identifies HTLCs that cannot be replays. [`guarded_resume`] resumes the other HTLCs safely.
@@ -34,6 +35,7 @@ mod tls_net;
 mod verified_nodes;
 
 pub use client::{ALONE, InterceptorStream, LndClient, NO_CLUSTER, OTHERS, PROXY, REFUSED};
+pub use client::{PaymentClient, TAG_RECORD, is_refusal};
 pub use client_identity::ClientIdentity;
 pub use config::{CertificateSource, EndpointConfig, FrontNodeConfig};
 pub use endpoint_tls::EndpointTls;

@@ -23,6 +23,7 @@ mod lnd;
 mod lnmux;
 mod lnurl;
 mod members;
+mod sending;
 mod services;
 mod settings;
 mod settle_invoice;
@@ -43,8 +44,9 @@ pub use events::AFTER_SEQUENCE;
 pub(crate) use firewall::FirewallApi;
 pub(crate) use hints::RouteHints;
 pub use lnd::LndServices;
-pub(crate) use lnd::{answer_elsewhere, fail_payments};
+pub(crate) use lnd::{answer_elsewhere, serve_payments};
 pub use lnmux::LnmuxService;
+pub(crate) use sending::SendingApi;
 pub use services::{Cluster, Invoices};
 pub use webhooks::Webhooks;
 

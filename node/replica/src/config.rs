@@ -13,6 +13,7 @@ mod host;
 mod load;
 mod names;
 pub(crate) mod payees;
+mod paying;
 mod print;
 mod read;
 mod sections;
@@ -26,6 +27,7 @@ pub(crate) use muxd_common::config::{ALIAS_LEN_MAX, wrong_alias};
 pub use muxd_common::config::{ConfigError, Problem};
 pub use muxd_common::logs::{Log, LogFormat};
 pub use names::{cluster_name, first_id, id_of_key};
+pub use paying::PayingNode;
 pub use sections::{
     Api, ApiAuth, Cluster, Config, Endpoint, FrontNode, Invoices, Links, Lnmux, Lnurl, LnurlName, Metrics,
     Otlp, Raft, Shutdown, Telemetry, Webhooks,

@@ -17,6 +17,7 @@ pub mod macaroon;
 pub mod rest;
 pub mod restore;
 mod rpc;
+mod sending;
 pub mod server;
 pub mod shutdown;
 pub mod telemetry;

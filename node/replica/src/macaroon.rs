@@ -4,7 +4,6 @@
 //! are derived from the cluster seed and a numeric ID, so no replica stores them and every replica accepts the same
 //! macaroons. A revocation records the root key's ID in the Raft log ([`RootKeys`]).
 //!
-//! * `format`: the binary encoding and the signature chain.
 //! * `identifier`: the encoding of the permissions and the root key ID.
 //! * `caveat`: the checks of the caveats.
 //! * [`methods`]: the permissions that each RPC requires.
@@ -19,7 +18,6 @@ mod admission;
 mod bakery;
 pub mod calls;
 mod caveat;
-mod format;
 mod identifier;
 pub mod methods;
 mod permission;
@@ -29,10 +27,11 @@ mod revoked;
 
 pub use admin_token::{AdminToken, METADATA_KEY};
 pub use admission::{Admission, CallerAddress};
-pub(crate) use admission::{AdmissionKeys, AdmittedCaller};
+pub(crate) use admission::{AdmissionKeys, AdmittedCaller, PaymentCaller};
 pub use bakery::{Bakery, Nonce, RootKeys};
 pub use caveat::{Caller, expiry_caveat, ip_caveat};
-pub use format::{Macaroon, Malformed};
+use muxd_common::macaroon as format;
+pub use muxd_common::macaroon::{Macaroon, Malformed};
 pub use permission::{Permission, Standard};
 pub use refusal::Refusal;
 pub(crate) use revocations::{REVOCATION_LEASE, Revocations, check_revocation};

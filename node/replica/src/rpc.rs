@@ -15,6 +15,7 @@ const OVERVIEW: &[RequiredPermission] = &[("info", "read"), ("offchain", "read")
 const READ_MACAROONS: &[RequiredPermission] = &[("macaroon", "read")];
 const WRITE_MACAROONS: &[RequiredPermission] = &[("macaroon", "write")];
 const BAKE_MACAROONS: &[RequiredPermission] = &[("macaroon", "generate")];
+const BUDGETS: &[RequiredPermission] = &[("budget", "write")];
 /// The permissions for RPCs that can stop the cluster or cost money. Only an administrator's macaroon has both.
 pub(crate) const OPERATE: &[RequiredPermission] = &[("info", "write"), ("offchain", "write")];
 
@@ -118,19 +119,28 @@ pub(crate) const RPCS: &[Rpc] = &[
     // Clients check the server's state before they have a macaroon.
     open("/lnrpc.State/SubscribeState").get("/v1/state/subscribe"),
     open("/lnrpc.State/GetState").get("/v1/state"),
-    // Outgoing payments fail for every valid macaroon: "permission denied" would leave the client's payment pending.
-    rpc("/lnrpc.Lightning/ListPayments", ANY_MACAROON).get("/v1/payments"),
-    rpc("/lnrpc.Lightning/SendPayment", ANY_MACAROON).post("/v1/channels/transaction-stream"),
-    rpc("/lnrpc.Lightning/SendPaymentSync", ANY_MACAROON).post("/v1/channels/transactions"),
-    rpc("/lnrpc.Lightning/SendToRoute", ANY_MACAROON),
-    rpc("/lnrpc.Lightning/SendToRouteSync", ANY_MACAROON).post("/v1/channels/transactions/route"),
-    rpc("/routerrpc.Router/SendPaymentV2", ANY_MACAROON).post("/v2/router/send"),
-    rpc("/routerrpc.Router/TrackPaymentV2", ANY_MACAROON).get("/v2/router/track/{payment_hash}"),
-    rpc("/routerrpc.Router/TrackPayments", ANY_MACAROON).get("/v2/router/payments"),
-    rpc("/routerrpc.Router/SendToRouteV2", ANY_MACAROON).post("/v2/router/route/send"),
-    rpc("/routerrpc.Router/SendPayment", ANY_MACAROON),
-    rpc("/routerrpc.Router/TrackPayment", ANY_MACAROON),
-    rpc("/routerrpc.Router/SendToRoute", ANY_MACAROON),
+    // The handlers check the caller's rights, because "permission denied" would leave a client's payment pending.
+    payment("/lnrpc.Lightning/ListPayments").get("/v1/payments"),
+    payment("/lnrpc.Lightning/SendPayment").post("/v1/channels/transaction-stream").long_lived(),
+    payment("/lnrpc.Lightning/SendPaymentSync").post("/v1/channels/transactions"),
+    payment("/lnrpc.Lightning/SendToRoute").long_lived(),
+    payment("/lnrpc.Lightning/SendToRouteSync").post("/v1/channels/transactions/route"),
+    payment("/routerrpc.Router/SendPaymentV2").post("/v2/router/send"),
+    payment("/routerrpc.Router/TrackPaymentV2").get("/v2/router/track/{payment_hash}").long_lived(),
+    payment("/routerrpc.Router/TrackPayments").get("/v2/router/payments").long_lived(),
+    payment("/routerrpc.Router/SendToRouteV2").post("/v2/router/route/send"),
+    payment("/routerrpc.Router/SendPayment"),
+    payment("/routerrpc.Router/TrackPayment").long_lived(),
+    payment("/routerrpc.Router/SendToRoute"),
+    rpc("/routerrpc.Router/EstimateRouteFee", OFFCHAIN).post("/v2/router/route/estimatefee").without_quorum(),
+    rpc("/mux.v1.SendingService/GetSendingStatus", OFFCHAIN).get("/mux/v1/sending").without_quorum(),
+    rpc("/mux.v1.SendingService/ListOutgoingPayments", OFFCHAIN).get("/mux/v1/sending/payments"),
+    rpc("/mux.v1.SendingService/GetOutgoingPayment", OFFCHAIN).get("/mux/v1/sending/payment"),
+    rpc("/mux.v1.SendingService/SubscribePaymentEvents", OFFCHAIN).long_lived(),
+    budget_admin("/mux.v1.SendingService/SetBudget"),
+    budget_admin("/mux.v1.SendingService/BakeSpendingMacaroon"),
+    budget_admin("/mux.v1.SendingService/ResolvePayment"),
+    budget_admin("/mux.v1.SendingService/ReconcilePayments"),
 ];
 
 /// The protobuf packages of LND's services, including those that a replica does not serve.
@@ -160,18 +170,44 @@ pub(crate) struct Rpc {
     pub(crate) needs_quorum: bool,
     /// True if a call can stay open indefinitely, so that a revocation must end it.
     pub(crate) is_long_lived: bool,
+    /// True if the handler needs the caller's rights over outgoing payments.
+    pub(crate) is_about_sending: bool,
     /// The HTTP method and path template of the REST route, if there is one. `{field}` stands for a request field.
     pub(crate) rest: Option<(Verb, &'static str)>,
 }
 
 /// Declares an RPC that requires a macaroon with all of `permissions`.
 const fn rpc(path: &'static str, permissions: &'static [RequiredPermission]) -> Rpc {
-    Rpc { path, permissions: Some(permissions), needs_quorum: true, is_long_lived: false, rest: None }
+    Rpc {
+        path,
+        permissions: Some(permissions),
+        needs_quorum: true,
+        is_long_lived: false,
+        is_about_sending: false,
+        rest: None,
+    }
+}
+
+/// Declares one of LND's RPCs about outgoing payments.
+const fn payment(path: &'static str) -> Rpc {
+    Rpc { is_about_sending: true, ..rpc(path, ANY_MACAROON) }
+}
+
+/// Declares an RPC whose handler requires the budget admin macaroon.
+const fn budget_admin(path: &'static str) -> Rpc {
+    Rpc { is_about_sending: true, ..rpc(path, BUDGETS) }
 }
 
 /// Declares an RPC that requires no macaroon.
 const fn open(path: &'static str) -> Rpc {
-    Rpc { path, permissions: None, needs_quorum: false, is_long_lived: false, rest: None }
+    Rpc {
+        path,
+        permissions: None,
+        needs_quorum: false,
+        is_long_lived: false,
+        is_about_sending: false,
+        rest: None,
+    }
 }
 
 impl Rpc {
@@ -202,7 +238,7 @@ impl Rpc {
         if is_from_console && matches!(self.rest, Some((Verb::Get, _))) {
             return false;
         }
-        matches!(self.permissions, Some(OPERATE | BAKE_MACAROONS | WRITE_MACAROONS))
+        matches!(self.permissions, Some(OPERATE | BUDGETS | BAKE_MACAROONS | WRITE_MACAROONS))
             || matches!(self.path, CREATE_TICKET | LOGIN)
             || (is_from_console && self.permissions == Some(WRITE_INVOICES))
     }

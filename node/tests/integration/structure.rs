@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 /// The top-level modules of `muxd-replica`. Each may use only those before it.
-const LAYERS: [&str; 21] = [
+const LAYERS: [&str; 22] = [
     "fault",
     "founding_order",
     "grpc_timeout",
@@ -20,6 +20,7 @@ const LAYERS: [&str; 21] = [
     "zones",
     "kubernetes",
     "link",
+    "sending",
     "rest",
     "api",
     "server",

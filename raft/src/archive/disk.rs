@@ -28,13 +28,15 @@ mod store;
 mod writer;
 
 use super::bounds::ArchiveBounds;
-use super::records::{events_in, invoice_in};
+use super::keys::payment_key;
+use super::records::{events_in, invoice_in, payment_in};
 use super::{Archive, InvoiceOrder, OpenArchive, missing, other};
 use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
 use crate::machine::model::Event;
+use crate::machine::sending::OutgoingPayment;
 use crate::types::{CircuitKey, PaymentHash};
 use error::StoreError;
 use filter::KeyFilter;
@@ -143,33 +145,66 @@ impl DiskArchive {
         self.shared.with_store(|store| read(&store.read()?))
     }
 
-    /// Returns the latest matching invoice among the records `tip.first..tip.next`, from the write queue or the file.
-    fn find<'key>(
+    /// Returns the latest match among the records `tip.first..tip.next`, from the write queue or the file.
+    fn find<'key, T>(
         &self,
         tip: &ArchiveTip,
         waiting: impl Fn(&WriteQueue) -> Option<Arc<NewRecord>>,
         lookup: impl FnOnce(&WriteQueue) -> Option<InvoiceLookup<'key>>,
-        is_it: impl Fn(&ArchivedInvoice) -> bool,
-    ) -> Result<Option<ArchivedInvoice>, ArchiveUnreadable> {
+        matching: impl Fn(ArchiveRecord) -> Option<T>,
+    ) -> Result<Option<T>, ArchiveUnreadable> {
         if tip.first == tip.next {
             return Ok(None);
         }
         let lookup = {
             let queue = self.queue()?;
             if let Some(record) = waiting(&queue).filter(|record| tip.contains(record.number)) {
-                return Ok(invoice_in(&record.record));
+                return Ok(matching(record.record.clone()));
             }
             let Some(lookup) = lookup(&queue) else { return Ok(None) };
             lookup
         };
         self.read(|reader| {
             for number in reader.candidates(&lookup)?.into_iter().filter(|number| tip.contains(*number)) {
-                let archived = into_invoice(reader.indexed(number)?.record);
-                if let Some(archived) = archived.filter(&is_it) {
-                    return Ok(Some(archived));
+                if let Some(found) = matching(reader.indexed(number)?.record) {
+                    return Ok(Some(found));
                 }
             }
             Ok(None)
+        })
+    }
+
+    /// Returns up to `limit` records whose index value is in `numbers` and whose record number passes, each with that
+    /// value.
+    fn numbered(
+        &self,
+        passes: impl Fn(u64) -> bool,
+        (order, numbers): (InvoiceOrder, RangeInclusive<u64>),
+        newest_first: bool,
+        limit: usize,
+    ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable> {
+        let waiting: Vec<_> = {
+            let queue = self.queue()?;
+            let found = queue.waiting.numbered(order, &numbers).filter(|(_, record)| passes(record.number));
+            let found = found.map(|(value, record)| (value, RecordLocation::Waiting(Arc::clone(record))));
+            // Applying Raft log entries needs the queue lock too, so copy at most one page of records.
+            if newest_first { found.rev().take(limit).collect() } else { found.take(limit).collect() }
+        };
+        self.read(|reader| {
+            let filed = reader.numbered(order, &numbers, newest_first, (limit, &passes))?;
+            let mut found: BTreeMap<u64, RecordLocation> =
+                filed.into_iter().map(|(value, number)| (value, RecordLocation::File(number))).collect();
+            found.extend(waiting);
+            let load = |(value, source)| match source {
+                RecordLocation::Waiting(record) => Ok((value, record.record.clone())),
+                RecordLocation::File(number) => Ok((value, reader.indexed(number)?.record)),
+            };
+            let found = found.into_iter();
+            if newest_first {
+                found.rev().take(limit).map(load).collect()
+            } else {
+                found.take(limit).map(load).collect()
+            }
         })
     }
 
@@ -198,7 +233,7 @@ fn ends_of(store: &ArchiveDatabase) -> Result<(ArchiveBounds, u64), StoreError> 
 fn into_invoice(record: ArchiveRecord) -> Option<ArchivedInvoice> {
     match record {
         ArchiveRecord::Invoice(archived) => Some(*archived),
-        ArchiveRecord::Events(_) => None,
+        ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) => None,
     }
 }
 
@@ -213,7 +248,7 @@ impl ArchiveLookup for DiskArchive {
             tip,
             |queue| queue.waiting.of_hash(tip, hash).cloned(),
             |queue| queue.lookup_hash(&digest),
-            |archived| archived.invoice.hash == *hash,
+            |record| into_invoice(record).filter(|archived| archived.invoice.hash == *hash),
         )
     }
 
@@ -226,7 +261,24 @@ impl ArchiveLookup for DiskArchive {
             tip,
             |queue| queue.waiting.of_htlc(key).cloned(),
             |queue| queue.lookup_htlc(key),
-            |archived| archived.htlcs.iter().any(|htlc| htlc.key == *key),
+            |record| {
+                into_invoice(record).filter(|archived| archived.htlcs.iter().any(|htlc| htlc.key == *key))
+            },
+        )
+    }
+
+    fn payment(
+        &self,
+        tip: &ArchiveTip,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        let key = payment_key(hash);
+        let digest = digest_of(&key);
+        self.find(
+            tip,
+            |queue| queue.waiting.of_hash(tip, &key).cloned(),
+            |queue| queue.lookup_hash(&digest),
+            |record| payment_in(&record).filter(|payment| payment.hash == *hash),
         )
     }
 
@@ -342,31 +394,23 @@ impl Archive for DiskArchive {
         newest_first: bool,
         limit: usize,
     ) -> Result<Vec<ArchivedInvoice>, ArchiveUnreadable> {
-        let waiting: Vec<_> = {
-            let queue = self.queue()?;
-            let inside = |(_, record): &(u64, &Arc<NewRecord>)| tip.contains(record.number);
-            let found = queue.waiting.numbered(order, &numbers).filter(inside);
-            let found = found.map(|(value, record)| (value, RecordLocation::Waiting(Arc::clone(record))));
-            // Applying Raft log entries needs the queue lock too, so copy at most one page of records.
-            if newest_first { found.rev().take(limit).collect() } else { found.take(limit).collect() }
-        };
-        self.read(|reader| {
-            let passes = |number| tip.contains(number);
-            let filed = reader.numbered(order, &numbers, newest_first, (limit, &passes))?;
-            let mut found: BTreeMap<u64, RecordLocation> =
-                filed.into_iter().map(|(value, number)| (value, RecordLocation::File(number))).collect();
-            found.extend(waiting);
-            let load = |source: RecordLocation| match source {
-                RecordLocation::Waiting(record) => Ok(invoice_in(&record.record)),
-                RecordLocation::File(number) => Ok(into_invoice(reader.indexed(number)?.record)),
-            };
-            let found = found.into_values();
-            if newest_first {
-                found.rev().take(limit).map(load).filter_map(Result::transpose).collect()
-            } else {
-                found.take(limit).map(load).filter_map(Result::transpose).collect()
-            }
-        })
+        let found = self.numbered(|number| tip.contains(number), (order, numbers), newest_first, limit)?;
+        Ok(found.into_iter().filter_map(|(_, record)| into_invoice(record)).collect())
+    }
+
+    fn payments(
+        &self,
+        first_record: u64,
+        numbers: RangeInclusive<u64>,
+        newest_first: bool,
+        limit: usize,
+    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
+        let passes = |number| number >= first_record;
+        let found = self.numbered(passes, (InvoiceOrder::Payments, numbers), newest_first, limit)?;
+        Ok(found
+            .into_iter()
+            .filter_map(|(sequence, record)| Some((sequence, payment_in(&record)?)))
+            .collect())
     }
 
     fn events_after(

@@ -1,6 +1,7 @@
 use crate::machine::archive::ArchiveRecord;
 use crate::machine::model::InvoiceState;
 use crate::types::{CircuitKey, PaymentHash};
+use sha2::{Digest as _, Sha256};
 
 /// The index by which invoices are listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,12 +15,19 @@ pub enum InvoiceOrder {
     /// By `add_index`, for the records of invoices that were archived unpaid. Some of these invoices have since
     /// finished and also have a later record.
     Resting,
+    /// By the sequence numbers of the start and the end of an outgoing payment. No invoice has this index.
+    Payments,
+}
+
+/// Returns the key of an outgoing payment in the hash index. It differs from the key of an invoice with the same hash.
+pub(super) fn payment_key(hash: &PaymentHash) -> PaymentHash {
+    PaymentHash(Sha256::new_with_prefix(b"outgoing payment").chain_update(hash.0).finalize().into())
 }
 
 /// The index keys of an archive record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordKeys {
-    /// The invoice's payment hash.
+    /// The invoice's payment hash, or a key derived from the hash of an outgoing payment.
     pub hash: Option<PaymentHash>,
     /// The HTLCs of the set that paid the invoice.
     pub htlcs: Vec<CircuitKey>,
@@ -51,6 +59,11 @@ impl RecordKeys {
                     numbers: numbers.into_iter().filter(|(_, number)| *number != 0).collect(),
                     first_event: None,
                 }
+            }
+            ArchiveRecord::Payment(payment) => {
+                let numbers = [payment.index].into_iter().chain(payment.end.as_ref().map(|end| end.sequence));
+                let numbers = numbers.map(|number| (InvoiceOrder::Payments, number)).collect();
+                Self { hash: Some(payment_key(&payment.hash)), numbers, ..Self::default() }
             }
             ArchiveRecord::Events(events) => {
                 Self { first_event: events.first().map(|event| event.sequence), ..Self::default() }

@@ -1,11 +1,13 @@
 use super::bounds::ArchiveBounds;
-use super::records::{RecordMap, events_in, invoice_in};
+use super::keys::payment_key;
+use super::records::{RecordMap, events_in, invoice_in, payment_in};
 use super::{Archive, ArchiveOpenError, InvoiceOrder, OpenArchive, missing, other};
 use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
 use crate::machine::model::Event;
+use crate::machine::sending::OutgoingPayment;
 use crate::types::{CircuitKey, PaymentHash};
 use parking_lot::RwLock;
 use std::ops::RangeInclusive;
@@ -90,6 +92,14 @@ impl ArchiveLookup for MemoryArchive {
         Ok(ArchiveContents::invoice(tip, inner.records.of_htlc(key)))
     }
 
+    fn payment(
+        &self,
+        tip: &ArchiveTip,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        Ok(self.inner.read().records.of_hash(tip, &payment_key(hash)).and_then(|new| payment_in(&new.record)))
+    }
+
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable> {
         let inner = self.inner.read();
         let record = inner.records.get(number).ok_or_else(|| missing(number))?;
@@ -171,6 +181,20 @@ impl Archive for MemoryArchive {
         } else {
             found.filter_map(invoice).take(limit).collect()
         })
+    }
+
+    fn payments(
+        &self,
+        first_record: u64,
+        numbers: RangeInclusive<u64>,
+        newest_first: bool,
+        limit: usize,
+    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
+        let inner = self.inner.read();
+        let found = inner.records.numbered(InvoiceOrder::Payments, &numbers);
+        let found = found.filter(|(_, new)| new.number >= first_record);
+        let found = found.filter_map(|(sequence, new)| Some((sequence, payment_in(&new.record)?)));
+        Ok(if newest_first { found.rev().take(limit).collect() } else { found.take(limit).collect() })
     }
 
     fn events_after(

@@ -173,6 +173,7 @@ fn number_of(invoice: &Invoice, order: InvoiceOrder) -> u64 {
         InvoiceOrder::Added | InvoiceOrder::Resting => invoice.add_index,
         InvoiceOrder::Decided => invoice.decision_index,
         InvoiceOrder::Settled => invoice.settle_index,
+        InvoiceOrder::Payments => 0,
     }
 }
 
@@ -184,7 +185,7 @@ fn in_memory(state: &State, page: InvoicePage) -> Vec<FoundInvoice> {
         InvoiceOrder::Added => pick(state, page, state.invoices_added(numbers)),
         InvoiceOrder::Decided => pick(state, page, state.invoices_decided(numbers)),
         InvoiceOrder::Settled => pick(state, page, state.invoices_settled(numbers)),
-        InvoiceOrder::Resting => Vec::new(),
+        InvoiceOrder::Resting | InvoiceOrder::Payments => Vec::new(),
     }
 }
 

@@ -1,6 +1,7 @@
 use super::{InvoiceOrder, RecordKeys};
 use crate::machine::archive::{ArchiveRecord, ArchiveTip, ArchivedInvoice, NewRecord};
 use crate::machine::model::Event;
+use crate::machine::sending::OutgoingPayment;
 use crate::types::{CircuitKey, PaymentHash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
@@ -114,14 +115,21 @@ fn remove_if<K: Ord>(map: &mut BTreeMap<K, u64>, key: &K, number: u64) {
 pub(super) fn invoice_in(record: &ArchiveRecord) -> Option<ArchivedInvoice> {
     match record {
         ArchiveRecord::Invoice(archived) => Some(ArchivedInvoice::clone(archived)),
-        ArchiveRecord::Events(_) => None,
+        ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) => None,
+    }
+}
+
+pub(super) fn payment_in(record: &ArchiveRecord) -> Option<OutgoingPayment> {
+    match record {
+        ArchiveRecord::Payment(payment) => Some(OutgoingPayment::clone(payment)),
+        ArchiveRecord::Invoice(_) | ArchiveRecord::Events(_) => None,
     }
 }
 
 pub(super) fn events_in(record: &ArchiveRecord, sequence: u64) -> impl Iterator<Item = Event> {
     let events = match record {
         ArchiveRecord::Events(events) => events.as_slice(),
-        ArchiveRecord::Invoice(_) => &[],
+        ArchiveRecord::Invoice(_) | ArchiveRecord::Payment(_) => &[],
     };
     events.iter().filter(move |event| event.sequence > sequence).cloned()
 }

@@ -95,13 +95,13 @@ impl State {
         self.check_applicable(at, entry)?;
         self.recalled =
             entry.map_or(Ok(LoadedRecords::default()), |envelope| self.recall(envelope, archive))?;
+        let mut step = ApplyEffects::default();
         if let Some(envelope) = entry {
             let overdue = self.overdue(envelope, archive)?;
-            self.forget_archived(&envelope.command, archive)?;
+            self.forget_archived(&mut step, &envelope.command, archive)?;
             self.wake_named(envelope);
             overdue.into_iter().for_each(|invoice| self.wake(invoice));
         }
-        let mut step = ApplyEffects::default();
         if at.term != self.core.applied.term {
             step.nodes.extend(self.core.front_nodes.keys());
         }
@@ -235,6 +235,7 @@ impl State {
             Command::VerifyChannels { node, chan_ids } => self.verify_channels(*node, chan_ids),
             Command::SetChannelSlots { node, slots } => self.set_channel_slots(*node, slots),
             Command::ChangeFirewall { changes } => self.change_firewall(changes),
+            Command::Sending(command) => self.execute_sending(step, command),
         }
     }
 
@@ -280,6 +281,7 @@ impl State {
             | Command::VerifyChannels { .. }
             | Command::SetChannelSlots { .. }
             | Command::ChangeFirewall { .. }
+            | Command::Sending(_)
             | Command::RemoveDeadLetter { .. } => SetsToRecheck::None,
         };
         match scope {

@@ -1,10 +1,12 @@
-//! The records that move from memory to disk: finished invoices with their HTLCs, unpaid invoices, and old events.
+//! The records that move from memory to disk: finished invoices with their HTLCs, unpaid invoices, old events and
+//! finished outgoing payments.
 //!
 //! The archive is a sequence of immutable records, numbered from 0 and derived only from the Raft log. The state holds
 //! their count and rolling hash ([`ArchiveTip`]). [`super::State::apply`] returns new records, and its caller stores
 //! them. If a retention period is set, the oldest records are pruned.
 
 use super::model::{Event, Htlc, Invoice};
+use super::sending::OutgoingPayment;
 use crate::types::{CircuitKey, PaymentHash};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -39,6 +41,8 @@ pub enum ArchiveRecord {
     Invoice(Box<ArchivedInvoice>),
     /// Consecutive events that continue the previous event record without a gap.
     Events(Vec<Event>),
+    /// A finished outgoing payment. Used from feature level 11 on.
+    Payment(Box<OutgoingPayment>),
 }
 
 impl fmt::Debug for ArchiveRecord {
@@ -47,6 +51,7 @@ impl fmt::Debug for ArchiveRecord {
         match self {
             Self::Invoice(archived) => f.debug_tuple("Invoice").field(&archived.invoice.hash).finish(),
             Self::Events(events) => f.debug_tuple("Events").field(&events.len()).finish(),
+            Self::Payment(payment) => f.debug_tuple("Payment").field(&payment.hash).finish(),
         }
     }
 }
@@ -92,6 +97,12 @@ pub fn roll(previous: &[u8; 32], bytes: &[u8]) -> [u8; 32] {
 #[error("archive: {0}")]
 pub struct ArchiveUnreadable(pub String);
 
+impl ArchiveUnreadable {
+    pub(crate) fn no_payments() -> Self {
+        Self("this implementation cannot look up outgoing payments".into())
+    }
+}
+
 /// The archive lookups needed to apply an entry. Records outside `tip` may exist and must be ignored.
 pub trait ArchiveLookup: fmt::Debug {
     /// Returns the latest record of the invoice with this hash. An open invoice in memory supersedes its record.
@@ -113,6 +124,18 @@ pub trait ArchiveLookup: fmt::Debug {
         tip: &ArchiveTip,
         key: &CircuitKey,
     ) -> Result<Option<ArchivedInvoice>, ArchiveUnreadable>;
+
+    /// Returns the latest finished outgoing payment with this hash.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read. The default always fails, because "not found" would allow a second payment.
+    fn payment(
+        &self,
+        _tip: &ArchiveTip,
+        _hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        Err(ArchiveUnreadable::no_payments())
+    }
 
     /// Returns a record within the tip's range, and the rolling hash after it.
     ///
@@ -139,6 +162,10 @@ impl ArchiveLookup for EmptyArchive {
         _tip: &ArchiveTip,
         _key: &CircuitKey,
     ) -> Result<Option<ArchivedInvoice>, ArchiveUnreadable> {
+        Ok(None)
+    }
+
+    fn payment(&self, _: &ArchiveTip, _: &PaymentHash) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
         Ok(None)
     }
 

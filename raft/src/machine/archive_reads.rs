@@ -8,6 +8,7 @@ use super::archive::{ArchiveLookup, ArchiveUnreadable, ArchivedInvoice};
 use super::command::{Command, Envelope};
 use super::level;
 use super::model::{Htlc, Invoice, InvoiceState};
+use super::sending::OutgoingPayment;
 use super::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{CircuitKey, NodePubkey, PaymentHash};
@@ -18,6 +19,8 @@ use std::collections::BTreeMap;
 pub(super) struct LoadedRecords {
     invoices: BTreeMap<PaymentHash, Invoice>,
     htlcs: BTreeMap<CircuitKey, Htlc>,
+    /// The latest finished payment with the hash that the entry names.
+    pub(super) payment: Option<OutgoingPayment>,
 }
 
 impl LoadedRecords {
@@ -82,6 +85,11 @@ impl State {
             | Command::CancelInvoice { hash, .. }
             | Command::DeleteInvoice { hash } => {
                 recall.invoice(hash)?;
+            }
+            Command::Sending(command) => {
+                if let Some(hash) = command.archived_hash() {
+                    recall.recalled.payment = archive.payment(&self.extended.archive, hash)?;
+                }
             }
             Command::Tick
             | Command::Configure(_)

@@ -6,6 +6,7 @@
 //!   memory.
 //! * If a retention period is set, records are pruned oldest first, once the period has passed and both the invoice and
 //!   its HTLCs have expired. Until then, a replayed HTLC must find its recorded decision.
+//! * A pruned outgoing payment that succeeded is appended again, without its details.
 
 use super::apply::ApplyEffects;
 use super::archive::{ArchiveLookup, ArchiveRecord, ArchiveUnreadable, ArchivedInvoice, NewRecord, roll};
@@ -68,6 +69,7 @@ impl State {
     /// Prunes the oldest archive records whose retention period has passed. Runs before a tick is applied.
     pub(super) fn forget_archived(
         &mut self,
+        step: &mut ApplyEffects,
         command: &Command,
         archive: &dyn ArchiveLookup,
     ) -> Result<(), ArchiveUnreadable> {
@@ -93,6 +95,11 @@ impl State {
                 self.clients.deleted.remove(&archived.invoice.hash);
             }
         }
+        for record in records {
+            if let ArchiveRecord::Payment(payment) = record {
+                self.keep_paid_hash(step, *payment);
+            }
+        }
         for state in forgotten.into_iter().flatten() {
             if let Some(count) = self.extended.archived_counts.get_mut(&state) {
                 *count = count.saturating_sub(1);
@@ -108,6 +115,9 @@ impl State {
         let kept = |ended_ms: LogTimeMs| ended_ms.saturating_add(keep_ms) > self.core.time_ms;
         match record {
             ArchiveRecord::Events(events) => !events.last().is_some_and(|event| kept(event.time_ms)),
+            ArchiveRecord::Payment(payment) => {
+                !payment.end.as_ref().is_some_and(|end| kept(end.archived_at_ms))
+            }
             ArchiveRecord::Invoice(archived) if archived.invoice.state == InvoiceState::Open => {
                 !kept(archived.invoice.created_at_ms)
             }
@@ -130,6 +140,6 @@ fn state_of(record: &ArchiveRecord) -> Option<InvoiceState> {
     match record {
         ArchiveRecord::Invoice(archived) if archived.invoice.state == InvoiceState::Open => None,
         ArchiveRecord::Invoice(archived) => Some(archived.invoice.state),
-        ArchiveRecord::Events(_) => None,
+        ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) => None,
     }
 }

@@ -6,6 +6,7 @@
 use super::delivery_cursor::DeliveryCursor;
 use super::firewall::FirewallChange;
 use super::model::{FrontNodeAccess, FrontNodePolicy, InvoiceTerms, Settings};
+use super::sending::SendingCommand;
 use super::state::LogPosition;
 use super::webhooks::DeadLetter;
 use crate::types::{
@@ -18,7 +19,7 @@ use std::fmt;
 
 /// The highest feature level that this version supports (see [`super::level`]). An entry with a higher level stops the
 /// replica.
-pub const COMMAND_FORMAT: u16 = 10;
+pub const COMMAND_FORMAT: u16 = 11;
 
 /// A command with its metadata, as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -301,6 +302,8 @@ pub enum Command {
         /// The changes, at most [`FIREWALL_BYTES_PER_ENTRY_MAX`](super::FIREWALL_BYTES_PER_ENTRY_MAX) bytes in total.
         changes: Vec<FirewallChange>,
     },
+    /// Changes an outgoing payment or a budget. Requires feature level 11.
+    Sending(Box<SendingCommand>),
 }
 
 /// The maximum size of [`Command::PutFrontNodeAccess::access`] in bytes. Keeps an entry below the log store's 7 KB

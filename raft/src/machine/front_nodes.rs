@@ -76,6 +76,13 @@ impl State {
         if self.front_node(&node).is_none() {
             return unknown(node);
         }
+        let paying = self.open_attempts_at(&node);
+        if paying > 0 {
+            return invalid(format!(
+                "front node {node} has {paying} outgoing payments in flight: disable it and wait until they end, or \
+                 resolve them"
+            ));
+        }
         let unresolved = self.unresolved_htlcs(&node).count();
         if unresolved > 0 && !force {
             return invalid(format!(

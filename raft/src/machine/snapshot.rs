@@ -94,6 +94,7 @@ impl State {
             (self.competing.is_empty(), encode(&self.competing)),
             (self.slots.is_empty(), encode(&self.slots)),
             (self.firewall.is_empty(), encode(&self.firewall)),
+            (self.sending.is_empty(), encode(&self.sending)),
         ];
         let empty = sections.iter().rev().take_while(|(is_empty, _)| *is_empty).count();
         for (_, section) in sections.iter().rev().skip(empty).rev() {
@@ -118,6 +119,7 @@ impl State {
             competing: self.competing.clone(),
             slots: self.slots.clone(),
             firewall: self.firewall.clone(),
+            sending: self.sending.clone(),
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }
@@ -183,6 +185,7 @@ impl State {
             competing: later.decode(level::JAMMING)?,
             slots: later.decode(level::JAMMING)?,
             firewall: later.decode(level::JAMMING)?,
+            sending: later.decode(level::SENDING)?,
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         };

@@ -21,6 +21,7 @@ use super::model::{
 };
 use super::reply::Reply;
 use super::restoring::RestoreStatus;
+use super::sending::Sending;
 use super::settle_index::SettleModeChange;
 use super::shared::CopyOnWrite;
 use super::stores::ReplicaStoreRegistry;
@@ -64,6 +65,8 @@ pub struct State {
     pub(super) slots: ChannelSlots,
     /// The rules of the proxies' firewalls, from feature level 9 on.
     pub(super) firewall: FirewallRules,
+    /// Outgoing payments and budgets, from feature level 11 on.
+    pub(super) sending: Sending,
     pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,

@@ -227,7 +227,7 @@ impl State {
         due.take(RESTING_AT_ONCE_MAX)
             .map(|place| match archive.record(place.record)?.0 {
                 ArchiveRecord::Invoice(archived) => Ok(archived.invoice),
-                ArchiveRecord::Events(_) => {
+                ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) => {
                     Err(ArchiveUnreadable(format!("record {} is not an invoice record", place.record)))
                 }
             })

@@ -3,6 +3,7 @@
 use crate::actions::ScenarioStep;
 use crate::cluster::Cluster;
 use crate::files::{Checkpoint, RawEntry, directory, pack, write_log, write_marks};
+use crate::sending::commands_of_sending;
 use crate::state_view::StateView;
 use crate::{
     CLUSTER, FixtureReplayer, ScenarioGenerator, actions, commands_of_clients, current_commands, slow,
@@ -67,7 +68,12 @@ pub(crate) fn history() -> FixtureReplayer {
     for command in commands_of_clients(last_event) {
         append(&mut machine, &outside, Some(command));
     }
-    for command in commands_of_holds(&machine.state).into_iter().chain(commands_of_jamming(&machine.state)) {
+    let later = [
+        commands_of_holds(&machine.state),
+        commands_of_jamming(&machine.state),
+        commands_of_sending(&machine.state),
+    ];
+    for command in later.concat() {
         // Append the command twice, because `append` gives some entries an earlier request id, and those are not
         // executed.
         append(&mut machine, &outside, Some(command.clone()));

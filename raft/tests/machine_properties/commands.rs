@@ -42,6 +42,7 @@ impl ReferenceModel {
             | Command::VerifyChannels { .. }
             | Command::SetChannelSlots { .. }
             | Command::ChangeFirewall { .. }
+            | Command::Sending(_)
             | Command::RemoveDeadLetter { .. } => {}
             Command::Configure(settings) => {
                 for part in &mut self.parts {

@@ -21,6 +21,7 @@ mod payment;
 mod preconditions;
 mod restoring;
 mod retention;
+mod sending;
 mod sessions;
 mod settle;
 mod settle_index;

@@ -4,6 +4,7 @@ use mux_raft::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
 use mux_raft::machine::model::Event;
+use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::replica::FatalErrorLatch;
 use mux_raft::types::{CircuitKey, PaymentHash};
 use rand::Rng as _;
@@ -122,6 +123,14 @@ impl ArchiveLookup for SimArchive {
         self.content.invoice_of(tip, key)
     }
 
+    fn payment(
+        &self,
+        tip: &ArchiveTip,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        self.content.payment(tip, hash)
+    }
+
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable> {
         self.content.record(number)
     }
@@ -179,6 +188,16 @@ impl Archive for SimArchive {
         limit: usize,
     ) -> Result<Vec<ArchivedInvoice>, ArchiveUnreadable> {
         self.content.invoices(tip, order, numbers, newest_first, limit)
+    }
+
+    fn payments(
+        &self,
+        first_record: u64,
+        numbers: RangeInclusive<u64>,
+        newest_first: bool,
+        limit: usize,
+    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
+        self.content.payments(first_record, numbers, newest_first, limit)
     }
 
     fn events_after(

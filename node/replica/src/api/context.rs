@@ -10,6 +10,7 @@ use crate::config::{FrontNode, Invoices};
 use crate::grpc_timeout::parse_timeout;
 use crate::link::{LinkStatus, Links};
 use crate::lnurl::{Addresses, Payees};
+use crate::sending::Sender;
 use crate::webhook::LatestFailures;
 use crate::zones::Zones;
 use mux_proto::mux::v1::Consistency;
@@ -90,6 +91,7 @@ pub struct Context {
     pub(crate) running_links: OnceLock<Links>,
     /// The failures of the webhook dispatcher. Unset if only the API runs.
     pub(crate) webhook_failures: OnceLock<LatestFailures>,
+    pub(crate) sender: Arc<Sender>,
     /// The event reader that all subscriptions of the LND-compatible API share.
     pub(super) feed: InvoiceEventFeed,
     /// Notifies subscriptions of a lost quorum. The first subscription creates the channel.
@@ -114,6 +116,7 @@ impl Context {
         super::backup::record_backup_stored(0);
         let addresses = Arc::new(Addresses::new(&config.payees, Arc::clone(&keys)));
         Arc::new(Self {
+            sender: Sender::new(Arc::clone(&consensus), wiring.clone(), stop.clone()),
             config,
             consensus,
             keys,

@@ -11,6 +11,7 @@
 //! | The call may have taken effect; repeat it to find out | ABORTED, text "outcome unknown" |
 //! | An internal fault needs an operator | INTERNAL |
 
+use crate::sending::SendError;
 use mux_raft::consensus::ProposeError;
 use mux_raft::machine::Rejection;
 use mux_raft::members::{MemberError, Refusal, RefusalKind};
@@ -90,6 +91,16 @@ impl From<MemberError> for ApiError {
         match error {
             MemberError::Refused(refusal) => refusal.into(),
             MemberError::Propose(error) => error.into(),
+        }
+    }
+}
+
+impl From<SendError> for ApiError {
+    fn from(error: SendError) -> Self {
+        match error {
+            SendError::Unavailable(why) => Self::Unavailable(why),
+            SendError::Unknown(why) => ProposeError::Unknown(why).into(),
+            SendError::Refused(why) => Self::Precondition(why),
         }
     }
 }

@@ -31,7 +31,7 @@ mod view;
 
 pub(crate) use elsewhere::answer_elsewhere;
 pub(super) use feed::InvoiceEventFeed;
-pub(crate) use payments::fail_payments;
+pub(crate) use payments::serve_payments;
 
 use super::RpcResult;
 use super::context::{Context, deadline};

@@ -27,6 +27,8 @@ pub(super) fn print(config: &Config, security: &Security, sources: &ValueSources
     let words = security.seed_command.iter().enumerate();
     let seed_command =
         words.map(|(at, word)| if at == 0 { mask::text(word) } else { "(masked)".to_owned() }).collect();
+    let paying = Value::try_from(&security.paying_nodes).expect("serializing the blocks should not fail");
+    table.insert("paying_nodes".into(), paying);
     let security = Value::try_from(Security { seed_command, ..security.clone() });
     table.insert("security".into(), security.expect("serializing the section should not fail"));
     for (name, value) in &table {

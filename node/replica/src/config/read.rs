@@ -22,7 +22,8 @@ pub(super) fn read(mut given: Dict, example: &Dict) -> ParsedConfig {
     let nodes = given.remove("front_nodes");
     let has_seed_command = |security: &Value| security.find_ref("seed_command").is_some();
     let is_command_given = given.get("security").is_some_and(has_seed_command);
-    let security: Security = reader.section(&mut given, "security");
+    let mut security: Security = reader.section(&mut given, "security");
+    security.paying_nodes = reader.tables(&mut given, "paying_nodes");
     if is_command_given && let Some(Value::Dict(_, cluster)) = given.get_mut("cluster") {
         // The file is not read then, but its directory is where the bootstrap marker is looked for.
         cluster.entry("seed_file".into()).or_insert_with(|| "seed".into());

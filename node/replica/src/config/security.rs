@@ -1,5 +1,6 @@
 //! The `[security]` section: revoked credentials, client certificates and the source of the seed.
 
+use super::paying::{self, PayingNode};
 use super::sections::Config;
 use super::seed_command;
 use muxd_common::config::{FileChecker, Problem};
@@ -24,11 +25,20 @@ pub struct Security {
     /// A program that prints the seed, and its arguments. If it is not empty, `cluster.seed_file` is not read.
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "command_of")]
     pub seed_command: Vec<String>,
+    /// The `[[paying_nodes]]` blocks. Sending is off without them.
+    #[serde(skip)]
+    pub paying_nodes: Vec<PayingNode>,
 }
 
 impl Default for Security {
     fn default() -> Self {
-        Self { admin_token: true, revoked_root_keys: Vec::new(), client_ca: None, seed_command: Vec::new() }
+        Self {
+            admin_token: true,
+            revoked_root_keys: Vec::new(),
+            client_ca: None,
+            seed_command: Vec::new(),
+            paying_nodes: Vec::new(),
+        }
     }
 }
 
@@ -62,6 +72,7 @@ impl Security {
 
     pub(super) fn resolve(&mut self, base: &Path) {
         self.client_ca = self.client_ca.take().map(|path| base.join(path));
+        self.paying_nodes.iter_mut().for_each(|node| node.macaroon = base.join(&node.macaroon));
     }
 
     pub(super) fn check(&self, config: &Config, files: &mut FileChecker) {
@@ -70,6 +81,7 @@ impl Security {
         {
             files.warn_of_end("security.client_ca", &certificates);
         }
+        paying::check(&self.paying_nodes, config, files);
         let revokes = !self.admin_token || !self.revoked_root_keys.is_empty();
         if revokes && config.api.auth == super::ApiAuth::None {
             let wrong = "authentication is disabled, so the revocations in [security] have no effect";

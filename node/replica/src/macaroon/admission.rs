@@ -1,6 +1,6 @@
 //! The authorization layer of the client API. It refuses every call that the client's macaroon does not permit.
 
-use super::bakery::Grant;
+use super::bakery::{Grant, KeyPurpose};
 use super::calls::DEFAULT_ROOT_KEY;
 use super::methods::{ErrorStyle, RequiredAccess, access};
 use super::revocations::RevocableKey;
@@ -42,6 +42,36 @@ impl AdmittedCaller {
 
     pub(crate) fn may(&self, rpc: &Rpc) -> bool {
         self.0.1.check(rpc.permissions.unwrap_or_default().iter().copied(), rpc.path).is_ok()
+    }
+}
+
+/// A request extension with the caller's rights over outgoing payments.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PaymentCaller {
+    /// Whether the caller may read payments, which includes their preimages.
+    pub(crate) may_read: bool,
+    /// The root key of a spending macaroon.
+    pub(crate) spending_key: Option<u64>,
+    pub(crate) is_budget_admin: bool,
+}
+
+impl PaymentCaller {
+    /// Returns the caller's rights. Without authentication, every caller may read and none may pay.
+    pub(crate) fn of<T>(request: &tonic::Request<T>) -> Self {
+        let unauthenticated = Self { may_read: true, spending_key: None, is_budget_admin: false };
+        request.extensions().get().copied().unwrap_or(unauthenticated)
+    }
+
+    fn granted(grant: &Grant, path: &str) -> Self {
+        let key = |wanted| match grant {
+            Grant::These { root_key, purpose, .. } if *purpose == wanted => Some(*root_key),
+            _ => None,
+        };
+        Self {
+            may_read: grant.check([("offchain", "read")], path).is_ok(),
+            spending_key: key(KeyPurpose::Spending),
+            is_budget_admin: key(KeyPurpose::BudgetAdmin).is_some(),
+        }
     }
 }
 
@@ -95,6 +125,9 @@ impl MacaroonAuthorizer {
             (Err(_), Err(_)) => Credential::Invalid,
         };
         let is_login = matches!(path, rpc::CREATE_TICKET | rpc::LOGIN | rpc::GET_SESSION);
+        let payments =
+            permitted.as_ref().ok().filter(|_| rpc::find(path).is_some_and(|rpc| rpc.is_about_sending));
+        let payment_caller = payments.map(|grant| PaymentCaller::granted(grant, path));
         if path == rpc::LOGIN || matches!(opened, Ok((_, Some(_)))) {
             request.extensions_mut().insert(FromConsole);
         }
@@ -102,10 +135,13 @@ impl MacaroonAuthorizer {
         let permitted =
             permitted.map_err(|refusal| refuse(&self.refusals, &CallRecord::of(request), &refusal, style))?;
         request.extensions_mut().insert(AdmissionKeys(Arc::clone(&self.keys)));
-        // The RPCs that need no permission change nothing, so they skip the revocation check.
+        if let Some(caller) = payment_caller {
+            request.extensions_mut().insert(caller);
+        }
+        // The other RPCs that need no permission change nothing, so they skip the revocation check.
         if let Grant::These { root_key, .. } = permitted
             && root_key != DEFAULT_ROOT_KEY
-            && !needs.is_empty()
+            && (!needs.is_empty() || payment_caller.is_some())
         {
             request.extensions_mut().insert(RevocableKey { id: root_key, style });
         }

@@ -42,6 +42,15 @@ pub struct Bakery {
     token: AdminToken,
 }
 
+/// The purpose of a root key. Each purpose derives its own keys, so `BakeMacaroon` cannot create a macaroon that spends
+/// or grants budgets, whatever ID and permissions it is given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyPurpose {
+    Ordinary,
+    Spending,
+    BudgetAdmin,
+}
+
 /// The permissions of a client whose credential has been verified.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Grant {
@@ -49,6 +58,7 @@ pub(super) enum Grant {
     Everything,
     These {
         root_key: u64,
+        purpose: KeyPurpose,
         permissions: Vec<Permission>,
     },
 }
@@ -63,8 +73,27 @@ impl Bakery {
     /// Bakes a macaroon that grants `permissions`, which must not be empty.
     #[must_use]
     pub fn bake(&self, root_key_id: u64, permissions: &[Permission], nonce: &Nonce) -> Macaroon {
-        let identifier = identifier::encode(root_key_id, nonce, permissions);
-        Macaroon::new(&self.root_key(root_key_id), LOCATION, identifier)
+        self.bake_for(KeyPurpose::Ordinary, root_key_id, permissions, nonce)
+    }
+
+    /// Bakes a macaroon that pays from its root key's budget. It can also read everything and manage invoices.
+    #[must_use]
+    pub fn bake_spending(&self, root_key_id: u64, nonce: &Nonce) -> Macaroon {
+        let writes = ["offchain", "invoices", "message"].map(|entity| Permission::of((entity, "write")));
+        let permissions = [Standard::ReadOnly.permissions(), writes.into()].concat();
+        self.bake_for(KeyPurpose::Spending, root_key_id, &permissions, nonce)
+    }
+
+    /// Bakes a macaroon that grants budgets, resolves outgoing payments and revokes root keys. It cannot pay.
+    #[must_use]
+    pub fn bake_budget_admin(&self, root_key_id: u64, nonce: &Nonce) -> Macaroon {
+        let writes = ["budget", "macaroon"].map(|entity| Permission::of((entity, "write")));
+        let permissions = [Standard::ReadOnly.permissions(), writes.into()].concat();
+        self.bake_for(KeyPurpose::BudgetAdmin, root_key_id, &permissions, nonce)
+    }
+
+    fn bake_for(&self, purpose: KeyPurpose, id: u64, permissions: &[Permission], nonce: &Nonce) -> Macaroon {
+        Macaroon::new(&self.root_key(purpose, id), LOCATION, identifier::encode(id, nonce, permissions))
     }
 
     /// Bakes one of the standard macaroons that LND writes at its first start.
@@ -78,8 +107,33 @@ impl Bakery {
     }
 
     /// Derives a root key. The result is the same on every replica and must never change.
-    fn root_key(&self, id: u64) -> Zeroizing<[u8; 32]> {
-        keyed(self.root.as_slice(), format!("macaroon root key {id}").as_bytes())
+    fn root_key(&self, purpose: KeyPurpose, id: u64) -> Zeroizing<[u8; 32]> {
+        let purpose = match purpose {
+            KeyPurpose::Ordinary => "macaroon",
+            KeyPurpose::Spending => "spending",
+            KeyPurpose::BudgetAdmin => "budget admin",
+        };
+        keyed(self.root.as_slice(), format!("{purpose} root key {id}").as_bytes())
+    }
+
+    /// Returns the purpose of the key that signed a macaroon, or `None` if the signature is invalid.
+    fn purpose_of(&self, macaroon: &Macaroon, id: u64) -> Option<KeyPurpose> {
+        let purposes = [KeyPurpose::Ordinary, KeyPurpose::Spending, KeyPurpose::BudgetAdmin];
+        purposes.into_iter().find(|purpose| macaroon.is_signed_with(&self.root_key(*purpose, id)))
+    }
+
+    /// Returns the root key of a macaroon with a valid signature, even if it is revoked or has expired.
+    fn signer(&self, bytes: &[u8]) -> Option<(u64, KeyPurpose)> {
+        let macaroon = Macaroon::parse(bytes).ok()?;
+        let RootKeyId::Number(id) = identifier::decode(macaroon.identifier()).ok()?.root_key else {
+            return None;
+        };
+        Some((id, self.purpose_of(&macaroon, id)?))
+    }
+
+    /// Returns whether the bytes are a spending macaroon or a budget admin macaroon of this cluster.
+    pub(crate) fn can_spend(&self, bytes: &[u8]) -> bool {
+        self.signer(bytes).is_some_and(|(_, purpose)| purpose != KeyPurpose::Ordinary)
     }
 
     /// Identifies a credential by its signature alone, even if it is revoked or has expired.
@@ -87,13 +141,7 @@ impl Bakery {
         if self.token.is(bytes) {
             return Credential::AdminToken;
         }
-        let Ok(macaroon) = Macaroon::parse(bytes) else { return Credential::Invalid };
-        match identifier::decode(macaroon.identifier()).map(|identifier| identifier.root_key) {
-            Ok(RootKeyId::Number(id)) if macaroon.is_signed_with(&self.root_key(id)) => {
-                Credential::Macaroon(id)
-            }
-            _ => Credential::Invalid,
-        }
+        self.signer(bytes).map_or(Credential::Invalid, |(id, _)| Credential::Macaroon(id))
     }
 
     /// Verifies a macaroon or the admin token for this caller, and returns the permissions that it grants.
@@ -119,9 +167,7 @@ impl Bakery {
             }
         };
         // Check the signature before trusting the macaroon's contents.
-        if !macaroon.is_signed_with(&self.root_key(id)) {
-            return Err(Refusal::Foreign);
-        }
+        let purpose = self.purpose_of(&macaroon, id).ok_or(Refusal::Foreign)?;
         if keys.is_revoked(id) {
             return Err(Refusal::Revoked(id));
         }
@@ -136,7 +182,7 @@ impl Bakery {
                 if wrong.is_expired { Refusal::Expired(wrong.text) } else { Refusal::Caveat(wrong.text) }
             })?;
         }
-        Ok(Grant::These { root_key: id, permissions: identifier.permissions })
+        Ok(Grant::These { root_key: id, purpose, permissions: identifier.permissions })
     }
 }
 

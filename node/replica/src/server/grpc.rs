@@ -3,8 +3,8 @@
 use super::handled::InstrumentLayer;
 use super::readiness::CallClass;
 use crate::api::{
-    Cluster, ConsoleApi, Context, FirewallApi, Invoices, LndServices, LnmuxService, RouteHints, Webhooks,
-    answer_elsewhere, fail_payments,
+    Cluster, ConsoleApi, Context, FirewallApi, Invoices, LndServices, LnmuxService, RouteHints, SendingApi,
+    Webhooks, answer_elsewhere, serve_payments,
 };
 use crate::audit;
 use crate::macaroon::{Admission, Revocations, check_revocation};
@@ -20,6 +20,7 @@ use mux_proto::mux::v1::console_service_server::ConsoleServiceServer;
 use mux_proto::mux::v1::firewall_service_server::FirewallServiceServer;
 use mux_proto::mux::v1::invoice_service_server::InvoiceServiceServer;
 use mux_proto::mux::v1::route_hint_service_server::RouteHintServiceServer;
+use mux_proto::mux::v1::sending_service_server::SendingServiceServer;
 use mux_proto::mux::v1::webhook_service_server::WebhookServiceServer;
 use mux_raft::network::{ConnectionLimiter, ServerTls, tls_incoming_until};
 use muxd_common::tls::ApiTls;
@@ -84,6 +85,7 @@ fn reflection() -> Result<Routes, String> {
         .with_service_name("mux.v1.FirewallService")
         .with_service_name("mux.v1.InvoiceService")
         .with_service_name("mux.v1.RouteHintService")
+        .with_service_name("mux.v1.SendingService")
         .with_service_name("mux.v1.WebhookService")
         .with_service_name("lnrpc.Lightning")
         .with_service_name("lnrpc.State")
@@ -119,6 +121,7 @@ impl ApiRoutes {
             .add_service(WebhookServiceServer::new(Webhooks(Arc::clone(&context))))
             .add_service(FirewallServiceServer::new(FirewallApi(Arc::clone(&context))))
             .add_service(RouteHintServiceServer::new(RouteHints(Arc::clone(&context))))
+            .add_service(SendingServiceServer::new(SendingApi(Arc::clone(&context))))
             .add_service(InvoiceServiceServer::new(Invoices(Arc::clone(&context))))
             .add_service(LightningServer::new(LndServices(Arc::clone(&context))))
             .add_service(StateServer::new(LndServices(Arc::clone(&context))))
@@ -126,7 +129,7 @@ impl ApiRoutes {
             .add_service(LndInvoicesServer::new(LndServices(Arc::clone(&context))));
         let revocations = Arc::new(Revocations::new(context.consensus()));
         let routes = services.into_axum_router();
-        let routes = routes.layer(axum::middleware::from_fn_with_state(Arc::clone(&context), fail_payments));
+        let routes = routes.layer(axum::middleware::from_fn_with_state(Arc::clone(&context), serve_payments));
         let routes = routes.layer(axum::middleware::from_fn_with_state(context, answer_elsewhere));
         let routes = routes.layer(axum::middleware::from_fn(audit::log_action));
         let routes = routes.layer(axum::middleware::from_fn_with_state(revocations, check_revocation));

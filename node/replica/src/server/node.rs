@@ -9,15 +9,18 @@ use crate::config::{ApiAuth, Config, Security};
 use crate::link::{Links, LinksConfig};
 use crate::lnurl::{Addresses, Issuer};
 use crate::macaroon::{Admission, Bakery, RevokedCredentials};
+use crate::sending::{GuardedNet, PayingNodes};
 use crate::telemetry::Sampler;
 use crate::webhook::{self, Dispatcher};
 use crate::zones::{ZoneGauge, Zones};
 use futures::future::BoxFuture;
 use mux_raft::clock::Clock;
 use mux_raft::consensus::{Consensus, RaftStatus};
-use mux_raft::types::ReplicaId;
+use mux_raft::types::{NodePubkey, ReplicaId};
 use muxd_lightning::keys::ClusterKeys;
 use muxd_lightning::screen::ClusterScreener;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -106,7 +109,7 @@ impl Node {
         Self::start_with(config, Security::default(), keys, consensus, readiness, wiring)
     }
 
-    /// Starts all parts like [`Node::start`], and refuses the credentials that `security` revokes.
+    /// Starts all parts like [`Node::start`], with the revocations and paying nodes of `security`.
     ///
     /// # Errors
     /// As for [`Node::start`].
@@ -123,6 +126,11 @@ impl Node {
             let raft = consensus.status();
             readiness.watch_raft(raft.clone());
             let screener = Arc::new(ClusterScreener::new(Arc::clone(&keys)));
+            let paying = paying_macaroons(&config.links, &security);
+            let (net, bakery) = (Arc::clone(&wiring.lnd), Bakery::new(&keys));
+            let guarded =
+                GuardedNet { net: Arc::clone(&net), paying: paying.values().cloned().collect(), bakery };
+            let wiring = NodeWiring { lnd: Arc::new(guarded), ..wiring };
             let links = Links::spawn(config.links, Arc::clone(&consensus), screener, wiring.clone());
             let shown = links.clone();
             let view: LinkView = Arc::new(move || shown.status());
@@ -149,6 +157,9 @@ impl Node {
             let zones = context.zones.get_or_init(|| links.zones()).clone();
             context.running_links.get_or_init(|| links.clone());
             context.webhook_failures.get_or_init(|| failures);
+            if !paying.is_empty() {
+                context.sender.enable(PayingNodes::new(links.clone(), net, paying));
+            }
             consensus.set_relay_handler(Arc::<Context>::downgrade(&context));
             let drains = context.drain_orders();
             let api = ApiRoutes::new(Arc::clone(&context), admission).await?;
@@ -303,7 +314,15 @@ impl Node {
     }
 }
 
-/// Updates the gauges and the health status periodically. Never returns.
+/// Returns the paying macaroon of each paying node. Only a front node of the configuration file can be one.
+fn paying_macaroons(links: &LinksConfig, security: &Security) -> BTreeMap<NodePubkey, PathBuf> {
+    let node_of =
+        |alias: &str| links.front_nodes.iter().find(|front| front.alias == alias).map(|front| front.node);
+    let nodes = security.paying_nodes.iter();
+    nodes.filter_map(|paying| Some((node_of(&paying.alias)?, paying.macaroon.clone()))).collect()
+}
+
+/// Updates the gauges and the health status, and checks the outgoing payments, periodically. Never returns.
 async fn update_gauges_and_health(
     context: Arc<Context>,
     clock: Arc<dyn Clock>,
@@ -319,6 +338,7 @@ async fn update_gauges_and_health(
         let cell = consensus.state();
         sampler.sample(|reader| cell.read(|state| reader(state)), clock.wall_ms());
         context.record_receivable();
+        context.sender.tick();
         let raft = consensus.status().borrow().clone();
         zone_gauge.record(&raft, cell.read(|state| zones.of_members(&raft, state)));
         let in_doubt = cell.read(|state| state.restored().map_or(0, |restored| restored.in_doubt.len()));

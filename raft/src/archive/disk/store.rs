@@ -302,6 +302,7 @@ fn tag(order: InvoiceOrder) -> u8 {
         InvoiceOrder::Decided => 2,
         InvoiceOrder::Settled => 3,
         InvoiceOrder::Resting => 4,
+        InvoiceOrder::Payments => 5,
     }
 }
 
@@ -333,7 +334,10 @@ impl<'txn> WriteTables<'txn> {
             self.htlcs.remove(&key_of(htlc, stored.number))?;
         }
         for (order, value) in keys.numbers {
-            self.numbers.remove((tag(order), value))?;
+            // A pruned payment has a later record, which has taken over its index entries.
+            if self.numbers.get((tag(order), value))?.is_some_and(|found| found.value() == stored.number) {
+                self.numbers.remove((tag(order), value))?;
+            }
         }
         if let Some(first) = keys.first_event {
             self.events.remove(first)?;

@@ -108,6 +108,55 @@ fn an_invoice_that_rested_is_as_the_last_record_says_that_the_tip_contains() {
 }
 
 #[test]
+fn an_outgoing_payment_is_separate_from_the_invoice_and_survives_its_move_to_a_new_record() {
+    use crate::machine::sending::*;
+    on_both(|archive, settle| {
+        let failure = Failure { reason: FailureReason::NoRoute, detail: String::new() };
+        let payment = |archived_at_ms| OutgoingPayment {
+            hash: hash(1),
+            id: AttemptTag([1; 16]),
+            index: 1,
+            root_key: 1,
+            order: PaymentOrder::default(),
+            amount_msat: Default::default(),
+            fee_limit_msat: Default::default(),
+            created_at_ms: 0,
+            retry_until_ms: 0,
+            attempts: Vec::new(),
+            end: Some(PaymentEnd {
+                sequence: 2,
+                time_ms: 0,
+                archived_at_ms,
+                outcome: Outcome::Failed(failure.clone()),
+            }),
+        };
+        let mut maker = RecordGenerator::default();
+        let mut append = |record| {
+            archive.append(vec![maker.record(record)]).unwrap();
+            maker.tip
+        };
+        append(ArchiveRecord::Payment(Box::new(payment(0))));
+        let pruned = append(ArchiveRecord::Events(Vec::new()));
+        append(ArchiveRecord::Invoice(Box::new(invoice(1))));
+        let mut tip = append(ArchiveRecord::Payment(Box::new(payment(9))));
+        for round in 0..3 {
+            assert_eq!(archive.invoice(&tip, &hash(1)).unwrap(), Some(invoice(1)));
+            assert_eq!(archive.payment(&tip, &hash(1)).unwrap(), Some(payment(9)));
+            assert_eq!(archive.payment(&tip, &hash(2)).unwrap(), None);
+            assert_eq!(
+                archive.payments(tip.first, 1..=9, true, 9).unwrap(),
+                [(2, payment(9)), (1, payment(9))]
+            );
+            if round == 1 {
+                (tip.first, tip.first_hash) = (pruned.next, pruned.hash);
+                archive.forget(&tip).unwrap();
+            }
+            settle(4);
+        }
+    });
+}
+
+#[test]
 fn the_same_record_again_is_skipped_and_anything_else_is_refused() {
     on_both(|archive, settle| {
         let mut maker = RecordGenerator::default();

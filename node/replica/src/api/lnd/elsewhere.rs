@@ -36,7 +36,7 @@ fn not_served(context: &Context, call: &str) -> Status {
     names.sort_unstable();
     let whom = if names.is_empty() { "none has been added yet".into() } else { names.join(", ") };
     let text = format!(
-        "{call} is not served here: this cluster receives payments and has neither channels nor a wallet of its own; call one of \
+        "{call} is not served here: this cluster has neither channels nor a wallet of its own; call one of \
              its front nodes ({whom})"
     );
     Status::new(Code::Unimplemented, text)

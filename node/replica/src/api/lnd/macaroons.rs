@@ -27,6 +27,10 @@ pub(super) async fn bake_macaroon(
     let revoked = Revoked::of(context, &request);
     let request = request.into_inner();
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
+    if context.read(|state| state.budgets().contains_key(&request.root_key_id)) {
+        let why = "this root key has a budget: bake its macaroons with `muxcli budget bake`";
+        return Err(tonic::Status::permission_denied(why));
+    }
     let bakery = Bakery::new(&context.keys);
     let baked = calls::bake(&bakery, &request, &revoked, &rand::random())?;
     let id = request.root_key_id;

@@ -278,6 +278,30 @@ pub const CATALOGUE: &[Metric] = &[
         &["node"],
         "HTLCs intercepted on this replica's stream that have no response yet",
     ),
+    // Outgoing payments. The totals and budgets are the same on every replica.
+    with(
+        &["succeeded", "failed"],
+        counter(
+            "mux_outgoing_payments_total",
+            &["result"],
+            "Outgoing payments of the cluster that have ended",
+        ),
+    ),
+    counter("mux_outgoing_sent_msat_total", &[], "Amounts that the cluster has paid, without routing fees"),
+    counter("mux_outgoing_fees_msat_total", &[], "Routing fees that the cluster has paid"),
+    gauge("mux_outgoing_payments_in_flight", &[], "Outgoing payments that have not ended"),
+    of(
+        SECONDS,
+        gauge("mux_outgoing_oldest_in_flight_seconds", &[], "Age of the oldest outgoing payment in flight"),
+    ),
+    gauge(
+        "mux_outgoing_payments_in_doubt",
+        &[],
+        "Outgoing payments in flight that this replica has been unable to confirm with LND for two minutes",
+    ),
+    gauge("mux_outgoing_needs_reconciliation", &[], "1 while sending is off because of a restore"),
+    gauge("mux_budget_used_msat", &["root_key"], "A budget's charges of the last day, and its reservations"),
+    gauge("mux_budget_day_max_msat", &["root_key"], "A budget's limit per day; 0 if its root key is revoked"),
     // The client API.
     counter(
         "mux_grpc_server_handled_total",
@@ -413,6 +437,14 @@ pub const CATALOGUE: &[Metric] = &[
         ),
     ),
     // `muxd proxy` exports only these metrics and the process metrics.
+    with(
+        &["sent", "refused"],
+        counter(
+            "mux_proxy_payments_total",
+            &["result"],
+            "Replicas' requests to pay with the proxy's macaroon",
+        ),
+    ),
     gauge("mux_proxy_seat_held", &[], "`muxd proxy`: 1 if the proxy holds LND's interceptor stream"),
     histogram(
         "mux_proxy_seat_gap_seconds",

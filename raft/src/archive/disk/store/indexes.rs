@@ -5,7 +5,7 @@ use super::{
     EVENTS, HASHES, HTLCS, HashKey, HtlcKey, NUMBERS, StoreError, StoreReader, StoredRecord, digest_of,
     hash_key, key_of, tag,
 };
-use crate::archive::RecordKeys;
+use crate::archive::{InvoiceOrder, RecordKeys};
 use redb::{ReadOnlyTable, ReadTransaction};
 use std::ops::Range;
 
@@ -76,7 +76,10 @@ impl IndexTables {
         }
         for (order, value) in keys.numbers {
             let found = self.numbers.get((tag(order), value))?.map(|found| found.value());
-            found.filter(|found| *found == number).ok_or_else(|| lost(number, "an invoice index"))?;
+            // A pruned payment has a later record, which takes over its index entries.
+            let is_it =
+                |found: &u64| *found == number || (order == InvoiceOrder::Payments && *found > number);
+            found.filter(is_it).ok_or_else(|| lost(number, "an invoice index"))?;
         }
         if let Some(first) = keys.first_event {
             let found = self.events.get(first)?.map(|found| found.value());

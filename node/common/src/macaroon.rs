@@ -1,4 +1,4 @@
-//! The version 2 binary format of libmacaroons, and the signature chain.
+//! Macaroons: the version 2 binary format of libmacaroons, and the signature chain.
 //!
 //! A macaroon consists of a version byte, a section with location and identifier, one section per caveat, an empty
 //! section and the signature. A field consists of a varint type, a varint length and the data. A zero byte ends a
@@ -56,23 +56,27 @@ pub struct Macaroon {
     signature: Secret,
 }
 
+/// A condition that restricts a macaroon.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Caveat {
+pub struct Caveat {
     location: Vec<u8>,
-    pub(super) condition: Vec<u8>,
+    /// The condition, which is text in a first-party caveat.
+    pub condition: Vec<u8>,
     /// The verification ID of a third-party caveat. Empty for a first-party caveat.
     verification: Vec<u8>,
 }
 
 impl Caveat {
-    pub(super) fn is_third_party(&self) -> bool {
+    /// Returns whether another service must discharge the caveat.
+    #[must_use]
+    pub fn is_third_party(&self) -> bool {
         !self.verification.is_empty()
     }
 }
 
 impl Macaroon {
     /// Creates a macaroon without caveats.
-    pub(super) fn new(root_key: &[u8; 32], location: &str, identifier: Vec<u8>) -> Self {
+    pub fn new(root_key: &[u8; 32], location: &str, identifier: Vec<u8>) -> Self {
         let signature = first_signature(root_key, &identifier);
         Self { location: location.into(), identifier, caveats: Vec::new(), signature }
     }
@@ -86,16 +90,20 @@ impl Macaroon {
         self
     }
 
-    pub(super) fn identifier(&self) -> &[u8] {
+    /// Returns the identifier, which holds the permissions and the root key ID.
+    #[must_use]
+    pub fn identifier(&self) -> &[u8] {
         &self.identifier
     }
 
-    pub(super) fn caveats(&self) -> &[Caveat] {
+    /// Returns the caveats, oldest first.
+    #[must_use]
+    pub fn caveats(&self) -> &[Caveat] {
         &self.caveats
     }
 
     /// Verifies the signature chain against `root_key`. The comparison takes constant time.
-    pub(super) fn is_signed_with(&self, root_key: &[u8; 32]) -> bool {
+    pub fn is_signed_with(&self, root_key: &[u8; 32]) -> bool {
         let first = first_signature(root_key, &self.identifier);
         let last = self.caveats.iter().fold(first, |signature, caveat| next_signature(&signature, caveat));
         last.as_slice().ct_eq(self.signature.as_slice()).into()
@@ -275,7 +283,9 @@ fn next_signature(signature: &Secret, caveat: &Caveat) -> Secret {
     keyed(signature.as_slice(), &both)
 }
 
-pub(super) fn keyed(key: &[u8], text: &[u8]) -> Secret {
+/// Returns the HMAC-SHA256 of `text`.
+#[must_use]
+pub fn keyed(key: &[u8], text: &[u8]) -> Secret {
     let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC should accept any key");
     mac.update(text);
     Zeroizing::new(mac.finalize().into_bytes().into())

@@ -1,0 +1,111 @@
+//! LND's calls for outgoing payments. Each takes its own macaroon, because the link's macaroon cannot pay.
+
+use super::{ANSWER_BYTES_MAX, LndClient};
+use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, ListPaymentsResponse, Payment};
+use mux_proto::lndapi::routerrpc::router_client::RouterClient;
+use mux_proto::lndapi::routerrpc::{
+    RouteFeeRequest, RouteFeeResponse, SendPaymentRequest, TrackPaymentRequest,
+};
+use mux_raft::network::PeerChannel;
+use mux_raft::types::PaymentHash;
+use muxd_common::macaroon::Macaroon;
+use std::time::Duration;
+use tonic::client::Grpc;
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::{Request, Response, Status, Streaming};
+use tonic_prost::ProstCodec;
+
+/// The custom record type under which LND stores an attempt's tag. It is odd, so the first peer ignores the record.
+pub const TAG_RECORD: u64 = 0x6d75_7801;
+
+/// A client for one node's outgoing payments. It never repeats a call, and has no timeouts of its own.
+#[derive(Clone)]
+pub struct PaymentClient {
+    channel: PeerChannel,
+    macaroon: Macaroon,
+}
+
+impl LndClient {
+    /// Returns a client for outgoing payments that shares this connection.
+    #[must_use]
+    pub fn payments(&self, macaroon: Macaroon) -> PaymentClient {
+        PaymentClient::new(self.channel.clone(), macaroon)
+    }
+}
+
+impl PaymentClient {
+    /// Creates a client on a connection to LND.
+    #[must_use]
+    pub fn new(channel: PeerChannel, macaroon: Macaroon) -> Self {
+        Self { channel, macaroon }
+    }
+
+    /// Returns a client whose macaroon has one more caveat.
+    #[must_use]
+    pub fn with_caveat(&self, condition: &str) -> Self {
+        Self::new(self.channel.clone(), self.macaroon.clone().with_caveat(condition))
+    }
+
+    /// Calls `SendPaymentV2` with a gRPC deadline.
+    pub async fn send(
+        &self,
+        request: SendPaymentRequest,
+        deadline: Duration,
+    ) -> Result<Streaming<Payment>, Status> {
+        let mut request = self.authorized(request)?;
+        request.set_timeout(deadline);
+        self.router().send_payment_v2(request).await.map(Response::into_inner)
+    }
+
+    /// Calls `TrackPaymentV2`. Returns the current record and the later updates, or `None` if LND has no record.
+    pub async fn track(&self, hash: &PaymentHash) -> Result<Option<(Payment, Streaming<Payment>)>, Status> {
+        let request =
+            TrackPaymentRequest { payment_hash: hash.0.to_vec().into(), no_inflight_updates: false };
+        let first = async {
+            let mut updates = self.router().track_payment_v2(self.authorized(request)?).await?.into_inner();
+            let record = updates.message().await?;
+            Ok::<_, Status>((record.ok_or_else(|| Status::unavailable("LND ended the stream"))?, updates))
+        };
+        match first.await {
+            Ok(found) => Ok(Some(found)),
+            Err(status) if status.code() == tonic::Code::NotFound => Ok(None),
+            Err(status) => Err(status),
+        }
+    }
+
+    /// Calls `ListPayments`.
+    pub async fn list(&self, request: ListPaymentsRequest) -> Result<ListPaymentsResponse, Status> {
+        let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
+        grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        let path = http::uri::PathAndQuery::from_static("/lnrpc.Lightning/ListPayments");
+        grpc.unary(self.authorized(request)?, path, ProstCodec::default()).await.map(Response::into_inner)
+    }
+
+    /// Calls `EstimateRouteFee`.
+    pub async fn estimate(&self, request: RouteFeeRequest) -> Result<RouteFeeResponse, Status> {
+        self.router().estimate_route_fee(self.authorized(request)?).await.map(Response::into_inner)
+    }
+
+    fn router(&self) -> RouterClient<PeerChannel> {
+        RouterClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+    }
+
+    fn authorized<T>(&self, message: T) -> Result<Request<T>, Status> {
+        let value = hex::encode(self.macaroon.to_bytes()).parse::<MetadataValue<Ascii>>();
+        let mut value =
+            value.map_err(|_| Status::internal("the macaroon cannot be encoded as a gRPC header"))?;
+        value.set_sensitive(true);
+        let mut request = Request::new(message);
+        request.metadata_mut().insert("macaroon", value);
+        Ok(request)
+    }
+}
+
+/// Returns whether LND or its proxy answered a call with this error. The request has then been processed, and cannot
+/// arrive later. Errors of the transport, deadlines and cancellations prove nothing.
+#[must_use]
+pub fn is_refusal(status: &Status) -> bool {
+    use tonic::Code::{AlreadyExists, InvalidArgument, PermissionDenied, Unknown};
+    matches!(status.code(), Unknown | AlreadyExists | InvalidArgument | PermissionDenied)
+        && std::error::Error::source(status).is_none()
+}

@@ -1,0 +1,139 @@
+//! Outgoing payments: any replica starts a payment, and every replica tracks it until it ends.
+//!
+//! An attempt is in the Raft log before its request is sent. Only the process that proposed the attempt sends the
+//! request, once. `core` decides when an attempt has provably ended. docs/decisions.md has the reasoning.
+//!
+//! * `core`: the pure rules. `records`: conversions from and to LND's messages.
+//! * `nodes`: the paying nodes and their macaroons. `guard`: keeps those macaroons away from other connections.
+//! * `start`: starts a payment. `attempt`: sends and tracks one attempt. `watch`: takes over attempts and reports
+//!   doubts. `reconcile`: adopts the payments that a backup lacks.
+
+mod attempt;
+mod core;
+mod guard;
+mod nodes;
+mod reconcile;
+pub(crate) mod records;
+mod start;
+mod watch;
+
+pub(crate) use guard::GuardedNet;
+pub(crate) use nodes::{NodeRecord, PayingNodes};
+pub(crate) use start::{Order, Started};
+
+use crate::NodeWiring;
+use mux_raft::blocking::BlockingWork;
+use mux_raft::consensus::{Consensus, ProposeError};
+use mux_raft::machine::sending::{OutgoingPayment, SendingCommand};
+use mux_raft::machine::{Command, Reply, State};
+use mux_raft::types::PaymentHash;
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+/// The delay before a command is proposed again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The reason why the sender could not carry out a call.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SendError {
+    /// The call had no effect.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The command may have been committed.
+    #[error("{0}")]
+    Unknown(String),
+    /// The state or the configuration does not allow the call.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// One replica's part in outgoing payments.
+pub(crate) struct Sender {
+    consensus: Arc<dyn Consensus>,
+    wiring: NodeWiring,
+    stop: CancellationToken,
+    /// Unset if sending is off on this replica.
+    nodes: OnceLock<PayingNodes>,
+    watches: Mutex<watch::Watches>,
+}
+
+impl Sender {
+    pub(crate) fn new(
+        consensus: Arc<dyn Consensus>,
+        wiring: NodeWiring,
+        stop: CancellationToken,
+    ) -> Arc<Self> {
+        Arc::new(Self { consensus, wiring, stop, nodes: OnceLock::new(), watches: Mutex::default() })
+    }
+
+    /// Turns sending on. Only the first call has an effect.
+    pub(crate) fn enable(&self, nodes: PayingNodes) {
+        self.nodes.get_or_init(|| nodes);
+    }
+
+    /// Returns the paying nodes, or `None` if sending is off on this replica.
+    pub(crate) fn nodes(&self) -> Option<&PayingNodes> {
+        self.nodes.get()
+    }
+
+    /// Returns whether a restore may have lost payments that the original cluster sent.
+    pub(crate) fn needs_reconciliation(&self) -> bool {
+        self.read(|state| {
+            state.needs_payment_reconciliation() && (self.nodes().is_some() || state.has_used_sending())
+        })
+    }
+
+    /// Returns the latest payment with this hash in the applied state.
+    pub(crate) async fn find(&self, hash: PaymentHash) -> Result<Option<OutgoingPayment>, SendError> {
+        let consensus = Arc::clone(&self.consensus);
+        let found =
+            self.wiring.blocking.run(BlockingWork::Archive, move || consensus.state().find_payment(&hash));
+        let unreadable = |why: String| SendError::Unavailable(format!("could not read the archive: {why}"));
+        found.await.map_err(|error| unreadable(error.to_string()))?.map_err(|error| unreadable(error.0))
+    }
+
+    /// Commits a command, and proposes it again until the deadline if its outcome is unknown.
+    pub(crate) async fn commit(&self, command: SendingCommand, deadline: Instant) -> Result<(), SendError> {
+        let command = Command::Sending(Box::new(command));
+        let mut is_unknown = false;
+        loop {
+            let why = match timeout_at(deadline, self.consensus.propose(command.clone(), None)).await {
+                Ok(Ok(committed)) => {
+                    let Reply::Rejected(rejection) = committed.reply else { return Ok(()) };
+                    return Err(SendError::Refused(rejection.to_string()));
+                }
+                Ok(Err(ProposeError::Unavailable(why) | ProposeError::Fatal(why))) if !is_unknown => {
+                    return Err(SendError::Unavailable(why));
+                }
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "timed out".to_owned(),
+            };
+            is_unknown = true;
+            if Instant::now() + RETRY_PAUSE >= deadline || self.stop.is_cancelled() {
+                return Err(SendError::Unknown(why));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn read<T>(&self, reader: impl FnOnce(&State) -> T) -> T {
+        self.consensus.state().read(reader)
+    }
+
+    /// Returns the Unix time for a new request. The log time bounds it, because a request whose macaroon expires far in
+    /// the future would keep its payment in doubt until then.
+    fn now_ms(&self) -> u64 {
+        self.wiring.clock.wall_ms().min(self.read(State::time_ms).saturating_add(60_000))
+    }
+}
+
+/// The error for every answer that a restore makes uncertain.
+pub(crate) fn not_reconciled() -> SendError {
+    SendError::Unavailable(
+        "the cluster was restored from a backup, which may lack payments: run `muxcli payment reconcile`"
+            .into(),
+    )
+}

@@ -1,0 +1,224 @@
+//! Sends and tracks one attempt, commits its end, and continues with the next attempt.
+
+use super::core::{self, RequestFate, Verdict};
+use super::nodes::describe;
+use super::records::{self, failure};
+use super::{RETRY_PAUSE, Sender};
+use crate::macaroon::expiry_caveat;
+use mux_proto::lndapi::lnrpc::Payment;
+use mux_raft::machine::State;
+use mux_raft::machine::sending::{
+    AttemptRequest, AttemptTag, FailureReason, Outcome, OutgoingPayment, SendingCommand,
+};
+use mux_raft::mutant::{Mutant, planted};
+use mux_raft::types::{NodePubkey, PaymentHash};
+use muxd_front_node::{PaymentClient, is_refusal};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Streaming;
+
+/// The interval between calls that read an unclear attempt's record.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time that LND has to return a record.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The state of one attempt on this replica.
+struct Tracker<'a> {
+    sender: &'a Sender,
+    hash: PaymentHash,
+    request: AttemptRequest,
+    fate: RequestFate,
+}
+
+impl Sender {
+    /// Follows a payment from this attempt on, until it ends or another replica starts the next attempt. `is_own` says
+    /// that this process has just proposed the attempt and has not sent its request.
+    pub(super) async fn drive(&self, hash: PaymentHash, mut request: AttemptRequest, mut is_own: bool) {
+        loop {
+            let closed = self.watches.lock().track(hash, request.tag);
+            let tracker = Tracker { sender: self, hash, request, fate: RequestFate::Pending };
+            let Some(outcome) = closed.run_until_cancelled(Box::pin(tracker.run(is_own))).await else {
+                return;
+            };
+            let next = self.plan_next(&hash, request.tag, &outcome).await;
+            self.end_attempt(&hash, request.tag, outcome, next).await;
+            let Some(next) = next.filter(|next| self.open_payment(&hash, next.tag).is_some()) else { return };
+            (request, is_own) = (next, true);
+        }
+    }
+
+    /// Returns a payment if its open attempt has this tag.
+    pub(super) fn open_payment(&self, hash: &PaymentHash, tag: AttemptTag) -> Option<OutgoingPayment> {
+        self.read(|state| {
+            let payment = state.payment_in_flight(hash)?;
+            (payment.open_attempt()?.request.tag == tag).then(|| payment.clone())
+        })
+    }
+
+    async fn plan_next(
+        &self,
+        hash: &PaymentHash,
+        tag: AttemptTag,
+        outcome: &Outcome,
+    ) -> Option<AttemptRequest> {
+        let Outcome::Failed(failure) = outcome else { return None };
+        let mut payment = self.open_payment(hash, tag)?;
+        let left_ms = payment.retry_until_ms.checked_sub(self.read(State::time_ms))?;
+        if !core::is_retryable(&payment, failure.reason) {
+            return None;
+        }
+        payment.attempts.last_mut()?.failure = Some(failure.clone());
+        let node = core::choose(&self.candidates(&self.probe(hash).await), &payment.attempts)?;
+        Some(core::plan(node, AttemptTag(rand::random()), self.now_ms(), left_ms))
+    }
+
+    /// Proposes the end of an attempt until the applied state shows that it has ended.
+    pub(super) async fn end_attempt(
+        &self,
+        hash: &PaymentHash,
+        tag: AttemptTag,
+        outcome: Outcome,
+        next: Option<AttemptRequest>,
+    ) {
+        let failure = match &outcome {
+            Outcome::Failed(failure) => Some(failure.detail.clone()),
+            Outcome::Succeeded(_) => None,
+        };
+        let command = SendingCommand::EndAttempt { hash: *hash, tag, outcome, next };
+        while self.open_payment(hash, tag).is_some() {
+            if failure.is_some() && self.read(State::needs_payment_reconciliation) {
+                sleep(POLL_INTERVAL).await;
+            } else if self.commit(command.clone(), Instant::now() + COMMIT_TIMEOUT).await.is_err() {
+                sleep(RETRY_PAUSE).await;
+            } else if let Some(why) = &failure {
+                tracing::info!(payment_hash = %hash, "an attempt of an outgoing payment failed: {why}");
+            }
+        }
+    }
+
+    pub(super) async fn client(&self, node: &NodePubkey) -> Result<PaymentClient, String> {
+        self.nodes().ok_or("sending is off on this replica")?.client(node).await
+    }
+}
+
+/// Returns whether LND's own clock has reached `time_ms`: it then refuses a macaroon that expires at that time.
+pub(super) async fn has_clock_reached(client: &PaymentClient, time_ms: u64) -> bool {
+    let Some(caveat) = expiry_caveat(time_ms) else { return false };
+    let answer = timeout(CALL_TIMEOUT, client.with_caveat(&caveat).track(&PaymentHash([0; 32]))).await;
+    let expired = format!("caveat \"{caveat}\" not satisfied: macaroon has expired");
+    matches!(answer, Ok(Err(status)) if status.message().contains(&expired))
+}
+
+impl Tracker<'_> {
+    /// Returns the attempt's outcome as soon as it is proven.
+    async fn run(mut self, is_own: bool) -> Outcome {
+        if is_own && let Some(outcome) = self.send().await {
+            return outcome;
+        }
+        loop {
+            match self.track().await {
+                Ok(Verdict::Ended(outcome)) => return outcome,
+                Ok(Verdict::NeedsFence) if planted(Mutant::SendRepeats) => {
+                    self.request.expires_at_ms = self.sender.now_ms() + 10_000;
+                    if let Some(outcome) = self.send().await {
+                        return outcome;
+                    }
+                }
+                Ok(Verdict::NeedsFence) if self.is_fenced().await => {
+                    // Only a record that is read after this proof counts.
+                    self.fate = RequestFate::Fenced;
+                    continue;
+                }
+                Ok(Verdict::NeedsFence) => {
+                    self.doubt("the request has not reached LND, and LND's clock has not passed its expiry")
+                }
+                Ok(Verdict::Unclear(why)) => self.doubt(why),
+                Ok(Verdict::Confirmed) => self.doubt("the connection to the front node broke"),
+                Err(why) => self.doubt(&why),
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Sends the request, and returns the outcome if the call itself proves it.
+    async fn send(&mut self) -> Option<Outcome> {
+        let payment = self.sender.open_payment(&self.hash, self.request.tag)?;
+        let prepare = async {
+            let message =
+                records::send_request(&payment, &self.request).map_err(|error| error.to_string())?;
+            let caveat = expiry_caveat(self.request.expires_at_ms).ok_or("the clock is out of range")?;
+            let client = self.sender.client(&self.request.node).await?;
+            let client = if planted(Mutant::SendNeverExpires) { client } else { client.with_caveat(&caveat) };
+            Ok::<_, String>((client, message))
+        };
+        let (client, message) = match prepare.await {
+            Ok(prepared) => prepared,
+            Err(why) => return Some(Outcome::Failed(failure(FailureReason::Refused, &why))),
+        };
+        let deadline = core::deadline(&self.request);
+        match timeout(deadline, client.send(message, deadline)).await.ok()? {
+            Ok(updates) => match self.follow(Verdict::NeedsFence, updates).await {
+                Verdict::Ended(outcome) => return Some(outcome),
+                _ => self.doubt("the connection to the front node broke"),
+            },
+            Err(status) if is_refusal(&status) => self.fate = RequestFate::Refused(describe(&status)),
+            Err(status) => self.doubt(&describe(&status)),
+        }
+        None
+    }
+
+    /// Reads LND's record and its updates, and returns the last verdict.
+    async fn track(&self) -> Result<Verdict, String> {
+        let client = self.sender.client(&self.request.node).await?;
+        let found = timeout(CALL_TIMEOUT, client.track(&self.hash)).await;
+        match found.map_err(|_| "the front node did not answer")?.map_err(|status| describe(&status))? {
+            None => Ok(self.judge(None)),
+            Some((record, updates)) => Ok(self.follow(self.judge(Some(record)), updates).await),
+        }
+    }
+
+    async fn follow(&self, mut verdict: Verdict, mut updates: Streaming<Payment>) -> Verdict {
+        while !matches!(verdict, Verdict::Ended(_))
+            && let Ok(Some(record)) = updates.message().await
+        {
+            verdict = self.judge(Some(record));
+        }
+        verdict
+    }
+
+    fn judge(&self, record: Option<Payment>) -> Verdict {
+        let (record, tag) = (record.map(records::record), self.request.tag);
+        let is_logged = self.sender.read(|state| {
+            state
+                .payment_in_flight(&self.hash)
+                .and_then(OutgoingPayment::open_attempt)
+                .is_some_and(|open| open.is_seen)
+        });
+        let mut watches = self.sender.watches.lock();
+        let is_seen = watches.note_record(tag, record.as_ref().is_some_and(|record| record.tag == Some(tag)));
+        let verdict = core::judge((&self.hash, tag), is_seen || is_logged, &self.fate, record);
+        match &verdict {
+            Verdict::Confirmed => watches.confirm(tag),
+            Verdict::Unclear(why) => watches.doubt(tag, why),
+            Verdict::Ended(_) | Verdict::NeedsFence => {}
+        }
+        verdict
+    }
+
+    async fn is_fenced(&self) -> bool {
+        // The local clocks prove nothing. They only avoid calls that would fail.
+        let now_ms = self.sender.wiring.clock.wall_ms().max(self.sender.read(State::time_ms));
+        if now_ms < self.request.fence_ms {
+            return false;
+        }
+        let Ok(client) = self.sender.client(&self.request.node).await else { return false };
+        has_clock_reached(&client, self.request.fence_ms).await
+    }
+
+    fn doubt(&self, why: &str) {
+        self.sender.watches.lock().doubt(self.request.tag, why);
+    }
+}

@@ -1,0 +1,168 @@
+//! The pure rules of sending: when an attempt has ended, and where to try next.
+
+use mux_raft::machine::sending::{
+    Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, Success,
+};
+use mux_raft::mutant::{Mutant, planted};
+use mux_raft::types::{NodePubkey, PaymentHash};
+use std::cmp::Reverse;
+use std::time::Duration;
+
+/// How long LND accepts a request's macaroon. LND's clock may be ahead of the replica's by almost this much.
+const VALID_MS: u64 = 10_000;
+
+/// The longest time for which one attempt sends HTLCs. It bounds the wait for a fence.
+const TIMEOUT_S_MAX: u16 = 60;
+
+/// The time by which a request's gRPC deadline follows its timeout, so that LND can report the timeout.
+const REPORT_MS: u64 = 1_000;
+
+/// How late LND's timers may fire, and how far its clock may jump back, without breaking the fence.
+const MARGIN_MS: u64 = 10_000;
+
+/// The longest time from the creation of a request to its fence.
+pub(super) const FENCE_MS_MAX: u64 = VALID_MS + TIMEOUT_S_MAX as u64 * 1_000 + REPORT_MS + MARGIN_MS;
+
+/// Creates the request of an attempt that has `left_ms` of the caller's timeout.
+pub(super) fn plan(node: NodePubkey, tag: AttemptTag, now_ms: u64, left_ms: u64) -> AttemptRequest {
+    let timeout_s = u16::try_from(left_ms.div_ceil(1_000)).unwrap_or(u16::MAX).clamp(1, TIMEOUT_S_MAX);
+    let expires_at_ms = now_ms.saturating_add(VALID_MS);
+    let fence_ms = expires_at_ms.saturating_add(u64::from(timeout_s) * 1_000 + REPORT_MS + MARGIN_MS);
+    AttemptRequest { node, tag, expires_at_ms, timeout_s, fence_ms }
+}
+
+/// Returns a request's gRPC deadline. LND starts it before it checks the macaroon, and checks it before each HTLC.
+pub(super) fn deadline(request: &AttemptRequest) -> Duration {
+    Duration::from_secs(request.timeout_s.into()) + Duration::from_millis(REPORT_MS)
+}
+
+/// What was known about an attempt's request before LND's record was read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum RequestFate {
+    /// The request may still reach LND.
+    Pending,
+    /// LND answered the request with this error.
+    Refused(String),
+    /// LND's clock has passed the request's fence.
+    Fenced,
+}
+
+/// LND's record of a payment hash.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Record {
+    /// `None` if the cluster did not send the payment.
+    pub(super) tag: Option<AttemptTag>,
+    pub(super) status: RecordStatus,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum RecordStatus {
+    InFlight {
+        has_htlc: bool,
+    },
+    Succeeded(Success),
+    Failed(Failure),
+    /// The record is not one that LND can produce.
+    Invalid,
+}
+
+/// What a record proves about an attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// The attempt has ended.
+    Ended(Outcome),
+    /// An HTLC is in flight.
+    Confirmed,
+    /// The request may still arrive. Read the record again after the fence.
+    NeedsFence,
+    /// The attempt stays open for this reason.
+    Unclear(&'static str),
+}
+
+/// Decides what LND's record, or its absence, proves. `is_seen` says that LND once had a record with the tag.
+pub(super) fn judge(
+    (hash, tag): (&PaymentHash, AttemptTag),
+    is_seen: bool,
+    fate: &RequestFate,
+    record: Option<Record>,
+) -> Verdict {
+    let is_own = record.as_ref().is_some_and(|record| record.tag == Some(tag));
+    let is_cluster = record.as_ref().is_some_and(|record| record.tag.is_some());
+    let failed =
+        |reason, detail: &str| Verdict::Ended(Outcome::Failed(super::records::failure(reason, detail)));
+    match record.map(|record| record.status) {
+        Some(RecordStatus::Succeeded(success)) if success.preimage.payment_hash() == *hash => {
+            Verdict::Ended(Outcome::Succeeded(Success { is_foreign: !is_cluster, ..success }))
+        }
+        Some(RecordStatus::Succeeded(_) | RecordStatus::Invalid) => {
+            Verdict::Unclear("LND's record is invalid")
+        }
+        Some(RecordStatus::InFlight { has_htlc: true }) => Verdict::Confirmed,
+        Some(RecordStatus::InFlight { has_htlc: false }) => {
+            Verdict::Unclear("LND has neither sent an HTLC nor failed the payment; restarting LND ends it")
+        }
+        // The attempt's only request is used up.
+        Some(RecordStatus::Failed(failure)) if is_own || planted(Mutant::SendBelievesOldFailure) => {
+            Verdict::Ended(Outcome::Failed(failure))
+        }
+        // LND also deletes payments that succeeded, if it is told to.
+        Some(RecordStatus::Failed(_)) | None if is_seen => {
+            Verdict::Unclear("LND's record of the payment was deleted or replaced")
+        }
+        Some(RecordStatus::Failed(_)) | None => match fate {
+            RequestFate::Refused(why) => failed(FailureReason::Refused, why),
+            RequestFate::Pending if !planted(Mutant::SendSkipsFence) => Verdict::NeedsFence,
+            RequestFate::Pending | RequestFate::Fenced => {
+                failed(FailureReason::Fenced, "the request did not reach the front node")
+            }
+        },
+    }
+}
+
+/// A paying node that has just answered a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Candidate {
+    pub(super) node: NodePubkey,
+    /// The node's balance, less its payments in flight.
+    pub(super) outbound_msat: u64,
+    /// Whether the node's record of the hash is in flight or has succeeded.
+    pub(super) has_payment: bool,
+}
+
+/// Returns whether another attempt may follow this failure of a payment's open attempt.
+pub(super) fn is_retryable(payment: &OutgoingPayment, reason: FailureReason) -> bool {
+    match reason {
+        FailureReason::Timeout
+        | FailureReason::NoRoute
+        | FailureReason::InsufficientBalance
+        | FailureReason::Canceled
+        | FailureReason::Refused => true,
+        // The call may have ended before the payment was committed, and its caller may have been told NOT_FOUND since.
+        FailureReason::Fenced => payment.attempts.len() > 1,
+        FailureReason::Error
+        | FailureReason::IncorrectDetails
+        | FailureReason::OverBudget
+        | FailureReason::Resolved => false,
+    }
+}
+
+/// Chooses the node for the attempt after `failed`: the least tried one with the highest balance.
+///
+/// The balance is a few seconds old, so it excludes no node. LND refuses at once if it is too low.
+pub(super) fn choose(candidates: &[Candidate], failed: &[Attempt]) -> Option<NodePubkey> {
+    // No other node may pay a hash that a client of this node is paying. The attempt will track that payment.
+    if let Some(paying) = candidates.iter().find(|candidate| candidate.has_payment) {
+        return Some(paying.node);
+    }
+    let at = |node: NodePubkey| failed.iter().filter(move |attempt| attempt.request.node == node);
+    let was_interrupted = |attempt: &Attempt| {
+        let reason = attempt.failure.as_ref().map(|failure| failure.reason);
+        matches!(reason, Some(FailureReason::Timeout | FailureReason::Canceled))
+    };
+    let usable = candidates.iter().filter(|candidate| at(candidate.node).all(was_interrupted));
+    let best = usable.min_by_key(|candidate| (at(candidate.node).count(), Reverse(candidate.outbound_msat)));
+    best.map(|candidate| candidate.node)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,108 @@
+use super::*;
+use crate::sending::records::failure;
+use mux_raft::types::{Msat, Preimage};
+
+const OWN: AttemptTag = AttemptTag([1; 16]);
+const EARLIER: AttemptTag = AttemptTag([2; 16]);
+const PREIMAGE: Preimage = Preimage([7; 32]);
+
+fn verdict(is_seen: bool, fate: &RequestFate, record: Option<(Option<AttemptTag>, RecordStatus)>) -> Verdict {
+    judge((&PREIMAGE.payment_hash(), OWN), is_seen, fate, record.map(|(tag, status)| Record { tag, status }))
+}
+
+fn reason(verdict: Verdict) -> Option<FailureReason> {
+    match verdict {
+        Verdict::Ended(Outcome::Failed(failure)) => Some(failure.reason),
+        _ => None,
+    }
+}
+
+fn no_route() -> RecordStatus {
+    RecordStatus::Failed(failure(FailureReason::NoRoute, ""))
+}
+
+fn paid(preimage: Preimage) -> RecordStatus {
+    RecordStatus::Succeeded(Success { preimage, fee_msat: Msat(5), htlcs: Vec::new(), is_foreign: false })
+}
+
+fn fates() -> [RequestFate; 3] {
+    [RequestFate::Pending, RequestFate::Refused("no".into()), RequestFate::Fenced]
+}
+
+#[test]
+fn a_missing_or_older_record_ends_an_attempt_only_after_a_refusal_or_the_fence() {
+    for record in [None, Some((Some(EARLIER), no_route())), Some((None, no_route()))] {
+        let [pending, refused, fenced] = fates().map(|fate| verdict(false, &fate, record.clone()));
+        assert_eq!(pending, Verdict::NeedsFence);
+        assert_eq!(reason(refused), Some(FailureReason::Refused));
+        assert_eq!(reason(fenced), Some(FailureReason::Fenced));
+        for fate in fates() {
+            assert!(
+                matches!(verdict(true, &fate, record.clone()), Verdict::Unclear(_)),
+                "it may have been deleted"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_failure_with_the_own_tag_needs_no_fence() {
+    let failed = verdict(true, &RequestFate::Pending, Some((Some(OWN), no_route())));
+    assert_eq!(reason(failed), Some(FailureReason::NoRoute));
+}
+
+#[test]
+fn a_record_in_flight_keeps_the_attempt_open_whatever_its_tag() {
+    for (fate, tag) in fates().iter().flat_map(|fate| [Some(OWN), Some(EARLIER), None].map(|tag| (fate, tag)))
+    {
+        for has_htlc in [false, true] {
+            let verdict = verdict(false, fate, Some((tag, RecordStatus::InFlight { has_htlc })));
+            assert!(matches!(verdict, Verdict::Confirmed | Verdict::Unclear(_)), "{verdict:?}");
+        }
+    }
+}
+
+#[test]
+fn a_success_needs_the_preimage_and_is_foreign_without_a_tag() {
+    let is_foreign = |tag, preimage| match verdict(false, &RequestFate::Pending, Some((tag, paid(preimage))))
+    {
+        Verdict::Ended(Outcome::Succeeded(success)) => Some(success.is_foreign),
+        _ => None,
+    };
+    assert_eq!(is_foreign(Some(OWN), PREIMAGE), Some(false));
+    assert_eq!(is_foreign(None, PREIMAGE), Some(true));
+    assert_eq!(is_foreign(Some(OWN), Preimage([8; 32])), None);
+}
+
+#[test]
+fn the_fence_follows_the_latest_deadline_that_lnd_can_compute() {
+    for left_ms in [0, 1, 30_000, 60_001, u64::MAX] {
+        let request = plan(NodePubkey([2; 33]), OWN, 1_000_000, left_ms);
+        let deadline_ms = u64::try_from(deadline(&request).as_millis()).unwrap();
+        assert_eq!(request.fence_ms, request.expires_at_ms + deadline_ms + MARGIN_MS);
+        assert!(request.timeout_s >= 1, "LND reads 0 as 60");
+        assert!(request.fence_ms <= 1_000_000 + FENCE_MS_MAX);
+    }
+}
+
+#[test]
+fn a_node_is_tried_again_only_after_an_interruption() {
+    let [poor, rich] = [(2, 10), (3, 20)].map(|(byte, outbound_msat)| Candidate {
+        node: NodePubkey([byte; 33]),
+        outbound_msat,
+        has_payment: false,
+    });
+    let failed = |at: Candidate, reason| Attempt {
+        request: plan(at.node, OWN, 0, 0),
+        is_seen: true,
+        failure: Some(failure(reason, "")),
+    };
+    let both = [poor, rich];
+    assert_eq!(choose(&both, &[]), Some(rich.node));
+    assert_eq!(choose(&both, &[failed(rich, FailureReason::Canceled)]), Some(poor.node));
+    let history = [failed(rich, FailureReason::Canceled), failed(poor, FailureReason::NoRoute)];
+    assert_eq!(choose(&both, &history), Some(rich.node));
+    let history = [failed(rich, FailureReason::Fenced), failed(poor, FailureReason::NoRoute)];
+    assert_eq!(choose(&both, &history), None);
+    assert_eq!(choose(&[Candidate { has_payment: true, ..poor }, rich], &[]), Some(poor.node));
+}

@@ -1,0 +1,79 @@
+//! Keeps the macaroons that can spend away from the links.
+//!
+//! An administrator chooses both the address of a new front node and the file that the replica sends to it. Without
+//! this guard, an existing admin credential could obtain a paying macaroon.
+
+use crate::macaroon::Bakery;
+use muxd_common::input::encoded;
+use muxd_front_node::{EndpointConfig, LndListener, LndNet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use zeroize::Zeroizing;
+
+/// A transport that refuses to read a paying macaroon, a spending macaroon or a budget admin macaroon.
+#[derive(Debug)]
+pub(crate) struct GuardedNet {
+    pub(crate) net: Arc<dyn LndNet>,
+    pub(crate) paying: Vec<PathBuf>,
+    pub(crate) bakery: Bakery,
+}
+
+impl GuardedNet {
+    async fn paying_macaroons(&self) -> Vec<Zeroizing<Vec<u8>>> {
+        let mut macaroons = Vec::new();
+        for path in &self.paying {
+            macaroons.extend(self.net.macaroon(path).await.ok().map(Zeroizing::new));
+        }
+        macaroons
+    }
+}
+
+#[async_trait::async_trait]
+impl LndNet for GuardedNet {
+    fn listener(&self, endpoint: &EndpointConfig) -> Arc<dyn LndListener> {
+        self.net.listener(endpoint)
+    }
+
+    async fn macaroon(&self, file: &Path) -> io::Result<Vec<u8>> {
+        // Compare the contents, because a file has many paths. Read them twice, because they may be rotated meanwhile.
+        let before = self.paying_macaroons().await;
+        let content = self.net.macaroon(file).await?;
+        let after = self.paying_macaroons().await;
+        let macaroon = encoded::macaroon(&content);
+        if before.iter().chain(&after).any(|paying| encoded::macaroon(paying) == macaroon)
+            || self.bakery.can_spend(&macaroon)
+        {
+            return Err(io::Error::other(
+                "this macaroon can spend money: give the link a macaroon of its own",
+            ));
+        }
+        Ok(content)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use muxd_front_node::TlsNet;
+    use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+
+    #[tokio::test]
+    async fn a_link_cannot_read_a_macaroon_that_spends() {
+        let bakery = |seed| Bakery::new(&ClusterKeys::derive(&ClusterSeed::from_bytes([seed; 32])));
+        let of_lnd = |nonce| bakery(2).bake_spending(1, &[nonce; 16]).to_bytes().to_vec();
+        let dir = tempfile::tempdir().unwrap();
+        let net =
+            GuardedNet { net: Arc::new(TlsNet), paying: vec![dir.path().join("paying")], bakery: bakery(1) };
+        for (name, content, is_readable) in [
+            ("paying", of_lnd(1), false),
+            ("hexadecimal copy", hex::encode(of_lnd(1)).into_bytes(), false),
+            ("spending", bakery(1).bake_spending(5, &[0; 16]).to_bytes().to_vec(), false),
+            ("budget admin", bakery(1).bake_budget_admin(6, &[0; 16]).to_bytes().to_vec(), false),
+            ("link", of_lnd(2), true),
+        ] {
+            std::fs::write(dir.path().join(name), content).unwrap();
+            assert_eq!(net.macaroon(&dir.path().join(name)).await.is_ok(), is_readable, "{name}");
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! After a restore, adopts the payments that the original cluster sent since the backup.
+
+use super::attempt::has_clock_reached;
+use super::core::{FENCE_MS_MAX, Record, RecordStatus};
+use super::nodes::describe;
+use super::{SendError, Sender, records};
+use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, Payment};
+use mux_raft::machine::State;
+use mux_raft::machine::sending::{
+    AttemptTag, NewPayment, ORDER_BYTES_MAX, Outcome, PaymentOrder, SendingCommand,
+};
+use mux_raft::types::{Msat, NodePubkey, PaymentHash};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long before the backup the listing begins, in case LND's clock is behind the log time.
+const OVERLAP_S: u64 = 86_400;
+
+const PAGE_SIZE: u64 = 1_000;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How far a front node's clock may be behind this replica's.
+const CLOCK_LAG_MAX: Duration = Duration::from_secs(120);
+
+/// A front node's record of an attempt.
+struct Found {
+    node: NodePubkey,
+    payment: NewPayment,
+    status: RecordStatus,
+}
+
+impl Found {
+    /// Orders the records of one hash. At most one of them has not failed.
+    fn weight(&self) -> u8 {
+        match self.status {
+            RecordStatus::Failed(_) => 0,
+            RecordStatus::InFlight { .. } | RecordStatus::Invalid => 1,
+            RecordStatus::Succeeded(_) => 2,
+        }
+    }
+}
+
+impl Sender {
+    /// Adopts the missing payments, allows sending again, and returns their number. The replicas of the original
+    /// cluster must be stopped. The call is safe to repeat.
+    pub(crate) async fn reconcile(&self) -> Result<u64, SendError> {
+        let restored = self.read(|state| {
+            state.restored().filter(|_| state.needs_payment_reconciliation()).map(|restored| restored.time_ms)
+        });
+        let Some(backup_ms) = restored else { return Ok(0) };
+        let Some(paying) = self.nodes() else {
+            return Err(SendError::Refused("add every node that has paid to [[paying_nodes]] first".into()));
+        };
+        let nodes: BTreeSet<NodePubkey> = self.read(|state| {
+            let used = state.nodes_used_for_sending().iter().filter(|node| state.front_node(node).is_some());
+            used.copied().chain(paying.members(state)).collect()
+        });
+        let failed = |node, why| {
+            SendError::Refused(format!("cannot read the payments of {}: {why}", self.alias(node)))
+        };
+        // Fail before the long wait if a node is unusable.
+        for node in &nodes {
+            self.list(node, u64::MAX / 2, 0).await.map_err(|why| failed(node, why))?;
+        }
+        // The last requests of the original cluster may still be on their way.
+        let fence_ms = self.wiring.clock.wall_ms().max(self.read(State::time_ms)) + FENCE_MS_MAX;
+        sleep(Duration::from_millis(FENCE_MS_MAX)).await;
+        let mut found = BTreeMap::new();
+        for node in &nodes {
+            self.await_clock(node, fence_ms).await.map_err(|why| failed(node, why))?;
+            let since_s = (backup_ms / 1_000).saturating_sub(OVERLAP_S);
+            self.collect(node, since_s, &mut found).await.map_err(|why| failed(node, why))?;
+        }
+        let mut adopted = 0;
+        for found in found.into_values() {
+            adopted += u64::from(self.adopt(found).await?);
+        }
+        self.commit(SendingCommand::Reconcile, Instant::now() + CALL_TIMEOUT).await?;
+        Ok(adopted)
+    }
+
+    async fn await_clock(&self, node: &NodePubkey, time_ms: u64) -> Result<(), String> {
+        let deadline = Instant::now() + CLOCK_LAG_MAX;
+        while !has_clock_reached(&self.client(node).await?, time_ms).await {
+            if Instant::now() >= deadline {
+                return Err("its clock is behind, or it does not check macaroons".into());
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+        Ok(())
+    }
+
+    async fn list(&self, node: &NodePubkey, index_offset: u64, since_s: u64) -> Result<Vec<Payment>, String> {
+        let request = ListPaymentsRequest {
+            include_incomplete: true,
+            index_offset,
+            max_payments: PAGE_SIZE,
+            creation_date_start: since_s,
+            ..ListPaymentsRequest::default()
+        };
+        let page = timeout(CALL_TIMEOUT, self.client(node).await?.list(request)).await;
+        Ok(page.map_err(|_| "the front node did not answer")?.map_err(|status| describe(&status))?.payments)
+    }
+
+    /// Adds a node's records that have a tag, unless another node's record of the hash weighs more.
+    async fn collect(
+        &self,
+        node: &NodePubkey,
+        since_s: u64,
+        all: &mut BTreeMap<PaymentHash, Found>,
+    ) -> Result<(), String> {
+        let mut offset = 0;
+        loop {
+            let page = self.list(node, offset, since_s).await?;
+            let Some(last) = page.iter().map(|payment| payment.payment_index).max() else { return Ok(()) };
+            offset = last;
+            for payment in page {
+                let Some(id) = records::tag_of(&payment) else { continue };
+                let new = new_payment(&payment, id).ok_or("it listed an invalid payment")?;
+                let Record { status, .. } = records::record(payment);
+                let found = Found { node: *node, payment: new, status };
+                if all.get(&found.payment.hash).is_none_or(|other| other.weight() < found.weight()) {
+                    all.insert(found.payment.hash, found);
+                }
+            }
+        }
+    }
+
+    /// Records a payment unless the state already agrees with it, and returns whether it did.
+    async fn adopt(&self, Found { node, payment, status }: Found) -> Result<bool, SendError> {
+        let (hash, tag) = (payment.hash, payment.id);
+        let known = self.find(hash).await?;
+        let is_open = known.as_ref().is_some_and(|known| known.end.is_none());
+        let is_paid = known.as_ref().is_some_and(|known| known.success().is_some());
+        if is_paid || (matches!(status, RecordStatus::Failed(_)) && !is_open) {
+            return Ok(false);
+        }
+        self.commit(SendingCommand::Adopt { payment, node }, Instant::now() + CALL_TIMEOUT).await?;
+        if let RecordStatus::Succeeded(success) = status {
+            let end =
+                SendingCommand::EndAttempt { hash, tag, outcome: Outcome::Succeeded(success), next: None };
+            self.commit(end, Instant::now() + CALL_TIMEOUT).await?;
+        }
+        Ok(true)
+    }
+}
+
+fn new_payment(payment: &Payment, id: AttemptTag) -> Option<NewPayment> {
+    let payment_request = Some(&payment.payment_request).filter(|text| text.len() <= ORDER_BYTES_MAX);
+    Some(NewPayment {
+        hash: payment.payment_hash.parse().ok()?,
+        id,
+        root_key: 0,
+        order: PaymentOrder {
+            payment_request: payment_request.cloned().unwrap_or_default(),
+            options: Vec::new(),
+        },
+        amount_msat: Msat(payment.value_msat.try_into().ok()?),
+        fee_limit_msat: Msat::ZERO,
+        timeout_ms: 0,
+    })
+}

@@ -1,0 +1,180 @@
+//! Starts a payment for an application's call.
+//!
+//! After a call has ended with an error, its application may track the hash, get NOT_FOUND and refund its user. The
+//! first request is therefore sent only if the call is still open when the payment is committed.
+
+use super::core::{self, Candidate};
+use super::nodes::{NodeRecord, PROBE_TIMEOUT};
+use super::records::failure;
+use super::{SendError, Sender, not_reconciled};
+use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_raft::machine::sending::{
+    AttemptTag, FailureReason, NewPayment, Outcome, OutgoingPayment, PaymentOrder, SendingCommand,
+};
+use mux_raft::types::{Msat, NodePubkey, PaymentHash};
+use prost::Message as _;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+/// The time from a call's arrival in which its payment must be committed. A replica cannot notice that a client behind
+/// a partition has given up.
+const START_WITHIN: Duration = Duration::from_secs(5);
+
+/// A validated request to pay an invoice.
+pub(crate) struct Order {
+    pub(crate) hash: PaymentHash,
+    pub(crate) root_key: u64,
+    pub(crate) payment_request: String,
+    pub(crate) amount_msat: Msat,
+    pub(crate) fee_limit_msat: Msat,
+    pub(crate) timeout_ms: u64,
+    /// The fields of the application's request that LND gets unchanged.
+    pub(crate) options: SendPaymentRequest,
+}
+
+/// The result of a request to pay.
+pub(crate) enum Started {
+    /// The call's payment, which has already failed if the cluster refused it.
+    Payment(Box<OutgoingPayment>),
+    /// An earlier payment of the hash is in flight.
+    InFlight,
+    /// The hash is paid.
+    Paid,
+}
+
+impl Started {
+    /// Returns what prevents a new payment after this one, if anything does.
+    pub(crate) fn blocked_by(latest: &OutgoingPayment) -> Option<Self> {
+        match latest.outcome() {
+            None => Some(Self::InFlight),
+            Some(Outcome::Succeeded(_)) => Some(Self::Paid),
+            Some(Outcome::Failed(_)) => None,
+        }
+    }
+
+    /// Returns what prevents a new payment, if another client of a front node has sent one.
+    pub(crate) fn blocked_at(records: &[(NodePubkey, NodeRecord)]) -> Option<Self> {
+        let statuses =
+            || records.iter().filter_map(|(_, record)| Some(record.as_ref().ok()?.as_ref()?.0.status()));
+        if statuses().any(|status| status == PaymentStatus::Succeeded) {
+            return Some(Self::Paid);
+        }
+        statuses().any(|status| status != PaymentStatus::Failed).then_some(Self::InFlight)
+    }
+}
+
+impl Sender {
+    /// Commits a payment and sends its first request.
+    pub(crate) async fn start(
+        self: &Arc<Self>,
+        order: Order,
+        deadline: Instant,
+    ) -> Result<Started, SendError> {
+        let deadline = deadline.min(Instant::now() + START_WITHIN);
+        if self.was_just_paused() {
+            let why = "this replica was paused, so the request may be outdated: send it again";
+            return Err(SendError::Unavailable(why.into()));
+        }
+        let hash = order.hash;
+        let latest = async {
+            let barrier = timeout_at(deadline, self.consensus.read_barrier()).await;
+            let barrier =
+                barrier.map_err(|_| SendError::Unavailable("timed out waiting for a quorum".into()))?;
+            barrier.map_err(|error| SendError::Unavailable(error.to_string()))?;
+            self.find(hash).await
+        };
+        let (latest, records) = tokio::join!(latest, self.probe(&hash));
+        let latest = latest?;
+        if let Some(blocked) =
+            latest.as_ref().and_then(Started::blocked_by).or_else(|| Started::blocked_at(&records))
+        {
+            return Ok(blocked);
+        }
+        if self.read(|state| state.needs_payment_reconciliation()) {
+            return Err(not_reconciled());
+        }
+        let id = AttemptTag(rand::random());
+        let attempt = match core::choose(&self.candidates(&records), &[]) {
+            Some(node) => Ok(core::plan(node, id, self.now_ms(), order.timeout_ms)),
+            None => Err(failure(FailureReason::NoRoute, &self.why_no_node(&records))),
+        };
+        let Order { root_key, payment_request, amount_msat, fee_limit_msat, timeout_ms, options, .. } = order;
+        let order = PaymentOrder { payment_request, options: options.encode_to_vec() };
+        let payment = NewPayment { hash, id, root_key, order, amount_msat, fee_limit_msat, timeout_ms };
+        let command =
+            SendingCommand::Start { payment, follows: latest.map_or(0, |latest| latest.index), attempt };
+        // The task outlives a cancelled call, so that it can fail a payment that was committed anyway.
+        let (reply, replied) = oneshot::channel();
+        let task = Arc::clone(self).commit_and_send(command, (hash, id), deadline, reply);
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
+        replied.await.unwrap_or_else(|_| Err(SendError::Unknown("this replica is shutting down".into())))
+    }
+
+    async fn commit_and_send(
+        self: Arc<Self>,
+        command: SendingCommand,
+        (hash, id): (PaymentHash, AttemptTag),
+        deadline: Instant,
+        reply: oneshot::Sender<Result<Started, SendError>>,
+    ) {
+        let committed = self.commit(command, deadline).await;
+        let open = self.open_payment(&hash, id);
+        let request = open.as_ref().and_then(|payment| Some(payment.open_attempt()?.request));
+        let is_in_time = committed.is_ok() && Instant::now() < deadline;
+        let started = match (committed, open) {
+            (_, Some(payment)) => Ok(Started::Payment(Box::new(payment))),
+            (Err(error), None) => Err(error),
+            (Ok(()), None) => self.own_or_blocking(hash, id).await,
+        };
+        let is_open = reply.send(started).is_ok();
+        let Some(request) = request else { return };
+        if is_open && is_in_time {
+            return self.drive(hash, request, true).await;
+        }
+        let failure =
+            failure(FailureReason::Canceled, "the call ended or timed out before the payment was sent");
+        self.end_attempt(&hash, id, Outcome::Failed(failure), None).await;
+    }
+
+    /// Returns the call's payment after it has ended, or else the payment that a concurrent call started.
+    async fn own_or_blocking(&self, hash: PaymentHash, id: AttemptTag) -> Result<Started, SendError> {
+        let latest = self.find(hash).await.map_err(|error| SendError::Unknown(error.to_string()))?;
+        match latest {
+            Some(latest) if latest.id == id => Ok(Started::Payment(Box::new(latest))),
+            latest => latest.as_ref().and_then(Started::blocked_by).ok_or_else(|| {
+                SendError::Unknown("another call sent the same payment hash at the same time".into())
+            }),
+        }
+    }
+
+    /// Reads every paying node's record of a hash, which also shows which nodes are up.
+    pub(crate) async fn probe(&self, hash: &PaymentHash) -> Vec<(NodePubkey, NodeRecord)> {
+        let Some(nodes) = self.nodes() else { return Vec::new() };
+        nodes.records(self.read(|state| nodes.members(state)), hash, PROBE_TIMEOUT).await
+    }
+
+    pub(super) fn candidates(&self, records: &[(NodePubkey, NodeRecord)]) -> Vec<Candidate> {
+        self.nodes().map_or_else(Vec::new, |nodes| self.read(|state| nodes.candidates(state, records)))
+    }
+
+    fn why_no_node(&self, records: &[(NodePubkey, NodeRecord)]) -> String {
+        if self.nodes().is_none() {
+            return "sending is off on this replica: add [[paying_nodes]] to its configuration".into();
+        }
+        let reason = |(node, record): &(NodePubkey, NodeRecord)| {
+            format!(
+                "; {}: {}",
+                self.alias(node),
+                record.as_ref().err().map_or("it is disabled", String::as_str)
+            )
+        };
+        format!("no paying node is available{}", records.iter().map(reason).collect::<String>())
+    }
+
+    pub(crate) fn alias(&self, node: &NodePubkey) -> String {
+        self.read(|state| state.front_node(node).map_or_else(|| node.short(), |front| front.alias.clone()))
+    }
+}

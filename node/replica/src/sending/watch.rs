@@ -1,0 +1,180 @@
+//! Takes over the attempts that stay open, raises the alarm for those in doubt, and exports the metrics.
+//!
+//! Every replica tracks every attempt that it finds open at two consecutive ticks. The first one to prove its end
+//! commits it.
+
+use super::Sender;
+use mux_raft::machine::sending::{AttemptRequest, AttemptTag, SendingCommand};
+use mux_raft::machine::{Command, State};
+use mux_raft::types::PaymentHash;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// How long an attempt may go without confirmation from LND before it is in doubt. A fence takes less.
+const DOUBT_AFTER: Duration = Duration::from_secs(120);
+
+/// A longer gap between two ticks means that the process was paused. Ticks are one second apart.
+const PAUSE_MIN: Duration = Duration::from_secs(3);
+
+/// The time after a pause in which the replica reads the requests that queued up.
+const PAUSE_AFTERMATH: Duration = Duration::from_secs(1);
+
+/// The attempts that this replica tracks.
+#[derive(Default)]
+pub(super) struct Watches {
+    tracked: BTreeMap<AttemptTag, Watch>,
+    /// The attempts that were open and untracked at the last tick.
+    new: BTreeSet<AttemptTag>,
+    last_tick: Option<Instant>,
+    resumed_at: Option<Instant>,
+}
+
+struct Watch {
+    hash: PaymentHash,
+    closed: CancellationToken,
+    has_record: bool,
+    /// Since when, and why, LND has not confirmed that an HTLC is in flight.
+    unconfirmed: Option<(Instant, String)>,
+    is_reported: bool,
+}
+
+impl Watch {
+    fn doubt(&self) -> Option<&String> {
+        self.unconfirmed.as_ref().filter(|(since, _)| since.elapsed() >= DOUBT_AFTER).map(|(_, why)| why)
+    }
+}
+
+impl Watches {
+    /// Registers an attempt, and returns a token that is cancelled once the attempt has ended.
+    pub(super) fn track(&mut self, hash: PaymentHash, tag: AttemptTag) -> CancellationToken {
+        let watch = self.tracked.entry(tag).or_insert_with(|| Watch {
+            hash,
+            closed: CancellationToken::new(),
+            has_record: false,
+            unconfirmed: Some((Instant::now(), "the front node has not answered".into())),
+            is_reported: false,
+        });
+        watch.closed.clone()
+    }
+
+    /// Notes whether LND has a record with the tag, and returns whether it ever had one.
+    pub(super) fn note_record(&mut self, tag: AttemptTag, has_record: bool) -> bool {
+        // An attempt that is no longer tracked has ended, and the answer is irrelevant.
+        self.tracked.get_mut(&tag).is_none_or(|watch| {
+            watch.has_record |= has_record;
+            watch.has_record
+        })
+    }
+
+    pub(super) fn confirm(&mut self, tag: AttemptTag) {
+        if let Some(watch) = self.tracked.get_mut(&tag) {
+            watch.unconfirmed = None;
+        }
+    }
+
+    pub(super) fn doubt(&mut self, tag: AttemptTag, why: &str) {
+        if let Some(watch) = self.tracked.get_mut(&tag) {
+            let since = watch.unconfirmed.as_ref().map_or_else(Instant::now, |(since, _)| *since);
+            watch.unconfirmed = Some((since, why.to_owned()));
+        }
+    }
+}
+
+impl Sender {
+    /// Does the periodic work. Call it once per second.
+    pub(crate) fn tick(self: &Arc<Self>) {
+        let now = Instant::now();
+        let mut watches = self.watches.lock();
+        if watches.last_tick.replace(now).is_some_and(|last| now - last > PAUSE_MIN) {
+            watches.resumed_at = Some(now);
+        }
+        // The state is read under the lock, so it includes every attempt that a task has registered.
+        let open = self.read(open_attempts);
+        watches.tracked.retain(|tag, watch| {
+            if !open.contains_key(tag) {
+                watch.closed.cancel();
+            }
+            open.contains_key(tag)
+        });
+        let earlier = std::mem::take(&mut watches.new);
+        for (tag, (hash, request, is_seen)) in open {
+            match watches.tracked.get_mut(&tag) {
+                Some(watch) => self.check(watch, &request, is_seen),
+                None if earlier.contains(&tag) => {
+                    let this = Arc::clone(self);
+                    let drive = Box::pin(async move { this.drive(hash, request, false).await });
+                    tokio::spawn(self.stop.clone().run_until_cancelled_owned(drive));
+                }
+                None => drop(watches.new.insert(tag)),
+            }
+        }
+        drop(watches);
+        self.export_metrics();
+    }
+
+    fn check(&self, watch: &mut Watch, request: &AttemptRequest, is_seen: bool) {
+        if watch.has_record && !is_seen {
+            let command =
+                Command::Sending(Box::new(SendingCommand::NoteSeen { hash: watch.hash, tag: request.tag }));
+            let consensus = Arc::clone(&self.consensus);
+            // The next tick repeats a proposal that fails.
+            tokio::spawn(async move { consensus.propose(command, None).await });
+        }
+        if let Some(why) = watch.doubt().filter(|_| !watch.is_reported) {
+            tracing::error!(
+                payment_hash = %watch.hash,
+                front_node = %self.alias(&request.node),
+                "ALARM: an outgoing payment is in doubt: {why}. It stays IN_FLIGHT until the front node reports its \
+                 outcome or you run `muxcli payment resolve`"
+            );
+        }
+        watch.is_reported = watch.doubt().is_some();
+    }
+
+    /// Returns the payments in doubt, each with the reason.
+    pub(crate) fn doubts(&self) -> BTreeMap<PaymentHash, String> {
+        let watches = self.watches.lock();
+        watches.tracked.values().filter_map(|watch| Some((watch.hash, watch.doubt()?.clone()))).collect()
+    }
+
+    /// Returns whether a request that arrives now may have waited in a socket while the process was paused.
+    pub(super) fn was_just_paused(&self) -> bool {
+        let watches = self.watches.lock();
+        watches.last_tick.is_some_and(|last| last.elapsed() > PAUSE_MIN)
+            || watches.resumed_at.is_some_and(|resumed| resumed.elapsed() < PAUSE_AFTERMATH)
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "gauges are floating-point numbers")]
+    fn export_metrics(&self) {
+        metrics::gauge!("mux_outgoing_payments_in_doubt").set(self.doubts().len() as f64);
+        metrics::gauge!("mux_outgoing_needs_reconciliation")
+            .set(f64::from(u8::from(self.needs_reconciliation())));
+        self.read(|state| {
+            let totals = state.sending_totals();
+            metrics::counter!("mux_outgoing_payments_total", "result" => "succeeded")
+                .absolute(totals.succeeded);
+            metrics::counter!("mux_outgoing_payments_total", "result" => "failed").absolute(totals.failed);
+            metrics::counter!("mux_outgoing_sent_msat_total").absolute(totals.sent_msat);
+            metrics::counter!("mux_outgoing_fees_msat_total").absolute(totals.fees_msat);
+            metrics::gauge!("mux_outgoing_payments_in_flight").set(state.payments_in_flight().len() as f64);
+            let oldest_ms = state.payments_in_flight().map(|payment| payment.created_at_ms).min();
+            let age_ms = oldest_ms.map_or(0, |created_ms| state.time_ms().saturating_sub(created_ms));
+            metrics::gauge!("mux_outgoing_oldest_in_flight_seconds").set(age_ms as f64 / 1e3);
+            for (id, budget) in state.budgets() {
+                let used = budget.spent_msat(state.time_ms()).saturating_add(state.reserved_msat(*id));
+                let day_max = state.active_budget(*id).map_or(0, |budget| budget.limits.day_max_msat.0);
+                metrics::gauge!("mux_budget_used_msat", "root_key" => id.to_string()).set(used as f64);
+                metrics::gauge!("mux_budget_day_max_msat", "root_key" => id.to_string()).set(day_max as f64);
+            }
+        });
+    }
+}
+
+/// Returns each open attempt's payment hash and request, and whether the Raft log says that LND has its record.
+fn open_attempts(state: &State) -> BTreeMap<AttemptTag, (PaymentHash, AttemptRequest, bool)> {
+    let open = state.payments_in_flight().filter_map(|payment| Some((payment.hash, payment.open_attempt()?)));
+    open.map(|(hash, attempt)| (attempt.request.tag, (hash, attempt.request, attempt.is_seen))).collect()
+}

@@ -1,0 +1,106 @@
+//! Outgoing payments and the budgets that allow them, from feature level 11 on.
+//!
+//! A payment in flight has exactly one open [`Attempt`]. The next attempt starts in the entry that ends the previous
+//! one, so two front nodes never work on one payment hash. The proposing replica proves that an attempt has ended.
+//! A finished payment moves to the archive.
+//!
+//! * `model`: the records. `command`: the commands.
+//! * `payments`: the life of a payment. `budgets`: the limits. `restore`: the reconciliation after a restore.
+
+mod budgets;
+mod command;
+mod model;
+mod payments;
+mod restore;
+
+pub use budgets::{BUDGET_NAME_BYTES_MAX, BUDGETS_MAX, Budget, BudgetLimits};
+pub use command::{DETAIL_BYTES_MAX, HTLCS_BYTES_MAX, NewPayment, ORDER_BYTES_MAX, SendingCommand};
+pub use model::{
+    Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, PaymentEnd,
+    PaymentOrder, SendingTotals, Success,
+};
+pub use payments::{ATTEMPTS_MAX, IN_FLIGHT_MAX};
+
+use super::apply::ApplyEffects;
+use super::reply::Reply;
+use super::shared::CopyOnWrite;
+use super::state::{LogPosition, State};
+use crate::types::{NodePubkey, PaymentHash};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+
+/// The snapshot section of outgoing payments.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Sending {
+    budgets: BTreeMap<u64, Budget>,
+    in_flight: BTreeMap<PaymentHash, CopyOnWrite<OutgoingPayment>>,
+    /// The sequence number of the latest start or end of a payment.
+    last_sequence: u64,
+    totals: SendingTotals,
+    /// Every front node that has had an attempt.
+    used_nodes: BTreeSet<NodePubkey>,
+    /// The last entry of the backup whose restore was reconciled.
+    reconciled: Option<LogPosition>,
+}
+
+impl Sending {
+    pub(super) fn is_empty(&self) -> bool {
+        self.budgets.is_empty() && self.last_sequence == 0 && self.reconciled.is_none()
+    }
+}
+
+impl State {
+    /// Returns a payment that is in flight. Finished payments are in the archive.
+    #[must_use]
+    pub fn payment_in_flight(&self, hash: &PaymentHash) -> Option<&OutgoingPayment> {
+        self.sending.in_flight.get(hash).map(Deref::deref)
+    }
+
+    /// Returns the payments that are in flight, ordered by hash.
+    pub fn payments_in_flight(&self) -> impl ExactSizeIterator<Item = &OutgoingPayment> {
+        self.sending.in_flight.values().map(Deref::deref)
+    }
+
+    /// Returns the sequence number of the latest start or end of a payment, or 0.
+    #[must_use]
+    pub fn payment_sequence(&self) -> u64 {
+        self.sending.last_sequence
+    }
+
+    /// Returns the totals of all outgoing payments.
+    #[must_use]
+    pub fn sending_totals(&self) -> SendingTotals {
+        self.sending.totals
+    }
+
+    /// Returns whether the state has a budget or a trace of a payment.
+    #[must_use]
+    pub fn has_used_sending(&self) -> bool {
+        !self.sending.is_empty()
+    }
+
+    /// Returns every front node that has had an attempt.
+    #[must_use]
+    pub fn nodes_used_for_sending(&self) -> &BTreeSet<NodePubkey> {
+        &self.sending.used_nodes
+    }
+
+    pub(super) fn execute_sending(&mut self, step: &mut ApplyEffects, command: &SendingCommand) -> Reply {
+        match command {
+            SendingCommand::SetBudget { root_key, name, limits } => self.set_budget(*root_key, name, *limits),
+            SendingCommand::Start { payment, follows, attempt } => {
+                self.start_payment(step, payment, *follows, attempt)
+            }
+            SendingCommand::NoteSeen { hash, tag } => self.note_attempt_seen(hash, *tag),
+            SendingCommand::EndAttempt { hash, tag, outcome, next } => {
+                self.end_attempt(step, (hash, *tag), outcome, *next)
+            }
+            SendingCommand::Resolve { hash, tag, outcome } => {
+                self.resolve_payment(step, (hash, *tag), outcome)
+            }
+            SendingCommand::Adopt { payment, node } => self.adopt_payment(payment, *node),
+            SendingCommand::Reconcile => self.reconcile_payments(),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Budgets: the limits within which the macaroons of one root key may pay.
+//!
+//! A payment in flight reserves its amount and its fee limit. A payment that succeeded is charged to the hour in which
+//! it ended.
+
+use super::model::{Failure, FailureReason};
+use crate::machine::reply::{Reply, invalid};
+use crate::machine::state::State;
+use crate::mutant::{Mutant, planted};
+use crate::types::{LogTimeMs, Msat};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The maximum number of budgets, including revoked ones.
+pub const BUDGETS_MAX: usize = 1_000;
+
+/// The maximum length of a budget's name.
+pub const BUDGET_NAME_BYTES_MAX: usize = 64;
+
+const HOUR_MS: LogTimeMs = 3_600_000;
+
+/// The limits of a budget.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BudgetLimits {
+    /// The largest amount of one payment, without its fee.
+    pub payment_max_msat: Msat,
+    /// The limit for amounts and fees together in any 24 hours.
+    pub day_max_msat: Msat,
+    /// The fixed part of a payment's fee limit.
+    pub fee_base_msat: Msat,
+    /// The proportional part of a payment's fee limit, in parts per million.
+    pub fee_ppm: u32,
+}
+
+impl BudgetLimits {
+    /// Returns the largest fee for a payment of this amount.
+    #[must_use]
+    pub fn fee_max(&self, amount: Msat) -> Msat {
+        amount.hop_fee(self.fee_base_msat, self.fee_ppm).unwrap_or(Msat(u64::MAX))
+    }
+}
+
+/// A root key's right to pay.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Budget {
+    /// A name for display.
+    pub name: String,
+    /// The limits.
+    pub limits: BudgetLimits,
+    /// The charged msat by hour since the Unix epoch.
+    spent: BTreeMap<u64, u64>,
+}
+
+impl Budget {
+    /// Returns the charges of the current hour and of the 24 hours before it.
+    #[must_use]
+    pub fn spent_msat(&self, now_ms: LogTimeMs) -> u64 {
+        self.spent.range(first_hour(now_ms)..).map(|(_, msat)| *msat).fold(0, u64::saturating_add)
+    }
+
+    pub(super) fn charge(&mut self, now_ms: LogTimeMs, msat: u64) {
+        self.spent = self.spent.split_off(&first_hour(now_ms));
+        let hour = self.spent.entry(now_ms / HOUR_MS).or_default();
+        *hour = hour.saturating_add(msat);
+    }
+}
+
+fn first_hour(now_ms: LogTimeMs) -> u64 {
+    (now_ms / HOUR_MS).saturating_sub(24)
+}
+
+impl State {
+    /// Returns the budgets by root key id, including those whose root key is revoked.
+    #[must_use]
+    pub fn budgets(&self) -> &BTreeMap<u64, Budget> {
+        &self.sending.budgets
+    }
+
+    /// Returns the amounts and fee limits of a root key's payments in flight.
+    #[must_use]
+    pub fn reserved_msat(&self, root_key: u64) -> u64 {
+        let own = self.payments_in_flight().filter(|payment| payment.root_key == root_key);
+        own.flat_map(|payment| [payment.amount_msat.0, payment.fee_limit_msat.0]).fold(0, u64::saturating_add)
+    }
+
+    /// Returns a root key's budget, unless the key is revoked.
+    #[must_use]
+    pub fn active_budget(&self, root_key: u64) -> Option<&Budget> {
+        let is_revoked = self.root_keys().get(&root_key).is_some_and(|key| key.revoked);
+        self.sending.budgets.get(&root_key).filter(|_| !is_revoked)
+    }
+
+    pub(super) fn set_budget(&mut self, root_key: u64, name: &str, limits: BudgetLimits) -> Reply {
+        if name.is_empty() || name.len() > BUDGET_NAME_BYTES_MAX {
+            return invalid(format!("a budget needs a name of 1 to {BUDGET_NAME_BYTES_MAX} bytes"));
+        }
+        let mut others = self.sending.budgets.keys().filter(|id| **id != root_key);
+        if others.any(|id| self.active_budget(*id).is_some_and(|budget| budget.name == name)) {
+            return invalid(format!("another budget is called {name:?}: choose another name"));
+        }
+        if !self.sending.budgets.contains_key(&root_key) {
+            if root_key == 0 || self.root_keys().contains_key(&root_key) {
+                return invalid(format!(
+                    "root key {root_key} is in use: only a new root key can get a budget"
+                ));
+            }
+            if self.sending.budgets.len() >= BUDGETS_MAX {
+                return invalid(format!("there are {BUDGETS_MAX} budgets already: change one of them"));
+            }
+        }
+        let registered = self.set_root_key(root_key, false);
+        if registered == Reply::Done {
+            let budget = self.sending.budgets.entry(root_key).or_default();
+            (budget.name, budget.limits) = (name.to_owned(), limits);
+        }
+        registered
+    }
+
+    /// Checks a new payment against its budget, and returns its fee limit.
+    pub(super) fn check_budget(&self, root_key: u64, amount: Msat, fee_limit: Msat) -> Result<Msat, Failure> {
+        let refuse = |detail| Err(Failure { reason: FailureReason::OverBudget, detail });
+        let Some(budget) = self.active_budget(root_key) else {
+            return refuse(format!("root key {root_key} has no budget"));
+        };
+        let limits = budget.limits;
+        if amount > limits.payment_max_msat {
+            return refuse(format!("the budget allows at most {} per payment", limits.payment_max_msat));
+        }
+        let fee_limit = fee_limit.min(limits.fee_max(amount));
+        let reserved = if planted(Mutant::SendIgnoresReserved) { 0 } else { self.reserved_msat(root_key) };
+        let used = budget.spent_msat(self.time_ms()).saturating_add(reserved);
+        let left = Msat(limits.day_max_msat.0.saturating_sub(used));
+        if amount.checked_add(fee_limit).is_none_or(|cost| cost > left) {
+            return refuse(format!("the budget has {left} left of its {} per day", limits.day_max_msat));
+        }
+        Ok(fee_limit)
+    }
+}

@@ -1,0 +1,110 @@
+//! The commands for outgoing payments. Each one is idempotent, so none needs a request id.
+
+use super::budgets::BudgetLimits;
+use super::model::{AttemptRequest, AttemptTag, Failure, Outcome, PaymentOrder};
+use crate::types::{Msat, NodePubkey, PaymentHash};
+use serde::{Deserialize, Serialize};
+
+/// The maximum size of a payment request and its options. Keeps an entry below the log store's 7 KB limit.
+pub const ORDER_BYTES_MAX: usize = 5_500;
+
+/// The maximum size of the stored HTLCs of a payment.
+pub const HTLCS_BYTES_MAX: usize = 5_500;
+
+/// The maximum size of a failure's explanation.
+pub const DETAIL_BYTES_MAX: usize = 300;
+
+/// A payment to record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewPayment {
+    /// The payment hash.
+    pub hash: PaymentHash,
+    /// A random id of the call. It is also the tag of the first attempt.
+    pub id: AttemptTag,
+    /// The root key of the caller's budget.
+    pub root_key: u64,
+    /// What the application asked for, at most [`ORDER_BYTES_MAX`] bytes.
+    pub order: PaymentOrder,
+    /// The amount for the receiver.
+    pub amount_msat: Msat,
+    /// The caller's fee limit.
+    pub fee_limit_msat: Msat,
+    /// How long after the start a new attempt may begin.
+    pub timeout_ms: u64,
+}
+
+/// An operation on outgoing payments. This is a stored format: only append new variants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SendingCommand {
+    /// Grants a budget to a root key that has never been used, or changes a budget.
+    SetBudget {
+        /// The root key's id.
+        root_key: u64,
+        /// A name for display.
+        name: String,
+        /// The limits.
+        limits: BudgetLimits,
+    },
+    /// Starts a payment, or records it as failed if the budget does not allow it. Changes nothing unless `follows`
+    /// matches. The proposer reads the state to learn the result.
+    Start {
+        /// The payment.
+        payment: NewPayment,
+        /// The index of the failed payment with this hash, or 0 if there is none. A delayed duplicate of this command
+        /// can therefore not start the payment again after it has failed.
+        follows: u64,
+        /// The first attempt, or why there is none.
+        attempt: Result<AttemptRequest, Failure>,
+    },
+    /// Records that LND has a record of the open attempt. A missing record then proves nothing.
+    NoteSeen {
+        /// The payment hash.
+        hash: PaymentHash,
+        /// The attempt's tag.
+        tag: AttemptTag,
+    },
+    /// Ends the open attempt, if it has this tag. The payment ends too, unless it continues with `next`.
+    EndAttempt {
+        /// The payment hash.
+        hash: PaymentHash,
+        /// The attempt's tag.
+        tag: AttemptTag,
+        /// The attempt's result.
+        outcome: Outcome,
+        /// The attempt that follows a failure. Only the process that proposed it may send its request.
+        next: Option<AttemptRequest>,
+    },
+    /// Ends a payment with the result that an operator has established.
+    Resolve {
+        /// The payment hash.
+        hash: PaymentHash,
+        /// The tag of the open attempt.
+        tag: AttemptTag,
+        /// The result.
+        outcome: Outcome,
+    },
+    /// After a restore, records a payment that the original cluster sent. It is in flight until a replica has tracked
+    /// it.
+    Adopt {
+        /// The payment, whose `id` is the tag in LND's record.
+        payment: NewPayment,
+        /// The front node that has the record.
+        node: NodePubkey,
+    },
+    /// Allows sending again after a restore, once the payments of all paying nodes are adopted.
+    Reconcile,
+}
+
+impl SendingCommand {
+    /// Returns the hash whose archived payment the command must know.
+    pub(in crate::machine) fn archived_hash(&self) -> Option<&PaymentHash> {
+        match self {
+            Self::Start { payment, .. } | Self::Adopt { payment, .. } => Some(&payment.hash),
+            Self::SetBudget { .. }
+            | Self::NoteSeen { .. }
+            | Self::EndAttempt { .. }
+            | Self::Resolve { .. }
+            | Self::Reconcile => None,
+        }
+    }
+}

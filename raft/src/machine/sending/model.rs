@@ -1,0 +1,190 @@
+//! The records of outgoing payments. They are stored formats: never change a field or a variant.
+
+use crate::types::{LogTimeMs, Msat, NodePubkey, PaymentHash, Preimage};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A random number that identifies an attempt. LND stores it with its record of the payment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct AttemptTag(pub [u8; 16]);
+
+/// What the application asked for. `Debug` omits it, because a payment request contains a payment secret.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PaymentOrder {
+    /// The BOLT 11 payment request.
+    pub payment_request: String,
+    /// The other fields of the application's `SendPaymentRequest`, in protobuf. Cleared when the payment ends.
+    pub options: Vec<u8>,
+}
+
+impl fmt::Debug for PaymentOrder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PaymentOrder(…)")
+    }
+}
+
+/// The one request that an attempt may send. Its times are Unix times, which LND checks against its own clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttemptRequest {
+    /// The front node that routes the payment.
+    pub node: NodePubkey,
+    /// The attempt's tag.
+    pub tag: AttemptTag,
+    /// The time from which LND refuses the request's macaroon.
+    pub expires_at_ms: u64,
+    /// How long LND may send new HTLCs.
+    pub timeout_s: u16,
+    /// The time from which a request that LND has not recorded can no longer send an HTLC.
+    pub fence_ms: u64,
+}
+
+/// One try to pay through one front node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attempt {
+    /// The request.
+    pub request: AttemptRequest,
+    /// Whether a replica has reported that LND has a record with the tag.
+    pub is_seen: bool,
+    /// Why the attempt failed, if it did.
+    pub failure: Option<Failure>,
+}
+
+/// Why an attempt or a payment failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FailureReason {
+    /// LND ran out of time.
+    Timeout,
+    /// LND found no route, or no front node was available.
+    NoRoute,
+    /// LND reported an error that a retry cannot fix.
+    Error,
+    /// The receiver refused the payment.
+    IncorrectDetails,
+    /// The front node's balance is too low.
+    InsufficientBalance,
+    /// LND stopped because its caller had disconnected.
+    Canceled,
+    /// LND or its proxy refused the request, or the request was never sent.
+    Refused,
+    /// The request did not reach LND before its fence.
+    Fenced,
+    /// The caller's budget does not allow the payment.
+    OverBudget,
+    /// An operator declared the payment failed.
+    Resolved,
+}
+
+/// A failure with its explanation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The kind of failure.
+    pub reason: FailureReason,
+    /// A sentence for operators, at most [`DETAIL_BYTES_MAX`](super::DETAIL_BYTES_MAX) bytes.
+    pub detail: String,
+}
+
+/// The proof and cost of a payment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Success {
+    /// The preimage of the payment hash.
+    pub preimage: Preimage,
+    /// The routing fee.
+    pub fee_msat: Msat,
+    /// The settled HTLCs in protobuf, at most [`HTLCS_BYTES_MAX`](super::HTLCS_BYTES_MAX) bytes.
+    pub htlcs: Vec<u8>,
+    /// Whether another client of the front node paid the hash. The budget is not charged then.
+    pub is_foreign: bool,
+}
+
+/// The result of an attempt or a payment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// The receiver was paid.
+    Succeeded(Success),
+    /// No money has left, and none can leave.
+    Failed(Failure),
+}
+
+/// The end of a payment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PaymentEnd {
+    /// The sequence number of the end event.
+    pub sequence: u64,
+    /// The log time of the end.
+    pub time_ms: LogTimeMs,
+    /// The log time at which this record was appended to the archive.
+    pub archived_at_ms: LogTimeMs,
+    /// The result.
+    pub outcome: Outcome,
+}
+
+/// An outgoing payment. A hash whose payment failed can get a new payment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutgoingPayment {
+    /// The payment hash.
+    pub hash: PaymentHash,
+    /// Identifies the call that started the payment.
+    pub id: AttemptTag,
+    /// The sequence number of the start event.
+    pub index: u64,
+    /// The root key of the budget, or 0 for a payment that was adopted after a restore.
+    pub root_key: u64,
+    /// What the application asked for.
+    pub order: PaymentOrder,
+    /// The amount for the receiver.
+    pub amount_msat: Msat,
+    /// The lower of the caller's and the budget's fee limits.
+    pub fee_limit_msat: Msat,
+    /// The log time of the start.
+    pub created_at_ms: LogTimeMs,
+    /// The log time from which no attempt starts.
+    pub retry_until_ms: LogTimeMs,
+    /// The attempts, oldest first. While the payment is in flight, the last one is open.
+    pub attempts: Vec<Attempt>,
+    /// `None` while the payment is in flight.
+    pub end: Option<PaymentEnd>,
+}
+
+impl OutgoingPayment {
+    /// Returns the open attempt of a payment in flight.
+    #[must_use]
+    pub fn open_attempt(&self) -> Option<&Attempt> {
+        self.attempts.last().filter(|_| self.end.is_none())
+    }
+
+    /// Returns the result, or `None` while the payment is in flight.
+    #[must_use]
+    pub fn outcome(&self) -> Option<&Outcome> {
+        self.end.as_ref().map(|end| &end.outcome)
+    }
+
+    /// Returns whether the payment has failed, so that its hash can be paid again.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        matches!(self.outcome(), Some(Outcome::Failed(_)))
+    }
+
+    /// Returns the proof of a payment that succeeded.
+    #[must_use]
+    pub fn success(&self) -> Option<&Success> {
+        match self.outcome()? {
+            Outcome::Succeeded(success) => Some(success),
+            Outcome::Failed(_) => None,
+        }
+    }
+}
+
+/// Totals over all outgoing payments.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SendingTotals {
+    /// The number of payments that succeeded.
+    pub succeeded: u64,
+    /// The number of payments that failed.
+    pub failed: u64,
+    /// The number of failed payments whose hash got a new payment.
+    pub replaced: u64,
+    /// The amounts that the cluster paid.
+    pub sent_msat: u64,
+    /// The routing fees that the cluster paid.
+    pub fees_msat: u64,
+}

@@ -1,0 +1,57 @@
+//! Outgoing payments after a restore.
+//!
+//! The original cluster may have paid after the backup was taken. The restored cluster therefore starts no payment and
+//! fails none until it has adopted the payments that the front nodes have recorded.
+
+use super::command::NewPayment;
+use super::model::{AttemptRequest, Failure, FailureReason};
+use crate::machine::reply::{Reply, invalid};
+use crate::machine::shared::CopyOnWrite;
+use crate::machine::state::State;
+use crate::types::NodePubkey;
+
+impl State {
+    /// Returns whether the cluster was restored and its outgoing payments are not reconciled yet.
+    #[must_use]
+    pub fn needs_payment_reconciliation(&self) -> bool {
+        self.restored().is_some_and(|restored| self.sending.reconciled != Some(restored.at))
+    }
+
+    pub(super) fn adopt_payment(&mut self, new: &NewPayment, node: NodePubkey) -> Reply {
+        if !self.needs_payment_reconciliation() {
+            return invalid("the outgoing payments are already reconciled");
+        }
+        let latest = self.payment_in_flight(&new.hash).or(self.recalled.payment.as_ref());
+        let is_known = latest.is_some_and(|latest| {
+            let is_same = latest.attempts.last().is_some_and(|attempt| attempt.request.tag == new.id);
+            latest.success().is_some() || (is_same && latest.end.is_none())
+        });
+        if is_known {
+            return Reply::Done;
+        }
+        let mut payment = match self.sending.in_flight.remove(&new.hash) {
+            Some(payment) => CopyOnWrite::into_inner(payment),
+            None => self.new_payment(new),
+        };
+        if let Some(attempt) = payment.attempts.last_mut() {
+            let detail = "the original cluster ended this attempt after the backup".to_owned();
+            attempt.failure = Some(Failure { reason: FailureReason::Canceled, detail });
+        }
+        (payment.order, payment.amount_msat) = (new.order.clone(), new.amount_msat);
+        // The reconciliation has waited for the fences of the original cluster's requests.
+        self.open_attempt(
+            payment,
+            AttemptRequest { node, tag: new.id, expires_at_ms: 0, timeout_s: 0, fence_ms: 0 },
+        );
+        self.note_attempt_seen(&new.hash, new.id)
+    }
+
+    pub(super) fn reconcile_payments(&mut self) -> Reply {
+        if self.needs_payment_reconciliation() {
+            self.sending.reconciled = self.restored().map(|restored| restored.at);
+            // The original cluster may have reported these payments as failed, so none may get another attempt.
+            self.sending.in_flight.values_mut().for_each(|payment| payment.make_mut().retry_until_ms = 0);
+        }
+        Reply::Done
+    }
+}

@@ -1,0 +1,252 @@
+//! Outgoing payments and their budgets.
+
+use super::*;
+use mux_raft::consensus::StateCell;
+use mux_raft::machine::sending::*;
+
+const SHOP: u64 = 77;
+const HOUR_MS: u64 = 3_600_000;
+const LIMITS: BudgetLimits = BudgetLimits {
+    payment_max_msat: Msat(5_000),
+    day_max_msat: Msat(10_000),
+    fee_base_msat: Msat(100),
+    fee_ppm: 0,
+};
+
+fn tag(number: u8) -> AttemptTag {
+    AttemptTag([number; 16])
+}
+
+fn request(node_number: u8, tag_number: u8) -> AttemptRequest {
+    AttemptRequest {
+        node: node(node_number),
+        tag: tag(tag_number),
+        expires_at_ms: NOW,
+        timeout_s: 60,
+        fence_ms: NOW + 80_000,
+    }
+}
+
+fn new(invoice: u8, tag_number: u8, amount_msat: u64) -> NewPayment {
+    NewPayment {
+        hash: hash(invoice),
+        id: tag(tag_number),
+        root_key: SHOP,
+        order: PaymentOrder { payment_request: "lnbc1".into(), options: vec![1] },
+        amount_msat: Msat(amount_msat),
+        fee_limit_msat: Msat(1_000),
+        timeout_ms: 60_000,
+    }
+}
+
+fn start(invoice: u8, tag_number: u8, amount_msat: u64, follows: u64) -> SendingCommand {
+    SendingCommand::Start {
+        payment: new(invoice, tag_number, amount_msat),
+        follows,
+        attempt: Ok(request(1, tag_number)),
+    }
+}
+
+fn paid(invoice: u8) -> Outcome {
+    Outcome::Succeeded(Success {
+        preimage: preimage(invoice),
+        fee_msat: Msat(10),
+        htlcs: vec![1],
+        is_foreign: false,
+    })
+}
+
+fn no_route() -> Outcome {
+    Outcome::Failed(Failure { reason: FailureReason::NoRoute, detail: String::new() })
+}
+
+fn end(invoice: u8, tag_number: u8, outcome: Outcome, next: Option<AttemptRequest>) -> SendingCommand {
+    SendingCommand::EndAttempt { hash: hash(invoice), tag: tag(tag_number), outcome, next }
+}
+
+fn budget(root_key: u64, name: &str) -> SendingCommand {
+    SendingCommand::SetBudget { root_key, name: name.into(), limits: LIMITS }
+}
+
+impl MachineHarness {
+    fn try_sending(&mut self, command: SendingCommand) -> bool {
+        self.run(Command::Sending(Box::new(command))) == Reply::Done
+    }
+
+    fn sending(&mut self, command: SendingCommand) {
+        assert!(self.try_sending(command));
+    }
+
+    fn cell(&self) -> StateCell {
+        StateCell::new(self.state.clone(), self.archive.clone())
+    }
+
+    fn payment(&self, invoice: u8) -> OutgoingPayment {
+        self.cell().find_payment(&hash(invoice)).unwrap().unwrap()
+    }
+
+    fn failure(&self, invoice: u8) -> Option<FailureReason> {
+        match self.payment(invoice).outcome()? {
+            Outcome::Failed(failure) => Some(failure.reason),
+            Outcome::Succeeded(_) => None,
+        }
+    }
+
+    fn open_tag(&self, invoice: u8) -> Option<AttemptTag> {
+        self.payment(invoice).open_attempt().map(|attempt| attempt.request.tag)
+    }
+
+    fn jump(&mut self, ms: u64) {
+        self.time_ms += ms;
+        self.run(Command::Tick);
+    }
+}
+
+fn with_budget() -> MachineHarness {
+    let mut world = raised(2);
+    world.sending(budget(SHOP, "shop"));
+    world
+}
+
+#[test]
+fn a_hash_has_one_open_attempt_and_is_paid_once() {
+    let mut world = with_budget();
+    world.sending(start(1, 1, 1_000, 0));
+    world.sending(start(1, 2, 1_000, 1));
+    assert_eq!(world.open_tag(1), Some(tag(1)));
+    world.sending(end(1, 1, no_route(), Some(request(2, 3))));
+    world.sending(end(1, 1, no_route(), Some(request(2, 4))));
+    assert_eq!(world.open_tag(1), Some(tag(3)), "only the first replica to end an attempt starts the next");
+    assert!(!world.try_sending(end(1, 3, paid(2), None)), "the preimage is wrong");
+    world.sending(end(1, 3, paid(1), None));
+    world.sending(start(1, 5, 1_000, 1));
+    assert_eq!(world.payment(1).outcome(), Some(&paid(1)));
+    assert_eq!(
+        world.state.sending_totals(),
+        SendingTotals { succeeded: 1, sent_msat: 1_000, fees_msat: 10, ..Default::default() }
+    );
+}
+
+#[test]
+fn a_delayed_proposal_cannot_revive_a_failed_payment() {
+    let mut world = with_budget();
+    world.sending(start(1, 1, 1_000, 0));
+    world.sending(end(1, 1, no_route(), None));
+    world.sending(start(1, 1, 1_000, 0));
+    world.sending(end(1, 1, no_route(), Some(request(2, 2))));
+    assert_eq!(world.failure(1), Some(FailureReason::NoRoute));
+    world.sending(start(1, 3, 1_000, 1));
+    assert_eq!(world.open_tag(1), Some(tag(3)), "the application may send again");
+    let events = world.cell().payment_events(1..=u64::MAX, false, 9).unwrap();
+    assert_eq!(
+        events.iter().map(|(sequence, one)| (*sequence, one.index)).collect::<Vec<_>>(),
+        [(1, 1), (2, 1), (3, 3)]
+    );
+}
+
+#[test]
+fn no_attempt_starts_after_the_timeout_or_a_revocation() {
+    let late = |world: &mut MachineHarness| world.jump(60_000);
+    let revoked =
+        |world: &mut MachineHarness| drop(world.run(Command::SetRootKey { id: SHOP, revoked: true }));
+    for change in [late, revoked] {
+        let mut world = with_budget();
+        world.sending(start(1, 1, 1_000, 0));
+        change(&mut world);
+        world.sending(end(1, 1, no_route(), Some(request(2, 2))));
+        assert_eq!(world.failure(1), Some(FailureReason::NoRoute));
+    }
+}
+
+#[test]
+fn a_budget_reserves_amounts_and_fees_and_holds_in_any_24_hours() {
+    let mut world = with_budget();
+    world.sending(start(1, 1, 5_001, 0));
+    assert_eq!(world.failure(1), Some(FailureReason::OverBudget));
+    world.sending(start(2, 2, 5_000, 0));
+    assert_eq!(world.payment(2).fee_limit_msat, Msat(100));
+    world.sending(start(3, 3, 4_801, 0));
+    assert_eq!(world.failure(3), Some(FailureReason::OverBudget));
+    world.sending(end(2, 2, paid(2), None));
+    world.sending(start(4, 4, 4_890, 0));
+    assert_eq!(world.state.reserved_msat(SHOP), 4_990, "the unused fee limit was released");
+    world.sending(end(4, 4, no_route(), None));
+    world.jump(24 * HOUR_MS);
+    world.sending(start(5, 5, 5_000, 0));
+    assert_eq!(world.failure(5), Some(FailureReason::OverBudget));
+    world.jump(HOUR_MS);
+    world.sending(start(6, 6, 5_000, 0));
+    assert_eq!(world.open_tag(6), Some(tag(6)));
+}
+
+#[test]
+fn only_a_new_root_key_gets_a_budget() {
+    let mut world = with_budget();
+    world.run(Command::SetRootKey { id: 5, revoked: false });
+    for (root_key, name) in [(0, "default"), (5, "existing"), (6, "shop"), (6, "")] {
+        assert!(!world.try_sending(budget(root_key, name)), "{root_key} {name}");
+    }
+    world.run(Command::SetRootKey { id: SHOP, revoked: true });
+    assert!(!world.try_sending(budget(SHOP, "shop")));
+    world.sending(start(1, 1, 1, 0));
+    assert_eq!(world.failure(1), Some(FailureReason::OverBudget));
+    world.sending(budget(6, "shop"));
+}
+
+#[test]
+fn a_node_with_an_open_attempt_stays_until_an_operator_resolves_it_after_the_fence() {
+    let mut world = with_budget();
+    world.sending(start(1, 1, 1_000, 0));
+    let remove = Command::RemoveFrontNode { node: node(1), force: true };
+    assert!(matches!(world.run(remove.clone()), Reply::Rejected(_)));
+    let resolve = SendingCommand::Resolve { hash: hash(1), tag: tag(1), outcome: no_route() };
+    assert!(!world.try_sending(resolve.clone()));
+    world.jump(80_000);
+    world.sending(resolve);
+    assert_eq!(world.run(remove), Reply::Done);
+}
+
+#[test]
+fn retention_forgets_failures_but_never_a_paid_hash() {
+    let mut world = with_budget();
+    world.run(Command::SetRetention { keep_finished_ms: Some(HOUR_MS) });
+    for (invoice, outcome) in [(1, paid(1)), (2, no_route())] {
+        world.sending(start(invoice, invoice, 1_000, 0));
+        world.sending(end(invoice, invoice, outcome, None));
+    }
+    for _ in 0..3 {
+        world.jump(HOUR_MS);
+        world.jump(1);
+    }
+    let tip = world.state.archive_tip();
+    assert!(tip.first >= 3 && tip.next == tip.first + 1, "{tip:?}");
+    assert_eq!(world.cell().find_payment(&hash(2)), Ok(None));
+    world.sending(start(1, 9, 1_000, 0));
+    let kept = world.payment(1);
+    assert_eq!((&kept.success().unwrap().preimage, kept.order.payment_request.as_str()), (&preimage(1), ""));
+    assert_eq!(world.cell().payment_events(1..=9, true, 9).unwrap(), [(2, kept.clone()), (1, kept)]);
+}
+
+#[test]
+fn a_restored_cluster_neither_starts_nor_fails_a_payment_until_it_is_reconciled() {
+    let mut world = with_budget();
+    world.sending(start(1, 1, 1_000, 0));
+    let lasting = NewPayment { timeout_ms: 24 * HOUR_MS, ..new(2, 2, 1_000) };
+    world.sending(SendingCommand::Start { payment: lasting, follows: 0, attempt: Ok(request(1, 2)) });
+    restore(&mut world);
+    assert!(!world.try_sending(start(3, 3, 1_000, 0)));
+    assert!(!world.try_sending(end(1, 1, no_route(), None)));
+    // The original cluster paid the first hash through node 2, and sent one that the backup lacks.
+    for (invoice, tag_number) in [(1, 11), (4, 14), (4, 14)] {
+        world.sending(SendingCommand::Adopt { payment: new(invoice, tag_number, 1_000), node: node(2) });
+    }
+    world.sending(SendingCommand::Reconcile);
+    world.sending(end(1, 1, no_route(), None));
+    assert_eq!((world.open_tag(1), world.payment(4).attempts.len()), (Some(tag(11)), 1));
+    world.sending(end(2, 2, no_route(), Some(request(2, 5))));
+    assert!(world.payment(2).has_failed(), "the original cluster may have reported the failure");
+    world.sending(start(3, 3, 1_000, 0));
+    assert_eq!(State::decode_snapshot(&world.state.encode_snapshot()).unwrap(), world.state);
+    restore(&mut world);
+    assert!(world.state.needs_payment_reconciliation(), "each restore needs its own");
+}
