@@ -2,6 +2,7 @@
 
 use super::firewall::FirewallConfig;
 use super::service::ListenerKind;
+use super::spending::SendingConfig;
 use muxd_common::config::{
     ConfigError, ConfigReader, ConfigSources, FileChecker, Problem, example_of, is_below, placed, wrong_alias,
 };
@@ -62,6 +63,9 @@ pub struct LndConfig {
     /// The firewall of this LND, from `[firewall]`. It is here because [`ProxyConfig`] cannot get new fields.
     #[serde(skip)]
     pub firewall: FirewallConfig,
+    /// The `[sending]` section, which is here for the same reason.
+    #[serde(skip)]
+    pub sending: Option<SendingConfig>,
 }
 
 /// The `[cluster]` section.
@@ -130,6 +134,7 @@ impl ProxyConfig {
         let (firewall, mut wrong) =
             FirewallConfig::read(&mut reader, &mut given, file, config.cluster.is_some());
         config.lnd.firewall = firewall;
+        config.lnd.sending = given.contains_key("sending").then(|| reader.section(&mut given, "sending"));
         let (misread, replaced) = reader.finish(&given);
         problems.extend(misread);
         config.resolve(base);
@@ -184,6 +189,7 @@ impl ProxyConfig {
         {
             *path = base.join(&*path);
         }
+        lnd.sending.iter_mut().for_each(|sending| sending.resolve(base));
         // Leave an invalid address unchanged, so that `check` reports it.
         if let Ok(settled) = Address::parse(&lnd.address, Some(GRPC_PORT)) {
             lnd.address = settled.to_string();
@@ -201,6 +207,9 @@ impl ProxyConfig {
         files.macaroon(macaroon, &self.lnd.macaroon);
         if let Some(path) = &self.lnd.client_ca {
             files.certificates("lnd.client_ca", path);
+        }
+        if let Some(sending) = &self.lnd.sending {
+            sending.check(self.cluster.is_some(), &mut files);
         }
         self.check_listeners(&mut problems);
         self.check_interceptors(&mut problems);

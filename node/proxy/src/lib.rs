@@ -8,7 +8,7 @@
 //! * `firewall` connects the HTLC firewall to its API, its files and LND's channel acceptor.
 //! * `clients` serves the interceptor RPCs, and `access` authorizes callers.
 //! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client. `event_filter` hides the
-//!   cluster's settlements from other interceptors.
+//!   cluster's settlements from other interceptors. `spending` caps the replicas' outgoing payments.
 //! * `service` combines these parts, `run` adds the listeners, and `config` loads `proxy.toml`.
 //! * `listener_tls` loads and reloads the certificates of the listeners.
 //! * `hot_restart` hands over to a new process. `standby` is the process that takes over after a crash.
@@ -31,6 +31,7 @@ mod routing;
 mod run;
 mod service;
 mod slot;
+mod spending;
 mod standby;
 mod telemetry;
 mod upstream;

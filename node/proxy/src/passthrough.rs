@@ -6,6 +6,7 @@ use super::event_filter::{SUBSCRIBE_HTLC_EVENTS, without_cluster_settlements};
 use super::routing::ClientRole;
 use super::service::ListenerKind;
 use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
+use super::spending::{SEND_PAYMENT, SpendingCap};
 use super::upstream::UpstreamConnection;
 use axum::Router;
 use axum::body::Body;
@@ -41,6 +42,7 @@ pub(super) struct Passthrough {
     pairs: Arc<Mutex<Vec<ConnectionPair>>>,
     pub(super) allows_remote_unlock: bool,
     pub(super) hides_cluster_settlements: bool,
+    pub(super) cap: Option<Arc<SpendingCap>>,
 }
 
 /// A weak reference to a client's connection, and the matching connection to LND.
@@ -61,6 +63,7 @@ impl Passthrough {
             pairs: Arc::default(),
             allows_remote_unlock: false,
             hides_cluster_settlements: false,
+            cap: None,
         }
     }
 
@@ -108,8 +111,15 @@ impl Passthrough {
             upstream.require_macaroons().await?;
         }
         let is_filtered = self.hides_cluster_settlements && request.uri().path() == SUBSCRIBE_HTLC_EVENTS;
+        let charged = match self.cap.as_ref().filter(|_| request.uri().path() == SEND_PAYMENT) {
+            Some(cap) => cap.authorize(&mut request, &upstream).await?.map(|tag| (cap, tag)),
+            None => None,
+        };
         let ready = upstream.channel.ready().await.map_err(broken)?;
         let answer = ready.call(request.map(tonic::body::Body::new)).await.map_err(broken)?;
+        if let Some((cap, tag)) = charged {
+            cap.note_response(&tag, answer.headers()).await;
+        }
         let answer = answer.map(Body::new);
         Ok(if is_filtered { answer.map(without_cluster_settlements) } else { answer })
     }

@@ -102,7 +102,8 @@ impl Proxy {
         let has_cluster = config.cluster.is_some();
         let firewall = FirewallSetup::load(&config.lnd.firewall, has_cluster);
         let service = Service::start(lnd, &config.interceptors, has_cluster, firewall, stop.clone())
-            .with_remote_unlock(config.lnd.allow_remote_unlock);
+            .with_remote_unlock(config.lnd.allow_remote_unlock)
+            .with_sending(config.lnd.sending.clone());
         let pages = http_server::serve(http, metrics, service.slot_status());
         let pages = pages.map_err(|error| ProxyError::Listen(config.metrics.listen, error))?;
         let (http, stopped) = (pages.address(), stop.clone());

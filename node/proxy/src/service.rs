@@ -6,6 +6,7 @@ use super::firewall::{FirewallHandle, FirewallSetup};
 use super::passthrough::{self, Passthrough};
 use super::routing::WaitPolicy;
 use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
+use super::spending::{SendingConfig, SpendingCap};
 use muxd_front_node::{EndpointConfig, LndClient, LndNet, LocalLnd};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -80,11 +81,18 @@ impl Service {
         self
     }
 
+    /// Lets replicas pay with the proxy's macaroon.
+    pub(super) fn with_sending(mut self, config: Option<SendingConfig>) -> Self {
+        self.passthrough.cap = config.map(|config| Arc::new(SpendingCap::new(config)));
+        self
+    }
+
     /// Returns the gRPC routes for one listener.
     #[must_use]
     pub fn routes(&self, side: ListenerKind) -> Routes {
         let mut passthrough = self.passthrough.clone();
         passthrough.hides_cluster_settlements = self.has_cluster && side != ListenerKind::Cluster;
+        passthrough.cap = passthrough.cap.filter(|_| side == ListenerKind::Cluster);
         let routes = passthrough::router(self.slot.clone(), (side, self.serves_others), passthrough);
         routes.merge(self.firewall.routes(side == ListenerKind::Cluster)).into()
     }

@@ -1,0 +1,252 @@
+//! Pays for the replicas with a macaroon that only the proxy has, within a cap that a replica cannot change.
+//!
+//! A replica calls `SendPaymentV2` with its own macaroon, which cannot pay. The proxy checks the request, and passes it
+//! on with the paying macaroon. It copies the request's `time-before` caveat, so that LND still enforces the expiry.
+
+mod ledger;
+
+use super::upstream::UpstreamConnection;
+use axum::body::Body;
+use http::{HeaderMap, HeaderValue, Request};
+use http_body_util::{BodyExt as _, Limited};
+use ledger::{DAY_S, Ledger};
+use lightning_invoice::SignedRawBolt11Invoice;
+use mux_proto::lndapi::lnrpc::ListPaymentsRequest;
+use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_raft::types::PaymentHash;
+use muxd_common::config::{FileChecker, Problem};
+use muxd_common::input::encoded;
+use muxd_common::macaroon::Macaroon;
+use muxd_front_node::{PaymentClient, TAG_RECORD};
+use prost::Message as _;
+use serde::Deserialize;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+use subtle::ConstantTimeEq as _;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+
+pub(super) const SEND_PAYMENT: &str = "/routerrpc.Router/SendPaymentV2";
+
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+
+/// The time for reading a request and checking it with LND.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The interval at which the ledger is read from LND, and the shorter one while the cap is reached.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+const REFRESH_INTERVAL_AT_CAP: Duration = Duration::from_secs(1);
+
+const PAGE_SIZE: u64 = 5_000;
+
+/// The `[sending]` section.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SendingConfig {
+    /// The LND macaroon that permits `SendPaymentV2`.
+    pub macaroon: PathBuf,
+    /// A copy of the macaroon that the replicas have in `[[paying_nodes]]`.
+    pub caller_macaroon: PathBuf,
+    /// The limit for one payment's amount and fee limit together.
+    pub payment_max_sat: u64,
+    /// The limit for the payments that start in any 24 hours, with their fees.
+    pub day_max_sat: u64,
+}
+
+impl SendingConfig {
+    pub(super) fn resolve(&mut self, base: &Path) {
+        (self.macaroon, self.caller_macaroon) = (base.join(&self.macaroon), base.join(&self.caller_macaroon));
+    }
+
+    pub(super) fn check(&self, has_cluster: bool, files: &mut FileChecker) {
+        files.macaroon("sending.macaroon", &self.macaroon);
+        files.macaroon("sending.caller_macaroon", &self.caller_macaroon);
+        if !has_cluster {
+            files.problems.push(Problem::new(
+                "sending",
+                "only replicas can pay",
+                "add [cluster], or remove [sending]",
+            ));
+        }
+        let content = |path| std::fs::read(path).ok().map(|file| encoded::macaroon(&file).into_owned());
+        if content(&self.macaroon).is_some_and(|paying| Some(paying) == content(&self.caller_macaroon)) {
+            let wrong = "this is the paying macaroon, so a replica could bypass the cap";
+            let remedy = "bake a macaroon without SendPaymentV2 for the replicas";
+            files.problems.push(Problem::new("sending.caller_macaroon", wrong, remedy));
+        }
+    }
+}
+
+/// What a request may cost.
+#[derive(Debug, PartialEq, Eq)]
+struct Claim {
+    hash: PaymentHash,
+    tag: Vec<u8>,
+    cost_msat: u64,
+}
+
+/// The cap on the replicas' payments.
+pub(super) struct SpendingCap {
+    config: SendingConfig,
+    /// The ledger, and when it was last read from LND.
+    ledger: Mutex<(Ledger, Option<Instant>)>,
+}
+
+impl SpendingCap {
+    pub(super) fn new(config: SendingConfig) -> Self {
+        let ledger = Ledger::new(
+            config.payment_max_sat.saturating_mul(1_000),
+            config.day_max_sat.saturating_mul(1_000),
+        );
+        for result in ["sent", "refused"] {
+            metrics::counter!("mux_proxy_payments_total", "result" => result).increment(0);
+        }
+        Self { config, ledger: Mutex::new((ledger, None)) }
+    }
+
+    /// Gives a replica's request the paying macaroon if it is within the cap, and returns its tag. Leaves a request with
+    /// another macaroon unchanged, for LND to authorize.
+    pub(super) async fn authorize(
+        &self,
+        request: &mut Request<Body>,
+        lnd: &UpstreamConnection,
+    ) -> Result<Option<Vec<u8>>, Status> {
+        let Some((caller, expiry)) = self.caller(request.headers()).await else { return Ok(None) };
+        let admit = self.admit(request, PaymentClient::new(lnd.channel.clone(), caller), &expiry);
+        let admitted = timeout(CHECK_TIMEOUT, Box::pin(admit))
+            .await
+            .unwrap_or_else(|_| Err("the check timed out".into()));
+        let result = if admitted.is_ok() { "sent" } else { "refused" };
+        metrics::counter!("mux_proxy_payments_total", "result" => result).increment(1);
+        // This code tells the replica that nothing was sent.
+        admitted.map(Some).map_err(|why| {
+            tracing::warn!("refused a replica's payment: {why}");
+            Status::permission_denied(format!("the proxy refused the payment: {why}"))
+        })
+    }
+
+    /// Releases a request's charge if LND refused it without a stream.
+    pub(super) async fn note_response(&self, tag: &[u8], headers: &HeaderMap) {
+        if Status::from_header_map(headers).is_some_and(|status| muxd_front_node::is_refusal(&status)) {
+            self.ledger.lock().await.0.release(tag);
+        }
+    }
+
+    /// Returns the caller's macaroon and its last caveat, if it is the replicas' macaroon with an expiry.
+    async fn caller(&self, headers: &HeaderMap) -> Option<(Macaroon, String)> {
+        let given = Macaroon::parse(&hex::decode(headers.get("macaroon")?.as_bytes()).ok()?).ok()?;
+        let expiry = String::from_utf8(given.caveats().last()?.condition.clone()).ok()?;
+        let known =
+            read(&self.config.caller_macaroon).await.inspect_err(|why| tracing::warn!("{why}")).ok()?;
+        let is_known: bool = known.with_caveat(&expiry).to_bytes().ct_eq(&given.to_bytes()).into();
+        (is_known && expiry.starts_with("time-before ")).then_some((given, expiry))
+    }
+
+    async fn admit(
+        &self,
+        request: &mut Request<Body>,
+        lnd: PaymentClient,
+        expiry: &str,
+    ) -> Result<Vec<u8>, String> {
+        let body = Limited::new(std::mem::take(request.body_mut()), REQUEST_BYTES_MAX).collect().await;
+        let body = body.map_err(|error| error.to_string())?.to_bytes();
+        let [0, _, _, _, _, message @ ..] = &*body else {
+            return Err("the request is not one gRPC message".into());
+        };
+        let message = SendPaymentRequest::decode(message).map_err(|error| error.to_string())?;
+        let claim = claim(&message)?;
+        let paying = read(&self.config.macaroon).await?.with_caveat(expiry);
+        let mut paying =
+            HeaderValue::try_from(hex::encode(paying.to_bytes())).map_err(|error| error.to_string())?;
+        // This call also lets LND refuse a revoked macaroon.
+        let earlier = lnd.track(&claim.hash).await.map_err(|status| status.message().to_owned())?;
+        let (ledger, refreshed_at) = &mut *self.ledger.lock().await;
+        // LND overwrites a failed payment, after which the ledger could not learn of the failure.
+        earlier.iter().for_each(|(payment, _)| ledger.observe(payment));
+        let interval = if ledger.has_room(claim.cost_msat, now_s()) {
+            REFRESH_INTERVAL
+        } else {
+            REFRESH_INTERVAL_AT_CAP
+        };
+        if refreshed_at.is_none_or(|at| at.elapsed() >= interval) {
+            refresh(ledger, &lnd)
+                .await
+                .map_err(|status| format!("cannot list the payments: {}", status.message()))?;
+            *refreshed_at = Some(Instant::now());
+        }
+        ledger.charge(&claim.tag, claim.cost_msat, now_s())?;
+        // Encode the request again, so that LND sees only the fields that were checked.
+        let message = message.encode_to_vec();
+        let length = u32::try_from(message.len()).map_err(|error| error.to_string())?;
+        *request.body_mut() = Body::from([&[0][..], &length.to_be_bytes(), &message].concat());
+        paying.set_sensitive(true);
+        request.headers_mut().insert("macaroon", paying);
+        request.headers_mut().remove(http::header::CONTENT_LENGTH);
+        // Another subtype would make LND decode the message with another codec.
+        request
+            .headers_mut()
+            .insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        Ok(claim.tag)
+    }
+}
+
+/// Returns the most that a request can cost.
+fn claim(request: &SendPaymentRequest) -> Result<Claim, String> {
+    let tag = request.first_hop_custom_records.get(&TAG_RECORD).filter(|tag| tag.len() == 16);
+    let tag = tag.ok_or("the request has no tag")?.to_vec();
+    let invoice: SignedRawBolt11Invoice =
+        request.payment_request.parse().map_err(|_| "the payment request is invalid")?;
+    let invoice = invoice.raw_invoice();
+    if request.amp || (invoice.hrp.raw_amount.is_some() && invoice.amount_pico_btc().is_none()) {
+        return Err("the payment uses AMP, or its amount is out of range".into());
+    }
+    let hash = invoice.payment_hash().and_then(|hash| hash.0.to_string().parse().ok());
+    let given = [
+        (request.amt, 1_000),
+        (request.amt_msat, 1),
+        (request.fee_limit_sat, 1_000),
+        (request.fee_limit_msat, 1),
+    ];
+    // LND converts a negative number to a huge one.
+    let cost_msat = given
+        .into_iter()
+        .try_fold(invoice.amount_pico_btc().unwrap_or(0).div_ceil(10), |sum, (value, unit)| {
+            sum.checked_add(u64::try_from(value).ok()?.checked_mul(unit)?)
+        });
+    Ok(Claim {
+        hash: hash.ok_or("the payment request has no payment hash")?,
+        tag,
+        cost_msat: cost_msat.ok_or("an amount is out of range")?,
+    })
+}
+
+/// Reads the last day's payments from LND, which makes the cap outlast a restart of the proxy.
+async fn refresh(ledger: &mut Ledger, lnd: &PaymentClient) -> Result<(), Status> {
+    let mut request = ListPaymentsRequest {
+        include_incomplete: true,
+        max_payments: PAGE_SIZE,
+        creation_date_start: now_s().saturating_sub(DAY_S),
+        omit_hops: true,
+        ..ListPaymentsRequest::default()
+    };
+    loop {
+        let payments = lnd.list(request).await?.payments;
+        let Some(last) = payments.iter().map(|payment| payment.payment_index).max() else { return Ok(()) };
+        payments.iter().for_each(|payment| ledger.observe(payment));
+        request.index_offset = last;
+    }
+}
+
+async fn read(path: &Path) -> Result<Macaroon, String> {
+    let unusable = |why: String| format!("cannot use the macaroon {}: {why}", path.display());
+    let file = tokio::fs::read(path).await.map_err(|error| unusable(error.to_string()))?;
+    Macaroon::parse(&encoded::macaroon(&file)).map_err(|error| unusable(error.to_string()))
+}
+
+fn now_s() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,81 @@
+//! The pure accounting of the proxy's cap. A request counts with its fee limit until LND reports what it cost.
+
+use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+use muxd_front_node::TAG_RECORD;
+use std::collections::BTreeMap;
+
+pub(super) const DAY_S: u64 = 86_400;
+
+/// The most requests in a day. This bounds the memory that a replica can make the proxy use.
+const REQUESTS_MAX: usize = 500_000;
+
+struct Charge {
+    started_s: u64,
+    msat: u64,
+}
+
+/// The cluster's payments of the last day, by tag.
+pub(super) struct Ledger {
+    payment_max_msat: u64,
+    day_max_msat: u64,
+    charges: BTreeMap<Vec<u8>, Charge>,
+}
+
+impl Ledger {
+    pub(super) fn new(payment_max_msat: u64, day_max_msat: u64) -> Self {
+        Self { payment_max_msat, day_max_msat, charges: BTreeMap::new() }
+    }
+
+    /// Updates a payment's charge from LND's record. Ignores payments that the cluster did not send.
+    pub(super) fn observe(&mut self, payment: &Payment) {
+        let Some(tag) = payment.first_hop_custom_records.get(&TAG_RECORD) else { return };
+        let value_msat = payment.value_msat.unsigned_abs();
+        // LND does not report the fee limit of a payment in flight.
+        let charge = self.charges.entry(tag.to_vec()).or_insert_with(|| Charge {
+            started_s: payment.creation_time_ns.unsigned_abs().div_ceil(1_000_000_000),
+            msat: self.payment_max_msat.max(value_msat),
+        });
+        match payment.status() {
+            PaymentStatus::Succeeded => {
+                charge.msat = value_msat.saturating_add(payment.fee_msat.unsigned_abs())
+            }
+            PaymentStatus::Failed => charge.msat = 0,
+            _ if charge.msat == 0 => charge.msat = self.payment_max_msat.max(value_msat),
+            _ => {}
+        }
+    }
+
+    pub(super) fn release(&mut self, tag: &[u8]) {
+        if let Some(charge) = self.charges.get_mut(tag) {
+            charge.msat = 0;
+        }
+    }
+
+    pub(super) fn has_room(&mut self, msat: u64, now_s: u64) -> bool {
+        self.charges.retain(|_, charge| charge.started_s.saturating_add(DAY_S) >= now_s);
+        self.charges.values().map(|charge| charge.msat).fold(msat, u64::saturating_add) <= self.day_max_msat
+    }
+
+    /// Charges a request, or explains why it is not allowed.
+    pub(super) fn charge(&mut self, tag: &[u8], msat: u64, now_s: u64) -> Result<(), String> {
+        if msat > self.payment_max_msat {
+            return Err(format!(
+                "its amount and fee limit exceed sending.payment_max_sat ({})",
+                self.payment_max_msat / 1_000
+            ));
+        }
+        if !self.has_room(msat, now_s) || self.charges.len() >= REQUESTS_MAX {
+            return Err(format!(
+                "sending.day_max_sat ({}) or {REQUESTS_MAX} requests per day are reached",
+                self.day_max_msat / 1_000
+            ));
+        }
+        // The failure of an earlier request with the tag would release this one's charge.
+        if self.charges.contains_key(tag) {
+            return Err("its tag was used before".into());
+        }
+        self.charges.insert(tag.to_vec(), Charge { started_s: now_s, msat });
+        Ok(())
+    }
+}

@@ -1,0 +1,81 @@
+use super::*;
+use bitcoin::hashes::{Hash as _, sha256};
+use bitcoin::secp256k1::{Secp256k1, SecretKey};
+use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
+use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+
+const NOW_S: u64 = 1_700_000_000;
+
+fn request(amount_msat: Option<u64>) -> SendPaymentRequest {
+    let mut invoice = InvoiceBuilder::new(Currency::Regtest)
+        .description(String::new())
+        .payment_hash(sha256::Hash::from_byte_array([1; 32]))
+        .payment_secret(PaymentSecret([2; 32]))
+        .duration_since_epoch(Duration::from_secs(NOW_S))
+        .min_final_cltv_expiry_delta(80);
+    if let Some(amount_msat) = amount_msat {
+        invoice = invoice.amount_milli_satoshis(amount_msat);
+    }
+    let key = SecretKey::from_slice(&[3; 32]).unwrap();
+    let invoice = invoice.build_signed(|hash| Secp256k1::new().sign_ecdsa_recoverable(hash, &key)).unwrap();
+    SendPaymentRequest {
+        payment_request: invoice.to_string(),
+        first_hop_custom_records: [(TAG_RECORD, vec![9; 16].into())].into(),
+        ..SendPaymentRequest::default()
+    }
+}
+
+fn record(tag: u8, status: PaymentStatus, value_msat: i64, fee_msat: i64) -> Payment {
+    Payment {
+        first_hop_custom_records: [(TAG_RECORD, vec![tag].into())].into(),
+        status: status.into(),
+        value_msat,
+        fee_msat,
+        creation_time_ns: NOW_S.cast_signed() * 1_000_000_000,
+        ..Payment::default()
+    }
+}
+
+#[test]
+fn a_request_costs_every_amount_that_lnd_could_use() {
+    let cost = |request| claim(&request).map(|claim| claim.cost_msat);
+    assert_eq!(cost(SendPaymentRequest { fee_limit_sat: 2, ..request(Some(5_000)) }), Ok(7_000));
+    assert_eq!(cost(SendPaymentRequest { amt: 3, fee_limit_msat: 1, ..request(None) }), Ok(3_001));
+    for wrong in [
+        SendPaymentRequest { fee_limit_msat: -1, ..request(Some(5_000)) },
+        SendPaymentRequest { amt: i64::MAX, ..request(None) },
+        SendPaymentRequest { amp: true, ..request(Some(5_000)) },
+        SendPaymentRequest { payment_request: String::new(), amt: 1, ..request(None) },
+        SendPaymentRequest { first_hop_custom_records: Default::default(), ..request(Some(5_000)) },
+    ] {
+        assert!(cost(wrong.clone()).is_err(), "{wrong:?}");
+    }
+}
+
+#[test]
+fn the_cap_counts_fee_limits_until_lnd_reports_the_cost() {
+    let mut ledger = Ledger::new(600, 1_000);
+    assert!(ledger.charge(&[1], 601, NOW_S).unwrap_err().contains("payment_max_sat"));
+    ledger.charge(&[1], 600, NOW_S).unwrap();
+    ledger.observe(&record(1, PaymentStatus::InFlight, 400, 0));
+    assert!(ledger.charge(&[2], 500, NOW_S).unwrap_err().contains("day_max_sat"));
+    ledger.observe(&record(1, PaymentStatus::Succeeded, 400, 100));
+    ledger.charge(&[2], 500, NOW_S).unwrap();
+    ledger.observe(&record(2, PaymentStatus::Failed, 500, 0));
+    assert!(ledger.charge(&[2], 500, NOW_S).unwrap_err().contains("used before"));
+    assert!(!ledger.has_room(501, NOW_S + DAY_S));
+    assert!(ledger.has_room(1_000, NOW_S + DAY_S + 1));
+}
+
+#[test]
+fn a_restarted_proxy_counts_the_clusters_payments_that_lnd_lists() {
+    let mut ledger = Ledger::new(600, 1_000);
+    ledger.observe(&record(1, PaymentStatus::Succeeded, 100, 5));
+    ledger.observe(&record(2, PaymentStatus::InFlight, 1, 0));
+    ledger.observe(&Payment {
+        first_hop_custom_records: Default::default(),
+        ..record(3, PaymentStatus::Succeeded, 900, 0)
+    });
+    assert!(ledger.has_room(295, NOW_S) && !ledger.has_room(296, NOW_S));
+}
