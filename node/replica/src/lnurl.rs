@@ -1,8 +1,8 @@
 //! Lightning addresses and LNURL-pay. A payer enters `shop@pay.example`, and their wallet requests an invoice from
 //! these endpoints.
 //!
-//! Implements LUD-06 (pay), LUD-16 (addresses), LUD-09 (success actions) and LUD-12 (comments); see
-//! <https://github.com/lnurl/luds>.
+//! Implements LUD-06 (pay), LUD-16 (addresses), LUD-09 (success actions), LUD-12 (comments) and LUD-21 (verify);
+//! see <https://github.com/lnurl/luds>.
 //!
 //! Every replica serves the endpoints without a quorum. The invoices are stateless, so an anonymous request costs one
 //! signature and stores nothing. Only an invoice with a comment or a tag is stored, and those requests have a lower

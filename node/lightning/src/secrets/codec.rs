@@ -131,6 +131,18 @@ impl SecretCodec {
         (!is_external).then(|| self.own_preimage(secret).payment_hash())
     }
 
+    /// Returns the terms in a secret without checking that the cluster issued it.
+    #[must_use]
+    pub fn unverified_terms(&self, secret: &PaymentSecret) -> Option<InvoiceTerms> {
+        unpack(&self.packed_terms(secret))
+    }
+
+    /// Derives the token that permits a payer to query the status of this payment request.
+    #[must_use]
+    pub fn status_token(&self, payment_request: &str) -> String {
+        hex::encode(&mac(&self.authentication, &[b"status token v1", payment_request.as_bytes()])[..16])
+    }
+
     /// Encrypts a client's preimage for storage in the Raft log before the settle decision. Without the cluster seed,
     /// the result is useless to a reader of data directories or backups.
     #[must_use]

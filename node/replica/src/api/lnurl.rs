@@ -1,10 +1,13 @@
-//! Creates invoices for Lightning addresses.
+//! Creates invoices for Lightning addresses, and reports their status to payers.
 
 use super::add_invoice::{InvoiceParams, PreimageSource};
 use super::context::Context;
 use super::error::ApiError;
+use super::view;
 use crate::lnurl::{InvoiceRequest, IssueError, Issuer};
-use muxd_lightning::invoice::InvoiceDescription;
+use mux_raft::machine::model::InvoiceState;
+use mux_raft::types::Preimage;
+use muxd_lightning::invoice::{self, InvoiceDescription};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -31,5 +34,18 @@ impl Issuer for Context {
                 Err(if matches!(error, ApiError::Invalid(_)) { IssueError::Amount } else { IssueError::Now })
             }
         }
+    }
+
+    fn status_token(&self, payment_request: &str) -> Option<String> {
+        Some(self.keys.secrets().status_token(payment_request))
+    }
+
+    /// Reads this replica's state without a read barrier. Payers poll, and an invoice that is SETTLED stays so.
+    async fn settled_preimage(&self, payment_request: &str) -> Result<Option<Preimage>, IssueError> {
+        let own =
+            invoice::parse(&self.keys, self.config.network, payment_request).map_err(|_| IssueError::Now)?;
+        let found = self.find_invoice(own.hash).await.map_err(|_| IssueError::Now)?;
+        let settled = found.filter(|found| found.invoice.state == InvoiceState::Settled);
+        Ok(settled.and_then(|found| view::preimage(&self.keys, &found.invoice)))
     }
 }

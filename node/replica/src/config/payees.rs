@@ -82,12 +82,18 @@ impl Payee {
         answer
     }
 
+    /// Returns the URL at which the payer can check whether this invoice was paid (LUD-21).
+    pub(crate) fn verify_url(&self, token: &str, payment_request: &str) -> String {
+        let name = self.address.split('@').next().unwrap_or_default();
+        format!("{}/{name}/verify/{token}/{payment_request}", self.pages)
+    }
+
     fn with_tag(&self, tag: &str) -> Self {
         Self { address: self.address.replacen('@', &format!("+{tag}@"), 1), ..self.clone() }
     }
 
     /// Validates a payer's amount and comment against this payee's limits. Replaces control characters in the comment
-    /// with spaces.
+    /// with spaces, and drops the comment if the payee accepts none.
     ///
     /// # Errors
     /// Returns a message for the payer.
@@ -98,12 +104,10 @@ impl Payee {
         if amount < self.min || amount > self.max {
             return Err(format!("the amount must be {} to {} millisatoshi", self.min.0, self.max.0));
         }
-        let comment = comment.unwrap_or_default().trim();
+        // Some wallets send a comment without checking whether the address accepts one.
+        let comment = comment.filter(|_| self.comment_max > 0).unwrap_or_default().trim();
         if comment.chars().count() > self.comment_max {
-            return Err(match self.comment_max {
-                0 => "this address does not accept comments".to_owned(),
-                max => format!("the comment is longer than {max} characters"),
-            });
+            return Err(format!("the comment is longer than {} characters", self.comment_max));
         }
         Ok((amount, comment.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()))
     }

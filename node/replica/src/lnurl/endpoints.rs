@@ -11,17 +11,21 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use mux_raft::clock::Clock;
-use mux_raft::types::Msat;
+use mux_raft::types::{Msat, Preimage};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use subtle::ConstantTimeEq as _;
 
 /// Maximum number of invoices per second. This is a tenth of what one CPU core can sign.
 const INVOICES_PER_SECOND: u32 = 200;
 
 /// Maximum number of invoices with a comment or a tag per second. Each of them adds an entry to the Raft log.
 const STORED_PER_SECOND: u32 = 10;
+
+/// Maximum number of status queries per second. Each of them may read the archive.
+const QUERIES_PER_SECOND: u32 = 1_000;
 
 /// Maximum length of a query string, in bytes. This is enough for an amount and a percent-encoded comment in a
 /// non-Latin script.
@@ -58,6 +62,20 @@ pub trait Issuer: Send + Sync + 'static {
     /// # Errors
     /// Returns [`IssueError`] if the amount is invalid or the cluster cannot issue an invoice now.
     async fn issue(&self, order: InvoiceRequest) -> Result<String, IssueError>;
+
+    /// Returns the unguessable part of the URL at which the payer can check an invoice's status (LUD-21), or `None` if
+    /// the issuer does not support such queries.
+    fn status_token(&self, _payment_request: &str) -> Option<String> {
+        None
+    }
+
+    /// Returns the preimage of an invoice from [`Self::issue`] if the invoice is SETTLED.
+    ///
+    /// # Errors
+    /// Returns [`IssueError::Now`] if the status is temporarily unavailable.
+    async fn settled_preimage(&self, _payment_request: &str) -> Result<Option<Preimage>, IssueError> {
+        Err(IssueError::Now)
+    }
 }
 
 struct EndpointState {
@@ -66,17 +84,20 @@ struct EndpointState {
     clock: Arc<dyn Clock>,
     invoices: Mutex<RateLimiter>,
     stored: Mutex<RateLimiter>,
+    queries: Mutex<RateLimiter>,
 }
 
 /// Returns the HTTP routes for these payees.
 pub fn router(payees: Payees, issuer: Arc<dyn Issuer>, clock: Arc<dyn Clock>) -> Router {
     let rate = |per_second| Mutex::new(RateLimiter::new(per_second));
-    let (invoices, stored) = (rate(INVOICES_PER_SECOND), rate(STORED_PER_SECOND));
+    let (invoices, stored, queries) =
+        (rate(INVOICES_PER_SECOND), rate(STORED_PER_SECOND), rate(QUERIES_PER_SECOND));
     Router::new()
         .route(&format!("{PATH}/{{name}}"), get(describe))
         .route(&format!("{PATH}/{{name}}/invoice"), get(invoice))
+        .route(&format!("{PATH}/{{name}}/verify/{{token}}/{{payment_request}}"), get(verify))
         .fallback(async || refused("unknown", StatusCode::NOT_FOUND, "page not found"))
-        .with_state(Arc::new(EndpointState { payees, issuer, clock, invoices, stored }))
+        .with_state(Arc::new(EndpointState { payees, issuer, clock, invoices, stored, queries }))
 }
 
 async fn describe(State(shared): State<Arc<EndpointState>>, Path(name): Path<String>) -> Response {
@@ -112,20 +133,54 @@ async fn invoice(
     let memo = memo(&payee.address, comment);
     let now = shared.clock.monotonic();
     if !shared.invoices.lock().take(now) || (!memo.is_empty() && !shared.stored.lock().take(now)) {
-        return refused("limited", StatusCode::TOO_MANY_REQUESTS, "too many requests: try again later");
+        return rate_limited();
     }
     let (description_hash, address) = (payee.description_hash(), payee.address.clone());
     match shared.issuer.issue(InvoiceRequest { amount, description_hash, address, memo }).await {
-        Ok(text) => answer("invoice", StatusCode::OK, payee.answered(&text)),
+        Ok(text) => {
+            let mut body = payee.answered(&text);
+            if let Some(token) = shared.issuer.status_token(&text) {
+                body["verify"] = payee.verify_url(&token, &text).into();
+            }
+            answer("invoice", StatusCode::OK, body)
+        }
         Err(IssueError::Amount) => {
             refused("refused", StatusCode::OK, "this amount cannot be received: try a different amount")
         }
-        Err(IssueError::Now) => refused(
-            "failed",
-            StatusCode::SERVICE_UNAVAILABLE,
-            "payments are temporarily unavailable: try again later",
-        ),
+        Err(IssueError::Now) => unavailable(),
     }
+}
+
+/// Reports whether an invoice was paid (LUD-21). The URL contains the payment request, because the cluster does not store
+/// that of a stateless invoice. The token proves that the invoice was issued for a Lightning address.
+async fn verify(
+    State(shared): State<Arc<EndpointState>>,
+    Path((_name, token, payment_request)): Path<(String, String, String)>,
+) -> Response {
+    let expected = shared.issuer.status_token(&payment_request);
+    if !expected.is_some_and(|expected| expected.as_bytes().ct_eq(token.as_bytes()).into()) {
+        return refused("unknown", StatusCode::NOT_FOUND, "Not found");
+    }
+    if !shared.queries.lock().take(shared.clock.monotonic()) {
+        return rate_limited();
+    }
+    let Ok(preimage) = shared.issuer.settled_preimage(&payment_request).await else { return unavailable() };
+    let preimage = preimage.map(|preimage| hex::encode(preimage.0));
+    let body =
+        json!({ "status": "OK", "settled": preimage.is_some(), "preimage": preimage, "pr": payment_request });
+    answer("verified", StatusCode::OK, body)
+}
+
+fn rate_limited() -> Response {
+    refused("limited", StatusCode::TOO_MANY_REQUESTS, "too many requests: try again later")
+}
+
+fn unavailable() -> Response {
+    refused(
+        "failed",
+        StatusCode::SERVICE_UNAVAILABLE,
+        "payments are temporarily unavailable: try again later",
+    )
 }
 
 fn unknown_address() -> Response {

@@ -432,8 +432,8 @@ pub const CATALOGUE: &[Metric] = &[
         counter(
             "mux_lnurl_requests_total",
             &["result"],
-            "Requests for Lightning addresses: described (first request of a payment), invoice (issued), unknown (no such name), refused \
-             (invalid amount or comment), limited (rate limit), failed",
+            "Requests for Lightning addresses: described (first request of a payment), invoice (issued), verified (status query), \
+             unknown (no such name or invoice), refused (invalid amount or comment), limited (rate limit), failed",
         ),
     ),
     // `muxd proxy` exports only these metrics and the process metrics.
