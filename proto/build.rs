@@ -42,8 +42,27 @@ const SERVED: &[&str] = &[
     "lndapi/stateservice.proto",
     "lndapi/invoices.proto",
     "lndapi/version.proto",
+    "lndapi/nodes.proto",
+    "lndapi/chainnotifier.proto",
     "lndapi/payments.proto",
     "lndapi/router.proto",
+];
+
+/// The methods of `lnrpc.Lightning` that were added after the generated trait was released. muxd routes them by path.
+const ROUTED_BY_PATH: &[&str] = &[
+    "ListChannels",
+    "PendingChannels",
+    "ClosedChannels",
+    "SubscribeChannelEvents",
+    "ListPeers",
+    "FeeReport",
+    "EstimateFee",
+    "GetNodeInfo",
+    "GetChanInfo",
+    "GetTransactions",
+    "ForwardingHistory",
+    "SignMessage",
+    "VerifyMessage",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -66,6 +85,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // muxd routes the calls about outgoing payments by path, so implementers of the `Lightning` trait need no methods for them.
     let services = descriptors.file.iter_mut().flat_map(|file| &mut file.service);
     for service in services.filter(|service| service.name() == "Lightning") {
+        service.method.retain(|method| !ROUTED_BY_PATH.contains(&method.name()));
         service.method.retain(|method| !method.name().starts_with("Send") && method.name() != "ListPayments");
     }
     tonic_prost_build::configure().bytes(".").out_dir(served).compile_fds(descriptors)?;

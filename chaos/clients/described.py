@@ -24,7 +24,7 @@ def main():
     command += ["--tls-verify", cluster.certificate, "--max-redirects", "0", "--request-timeout", "10"]
     command += ["--header", f"Grpc-Metadata-Macaroon: {cluster.macaroon_hex('invoice')}"]
     # Streams have no end; rest.py reads them.
-    command += ["--exclude-path-regex", "/subscribe|/v2/router/payments"]
+    command += ["--exclude-path-regex", "/subscribe|/register/blocks|/v2/router/payments"]
     command += ["--checks", "OnlyErrorsOfLnd", "--max-time", str(SECONDS), "--seed", str(SEED)]
     command += ["--generation-database", "none", "--no-color", "--warnings", "off"]
     hooks = {"SCHEMATHESIS_HOOKS": "errors_of_lnd", "PYTHONPATH": f"{Path(__file__).parent}:{os.environ['PYTHONPATH']}"}

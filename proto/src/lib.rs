@@ -70,8 +70,14 @@ pub mod lndsim {
 /// LND's API as replicas serve it to applications.
 pub mod lndapi {
     /// Node information, balances, invoices, macaroons and startup state.
+    // LND's schema determines the variants of a channel event.
+    #[allow(clippy::large_enum_variant)]
     pub mod lnrpc {
         include!(concat!(env!("OUT_DIR"), "/lndapi/lnrpc.rs"));
+    }
+    /// Block notifications.
+    pub mod chainrpc {
+        include!(concat!(env!("OUT_DIR"), "/lndapi/chainrpc.rs"));
     }
     /// Hold invoices.
     pub mod invoicesrpc {

@@ -7,6 +7,7 @@ mod graph_calls;
 mod payment_calls;
 mod preimages;
 mod proxy_calls;
+mod relayed_calls;
 
 pub(super) use channel_points::ChannelPoints;
 pub use payment_calls::{PaymentClient, TAG_RECORD, is_refusal};

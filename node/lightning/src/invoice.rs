@@ -16,7 +16,7 @@ mod selection;
 pub use create::{
     DEFAULT_EXPIRY_S, DEFAULT_MIN_FINAL_CLTV, DESCRIPTION_BYTES_MAX, EXPIRY_S_MAX, HINTS_MAX, Hint,
     InvoiceDescription, InvoiceError, InvoiceHash, InvoiceSpec, IssuedInvoice, MIN_FINAL_CLTV_RANGE,
-    PAYABLE_BLOCKS_MAX, amount_msat, create, create_with_entry_hops,
+    PAYABLE_BLOCKS_MAX, amount_msat, create, create_with_entry_hops, recreate,
 };
 pub use fallback::{FallbackAddress, FallbackError, fallback_text};
 pub use parse::{OwnInvoice, ParseError, offers_alike, parse};

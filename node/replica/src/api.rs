@@ -44,7 +44,7 @@ pub use events::AFTER_SEQUENCE;
 pub(crate) use firewall::FirewallApi;
 pub(crate) use hints::RouteHints;
 pub use lnd::LndServices;
-pub(crate) use lnd::{answer_elsewhere, serve_payments};
+pub(crate) use lnd::{answer_elsewhere, serve_by_path, serve_payments};
 pub use lnmux::LnmuxService;
 pub(crate) use sending::SendingApi;
 pub use services::{Cluster, Invoices};

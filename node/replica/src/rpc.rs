@@ -11,6 +11,9 @@ const READ_INVOICES: &[RequiredPermission] = &[("invoices", "read")];
 const WRITE_INVOICES: &[RequiredPermission] = &[("invoices", "write")];
 const ONCHAIN: &[RequiredPermission] = &[("onchain", "read")];
 const OFFCHAIN: &[RequiredPermission] = &[("offchain", "read")];
+const PEERS: &[RequiredPermission] = &[("peers", "read")];
+const SIGN_MESSAGES: &[RequiredPermission] = &[("message", "write")];
+const VERIFY_MESSAGES: &[RequiredPermission] = &[("message", "read")];
 const OVERVIEW: &[RequiredPermission] = &[("info", "read"), ("offchain", "read")];
 const READ_MACAROONS: &[RequiredPermission] = &[("macaroon", "read")];
 const WRITE_MACAROONS: &[RequiredPermission] = &[("macaroon", "write")];
@@ -40,6 +43,22 @@ pub(crate) const RPCS: &[Rpc] = &[
     rpc("/lnrpc.Lightning/DeleteMacaroonID", WRITE_MACAROONS).delete("/v1/macaroon/{root_key_id}"),
     rpc("/lnrpc.Lightning/ListPermissions", INFO).get("/v1/macaroon/permissions").without_quorum(),
     rpc("/lnrpc.Lightning/CheckMacaroonPermissions", READ_MACAROONS).post("/v1/macaroon/checkpermissions"),
+    rpc("/lnrpc.Lightning/ListChannels", OFFCHAIN).get("/v1/channels").without_quorum(),
+    rpc("/lnrpc.Lightning/PendingChannels", OFFCHAIN).get("/v1/channels/pending").without_quorum(),
+    rpc("/lnrpc.Lightning/ClosedChannels", OFFCHAIN).get("/v1/channels/closed").without_quorum(),
+    rpc("/lnrpc.Lightning/SubscribeChannelEvents", OFFCHAIN).get("/v1/channels/subscribe").long_lived(),
+    rpc("/lnrpc.Lightning/ListPeers", PEERS).get("/v1/peers").without_quorum(),
+    rpc("/lnrpc.Lightning/FeeReport", OFFCHAIN).get("/v1/fees").without_quorum(),
+    rpc("/lnrpc.Lightning/EstimateFee", ONCHAIN).get("/v1/transactions/fee").without_quorum(),
+    rpc("/lnrpc.Lightning/GetNodeInfo", INFO).get("/v1/graph/node/{pub_key}").without_quorum(),
+    rpc("/lnrpc.Lightning/GetChanInfo", INFO).get("/v1/graph/edge/{chan_id}").without_quorum(),
+    rpc("/lnrpc.Lightning/GetTransactions", ONCHAIN).get("/v1/transactions").without_quorum(),
+    rpc("/lnrpc.Lightning/ForwardingHistory", OFFCHAIN).post("/v1/switch").without_quorum(),
+    rpc("/lnrpc.Lightning/SignMessage", SIGN_MESSAGES).post("/v1/signmessage"),
+    rpc("/lnrpc.Lightning/VerifyMessage", VERIFY_MESSAGES).post("/v1/verifymessage").without_quorum(),
+    rpc("/chainrpc.ChainNotifier/RegisterBlockEpochNtfn", ONCHAIN)
+        .post("/v2/chainnotifier/register/blocks")
+        .long_lived(),
     rpc("/verrpc.Versioner/GetVersion", INFO).get("/v2/versioner/version").without_quorum(),
     rpc("/invoicesrpc.Invoices/SubscribeSingleInvoice", READ_INVOICES)
         .get("/v2/invoices/subscribe/{r_hash}")

@@ -8,6 +8,7 @@ mod failures;
 mod invoices;
 mod limits;
 mod lnd;
+mod lnd_applications;
 mod lnd_payments;
 mod lnd_settled;
 mod lnmux;

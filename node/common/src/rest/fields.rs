@@ -67,6 +67,20 @@ fn populate(message: &mut DynamicMessage, path: &[&str], values: &[String]) -> R
         value_of(&field, text, IntegerBase::Ten)
             .map_err(|error| format!("parsing {what} {:?}: {error}", field.name()))
     };
+    if let (Kind::Message(entry), [key, value]) = (field.kind(), values)
+        && field.is_map()
+    {
+        let part = |what: &str, of: FieldDescriptor, text: &String| {
+            value_of(&of, text, IntegerBase::Ten)
+                .map_err(|error| format!("parsing map {what} {:?}: {error}", field.name()))
+        };
+        let key = part("key", entry.map_entry_key_field(), key)?.into_map_key();
+        let value = part("value", entry.map_entry_value_field(), value)?;
+        if let (Some(key), Value::Map(map)) = (key, message.get_field_mut(&field)) {
+            map.insert(key, value);
+        }
+        return Ok(());
+    }
     if field.is_list() {
         let list: Result<Vec<Value>, String> = values.iter().map(|text| parsed("list", text)).collect();
         message.set_field(&field, Value::List(list?));

@@ -208,6 +208,17 @@ pub fn create_with_entry_hops(
     Ok(IssuedInvoice { payment_request, hash, secret, terms })
 }
 
+/// Signs another payment request for an existing hash and secret. `created_s` is in seconds since the Unix epoch.
+pub fn recreate(
+    keys: &ClusterKeys,
+    network: Network,
+    spec: &InvoiceSpec,
+    created_s: u64,
+    (hash, secret): (&PaymentHash, &PaymentSecret),
+) -> Result<String, InvoiceError> {
+    Ok(sign(keys, network, (spec, &BTreeMap::new()), created_s, (hash, secret))?.to_string())
+}
+
 fn check(spec: &InvoiceSpec) -> Result<(), InvoiceError> {
     if spec.amount_msat.0 > SUPPLY_MSAT {
         return Err(InvoiceError::AmountTooLarge(spec.amount_msat.0));

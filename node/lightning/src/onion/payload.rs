@@ -28,7 +28,7 @@ pub struct FinalPayload {
     pub has_keysend_preimage: bool,
     /// Whether the HTLC is part of an atomic multi-path (AMP) payment.
     pub has_amp: bool,
-    /// Custom records with odd types.
+    /// The custom records, except a keysend preimage.
     pub custom: Vec<(u64, Vec<u8>)>,
 }
 
@@ -99,12 +99,13 @@ impl FinalPayload {
                 AMP => read.has_amp = true,
                 PAYMENT_METADATA => read.payment_metadata = Some(record.value.to_vec()),
                 KEYSEND_PREIMAGE => read.has_keysend_preimage = true,
-                // This also rejects the blinded path records (10, 12, 18), because the virtual node never issues a
-                // blinded path.
-                even if even % 2 == 0 => return Err(record.error(PayloadFault::UnknownEven)),
+                // As in LND, the application interprets custom records, so even types are accepted too.
                 custom if custom >= CUSTOM_TYPES_FROM => {
                     read.custom.push((custom, record.value.to_vec()));
                 }
+                // This also rejects the blinded path records (10, 12, 18), because the virtual node never issues a
+                // blinded path.
+                even if even % 2 == 0 => return Err(record.error(PayloadFault::UnknownEven)),
                 _odd => {}
             }
         }
@@ -168,6 +169,11 @@ mod tests {
     }
 
     #[test]
+    fn a_custom_record_may_have_an_even_type() {
+        assert_eq!(parse(&[AMT, CLTV, (65_536, &[1])]).unwrap().custom, [(65_536, vec![1])]);
+    }
+
+    #[test]
     fn keysend_and_amp_are_recognised() {
         assert!(parse(&[AMT, CLTV, (5_482_373_484, &[1; 32])]).unwrap().has_keysend_preimage);
         assert!(parse(&[AMT, CLTV, (14, &[1; 65])]).unwrap().has_amp);
@@ -181,7 +187,7 @@ mod tests {
 
     #[test]
     fn an_unknown_even_type_is_named_with_its_offset() {
-        for tlv_type in [6, 10, 12, 18, 20, 252, 65_536, 5_482_373_486] {
+        for tlv_type in [6, 10, 12, 18, 20, 252, 65_534] {
             assert_eq!(
                 parse(&[AMT, CLTV, (tlv_type, &[1])]),
                 error(tlv_type, 9, PayloadFault::UnknownEven),

@@ -24,6 +24,10 @@ use tonic::{Request, Response};
 
 const KEY_BYTES_MAX: usize = 64;
 
+/// The minimum time until a new stored invoice expires, in seconds. Its timestamp is rounded down, and comes from a log
+/// time that can be a second old.
+const STORED_LIFETIME_S_MIN: u64 = 3;
+
 /// The source of an invoice's preimage, and whether the invoice is stored before it is paid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PreimageSource {
@@ -161,7 +165,10 @@ impl Context {
             warnings.extend(invoice::keep_hold_time(&mut spec, margin_blocks));
         }
         warnings.extend(invoice::make_payable(&mut spec, margin_blocks));
-        let now_secs = self.now_secs();
+        // Date a stored invoice ahead if it could otherwise expire before it is committed.
+        let is_stored = params.origin != PreimageSource::Stateless;
+        let ahead_s = if is_stored { STORED_LIFETIME_S_MIN.saturating_sub(spec.expiry_s) } else { 0 };
+        let now_secs = self.now_secs().saturating_add(ahead_s);
         let issued = invoice::create_with_entry_hops(
             &self.keys,
             self.config.network,

@@ -3,7 +3,7 @@
 use super::console::PaymentHistory;
 use super::drain::DrainOrder;
 use super::error::ApiError;
-use super::lnd::InvoiceEventFeed;
+use super::lnd::{InvoiceEventFeed, Relay};
 use super::shared_lookup::LookupBatchQueue;
 use crate::NodeWiring;
 use crate::config::{FrontNode, Invoices};
@@ -94,6 +94,8 @@ pub struct Context {
     pub(crate) sender: Arc<Sender>,
     /// The event reader that all subscriptions of the LND-compatible API share.
     pub(super) feed: InvoiceEventFeed,
+    /// The state of the calls that the LND-compatible API passes on to the front nodes.
+    pub(super) relay: Relay,
     /// Notifies subscriptions of a lost quorum. The first subscription creates the channel.
     pub(super) outages: OnceLock<watch::Sender<()>>,
     /// Its lock also keeps the console's expensive calls to one at a time.
@@ -130,6 +132,7 @@ impl Context {
             running_links: OnceLock::new(),
             webhook_failures: OnceLock::new(),
             feed: InvoiceEventFeed::default(),
+            relay: Relay::default(),
             outages: OnceLock::new(),
             payment_history: Arc::default(),
             shared_lookup: LookupBatchQueue::default(),

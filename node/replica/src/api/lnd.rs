@@ -7,36 +7,50 @@
 //!   states.
 //! * A preimage is returned only after the settle decision is committed, even if the client supplied it.
 //! * Outgoing payments fail (see `payments`).
+//! * `relay` passes read-only calls about channels, peers and the graph on to the front nodes.
 //! * `elsewhere` responds to the LND calls that a replica does not implement.
 
 mod add;
 mod balances;
+mod bech32;
+mod blocks;
+mod by_path;
+mod channel_events;
+mod channels;
 mod decode;
 mod delete;
 mod elsewhere;
 mod error;
 mod feed;
+mod graph;
 mod info;
 mod invoice_stream;
 mod list;
 mod lookup;
 mod macaroons;
 mod payments;
+mod relay;
 mod resolution;
 mod settle;
+mod signatures;
 mod single;
 mod state;
+mod stateless;
 mod version;
 mod view;
 
+pub(crate) use by_path::serve_by_path;
 pub(crate) use elsewhere::answer_elsewhere;
 pub(super) use feed::InvoiceEventFeed;
 pub(crate) use payments::serve_payments;
+pub(super) use relay::Relay;
 
 use super::RpcResult;
 use super::context::{Context, deadline};
 use crate::macaroon::calls;
 use invoice_stream::InvoiceStream;
+use mux_proto::lndapi::chainrpc::BlockEpoch;
+use mux_proto::lndapi::chainrpc::chain_notifier_server::ChainNotifier;
 use mux_proto::lndapi::invoicesrpc::invoices_server::Invoices;
 use mux_proto::lndapi::lnrpc::lightning_server::Lightning;
 use mux_proto::lndapi::lnrpc::state_server::State;
@@ -81,7 +95,7 @@ impl Lightning for LndServices {
         &self,
         request: Request<lnrpc::ListInvoiceRequest>,
     ) -> RpcResult<lnrpc::ListInvoiceResponse> {
-        list::list_invoices(&self.0, request.into_inner()).await
+        list::list_invoices(&self.0, request.get_ref()).await?.decoded()
     }
 
     async fn lookup_invoice(&self, request: Request<lnrpc::PaymentHash>) -> RpcResult<lnrpc::Invoice> {
@@ -201,5 +215,17 @@ impl Invoices for LndServices {
 impl Versioner for LndServices {
     async fn get_version(&self, _: Request<verrpc::VersionRequest>) -> RpcResult<verrpc::Version> {
         Ok(Response::new(version::get_version()))
+    }
+}
+
+#[tonic::async_trait]
+impl ChainNotifier for LndServices {
+    type RegisterBlockEpochNtfnStream = blocks::BlockStream;
+
+    async fn register_block_epoch_ntfn(
+        &self,
+        request: Request<BlockEpoch>,
+    ) -> RpcResult<blocks::BlockStream> {
+        Ok(blocks::subscribe(&self.0, request.into_inner()))
     }
 }

@@ -89,7 +89,7 @@ mod tests {
         let hash = vec![("r_hash_str", "00ff".to_owned())];
         assert_eq!(call("GET", "/v1/invoice/00ff"), ("lnrpc.Lightning/LookupInvoice", hash));
         assert_eq!(find("PUT", "/v1/invoices"), RouteMatch::OtherMethod);
-        assert_eq!(find("GET", "/v1/channels"), RouteMatch::Unserved("lnrpc.Lightning/ListChannels"));
+        assert_eq!(find("POST", "/v1/channels"), RouteMatch::Unserved("lnrpc.Lightning/OpenChannelSync"));
         for nothing in ["", "/", "/v1", "/v1/invoices/", "/v1/invoice/a/b", "v1/invoices", "//v1/invoices"] {
             assert_eq!(find("GET", nothing), RouteMatch::Nothing, "{nothing}");
         }

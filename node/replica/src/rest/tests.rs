@@ -183,7 +183,7 @@ async fn nobody_is_read_who_was_not_let_in() {
 
 #[tokio::test]
 async fn calls_of_single_nodes_are_answered_by_the_services() {
-    let (status, _, answer) = ask(&rest(), get("/v1/channels")).await;
+    let (status, _, answer) = ask(&rest(), get("/v1/newaddress")).await;
     assert_eq!((status, code(&answer)), (StatusCode::NOT_IMPLEMENTED, Some(12)));
 }
 

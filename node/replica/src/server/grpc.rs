@@ -4,12 +4,13 @@ use super::handled::InstrumentLayer;
 use super::readiness::CallClass;
 use crate::api::{
     Cluster, ConsoleApi, Context, FirewallApi, Invoices, LndServices, LnmuxService, RouteHints, SendingApi,
-    Webhooks, answer_elsewhere, serve_payments,
+    Webhooks, answer_elsewhere, serve_by_path, serve_payments,
 };
 use crate::audit;
 use crate::macaroon::{Admission, Revocations, check_revocation};
 use crate::rest::connection::Http1;
 use crate::rest::{Origins, Rest};
+use mux_proto::lndapi::chainrpc::chain_notifier_server::ChainNotifierServer;
 use mux_proto::lndapi::invoicesrpc::invoices_server::InvoicesServer as LndInvoicesServer;
 use mux_proto::lndapi::lnrpc::lightning_server::LightningServer;
 use mux_proto::lndapi::lnrpc::state_server::StateServer;
@@ -90,6 +91,7 @@ fn reflection() -> Result<Routes, String> {
         .with_service_name("lnrpc.Lightning")
         .with_service_name("lnrpc.State")
         .with_service_name("verrpc.Versioner")
+        .with_service_name("chainrpc.ChainNotifier")
         .with_service_name("invoicesrpc.Invoices")
         .with_service_name("routerrpc.Router")
         .with_service_name("grpc.health.v1.Health")
@@ -125,10 +127,12 @@ impl ApiRoutes {
             .add_service(InvoiceServiceServer::new(Invoices(Arc::clone(&context))))
             .add_service(LightningServer::new(LndServices(Arc::clone(&context))))
             .add_service(StateServer::new(LndServices(Arc::clone(&context))))
+            .add_service(ChainNotifierServer::new(LndServices(Arc::clone(&context))))
             .add_service(VersionerServer::new(LndServices(Arc::clone(&context))))
             .add_service(LndInvoicesServer::new(LndServices(Arc::clone(&context))));
         let revocations = Arc::new(Revocations::new(context.consensus()));
         let routes = services.into_axum_router();
+        let routes = routes.layer(axum::middleware::from_fn_with_state(Arc::clone(&context), serve_by_path));
         let routes = routes.layer(axum::middleware::from_fn_with_state(Arc::clone(&context), serve_payments));
         let routes = routes.layer(axum::middleware::from_fn_with_state(context, answer_elsewhere));
         let routes = routes.layer(axum::middleware::from_fn(audit::log_action));

@@ -301,7 +301,7 @@ async fn subscribers_hear_of_what_is_added_and_settled_and_resume_where_they_wer
     let mut resumed = follow(&mut client, 1, 1).await;
     let all = [next(&mut resumed).await, next(&mut resumed).await];
     assert_eq!(all, [(3, Open), (1, Settled)], "each as it was then, and none that was cancelled");
-    let error = client.subscribe_invoices(InvoiceSubscription { add_index: 9, settle_index: 0 }).await;
+    let error = client.subscribe_invoices(InvoiceSubscription { add_index: 1, settle_index: 9 }).await;
     assert_eq!(error_of(error).0, Code::OutOfRange);
     server.streams.cancel();
     let status = soon(resumed.message()).await.unwrap_err();

@@ -1,6 +1,6 @@
 //! Tests the path from a Lightning address to a paid invoice that reports the address to the application.
 
-use super::server::{Server, ServerOptions, soon};
+use super::server::{Server, ServerOptions, pays, soon};
 use super::webhooks::{receiver, webhooks};
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
 use mux_proto::lndapi::lnrpc;
@@ -9,6 +9,7 @@ use mux_proto::mux::v1::{
 };
 use mux_raft::machine::command::FinalOutcome;
 use muxd::config::{Lnurl, LnurlName};
+use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 async fn start() -> Server {
@@ -21,8 +22,8 @@ async fn start() -> Server {
         success_message: String::new(),
         success_url: String::new(),
     };
-    let lnurl =
-        Lnurl { domain: "pay.example".into(), names: vec![name("shop"), name("bar")], ..Lnurl::default() };
+    let names = vec![name("shop"), name("bar"), LnurlName { comment_max: 0, ..name("quiet") }];
+    let lnurl = Lnurl { domain: "pay.example".into(), names, ..Lnurl::default() };
     Server::start_with(ServerOptions { auto_settle: true, lnurl, ..Default::default() }).await
 }
 
@@ -103,5 +104,63 @@ async fn an_invoice_that_an_application_makes_has_no_address_whatever_it_says() 
         let made = server.lightning().await.add_invoice(request).await.unwrap().into_inner();
         let found = server.get(&made.r_hash).await;
         assert_eq!((found.lightning_address.as_str(), found.description.as_str()), ("", memo));
+    }
+}
+
+#[tokio::test]
+async fn a_comment_is_dropped_if_the_address_accepts_none() {
+    let server = start().await;
+    ask(&server, "quiet", "thanks").await;
+    assert_eq!(listed(&server).await, [], "the invoice is stateless, because it has no comment");
+}
+
+#[tokio::test]
+async fn a_payment_to_an_address_is_an_ordinary_invoice_in_lnds_api() {
+    let server = start().await;
+    let text = ask(&server, "shop", "").await;
+    server.consensus.advance(2_000);
+    server.report(1, Vec::new());
+    server.offer(1, 1, &text, 5_000, 5_000);
+    server.finish(1, 1, FinalOutcome::Settled);
+    let issued: Bolt11Invoice = text.parse().unwrap();
+    let found = super::lnd::look_up(&server, issued.payment_hash().as_ref()).await.unwrap();
+    assert!(!found.is_keysend && found.description_hash.len() == 32 && !found.features.is_empty());
+    let shown: Bolt11Invoice = found.payment_request.parse().unwrap();
+    let terms = |invoice: &Bolt11Invoice| {
+        let keys = (*invoice.payment_hash(), *invoice.payment_secret(), invoice.get_payee_pub_key());
+        (keys, invoice.amount_milli_satoshis(), invoice.expires_at(), invoice.route_hints())
+    };
+    assert_eq!((terms(&shown), shown.description()), (terms(&issued), issued.description()));
+}
+
+#[tokio::test]
+async fn the_verify_url_reveals_the_preimage_only_once_the_invoice_is_settled() {
+    let server = start().await;
+    for (htlc_id, query, outcome) in [
+        (1, "amount=5000", FinalOutcome::Settled),
+        (2, "amount=5000&comment=hi", FinalOutcome::Settled),
+        (3, "amount=5000", FinalOutcome::Failed),
+    ] {
+        let issued = server.lnurl(&format!("/.well-known/lnurlp/shop/invoice?{query}")).await;
+        let text = issued["pr"].as_str().unwrap();
+        let url = issued["verify"].as_str().unwrap().strip_prefix("https://pay.example").unwrap();
+        let unpaid = json!({ "status": "OK", "settled": false, "preimage": null, "pr": text });
+        assert_eq!(server.lnurl(url).await, unpaid);
+        server.offer(1, htlc_id, text, 5_000, 5_000);
+        assert_eq!(server.lnurl(url).await, unpaid, "the invoice is only SETTLING");
+        server.finish(1, htlc_id, outcome);
+        let status = server.lnurl(url).await;
+        if outcome == FinalOutcome::Settled {
+            let preimage = hex::decode(status["preimage"].as_str().unwrap()).unwrap();
+            assert!(pays(&preimage, text.parse::<Bolt11Invoice>().unwrap().payment_hash().as_ref()));
+            assert_eq!((&status["settled"], &status["pr"]), (&json!(true), &json!(text)));
+        } else {
+            assert_eq!(status, unpaid, "the invoice is PARTIAL");
+        }
+        let other = server.add(1_000).await.payment_request;
+        let guessed = format!("/.well-known/lnurlp/shop/verify/{}/{text}", "0".repeat(32));
+        for wrong in [url.replace(text, &other), guessed] {
+            assert_eq!(server.lnurl(&wrong).await["status"], "ERROR");
+        }
     }
 }

@@ -104,9 +104,9 @@ async fn refusals_over_rest_are_lnds() {
     assert_eq!(status, 200, "needs none");
     let macaroon = hex::encode(std::fs::read(&server.files.admin_macaroon).unwrap());
     let macaroon = format!("Grpc-Metadata-macaroon: {macaroon}\r\n");
-    let (status, refused) = call(&server, "GET", "/v1/channels", &macaroon, "").await;
+    let (status, refused) = call(&server, "GET", "/v1/newaddress", &macaroon, "").await;
     assert_eq!(status, 501);
-    assert!(refused["message"].as_str().unwrap().contains("ListChannels is not served here"), "{refused}");
+    assert!(refused["message"].as_str().unwrap().contains("NewAddress is not served here"), "{refused}");
     let (status, refused) = call(&server, "POST", "/v1/invoices", &macaroon, r#"{"valu":1}"#).await;
     assert_eq!((status, &refused["code"]), (400, &json!(3)), "{refused}");
 }

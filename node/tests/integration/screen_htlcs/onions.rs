@@ -96,11 +96,11 @@ fn garbage_tlv_is_invalid_onion_payload() {
 #[test]
 fn an_unknown_even_record_is_named() {
     let world = PaymentFixture::new();
-    let payload = world.honest_payload().record(65_536, &[]).framed();
+    let payload = world.honest_payload().record(65_534, &[]).framed();
     let (cause, decoded) = world.payload(payload).reject();
     assert_eq!(cause, RejectCause::Payload);
     let DecodedFailure::VirtualNode { code: 0x4016, data } = decoded else { panic!("{decoded:?}") };
-    assert!(data.starts_with("fe00010000"), "{data}");
+    assert!(data.starts_with("fdfffe"), "{data}");
 }
 
 #[test]

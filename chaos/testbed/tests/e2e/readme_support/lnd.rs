@@ -11,7 +11,7 @@ use std::{
 use tokio::process::{Child, Command};
 
 /// Source code of the replica's LND client. The underlying gRPC clients are private to these files, so they contain
-/// every call that a replica makes to LND, except for [`GRAPH_CALLS`].
+/// every call that a replica makes to LND, except for [`GRAPH_CALLS`] and [`RELAYED_CALLS`].
 const CLIENT: &str = concat!(
     include_str!("../../../../../node/front-node/src/client.rs"),
     include_str!("../../../../../node/front-node/src/client/blocks.rs"),
@@ -20,6 +20,9 @@ const CLIENT: &str = concat!(
 
 /// The calls in `client/graph_calls.rs`, which does not use the generated clients for all of them.
 const GRAPH_CALLS: [&str; 2] = ["GetChanInfo", "GetNodeInfo"];
+
+/// The calls that a replica makes only on behalf of applications, through `client/relayed_calls.rs`.
+const RELAYED_CALLS: [&str; 4] = ["PendingChannels", "ListPeers", "FeeReport", "EstimateFee"];
 
 /// The service whose calls need no macaroon.
 const FREE: &str = "lnrpc.State";
@@ -81,8 +84,11 @@ pub fn calls() -> BTreeSet<String> {
         ("self.state.clone()", FREE),
         ("self.seat.clone()", SHARED),
     ];
-    let mut calls: BTreeSet<_> =
-        GRAPH_CALLS.iter().map(|method| format!("uri:/lnrpc.Lightning/{method}")).collect();
+    let mut calls: BTreeSet<_> = GRAPH_CALLS
+        .iter()
+        .chain(&RELAYED_CALLS)
+        .map(|method| format!("uri:/lnrpc.Lightning/{method}"))
+        .collect();
     let mut at = "";
     for line in CLIENT.lines().filter(|line| !line.trim_start().starts_with("//")) {
         if let Some((_, service)) = services.iter().find(|(client, _)| line.contains(client)) {

@@ -6,11 +6,13 @@ use crate::api::RpcResult;
 use crate::api::add_invoice::{CreatedInvoice, InvoiceParams, PreimageSource};
 use crate::api::context::{Context, deadline};
 use crate::api::view::bytes;
+use bitcoin::base58;
 use bytes::Bytes;
 use mux_proto::lndapi::{invoicesrpc, lnrpc};
 use mux_raft::types::{Msat, PaymentHash, Preimage};
 use muxd_lightning::invoice::{
-    DESCRIPTION_BYTES_MAX, EXPIRY_S_MAX, FallbackAddress, HINTS_MAX, InvoiceDescription, MIN_FINAL_CLTV_RANGE,
+    DESCRIPTION_BYTES_MAX, EXPIRY_S_MAX, FallbackAddress, FallbackError, HINTS_MAX, InvoiceDescription,
+    MIN_FINAL_CLTV_RANGE,
 };
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response};
@@ -137,7 +139,7 @@ fn wanted(context: &Context, requested: AddRequest) -> Result<InvoiceParams, Lnd
         "" => None,
         text => Some(
             FallbackAddress::parse(context.config.network, text)
-                .map_err(|error| LndError::Refused(error.to_string()))?,
+                .map_err(|error| fallback_error(text, &error))?,
         ),
     };
     if requested.route_hints.len() > HINTS_MAX {
@@ -156,6 +158,16 @@ fn wanted(context: &Context, requested: AddRequest) -> Result<InvoiceParams, Lnd
         fallback,
         ..InvoiceParams::default()
     })
+}
+
+fn fallback_error(text: &str, error: &FallbackError) -> LndError {
+    match (error, base58::decode_check(text)) {
+        (FallbackError::OtherNetwork(_), _) => LndError::Refused(error.to_string()),
+        (_, Err(base58::Error::IncorrectChecksum(_))) => {
+            refused("invalid fallback address: checksum mismatch")
+        }
+        _ => refused("invalid fallback address: decoded address is of unknown format"),
+    }
 }
 
 fn refused(why: &str) -> LndError {

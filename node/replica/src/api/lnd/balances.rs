@@ -1,13 +1,11 @@
 //! Reports the total channel balance of the front nodes.
 
+use super::relay::with_missing;
 use crate::api::RpcResult;
 use crate::api::context::Context;
 use crate::link::ChannelSums;
 use mux_proto::lndapi::lnrpc;
-use tonic::{Response, Status};
-
-/// The response header that lists the aliases of front nodes whose channels this replica does not know.
-const MISSING: &str = "mux-missing-front-nodes";
+use tonic::Status;
 
 const MSAT_PER_SAT: u64 = 1_000;
 
@@ -35,16 +33,8 @@ pub(super) fn channel_balance(context: &Context) -> RpcResult<lnrpc::ChannelBala
         pending_open_remote_balance: amount(0),
         custom_channel_data: Default::default(),
     };
-    let mut response = Response::new(balance);
-    let missing = links.iter().filter(|link| link.channels.is_none()).map(|link| link.alias.as_str());
-    let missing = missing.collect::<Vec<_>>().join(", ");
-    // Omit the header if an alias is not a valid header value.
-    if !missing.is_empty()
-        && let Ok(missing) = missing.parse()
-    {
-        response.metadata_mut().insert(MISSING, missing);
-    }
-    Ok(response)
+    let missing = links.iter().filter(|link| link.channels.is_none()).map(|link| link.alias.clone());
+    Ok(with_missing(balance, &missing.collect::<Vec<_>>()))
 }
 
 fn amount(sat: u64) -> Option<lnrpc::Amount> {

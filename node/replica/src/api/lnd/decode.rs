@@ -1,5 +1,6 @@
 //! Decodes BOLT 11 payment requests into LND's messages.
 
+use super::bech32;
 use super::error::LndError;
 use crate::api::view::bytes;
 use bytes::Bytes;
@@ -19,19 +20,26 @@ const PICO_BTC_PER_MSAT: u64 = 10;
 const MSAT_PER_SAT: i64 = 1_000;
 
 /// LND's feature names, keyed by the odd (optional) bit of each pair. Other features are reported as unknown.
-const FEATURES: [(u32, &str); 14] = [
+const FEATURES: &[(u32, &str)] = &[
+    (1, "data-loss-protect"),
+    (5, "upfront-shutdown-script"),
+    (7, "gossip-queries"),
     (9, "tlv-onion"),
     (13, "static-remote-key"),
     (15, "payment-addr"),
     (17, "multi-path-payments"),
     (19, "wumbo-channels"),
+    (21, "anchor-commitments"),
     (23, "anchors-zero-fee-htlc-tx"),
     (25, "route-blinding"),
     (27, "shutdown-any-segwit"),
     (31, "amp"),
+    (35, "quiescence"),
+    (39, "onion-messages"),
     (45, "explicit-commitment-type"),
     (47, "scid-alias"),
     (49, "payment-metadata"),
+    (51, "zero-conf"),
     (55, "keysend"),
     (263, "bolt-11-blinded-paths"),
 ];
@@ -41,9 +49,8 @@ pub(super) fn decode(network: Network, text: &str) -> Result<lnrpc::PayReq, LndE
     let text = text.trim();
     let text = text.strip_prefix("lightning:").unwrap_or(text);
     let refused = |text: &str| LndError::Refused(text.to_owned());
-    let signed: SignedRawBolt11Invoice = text.parse().map_err(|error| match error {
-        Bolt11ParseError::Bech32Error(error) => LndError::Refused(format!("checksum failed. {error}")),
-        error => LndError::Refused(error.to_string()),
+    let signed: SignedRawBolt11Invoice = text.parse().map_err(|error: Bolt11ParseError| {
+        LndError::Refused(bech32::error_text(text).unwrap_or(error.to_string()))
     })?;
     let raw = signed.raw_invoice();
     if network_of(raw.currency(), network) != Some(network) {

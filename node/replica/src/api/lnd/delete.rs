@@ -1,6 +1,6 @@
 //! Deletes a cancelled invoice.
 
-use super::error::LndError;
+use super::error::{LndError, bytes_32, from_hex};
 use crate::api::RpcResult;
 use crate::api::context::{Context, deadline};
 use mux_proto::lndapi::lnrpc;
@@ -34,5 +34,5 @@ fn hash(text: &str) -> Result<PaymentHash, LndError> {
     if text.len() != 64 {
         return Err(LndError::Refused(format!("invalid hash string length of {}, want 64", text.len())));
     }
-    text.parse().map_err(|_| LndError::Refused("encoding/hex: invalid byte".into()))
+    bytes_32("hash", &from_hex(text)?).map(PaymentHash)
 }

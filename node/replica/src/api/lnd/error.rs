@@ -87,6 +87,16 @@ pub(super) fn bytes_32(what: &str, bytes: &[u8]) -> Result<[u8; 32], LndError> {
     bytes.try_into().map_err(wrong)
 }
 
+/// Decodes hex, with the error texts of Go's `encoding/hex`.
+pub(super) fn from_hex(text: &str) -> Result<Vec<u8>, LndError> {
+    hex::decode(text).map_err(|_| {
+        LndError::Refused(match text.bytes().find(|byte| !byte.is_ascii_hexdigit()) {
+            Some(byte) => format!("encoding/hex: invalid byte: U+{byte:04X} '{}'", char::from(byte)),
+            None => "encoding/hex: odd length hex string".into(),
+        })
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -212,18 +212,16 @@ impl InvoiceEventFeed {
         }
     }
 
-    /// Like [`Self::page`], but for invoices that predate the subscription. Cancelled and expired invoices get no
-    /// message.
+    /// Like [`Self::page`], but for invoices that predate the subscription. As on LND, only open and paid invoices get
+    /// a message.
     pub(super) async fn backlog(
         context: &Arc<Context>,
         kind: IndexKind,
         range: (u64, u64),
     ) -> Result<Vec<IndexedInvoice>, ApiError> {
         let found = find(context, kind, range, PAGE).await?;
-        let is_over = |found: &FoundInvoice| {
-            matches!(found.invoice.state, InvoiceState::Canceled | InvoiceState::Expired)
-        };
-        let shown = |found: &FoundInvoice| kind.show(context, found).filter(|_| !is_over(found));
+        let is_sent = |state: InvoiceState| state == InvoiceState::Open || state.is_decided();
+        let shown = |found: &FoundInvoice| kind.show(context, found).filter(|_| is_sent(found.invoice.state));
         Ok(found.iter().map(|found| kind.numbered(context, found, shown(found))).collect())
     }
 

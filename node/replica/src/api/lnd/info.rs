@@ -6,6 +6,7 @@ use crate::api::context::Context;
 use crate::link::ChannelSums;
 use mux_proto::lndapi::lnrpc;
 use mux_raft::machine::State;
+use mux_raft::machine::model::Tip;
 use muxd_lightning::keys::Network;
 
 /// The virtual node's color, which is LND's default.
@@ -22,10 +23,7 @@ pub(super) fn get_info(context: &Context) -> lnrpc::GetInfoResponse {
     let count = |part: fn(&ChannelSums) -> u32| {
         links.iter().filter_map(|link| link.channels.as_ref()).map(part).fold(0, u32::saturating_add)
     };
-    let (tip, healthy) = context.read(|state: &State| {
-        let tips = state.front_nodes().filter(|front| !front.height_flagged).filter_map(|front| front.tip);
-        (tips.max_by_key(|tip| tip.height), state.healthy_front_nodes().count())
-    });
+    let (tip, healthy) = context.read(|state| (best_tip(state), state.healthy_front_nodes().count()));
     let block_hash = tip.map_or_else(String::new, |tip| {
         // LND prints block hashes in the reverse of their byte order.
         hex::encode(tip.hash.iter().rev().copied().collect::<Vec<_>>())
@@ -59,4 +57,10 @@ pub(super) fn get_info(context: &Context) -> lnrpc::GetInfoResponse {
         wallet_synced: is_synced,
         graph_cache_status: lnrpc::GraphCacheStatus::Disabled as i32,
     }
+}
+
+/// Returns the highest chain tip among the front nodes whose height is plausible.
+pub(super) fn best_tip(state: &State) -> Option<Tip> {
+    let tips = state.front_nodes().filter(|front| !front.height_flagged).filter_map(|front| front.tip);
+    tips.max_by_key(|tip| tip.height)
 }

@@ -135,18 +135,17 @@ pub(super) async fn subscribe_invoices(
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
         last = context.read(InvoiceIndexes::of);
     }
-    for (name, at, last) in
-        [("add_index", &mut at.added, last.added), ("settle_index", &mut at.settled, last.settled)]
-    {
-        if *at > last {
-            return Err(ApiError::OutOfRange(format!(
-                "{name} {at} does not exist yet, the latest is {last}: the index is from another node or from before \
-                 this cluster was restored from a backup; list the invoices, and subscribe with their indexes"
-            ))
-            .into());
-        }
+    // LND accepts such an index, and then skips the next payments. An `add_index` that is too high hides no payment, and
+    // lndhub.go passes the highest one when it has no open invoices.
+    if at.settled > last.settled {
+        return Err(ApiError::OutOfRange(format!(
+            "settle_index {} does not exist yet, the latest is {}: the index is from another node or from before this \
+             cluster was restored from a backup; list the invoices, and subscribe with their indexes",
+            at.settled, last.settled
+        ))
+        .into());
     }
-    if at.settled == 0 && at.added > 0 {
+    if at.settled == 0 && is_known(at.added, last.added) {
         at.settled = settled_before(context, at.added, last.settled).await?;
     } else if at.settled == 0 {
         // If it passes no index, the subscriber receives only new updates.

@@ -6,25 +6,66 @@ use super::view;
 use crate::api::RpcResult;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
+use axum::body::Body;
+use axum::extract::Request;
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use mux_proto::lndapi::lnrpc;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::machine::model::InvoiceState;
-use tonic::Response;
+use prost::Message as _;
+use std::convert::Infallible;
+use tonic::codec::Codec as _;
+use tonic::{Response, Status, Streaming};
+use tonic_prost::ProstCodec;
 
 /// The page size if the request has none.
 const COUNT_DEFAULT: u64 = 100;
 
-/// Maximum number of invoices in one response (about 50 MB). A larger result is rejected instead of truncated, because
-/// clients treat a short page as the last page.
-const COUNT_MAX: usize = 50_000;
+/// Maximum number of invoices in one response, which is Aperture's page size. A larger result is rejected instead of
+/// truncated, because clients treat a short page as the last page.
+const COUNT_MAX: usize = 100_000;
 
 /// Number of invoices to read from storage at a time.
 const BATCH: usize = 1_000;
 
+/// An encoded `ListInvoiceResponse`, in one piece per batch. Protobuf merges concatenated messages. A large page takes
+/// much less memory in this form than as one message and its encoding.
+pub(super) struct EncodedPage(Vec<Bytes>);
+
+impl EncodedPage {
+    pub(super) fn decoded(self) -> RpcResult<lnrpc::ListInvoiceResponse> {
+        let page = lnrpc::ListInvoiceResponse::decode(self.0.concat().as_slice());
+        page.map(Response::new).map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+/// Serves `lnrpc.Lightning/ListInvoices` without decoding the page again.
+pub(super) async fn serve(context: &Context, request: Request) -> Result<http::Response<Body>, Status> {
+    let decoder = ProstCodec::<(), lnrpc::ListInvoiceRequest>::default().decoder();
+    let request = Streaming::new_request(decoder, request.into_body(), None, None).message().await?;
+    let request = request.ok_or_else(|| Status::internal("the request has no message"))?;
+    let EncodedPage(pieces) = list_invoices(context, &request).await?;
+    let length = u32::try_from(pieces.iter().map(Bytes::len).sum::<usize>())
+        .map_err(|_| Status::resource_exhausted("the page is too large: request fewer invoices"))?;
+    // A gRPC message starts with the compression flag and its length.
+    let header = Bytes::from([&[0], length.to_be_bytes().as_slice()].concat());
+    let mut trailers = HeaderMap::new();
+    Status::ok("").add_header(&mut trailers)?;
+    let frames = std::iter::once(header).chain(pieces).map(Frame::data).chain([Frame::trailers(trailers)]);
+    let body = StreamBody::new(futures::stream::iter(frames.map(Ok::<_, Infallible>)));
+    let mut response = http::Response::new(Body::new(body));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    Ok(response)
+}
+
 pub(super) async fn list_invoices(
     context: &Context,
-    request: lnrpc::ListInvoiceRequest,
-) -> RpcResult<lnrpc::ListInvoiceResponse> {
+    request: &lnrpc::ListInvoiceRequest,
+) -> Result<EncodedPage, Status> {
     let (start, end) = (request.creation_date_start, request.creation_date_end);
     if start != 0 && end != 0 && start >= end {
         return Err(LndError::Refused(format!("start date({start}) must be before end date({end})")).into());
@@ -32,30 +73,34 @@ pub(super) async fn list_invoices(
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     let count = if request.num_max_invoices == 0 { COUNT_DEFAULT } else { request.num_max_invoices };
     let count = usize::try_from(count).unwrap_or(usize::MAX);
-    let mut invoices = Vec::new();
-    let mut next = first_page(&request, count);
-    while let Some(page) = next {
-        let found = context.look_up(move |cell| cell.list_invoices(page)).await?;
+    let (mut pieces, mut add_indexes) = (Vec::new(), Vec::new());
+    let mut next = first_page(request, count);
+    while let Some(page) = next.filter(|_| add_indexes.len() < count) {
+        let mut found = context.look_up(move |cell| cell.list_invoices(page)).await?;
         next = found.last().and_then(|last| page_after(page, last.invoice.add_index));
-        let wanted = found.iter().filter(|found| is_wanted(context, &request, found));
-        invoices.extend(wanted.take(count - invoices.len()).map(|found| view::invoice(context, found)));
-        if invoices.len() > COUNT_MAX {
+        found.retain(|found| is_wanted(context, request, found));
+        found.truncate(count - add_indexes.len());
+        add_indexes.extend(found.iter().map(|found| found.invoice.add_index));
+        if add_indexes.len() > COUNT_MAX {
             let why =
                 format!("there are more than {COUNT_MAX} invoices: request at most {COUNT_MAX} per call");
             return Err(ApiError::TooMany(why).into());
         }
-        if invoices.len() == count {
-            break;
-        }
+        found.sort_by_key(|found| found.invoice.add_index);
+        let invoices = found.iter().map(|found| view::invoice(context, found)).collect();
+        pieces.push(lnrpc::ListInvoiceResponse { invoices, ..Default::default() }.encode_to_vec());
     }
     if request.reversed {
-        invoices.reverse();
+        pieces.reverse();
     }
-    Ok(Response::new(lnrpc::ListInvoiceResponse {
-        first_index_offset: invoices.first().map_or(0, |invoice| invoice.add_index),
-        last_index_offset: invoices.last().map_or(0, |invoice| invoice.add_index),
-        invoices,
-    }))
+    let offsets = lnrpc::ListInvoiceResponse {
+        first_index_offset: add_indexes.iter().min().copied().unwrap_or(0),
+        last_index_offset: add_indexes.iter().max().copied().unwrap_or(0),
+        invoices: Vec::new(),
+    };
+    pieces.push(offsets.encode_to_vec());
+    // Clients treat many empty HTTP/2 frames as an attack.
+    Ok(EncodedPage(pieces.into_iter().filter(|piece| !piece.is_empty()).map(Bytes::from).collect()))
 }
 
 fn first_page(request: &lnrpc::ListInvoiceRequest, count: usize) -> Option<InvoicePage> {

@@ -23,7 +23,7 @@ pub(super) fn get_version() -> verrpc::Version {
         app_patch,
         app_pre_release: "beta".into(),
         // LND's build tags for the subservers that a replica implements.
-        build_tags: vec!["invoicesrpc".into()],
+        build_tags: vec!["chainrpc".into(), "invoicesrpc".into()],
         go_version: String::new(),
     }
 }

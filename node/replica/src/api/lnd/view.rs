@@ -12,11 +12,11 @@
 //! With the setting `lnd_settled_at_decision`, SETTLING and PARTIAL are shown as SETTLED. An invoice that was shown as
 //! SETTLED stays SETTLED when the setting is disabled.
 
-use super::decode;
+use super::{decode, stateless};
 use crate::api::context::Context;
 use crate::api::view::{self, bytes};
 use bytes::Bytes;
-use lightning_invoice::SignedRawBolt11Invoice;
+use lightning_invoice::{RawBolt11Invoice, SignedRawBolt11Invoice};
 use mux_proto::lndapi::lnrpc;
 use mux_proto::lndapi::lnrpc::invoice::InvoiceState as LndState;
 use mux_raft::archive::FoundInvoice;
@@ -84,8 +84,12 @@ fn current(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
     let (address, description) = context.addresses.read(invoice);
     let settled_at_ms = settled_at_ms(context, invoice);
     let state = if settled_at_ms.is_some() { LndState::Settled } else { shown(invoice.state) };
+    let payment_request = match invoice.terms.kind {
+        InvoiceKind::Stateless => stateless::payment_request(context, invoice, address),
+        InvoiceKind::Stored | InvoiceKind::Hold => invoice.payment_request.clone(),
+    };
     // The cluster signed this payment request, so the signature is not verified.
-    let text: Option<SignedRawBolt11Invoice> = invoice.payment_request.parse().ok();
+    let text: Option<SignedRawBolt11Invoice> = payment_request.parse().ok();
     let raw = text.as_ref().map(SignedRawBolt11Invoice::raw_invoice);
     let route_hints = raw.map(decode::route_hints).unwrap_or_default();
     let created_s = seconds(invoice.created_at_ms);
@@ -108,8 +112,10 @@ fn current(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
         settled: is_settled,
         creation_date: created_s,
         settle_date: settled_at_ms.map_or(0, seconds),
-        payment_request: invoice.payment_request.clone(),
-        description_hash: invoice.description_hash.map_or_else(Bytes::new, |hash| bytes(&hash)),
+        payment_request,
+        description_hash: raw
+            .and_then(RawBolt11Invoice::description_hash)
+            .map_or_else(Bytes::new, |hash| bytes(hash.0.as_ref())),
         expiry: raw.map_or_else(|| seconds(invoice.terms.expires_at_ms) - created_s, decode::expiry_s),
         fallback_addr: raw.map_or_else(String::new, |raw| decode::fallback_addr(context.config.network, raw)),
         cltv_expiry: invoice.terms.min_final_cltv.into(),
@@ -123,9 +129,7 @@ fn current(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
         state: state.into(),
         htlcs: htlcs(context, found, is_settled),
         features: raw.map(decode::features).unwrap_or_default(),
-        // LND sets `is_keysend` if an invoice was created by the incoming payment. Stateless invoices are similar: they
-        // are first stored when they are paid. Only they have no stored payment request.
-        is_keysend: invoice.payment_request.is_empty(),
+        is_keysend: false,
         payment_addr: bytes(&invoice.secret.0),
         is_amp: false,
         amp_invoice_state: Default::default(),

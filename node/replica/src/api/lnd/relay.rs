@@ -1,0 +1,178 @@
+//! Passes read-only calls on to the front nodes, over the links' connections.
+
+use super::channel_events::ChannelEvents;
+use crate::api::RpcResult;
+use crate::api::context::Context;
+use crate::link::{FrontNodeView, Links};
+use futures::StreamExt as _;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use mux_raft::types::NodePubkey;
+use muxd_front_node::{LndError, Refusal};
+use parking_lot::Mutex;
+use prost::Message;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tonic::{Code, Response, Status};
+
+/// The response header that lists the aliases of the front nodes whose data is missing from the response.
+const MISSING: &str = "mux-missing-front-nodes";
+
+/// The maximum number of concurrent calls from this replica to one front node. Applications must not be able to slow
+/// down the calls that HTLCs wait for.
+const CALLS_PER_NODE_MAX: usize = 2;
+
+/// The time for a front node to respond, including the wait for earlier calls. It is below LNbits' timeout of 5 s.
+const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The state that all relayed calls share.
+#[derive(Default)]
+pub(in crate::api) struct Relay {
+    permits: Mutex<BTreeMap<NodePubkey, Arc<Semaphore>>>,
+    pub(super) channel_events: ChannelEvents,
+}
+
+/// The reason why a front node gave no response. A later variant is more relevant to the caller.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Failure {
+    Unreachable,
+    NotFound(String),
+    /// Another error from LND, with its gRPC code.
+    Lnd(i32, String),
+    /// The macaroon of the front node with this alias does not permit the call.
+    Denied(String),
+}
+
+impl Failure {
+    fn of(alias: &str, error: LndError) -> Self {
+        match error {
+            LndError::Refused(Refusal::Macaroon { .. }) => Self::Denied(alias.to_owned()),
+            LndError::Rpc { code: Code::NotFound, message, .. } => Self::NotFound(message),
+            LndError::Rpc { code: Code::Unavailable | Code::Cancelled | Code::Internal, .. } => {
+                Self::Unreachable
+            }
+            LndError::Rpc { code: Code::Unimplemented, .. } => Self::Lnd(
+                Code::Unimplemented.into(),
+                format!("front node {alias} does not implement this call"),
+            ),
+            LndError::Rpc { code, message, .. } => Self::Lnd(code.into(), message),
+            LndError::Refused(_)
+            | LndError::Unreachable { .. }
+            | LndError::NotActive { .. }
+            | LndError::Deadline { .. }
+            | LndError::Replaced => Self::Unreachable,
+        }
+    }
+
+    fn status(self, path: &str) -> Status {
+        match self {
+            Self::Unreachable => {
+                Status::unavailable("this replica cannot reach any front node: retry, or use another replica")
+            }
+            Self::NotFound(message) => Status::not_found(message),
+            Self::Lnd(code, message) => Status::new(code.into(), message),
+            Self::Denied(alias) => denied(&alias, path),
+        }
+    }
+}
+
+/// Returns the error for a call that a front node's macaroon does not permit.
+pub(super) fn denied(alias: &str, path: &str) -> Status {
+    Status::failed_precondition(format!(
+        "the cluster's macaroon for front node {alias} does not permit this call: bake it again on that node with \
+         uri:{path} added, and replace the file on every replica (docs/certificates.md)"
+    ))
+}
+
+/// Returns this replica's view of the front nodes, sorted by alias.
+pub(super) fn front_nodes(context: &Context) -> Vec<FrontNodeView> {
+    let mut all = context.running_links.get().map(Links::views).unwrap_or_default();
+    all.sort_by(|one, other| one.alias.cmp(&other.alias));
+    all
+}
+
+/// Calls every front node, and combines the responses with `merge`. Front nodes that fail are listed in a response
+/// header. A missing permission fails the whole call, because the response would otherwise stay incomplete unnoticed.
+pub(super) async fn merged<In, Out>(
+    context: &Context,
+    path: &'static str,
+    request: In,
+    merge: impl Fn(&mut Out, Out),
+) -> RpcResult<Out>
+where
+    In: Message + Clone + 'static,
+    Out: Message + Default + 'static,
+{
+    let nodes = front_nodes(context);
+    let responses = join_all(nodes.iter().map(|node| call(context, node, path, request.clone()))).await;
+    let (mut all, mut missing, mut worst) = (Out::default(), Vec::new(), Failure::Unreachable);
+    for (node, response) in nodes.iter().zip(responses) {
+        match response {
+            Ok(response) => merge(&mut all, response),
+            Err(failure) => {
+                missing.push(node.alias.clone());
+                worst = worst.max(failure);
+            }
+        }
+    }
+    if missing.len() == nodes.len() || matches!(worst, Failure::Denied(_)) {
+        return Err(worst.status(path));
+    }
+    Ok(with_missing(all, &missing))
+}
+
+/// Calls every front node, and returns the first successful response.
+pub(super) async fn first<In, Out>(context: &Context, path: &'static str, request: In) -> Result<Out, Status>
+where
+    In: Message + Clone + 'static,
+    Out: Message + Default + 'static,
+{
+    let nodes = front_nodes(context);
+    let mut calls = FuturesUnordered::new();
+    for node in &nodes {
+        calls.push(call(context, node, path, request.clone()));
+    }
+    let mut worst = Failure::Unreachable;
+    while let Some(response) = calls.next().await {
+        match response {
+            Ok(response) => return Ok(response),
+            Err(failure) => worst = worst.max(failure),
+        }
+    }
+    Err(worst.status(path))
+}
+
+async fn call<In, Out>(
+    context: &Context,
+    node: &FrontNodeView,
+    path: &'static str,
+    request: In,
+) -> Result<Out, Failure>
+where
+    In: Message + 'static,
+    Out: Message + Default + 'static,
+{
+    let client = node.client.as_ref().ok_or(Failure::Unreachable)?;
+    let new = || Arc::new(Semaphore::new(CALLS_PER_NODE_MAX));
+    let permits = Arc::clone(context.relay.permits.lock().entry(node.node).or_insert_with(new));
+    let response = timeout(CALL_TIMEOUT, async {
+        let _permit = permits.acquire().await;
+        client.relay(path, request).await
+    });
+    response.await.map_err(|_| Failure::Unreachable)?.map_err(|error| Failure::of(&node.alias, error))
+}
+
+/// Builds a response that lacks the data of the front nodes with these aliases.
+pub(super) fn with_missing<T>(message: T, aliases: &[String]) -> Response<T> {
+    let mut response = Response::new(message);
+    // Omit the header if an alias is not a valid header value.
+    if !aliases.is_empty()
+        && let Ok(aliases) = aliases.join(", ").parse()
+    {
+        response.metadata_mut().insert(MISSING, aliases);
+    }
+    response
+}

@@ -1,0 +1,87 @@
+//! Tests the requests with which particular applications use the LND-compatible API.
+
+use super::lnd::{PREIMAGE, add, hold};
+use super::server::{NOW_MS, Server, ServerOptions, soon};
+use mux_proto::lndapi::invoicesrpc::LookupInvoiceMsg;
+use mux_proto::lndapi::invoicesrpc::lookup_invoice_msg::InvoiceRef;
+use mux_proto::lndapi::lnrpc::invoice::InvoiceState;
+use mux_proto::lndapi::lnrpc::{Invoice, InvoiceSubscription, ListInvoiceRequest};
+use mux_raft::consensus::Consensus as _;
+use mux_raft::machine::Command;
+use mux_raft::machine::command::{FinalOutcome, NewInvoice};
+use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
+use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
+use tonic::Code;
+
+/// Stores invoices without payment requests, which is much faster than signing them.
+fn store_blank_invoices(server: &Server, count: u32) {
+    let (kind, expires_at_ms) = (InvoiceKind::Stored, NOW_MS + 3_600_000);
+    let terms = InvoiceTerms { kind, amount_msat: Msat(1), expires_at_ms, min_final_cltv: 80, key_epoch: 0 };
+    for _ in 0..count {
+        server.run(Command::AddInvoice(Box::new(NewInvoice {
+            hash: PaymentHash(rand::random()),
+            secret: PaymentSecret([1; 32]),
+            terms,
+            payment_request: String::new(),
+            description: String::new(),
+            description_hash: None,
+        })));
+    }
+}
+
+#[tokio::test]
+async fn lndhub_subscribes_with_the_highest_add_index_and_receives_new_payments() {
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
+    server.add_and_pay().await;
+    server.finish(1, 1, FinalOutcome::Settled);
+    let request = InvoiceSubscription { add_index: u64::MAX, settle_index: 0 };
+    let mut stream = server.lightning().await.subscribe_invoices(request).await.unwrap().into_inner();
+    let made = add(&server, Invoice { value: 1, ..Default::default() }).await.unwrap();
+    server.offer(1, 2, &made.payment_request, 1_000, 1_000);
+    server.finish(1, 2, FinalOutcome::Settled);
+    let first = soon(stream.message()).await.unwrap().unwrap();
+    assert_eq!((first.state(), first.r_hash), (InvoiceState::Settled, made.r_hash));
+}
+
+#[tokio::test]
+async fn aperture_lists_pages_of_100000_invoices() {
+    let server = Server::start().await;
+    store_blank_invoices(&server, 100_001);
+    let mut client = server.lightning().await.max_decoding_message_size(200 << 20);
+    let request = ListInvoiceRequest { num_max_invoices: 100_000, ..Default::default() };
+    let page = client.list_invoices(request).await.unwrap().into_inner();
+    assert_eq!((page.invoices.len(), page.last_index_offset), (100_000, 100_000));
+    let reversed = ListInvoiceRequest { num_max_invoices: 2_500, reversed: true, ..request };
+    let page = client.list_invoices(reversed).await.unwrap().into_inner();
+    assert!(page.invoices.iter().map(|invoice| invoice.add_index).eq(97_502..=100_001));
+    let larger = client.list_invoices(ListInvoiceRequest { num_max_invoices: u64::MAX, ..request }).await;
+    assert_eq!(larger.err().map(|status| status.code()), Some(Code::ResourceExhausted));
+}
+
+#[tokio::test]
+async fn a_hold_invoice_is_found_by_its_payment_address() {
+    let server = Server::start().await;
+    let mut client = server.lnd_invoices().await;
+    let address = client.add_hold_invoice(hold(1)).await.unwrap().into_inner().payment_addr;
+    store_blank_invoices(&server, 1_500);
+    let by = |address| LookupInvoiceMsg {
+        invoice_ref: Some(InvoiceRef::PaymentAddr(address)),
+        ..Default::default()
+    };
+    let found = client.lookup_invoice_v2(by(address.clone())).await.unwrap().into_inner();
+    assert_eq!(found.r_hash, PREIMAGE.payment_hash().0.to_vec());
+    // This changes only the encrypted amount, so the address still looks like that of a hold invoice.
+    let mut other = address.to_vec();
+    other[23] ^= 1;
+    assert_eq!(client.lookup_invoice_v2(by(other.into())).await.unwrap_err().code(), Code::NotFound);
+}
+
+#[tokio::test]
+async fn an_invoice_that_expires_after_a_second_is_stored_although_log_time_moves_on() {
+    let server = Server::start().await;
+    let made = add(&server, Invoice { expiry: 1, ..Default::default() }).await.unwrap();
+    assert_eq!(super::lnd::look_up(&server, &made.r_hash).await.unwrap().expiry, 1);
+    let hash = PaymentHash::try_from(&*made.r_hash).unwrap();
+    let stored = server.consensus.state().find_invoice(&hash).unwrap().unwrap().invoice;
+    assert!(stored.terms.expires_at_ms > NOW_MS + 2_000);
+}
