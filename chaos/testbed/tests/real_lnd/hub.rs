@@ -257,7 +257,8 @@ impl SentHtlc {
     fn send(sender: &Lnd, payment_hash: Vec<u8>, route: rpc::Route) -> Self {
         let (client, hops, outcome) = (sender.client.clone(), route.hops.len(), Arc::new(OnceLock::new()));
         let sent = Self(Arc::clone(&outcome));
-        let request = rpc::SendToRoute { payment_hash, route: Some(route), skip_temp_err: true };
+        let request =
+            rpc::SendToRoute { payment_hash, route: Some(route), skip_temp_err: true, ..Default::default() };
         tokio::spawn(async move {
             let failed = |failure: rpc::Failure| HtlcOutcome::Failed {
                 code: failure.code,

@@ -5,6 +5,7 @@
 
 mod chain;
 mod circuitbreaker;
+mod differential;
 mod firewall;
 mod forward_script;
 mod forwards;
@@ -17,6 +18,7 @@ mod jamming_figures;
 mod node;
 mod payments;
 mod proxy;
+mod relayed_calls;
 mod rpc;
 
 pub use hold_invoice::{HELD_MSAT, HoldInvoice, Payee};
@@ -329,6 +331,14 @@ impl Network {
     /// Returns a client for each replica.
     pub fn clients(&self) -> Vec<ReplicaClient> {
         self.cluster.replicas.iter().map(|replica| replica.client.clone()).collect()
+    }
+
+    /// Returns a client that calls a replica as if it were an LND node.
+    pub fn replica_as_lnd(&self, at: usize) -> rpc::Client {
+        let mut client = rpc::Client::new(self.cluster.replicas[at].grpc, &self.cluster.tls_cert);
+        let macaroon = std::fs::read(self.cluster.lnd_macaroon(muxd::macaroon::Standard::Admin)).unwrap();
+        client.macaroon = Some(hex::encode(macaroon).parse().unwrap());
+        client
     }
 
     /// Returns the id of the first payer's channel to a front node.

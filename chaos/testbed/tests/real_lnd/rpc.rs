@@ -15,8 +15,9 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::net::TcpStream;
+use tokio::{net::TcpStream, sync::mpsc};
 use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{
     Request, Status, Streaming,
     client::Grpc,
@@ -270,6 +271,8 @@ pub struct Hop {
     pub pub_key: String,
     #[prost(message, optional, tag = "10")]
     pub mpp_record: Option<MppRecord>,
+    #[prost(map = "uint64, bytes", tag = "11")]
+    pub custom_records: HashMap<u64, Vec<u8>>,
     #[prost(bytes = "vec", tag = "13")]
     pub metadata: Vec<u8>,
 }
@@ -291,6 +294,8 @@ pub struct SendToRoute {
     /// Whether the payment stays open for further parts after a temporary failure.
     #[prost(bool, tag = "3")]
     pub skip_temp_err: bool,
+    #[prost(map = "uint64, bytes", tag = "4")]
+    pub first_hop_custom_records: HashMap<u64, Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -386,6 +391,30 @@ impl Client {
         updates.message().await.map(drop)
     }
 
+    /// Starts a streaming call in the background, because LND sends no headers before its first message.
+    pub fn subscribe<Resp: Message + Default + 'static>(
+        &self,
+        method: &'static str,
+        request: impl Message + 'static,
+    ) -> Subscription<Resp> {
+        let ((sender, receiver), client) = (mpsc::unbounded_channel(), self.clone());
+        let task = tokio::spawn(async move {
+            let read = async {
+                let (request, path) = (client.with_macaroon(request), PathAndQuery::from_static(method));
+                let stream =
+                    client.ready().await?.server_streaming(request, path, ProstCodec::default()).await?;
+                let mut stream: Streaming<Resp> = stream.into_inner();
+                while let Some(message) = stream.message().await? {
+                    let _ = sender.send(Ok(message));
+                }
+                Ok(())
+            };
+            let end = read.await.err().unwrap_or_else(|| Status::ok("the stream ended"));
+            let _ = sender.send(Err(end));
+        });
+        Subscription { receiver, _task: AbortOnDropHandle::new(task) }
+    }
+
     /// Opens an interceptor stream. LND responds when it delivers the first HTLC; a proxy responds immediately.
     pub async fn intercept(
         &self,
@@ -409,6 +438,20 @@ impl Client {
             request.metadata_mut().insert("macaroon", macaroon.clone());
         }
         request
+    }
+}
+
+/// The messages of a server stream.
+pub struct Subscription<T> {
+    receiver: mpsc::UnboundedReceiver<Result<T, Status>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl<T> Subscription<T> {
+    /// Returns the next message, or the status that ended the stream.
+    pub async fn next(&mut self) -> Result<T, Status> {
+        let next = tokio::time::timeout(CALL_DEADLINE, self.receiver.recv()).await;
+        next.ok().flatten().unwrap_or_else(|| Err(Status::deadline_exceeded("no further message")))
     }
 }
 

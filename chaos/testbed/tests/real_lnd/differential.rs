@@ -1,0 +1,37 @@
+//! Sends the same generated calls and payments to a real LND and to a replica, and compares every field of the responses.
+//! The only accepted differences are those in [`exceptions`], and each of them must occur.
+
+mod comparison;
+mod exceptions;
+mod pair;
+mod steps;
+
+use super::{LndAndBtcdPaths, Network};
+use pair::Pair;
+use rand::{SeedableRng as _, rngs::StdRng};
+
+/// Environment variable: the seed of the call sequence.
+const SEED: &str = "MUX_TEST_SEED";
+
+const STEPS: usize = 400;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn a_replica_answers_like_lnd() {
+    let seed = std::env::var(SEED).map_or(1, |seed| seed.parse().unwrap());
+    let programs = LndAndBtcdPaths::find().unwrap();
+    let network = Network::start(&programs, &["payer"], &["alice"], false).await;
+    let (mut pair, mut rng) = (Pair::new(&network).await, StdRng::seed_from_u64(seed));
+
+    network.step(&format!("{STEPS} generated steps, with {SEED}={seed}"));
+    for _ in 0..STEPS {
+        steps::generated(&mut pair, &mut rng).await;
+    }
+    network.step("the subscriptions have delivered the same invoices");
+    pair.compare_subscriptions().await;
+    network.step("the requests that only one side accepts");
+    steps::diverging(&mut pair).await;
+
+    pair.comparison.finish();
+    network.end().await;
+}
