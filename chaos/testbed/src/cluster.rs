@@ -19,6 +19,7 @@ mod quiesce;
 mod reads;
 mod relay;
 mod replica;
+mod sending;
 mod site;
 mod successor;
 mod wait;
@@ -116,6 +117,11 @@ impl Cluster {
         }
         let (plan, placed) = plan(&options, &dir.path, &lnds).await?;
         let files = write_cluster(&plan)?;
+        if options.paying_nodes {
+            for replica in &files.replicas {
+                sending::add_paying_nodes(&replica.config, &lnds[..plan.front_nodes.len()])?;
+            }
+        }
         let mut ways = Vec::new();
         if options.proxied {
             for replica in &files.replicas {

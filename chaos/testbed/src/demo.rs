@@ -2,7 +2,7 @@
 //! in flight, and finally checks that the money adds up.
 //!
 //! `scenario` runs the steps, `load` generates the payments, `failover` measures failover times, and `report` prints
-//! the result. With `--keep`, `console` then serves the web console.
+//! the result. With `--keep`, `sending` then grants a budget, and `console` serves the web console.
 
 mod args;
 mod console;
@@ -11,6 +11,7 @@ mod failover;
 mod load;
 mod report;
 mod scenario;
+mod sending;
 mod shop;
 
 pub use args::{Arguments, Command, DemoOptions, InvoiceOptions, PayOptions, ShopOptions};
@@ -26,6 +27,7 @@ use crate::{
 use console::ConsoleServer;
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use muxd::cli::TestOverrides;
+use sending::SendingExample;
 use std::{process::ExitCode, time::Duration};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -124,6 +126,7 @@ async fn run_and_report(
     setup.dir.clone_from(&options.dir);
     setup.seed = options.seed;
     setup.lnd_proxies = true;
+    setup.paying_nodes = options.keep;
     if options.keep {
         console::prepare(&mut setup);
     }
@@ -147,10 +150,11 @@ async fn run_and_report(
     report::summary(&progress, &outcome, &cluster, options.keep || options.dir.is_some() || !balanced);
     let endpoints = if let Some(link) = link {
         cluster.wait_newest_level(NEWEST_DEADLINE).await.map_err(ClusterError::from)?;
-        examples::commands(&progress, &cluster);
+        let sending = SendingExample::prepare(&cluster).await?;
+        examples::commands(&progress, &cluster, &sending);
         progress.print(&format!("\nOpen the console: {link}\n"));
         progress.say("The cluster keeps running until you press Ctrl-C or send SIGTERM.");
-        Some(report::endpoints(&cluster, &link))
+        Some(report::endpoints(&cluster, &link, &sending))
     } else {
         None
     };

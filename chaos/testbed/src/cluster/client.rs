@@ -2,6 +2,7 @@
 
 use mux_proto::lndapi::invoicesrpc::invoices_client::InvoicesClient;
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
+use mux_proto::lndapi::routerrpc::router_client::RouterClient;
 use mux_proto::lnmux::{self, service_client::ServiceClient as LnmuxClient};
 use mux_proto::mux::v1::{
     AddInvoiceRequest, AddInvoiceResponse, AddMemberRequest, AddWebhookRequest, AddWebhookResponse,
@@ -10,7 +11,8 @@ use mux_proto::mux::v1::{
     ListWebhooksRequest, MemberInfo, RemoveMemberRequest, Settings, SettleInvoiceRequest,
     SubscribeEventsRequest, SubscribeEventsResponse, TransferLeaderRequest, UpdateSettingsRequest, Webhook,
     cluster_service_client::ClusterServiceClient, console_service_client::ConsoleServiceClient,
-    invoice_service_client::InvoiceServiceClient, webhook_service_client::WebhookServiceClient,
+    invoice_service_client::InvoiceServiceClient, sending_service_client::SendingServiceClient,
+    webhook_service_client::WebhookServiceClient,
 };
 use mux_raft::{
     network::{ChannelError, PeerChannel},
@@ -94,6 +96,16 @@ impl From<Status> for CallError {
 #[derive(Clone)]
 pub struct Macaroon(Option<AsciiMetadataValue>);
 
+impl Macaroon {
+    fn read(file: &Path) -> Result<Self, CallError> {
+        let setup = |error: &dyn std::fmt::Display| CallError::Setup(error.to_string());
+        let macaroon = std::fs::read(file).map_err(|error| setup(&error))?;
+        let mut value = AsciiMetadataValue::try_from(hex::encode(macaroon)).map_err(|error| setup(&error))?;
+        value.set_sensitive(true);
+        Ok(Self(Some(value)))
+    }
+}
+
 impl Interceptor for Macaroon {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(value) = &self.0 {
@@ -109,6 +121,7 @@ type Service = InterceptedService<PeerChannel, Macaroon>;
 /// A client of one replica. Connects and reconnects automatically; cheap to clone.
 #[derive(Clone)]
 pub struct ReplicaClient {
+    channel: PeerChannel,
     cluster: ClusterServiceClient<Service>,
     console: ConsoleServiceClient<Service>,
     invoices: InvoiceServiceClient<Service>,
@@ -118,6 +131,10 @@ pub struct ReplicaClient {
     pub lightning: LightningClient<Service>,
     /// A client for the replica's LND-compatible `Invoices` service, for hold invoices.
     pub holds: InvoicesClient<Service>,
+    /// A client for the replica's LND-compatible `Router` service, for outgoing payments.
+    pub router: RouterClient<Service>,
+    /// A client for budgets and the administration of outgoing payments.
+    pub sending: SendingServiceClient<Service>,
 }
 
 impl ReplicaClient {
@@ -128,17 +145,22 @@ impl ReplicaClient {
     pub fn new(address: SocketAddr, dir: &Path) -> Result<Self, CallError> {
         let setup = |error: &dyn std::fmt::Display| CallError::Setup(error.to_string());
         let cert = std::fs::read(dir.join("api.pem")).map_err(|error| setup(&error))?;
-        let macaroon = std::fs::read(dir.join("admin.macaroon")).map_err(|error| setup(&error))?;
         let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(cert)).domain_name("localhost");
         let channel = Endpoint::from_shared(format!("https://{address}"))
             .and_then(|endpoint| endpoint.tls_config(tls))
             .map_err(|error| setup(&error))?
             .connect_timeout(STATUS_TIMEOUT)
             .connect_lazy();
-        let mut value = AsciiMetadataValue::try_from(hex::encode(macaroon)).map_err(|error| setup(&error))?;
-        value.set_sensitive(true);
         let channel = PeerChannel::new(channel.map_err(ChannelError::new));
-        Ok(Self::with(channel, Macaroon(Some(value))))
+        Ok(Self::with(channel, Macaroon::read(&dir.join("admin.macaroon"))?))
+    }
+
+    /// Returns a client that shares this connection and sends the macaroon in `file`.
+    ///
+    /// # Errors
+    /// [`CallError::Setup`] if the file cannot be read.
+    pub fn with_macaroon(&self, file: &Path) -> Result<Self, CallError> {
+        Ok(Self::with(self.channel.clone(), Macaroon::read(file)?))
     }
 
     /// Creates a client over an existing channel, for a replica that does not require a macaroon.
@@ -155,7 +177,10 @@ impl ReplicaClient {
             webhooks: WebhookServiceClient::with_interceptor(channel.clone(), macaroon.clone()),
             lnmux: LnmuxClient::with_interceptor(channel.clone(), macaroon.clone()),
             lightning: LightningClient::with_interceptor(channel.clone(), macaroon.clone()),
-            holds: InvoicesClient::with_interceptor(channel, macaroon),
+            holds: InvoicesClient::with_interceptor(channel.clone(), macaroon.clone()),
+            router: RouterClient::with_interceptor(channel.clone(), macaroon.clone()),
+            sending: SendingServiceClient::with_interceptor(channel.clone(), macaroon),
+            channel,
         }
     }
 

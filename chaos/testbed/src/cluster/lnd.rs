@@ -7,7 +7,8 @@ use crate::{
     payer::{FrontPeer as _, LndPeer, PeerError, lnd::connect_control},
 };
 use mux_proto::lndsim::v1::{
-    GetLedgerRequest, GetStateRequest, GetStateResponse, control_client::ControlClient,
+    GetLedgerRequest, GetPayoutsRequest, GetPayoutsResponse, GetStateRequest, GetStateResponse,
+    OpenChannelRequest, control_client::ControlClient,
 };
 use mux_raft::{network::PeerChannel, types::NodePubkey};
 use std::{
@@ -19,6 +20,9 @@ use std::{
 use tonic::Status;
 
 const START_DEADLINE: Duration = Duration::from_secs(20);
+
+/// The balance of a paying node.
+const FUNDS_SAT: i64 = 100_000_000;
 
 /// A running simulated LND.
 pub struct Lnd {
@@ -34,8 +38,10 @@ pub struct Lnd {
     pub control_address: SocketAddr,
     /// The TLS certificate that clients pin.
     pub tls_cert: PathBuf,
-    /// A macaroon with all permissions.
+    /// A macaroon that permits every call except those about outgoing payments.
     pub macaroon: PathBuf,
+    /// The macaroon that permits outgoing payments.
+    pub paying_macaroon: PathBuf,
     /// The payer's side of the node's channels.
     pub peer: Arc<LndPeer>,
     /// The running process.
@@ -56,6 +62,11 @@ impl Lnd {
         let peer =
             if options.for_load { LndPeer::silent(&control).await } else { LndPeer::connect(&control).await };
         let peer = Arc::new(peer?);
+        if options.paying_nodes {
+            let funded =
+                OpenChannelRequest { capacity_sat: FUNDS_SAT, local_sat: FUNDS_SAT, ..Default::default() };
+            peer.control().open_channel(funded).await.map_err(unavailable)?;
+        }
         let alias = alias(number);
         let proxy = if options.lnd_proxies {
             let spot = options.site.spot(Host::Lnd(number)).await?;
@@ -74,6 +85,7 @@ impl Lnd {
             control_address: ready.control,
             tls_cert: ready.tls_cert,
             macaroon: ready.macaroon,
+            paying_macaroon: ready.paying_macaroon,
             peer,
             process,
             proxy,
@@ -102,6 +114,15 @@ impl Lnd {
     /// [`ClusterError::Lnd`] if the node does not respond.
     pub async fn state(&self) -> Result<GetStateResponse, ClusterError> {
         Ok(self.control().get_state(GetStateRequest {}).await.map_err(unavailable)?.into_inner())
+    }
+
+    /// Returns the money that has left the node through outgoing payments.
+    ///
+    /// # Errors
+    /// [`ClusterError::Lnd`] if the node does not respond.
+    pub async fn payouts(&self) -> Result<GetPayoutsResponse, ClusterError> {
+        let mut control = connect_control(&self.control_address.to_string()).await?;
+        Ok(control.get_payouts(GetPayoutsRequest {}).await.map_err(unavailable)?.into_inner())
     }
 
     /// Returns the node's HTLC records.

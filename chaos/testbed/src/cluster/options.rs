@@ -30,6 +30,9 @@ pub struct ClusterOptions {
     pub lnds_directly_too: bool,
     /// Number of LND nodes, counted from the last, that are left out of the replicas' configuration.
     pub spare_lnds: u32,
+    /// Whether the replicas may pay through every configured LND node. Each node gets one more channel, which it has
+    /// funded. Callers need a [budget](super::Cluster::grant_budget).
+    pub paying_nodes: bool,
     /// Random seed for the simulated LND nodes.
     pub seed: u64,
     /// The version and clock offset of the replicas, until they are [upgraded](super::Cluster::upgrade_replica).
@@ -57,6 +60,7 @@ impl ClusterOptions {
             lnd_proxies: false,
             lnds_directly_too: false,
             spare_lnds: 0,
+            paying_nodes: false,
             seed: 1,
             start_as: StartOptions::default(),
             site: Arc::new(LoopbackEnvironment),

@@ -1,12 +1,12 @@
 //! Example commands, `demo pay` and `demo invoice`, for a cluster that `demo --keep` left running.
 
-use super::{DemoError, InvoiceOptions, PayOptions, shop::connect_payer};
+use super::{DemoError, InvoiceOptions, PayOptions, sending::SendingExample, shop::connect_payer};
 use crate::lndsim::payee::{ForeignInvoice, PayeeBehavior};
 use crate::{cluster::Cluster, ledger::PaymentOutcome, payer::PaymentPlan, progress::ProgressLog};
 use muxd::macaroon::Standard;
 use std::process::ExitCode;
 
-pub(super) fn commands(progress: &ProgressLog, cluster: &Cluster) {
+pub(super) fn commands(progress: &ProgressLog, cluster: &Cluster, sending: &SendingExample) {
     let Some(replica) = cluster.replicas.first() else { return };
     let all: Vec<_> = cluster.replicas.iter().map(|replica| replica.grpc.to_string()).collect();
     let lnds: Vec<_> = cluster.lnds.iter().map(|lnd| format!("--lnd {}", lnd.control_address)).collect();
@@ -22,6 +22,11 @@ pub(super) fn commands(progress: &ProgressLog, cluster: &Cluster) {
     progress.print(&format!("  curl http://{}/metrics", replica.metrics));
     progress.print(&format!("  kill -9 {}    # {}", replica.process.pid(), replica.name));
     progress.print(&format!("  tail -f {}", replica.process.log().display()));
+    progress.print("\nTo send a payment (docs/sending.md):");
+    let spending = sending.spending_macaroon.display();
+    progress.print(&format!("  {run} muxcli -- --macaroon {spending} pay {}", sending.invoice));
+    progress
+        .print(&format!("  {run} demo -- invoice --amount-msat 50000    # prints another invoice to pay"));
     progress.print("\nFor lncli and other LND clients (docs/connect-your-application.md):");
     progress.print(&format!("  export LNCLI_RPCSERVER={}", replica.grpc));
     progress.print(&format!("  export LNCLI_TLSCERTPATH={}", cluster.tls_cert.display()));

@@ -1,6 +1,6 @@
 //! The demo's final output: a summary table and an optional JSON line.
 
-use super::{DemoResult, percentile};
+use super::{DemoResult, percentile, sending::SendingExample};
 use crate::{cluster::Cluster, progress::ProgressLog};
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use muxd::macaroon::Standard;
@@ -90,7 +90,7 @@ pub(super) fn json(outcome: &DemoResult, endpoints: Option<Value>) -> Value {
 }
 
 /// Lists the addresses, credentials and process IDs of the replicas and LND nodes.
-pub(super) fn endpoints(cluster: &Cluster, console: &str) -> Value {
+pub(super) fn endpoints(cluster: &Cluster, console: &str, sending: &SendingExample) -> Value {
     let replicas: Vec<_> = cluster
         .replicas
         .iter()
@@ -106,6 +106,7 @@ pub(super) fn endpoints(cluster: &Cluster, console: &str) -> Value {
                     "admin": cluster.lnd_macaroon(Standard::Admin),
                     "invoice": cluster.lnd_macaroon(Standard::Invoice),
                     "readonly": cluster.lnd_macaroon(Standard::ReadOnly),
+                    "spending": sending.spending_macaroon,
                 },
                 "pid": replica.process.pid(),
             })
@@ -122,9 +123,15 @@ pub(super) fn endpoints(cluster: &Cluster, console: &str) -> Value {
                 "control": lnd.control_address.to_string(),
                 "tls_cert": lnd.tls_cert,
                 "macaroon": lnd.macaroon,
+                "paying_macaroon": lnd.paying_macaroon,
                 "pid": lnd.process.pid(),
             })
         })
         .collect();
-    json!({ "dir": cluster.dir(), "replicas": replicas, "lnd": lnd, "console": console })
+    let sending = json!({
+        "macaroon": sending.spending_macaroon,
+        "budget_admin_macaroon": sending.budget_admin_macaroon,
+        "invoice": sending.invoice,
+    });
+    json!({ "dir": cluster.dir(), "replicas": replicas, "lnd": lnd, "console": console, "sending": sending })
 }

@@ -109,7 +109,7 @@ async fn kept_cluster_can_be_paid_until_it_is_told_to_end() {
     }
     for replica in kept.endpoints["replicas"].as_array().unwrap() {
         assert_eq!(replica["rest"], format!("https://{}", replica["grpc"].as_str().unwrap()));
-        for macaroon in ["admin", "invoice", "readonly"] {
+        for macaroon in ["admin", "invoice", "readonly", "spending"] {
             std::fs::read(replica["lnd_macaroons"][macaroon].as_str().unwrap()).unwrap();
         }
     }
