@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, clippy::panic)] // test code, outside of test functions
 
+#[path = "real_lnd/fence.rs"]
+mod fence;
 #[path = "real_lnd/figures.rs"]
 mod figures;
 #[path = "real_lnd/holds.rs"]
@@ -13,6 +15,8 @@ mod network;
 mod openings;
 #[path = "real_lnd/proofs.rs"]
 mod proofs;
+#[path = "real_lnd/sending.rs"]
+mod sending;
 #[path = "real_lnd/standby.rs"]
 mod standby;
 

@@ -17,6 +17,7 @@ mod jamming;
 mod jamming_figures;
 mod node;
 mod payments;
+pub mod payouts;
 mod proxy;
 mod relayed_calls;
 mod rpc;
@@ -25,7 +26,7 @@ pub use hold_invoice::{HELD_MSAT, HoldInvoice, Payee};
 pub use node::Lnd;
 pub use payments::{BackgroundPayments, invoice};
 pub use proxy::Firewall;
-pub use rpc::{Payment, SendPayment};
+pub use rpc::{Client as RpcClient, Payment, SendPayment, tls};
 
 use chain::Chain;
 use mux_proto::{

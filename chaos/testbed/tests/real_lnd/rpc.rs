@@ -361,10 +361,18 @@ impl Client {
 
     /// Sends a payment and waits for its outcome, without a timeout.
     pub async fn pay(&self, ask: SendPayment) -> Result<Payment, Status> {
-        let mut grpc = self.ready().await?;
-        let path = PathAndQuery::from_static("/routerrpc.Router/SendPaymentV2");
-        let answers = grpc.server_streaming(self.with_macaroon(ask), path, ProstCodec::default()).await?;
-        let mut answers: Streaming<Payment> = answers.into_inner();
+        self.last_update("/routerrpc.Router/SendPaymentV2", ask).await
+    }
+
+    /// Makes a streaming call about a payment and returns its last message, without a timeout.
+    pub async fn last_update<Update: Message + Default + 'static>(
+        &self,
+        method: &'static str,
+        request: impl Message + 'static,
+    ) -> Result<Update, Status> {
+        let (request, path) = (self.with_macaroon(request), PathAndQuery::from_static(method));
+        let answers = self.ready().await?.server_streaming(request, path, ProstCodec::default()).await?;
+        let mut answers: Streaming<Update> = answers.into_inner();
         let mut last = None;
         while let Some(update) = answers.message().await? {
             last = Some(update);

@@ -1,5 +1,4 @@
-//! Tests that LND's RPCs for outgoing payments report a final failure, with any valid macaroon and even without a
-//! quorum.
+//! Tests that LND's RPCs for outgoing payments report a final failure while sending is off, with any valid macaroon.
 
 use super::rest::only_line;
 use super::server::Server;
@@ -13,7 +12,6 @@ use serde_json::json;
 async fn sends_fail_over_rest() {
     let server = Server::start().await;
     let invoice = server.add(21_000).await;
-    server.consensus.set_weather(SimulatedOutcome::NoQuorum);
     let body =
         json!({ "payment_request": invoice.payment_request, "timeout_seconds": 30, "route": { "hops": [] } });
     let body = body.to_string();
@@ -28,9 +26,9 @@ async fn sends_fail_over_rest() {
     }
     for (path, field, expected) in [
         ("/v2/router/route/send", "/status", "FAILED"),
-        ("/v1/channels/transactions", "/payment_error", "only receives"),
-        ("/v1/channels/transactions/route", "/payment_error", "only receives"),
-        ("/v1/channels/transaction-stream", "/result/payment_error", "only receives"),
+        ("/v1/channels/transactions", "/payment_error", "no budget"),
+        ("/v1/channels/transactions/route", "/payment_error", "given route"),
+        ("/v1/channels/transaction-stream", "/result/payment_error", "no budget"),
     ] {
         let response = only_line(&server, "POST", path, &body).await;
         assert!(response.pointer(field).unwrap().as_str().unwrap().contains(expected), "{response}");
@@ -43,7 +41,7 @@ async fn router_calls_fail_over_grpc() {
     let server = Server::start().await;
     let mut router = RouterClient::new(server.link().await);
     let send = routerrpc::SendPaymentRequest { payment_request: "garbage".into(), ..Default::default() };
-    let track = routerrpc::TrackPaymentRequest { payment_hash: vec![1; 32].into() };
+    let track = routerrpc::TrackPaymentRequest { payment_hash: vec![1; 32].into(), ..Default::default() };
     for response in [router.send_payment_v2(send.clone()).await, router.track_payment_v2(track.clone()).await]
     {
         let mut updates = response.unwrap().into_inner();
@@ -55,7 +53,13 @@ async fn router_calls_fail_over_grpc() {
         assert_eq!(update.state(), routerrpc::PaymentState::FailedNoRoute);
     }
     assert!(
-        router.send_to_route(routerrpc::SendToRouteRequest {}).await.unwrap().get_ref().failure.is_some()
+        router
+            .send_to_route(routerrpc::SendToRouteRequest::default())
+            .await
+            .unwrap()
+            .get_ref()
+            .failure
+            .is_some()
     );
     let refused = RouterClient::new(server.channel().await).send_payment_v2(send).await.unwrap_err();
     assert_eq!(refused.message(), "expected 1 macaroon, got 0");
@@ -71,8 +75,27 @@ async fn a_stream_of_sends_gets_one_failure_for_each() {
     let request = tonic::Request::new(tokio_stream::iter(sends.clone()));
     let path = "/lnrpc.Lightning/SendToRoute".parse().unwrap();
     let mut responses = client.streaming(request, path, tonic_prost::ProstCodec::default()).await.unwrap();
-    for send in sends {
-        let response: lnrpc::SendResponse = responses.get_mut().message().await.unwrap().unwrap();
-        assert!(response.payment_hash == send.payment_hash && !response.payment_error.is_empty());
+    let mut hashes = Vec::new();
+    while let Some(response) = responses.get_mut().message().await.unwrap() {
+        let lnrpc::SendResponse { payment_hash, payment_error, .. } = response;
+        assert!(!payment_error.is_empty());
+        hashes.push(payment_hash);
+    }
+    hashes.sort();
+    assert_eq!(hashes, sends.map(|send| send.payment_hash));
+}
+
+#[tokio::test]
+async fn no_failure_is_reported_without_a_quorum() {
+    let server = Server::start().await;
+    let send = routerrpc::SendPaymentRequest {
+        payment_request: server.add(21_000).await.payment_request,
+        ..Default::default()
+    };
+    let track = routerrpc::TrackPaymentRequest { payment_hash: vec![1; 32].into(), ..Default::default() };
+    let mut router = RouterClient::new(server.link().await);
+    server.consensus.set_weather(SimulatedOutcome::NoQuorum);
+    for response in [router.send_payment_v2(send).await, router.track_payment_v2(track).await] {
+        assert_eq!(response.unwrap_err().code(), tonic::Code::Unavailable, "another replica may be paying");
     }
 }

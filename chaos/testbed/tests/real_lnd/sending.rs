@@ -1,0 +1,221 @@
+//! Outgoing payments: the books under faults, the proxy's cap, and the time that the cluster adds.
+
+use crate::network::payouts::{Order, Payouts, payments, succeeded};
+use crate::network::{RpcClient, TIMEOUT};
+use futures::{StreamExt as _, stream};
+use mux_proto::lndapi::lnrpc::{self, Payment, PaymentFailureReason};
+use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse};
+use mux_testbed::cluster::until;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+use tonic::Code;
+
+const PAYOUTS: usize = 1_000;
+
+/// The number of payouts between two faults.
+const BETWEEN_FAULTS: usize = 60;
+
+/// How long an application waits for a replica before it uses the next one.
+const PATIENCE: Duration = Duration::from_secs(4);
+
+/// Longer than a fence.
+const END_TIMEOUT: Duration = Duration::from_secs(240);
+
+/// Pays like an application, and tracks the payment at other replicas after an error. Returns `None` if the application
+/// would refund its user.
+async fn pay_out(clients: &[RpcClient], first: usize, order: &Order) -> Option<Payment> {
+    let mut answer = timeout(PATIENCE, order.send(&clients[first % clients.len()])).await;
+    let started = Instant::now();
+    for client in clients.iter().cycle().skip(first + 1) {
+        match answer {
+            Ok(Ok(payment)) => return Some(payment).filter(succeeded),
+            Ok(Err(status)) if status.code() == Code::NotFound => return None,
+            Ok(Err(_)) => sleep(Duration::from_millis(100)).await,
+            Err(_) => {}
+        }
+        assert!(started.elapsed() < END_TIMEOUT, "{} did not end", order.hash);
+        answer = timeout(PATIENCE, order.track(client)).await;
+    }
+    unreachable!("the cycle does not end")
+}
+
+/// Returns the amount and fee of each payment that succeeded, and asserts that no hash appears twice.
+fn paid(payments: impl IntoIterator<Item = Payment>) -> BTreeMap<String, (i64, i64)> {
+    let mut paid = BTreeMap::new();
+    for payment in payments.into_iter().filter(succeeded) {
+        let earlier = paid.insert(payment.payment_hash.clone(), (payment.value_msat, payment.fee_msat));
+        assert_eq!(earlier, None, "paid twice: {payment:?}");
+    }
+    paid
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn a_thousand_payouts_under_faults_match_the_books() {
+    let mut setup = Payouts::start(Some((100_000, 100_000_000))).await;
+    let before_msat = setup.balance_msat().await;
+    let mut orders = Vec::new();
+    for number in 0..PAYOUTS {
+        orders.push(setup.order(1_000 + i64::try_from(number).unwrap()).await);
+    }
+    let (clients, started, refunds) = (&setup.clients, &Cell::new(0), &Cell::new(0));
+    let payouts = stream::iter(orders.iter().enumerate()).map(|(number, order)| async move {
+        started.set(started.get() + 1);
+        // Every fifth payout is also sent to a second replica at the same time.
+        let twin = async { if number % 5 == 0 { pay_out(clients, number + 1, order).await } else { None } };
+        let mut payment = match tokio::join!(pay_out(clients, number, order), twin) {
+            (Some(payment), _) | (_, Some(payment)) => Some(payment),
+            (None, None) => None,
+        };
+        refunds.set(refunds.get() + usize::from(payment.is_none()));
+        // Half of the refunded users try again. The books show that the others were never paid.
+        if payment.is_none() && number % 2 == 0 {
+            payment = pay_out(clients, number + 1, order).await;
+        }
+        payment
+    });
+    let network = &mut setup.network;
+    let faults = async {
+        for fault in 1..PAYOUTS / BETWEEN_FAULTS {
+            let is_due = || async { (started.get() >= fault * BETWEEN_FAULTS).then_some(()) };
+            until("more payouts have started", END_TIMEOUT, is_due).await.unwrap();
+            let at = fault % 3;
+            match fault % 5 {
+                0 => {
+                    network.step("a front node is killed and restarts");
+                    network.fronts[fault / 5 % 2].restart().await;
+                }
+                1 | 3 => {
+                    network.step("a replica is killed");
+                    network.cluster.replicas[at].process.kill().await.unwrap();
+                    network.cluster.restart_replica(at).unwrap();
+                }
+                _ => {
+                    network.step("a replica is paused");
+                    network.cluster.replicas[at].process.pause().unwrap();
+                    sleep(PATIENCE + Duration::from_secs(1)).await;
+                    network.cluster.replicas[at].process.resume().unwrap();
+                }
+            }
+        }
+    };
+    let (reported, ()) = tokio::join!(payouts.buffer_unordered(12).collect::<Vec<_>>(), faults);
+    let reported = paid(reported.into_iter().flatten());
+    setup.network.wait_ready().await;
+    let mut at_nodes = Vec::new();
+    for front in &setup.network.fronts {
+        let records = payments(&front.client).await;
+        assert!(records.iter().any(succeeded), "{} paid nothing", front.name);
+        at_nodes.extend(records);
+    }
+    assert_eq!(paid(at_nodes), reported, "the front nodes paid what the applications were told");
+    for client in &setup.clients {
+        assert_eq!(paid(payments(client).await), reported);
+    }
+    let (amounts, fees): (i64, i64) =
+        (reported.values().map(|one| one.0).sum(), reported.values().map(|one| one.1).sum());
+    let request = lnrpc::ListInvoiceRequest { num_max_invoices: 10_000, ..Default::default() };
+    let invoices = setup.network.payers[1].client.call("/lnrpc.Lightning/ListInvoices", request).await;
+    let lnrpc::ListInvoiceResponse { invoices, .. } = invoices.unwrap();
+    assert_eq!(invoices.iter().map(|invoice| invoice.amt_paid_msat).sum::<i64>(), amounts);
+    let left_msat = before_msat - (amounts + fees).unsigned_abs();
+    let matches = || async { (setup.balance_msat().await == left_msat).then_some(()) };
+    until("the channel balances match", TIMEOUT, matches).await.unwrap();
+    println!(
+        "{} paid, {} refunded at the first try; {amounts} msat and {fees} msat of fees",
+        reported.len(),
+        refunds.get()
+    );
+    assert!(reported.len() > PAYOUTS / 2 && fees > 0);
+    setup.network.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn the_proxy_caps_a_node_and_payments_move_to_the_other() {
+    let mut setup = Payouts::start(Some((5_000, 8_000))).await;
+    let paid_by = async |setup: &Payouts, amount_sat| {
+        let order = setup.order(amount_sat).await;
+        let payment = order.send(&setup.clients[0]).await.unwrap();
+        assert!(
+            succeeded(&payment) && payment.htlcs[0].route.as_ref().unwrap().hops.len() == 2,
+            "{payment:?}"
+        );
+        assert_eq!(order.send(&setup.clients[1]).await.unwrap_err().message(), "invoice is already paid");
+        let at_alice = order.track(&setup.network.fronts[0].client).await;
+        if at_alice.is_ok_and(|payment| succeeded(&payment)) { "alice" } else { "bob" }
+    };
+    assert_eq!(paid_by(&setup, 4_991).await, "bob", "the fee limit counts");
+    assert_eq!(paid_by(&setup, 4_000).await, "alice");
+    setup.network.step("the cap outlasts a restart of the proxy");
+    setup.network.proxies[0].restart().await.unwrap();
+    let is_back = || async { (paid_by(&setup, 1).await == "alice").then_some(()) };
+    until("alice pays again", TIMEOUT, is_back).await.unwrap();
+    assert_eq!(paid_by(&setup, 4_000).await, "bob");
+    assert_eq!(paid_by(&setup, 3_900).await, "alice");
+
+    setup.network.step("the replicas' macaroon cannot pay by itself");
+    let (alice, order) = (&setup.network.fronts[0], setup.order(1).await);
+    for address in [alice.grpc, setup.network.proxies[0].address] {
+        let mut client = alice.client_at(address);
+        client.macaroon =
+            Some(hex::encode(std::fs::read(setup.paying_macaroon(0)).unwrap()).parse().unwrap());
+        assert_eq!(order.send(&client).await.unwrap_err().message(), "permission denied");
+    }
+
+    setup.network.step("a payment that a front node made directly is tracked, and not made again");
+    assert_eq!(order.track(&setup.clients[2]).await.unwrap_err().code(), Code::NotFound);
+    let direct = order.send(&setup.network.fronts[1].client).await.unwrap();
+    assert_eq!(order.track(&setup.clients[2]).await.unwrap().payment_preimage, direct.payment_preimage);
+    assert_eq!(order.send(&setup.clients[2]).await.unwrap_err().code(), Code::AlreadyExists);
+
+    setup.network.step("fee estimates, fee limits and the synchronous call");
+    let mut order = setup.order(2_000).await;
+    let payment_request = order.request.payment_request.clone();
+    let request = RouteFeeRequest { payment_request: payment_request.clone(), ..Default::default() };
+    let estimate: RouteFeeResponse =
+        setup.clients[0].call("/routerrpc.Router/EstimateRouteFee", request).await.unwrap();
+    order.request.fee_limit_sat = 0;
+    assert_eq!(
+        order.send(&setup.clients[0]).await.unwrap().failure_reason(),
+        PaymentFailureReason::FailureReasonNoRoute
+    );
+    let request = lnrpc::SendRequest { payment_request, ..Default::default() };
+    let sent: lnrpc::SendResponse =
+        setup.clients[1].call("/lnrpc.Lightning/SendPaymentSync", request).await.unwrap();
+    assert_eq!(
+        sent.payment_route.unwrap().total_fees_msat,
+        estimate.routing_fee_msat,
+        "{}",
+        sent.payment_error
+    );
+    setup.network.end().await;
+}
+
+/// Measures the time of a call less the time between LND's record and its settled HTLC, directly and through the cluster.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH, and a quiet machine"]
+async fn figures_of_the_time_that_the_cluster_adds() {
+    let setup = Payouts::start(None).await;
+    let mut overheads = [Vec::new(), Vec::new()];
+    for number in 0..400 {
+        let order = setup.order(10).await;
+        let client =
+            if number % 2 == 0 { &setup.network.fronts[0].client } else { &setup.clients[number % 3] };
+        let started = Instant::now();
+        assert!(succeeded(&order.send(client).await.unwrap()));
+        let took = started.elapsed();
+        let record = order.track(&setup.network.fronts[0].client).await.unwrap();
+        let in_lnd =
+            Duration::from_nanos((record.htlcs[0].resolve_time_ns - record.creation_time_ns).unsigned_abs());
+        overheads[number % 2].push(took.saturating_sub(in_lnd));
+    }
+    overheads.iter_mut().for_each(|times| times.sort_unstable());
+    for percent in [50, 99] {
+        let [direct, cluster] = [0, 1].map(|way| overheads[way][overheads[way].len() * percent / 100]);
+        println!("p{percent}: {direct:?} directly, {cluster:?} through the cluster");
+    }
+    setup.network.end().await;
+}
