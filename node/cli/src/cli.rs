@@ -5,6 +5,7 @@
 //!
 //! Exit codes: 0 success, 64 invalid configuration or command line, 70 fatal error at run time.
 
+mod budget_admin;
 mod kubernetes;
 mod proxy;
 
@@ -67,6 +68,11 @@ enum Command {
     /// The cluster must have been created by `muxd init`. Run this command again after you add a replica or renew
     /// certificates.
     KubernetesSecret(kubernetes::SecretArgs),
+    /// Bake the macaroon that grants budgets for outgoing payments. Reads the seed, and works offline.
+    ///
+    /// No other credential can create this macaroon. Pass it to `muxcli budget`, `muxcli payment resolve` and
+    /// `muxcli payment reconcile`, and keep it away from applications.
+    BakeBudgetAdmin(budget_admin::BudgetAdminArgs),
     /// Run a replica.
     Run(ConfigArgs),
     /// Validate a configuration and report all errors, without starting the replica.
@@ -251,6 +257,7 @@ fn dispatch(cli: Result<Cli, clap::Error>, disguise: TestOverrides) -> ExitCode 
         Command::Init(args) => init(&args),
         Command::AddReplica(args) => create_replica_files(&args),
         Command::KubernetesSecret(args) => kubernetes::print_secret(&args),
+        Command::BakeBudgetAdmin(args) => budget_admin::bake(&args),
         Command::CheckConfig(args) => check(&args.config, args.before_deployment),
         Command::Restore(args) => restore(args),
         Command::Run(args) if args.print_config => check(&args, false),

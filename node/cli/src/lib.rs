@@ -2,4 +2,5 @@
 
 mod backup_encryption;
 pub mod cli;
+mod macaroon_file;
 pub mod muxcli;

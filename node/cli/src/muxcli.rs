@@ -28,7 +28,9 @@ mod member;
 mod output;
 mod paged_list;
 mod qr;
+mod resubscribe;
 mod rollout;
+mod sending;
 mod settings;
 mod status;
 mod watch;
@@ -94,6 +96,9 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Status => status::status(&mut client, json).await?,
         Command::TransferLeader { target } => status::transfer_leader(&mut client, target, json).await?,
         Command::Invoice(command) => return invoice::run(client, command, json).await,
+        Command::Pay(args) => sending::pay(&mut client, &args, json).await?,
+        Command::Payment(command) => return sending::payment(client, command, json).await,
+        Command::Budget(command) => sending::budget(&mut client, command, json).await?,
         Command::Htlc(command) => htlc::run(&mut client, command, json).await?,
         Command::Restore(RestoreCommand::Accept) => backup::accept(&mut client, json).await?,
         Command::FrontNode(command) => front_node::run(&mut client, command, json).await?,

@@ -89,7 +89,11 @@ pub fn restore_with(
         void_open,
     };
     let restoration = restore_new_cluster(&plan).map_err(|error| error.to_string())?;
-    Ok(next_steps(config_path, config, &restoration))
+    let mut text = next_steps(config_path, config, &restoration);
+    if restoration.backup.state.has_used_sending() || !security.paying_nodes.is_empty() {
+        text.push_str(&reconciliation_steps(config_path));
+    }
+    Ok(text)
 }
 
 fn next_steps(config_path: &Path, config: &Config, restoration: &RestoreSummary) -> String {
@@ -135,6 +139,16 @@ fn next_steps(config_path: &Path, config: &Config, restoration: &RestoreSummary)
         format_ms(header.log_time_ms)
     );
     text + &revocation_warning(&restoration.backup.state)
+}
+
+fn reconciliation_steps(config_path: &Path) -> String {
+    let config = config_path.display();
+    format!(
+        "\nSending is off until you reconcile the outgoing payments, because the backup may lack some. List every node that \
+         has paid in [[paying_nodes]], start the replica, and run:\n     \
+         muxd bake-budget-admin --config {config} --save-to FILE --valid-for 1h\n     \
+         muxcli --config {config} --macaroon FILE payment reconcile --former-replicas-stopped\n"
+    )
 }
 
 /// Returns the warning that macaroons revoked after the backup are valid again. Root keys are derived from the seed, so

@@ -8,6 +8,7 @@ mod golden_files;
 mod hold;
 mod macaroons;
 mod offline;
+mod paying;
 mod replicas;
 mod typed;
 mod watching;

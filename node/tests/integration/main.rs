@@ -12,6 +12,7 @@ mod cli_process;
 mod commands_support;
 mod config_layers;
 mod documented_commands;
+mod foreign_invoice;
 mod invoice_bolt11;
 mod link_support;
 mod link_takeover;

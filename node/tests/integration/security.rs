@@ -2,6 +2,7 @@
 
 mod access;
 mod backups;
+mod budgets;
 
 use crate::process_support::{DEADLINE, Process, plan, until};
 use muxd::init::{ClusterFiles, write_cluster};

@@ -4,15 +4,16 @@ mod invoice;
 
 pub(super) use invoice::{
     AddArgs, HoldArgs, InvoiceCommand, InvoiceStateArg, InvoiceTermsArgs, ListArgs, PreimageArg, WatchArgs,
+    parse_hash,
 };
 
 use super::firewall::FirewallArgs;
 use super::macaroon::{BakeArgs, MacaroonCommand};
 use super::rollout::RolloutArgs;
+use super::sending::{BudgetCommand, PayArgs, PaymentCommand};
 use super::webhook::WebhookCommand;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use invoice::parse_hash;
 use mux_raft::types::{Msat, NodePubkey, PaymentHash};
 use muxd_common::input::amount::parse_amount;
 use muxd_common::input::count::{blocks, channel, count, millisat};
@@ -73,8 +74,8 @@ pub struct ConnectionArgs {
     /// Path of a local replica's muxd.toml. Provides the defaults for --rpc, --tls-cert and --macaroon.
     #[arg(long, env = "MUXCLI_CONFIG", value_name = "FILE", global = true)]
     pub config: Option<PathBuf>,
-    /// Time to wait for a response, in seconds or with a unit such as 5min. [default: 10; drain: 30; member want: 60;
-    /// member add and front-node disable --wait: 600]
+    /// Time to wait for a response, in seconds or with a unit such as 5min. [default: 10; drain: 30; member want and
+    /// pay: 60; member add, payment reconcile and front-node disable --wait: 600]
     #[arg(long, env = "MUXCLI_TIMEOUT", value_name = "TIME", global = true, value_parser = duration::seconds)]
     pub timeout: Option<u64>,
 }
@@ -93,6 +94,21 @@ pub enum Command {
     /// Create, show, list, export, watch, settle or cancel invoices.
     #[command(subcommand)]
     Invoice(InvoiceCommand),
+    /// Pay an invoice from a budget. Needs a macaroon from `muxcli budget add`.
+    ///
+    /// The cluster tries routes until --timeout expires, and the command waits 15 seconds longer. If the connection
+    /// breaks, it tracks the payment at another replica and never sends it again. After exit code 3, the payment may
+    /// still succeed: check it with `muxcli payment show`.
+    Pay(PayArgs),
+    /// Show, list, watch, resolve or reconcile outgoing payments.
+    #[command(subcommand)]
+    Payment(PaymentCommand),
+    /// Create, change or list the budgets of outgoing payments.
+    ///
+    /// All commands except `list` need the macaroon from `muxd bake-budget-admin`. To end a budget, revoke its root key
+    /// with `muxcli macaroon revoke`.
+    #[command(subcommand)]
+    Budget(BudgetCommand),
     /// List HTLCs, or resolve one manually.
     #[command(subcommand)]
     Htlc(HtlcCommand),

@@ -5,11 +5,13 @@ use super::endpoint::{CertificateTrust, ClientCertificate, ReplicaEndpoint};
 use super::failover::{CallEffect, Failover, FailoverAction};
 use super::failure::{Failure, client_certificate_remedy};
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
+use mux_proto::lndapi::routerrpc::router_client::RouterClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::console_service_client::ConsoleServiceClient;
 use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
 use mux_proto::mux::v1::route_hint_service_client::RouteHintServiceClient;
+use mux_proto::mux::v1::sending_service_client::SendingServiceClient;
 use mux_proto::mux::v1::webhook_service_client::WebhookServiceClient;
 use mux_raft::text_file;
 use muxd_common::config::FileChecker;
@@ -50,6 +52,8 @@ pub(super) type ClusterApi = ClusterServiceClient<Channel>;
 pub(super) type ConsoleApi = ConsoleServiceClient<Channel>;
 pub(super) type FirewallApi = FirewallServiceClient<Channel>;
 pub(super) type RouteHintApi = RouteHintServiceClient<Channel>;
+pub(super) type SendingApi = SendingServiceClient<Channel>;
+pub(super) type LightningApi = LightningClient<Channel>;
 
 /// A generated gRPC client that [`Client::call`] can create for any replica's connection.
 pub(super) trait GrpcClient {
@@ -74,6 +78,15 @@ impl GrpcClient for FirewallApi {
 }
 
 impl GrpcClient for RouteHintApi {
+    const NEW: fn(Channel) -> Self = Self::new;
+}
+
+impl GrpcClient for SendingApi {
+    // A page of 1,000 payments with long payment requests exceeds gRPC's default limit of 4 MiB.
+    const NEW: fn(Channel) -> Self = |channel| Self::new(channel).max_decoding_message_size(200 << 20);
+}
+
+impl GrpcClient for LightningApi {
     const NEW: fn(Channel) -> Self = Self::new;
 }
 
@@ -187,6 +200,14 @@ impl Client {
 
     pub(super) fn lightning(&self) -> LightningClient<Channel> {
         LightningClient::new(self.channel.clone())
+    }
+
+    pub(super) fn router(&self) -> RouterClient<Channel> {
+        RouterClient::new(self.channel.clone())
+    }
+
+    pub(super) fn sending(&self) -> SendingApi {
+        SendingApi::new(self.channel.clone())
     }
 
     pub(super) fn cluster(&self) -> ClusterServiceClient<Channel> {

@@ -110,7 +110,7 @@ fn hop(hop: &RouteHintHop) -> Value {
 }
 
 /// Returns the description and the description hash. An invoice has only one of them, and the other is empty.
-fn description(invoice: &Bolt11Invoice) -> (String, String) {
+pub(super) fn description(invoice: &Bolt11Invoice) -> (String, String) {
     match invoice.description() {
         Bolt11InvoiceDescriptionRef::Direct(text) => (text.as_inner().0.clone(), String::new()),
         Bolt11InvoiceDescriptionRef::Hash(hash) => (String::new(), hex::encode(hash.0.to_byte_array())),

@@ -67,7 +67,8 @@ fn is_local(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
 }
 
-fn text(status: &Status) -> String {
+/// Returns the message of `status`, with a remedy if one is known.
+pub(super) fn text(status: &Status) -> String {
     let message = status.message().trim_start_matches("outcome unknown: ").to_owned();
     let named = match status.code() {
         Code::Unauthenticated => "authentication failed: ",

@@ -3,21 +3,18 @@
 use super::connect::Client;
 use super::failure::Failure;
 use super::output::render;
+use crate::macaroon_file;
 use clap::{Args, Subcommand};
 use mux_proto::lndapi::lnrpc::{
     BakeMacaroonRequest, DeleteMacaroonIdRequest, ListMacaroonIDsRequest, MacaroonPermission,
 };
-use mux_raft::clock::{Clock as _, SystemClock};
 use muxd_common::input::count::count;
 use muxd_common::input::duration;
 use muxd_replica::macaroon::calls::DEFAULT_ROOT_KEY;
-use muxd_replica::macaroon::{Macaroon, Permission, Standard, expiry_caveat, ip_caveat};
+use muxd_replica::macaroon::{Macaroon, Permission, Standard, ip_caveat};
 use serde_json::json as value;
-use std::fs::File;
-use std::io::Write as _;
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::str::FromStr;
 use zeroize::Zeroizing;
 
@@ -75,12 +72,10 @@ impl FromStr for PermissionGrant {
 }
 
 pub(super) async fn bake(client: &Client, args: BakeArgs, as_json: bool) -> Result<String, Failure> {
-    if let Some(file) = args.save_to.as_ref().filter(|file| file.exists()) {
-        return Err(Failure::Refused(format!("{} already exists: choose another file name", file.display())));
+    if let Some(file) = &args.save_to {
+        macaroon_file::check_new(file).map_err(Failure::Refused)?;
     }
-    // A new root key lets this macaroon be revoked on its own. The id fits in 32 bits, so every JSON parser reads it
-    // exactly.
-    let root_key_id = args.root_key_id.unwrap_or_else(|| u64::from(rand::random_range(1_000_004..=u32::MAX)));
+    let root_key_id = args.root_key_id.unwrap_or_else(macaroon_file::new_root_key_id);
     let permissions = args.permissions.into_iter().flat_map(|grant| grant.0);
     let request = BakeMacaroonRequest {
         permissions: permissions
@@ -95,12 +90,7 @@ pub(super) async fn bake(client: &Client, args: BakeArgs, as_json: bool) -> Resu
     let bytes = hex::decode(baked.as_str()).map(Zeroizing::new).unwrap_or_default();
     let mut macaroon = Macaroon::parse(&bytes)
         .map_err(|error| Failure::Refused(format!("the cluster returned an invalid macaroon: {error}")))?;
-    if let Some(seconds) = args.valid_for {
-        let end = SystemClock::new().wall_ms().saturating_add(seconds.saturating_mul(1_000));
-        let caveat = expiry_caveat(end)
-            .ok_or_else(|| Failure::Usage("--valid-for: the duration is too long".into()))?;
-        macaroon = macaroon.with_caveat(&caveat);
-    }
+    macaroon = macaroon_file::with_expiry(macaroon, args.valid_for).map_err(Failure::Usage)?;
     if let Some(address) = args.ip_address {
         macaroon = macaroon.with_caveat(&ip_caveat(address));
     }
@@ -110,17 +100,11 @@ pub(super) async fn bake(client: &Client, args: BakeArgs, as_json: bool) -> Resu
         let result = value!({ "macaroon": text, "root_key_id": root_key_id });
         return Ok(render(as_json, &result, &format!("{text}\n")));
     };
-    save(&file, &bytes).map_err(|error| Failure::Refused(format!("{}: {error}", file.display())))?;
+    macaroon_file::save(&file, &bytes).map_err(Failure::Refused)?;
     let file = file.display().to_string();
     let text =
         format!("saved the macaroon to {file}; to revoke it, run: muxcli macaroon revoke {root_key_id}\n");
     Ok(render(as_json, &value!({ "file": file, "root_key_id": root_key_id }), &text))
-}
-
-fn save(path: &Path, macaroon: &[u8]) -> std::io::Result<()> {
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(macaroon)?;
-    file.sync_all()
 }
 
 pub(super) async fn run(client: &Client, command: MacaroonCommand, as_json: bool) -> Result<String, Failure> {

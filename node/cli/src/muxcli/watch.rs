@@ -5,65 +5,31 @@ use super::connect::Client;
 use super::failure::Failure;
 use super::invoice::state_name;
 use super::output;
+use super::resubscribe::{resubscribing, start_position, stream_failure};
 use mux_proto::mux::v1::{
     EventKind, InvoiceState, ListInvoicesRequest, SubscribeEventsRequest, SubscribeEventsResponse,
 };
 use muxd_common::input::amount::format_amount;
 use muxd_common::input::shown;
 use muxd_common::time::format_ms;
-use muxd_replica::api::AFTER_SEQUENCE;
 use serde_json::{Value, json as value};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::time::timeout;
-use tonic::{Code, Streaming};
-
-/// Pause between attempts to reach a replica.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
-
-/// Pause before resubscribing after a working stream ended.
-const RESUME_PAUSE: Duration = Duration::from_millis(50);
+use tonic::Streaming;
 
 /// Time without events after which the client checks that the replica still has a quorum.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// Default time for which the client retries while no replica accepts the subscription.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
-
-pub(super) async fn watch(mut client: Client, args: &WatchArgs, as_json: bool) -> Result<(), Failure> {
+pub(super) async fn watch(client: Client, args: &WatchArgs, as_json: bool) -> Result<(), Failure> {
     let hash = args.hash.map_or_else(Default::default, |hash| bytes::Bytes::copy_from_slice(&hash.0));
-    let mut request = SubscribeEventsRequest {
+    let request = SubscribeEventsRequest {
         after_sequence: args.after.unwrap_or(0),
         from_now: args.after.is_none() && args.hash.is_none(),
         hash,
     };
-    let retry_for = client.timeout_or(RETRY_TIMEOUT);
-    // The time since which no replica has accepted the subscription. Proxies and restarts often end streams, so an
-    // ended stream is not reported as long as resubscribing succeeds.
-    let mut failing_since: Option<Instant> = None;
-    loop {
-        let failure = match subscribe(&client, &mut request).await {
-            Ok(events) => {
-                failing_since = None;
-                match follow(&client, events, &mut request, as_json).await {
-                    Ok(()) => return Ok(()),
-                    Err(failure) => failure,
-                }
-            }
-            Err(failure @ Failure::Unavailable(_)) if failing_since.is_none() => {
-                output::note(&format!("muxcli: {failure}; resuming as soon as a replica is available"));
-                failing_since = Some(Instant::now());
-                failure
-            }
-            Err(failure) => failure,
-        };
-        let is_over = failing_since.is_some_and(|since| since.elapsed() >= retry_for);
-        if is_over || !matches!(failure, Failure::Unavailable(_)) {
-            return Err(failure);
-        }
-        tokio::time::sleep(if failing_since.is_some() { RETRY_PAUSE } else { RESUME_PAUSE }).await;
-        // If reconnecting fails, the next iteration reports the error.
-        let _ = client.reconnect().await;
-    }
+    let follow =
+        async |client: &Client, events, request: &mut _| follow(client, events, request, as_json).await;
+    resubscribing(client, request, subscribe, follow).await
 }
 
 /// Opens an event stream, and records its start position in `request` so that a reconnect misses no events.
@@ -72,11 +38,10 @@ async fn subscribe(
     request: &mut SubscribeEventsRequest,
 ) -> Result<Streaming<SubscribeEventsResponse>, Failure> {
     let call = client.stream(request.clone());
-    let answer = client.invoices().subscribe_events(call).await.map_err(failure)?;
-    let after = answer.metadata().get(AFTER_SEQUENCE).and_then(|after| after.to_str().ok()?.parse().ok());
+    let answer = client.invoices().subscribe_events(call).await.map_err(stream_failure)?;
     // An older replica does not report the start position. Until the first event arrives, a reconnect then subscribes
     // to new events only.
-    if let Some(after) = after.filter(|_| request.from_now) {
+    if let Some(after) = start_position(&answer).filter(|_| request.from_now) {
         output::note(&format!("muxcli: showing events after sequence number {after}"));
         request.after_sequence = after;
         request.from_now = false;
@@ -93,7 +58,7 @@ async fn follow(
 ) -> Result<(), Failure> {
     loop {
         let event = match timeout(SILENCE_MAX, events.message()).await {
-            Ok(event) => event.map_err(failure)?,
+            Ok(event) => event.map_err(stream_failure)?,
             Err(_) => {
                 check_quorum(client).await?;
                 continue;
@@ -126,14 +91,6 @@ async fn check_quorum(client: &Client) -> Result<(), Failure> {
         Err(Failure::Unavailable(why)) => Err(Failure::Unavailable(why)),
         // Any other response counts as success, such as a permission error for a macaroon that may only subscribe.
         _ => Ok(()),
-    }
-}
-
-fn failure(status: tonic::Status) -> Failure {
-    if status.code() == Code::Unknown {
-        Failure::Unavailable(status.message().into())
-    } else {
-        Failure::of_read(status)
     }
 }
 

@@ -37,7 +37,8 @@ async fn every_subscription_ends_with_unavailable() {
     let single = server.lnd_invoices().await.subscribe_single_invoice(single).await;
     let events = server.invoices().await.subscribe_events(SubscribeEventsRequest::default()).await;
     let accepted = server.lnmux().await.subscribe_invoice_accepted(SubscribeInvoiceAcceptedRequest {}).await;
-    let payments = RouterClient::new(server.link().await).track_payments(TrackPaymentsRequest {}).await;
+    let payments =
+        RouterClient::new(server.link().await).track_payments(TrackPaymentsRequest::default()).await;
     let macaroon = hex::encode(std::fs::read(&server.files.admin_macaroon).unwrap());
     let rest = http::Request::get("/v1/invoices/subscribe").header("grpc-metadata-macaroon", macaroon);
     let rest = server.channel().await.oneshot(rest.body(tonic::body::Body::empty()).unwrap()).await.unwrap();

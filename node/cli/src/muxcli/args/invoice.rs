@@ -135,7 +135,7 @@ pub struct HoldArgs {
 pub struct PreimageArg(Result<Preimage, String>);
 
 impl PreimageArg {
-    fn read(text: &str) -> Result<Self, Infallible> {
+    pub(in crate::muxcli) fn read(text: &str) -> Result<Self, Infallible> {
         let digits = parse_identifier::<PaymentHash>(text);
         Ok(Self(digits.map(|digits| Preimage(digits.0)).map_err(|error| error.to_string())))
     }
@@ -202,7 +202,7 @@ fn nothing_more(_: &str) -> Result<String, String> {
 }
 
 /// Parses a payment hash, or extracts it from a payment request.
-pub(super) fn parse_hash(text: &str) -> Result<PaymentHash, ParseHexError> {
+pub(in crate::muxcli) fn parse_hash(text: &str) -> Result<PaymentHash, ParseHexError> {
     match parse_payment_request(text) {
         Ok(invoice) => Ok(PaymentHash(invoice.payment_hash().to_byte_array())),
         Err(_) => parse_identifier(text),

@@ -1,0 +1,87 @@
+//! `muxcli payment resolve` and `muxcli payment reconcile`, which need the budget admin macaroon.
+
+use super::args::ResolveArgs;
+use super::confirm::confirm;
+use super::history;
+use super::view::{payment_json, payment_text};
+use crate::muxcli::connect::{Client, SendingApi};
+use crate::muxcli::failover::CallEffect;
+use crate::muxcli::failure::Failure;
+use crate::muxcli::output::{self, render};
+use mux_proto::mux::v1::resolve_payment_request::Outcome;
+use mux_proto::mux::v1::{ReconcilePaymentsRequest, ResolvePaymentRequest};
+use serde_json::json as value;
+use std::time::Duration;
+use tonic::{Code, Status};
+
+/// Default timeout of a reconciliation. It waits for about 90 seconds, and then reads the payments of every node.
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Replaces a permission error with one that names the required macaroon.
+pub(super) fn explain_denial(status: Status) -> Status {
+    if status.code() != Code::PermissionDenied {
+        return status;
+    }
+    Status::permission_denied(
+        "this command needs the budget admin macaroon: create it with `muxd bake-budget-admin` on a replica's host, \
+         and pass it as --macaroon",
+    )
+}
+
+pub(super) async fn resolve(
+    client: &mut Client,
+    args: ResolveArgs,
+    as_json: bool,
+) -> Result<String, Failure> {
+    let outcome = if let Some(preimage) = args.preimage {
+        let preimage = preimage.get()?;
+        if preimage.payment_hash() != args.hash {
+            return Err(Failure::Usage(format!(
+                "--preimage does not belong to the payment hash {}",
+                args.hash
+            )));
+        }
+        Outcome::Preimage(preimage.0.to_vec().into())
+    } else {
+        if !args.yes {
+            let details = format!(
+                "{}\nThe application will refund this payment. If the payment succeeds anyway, you lose its amount.",
+                payment_text(&history::get(client, &args.hash).await?)
+            );
+            confirm(&details, "Record it as failed?")?;
+        }
+        Outcome::Failed(true)
+    };
+    let request = ResolvePaymentRequest {
+        hash: args.hash.0.to_vec().into(),
+        outcome: Some(outcome),
+        fee_msat: args.fee.map_or(0, |fee| fee.0),
+    };
+    // A repeated call could end a later payment of the same hash.
+    let resolve =
+        async |api: &mut SendingApi, request| api.resolve_payment(request).await.map_err(explain_denial);
+    let payment = client.call(CallEffect::Once, request, resolve).await?;
+    Ok(render(as_json, &payment_json(&payment), &payment_text(&payment)))
+}
+
+pub(super) async fn reconcile(
+    client: &Client,
+    former_replicas_stopped: bool,
+    as_json: bool,
+) -> Result<String, Failure> {
+    if !former_replicas_stopped {
+        return Err(Failure::Usage(
+            "a replica of the original cluster could pay an invoice a second time: stop all of them, or revoke their \
+             paying macaroons in LND, and then pass --former-replicas-stopped"
+                .into(),
+        ));
+    }
+    output::note("muxcli: reconciling with the paying nodes, which takes about 90 seconds");
+    let request = ReconcilePaymentsRequest { former_replicas_stopped };
+    let request = client.request_within(request, client.timeout_or(RECONCILE_TIMEOUT));
+    let response = client.sending().reconcile_payments(request).await;
+    let adopted = response.map_err(explain_denial).map_err(Failure::of_write)?.into_inner().adopted;
+    let text =
+        format!("the outgoing payments are reconciled; payments adopted from the front nodes: {adopted}\n");
+    Ok(render(as_json, &value!({ "adopted": adopted }), &text))
+}

@@ -1,0 +1,176 @@
+//! The arguments of `muxcli pay`, `muxcli payment …` and `muxcli budget …`.
+
+use crate::muxcli::args::{PreimageArg, parse_hash};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use mux_raft::types::{Msat, PaymentHash};
+use muxd_common::input::amount::parse_amount;
+use muxd_common::input::count::count;
+use std::path::PathBuf;
+
+/// `muxcli pay`
+#[derive(Debug, Args)]
+pub struct PayArgs {
+    /// The BOLT 11 payment request.
+    #[arg(value_name = "INVOICE")]
+    pub invoice: String,
+    /// Amount with a unit, such as 2500sat. Required if the invoice has no amount.
+    #[arg(long, value_parser = parse_amount)]
+    pub amount: Option<Msat>,
+    /// Largest routing fee, with a unit. The budget can lower it. Default: the amount up to 1,000 sat, and 5% above.
+    #[arg(long, value_name = "AMOUNT", value_parser = parse_amount)]
+    pub fee_limit: Option<Msat>,
+    /// Pay without asking for confirmation. Required if standard input is not a terminal.
+    #[arg(long, short)]
+    pub yes: bool,
+}
+
+/// `muxcli payment …`
+#[derive(Debug, Subcommand)]
+pub enum PaymentCommand {
+    /// Show the totals, the paying nodes, the budgets and the payments in doubt. Works without a quorum.
+    Status,
+    /// List outgoing payments, newest first.
+    List(PaymentListArgs),
+    /// Show the latest outgoing payment of an invoice, with its attempts.
+    Show {
+        /// Payment hash or payment request.
+        #[arg(value_parser = parse_hash)]
+        hash: PaymentHash,
+    },
+    /// Stream the start and the end of every payment. Resumes on another replica if the connection is lost.
+    Watch {
+        /// Start after this event sequence number. Default: only new events.
+        #[arg(long, value_name = "SEQUENCE", value_parser = count::<u64>)]
+        after: Option<u64>,
+    },
+    /// Manually record the outcome of a payment that its front node can no longer report. This cannot be undone.
+    ///
+    /// Needs the macaroon from `muxd bake-budget-admin`.
+    Resolve(ResolveArgs),
+    /// After a restore, read the payments of every paying node and allow sending again. Takes about 90 seconds.
+    ///
+    /// Needs the macaroon from `muxd bake-budget-admin`. It is safe to repeat.
+    Reconcile {
+        /// Confirm that no replica of the original cluster can still reach a front node (required).
+        #[arg(long)]
+        former_replicas_stopped: bool,
+    },
+}
+
+/// `muxcli payment list`
+#[derive(Debug, Args)]
+pub struct PaymentListArgs {
+    /// List only payments in this state.
+    #[arg(long, ignore_case = true)]
+    pub state: Option<PaymentStateArg>,
+    /// Maximum number of payments to list.
+    #[arg(long, default_value_t = 100, value_parser = count::<u32>)]
+    pub limit: u32,
+    /// List only payments with a lower number than this, to continue an earlier list.
+    #[arg(long, value_name = "NUMBER", value_parser = count::<u64>)]
+    pub before: Option<u64>,
+}
+
+/// The state of an outgoing payment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum PaymentStateArg {
+    /// The payment can still succeed or fail.
+    #[value(alias = "in_flight")]
+    InFlight,
+    /// The invoice is paid.
+    Succeeded,
+    /// No funds were sent.
+    Failed,
+}
+
+/// `muxcli payment resolve`
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("outcome").required(true))]
+pub struct ResolveArgs {
+    /// Payment hash or payment request.
+    #[arg(value_parser = parse_hash)]
+    pub hash: PaymentHash,
+    /// Record the payment as succeeded, with the preimage from the receiver or from LND.
+    #[arg(long, group = "outcome", value_name = "HEX", value_parser = PreimageArg::read)]
+    pub preimage: Option<PreimageArg>,
+    /// Routing fee of the payment that succeeded, with a unit. Default: 0sat.
+    #[arg(long, conflicts_with = "failed", value_name = "AMOUNT", value_parser = parse_amount)]
+    pub fee: Option<Msat>,
+    /// Record the payment as failed. The application then refunds it, so be sure that it can no longer succeed.
+    #[arg(long, group = "outcome")]
+    pub failed: bool,
+    /// Do not ask for confirmation of --failed. Required if standard input is not a terminal.
+    #[arg(long, short)]
+    pub yes: bool,
+}
+
+/// `muxcli budget …`
+#[derive(Debug, Subcommand)]
+pub enum BudgetCommand {
+    /// Create a budget, and bake a macaroon that pays from it.
+    Add(AddBudgetArgs),
+    /// Change a budget. Its macaroons stay valid, and the values that you omit stay as they are.
+    Set(SetBudgetArgs),
+    /// List the budgets and their use.
+    List,
+    /// Bake another macaroon for a budget. All macaroons of a budget share its limits and its root key.
+    Bake {
+        /// Name or root key id of the budget.
+        budget: String,
+        /// Write the macaroon to this new file, readable only by its owner.
+        #[arg(long, value_name = "FILE")]
+        save_to: PathBuf,
+    },
+}
+
+/// `muxcli budget add`
+#[derive(Debug, Args)]
+pub struct AddBudgetArgs {
+    /// Name of the budget, such as the application's name.
+    pub name: String,
+    /// Largest amount of one payment, without its fee, with a unit such as 100000sat.
+    #[arg(long, value_name = "AMOUNT", value_parser = parse_amount)]
+    pub per_payment: Msat,
+    /// Limit for amounts and fees together in any 24 hours, with a unit such as 0.01btc.
+    #[arg(long, value_name = "AMOUNT", value_parser = parse_amount)]
+    pub per_day: Msat,
+    /// Fixed part of the largest routing fee of one payment, with a unit.
+    #[arg(long, default_value = "10sat", value_name = "AMOUNT", value_parser = parse_amount)]
+    pub fee_base: Msat,
+    /// Proportional part of the largest routing fee, in parts per million of the amount. 10000 is 1%.
+    #[arg(long, default_value_t = 10_000, value_name = "PPM", value_parser = parse_ppm)]
+    pub fee_ppm: u32,
+    /// Write the macaroon to this new file, readable only by its owner.
+    #[arg(long, value_name = "FILE")]
+    pub save_to: PathBuf,
+}
+
+/// `muxcli budget set`
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("change").required(true).multiple(true))]
+pub struct SetBudgetArgs {
+    /// Name or root key id of the budget.
+    pub budget: String,
+    /// New name of the budget.
+    #[arg(long, group = "change")]
+    pub name: Option<String>,
+    /// Largest amount of one payment, without its fee, with a unit. 0sat stops new payments.
+    #[arg(long, group = "change", value_name = "AMOUNT", value_parser = parse_amount)]
+    pub per_payment: Option<Msat>,
+    /// Limit for amounts and fees together in any 24 hours, with a unit.
+    #[arg(long, group = "change", value_name = "AMOUNT", value_parser = parse_amount)]
+    pub per_day: Option<Msat>,
+    /// Fixed part of the largest routing fee of one payment, with a unit.
+    #[arg(long, group = "change", value_name = "AMOUNT", value_parser = parse_amount)]
+    pub fee_base: Option<Msat>,
+    /// Proportional part of the largest routing fee, in parts per million of the amount. 10000 is 1%.
+    #[arg(long, group = "change", value_name = "PPM", value_parser = parse_ppm)]
+    pub fee_ppm: Option<u32>,
+}
+
+fn parse_ppm(text: &str) -> Result<u32, String> {
+    match count(text)? {
+        ppm @ 0..=1_000_000 => Ok(ppm),
+        _ => Err("the fee would exceed the amount: write at most 1000000 (10000 is 1%)".to_owned()),
+    }
+}

@@ -1,0 +1,144 @@
+//! `muxcli pay`: validates the invoice, asks for confirmation, and reports the result.
+
+use super::args::PayArgs;
+use super::confirm::confirm;
+use super::history;
+use super::outcome::{self, already_paid, earlier_in_flight};
+use crate::muxcli::connect::{Client, SendingApi};
+use crate::muxcli::decode;
+use crate::muxcli::failover::CallEffect;
+use crate::muxcli::failure::Failure;
+use crate::muxcli::output::{self, pairs, render};
+use bitcoin::hashes::Hash as _;
+use lightning_invoice::Bolt11Invoice;
+use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::mux::v1::{GetOutgoingPaymentRequest, OutgoingPaymentState};
+use mux_raft::types::{Msat, PaymentHash};
+use muxd_common::input::amount::format_amount;
+use muxd_common::input::payment_request::parse_payment_request;
+use serde_json::json as value;
+use std::time::Duration;
+use tonic::Code;
+
+/// Default time after which the cluster tries no further route, as in LND.
+const ROUTING_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Up to this amount, the default fee limit is the amount itself. Above it, the limit is 5%. `lncli` does the same.
+const FULL_FEE_MSAT_MAX: u64 = 1_000_000;
+
+const NO_BUDGET: &str = "nothing was paid, because this credential has no budget: pass the macaroon from \
+    `muxcli budget add` as --macaroon";
+
+pub(in crate::muxcli) async fn run(
+    client: &mut Client,
+    args: &PayArgs,
+    as_json: bool,
+) -> Result<String, Failure> {
+    let invoice = parse_payment_request(&args.invoice).map_err(|error| Failure::Usage(error.to_string()))?;
+    let hash = PaymentHash(invoice.payment_hash().to_byte_array());
+    let amount_msat = amount(invoice.amount_milli_satoshis(), args.amount)?;
+    let fee_limit_msat = args.fee_limit.map_or_else(|| default_fee_limit(amount_msat), |limit| limit.0);
+    let timeout = client.timeout_or(ROUTING_TIMEOUT);
+    let request = SendPaymentRequest {
+        payment_request: invoice.to_string(),
+        amt_msat: if invoice.amount_milli_satoshis().is_some() { 0 } else { signed(amount_msat) },
+        fee_limit_msat: signed(fee_limit_msat),
+        timeout_seconds: i32::try_from(timeout.as_secs().max(1)).unwrap_or(i32::MAX),
+        ..SendPaymentRequest::default()
+    };
+    let earlier_index = earlier_failure(client, &hash).await?;
+    if !args.yes {
+        confirm(&terms(&invoice, amount_msat, fee_limit_msat), "Pay this invoice?")?;
+    }
+    let payment = outcome::send_once(client, request, hash, earlier_index).await?;
+    if payment.status() != PaymentStatus::Succeeded {
+        return Err(Failure::Refused(failure_text(client, &hash, &payment).await));
+    }
+    let (amount_msat, fee_msat) = (payment.value_msat.unsigned_abs(), payment.fee_msat.unsigned_abs());
+    let text = pairs([
+        ("Paid", format_amount(amount_msat)),
+        ("Fee", format_amount(fee_msat)),
+        ("Hash", hash.to_string()),
+        ("Preimage", payment.payment_preimage.clone()),
+    ]);
+    let result = value!({
+        "hash": hash.to_string(),
+        "index": payment.payment_index,
+        "amount_msat": amount_msat,
+        "fee_msat": fee_msat,
+        "preimage": payment.payment_preimage,
+    });
+    Ok(render(as_json, &result, &text))
+}
+
+fn amount(invoice_msat: Option<u64>, given: Option<Msat>) -> Result<u64, Failure> {
+    match (invoice_msat, given.map(|given| given.0)) {
+        (None, None | Some(0)) => {
+            Err(Failure::Usage("the invoice has no amount: pass one, such as --amount 2500sat".into()))
+        }
+        (Some(own), Some(given)) if own != given => Err(Failure::Usage(format!(
+            "the invoice is for {}, not {}: omit --amount",
+            format_amount(own),
+            format_amount(given)
+        ))),
+        (Some(msat), _) | (None, Some(msat)) => Ok(msat),
+    }
+}
+
+fn default_fee_limit(amount_msat: u64) -> u64 {
+    if amount_msat <= FULL_FEE_MSAT_MAX { amount_msat } else { amount_msat / 20 }
+}
+
+fn signed(msat: u64) -> i64 {
+    i64::try_from(msat).unwrap_or(i64::MAX)
+}
+
+/// Returns the index of the hash's failed payment, or 0 if it has no payment. The read also selects a replica that has a
+/// quorum, because the send itself cannot fail over.
+async fn earlier_failure(client: &mut Client, hash: &PaymentHash) -> Result<u64, Failure> {
+    let get = async |api: &mut SendingApi, request| match api.get_outgoing_payment(request).await {
+        // The send reports a credential that may not read payments as one without a budget.
+        Err(status) if matches!(status.code(), Code::NotFound | Code::PermissionDenied) => {
+            Ok(tonic::Response::new(None))
+        }
+        response => response.map(|response| response.map(Some)),
+    };
+    let request = GetOutgoingPaymentRequest { hash: hash.0.to_vec().into() };
+    let Some(earlier) = client.call(CallEffect::Reads, request, get).await? else { return Ok(0) };
+    match earlier.state() {
+        OutgoingPaymentState::Failed => Ok(earlier.index),
+        OutgoingPaymentState::Succeeded => Err(already_paid(hash)),
+        OutgoingPaymentState::InFlight | OutgoingPaymentState::Unspecified => Err(earlier_in_flight(hash)),
+    }
+}
+
+fn terms(invoice: &Bolt11Invoice, amount_msat: u64, fee_limit_msat: u64) -> String {
+    let (description, description_hash) = decode::description(invoice);
+    let rows = [
+        ("Amount", format_amount(amount_msat)),
+        ("Fee limit", format!("{}, or less if the budget requires it", format_amount(fee_limit_msat))),
+        ("Description", description),
+        ("Descr. hash", description_hash),
+        ("Payee", invoice.get_payee_pub_key().to_string()),
+        ("Hash", invoice.payment_hash().to_string()),
+    ];
+    pairs(rows.into_iter().filter(|(_, text)| !text.is_empty()))
+}
+
+/// Explains a failed payment. LND's message has only a coarse reason, so the text comes from the cluster's record.
+async fn failure_text(client: &mut Client, hash: &PaymentHash, payment: &Payment) -> String {
+    // The cluster keeps no record of a payment without a budget.
+    if payment.payment_index == 0 {
+        return NO_BUDGET.to_owned();
+    }
+    let record = history::get(client, hash).await.inspect_err(|why| {
+        output::note(&format!("muxcli: could not read the details of the failure: {why}"));
+    });
+    let reason = match record {
+        Ok(record) if record.index == payment.payment_index => record.failure,
+        _ => payment.failure_reason().as_str_name().to_owned(),
+    };
+    format!("the payment failed, and nothing was paid: {reason}")
+}

@@ -1,0 +1,94 @@
+//! `muxcli payment status`.
+
+use super::view::{budget_json, budget_table, node_name, payment_json};
+use crate::muxcli::connect::{Client, SendingApi};
+use crate::muxcli::failover::CallEffect;
+use crate::muxcli::failure::Failure;
+use crate::muxcli::output::{json, pairs, table};
+use mux_proto::mux::v1::{GetSendingStatusRequest, GetSendingStatusResponse, OutgoingPayment, PayingNode};
+use muxd_common::input::amount::format_amount;
+use serde_json::{Value, json as value};
+
+pub(super) async fn get(client: &mut Client) -> Result<GetSendingStatusResponse, Failure> {
+    client.call(CallEffect::Reads, GetSendingStatusRequest {}, SendingApi::get_sending_status).await
+}
+
+pub(super) async fn run(client: &mut Client, as_json: bool) -> Result<String, Failure> {
+    let status = get(client).await?;
+    Ok(if as_json { json(&to_json(&status)) } else { to_text(&status) })
+}
+
+fn to_text(status: &GetSendingStatusResponse) -> String {
+    let sending = if status.needs_reconciliation {
+        "off after a restore: run `muxcli payment reconcile`"
+    } else if status.nodes.is_empty() {
+        "off: this replica's configuration has no [[paying_nodes]]"
+    } else {
+        "on"
+    };
+    let mut parts = vec![pairs([
+        ("Sending", sending.to_owned()),
+        ("In flight", status.in_flight.to_string()),
+        ("Succeeded", status.succeeded.to_string()),
+        ("Failed", status.failed.to_string()),
+        ("Sent", format_amount(status.sent_msat)),
+        ("Fees", format_amount(status.fees_msat)),
+    ])];
+    if !status.nodes.is_empty() {
+        let header = ["PAYING NODE", "STATE", "OUTBOUND", "IN FLIGHT", "LAST ERROR"];
+        parts.push(table(&header, status.nodes.iter().map(node_row)));
+    }
+    parts.push(budget_table(&status.budgets));
+    if !status.in_doubt.is_empty() {
+        parts.push(table(
+            &["IN DOUBT", "AMOUNT", "FRONT NODE", "REASON"],
+            status.in_doubt.iter().map(doubt_row),
+        ));
+        parts.push(
+            "ALARM: these payments stay in flight until their front node reports the outcome. Reconnect the node. If it \
+             is lost for good, use `muxcli payment resolve`.\n"
+                .to_owned(),
+        );
+    }
+    parts.join("\n")
+}
+
+fn node_row(node: &PayingNode) -> Vec<String> {
+    let state = match (node.connected, node.disabled) {
+        (false, _) => "disconnected",
+        (true, true) => "disabled",
+        (true, false) => "connected",
+    };
+    let outbound = format_amount(node.outbound_msat);
+    vec![node.alias.clone(), state.to_owned(), outbound, node.in_flight.to_string(), node.last_error.clone()]
+}
+
+fn doubt_row(payment: &OutgoingPayment) -> Vec<String> {
+    let node = payment.attempts.last().map(node_name).unwrap_or_default();
+    vec![hex::encode(&payment.hash), format_amount(payment.amount_msat), node, payment.doubt.clone()]
+}
+
+fn to_json(status: &GetSendingStatusResponse) -> Value {
+    let node = |node: &PayingNode| {
+        value!({
+            "pubkey": hex::encode(&node.pub_key),
+            "alias": node.alias,
+            "connected": node.connected,
+            "disabled": node.disabled,
+            "outbound_msat": node.outbound_msat,
+            "in_flight": node.in_flight,
+            "last_error": node.last_error,
+        })
+    };
+    value!({
+        "needs_reconciliation": status.needs_reconciliation,
+        "in_flight": status.in_flight,
+        "succeeded": status.succeeded,
+        "failed": status.failed,
+        "sent_msat": status.sent_msat,
+        "fees_msat": status.fees_msat,
+        "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
+        "budgets": status.budgets.iter().map(budget_json).collect::<Vec<_>>(),
+        "in_doubt": status.in_doubt.iter().map(payment_json).collect::<Vec<_>>(),
+    })
+}
