@@ -6,7 +6,7 @@ use super::event_filter::{SUBSCRIBE_HTLC_EVENTS, without_cluster_settlements};
 use super::routing::ClientRole;
 use super::service::ListenerKind;
 use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
-use super::spending::{SEND_PAYMENT, SpendingCap};
+use super::spending::{SEND_PAYMENT, SpendingCap, restrict_close};
 use super::upstream::UpstreamConnection;
 use axum::Router;
 use axum::body::Body;
@@ -111,6 +111,9 @@ impl Passthrough {
             upstream.require_macaroons().await?;
         }
         let is_filtered = self.hides_cluster_settlements && request.uri().path() == SUBSCRIBE_HTLC_EVENTS;
+        if self.cap.is_some() {
+            restrict_close(&mut request).await?;
+        }
         let charged = match self.cap.as_ref().filter(|_| request.uri().path() == SEND_PAYMENT) {
             Some(cap) => cap.authorize(&mut request, &upstream).await?.map(|tag| (cap, tag)),
             None => None,

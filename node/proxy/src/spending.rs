@@ -7,12 +7,14 @@ mod ledger;
 
 use super::upstream::UpstreamConnection;
 use axum::body::Body;
+use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request};
 use http_body_util::{BodyExt as _, Limited};
 use ledger::{DAY_S, Ledger};
 use lightning_invoice::SignedRawBolt11Invoice;
 use mux_proto::lndapi::lnrpc::ListPaymentsRequest;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::lnrpc::CloseChannelRequest;
 use mux_raft::types::PaymentHash;
 use muxd_common::config::{FileChecker, Problem};
 use muxd_common::input::encoded;
@@ -149,12 +151,8 @@ impl SpendingCap {
         lnd: PaymentClient,
         expiry: &str,
     ) -> Result<Vec<u8>, String> {
-        let body = Limited::new(std::mem::take(request.body_mut()), REQUEST_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| error.to_string())?.to_bytes();
-        let [0, _, _, _, _, message @ ..] = &*body else {
-            return Err("the request is not one gRPC message".into());
-        };
-        let message = SendPaymentRequest::decode(message).map_err(|error| error.to_string())?;
+        let message =
+            SendPaymentRequest::decode(read_message(request).await?).map_err(|error| error.to_string())?;
         let claim = claim(&message)?;
         let paying = read(&self.config.macaroon).await?.with_caveat(expiry);
         let mut paying =
@@ -177,18 +175,49 @@ impl SpendingCap {
         }
         ledger.charge(&claim.tag, claim.cost_msat, now_s())?;
         // Encode the request again, so that LND sees only the fields that were checked.
-        let message = message.encode_to_vec();
-        let length = u32::try_from(message.len()).map_err(|error| error.to_string())?;
-        *request.body_mut() = Body::from([&[0][..], &length.to_be_bytes(), &message].concat());
+        write_message(request, &message.encode_to_vec());
         paying.set_sensitive(true);
         request.headers_mut().insert("macaroon", paying);
-        request.headers_mut().remove(http::header::CONTENT_LENGTH);
-        // Another subtype would make LND decode the message with another codec.
-        request
-            .headers_mut()
-            .insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         Ok(claim.tag)
     }
+}
+
+/// Refuses a `CloseChannel` request with more than a channel and `force`. The links' macaroon permits the call, and a
+/// delivery address or a fee rate would let a replica spend the channel's balance.
+pub(super) async fn restrict_close(request: &mut Request<Body>) -> Result<(), Status> {
+    if !request.uri().path().contains("CloseChannel") {
+        return Ok(());
+    }
+    let message = read_message(request).await.map_err(Status::invalid_argument)?;
+    if !CloseChannelRequest::decode(message.clone()).is_ok_and(|known| known.encode_to_vec() == message) {
+        return Err(Status::permission_denied(
+            "with [sending], the proxy's cluster port closes channels only without options: call LND itself",
+        ));
+    }
+    write_message(request, &message);
+    Ok(())
+}
+
+/// Takes the only gRPC message out of a request.
+async fn read_message(request: &mut Request<Body>) -> Result<Bytes, String> {
+    let body = Limited::new(std::mem::take(request.body_mut()), REQUEST_BYTES_MAX).collect().await;
+    let body = body.map_err(|error| error.to_string())?.to_bytes();
+    match body.split_first_chunk() {
+        Some((header, message)) if *header == frame_header(message) => Ok(body.slice_ref(message)),
+        _ => Err("the request is not one uncompressed gRPC message".into()),
+    }
+}
+
+fn write_message(request: &mut Request<Body>, message: &[u8]) {
+    *request.body_mut() = Body::from([&frame_header(message), message].concat());
+    request.headers_mut().remove(http::header::CONTENT_LENGTH);
+    // Another subtype would make LND decode the message with another codec.
+    request.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+}
+
+fn frame_header(message: &[u8]) -> [u8; 5] {
+    let [a, b, c, d] = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
+    [0, a, b, c, d]
 }
 
 /// Returns the most that a request can cost.

@@ -79,3 +79,21 @@ fn a_restarted_proxy_counts_the_clusters_payments_that_lnd_lists() {
     });
     assert!(ledger.has_room(295, NOW_S) && !ledger.has_room(296, NOW_S));
 }
+
+#[tokio::test]
+async fn a_replica_cannot_close_a_channel_to_its_own_address() {
+    let close = CloseChannelRequest { channel_point: Some(Default::default()), force: true }.encode_to_vec();
+    // Field 5 is `delivery_address`.
+    let elsewhere = [&close[..], &[5 << 3 | 2, 1, b'x']].concat();
+    for (path, message, is_allowed) in [
+        ("/lnrpc.Lightning/CloseChannel", &close, true),
+        ("/lnrpc.Lightning/CloseChannel", &Vec::new(), true),
+        ("/lnrpc.Lightning/CloseChannel", &elsewhere, false),
+        ("/lnrpc.Lightning/ListChannels", &elsewhere, true),
+    ] {
+        let mut request = Request::post(path).body(Body::empty()).unwrap();
+        write_message(&mut request, message);
+        assert_eq!(restrict_close(&mut request).await.is_ok(), is_allowed, "{path} {message:?}");
+        assert!(!is_allowed || read_message(&mut request).await.unwrap() == *message);
+    }
+}

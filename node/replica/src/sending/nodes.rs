@@ -6,6 +6,7 @@ use futures::future::join_all;
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::mux::v1::PayingNode;
+use mux_raft::consensus::StateCell;
 use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNodeMode;
 use mux_raft::types::{NodePubkey, PaymentHash};
@@ -87,48 +88,64 @@ impl PayingNodes {
     }
 
     /// Returns the nodes that answered and may get a new attempt.
-    pub(super) fn candidates(&self, state: &State, records: &[(NodePubkey, NodeRecord)]) -> Vec<Candidate> {
-        let outbound = self.outbound(state);
+    pub(super) fn candidates(
+        &self,
+        cell: &StateCell,
+        records: &[(NodePubkey, NodeRecord)],
+    ) -> Vec<Candidate> {
+        let outbound = self.outbound(cell);
         let candidate = |(node, record): &(NodePubkey, NodeRecord)| {
             let record = record.as_ref().ok()?.as_ref();
             let has_payment = record.is_some_and(|(payment, _)| payment.status() != PaymentStatus::Failed);
             let outbound_msat = outbound.get(node).copied().unwrap_or(0);
-            let is_usable = has_payment || state.front_node_mode(node) == FrontNodeMode::Active;
-            is_usable.then_some(Candidate { node: *node, outbound_msat, has_payment })
+            (has_payment || is_enabled(cell, node)).then_some(Candidate {
+                node: *node,
+                outbound_msat,
+                has_payment,
+            })
         };
         records.iter().filter_map(candidate).collect()
     }
 
     /// Returns each front node's balance, less its payments in flight.
-    fn outbound(&self, state: &State) -> BTreeMap<NodePubkey, u64> {
+    fn outbound(&self, cell: &StateCell) -> BTreeMap<NodePubkey, u64> {
         let links = self.links.status().into_iter();
         let balances =
             links.filter_map(|link| Some((link.node, link.channels?.local_sat.saturating_mul(1_000))));
         let mut outbound: BTreeMap<_, _> = balances.collect();
-        for payment in state.payments_in_flight() {
-            if let Some(left) = payment.open_attempt().and_then(|open| outbound.get_mut(&open.request.node)) {
-                *left = left.saturating_sub(payment.amount_msat.0);
+        cell.read(|state| {
+            for payment in state.payments_in_flight() {
+                if let Some(left) =
+                    payment.open_attempt().and_then(|open| outbound.get_mut(&open.request.node))
+                {
+                    *left = left.saturating_sub(payment.amount_msat.0);
+                }
             }
-        }
+        });
         outbound
     }
 
     /// Describes the paying nodes for operators.
-    pub(crate) fn status(&self, state: &State) -> Vec<PayingNode> {
-        let (outbound, errors) = (self.outbound(state), self.errors.lock().clone());
+    pub(crate) fn status(&self, cell: &StateCell) -> Vec<PayingNode> {
+        let (outbound, errors) = (self.outbound(cell), self.errors.lock().clone());
         let views = self.links.views().into_iter().filter(|view| self.macaroons.contains_key(&view.node));
         views
             .map(|view| PayingNode {
                 pub_key: view.node.0.to_vec().into(),
                 connected: view.client.is_some(),
-                disabled: state.front_node_mode(&view.node) != FrontNodeMode::Active,
+                disabled: !is_enabled(cell, &view.node),
                 outbound_msat: outbound.get(&view.node).copied().unwrap_or(0),
-                in_flight: u32::try_from(state.open_attempts_at(&view.node)).unwrap_or(u32::MAX),
+                in_flight: u32::try_from(cell.read(|state| state.open_attempts_at(&view.node)))
+                    .unwrap_or(u32::MAX),
                 last_error: errors.get(&view.node).cloned().unwrap_or_default(),
                 alias: view.alias,
             })
             .collect()
     }
+}
+
+fn is_enabled(cell: &StateCell, node: &NodePubkey) -> bool {
+    cell.read(|state| state.front_node_mode(node) == FrontNodeMode::Active)
 }
 
 /// Formats the error of a call to LND.

@@ -157,7 +157,7 @@ impl Sender {
     }
 
     pub(super) fn candidates(&self, records: &[(NodePubkey, NodeRecord)]) -> Vec<Candidate> {
-        self.nodes().map_or_else(Vec::new, |nodes| self.read(|state| nodes.candidates(state, records)))
+        self.nodes().map_or_else(Vec::new, |nodes| nodes.candidates(self.consensus.state(), records))
     }
 
     fn why_no_node(&self, records: &[(NodePubkey, NodeRecord)]) -> String {

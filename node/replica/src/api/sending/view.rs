@@ -18,11 +18,12 @@ pub(super) fn status(context: &Context) -> v1::GetSendingStatusResponse {
         doubts.keys().filter_map(|hash| state.payment_in_flight(hash)).take(IN_DOUBT_MAX).cloned().collect()
     });
     let in_doubt = in_doubt.iter().map(|one| payment(context, one, &doubts)).collect();
+    let nodes = context.sender.nodes().map_or_else(Vec::new, |nodes| nodes.status(context.consensus.state()));
     let needs_reconciliation = context.sender.needs_reconciliation();
     context.read(|state| {
         let totals = state.sending_totals();
         v1::GetSendingStatusResponse {
-            nodes: context.sender.nodes().map_or_else(Vec::new, |nodes| nodes.status(state)),
+            nodes,
             budgets: state.budgets().keys().filter_map(|id| budget(state, *id)).collect(),
             needs_reconciliation,
             in_flight: state.payments_in_flight().len() as u64,

@@ -90,7 +90,7 @@ pub(super) async fn estimate_route_fee(
     let Some(nodes) = call.context.sender.nodes() else {
         return Err(Status::failed_precondition("sending is off: add [[paying_nodes]] to the configuration"));
     };
-    let mut usable = call.context.read(|state| nodes.status(state));
+    let mut usable = nodes.status(call.context.consensus.state());
     usable.retain(|node| node.connected && !node.disabled);
     usable.sort_by_key(|node| std::cmp::Reverse(node.outbound_msat));
     let mut result = Err(Status::unavailable("no paying node is available"));
