@@ -30,6 +30,7 @@ pub use admission::{Admission, CallerAddress};
 pub(crate) use admission::{AdmissionKeys, AdmittedCaller, PaymentCaller};
 pub use bakery::{Bakery, Nonce, RootKeys};
 pub use caveat::{Caller, expiry_caveat, ip_caveat};
+pub(crate) use identifier::permissions_of;
 use muxd_common::macaroon as format;
 pub use muxd_common::macaroon::{Macaroon, Malformed};
 pub use permission::{Permission, Standard};

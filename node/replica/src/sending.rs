@@ -19,7 +19,7 @@ mod watch;
 
 pub(crate) use guard::GuardedNet;
 pub(crate) use nodes::{NodeRecord, PayingNodes};
-pub(crate) use start::{Order, Started};
+pub(crate) use start::{Order, START_WITHIN, Started};
 
 use crate::NodeWiring;
 use mux_raft::blocking::BlockingWork;
@@ -79,11 +79,14 @@ impl Sender {
         self.nodes.get()
     }
 
+    /// Returns whether the configuration or the state shows that the cluster may send.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.nodes().is_some() || self.read(State::has_used_sending)
+    }
+
     /// Returns whether a restore may have lost payments that the original cluster sent.
     pub(crate) fn needs_reconciliation(&self) -> bool {
-        self.read(|state| {
-            state.needs_payment_reconciliation() && (self.nodes().is_some() || state.has_used_sending())
-        })
+        self.read(State::needs_payment_reconciliation) && self.is_in_use()
     }
 
     /// Returns the latest payment with this hash in the applied state.

@@ -31,11 +31,16 @@ impl Ledger {
     pub(super) fn observe(&mut self, payment: &Payment) {
         let Some(tag) = payment.first_hop_custom_records.get(&TAG_RECORD) else { return };
         let value_msat = payment.value_msat.unsigned_abs();
+        let created_s = payment.creation_time_ns.unsigned_abs().div_ceil(1_000_000_000);
         // LND does not report the fee limit of a payment in flight.
-        let charge = self.charges.entry(tag.to_vec()).or_insert_with(|| Charge {
-            started_s: payment.creation_time_ns.unsigned_abs().div_ceil(1_000_000_000),
-            msat: self.payment_max_msat.max(value_msat),
-        });
+        let charge = self
+            .charges
+            .entry(tag.to_vec())
+            .or_insert_with(|| Charge { started_s: created_s, msat: self.payment_max_msat.max(value_msat) });
+        // A replica can reuse a tag that the ledger has forgotten. The old record must not release the new charge.
+        if created_s.saturating_add(DAY_S / 2) < charge.started_s {
+            return;
+        }
         match payment.status() {
             PaymentStatus::Succeeded => {
                 charge.msat = value_msat.saturating_add(payment.fee_msat.unsigned_abs())

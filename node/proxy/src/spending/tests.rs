@@ -97,3 +97,11 @@ async fn a_replica_cannot_close_a_channel_to_its_own_address() {
         assert!(!is_allowed || read_message(&mut request).await.unwrap() == *message);
     }
 }
+
+#[test]
+fn an_old_failure_with_the_same_tag_releases_nothing() {
+    let (mut ledger, later_s) = (Ledger::new(600, 1_000), NOW_S + DAY_S + 1);
+    ledger.charge(&[1], 600, later_s).unwrap();
+    ledger.observe(&record(1, PaymentStatus::Failed, 5, 0));
+    assert!(!ledger.has_room(401, later_s));
+}

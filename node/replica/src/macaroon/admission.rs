@@ -18,6 +18,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use tokio::time::Instant;
 use tonic::transport::server::TlsConnectInfo;
 use tower::{Layer, Service};
 use zeroize::Zeroizing;
@@ -53,12 +54,15 @@ pub(crate) struct PaymentCaller {
     /// The root key of a spending macaroon.
     pub(crate) spending_key: Option<u64>,
     pub(crate) is_budget_admin: bool,
+    /// When the call arrived, before it waited for anything.
+    pub(crate) arrived: Instant,
 }
 
 impl PaymentCaller {
     /// Returns the caller's rights. Without authentication, every caller may read and none may pay.
     pub(crate) fn of<T>(request: &tonic::Request<T>) -> Self {
-        let unauthenticated = Self { may_read: true, spending_key: None, is_budget_admin: false };
+        let unauthenticated =
+            Self { may_read: true, spending_key: None, is_budget_admin: false, arrived: Instant::now() };
         request.extensions().get().copied().unwrap_or(unauthenticated)
     }
 
@@ -71,6 +75,7 @@ impl PaymentCaller {
             may_read: grant.check([("offchain", "read")], path).is_ok(),
             spending_key: key(KeyPurpose::Spending),
             is_budget_admin: key(KeyPurpose::BudgetAdmin).is_some(),
+            arrived: Instant::now(),
         }
     }
 }

@@ -88,6 +88,13 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Identifier, IdentifierError> {
     Ok(Identifier { root_key: root_key(id.storage_id), permissions })
 }
 
+/// Returns the permissions that a macaroon of this cluster or of LND claims, without verifying it.
+pub(crate) fn permissions_of(macaroon: &[u8]) -> Vec<Permission> {
+    let identifier =
+        super::Macaroon::parse(macaroon).ok().and_then(|macaroon| decode(macaroon.identifier()).ok());
+    identifier.map(|identifier| identifier.permissions).unwrap_or_default()
+}
+
 /// Parses a root key ID. Only the canonical spelling counts as a number (`07` is not 7), so a revoked key has no
 /// aliases.
 fn root_key(name: Vec<u8>) -> RootKeyId {

@@ -16,7 +16,7 @@ pub struct Permission {
 }
 
 impl Permission {
-    pub(super) fn of((entity, action): (&str, &str)) -> Self {
+    pub(crate) fn of((entity, action): (&str, &str)) -> Self {
         Self { entity: entity.to_owned(), action: action.to_owned() }
     }
 

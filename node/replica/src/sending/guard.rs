@@ -3,7 +3,7 @@
 //! An administrator chooses both the address of a new front node and the file that the replica sends to it. Without
 //! this guard, an existing admin credential could obtain a paying macaroon.
 
-use crate::macaroon::Bakery;
+use crate::macaroon::{Bakery, Permission, permissions_of};
 use muxd_common::input::encoded;
 use muxd_front_node::{EndpointConfig, LndListener, LndNet};
 use std::io;
@@ -43,6 +43,7 @@ impl LndNet for GuardedNet {
         let macaroon = encoded::macaroon(&content);
         if before.iter().chain(&after).any(|paying| encoded::macaroon(paying) == macaroon)
             || self.bakery.can_spend(&macaroon)
+            || is_only_for_payments(&macaroon)
         {
             return Err(io::Error::other(
                 "this macaroon can spend money: give the link a macaroon of its own",
@@ -50,6 +51,17 @@ impl LndNet for GuardedNet {
         }
         Ok(content)
     }
+}
+
+/// Returns whether an LND macaroon permits sending or tracking payments and is useless for a link. This also covers a
+/// paying macaroon that is not in this process's configuration, such as one that is about to be used or was rotated.
+fn is_only_for_payments(macaroon: &[u8]) -> bool {
+    let permissions = permissions_of(macaroon);
+    let permits =
+        |method| permissions.contains(&Permission::of(("uri", &format!("/routerrpc.Router/{method}"))));
+    (permits("SendPaymentV2") || permits("TrackPaymentV2"))
+        && !permits("HtlcInterceptor")
+        && !permissions.contains(&Permission::of(("offchain", "write")))
 }
 
 #[cfg(test)]
@@ -62,6 +74,11 @@ mod tests {
     async fn a_link_cannot_read_a_macaroon_that_spends() {
         let bakery = |seed| Bakery::new(&ClusterKeys::derive(&ClusterSeed::from_bytes([seed; 32])));
         let of_lnd = |nonce| bakery(2).bake_spending(1, &[nonce; 16]).to_bytes().to_vec();
+        let with = |methods: &[&str]| {
+            let uris =
+                methods.iter().map(|method| format!("uri:/routerrpc.Router/{method}").parse().unwrap());
+            bakery(2).bake(1, &uris.collect::<Vec<_>>(), &[0; 16]).to_bytes().to_vec()
+        };
         let dir = tempfile::tempdir().unwrap();
         let net =
             GuardedNet { net: Arc::new(TlsNet), paying: vec![dir.path().join("paying")], bakery: bakery(1) };
@@ -71,6 +88,9 @@ mod tests {
             ("spending", bakery(1).bake_spending(5, &[0; 16]).to_bytes().to_vec(), false),
             ("budget admin", bakery(1).bake_budget_admin(6, &[0; 16]).to_bytes().to_vec(), false),
             ("link", of_lnd(2), true),
+            ("not configured yet", with(&["SendPaymentV2"]), false),
+            ("for the proxy's cap", with(&["TrackPaymentV2"]), false),
+            ("a link's, with more permissions", with(&["SendPaymentV2", "HtlcInterceptor"]), true),
         ] {
             std::fs::write(dir.path().join(name), content).unwrap();
             assert_eq!(net.macaroon(&dir.path().join(name)).await.is_ok(), is_readable, "{name}");

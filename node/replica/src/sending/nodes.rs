@@ -2,7 +2,7 @@
 
 use super::core::Candidate;
 use crate::link::Links;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::mux::v1::PayingNode;
@@ -18,11 +18,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
-
-/// How long a new attempt waits for a node's record. A slower node gets no payment.
-pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node's record of a payment hash with its later updates, or why the node did not answer.
 pub(crate) type NodeRecord = Result<Option<(Payment, Streaming<Payment>)>, String>;
@@ -41,7 +39,7 @@ impl PayingNodes {
     }
 
     /// Returns the paying nodes that were not removed from the cluster.
-    pub(crate) fn members(&self, state: &State) -> Vec<NodePubkey> {
+    pub(super) fn members(&self, state: &State) -> Vec<NodePubkey> {
         self.macaroons.keys().filter(|node| state.front_node(node).is_some()).copied().collect()
     }
 
@@ -58,22 +56,35 @@ impl PayingNodes {
         Ok(client.payments(macaroon))
     }
 
-    /// Reads the record of a hash from several nodes at once.
-    pub(crate) async fn records(
+    /// Reads the record of a hash from several nodes at once. Waits for `short` if a node has answered, else for `long`.
+    pub(super) async fn records(
         &self,
         nodes: Vec<NodePubkey>,
         hash: &PaymentHash,
-        limit: Duration,
+        (short, long): (Duration, Duration),
     ) -> Vec<(NodePubkey, NodeRecord)> {
+        let answered = &CancellationToken::new();
         let read = |node| async move {
             let track =
                 async { self.client(&node).await?.track(hash).await.map_err(|status| describe(&status)) };
-            let record =
-                timeout(limit, track).await.unwrap_or_else(|_| Err("the front node did not answer".into()));
+            let waited = timeout(long, join(sleep(short), answered.cancelled()));
+            let record = tokio::select! {
+                biased;
+                record = track => record,
+                _ = waited => Err("the front node did not answer".into()),
+            };
+            if record.is_ok() {
+                answered.cancel();
+            }
             self.note_error(node, record.as_ref().err());
             (node, record)
         };
         join_all(nodes.into_iter().map(read)).await
+    }
+
+    /// Returns all paying nodes, including removed ones.
+    pub(super) fn configured(&self) -> impl Iterator<Item = NodePubkey> {
+        self.macaroons.keys().copied()
     }
 
     fn note_error(&self, node: NodePubkey, error: Option<&String>) {

@@ -14,9 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long before the backup the listing begins, in case LND's clock is behind the log time.
-const OVERLAP_S: u64 = 86_400;
-
 const PAGE_SIZE: u64 = 1_000;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,23 +43,23 @@ impl Sender {
     /// Adopts the missing payments, allows sending again, and returns their number. The replicas of the original
     /// cluster must be stopped. The call is safe to repeat.
     pub(crate) async fn reconcile(&self) -> Result<u64, SendError> {
-        let restored = self.read(|state| {
-            state.restored().filter(|_| state.needs_payment_reconciliation()).map(|restored| restored.time_ms)
-        });
-        let Some(backup_ms) = restored else { return Ok(0) };
+        if !self.read(State::needs_payment_reconciliation) {
+            return Ok(0);
+        }
         let Some(paying) = self.nodes() else {
             return Err(SendError::Refused("add every node that has paid to [[paying_nodes]] first".into()));
         };
+        // Only an operator who can edit the configuration can give up a lost node.
         let nodes: BTreeSet<NodePubkey> = self.read(|state| {
             let used = state.nodes_used_for_sending().iter().filter(|node| state.front_node(node).is_some());
-            used.copied().chain(paying.members(state)).collect()
+            used.copied().chain(paying.configured()).collect()
         });
         let failed = |node, why| {
             SendError::Refused(format!("cannot read the payments of {}: {why}", self.alias(node)))
         };
         // Fail before the long wait if a node is unusable.
         for node in &nodes {
-            self.list(node, u64::MAX / 2, 0).await.map_err(|why| failed(node, why))?;
+            self.list(node, 0).await.map_err(|why| failed(node, why))?;
         }
         // The last requests of the original cluster may still be on their way.
         let fence_ms = self.wiring.clock.wall_ms().max(self.read(State::time_ms)) + FENCE_MS_MAX;
@@ -70,8 +67,7 @@ impl Sender {
         let mut found = BTreeMap::new();
         for node in &nodes {
             self.await_clock(node, fence_ms).await.map_err(|why| failed(node, why))?;
-            let since_s = (backup_ms / 1_000).saturating_sub(OVERLAP_S);
-            self.collect(node, since_s, &mut found).await.map_err(|why| failed(node, why))?;
+            self.collect(node, &mut found).await.map_err(|why| failed(node, why))?;
         }
         let mut adopted = 0;
         for found in found.into_values() {
@@ -92,33 +88,36 @@ impl Sender {
         Ok(())
     }
 
-    async fn list(&self, node: &NodePubkey, index_offset: u64, since_s: u64) -> Result<Vec<Payment>, String> {
+    async fn list(&self, node: &NodePubkey, index_offset: u64) -> Result<Vec<Payment>, String> {
         let request = ListPaymentsRequest {
             include_incomplete: true,
             index_offset,
             max_payments: PAGE_SIZE,
-            creation_date_start: since_s,
             ..ListPaymentsRequest::default()
         };
         let page = timeout(CALL_TIMEOUT, self.client(node).await?.list(request)).await;
         Ok(page.map_err(|_| "the front node did not answer")?.map_err(|status| describe(&status))?.payments)
     }
 
-    /// Adds a node's records that have a tag, unless another node's record of the hash weighs more.
-    async fn collect(
-        &self,
-        node: &NodePubkey,
-        since_s: u64,
-        all: &mut BTreeMap<PaymentHash, Found>,
-    ) -> Result<(), String> {
+    /// Adds a node's records that have a tag, unless the hash is known as paid or another node's record weighs more.
+    /// Reads the whole history, because the backup may be of a cluster that was itself restored and not reconciled.
+    async fn collect(&self, node: &NodePubkey, all: &mut BTreeMap<PaymentHash, Found>) -> Result<(), String> {
         let mut offset = 0;
         loop {
-            let page = self.list(node, offset, since_s).await?;
+            let page = self.list(node, offset).await?;
             let Some(last) = page.iter().map(|payment| payment.payment_index).max() else { return Ok(()) };
             offset = last;
             for payment in page {
                 let Some(id) = records::tag_of(&payment) else { continue };
                 let new = new_payment(&payment, id).ok_or("it listed an invalid payment")?;
+                if self
+                    .find(new.hash)
+                    .await
+                    .map_err(|error| error.to_string())?
+                    .is_some_and(|known| known.success().is_some())
+                {
+                    continue;
+                }
                 let Record { status, .. } = records::record(payment);
                 let found = Found { node: *node, payment: new, status };
                 if all.get(&found.payment.hash).is_none_or(|other| other.weight() < found.weight()) {

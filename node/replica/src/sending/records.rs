@@ -36,7 +36,7 @@ pub(super) fn send_request(
 }
 
 /// Returns the tag of the attempt that created LND's record, if the cluster did.
-pub(super) fn tag_of(payment: &Payment) -> Option<AttemptTag> {
+pub(crate) fn tag_of(payment: &Payment) -> Option<AttemptTag> {
     payment.first_hop_custom_records.get(&TAG_RECORD)?.as_ref().try_into().ok().map(AttemptTag)
 }
 

@@ -4,7 +4,7 @@
 //! first request is therefore sent only if the call is still open when the payment is committed.
 
 use super::core::{self, Candidate};
-use super::nodes::{NodeRecord, PROBE_TIMEOUT};
+use super::nodes::NodeRecord;
 use super::records::failure;
 use super::{SendError, Sender, not_reconciled};
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
@@ -20,8 +20,14 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 /// The time from a call's arrival in which its payment must be committed. A replica cannot notice that a client behind
-/// a partition has given up.
-const START_WITHIN: Duration = Duration::from_secs(5);
+/// a partition has given up, so a call that tracks waits this long before it reports a failure.
+pub(crate) const START_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long a probe waits for the other nodes once one has answered.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a probe waits for the first answer. It leaves time for the commit.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// A validated request to pay an invoice.
 pub(crate) struct Order {
@@ -67,13 +73,12 @@ impl Started {
 }
 
 impl Sender {
-    /// Commits a payment and sends its first request.
+    /// Commits a payment by the deadline, and sends its first request.
     pub(crate) async fn start(
         self: &Arc<Self>,
         order: Order,
         deadline: Instant,
     ) -> Result<Started, SendError> {
-        let deadline = deadline.min(Instant::now() + START_WITHIN);
         if self.was_just_paused() {
             let why = "this replica was paused, so the request may be outdated: send it again";
             return Err(SendError::Unavailable(why.into()));
@@ -153,7 +158,7 @@ impl Sender {
     /// Reads every paying node's record of a hash, which also shows which nodes are up.
     pub(crate) async fn probe(&self, hash: &PaymentHash) -> Vec<(NodePubkey, NodeRecord)> {
         let Some(nodes) = self.nodes() else { return Vec::new() };
-        nodes.records(self.read(|state| nodes.members(state)), hash, PROBE_TIMEOUT).await
+        nodes.records(self.read(|state| nodes.members(state)), hash, (STRAGGLER_TIMEOUT, PROBE_TIMEOUT)).await
     }
 
     pub(super) fn candidates(&self, records: &[(NodePubkey, NodeRecord)]) -> Vec<Candidate> {

@@ -131,8 +131,10 @@ where
     let service = service_fn(|request: tonic::Request<Streaming<In>>| {
         let call = Call::of(context, &request);
         let requests = request.into_inner().take_until(context.stop().cancelled_owned());
-        let respond =
-            move |request| respond(Call { deadline: deadline(&Default::default()), ..call.clone() }, request);
+        let respond = move |request| {
+            let caller = PaymentCaller { arrived: Instant::now(), ..call.caller };
+            respond(Call { caller, deadline: deadline(&Default::default()), ..call.clone() }, request)
+        };
         let responses = Updates::new(requests.map_ok(respond).try_buffer_unordered(CONCURRENT_MAX));
         std::future::ready(Ok(tonic::Response::new(responses)))
     });

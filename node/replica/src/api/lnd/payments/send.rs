@@ -5,7 +5,7 @@ use super::track::{self, failed_payment};
 use super::{Call, Updates};
 use crate::api::error::ApiError;
 use crate::api::lnd::decode::decode;
-use crate::sending::Started;
+use crate::sending::{START_WITHIN, Started};
 use futures::stream;
 use mux_proto::lndapi::lnrpc::{Payment, PaymentFailureReason};
 use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse, SendPaymentRequest};
@@ -44,7 +44,8 @@ pub(super) async fn send(call: &Call, request: SendPaymentRequest) -> Result<Sen
     };
     let order = order(&call.context, root_key, request)?;
     crate::api::context::record_payment_hash(&order.hash);
-    let started = call.context.sender.start(order, call.deadline).await.map_err(ApiError::from)?;
+    let deadline = call.deadline.min(call.caller.arrived + START_WITHIN);
+    let started = call.context.sender.start(order, deadline).await.map_err(ApiError::from)?;
     recorded(started).map(Sent::Recorded)
 }
 
@@ -60,11 +61,15 @@ fn recorded(started: Started) -> Result<Box<OutgoingPayment>, Status> {
 /// Checks that a failure may be reported for this hash.
 pub(super) async fn require_unpaid(call: &Call, hash: Option<PaymentHash>) -> Result<(), Status> {
     let Some(hash) = hash else { return Ok(()) };
-    let blocked = match track::latest(call, hash).await?.as_ref().and_then(Started::blocked_by) {
-        Some(blocked) => Some(blocked),
-        None => Started::blocked_at(&call.context.sender.probe(&hash).await),
-    };
-    blocked.map_or(Ok(()), |blocked| recorded(blocked).map(drop))
+    let records = call.context.sender.probe(&hash).await;
+    let latest = track::latest(call, hash).await?;
+    if let Some(blocked) =
+        latest.as_ref().and_then(Started::blocked_by).or_else(|| Started::blocked_at(&records))
+    {
+        return recorded(blocked).map(drop);
+    }
+    let silent = records.iter().find_map(|(node, record)| Some((node, record.as_ref().err()?)));
+    silent.map_or(Ok(()), |(node, why)| Err(track::unknown_at(&call.context, node, why)))
 }
 
 fn declined(call: &Call, request: SendPaymentRequest) -> Payment {

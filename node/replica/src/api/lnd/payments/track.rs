@@ -6,8 +6,8 @@ use crate::api::error::ApiError;
 use crate::api::lnd::error::bytes_32;
 use crate::api::lnd::view::seconds;
 use crate::api::sending::events;
-use crate::sending::records::lnd_payment;
-use crate::sending::{NodeRecord, not_reconciled};
+use crate::sending::records::{lnd_payment, tag_of};
+use crate::sending::{NodeRecord, START_WITHIN, not_reconciled};
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::lnrpc::{Payment, PaymentFailureReason};
@@ -15,14 +15,11 @@ use mux_proto::lndapi::routerrpc::{TrackPaymentRequest, TrackPaymentsRequest};
 use mux_raft::machine::State;
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::mutant::{Mutant, planted};
-use mux_raft::types::PaymentHash;
+use mux_raft::types::{NodePubkey, PaymentHash};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
-
-/// The time that the paying nodes have to report a hash that the cluster does not know.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// After this long, a waiting call checks the state only at [`SLOW_INTERVAL`], and no longer after every entry.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
@@ -68,9 +65,9 @@ pub(super) async fn track_payment(
 ) -> Result<Updates<Payment>, Status> {
     let hash = PaymentHash(bytes_32("hash", &request.payment_hash)?);
     let only_final = request.no_inflight_updates;
-    let found = match latest(&call, hash).await? {
+    let found = match latest(&call, hash).await?.filter(|payment| !payment.has_failed()) {
         Some(payment) => Some(updates(Arc::clone(&call.context), payment, only_final)),
-        None => at_front_nodes(&call.context, &hash, only_final).await?,
+        None => Box::pin(confirm_unpaid(&call, hash, only_final)).await?,
     };
     match found {
         Some(updates) if call.caller.may_read => Ok(updates),
@@ -81,15 +78,49 @@ pub(super) async fn track_payment(
     }
 }
 
-/// Returns the updates of a payment that a paying node knows and the cluster does not, for example because the
-/// application used that node before it moved to the cluster.
-async fn at_front_nodes(
-    context: &Context,
-    hash: &PaymentHash,
+/// Looks again for a payment of a hash that is unknown or has failed, because the caller may refund on the answer.
+async fn confirm_unpaid(
+    call: &Call,
+    hash: PaymentHash,
     only_final: bool,
 ) -> Result<Option<Updates<Payment>>, Status> {
-    let Some(nodes) = context.sender.nodes() else { return Ok(None) };
-    let records = nodes.records(context.read(|state| nodes.members(state)), hash, LOOKUP_TIMEOUT).await;
+    let context = &call.context;
+    if !context.sender.is_in_use() {
+        return Ok(None);
+    }
+    // A replica may still be starting a payment for a call that its client has given up.
+    sleep_until(call.caller.arrived + START_WITHIN).await;
+    let mut records = context.sender.probe(&hash).await;
+    let Some(payment) = latest(call, hash).await? else {
+        return at_front_nodes(context, records, only_final);
+    };
+    // Another client of a node may have paid the hash. An open record with a tag is a fenced request.
+    records.retain(|(_, record)| {
+        matches!(record, Ok(Some((record, _))) if payment.has_failed() && match record.status() {
+            PaymentStatus::Succeeded => true,
+            PaymentStatus::Failed => false,
+            _ => tag_of(record).is_none(),
+        })
+    });
+    let elsewhere = at_front_nodes(context, records, only_final)?;
+    Ok(elsewhere.or_else(|| Some(updates(Arc::clone(context), payment, only_final))))
+}
+
+/// The error for a paying node that did not answer, if the answer would otherwise be a failure.
+pub(super) fn unknown_at(context: &Context, node: &NodePubkey, why: &str) -> Status {
+    Status::unavailable(format!(
+        "cannot tell whether {} has paid this hash: {why}",
+        context.sender.alias(node)
+    ))
+}
+
+/// Returns the updates of a payment that a paying node knows and the cluster does not, for example because the
+/// application used that node before it moved to the cluster.
+fn at_front_nodes(
+    context: &Context,
+    records: Vec<(NodePubkey, NodeRecord)>,
+    only_final: bool,
+) -> Result<Option<Updates<Payment>>, Status> {
     let weight = |record: &NodeRecord| match record {
         Ok(None) => 0,
         Ok(Some((payment, _))) if payment.status() == PaymentStatus::Failed => 1,
@@ -100,13 +131,9 @@ async fn at_front_nodes(
     let Some((node, record)) = records.into_iter().max_by_key(|(_, record)| weight(record)) else {
         return Ok(None);
     };
-    let record = record.map_err(|why| {
-        Status::unavailable(format!(
-            "cannot tell whether {} has paid this hash: {why}",
-            context.sender.alias(&node)
-        ))
-    })?;
-    let Some((first, later)) = record else { return Ok(None) };
+    let Some((first, later)) = record.map_err(|why| unknown_at(context, &node, &why))? else {
+        return Ok(None);
+    };
     let later = later
         .map_err(|status| Status::unavailable(status.message()))
         .take_until(context.stop().cancelled_owned());
