@@ -99,8 +99,16 @@ class Stack:
         until("all replicas are ready", lambda: self.query("sum(mux_ready) == 3"))
         until("both LND nodes are healthy", lambda: self.query("sum(mux_front_node_healthy) == 6"))
         self.muxcli("webhook", "add", f"http://127.0.0.1:{self.receiver.server_port}/")
+        self._add_budget()
         self.started = time.time()
         time.sleep(3)  # increase() needs a sample in the time range before the first payment.
+
+    def _add_budget(self) -> None:
+        """Writes shop.macaroon, which can pay 1,000 sat per day."""
+        files = [f"--config={self.files}/replica-1/muxd.toml", f"--save-to={self.files}/budget-admin.macaroon"]
+        subprocess.run([self.programs / "muxd", "bake-budget-admin", *files], check=True, stdout=subprocess.DEVNULL)
+        limits = ["--per-payment=1000sat", "--per-day=1000sat"]
+        self.muxcli("budget", "add", "shop", *limits, f"--save-to={self.files}/shop.macaroon", macaroon="budget-admin")
 
     def _start_lnd(self, alias: str, seed: int) -> str:
         """Returns the node's section of the replicas' configuration."""
@@ -114,6 +122,7 @@ class Stack:
         return (
             f'[[front_nodes]]\npubkey = "{pubkey}"\nalias = "{alias}"\nmacaroon = "{home}/admin.macaroon"\n'
             f'[[front_nodes.endpoints]]\naddress = "{address}"\ntls_cert = "{home}/tls.cert"\n'
+            + (f'[[paying_nodes]]\nalias = "{alias}"\nmacaroon = "{home}/paying.macaroon"\n' if alias == "bob" else "")
         )
 
     def _start_proxy(self) -> None:
@@ -123,6 +132,8 @@ class Stack:
             f'macaroon = "{home}/admin.macaroon"\n'
             f'[cluster]\nlisten = "{self.proxy}"\n[metrics]\nlisten = "{self.proxy_metrics}"\n'
             f'[firewall]\nstate_dir = "{self.firewall_state}"\n'
+            f'[sending]\nmacaroon = "{home}/paying.macaroon"\ncaller_macaroon = "{home}/multiplexer.macaroon"\n'
+            "payment_max_sat = 1000\nday_max_sat = 1000\n"
         )
         # With `peer`, the standby is a child of this process too, so a test can kill both.
         for name in (PROXY, "standby"):
@@ -163,8 +174,8 @@ class Stack:
             return False
         return True
 
-    def muxcli(self, *arguments: str) -> Any:
-        files = [f"--tls-cert={self.files}/api.pem", f"--macaroon={self.files}/admin.macaroon"]
+    def muxcli(self, *arguments: str, macaroon: str = "admin") -> Any:
+        files = [f"--tls-cert={self.files}/api.pem", f"--macaroon={self.files}/{macaroon}.macaroon"]
         command = [str(self.programs / "muxcli"), "--json", f"--rpc={','.join(self.api)}", *files, *arguments]
         return json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE, timeout=60).stdout)
 

@@ -108,6 +108,18 @@ def test_every_panel_has_data_and_a_single_failed_payment_shows(stack, shop, tmp
     assert stack.panel("payments", "Settled, of answered HTLCs")[""] < 1
 
 
+def test_an_outgoing_payment_shows_and_uses_up_its_budget(stack: Stack) -> None:
+    invoice = subprocess.check_output([stack.programs / "demo", "invoice", "--amount-msat=950000"], text=True).strip()
+    fee_msat = stack.muxcli("pay", invoice, "--yes", macaroon="shop")["fee_msat"]
+    root_key = str(stack.muxcli("budget", "list")["budgets"][0]["root_key_id"])
+    shows(stack, "payments", "Outgoing payments", "succeeded", lambda rate: rate > 0)
+    shows(stack, "payments", "Sent per second", "sent", lambda rate: rate > 0)
+    shows(stack, "payments", "Budget use", root_key, lambda share: math.isclose(share, (950_000 + fee_msat) / 1e6))
+    until("MuxBudgetNearlyUsed is pending", lambda: "MuxBudgetNearlyUsed" in stack.alerts("pending"))
+    stack.muxcli("budget", "set", "shop", "--per-day=10000sat", macaroon="budget-admin")
+    until("MuxBudgetNearlyUsed is inactive", lambda: "MuxBudgetNearlyUsed" not in stack.alerts("pending|firing"))
+
+
 def test_a_failing_webhook_receiver_shows(stack, shop):
     stack.receiver.status = 500
     try:

@@ -513,3 +513,55 @@ tests:
             exp_annotations:
               summary: "observing: the firewall would reject 50% of forwards"
               runbook_url: deploy/runbooks/MuxFirewallRejects.md
+
+  - name: a payment in doubt fires once for the cluster, unless it is confirmed soon
+    interval: 15s
+    input_series:
+      - {series: 'mux_outgoing_payments_in_doubt{job="mux",instance="mux-0"}', values: '0x4 1x1 0x12 2x12 0x8'}
+      - {series: 'mux_outgoing_payments_in_doubt{job="mux",instance="mux-1"}', values: '0x4 1x1 0x12 1x12 0x8'}
+    alert_rule_test:
+      - {eval_time: 90s, alertname: MuxPaymentInDoubt}
+      - eval_time: 7m
+        alertname: MuxPaymentInDoubt
+        exp_alerts:
+          - exp_labels: {job: mux, severity: critical}
+            exp_annotations:
+              summary: "mux: outgoing payments in doubt: 2"
+              runbook_url: deploy/runbooks/MuxPaymentInDoubt.md
+      - {eval_time: 9m, alertname: MuxPaymentInDoubt}
+
+  - name: a restore fires until the outgoing payments are reconciled
+    interval: 1m
+    input_series:
+      - {series: 'mux_outgoing_needs_reconciliation{job="mux",instance="mux-0"}', values: '1x10 0x5'}
+      - {series: 'mux_outgoing_needs_reconciliation{job="other",instance="mux-0"}', values: '0x15'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MuxSendingNeedsReconciliation}
+      - eval_time: 6m
+        alertname: MuxSendingNeedsReconciliation
+        exp_alerts:
+          - exp_labels: {job: mux, severity: warning}
+            exp_annotations:
+              summary: "mux: sending is off until you reconcile the outgoing payments after the restore"
+              runbook_url: deploy/runbooks/MuxSendingNeedsReconciliation.md
+      - {eval_time: 12m, alertname: MuxSendingNeedsReconciliation}
+
+  - name: a budget fires when it stays nearly used, but not for a short reservation or after its revocation
+    interval: 1m
+    input_series:
+      - {series: 'mux_budget_used_msat{job="mux",instance="mux-0",root_key="7"}', values: '950x10'}
+      - {series: 'mux_budget_day_max_msat{job="mux",instance="mux-0",root_key="7"}', values: '1000x10'}
+      - {series: 'mux_budget_used_msat{job="mux",instance="mux-1",root_key="7"}', values: '950x10'}
+      - {series: 'mux_budget_day_max_msat{job="mux",instance="mux-1",root_key="7"}', values: '1000x10'}
+      - {series: 'mux_budget_used_msat{job="mux",instance="mux-0",root_key="8"}', values: '500x5 990x4'}
+      - {series: 'mux_budget_day_max_msat{job="mux",instance="mux-0",root_key="8"}', values: '1000x10'}
+      - {series: 'mux_budget_used_msat{job="mux",instance="mux-0",root_key="9"}', values: '950x10'}
+      - {series: 'mux_budget_day_max_msat{job="mux",instance="mux-0",root_key="9"}', values: '0x10'}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: MuxBudgetNearlyUsed
+        exp_alerts:
+          - exp_labels: {job: mux, root_key: "7", severity: warning}
+            exp_annotations:
+              summary: "mux: the budget of root key 7 has used 95% of its limit per day"
+              runbook_url: deploy/runbooks/MuxBudgetNearlyUsed.md

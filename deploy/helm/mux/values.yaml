@@ -38,6 +38,7 @@ frontNodes: []
 #  - alias: alice
 #    pubkey: 02...                  # identity_pubkey from `lncli getinfo`
 #    existingSecret: lnd-alice      # Secret with the keys mux.macaroon and tls.cert
+#    payingSecret: ""               # Secret with the key paying.macaroon; if set, the cluster may pay through this node
 #    endpoints: [alice.example:10009]
 #    zone: ""                       # the LND node's zone; a replica in that zone is preferred for its stream
 #    feeBaseMsat: 0
@@ -201,6 +202,13 @@ lndProxy:
   stateVolume: ""
   # The namespaces of the LND pods, in which monitoring.podMonitor looks for proxies. Defaults to the release's namespace.
   namespaces: []
+  sending:
+    # Whether the proxies hold the macaroon that can pay, and cap the replicas' payments. The Secret mux-proxy then also needs the
+    # keys paying.macaroon, which permits SendPaymentV2, and tracking.macaroon, a copy of the replicas' macaroon from payingSecret.
+    enabled: false
+    # The limits for one payment and for any 24 hours at each LND node, including fees. Both are required.
+    paymentMaxSat: 0
+    dayMaxSat: 0
 
 monitoring:
   # Whether to create a PodMonitor and a PrometheusRule. Both require the Prometheus Operator.

@@ -16,6 +16,7 @@ frontNodes:
   - alias: alice
     pubkey: "020000000000000000000000000000000000000000000000000000000000000001"
     existingSecret: lnd-alice
+    payingSecret: lnd-alice-paying
     endpoints: ["alice-1.example:10009", "https://alice-2.example:10010/"]
     zone: zone-a
     feeBaseMsat: 1000
@@ -48,7 +49,12 @@ podLabels: {team: payments}
 networkPolicy:
   apiFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: shop}}}]
   metricsFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
-lndProxy: {enabled: true, runAsUser: 1001, volume: lnd-data, stateVolume: lnd-data}
+lndProxy:
+  enabled: true
+  runAsUser: 1001
+  volume: lnd-data
+  stateVolume: lnd-data
+  sending: {enabled: true, paymentMaxSat: 1000000, dayMaxSat: 25000000}
 monitoring:
   podMonitor: true
   rules: true

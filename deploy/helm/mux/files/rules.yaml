@@ -64,6 +64,32 @@ groups:
           summary: "{{ $labels.job }}: funds are at risk and a payment needs an operator ({{ $labels.alarm }} {{ $labels.node }})"
           runbook_url: deploy/runbooks/MuxMoneyAtStake.md
 
+      - alert: MuxPaymentInDoubt
+        # A replica counts a payment after two minutes without confirmation from its front node.
+        expr: max by (job, namespace) (mux_outgoing_payments_in_doubt) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: outgoing payments in doubt: {{ $value }}"
+          runbook_url: deploy/runbooks/MuxPaymentInDoubt.md
+
+      - alert: MuxSendingNeedsReconciliation
+        expr: max by (job, namespace) (mux_outgoing_needs_reconciliation) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: sending is off until you reconcile the outgoing payments after the restore"
+          runbook_url: deploy/runbooks/MuxSendingNeedsReconciliation.md
+
+      - alert: MuxBudgetNearlyUsed
+        # A revoked budget has a limit of 0.
+        expr: max by (job, namespace, root_key) (mux_budget_used_msat / (mux_budget_day_max_msat > 0)) > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the budget of root key {{ $labels.root_key }} has used {{ $value | humanizePercentage }} of its limit per day"
+          runbook_url: deploy/runbooks/MuxBudgetNearlyUsed.md
+
       - alert: MuxStateDiffers
         expr: |
           (max by (job, namespace, peer) (mux_state_differs) > 0)

@@ -116,6 +116,13 @@ front_nodes:
         tls_cert: /etc/mux/lnd/{{ $node.alias }}/tls.cert
       {{- end }}
 {{- end }}
+paying_nodes:
+{{- range .Values.frontNodes }}
+{{- if .payingSecret }}
+  - alias: {{ .alias | quote }}
+    macaroon: /etc/mux/paying/{{ .alias }}/paying.macaroon
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- /* All settings that the pods share, including those from the value `config`. */}}

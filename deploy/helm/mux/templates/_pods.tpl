@@ -173,6 +173,11 @@ running pod.
 - name: lnd-{{ include "mux.lnd.volume" . }}
   mountPath: /etc/mux/lnd/{{ .alias }}
   readOnly: true
+{{- if .payingSecret }}
+- name: paying-{{ include "mux.lnd.volume" . }}
+  mountPath: /etc/mux/paying/{{ .alias }}
+  readOnly: true
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -207,6 +212,15 @@ running pod.
   secret:
     secretName: {{ .existingSecret | quote }}
     defaultMode: 0440
+{{- if .payingSecret }}
+- name: paying-{{ include "mux.lnd.volume" . }}
+  secret:
+    secretName: {{ .payingSecret | quote }}
+    defaultMode: 0440
+    items:
+      - key: paying.macaroon
+        path: paying.macaroon
+{{- end }}
 {{- end }}
 {{- end }}
 

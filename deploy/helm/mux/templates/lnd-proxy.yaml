@@ -9,6 +9,17 @@
 {{- $patch = regexReplaceAll "(?m)^ *- .name: mux-proxy-state, emptyDir.*\n" $patch "" }}
 {{- $patch = $patch | replace "name: mux-proxy-state," (printf "name: %s, subPath: mux-proxy," (quote .)) }}
 {{- end }}
+{{- $sending := .Values.lndProxy.sending | default dict }}
+{{- if $sending.enabled }}
+{{- if not (and $sending.paymentMaxSat $sending.dayMaxSat) }}
+{{- fail "lndProxy.sending needs both limits: set paymentMaxSat and dayMaxSat to the most that the replicas may spend through one LND node" }}
+{{- end }}
+{{- $flags := "" }}
+{{- range list "macaroon=/etc/mux-proxy/paying.macaroon" "caller_macaroon=/etc/mux-proxy/tracking.macaroon" (printf "payment_max_sat=%d" (int64 $sending.paymentMaxSat)) (printf "day_max_sat=%d" (int64 $sending.dayMaxSat)) }}
+{{- $flags = printf "%s--set, \"sending.%s\",\n%s" $flags . (repeat 17 " ") }}
+{{- end }}
+{{- $patch = $patch | replace "--standby, peer," (print $flags "--standby, peer,") }}
+{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
