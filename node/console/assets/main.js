@@ -9,6 +9,8 @@ import { frontNodesPage } from "./pages/front-nodes.js";
 import { invoicePage } from "./pages/invoice.js";
 import { invoicesPage } from "./pages/invoices.js";
 import { overviewPage } from "./pages/overview.js";
+import { paymentPage } from "./pages/payment.js";
+import { paymentsPage } from "./pages/payments.js";
 import { webhooksPage } from "./pages/webhooks.js";
 import { badge, button, empty, foreign, loaded, notify } from "./parts.js";
 
@@ -23,6 +25,12 @@ const SECTIONS = [
     name: "Invoices",
     needs: "InvoiceService/ListInvoices",
     open: (location) => (location.id ? invoicePage(location) : invoicesPage(location)),
+  },
+  {
+    path: "payments",
+    name: "Payments",
+    needs: "SendingService/GetSendingStatus",
+    open: (location) => (location.id ? paymentPage(location) : paymentsPage(location)),
   },
   { path: "front-nodes", name: "Front nodes", needs: "ConsoleService/GetOverview", open: frontNodesPage },
   { path: "firewall", name: "Firewall", needs: "FirewallService/GetFirewallStatus", open: firewallPage },

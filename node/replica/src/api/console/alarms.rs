@@ -24,6 +24,8 @@ enum Condition {
     Rose,
     /// The value is a Unix time less than this many seconds from now.
     Within(f64),
+    /// The value exceeds this share of another metric with the same label, which is not 0.
+    ShareOf(&'static str, f64),
 }
 
 const RULES: &[MetricRule] = &[
@@ -66,6 +68,30 @@ const RULES: &[MetricRule] = &[
         condition: Condition::Below(10.0),
         summary: "{} will fail a held payment within ten blocks.",
         remedy: "Settle or cancel the invoice now. The Front nodes page lists the unresolved HTLCs.",
+    },
+    MetricRule {
+        name: "MuxPaymentInDoubt",
+        critical: true,
+        metric: "mux_outgoing_payments_in_doubt",
+        condition: Condition::Above(0.0),
+        summary: "A front node has not confirmed an outgoing payment for two minutes.",
+        remedy: "Reconnect the node that the Payments page names. If it is lost for good, use `muxcli payment resolve`.",
+    },
+    MetricRule {
+        name: "MuxSendingNeedsReconciliation",
+        critical: false,
+        metric: "mux_outgoing_needs_reconciliation",
+        condition: Condition::Above(0.0),
+        summary: "Sending is off, because the cluster was restored from a backup that may lack payments.",
+        remedy: "Stop the replicas of the original cluster, and run `muxcli payment reconcile`.",
+    },
+    MetricRule {
+        name: "MuxBudgetNearlyUsed",
+        critical: false,
+        metric: "mux_budget_used_msat",
+        condition: Condition::ShareOf("mux_budget_day_max_msat", 0.9),
+        summary: "The budget of root key {} has used more than 90% of its limit per day.",
+        remedy: "Check its payments on the Payments page. If you expected them, raise the limit with `muxcli budget set`.",
     },
     MetricRule {
         name: "MuxStateDiffers",
@@ -155,6 +181,9 @@ pub(super) fn of_replica(
                     None => value > 0.0 && rule.metric != REPLAYED,
                 },
                 Condition::Within(seconds) => value - now_ms as f64 / 1_000.0 < seconds,
+                Condition::ShareOf(whole, share) => {
+                    now.get(whole, label).is_some_and(|whole| whole > 0.0 && value > share * whole)
+                }
             };
             if is_met {
                 let summary = rule.summary.replace("{replica}", &id.to_string()).replace("{}", label);
@@ -261,5 +290,29 @@ mod tests {
                 "Replica 3 cannot load a new certificate or macaroon.",
             ]
         );
+    }
+
+    #[test]
+    fn sending_raises_alarms_except_for_a_budget_that_has_room_or_is_revoked() {
+        let now = MetricValues::parse(
+            "mux_outgoing_payments_in_doubt 2\n\
+             mux_outgoing_needs_reconciliation 1\n\
+             mux_budget_used_msat{root_key=\"7\"} 901\n\
+             mux_budget_day_max_msat{root_key=\"7\"} 1000\n\
+             mux_budget_used_msat{root_key=\"8\"} 900\n\
+             mux_budget_day_max_msat{root_key=\"8\"} 1000\n\
+             mux_budget_used_msat{root_key=\"9\"} 900\n\
+             mux_budget_day_max_msat{root_key=\"9\"} 0\n",
+        );
+        let alarms = of_replica(1, &now, &now, 0);
+        assert_eq!(
+            alarms.iter().map(|alarm| (alarm.name.as_str(), alarm.critical)).collect::<Vec<_>>(),
+            [
+                ("MuxPaymentInDoubt", true),
+                ("MuxSendingNeedsReconciliation", false),
+                ("MuxBudgetNearlyUsed", false)
+            ]
+        );
+        assert!(alarms[2].summary.contains("root key 7 "));
     }
 }

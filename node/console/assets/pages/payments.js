@@ -1,0 +1,189 @@
+// The Payments page: the totals of outgoing payments, the paying nodes, the budgets and the payments in doubt.
+
+import { get } from "../api.js";
+import { h } from "../dom.js";
+import { count, plural, sat, short, wholeSat } from "../format.js";
+import { Live } from "../live.js";
+import { amount, badge, card, empty, foreign, loaded, table, tile } from "../parts.js";
+import { DOUBT_REMEDY, paymentLink, paymentList } from "./payment-list.js";
+
+/** @import { Message } from "../api.js" */
+/** @import { Location, Page } from "../live.js" */
+/** @typedef {Message<"GetSendingStatusResponse">} Status */
+
+/** The percentage of a budget above which the alarm MuxBudgetNearlyUsed is raised. */
+const NEARLY_USED_PERCENT = 90n;
+
+/**
+ * @param {Location} location
+ * @returns {Page}
+ */
+export function paymentsPage(location) {
+  const status = new Live(location.signal, 2_000, () => get("sending"));
+  const list = paymentList(location);
+  const view = () => [
+    h("h1", { tabindex: -1 }, "Outgoing payments"),
+    loaded(status, summary),
+    // Until the reconciliation, the cluster refuses to list payments.
+    status.data && !status.data.needs_reconciliation && !isUnused(status.data) && list(),
+  ];
+  return { title: "Payments", view };
+}
+
+/** @param {Status} status */
+function isUnused({ nodes, budgets, succeeded, failed, in_flight: inFlight }) {
+  return !nodes.length && !budgets.length && [succeeded, failed, inFlight].every((total) => total === "0");
+}
+
+/** @param {string} text */
+const code = (text) => h("code", {}, text);
+
+/** @param {Status} status */
+function summary(status) {
+  if (isUnused(status) && !status.needs_reconciliation) {
+    const hint = [
+      "This cluster only receives. To let it pay invoices, add ",
+      code("[[paying_nodes]]"),
+      " to each replica's configuration, and give an application a budget with ",
+      code("muxcli budget add"),
+      ".",
+    ];
+    return h("div.card", {}, empty("Sending is off", hint));
+  }
+  return h(
+    "div.stack",
+    {},
+    obstacle(status),
+    h(
+      "div.tiles",
+      {},
+      tile("Sent", amount(sat(status.sent_msat)), `In ${plural(status.succeeded, "payment")}.`),
+      tile("Routing fees", amount(sat(status.fees_msat)), "In addition to the amounts."),
+      tile("In flight", count(status.in_flight), "These can still succeed or fail."),
+      tile("Failed", count(status.failed), "These cost nothing."),
+    ),
+    status.in_doubt.length > 0 && doubts(status.in_doubt),
+    h(
+      "div.columns",
+      { key: "resources" },
+      status.nodes.length > 0 && card("Paying nodes", null, nodes(status.nodes)),
+      card("Budgets", null, budgets(status.budgets)),
+    ),
+  );
+}
+
+/**
+ * Explains why the cluster cannot pay at the moment.
+ * @param {Status} status
+ */
+function obstacle(status) {
+  /** @type {(tone: string, title: string, ...text: import("../dom.js").Children) => import("../dom.js").View} */
+  const verdict = (tone, title, ...text) =>
+    h(`div.verdict.${tone}`, { key: "obstacle", role: "status" }, h("p.title", {}, title), h("p", {}, text));
+  if (status.needs_reconciliation) {
+    return verdict(
+      "warn",
+      "Sending needs reconciliation",
+      "The cluster was restored from a backup that may lack payments, so it sends and lists none. Stop every replica of the original cluster, and run ",
+      code("muxcli payment reconcile --former-replicas-stopped"),
+      " with the budget admin macaroon.",
+    );
+  }
+  if (!status.nodes.length) {
+    return verdict("warn", "Sending is off", "This replica's configuration has no ", code("[[paying_nodes]]"), ".");
+  }
+  return (
+    !status.nodes.some((node) => node.connected && !node.disabled) &&
+    verdict("bad", "No paying node is available", "New payments fail until a node is connected and enabled.")
+  );
+}
+
+/** @param {Message<"OutgoingPayment">[]} payments */
+function doubts(payments) {
+  const items = payments.map((payment) =>
+    h(
+      "li",
+      { key: payment.hash },
+      badge("bad", "In doubt"),
+      h(
+        "div",
+        {},
+        h(
+          "p.strong",
+          {},
+          paymentLink(payment.hash),
+          ` ${sat(payment.amount_msat)} through `,
+          foreign(payment.attempts.at(-1)?.front_node_alias ?? ""),
+        ),
+        h("p", {}, foreign(payment.doubt)),
+      ),
+    ),
+  );
+  return card("Payments in doubt", null, h("p.verdict.bad", {}, DOUBT_REMEDY), h("ul.alarms.doubts", {}, items));
+}
+
+/** @param {Message<"PayingNode">[]} all */
+function nodes(all) {
+  const rows = all.map((node) => {
+    const state = !node.connected
+      ? badge("bad", "Offline")
+      : node.disabled
+        ? badge("plain", "Disabled")
+        : node.last_error
+          ? badge("warn", "Failing")
+          : badge("good", "Ready");
+    return h(
+      "tr",
+      { key: node.pub_key },
+      h("td", {}, foreign(node.alias || short(node.pub_key))),
+      h("td", {}, state),
+      h("td.number", {}, wholeSat(node.outbound_msat)),
+      h("td.number.wide", {}, count(node.in_flight)),
+    );
+  });
+  const errors = all
+    .filter((node) => node.last_error)
+    .map((node) => h("p.bad-text", { key: node.pub_key }, foreign(node.alias), ": ", foreign(node.last_error)));
+  const headers = ["Node", "State", "Outbound#", h("th.number.wide", { scope: "col" }, "In flight")];
+  return [table("Liquidity of the paying nodes", headers, rows), errors];
+}
+
+/** @param {Message<"Budget">[]} all */
+function budgets(all) {
+  const active = all.filter((one) => !one.revoked);
+  const revoked = all.length - active.length;
+  return [
+    active.length
+      ? h("ul.budgets", {}, active.map(budget))
+      : empty("No budgets", [
+          "Only a macaroon with a budget can pay. Create one with ",
+          code("muxcli budget add"),
+          ".",
+        ]),
+    revoked > 0 && h("p.muted", {}, `Not shown: ${plural(revoked, "revoked budget")}.`),
+  ];
+}
+
+/** @param {Message<"Budget">} budget */
+function budget({ root_key_id: id, name, limits, spent_msat: spent, reserved_msat: reserved }) {
+  const [used, max] = [BigInt(spent) + BigInt(reserved), BigInt(limits?.day_max_msat ?? 0)];
+  const isNearlyUsed = used * 100n > max * NEARLY_USED_PERCENT;
+  const feeLimit = `${sat(limits?.fee_base_msat ?? 0)} + ${(limits?.fee_ppm ?? 0) / 10_000}%`;
+  return h(
+    "li",
+    { key: id },
+    h(
+      "div.spread",
+      {},
+      h("p.strong", {}, foreign(name), " ", isNearlyUsed && badge("warn", used < max ? "Nearly used" : "Used up")),
+      h("p", {}, `${wholeSat(used)} of ${wholeSat(max)} per day`),
+    ),
+    h("progress", { value: Number(used), max: Math.max(1, Number(max)), "aria-label": `Use of budget ${name}` }),
+    h(
+      "p.muted",
+      {},
+      reserved !== "0" && `${wholeSat(reserved)} of that is reserved for payments in flight. `,
+      `Up to ${sat(limits?.payment_max_msat ?? 0)} per payment, and ${feeLimit} in fees. Root key ${id}.`,
+    ),
+  );
+}
