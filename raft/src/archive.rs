@@ -28,6 +28,7 @@ use crate::damage::JOIN_ANEW;
 use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{ArchiveLookup, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord};
 use crate::machine::model::Event;
+use crate::machine::parts::Part;
 use crate::machine::sending::OutgoingPayment;
 use crate::types::PaymentHash;
 use std::ops::RangeInclusive;
@@ -138,6 +139,14 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
         _limit: usize,
     ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
         Err(ArchiveUnreadable::no_payments())
+    }
+
+    /// Returns the recorded parts of the finished invoice with this add index. The default implementation has none.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    fn parts(&self, _tip: &ArchiveTip, _add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable> {
+        Ok(Vec::new())
     }
 
     /// Returns up to `limit` archived events after a sequence number, oldest first.

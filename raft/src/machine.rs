@@ -29,7 +29,7 @@
 //! * `stores`: the binding of replicas to data directories. `member_slots`: replacing a replica that lost its disk.
 //!   `desired_members`: the desired members. [`restoring`]: reconciliation after a restore from a backup.
 //! * `clients`: macaroon root keys and deleted invoices. `webhooks`, `delivery_cursor`: webhooks and their delivery
-//!   progress. [`sending`]: outgoing payments and budgets.
+//!   progress. [`sending`]: outgoing payments and budgets. [`parts`]: the details of HTLCs that applications see.
 //!
 //! `index` holds indexes derived from the records, `shared` provides copy-on-write records, and `readers` has queries
 //! for other modules.
@@ -65,6 +65,7 @@ mod links;
 mod member_slots;
 pub mod model;
 mod offer;
+pub mod parts;
 mod readers;
 pub mod reply;
 pub mod restoring;

@@ -23,7 +23,7 @@
 //! * `level8` (0.7.0): verified channels.
 //! * `level9` (0.7.0): competing sets, the share of a channel, and firewall rules.
 //! * `level10` (0.7.0): a part that goes on chain leaves an incomplete set.
-//! * `level11` (0.7.0): outgoing payments and budgets.
+//! * `level11` (0.7.0): outgoing payments and budgets, and the parts of invoices with their custom records.
 //!
 //! For a new level, add a command of each new kind to `current_commands` (a test reports the missing ones). When the
 //! level is complete, and before it is released, write its fixtures with

@@ -29,13 +29,14 @@ mod writer;
 
 use super::bounds::ArchiveBounds;
 use super::keys::payment_key;
-use super::records::{events_in, invoice_in, payment_in};
+use super::records::{events_in, invoice_in, parts_in, payment_in};
 use super::{Archive, InvoiceOrder, OpenArchive, missing, other};
 use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
 use crate::machine::model::Event;
+use crate::machine::parts::Part;
 use crate::machine::sending::OutgoingPayment;
 use crate::types::{CircuitKey, PaymentHash};
 use error::StoreError;
@@ -233,7 +234,7 @@ fn ends_of(store: &ArchiveDatabase) -> Result<(ArchiveBounds, u64), StoreError> 
 fn into_invoice(record: ArchiveRecord) -> Option<ArchivedInvoice> {
     match record {
         ArchiveRecord::Invoice(archived) => Some(*archived),
-        ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) => None,
+        ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) | ArchiveRecord::Parts { .. } => None,
     }
 }
 
@@ -276,7 +277,7 @@ impl ArchiveLookup for DiskArchive {
         let digest = digest_of(&key);
         self.find(
             tip,
-            |queue| queue.waiting.of_hash(tip, &key).cloned(),
+            |queue| queue.waiting.of_payment(tip, hash).cloned(),
             |queue| queue.lookup_hash(&digest),
             |record| payment_in(&record).filter(|payment| payment.hash == *hash),
         )
@@ -411,6 +412,12 @@ impl Archive for DiskArchive {
             .into_iter()
             .filter_map(|(sequence, record)| Some((sequence, payment_in(&record)?)))
             .collect())
+    }
+
+    fn parts(&self, tip: &ArchiveTip, add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable> {
+        let index = (InvoiceOrder::Parts, add_index..=add_index);
+        let found = self.numbered(|number| tip.contains(number), index, false, 1)?;
+        Ok(found.iter().flat_map(|(_, record)| parts_in(record)).cloned().collect())
     }
 
     fn events_after(

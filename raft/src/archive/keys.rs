@@ -17,6 +17,8 @@ pub enum InvoiceOrder {
     Resting,
     /// By the sequence numbers of the start and the end of an outgoing payment. No invoice has this index.
     Payments,
+    /// By `add_index`, for the records with the parts of finished invoices. No invoice has this index.
+    Parts,
 }
 
 /// Returns the key of an outgoing payment in the hash index. It differs from the key of an invoice with the same hash.
@@ -64,6 +66,9 @@ impl RecordKeys {
                 let numbers = [payment.index].into_iter().chain(payment.end.as_ref().map(|end| end.sequence));
                 let numbers = numbers.map(|number| (InvoiceOrder::Payments, number)).collect();
                 Self { hash: Some(payment_key(&payment.hash)), numbers, ..Self::default() }
+            }
+            ArchiveRecord::Parts { add_index, .. } => {
+                Self { numbers: vec![(InvoiceOrder::Parts, *add_index)], ..Self::default() }
             }
             ArchiveRecord::Events(events) => {
                 Self { first_event: events.first().map(|event| event.sequence), ..Self::default() }

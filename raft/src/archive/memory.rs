@@ -1,12 +1,12 @@
 use super::bounds::ArchiveBounds;
-use super::keys::payment_key;
-use super::records::{RecordMap, events_in, invoice_in, payment_in};
+use super::records::{RecordMap, events_in, invoice_in, parts_in, payment_in};
 use super::{Archive, ArchiveOpenError, InvoiceOrder, OpenArchive, missing, other};
 use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
 use crate::machine::model::Event;
+use crate::machine::parts::Part;
 use crate::machine::sending::OutgoingPayment;
 use crate::types::{CircuitKey, PaymentHash};
 use parking_lot::RwLock;
@@ -97,7 +97,7 @@ impl ArchiveLookup for MemoryArchive {
         tip: &ArchiveTip,
         hash: &PaymentHash,
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
-        Ok(self.inner.read().records.of_hash(tip, &payment_key(hash)).and_then(|new| payment_in(&new.record)))
+        Ok(self.inner.read().records.of_payment(tip, hash).and_then(|new| payment_in(&new.record)))
     }
 
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable> {
@@ -195,6 +195,13 @@ impl Archive for MemoryArchive {
         let found = found.filter(|(_, new)| new.number >= first_record);
         let found = found.filter_map(|(sequence, new)| Some((sequence, payment_in(&new.record)?)));
         Ok(if newest_first { found.rev().take(limit).collect() } else { found.take(limit).collect() })
+    }
+
+    fn parts(&self, tip: &ArchiveTip, add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable> {
+        let (inner, numbers) = (self.inner.read(), add_index..=add_index);
+        let found =
+            inner.records.numbered(InvoiceOrder::Parts, &numbers).filter(|(_, new)| tip.contains(new.number));
+        Ok(found.flat_map(|(_, new)| parts_in(&new.record)).cloned().collect())
     }
 
     fn events_after(

@@ -5,6 +5,7 @@ use crate::consensus::StateCell;
 use crate::machine::State;
 use crate::machine::archive::{ArchiveTip, ArchiveUnreadable, ArchivedInvoice};
 use crate::machine::model::{Event, Htlc, Invoice, InvoiceState};
+use crate::machine::parts::Part;
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, PaymentHash};
 
 /// An invoice together with the HTLCs of its set.
@@ -90,6 +91,19 @@ impl StateCell {
         found.or_else(|| Some(self.archive().recent_invoice(&tip, hash)?.invoice))
     }
 
+    /// Returns the parts of an invoice from memory or the archive, oldest first. May block on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    pub fn find_parts(&self, invoice: &Invoice) -> Result<Vec<Part>, ArchiveUnreadable> {
+        let (found, tip) = self.read(|state| (state.parts_of(&invoice.hash).to_vec(), *state.archive_tip()));
+        if found.is_empty() && invoice.attempt > 0 {
+            self.archive().parts(&tip, invoice.add_index)
+        } else {
+            Ok(found)
+        }
+    }
+
     /// Returns an HTLC from memory or the archive. May block on disk I/O.
     ///
     /// # Errors
@@ -173,7 +187,7 @@ fn number_of(invoice: &Invoice, order: InvoiceOrder) -> u64 {
         InvoiceOrder::Added | InvoiceOrder::Resting => invoice.add_index,
         InvoiceOrder::Decided => invoice.decision_index,
         InvoiceOrder::Settled => invoice.settle_index,
-        InvoiceOrder::Payments => 0,
+        InvoiceOrder::Payments | InvoiceOrder::Parts => 0,
     }
 }
 
@@ -185,7 +199,7 @@ fn in_memory(state: &State, page: InvoicePage) -> Vec<FoundInvoice> {
         InvoiceOrder::Added => pick(state, page, state.invoices_added(numbers)),
         InvoiceOrder::Decided => pick(state, page, state.invoices_decided(numbers)),
         InvoiceOrder::Settled => pick(state, page, state.invoices_settled(numbers)),
-        InvoiceOrder::Resting | InvoiceOrder::Payments => Vec::new(),
+        InvoiceOrder::Resting | InvoiceOrder::Payments | InvoiceOrder::Parts => Vec::new(),
     }
 }
 

@@ -1,6 +1,8 @@
+use super::keys::payment_key;
 use super::{InvoiceOrder, RecordKeys};
 use crate::machine::archive::{ArchiveRecord, ArchiveTip, ArchivedInvoice, NewRecord};
 use crate::machine::model::Event;
+use crate::machine::parts::Part;
 use crate::machine::sending::OutgoingPayment;
 use crate::types::{CircuitKey, PaymentHash};
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,13 +68,21 @@ impl RecordMap {
         }
     }
 
-    /// Returns the latest record with this payment hash among the records `tip.first..tip.next`.
+    /// Returns the latest record of the invoice with this hash among the records `tip.first..tip.next`.
     pub(super) fn of_hash(&self, tip: &ArchiveTip, hash: &PaymentHash) -> Option<&Arc<NewRecord>> {
-        if tip.first >= tip.next {
-            return None;
-        }
-        let found = self.by_hash.range((*hash, tip.first)..(*hash, tip.next)).next_back();
-        found.and_then(|(_, number)| self.records.get(number))
+        self.with_key(tip, *hash).find(|new| matches!(new.record, ArchiveRecord::Invoice(_)))
+    }
+
+    /// Returns the latest record of the outgoing payment with this hash among the records `tip.first..tip.next`.
+    pub(super) fn of_payment(&self, tip: &ArchiveTip, hash: &PaymentHash) -> Option<&Arc<NewRecord>> {
+        self.with_key(tip, payment_key(hash)).find(|new| matches!(new.record, ArchiveRecord::Payment(_)))
+    }
+
+    /// Returns the records with this key in the hash index, newest first. They can be of both kinds, because a client
+    /// can choose a payment's key as the hash of a hold invoice.
+    fn with_key(&self, tip: &ArchiveTip, key: PaymentHash) -> impl Iterator<Item = &Arc<NewRecord>> {
+        let found = self.by_hash.range((key, tip.first)..(key, tip.next.max(tip.first)));
+        found.rev().filter_map(|(_, number)| self.records.get(number))
     }
 
     pub(super) fn of_htlc(&self, key: &CircuitKey) -> Option<&Arc<NewRecord>> {
@@ -115,21 +125,28 @@ fn remove_if<K: Ord>(map: &mut BTreeMap<K, u64>, key: &K, number: u64) {
 pub(super) fn invoice_in(record: &ArchiveRecord) -> Option<ArchivedInvoice> {
     match record {
         ArchiveRecord::Invoice(archived) => Some(ArchivedInvoice::clone(archived)),
-        ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) => None,
+        ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) | ArchiveRecord::Parts { .. } => None,
     }
 }
 
 pub(super) fn payment_in(record: &ArchiveRecord) -> Option<OutgoingPayment> {
     match record {
         ArchiveRecord::Payment(payment) => Some(OutgoingPayment::clone(payment)),
-        ArchiveRecord::Invoice(_) | ArchiveRecord::Events(_) => None,
+        ArchiveRecord::Invoice(_) | ArchiveRecord::Events(_) | ArchiveRecord::Parts { .. } => None,
+    }
+}
+
+pub(super) fn parts_in(record: &ArchiveRecord) -> &[Part] {
+    match record {
+        ArchiveRecord::Parts { parts, .. } => parts,
+        ArchiveRecord::Invoice(_) | ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) => &[],
     }
 }
 
 pub(super) fn events_in(record: &ArchiveRecord, sequence: u64) -> impl Iterator<Item = Event> {
     let events = match record {
         ArchiveRecord::Events(events) => events.as_slice(),
-        ArchiveRecord::Invoice(_) | ArchiveRecord::Payment(_) => &[],
+        ArchiveRecord::Invoice(_) | ArchiveRecord::Payment(_) | ArchiveRecord::Parts { .. } => &[],
     };
     events.iter().filter(move |event| event.sequence > sequence).cloned()
 }

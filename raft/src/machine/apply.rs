@@ -188,6 +188,9 @@ impl State {
                 }
                 self.offer_htlcs(step, *node, *session, offers)
             }
+            Command::OfferHtlcsWithRecords { node, session, offers, records } => {
+                self.offer_htlcs_with_records(step, (*node, *session), offers, records)
+            }
             Command::HtlcFinals { node, finals } => {
                 if finals.len() > FINALS_PER_ENTRY_MAX {
                     return invalid(format!("more than {FINALS_PER_ENTRY_MAX} in one entry"));
@@ -253,6 +256,7 @@ impl State {
             // `OfferHtlcs` and `SettleInvoice` check the settlement preconditions themselves, because their replies
             // report the result.
             Command::OfferHtlcs { .. }
+            | Command::OfferHtlcsWithRecords { .. }
             | Command::SettleInvoice { .. }
             | Command::PutFrontNode { .. }
             | Command::AssignLink { .. }

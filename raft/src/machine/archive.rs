@@ -6,6 +6,7 @@
 //! them. If a retention period is set, the oldest records are pruned.
 
 use super::model::{Event, Htlc, Invoice};
+use super::parts::Part;
 use super::sending::OutgoingPayment;
 use crate::types::{CircuitKey, PaymentHash};
 use serde::{Deserialize, Serialize};
@@ -43,6 +44,13 @@ pub enum ArchiveRecord {
     Events(Vec<Event>),
     /// A finished outgoing payment. Used from feature level 11 on.
     Payment(Box<OutgoingPayment>),
+    /// The parts of the finished invoice in the preceding record. Used from feature level 11 on.
+    Parts {
+        /// The invoice's add index.
+        add_index: u64,
+        /// The parts, oldest first.
+        parts: Vec<Part>,
+    },
 }
 
 impl fmt::Debug for ArchiveRecord {
@@ -51,6 +59,7 @@ impl fmt::Debug for ArchiveRecord {
         match self {
             Self::Invoice(archived) => f.debug_tuple("Invoice").field(&archived.invoice.hash).finish(),
             Self::Events(events) => f.debug_tuple("Events").field(&events.len()).finish(),
+            Self::Parts { add_index, .. } => f.debug_tuple("Parts").field(add_index).finish(),
             Self::Payment(payment) => f.debug_tuple("Payment").field(&payment.hash).finish(),
         }
     }

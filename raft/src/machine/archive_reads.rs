@@ -66,7 +66,8 @@ impl State {
             return Ok(recall.recalled);
         }
         match &envelope.command {
-            Command::OfferHtlcs { node, offers, .. } => {
+            Command::OfferHtlcs { node, offers, .. }
+            | Command::OfferHtlcsWithRecords { node, offers, .. } => {
                 for offer in offers {
                     recall.htlc(*node, offer.chan_id, offer.htlc_id)?;
                     recall.invoice(&offer.hash)?;

@@ -41,7 +41,9 @@ impl State {
             let htlcs = keys.filter_map(|key| self.take_htlc(key)).collect();
             let count = self.extended.archived_counts.entry(invoice.state).or_default();
             *count = count.saturating_add(1);
+            let add_index = invoice.add_index;
             self.push_record(step, ArchiveRecord::Invoice(Box::new(ArchivedInvoice { invoice, htlcs })));
+            self.archive_parts(step, &hash, add_index);
         }
         while self.core.events.len() >= EVENTS_IN_MEMORY.saturating_add(EVENTS_PER_RECORD) {
             let events = self.core.events.drain(..EVENTS_PER_RECORD).collect();
@@ -115,6 +117,8 @@ impl State {
         let kept = |ended_ms: LogTimeMs| ended_ms.saturating_add(keep_ms) > self.core.time_ms;
         match record {
             ArchiveRecord::Events(events) => !events.last().is_some_and(|event| kept(event.time_ms)),
+            // The preceding record is the invoice, which has just been pruned.
+            ArchiveRecord::Parts { .. } => true,
             ArchiveRecord::Payment(payment) => {
                 !payment.end.as_ref().is_some_and(|end| kept(end.archived_at_ms))
             }
@@ -140,6 +144,6 @@ fn state_of(record: &ArchiveRecord) -> Option<InvoiceState> {
     match record {
         ArchiveRecord::Invoice(archived) if archived.invoice.state == InvoiceState::Open => None,
         ArchiveRecord::Invoice(archived) => Some(archived.invoice.state),
-        ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) => None,
+        ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) | ArchiveRecord::Parts { .. } => None,
     }
 }

@@ -6,6 +6,7 @@
 use super::delivery_cursor::DeliveryCursor;
 use super::firewall::FirewallChange;
 use super::model::{FrontNodeAccess, FrontNodePolicy, InvoiceTerms, Settings};
+use super::parts::CustomRecords;
 use super::sending::SendingCommand;
 use super::state::LogPosition;
 use super::webhooks::DeadLetter;
@@ -304,6 +305,18 @@ pub enum Command {
     },
     /// Changes an outgoing payment or a budget. Requires feature level 11.
     Sending(Box<SendingCommand>),
+    /// Submits HTLCs like [`Command::OfferHtlcs`], together with their payers' custom records. Requires feature level 11.
+    OfferHtlcsWithRecords {
+        /// The front node.
+        node: NodePubkey,
+        /// The session in which LND delivered the HTLCs.
+        session: SessionId,
+        /// The HTLCs, at most [`OFFERS_PER_ENTRY_MAX`].
+        offers: Vec<HtlcOffer>,
+        /// The records of each HTLC, at most [`RECORD_BYTES_PER_ENTRY_MAX`](super::parts::RECORD_BYTES_PER_ENTRY_MAX)
+        /// bytes in total.
+        records: Vec<CustomRecords>,
+    },
 }
 
 /// The maximum size of [`Command::PutFrontNodeAccess::access`] in bytes. Keeps an entry below the log store's 7 KB

@@ -16,7 +16,7 @@
 //! | 8 | 0.7.0 | a new channel carries hold invoices only after a replica has verified it |
 //! | 9 | 0.7.0 | each total has its own set; junk parts give way; incomplete sets get half of a channel's slots; firewall rules |
 //! | 10 | 0.7.0 | a part that goes on chain leaves an incomplete set, instead of failing it |
-//! | 11 | 0.7.0 | outgoing payments and budgets |
+//! | 11 | 0.7.0 | outgoing payments and budgets; the arrival and custom records of each HTLC, and the HTLCs that were failed back |
 
 use super::apply::ApplyEffects;
 use super::command::{COMMAND_FORMAT, Command};
@@ -76,6 +76,9 @@ pub const ON_CHAIN_PARTS: u16 = 10;
 /// The feature level from which the state holds outgoing payments and budgets: see [`super::sending`].
 pub const SENDING: u16 = 11;
 
+/// The feature level from which the state holds the details of each invoice's HTLCs: see [`super::parts`].
+pub const PARTS: u16 = 11;
+
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {
@@ -132,6 +135,7 @@ impl Command {
             Self::VerifyChannels { .. } => VERIFIED_CHANNELS,
             Self::SetChannelSlots { .. } | Self::ChangeFirewall { .. } => JAMMING,
             Self::Sending(_) => SENDING,
+            Self::OfferHtlcsWithRecords { .. } => PARTS,
         }
     }
 

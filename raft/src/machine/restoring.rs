@@ -288,6 +288,7 @@ impl State {
         let (key, amount_msat) = (htlc.key, htlc.outgoing_amount_msat);
         htlc.verdict = Some(Verdict::Settle);
         htlc.decided_at_index = self.core.applied.index;
+        self.record_part(&htlc, offer.total_msat);
         self.insert_htlc(htlc);
         self.change_invoice(&hash, |invoice| {
             if let Some(set) = invoice.set.as_mut() {

@@ -67,6 +67,7 @@ impl State {
         let (key, hash, amount_msat) = (htlc.key, htlc.hash, htlc.outgoing_amount_msat);
         let time_ms = self.core.time_ms;
         self.prepare_join(&hash, key, total_msat);
+        self.record_part(&htlc, total_msat);
         self.insert_htlc(htlc);
         self.change_invoice(&hash, |invoice| {
             let set = invoice.set.get_or_insert_with(|| {
@@ -238,6 +239,9 @@ impl State {
     /// Records a fail decision for an HTLC that is still undecided.
     fn record_fail(&mut self, step: &mut ApplyEffects, key: &CircuitKey, reason: FailReason) {
         let index = self.core.applied.index;
+        if self.htlc(key).is_some_and(|htlc| htlc.verdict.is_none()) {
+            self.record_failed_part(key, reason);
+        }
         self.change_htlc(key, |htlc| {
             if htlc.verdict.is_none() || planted(Mutant::CancelAfterDecision) {
                 htlc.verdict = Some(Verdict::Fail(reason));

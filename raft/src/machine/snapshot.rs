@@ -95,6 +95,7 @@ impl State {
             (self.slots.is_empty(), encode(&self.slots)),
             (self.firewall.is_empty(), encode(&self.firewall)),
             (self.sending.is_empty(), encode(&self.sending)),
+            (self.parts.is_empty(), encode(&self.parts)),
         ];
         let empty = sections.iter().rev().take_while(|(is_empty, _)| *is_empty).count();
         for (_, section) in sections.iter().rev().skip(empty).rev() {
@@ -120,6 +121,7 @@ impl State {
             slots: self.slots.clone(),
             firewall: self.firewall.clone(),
             sending: self.sending.clone(),
+            parts: self.parts.clone(),
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }
@@ -186,6 +188,7 @@ impl State {
             slots: later.decode(level::JAMMING)?,
             firewall: later.decode(level::JAMMING)?,
             sending: later.decode(level::SENDING)?,
+            parts: later.decode(level::PARTS)?,
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         };

@@ -19,6 +19,7 @@ use super::member_slots::MemberSlots;
 use super::model::{
     Event, FrontNode, FrontNodeExtra, FrontNodeMode, Htlc, Invoice, InvoiceState, Settings, Verdict,
 };
+use super::parts::Part;
 use super::reply::Reply;
 use super::restoring::RestoreStatus;
 use super::sending::Sending;
@@ -67,6 +68,8 @@ pub struct State {
     pub(super) firewall: FirewallRules,
     /// Outgoing payments and budgets, from feature level 11 on.
     pub(super) sending: Sending,
+    /// The parts of the invoices in memory, from feature level 11 on.
+    pub(super) parts: BTreeMap<PaymentHash, Vec<Part>>,
     pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,

@@ -227,7 +227,7 @@ impl State {
         due.take(RESTING_AT_ONCE_MAX)
             .map(|place| match archive.record(place.record)?.0 {
                 ArchiveRecord::Invoice(archived) => Ok(archived.invoice),
-                ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) => {
+                ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) | ArchiveRecord::Parts { .. } => {
                     Err(ArchiveUnreadable(format!("record {} is not an invoice record", place.record)))
                 }
             })
@@ -238,7 +238,12 @@ impl State {
     /// have expired.
     pub(super) fn wake_named(&mut self, entry: &Envelope) {
         let time_ms = self.core.time_ms.max(entry.time_ms);
-        let changes = matches!(entry.command, Command::OfferHtlcs { .. } | Command::CancelInvoice { .. });
+        let changes = matches!(
+            entry.command,
+            Command::OfferHtlcs { .. }
+                | Command::OfferHtlcsWithRecords { .. }
+                | Command::CancelInvoice { .. }
+        );
         for invoice in self.recalled.open() {
             if planted(Mutant::WakesTwice) && changes {
                 self.insert_invoice(invoice);

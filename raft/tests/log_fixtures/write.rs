@@ -12,6 +12,7 @@ use crate::{
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::{COMMAND_FORMAT, FinalOutcome, HtlcFinal, HtlcOffer};
 use mux_raft::machine::model::{Event, EventKind, FailReason, InvoiceKind, Settings, TemporaryCause};
+use mux_raft::machine::parts::CustomRecords;
 use mux_raft::machine::{Command, Envelope, LogPosition, RequestId, State};
 use mux_raft::replica::SnapshotConfig;
 use mux_raft::types::NodePubkey;
@@ -168,7 +169,11 @@ fn commands_of_jamming(state: &State) -> Vec<Command> {
     });
     let offers: Vec<_> = offers.collect();
     let on_chain = support::on_chain(offers.last().unwrap().clone());
+    let with_records =
+        HtlcOffer { chan_id: SMALL_CHANNEL + 2, hash: support::hash(207), ..offers[2].clone() };
+    let records = vec![CustomRecords(vec![(65_537, vec![1, 2, 3])])];
     vec![
+        Command::OfferHtlcsWithRecords { node, session, offers: vec![with_records], records },
         Command::SetChannelSlots { node, slots: vec![(SMALL_CHANNEL, 4)] },
         Command::OfferHtlcs { node, session, offers },
         Command::OfferHtlcs { node, session, offers: vec![on_chain] },

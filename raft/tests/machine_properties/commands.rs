@@ -43,6 +43,7 @@ impl ReferenceModel {
             | Command::SetChannelSlots { .. }
             | Command::ChangeFirewall { .. }
             | Command::Sending(_)
+            | Command::OfferHtlcsWithRecords { .. }
             | Command::RemoveDeadLetter { .. } => {}
             Command::Configure(settings) => {
                 for part in &mut self.parts {

@@ -57,7 +57,9 @@ impl StateView {
             InvoiceOrder::Added => (self.state.invoices_after(0).collect(), |invoice| invoice.add_index),
             InvoiceOrder::Decided => (self.state.decided_from(1).collect(), |invoice| invoice.decision_index),
             InvoiceOrder::Settled => (self.state.settled_after(0).collect(), |invoice| invoice.settle_index),
-            InvoiceOrder::Resting | InvoiceOrder::Payments => (Vec::new(), |invoice| invoice.add_index),
+            InvoiceOrder::Resting | InvoiceOrder::Payments | InvoiceOrder::Parts => {
+                (Vec::new(), |invoice| invoice.add_index)
+            }
         };
         let archived = |order| self.archived(order).into_iter().map(|archived| archived.invoice);
         let mut invoices: Vec<Invoice> = archived(order).chain(known.into_iter().cloned()).collect();

@@ -125,7 +125,7 @@ fn a_snapshot_names_the_archive_and_a_restored_state_goes_on_alike() {
     let bytes = world.state.encode_snapshot();
     let mut copy = State::decode_snapshot(&bytes).unwrap();
     assert_eq!(copy, world.state);
-    assert_eq!(copy.archive_tip().next, 1);
+    assert_eq!(copy.archive_tip().next, 2, "the invoice and its parts");
     let applied = world.state.applied();
     let at = LogPosition { term: applied.term, index: applied.index + 1 };
     let entry = Envelope { format: COMMAND_FORMAT, time_ms: NOW, request_id: None, command: Command::Tick };
@@ -160,7 +160,7 @@ fn retention_forgets_from_the_front_once_the_invoice_and_its_htlcs_are_past_thei
     world.pass(1000);
     assert!(archived(&world, 1).is_none());
     let tip = *world.state.archive_tip();
-    assert_eq!((tip.first, tip.next), (1, 1));
+    assert_eq!((tip.first, tip.next), (2, 2));
     assert_eq!(tip.first_hash, tip.hash);
     assert_eq!(world.state.invoice_counts().get(&InvoiceState::Settled), None);
 }

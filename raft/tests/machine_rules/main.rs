@@ -17,6 +17,7 @@ mod log;
 mod offers;
 mod old_heights;
 mod pages;
+mod parts;
 mod payment;
 mod preconditions;
 mod restoring;

@@ -4,6 +4,7 @@ use mux_raft::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
 use mux_raft::machine::model::Event;
+use mux_raft::machine::parts::Part;
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::replica::FatalErrorLatch;
 use mux_raft::types::{CircuitKey, PaymentHash};
@@ -198,6 +199,10 @@ impl Archive for SimArchive {
         limit: usize,
     ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
         self.content.payments(first_record, numbers, newest_first, limit)
+    }
+
+    fn parts(&self, tip: &ArchiveTip, add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable> {
+        self.content.parts(tip, add_index)
     }
 
     fn events_after(

@@ -4,6 +4,7 @@ use crate::keys::ClusterKeys;
 use crate::onion::{FailureKey, FailureMessage, FinalPayload, PeelError, peel};
 use mux_raft::machine::command::HtlcOffer;
 use mux_raft::machine::model::FrontNodePolicy;
+use mux_raft::machine::parts::CustomRecords;
 use mux_raft::types::{BlockHeight, Msat};
 
 /// The result of the stateless validation of an HTLC.
@@ -102,9 +103,19 @@ pub fn screen(
     policy_of: impl Fn(u64) -> Option<FrontNodePolicy>,
     height: Option<BlockHeight>,
 ) -> Screened {
-    let on_chain = htlc.is_on_chain();
+    screen_with_records(keys, htlc, policy_of, height).0
+}
+
+/// Validates an HTLC like [`screen`], and also returns the custom records in the onion of a valid HTLC.
+pub(super) fn screen_with_records(
+    keys: &ClusterKeys,
+    htlc: &InterceptedHtlc<'_>,
+    policy_of: impl Fn(u64) -> Option<FrontNodePolicy>,
+    height: Option<BlockHeight>,
+) -> (Screened, CustomRecords) {
+    let (on_chain, none) = (htlc.is_on_chain(), CustomRecords::default());
     let Some(policy) = policy_of(htlc.scid) else {
-        return if on_chain { Screened::Silent } else { Screened::Foreign };
+        return (if on_chain { Screened::Silent } else { Screened::Foreign }, none);
     };
     let (rejection, failure_key) = match peel(keys.node_secret(), &htlc.hash, htlc.onion) {
         Err(error) => (FailedCheck::Onion(error), None),
@@ -120,16 +131,19 @@ pub fn screen(
                 Ok(payload) => check_payload(keys, htlc, &policy, payload),
             };
             match checked {
-                Ok(offer) => return Screened::Offer(Box::new(offer)),
+                Ok(offer) => {
+                    let records = peeled.payload.map(|payload| payload.custom).unwrap_or_default();
+                    return (Screened::Offer(Box::new(offer)), CustomRecords(records));
+                }
                 Err(rejection) => (rejection, Some(peeled.failure_key)),
             }
         }
     };
     if on_chain {
-        return Screened::Silent;
+        return (Screened::Silent, none);
     }
     let (failure, cause) = build_failure(rejection, failure_key.as_ref(), htlc, height);
-    Screened::Reject { failure, cause }
+    (Screened::Reject { failure, cause }, none)
 }
 
 /// Validates the payload in the same order as an ordinary final node: first against the HTLC, then against the invoice.

@@ -1,9 +1,10 @@
-use super::checks::{Screened, screen};
+use super::checks::{Screened, screen_with_records};
 use super::htlc::InterceptedHtlc;
 use super::recorded_failure::answer_recorded;
 use crate::htlc::{Failure, FrontNodeCode, HtlcRequest};
 use crate::keys::{ClusterKeys, is_virtual_scid};
 use mux_raft::machine::model::{FailReason, FrontNodePolicy};
+use mux_raft::machine::parts::CustomRecords;
 use mux_raft::types::{BlockHeight, PaymentHash, PaymentSecret, Preimage};
 use std::sync::Arc;
 
@@ -17,6 +18,15 @@ pub trait HtlcScreener: Send + Sync + 'static {
 
     /// Runs the stateless checks on an HTLC that is not in the Raft log.
     fn screen(&self, request: &HtlcRequest, context: &ScreenContext) -> Screened;
+
+    /// Runs [`Self::screen`], and also returns the custom records in the onion of a valid HTLC.
+    fn screen_with_records(
+        &self,
+        request: &HtlcRequest,
+        context: &ScreenContext,
+    ) -> (Screened, CustomRecords) {
+        (self.screen(request, context), CustomRecords::default())
+    }
 
     /// Builds the failure for an HTLC that the cluster decided to fail. Every replica builds the same failure.
     fn failure(&self, request: &HtlcRequest, reason: FailReason) -> Failure;
@@ -61,9 +71,19 @@ impl HtlcScreener for ClusterScreener {
     }
 
     fn screen(&self, request: &HtlcRequest, context: &ScreenContext) -> Screened {
-        let Ok(htlc) = InterceptedHtlc::parse(request, &request.onion_blob) else { return Screened::Foreign };
+        self.screen_with_records(request, context).0
+    }
+
+    fn screen_with_records(
+        &self,
+        request: &HtlcRequest,
+        context: &ScreenContext,
+    ) -> (Screened, CustomRecords) {
+        let Ok(htlc) = InterceptedHtlc::parse(request, &request.onion_blob) else {
+            return (Screened::Foreign, CustomRecords::default());
+        };
         let policy_of = |scid| (scid == context.policy.scid).then_some(context.policy);
-        screen(&self.keys, &htlc, policy_of, context.height)
+        screen_with_records(&self.keys, &htlc, policy_of, context.height)
     }
 
     fn failure(&self, request: &HtlcRequest, reason: FailReason) -> Failure {

@@ -23,6 +23,7 @@ mod elsewhere;
 mod error;
 mod feed;
 mod graph;
+mod htlcs;
 mod info;
 mod invoice_stream;
 mod list;

@@ -1,15 +1,16 @@
 //! Tests the requests with which particular applications use the LND-compatible API.
 
 use super::lnd::{PREIMAGE, add, hold};
-use super::server::{NOW_MS, Server, ServerOptions, soon};
+use super::server::{NOW_MS, Server, ServerOptions, front_node, soon};
 use mux_proto::lndapi::invoicesrpc::LookupInvoiceMsg;
 use mux_proto::lndapi::invoicesrpc::lookup_invoice_msg::InvoiceRef;
 use mux_proto::lndapi::lnrpc::invoice::InvoiceState;
-use mux_proto::lndapi::lnrpc::{Invoice, InvoiceSubscription, ListInvoiceRequest};
+use mux_proto::lndapi::lnrpc::{Invoice, InvoiceHtlcState, InvoiceSubscription, ListInvoiceRequest};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command;
 use mux_raft::machine::command::{FinalOutcome, NewInvoice};
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
+use mux_raft::machine::parts::CustomRecords;
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
 use tonic::Code;
 
@@ -84,4 +85,22 @@ async fn an_invoice_that_expires_after_a_second_is_stored_although_log_time_move
     let hash = PaymentHash::try_from(&*made.r_hash).unwrap();
     let stored = server.consensus.state().find_invoice(&hash).unwrap().unwrap().invoice;
     assert!(stored.terms.expires_at_ms > NOW_MS + 2_000);
+}
+
+#[tokio::test]
+async fn the_htlcs_have_the_payers_records_and_include_those_that_were_failed_back() {
+    let server = Server::start_with(ServerOptions { auto_settle: true, ..Default::default() }).await;
+    let made = add(&server, Invoice { value: 2, ..Default::default() }).await.unwrap();
+    server.offer(1, 1, &made.payment_request, 1_000, 2_000);
+    server.finish(1, 1, FinalOutcome::Failed);
+    let offers = vec![server.part(2, &made.payment_request, 2_000, 2_000)];
+    let records = vec![CustomRecords(vec![(7_629_169, b"boost".to_vec())])];
+    server.run(Command::OfferHtlcsWithRecords { node: front_node(1), session: 1, offers, records });
+    server.finish(1, 2, FinalOutcome::Settled);
+    let found = super::lnd::look_up(&server, &made.r_hash).await.unwrap();
+    let htlcs: Vec<_> = found.htlcs.iter().map(|htlc| (htlc.state(), htlc.amt_msat)).collect();
+    assert_eq!(htlcs, [(InvoiceHtlcState::Canceled, 1_000), (InvoiceHtlcState::Settled, 2_000)]);
+    assert_eq!((found.amt_paid_msat, &found.htlcs[1].custom_records[&7_629_169][..]), (2_000, &b"boost"[..]));
+    let page = server.lightning().await.list_invoices(ListInvoiceRequest::default()).await.unwrap();
+    assert_eq!(page.into_inner().invoices, [found]);
 }

@@ -303,6 +303,7 @@ fn tag(order: InvoiceOrder) -> u8 {
         InvoiceOrder::Settled => 3,
         InvoiceOrder::Resting => 4,
         InvoiceOrder::Payments => 5,
+        InvoiceOrder::Parts => 6,
     }
 }
 

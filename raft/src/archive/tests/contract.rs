@@ -138,7 +138,13 @@ fn an_outgoing_payment_is_separate_from_the_invoice_and_survives_its_move_to_a_n
         append(ArchiveRecord::Payment(Box::new(payment(0))));
         let pruned = append(ArchiveRecord::Events(Vec::new()));
         append(ArchiveRecord::Invoice(Box::new(invoice(1))));
-        let mut tip = append(ArchiveRecord::Payment(Box::new(payment(9))));
+        // A client can choose the payment's key as the hash of a hold invoice. Neither may hide the other.
+        let mut impostor = invoice(2);
+        impostor.invoice.hash = crate::archive::keys::payment_key(&hash(1));
+        append(ArchiveRecord::Invoice(Box::new(impostor.clone())));
+        let earlier = append(ArchiveRecord::Payment(Box::new(payment(9))));
+        assert_eq!(archive.invoice(&earlier, &impostor.invoice.hash).unwrap().as_ref(), Some(&impostor));
+        let mut tip = append(ArchiveRecord::Invoice(Box::new(impostor)));
         for round in 0..3 {
             assert_eq!(archive.invoice(&tip, &hash(1)).unwrap(), Some(invoice(1)));
             assert_eq!(archive.payment(&tip, &hash(1)).unwrap(), Some(payment(9)));
@@ -152,6 +158,36 @@ fn an_outgoing_payment_is_separate_from_the_invoice_and_survives_its_move_to_a_n
                 archive.forget(&tip).unwrap();
             }
             settle(4);
+        }
+    });
+}
+
+#[test]
+fn the_parts_of_an_invoice_are_found_by_its_add_index() {
+    use crate::machine::parts::{CustomRecords, Part};
+    on_both(|archive, settle| {
+        let parts = vec![Part {
+            key: invoice(1).htlcs[0].key,
+            amount_msat: Default::default(),
+            total_msat: Default::default(),
+            incoming_expiry: 2,
+            joined_at_height: Some(1),
+            joined_at_ms: 3,
+            failed_at_ms: None,
+            custom_records: CustomRecords(vec![(65_537, vec![4])]),
+        }];
+        let mut maker = RecordGenerator::default();
+        let earlier = maker.tip;
+        archive
+            .append(vec![maker.record(ArchiveRecord::Parts { add_index: 7, parts: parts.clone() })])
+            .unwrap();
+        for _ in 0..2 {
+            assert_eq!(archive.parts(&maker.tip, 7).unwrap(), parts);
+            assert_eq!(
+                [archive.parts(&maker.tip, 6).unwrap(), archive.parts(&earlier, 7).unwrap()],
+                [[], []]
+            );
+            settle(1);
         }
     });
 }

@@ -5,7 +5,7 @@
 //! add and settle indexes and fetches the invoices itself: recent ones from a shared cache in this module, older ones
 //! from the state and the archive.
 
-use super::view;
+use super::view::{self, InvoiceWithParts};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::events::{BATCH, next_events};
@@ -76,12 +76,11 @@ impl IndexKind {
 
     /// Builds the message for subscribers: the invoice in state OPEN for the add index, or in state SETTLED for the
     /// settle index. Returns `None` for a PARTIAL (partly lost) invoice that is not reported as SETTLED.
-    fn show(self, context: &Context, found: &FoundInvoice) -> Option<Arc<lnrpc::Invoice>> {
+    fn show(self, context: &Context, one: &InvoiceWithParts) -> Option<Arc<lnrpc::Invoice>> {
         match self {
-            Self::Added => Some(Arc::new(view::invoice_in_state(context, found, LndState::Open))),
-            Self::Settled => {
-                view::settled_at_ms(context, &found.invoice).map(|_| Arc::new(view::invoice(context, found)))
-            }
+            Self::Added => Some(Arc::new(view::invoice_in_state(context, one, LndState::Open))),
+            Self::Settled => view::settled_at_ms(context, &one.found.invoice)
+                .map(|_| Arc::new(view::invoice(context, one))),
         }
     }
 }
@@ -221,8 +220,9 @@ impl InvoiceEventFeed {
     ) -> Result<Vec<IndexedInvoice>, ApiError> {
         let found = find(context, kind, range, PAGE).await?;
         let is_sent = |state: InvoiceState| state == InvoiceState::Open || state.is_decided();
-        let shown = |found: &FoundInvoice| kind.show(context, found).filter(|_| is_sent(found.invoice.state));
-        Ok(found.iter().map(|found| kind.numbered(context, found, shown(found))).collect())
+        let shown =
+            |one: &InvoiceWithParts| kind.show(context, one).filter(|_| is_sent(one.found.invoice.state));
+        Ok(found.iter().map(|one| kind.numbered(context, &one.found, shown(one))).collect())
     }
 
     fn recent(&self, kind: IndexKind) -> &RwLock<InvoiceCache> {
@@ -333,7 +333,7 @@ async fn load(
     limit: usize,
 ) -> Result<Vec<IndexedInvoice>, ApiError> {
     let found = find(context, kind, range, limit).await?;
-    Ok(found.iter().map(|found| kind.numbered(context, found, kind.show(context, found))).collect())
+    Ok(found.iter().map(|one| kind.numbered(context, &one.found, kind.show(context, one))).collect())
 }
 
 /// Reads a range of invoices from the state and the archive.
@@ -342,11 +342,11 @@ async fn find(
     kind: IndexKind,
     (after, until): (u64, u64),
     limit: usize,
-) -> Result<Vec<FoundInvoice>, ApiError> {
+) -> Result<Vec<InvoiceWithParts>, ApiError> {
     let order = match kind {
         IndexKind::Added => InvoiceOrder::Added,
         IndexKind::Settled => InvoiceOrder::Settled,
     };
     let page = InvoicePage { order, first: after.saturating_add(1), last: until, newest_first: false, limit };
-    context.look_up(move |cell| cell.list_invoices(page)).await
+    view::with_parts(context, context.look_up(move |cell| cell.list_invoices(page)).await?).await
 }

@@ -87,7 +87,8 @@ pub(super) async fn list_invoices(
             return Err(ApiError::TooMany(why).into());
         }
         found.sort_by_key(|found| found.invoice.add_index);
-        let invoices = found.iter().map(|found| view::invoice(context, found)).collect();
+        let found = view::with_parts(context, found).await?;
+        let invoices = found.iter().map(|one| view::invoice(context, one)).collect();
         pieces.push(lnrpc::ListInvoiceResponse { invoices, ..Default::default() }.encode_to_vec());
     }
     if request.reversed {

@@ -68,7 +68,7 @@ pub(super) async fn lookup_invoice_v2(
 async fn find(context: &Context, hash: PaymentHash, deadline: Instant) -> Result<lnrpc::Invoice, LndError> {
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     resolution::wait_briefly(context, hash, deadline).await;
-    let found = context.find_invoice(hash).await?.ok_or(LndError::NotFound)?;
+    let found = view::find(context, hash).await?.ok_or(LndError::NotFound)?;
     Ok(view::invoice(context, &found))
 }
 

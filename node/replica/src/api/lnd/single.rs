@@ -45,9 +45,9 @@ async fn deliver(
 ) -> Result<(), StreamEnd> {
     let seen = context.read(mux_raft::machine::State::event_sequence);
     let (mut sent, mut is_decided) = (None, false);
-    if let Some(found) = context.find_invoice(hash).await? {
-        let invoice = view::invoice(context, &found);
-        (sent, is_decided) = (Some(invoice.state()), found.invoice.state.is_decided());
+    if let Some(one) = view::find(context, hash).await? {
+        let invoice = view::invoice(context, &one);
+        (sent, is_decided) = (Some(invoice.state()), one.found.invoice.state.is_decided());
         subscriber.send(Arc::new(invoice)).await?;
     }
     while !matches!(sent, Some(LndState::Settled | LndState::Canceled)) {
@@ -61,8 +61,8 @@ async fn deliver(
         if change.sequence <= seen || sent == Some(state) {
             continue;
         }
-        let Some(found) = context.find_invoice(hash).await? else { continue };
-        subscriber.send(Arc::new(view::invoice_in_state(context, &found, state))).await?;
+        let Some(one) = view::find(context, hash).await? else { continue };
+        subscriber.send(Arc::new(view::invoice_in_state(context, &one, state))).await?;
         sent = Some(state);
     }
     Ok(())
@@ -75,7 +75,7 @@ async fn deliver_settled(
     subscriber: &InvoiceSender,
 ) -> Result<(), StreamEnd> {
     subscriber.wait(resolution::until_indexed(context, hash)).await?;
-    let invoice = context.find_invoice(hash).await?.map(|found| view::invoice(context, &found));
+    let invoice = view::find(context, hash).await?.map(|one| view::invoice(context, &one));
     match invoice.filter(|invoice| invoice.state() == LndState::Settled) {
         Some(invoice) => subscriber.send(Arc::new(invoice)).await,
         // A PARTIAL invoice stays ACCEPTED, and LND does not end the stream in that state.

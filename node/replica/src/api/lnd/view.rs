@@ -12,19 +12,19 @@
 //! With the setting `lnd_settled_at_decision`, SETTLING and PARTIAL are shown as SETTLED. An invoice that was shown as
 //! SETTLED stays SETTLED when the setting is disabled.
 
+use super::htlcs::htlcs;
 use super::{decode, stateless};
 use crate::api::context::Context;
+use crate::api::error::ApiError;
 use crate::api::view::{self, bytes};
 use bytes::Bytes;
 use lightning_invoice::{RawBolt11Invoice, SignedRawBolt11Invoice};
 use mux_proto::lndapi::lnrpc;
 use mux_proto::lndapi::lnrpc::invoice::InvoiceState as LndState;
 use mux_raft::archive::FoundInvoice;
-use mux_raft::machine::model::{FinalState, Htlc, Invoice, InvoiceKind, InvoiceState, Verdict};
-use mux_raft::mutant::{Mutant, planted};
-use mux_raft::types::{LogTimeMs, Msat};
-use muxd_lightning::invoice::LND_HOLD_EXPIRY_DELTA;
-use serde_json::json;
+use mux_raft::machine::model::{Invoice, InvoiceKind, InvoiceState};
+use mux_raft::machine::parts::Part;
+use mux_raft::types::{LogTimeMs, Msat, PaymentHash};
 
 const MSAT_PER_SAT: i64 = 1_000;
 
@@ -34,6 +34,42 @@ const EXPIRY_MARGIN_S: i64 = 300;
 
 /// The reported expiry grows in steps of this size, so that repeated lookups and other replicas return the same value.
 const EXPIRY_STEP_S: i64 = 86_400;
+
+/// Everything that LND's message shows of an invoice.
+pub(super) struct InvoiceWithParts {
+    pub(super) found: FoundInvoice,
+    pub(super) parts: Vec<Part>,
+}
+
+/// Finds an invoice and its parts.
+pub(super) async fn find(context: &Context, hash: PaymentHash) -> Result<Option<InvoiceWithParts>, ApiError> {
+    let found = context.find_invoice(hash).await?;
+    Ok(with_parts(context, found.into_iter().collect()).await?.pop())
+}
+
+/// Adds the parts to each invoice. Uses a blocking thread only if some are in the archive.
+pub(super) async fn with_parts(
+    context: &Context,
+    all: Vec<FoundInvoice>,
+) -> Result<Vec<InvoiceWithParts>, ApiError> {
+    let in_memory = |found: FoundInvoice| InvoiceWithParts {
+        parts: context.read(|state| state.parts_of(&found.invoice.hash).to_vec()),
+        found,
+    };
+    let mut all: Vec<_> = all.into_iter().map(in_memory).collect();
+    let lacks_parts = |one: &InvoiceWithParts| one.parts.is_empty() && one.found.invoice.attempt > 0;
+    if !all.iter().any(lacks_parts) {
+        return Ok(all);
+    }
+    context
+        .look_up(move |cell| {
+            for one in all.iter_mut().filter(|one| lacks_parts(one)) {
+                one.parts = cell.find_parts(&one.found.invoice)?;
+            }
+            Ok(all)
+        })
+        .await
+}
 
 /// Maps an invoice state to LND's state, for the case that `lnd_settled_at_decision` is disabled.
 pub(super) fn shown(state: InvoiceState) -> LndState {
@@ -52,14 +88,14 @@ pub(super) fn settled_at_ms(context: &Context, invoice: &Invoice) -> Option<LogT
 }
 
 /// Converts an invoice and the HTLCs of its set to LND's message.
-pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
-    keep_unexpired(context, &found.invoice, current(context, found))
+pub(super) fn invoice(context: &Context, one: &InvoiceWithParts) -> lnrpc::Invoice {
+    keep_unexpired(context, &one.found.invoice, current(context, one))
 }
 
 /// Converts an invoice to LND's message as it was in an earlier state, for subscribers that have not seen that state
 /// yet.
-pub(super) fn invoice_in_state(context: &Context, found: &FoundInvoice, state: LndState) -> lnrpc::Invoice {
-    keep_unexpired(context, &found.invoice, back_to(current(context, found), state))
+pub(super) fn invoice_in_state(context: &Context, one: &InvoiceWithParts, state: LndState) -> lnrpc::Invoice {
+    keep_unexpired(context, &one.found.invoice, back_to(current(context, one), state))
 }
 
 /// Extends the reported expiry of an invoice that is paid but not yet shown as SETTLED. Clients such as BTCPay Server
@@ -79,8 +115,8 @@ fn keep_unexpired(context: &Context, invoice: &Invoice, mut message: lnrpc::Invo
     message
 }
 
-fn current(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
-    let invoice = &found.invoice;
+fn current(context: &Context, one: &InvoiceWithParts) -> lnrpc::Invoice {
+    let (found, invoice) = (&one.found, &one.found.invoice);
     let (address, description) = context.addresses.read(invoice);
     let settled_at_ms = settled_at_ms(context, invoice);
     let state = if settled_at_ms.is_some() { LndState::Settled } else { shown(invoice.state) };
@@ -127,7 +163,7 @@ fn current(context: &Context, found: &FoundInvoice) -> lnrpc::Invoice {
         amt_paid_sat: paid_msat / MSAT_PER_SAT,
         amt_paid_msat: paid_msat,
         state: state.into(),
-        htlcs: htlcs(context, found, is_settled),
+        htlcs: htlcs(context, one, is_settled),
         features: raw.map(decode::features).unwrap_or_default(),
         is_keysend: false,
         payment_addr: bytes(&invoice.secret.0),
@@ -161,86 +197,6 @@ fn back_to(mut invoice: lnrpc::Invoice, state: LndState) -> lnrpc::Invoice {
         htlc.resolve_time = 0;
     }
     invoice
-}
-
-fn htlcs(context: &Context, found: &FoundInvoice, is_settled: bool) -> Vec<lnrpc::InvoiceHtlc> {
-    let Some(set) = &found.invoice.set else { return Vec::new() };
-    let resolved_ms = found.invoice.finalized_at_ms.max(found.invoice.decided_at_ms);
-    let show = |htlc: &Htlc| {
-        let state = match htlc_state(htlc) {
-            lnrpc::InvoiceHtlcState::Accepted if is_settled => lnrpc::InvoiceHtlcState::Settled,
-            state => state,
-        };
-        let is_resolved = state != lnrpc::InvoiceHtlcState::Accepted;
-        lnrpc::InvoiceHtlc {
-            chan_id: htlc.key.chan_id,
-            htlc_index: htlc.key.htlc_id,
-            amt_msat: htlc.outgoing_amount_msat.0,
-            accept_height: accept_height(context, found, htlc),
-            accept_time: seconds(set.started_at_ms),
-            resolve_time: if is_resolved { seconds(resolved_ms) } else { 0 },
-            expiry_height: expiry_height(context, found, htlc),
-            state: state.into(),
-            custom_records: Default::default(),
-            mpp_total_amt_msat: set.total_msat.0,
-            amp: None,
-            custom_channel_data: custom_channel_data(context, found, htlc),
-        }
-    };
-    let mut htlcs: Vec<_> = found.htlcs.iter().map(show).collect();
-    htlcs.sort_by_key(|htlc| htlc.htlc_index);
-    htlcs
-}
-
-/// Returns the expiry height to report for an HTLC. Applications subtract LND's hold expiry delta from it to find their
-/// settle deadline. The cluster must cancel earlier than LND would, so for a hold invoice the result is lower than the
-/// HTLC's real expiry. All parts report the same height, because some applications skip lost parts or take the maximum.
-fn expiry_height(context: &Context, found: &FoundInvoice, htlc: &Htlc) -> i32 {
-    let height = if found.invoice.terms.kind == InvoiceKind::Hold && !planted(Mutant::ReportsRealExpiry) {
-        let deadline = context.read(|state| found.htlcs.iter().map(|part| state.htlc_deadline(part)).min());
-        deadline.unwrap_or(0).saturating_add(LND_HOLD_EXPIRY_DELTA)
-    } else {
-        htlc.incoming_expiry
-    };
-    i32::try_from(height).unwrap_or(i32::MAX)
-}
-
-/// Estimates the accept height, which is not stored, by subtracting the required CLTV deltas from the HTLC's expiry.
-/// Never returns 0, which clients treat as an invalid response.
-fn accept_height(context: &Context, found: &FoundInvoice, htlc: &Htlc) -> i32 {
-    let (delta, tip) = context.read(|state| {
-        let tips = state.front_nodes().filter_map(|front| front.tip.map(|tip| tip.height));
-        (state.front_node(&htlc.key.node).map_or(0, |front| front.policy.cltv_delta), tips.max())
-    });
-    let left = u32::from(found.invoice.terms.min_final_cltv).saturating_add(delta.into());
-    let height = htlc.incoming_expiry.saturating_sub(left).min(tip.unwrap_or(u32::MAX)).max(1);
-    i32::try_from(height).unwrap_or(i32::MAX)
-}
-
-fn htlc_state(htlc: &Htlc) -> lnrpc::InvoiceHtlcState {
-    match (htlc.verdict, htlc.final_state) {
-        (Some(Verdict::Fail(_)), _) | (_, FinalState::Failed | FinalState::OperatorLost) => {
-            lnrpc::InvoiceHtlcState::Canceled
-        }
-        (_, FinalState::Settled | FinalState::OperatorSettled) => lnrpc::InvoiceHtlcState::Settled,
-        (None | Some(Verdict::Settle), FinalState::Open | FinalState::Unconfirmed) => {
-            lnrpc::InvoiceHtlcState::Accepted
-        }
-    }
-}
-
-/// Returns JSON with the HTLC's front node and the application's settle deadline. LND's own extensions also put JSON in
-/// this field, and `lncli` prints it as JSON. Other clients ignore the field.
-fn custom_channel_data(context: &Context, found: &FoundInvoice, htlc: &Htlc) -> Bytes {
-    let node = htlc.key.node;
-    let alias = context.read(|state| state.front_node(&node).map(|front| front.alias.clone()));
-    let mut data = json!({ "front_node": node.to_string(), "front_node_alias": alias.unwrap_or_default() });
-    data["incoming_expiry"] = htlc.incoming_expiry.into();
-    if let (Some(height), Some(at_ms)) = (found.settle_deadline_height, found.settle_deadline_ms) {
-        data["settle_deadline_height"] = height.into();
-        data["settle_deadline_time"] = seconds(at_ms).into();
-    }
-    data.to_string().into()
 }
 
 pub(super) fn seconds(at_ms: LogTimeMs) -> i64 {

@@ -11,8 +11,9 @@ use crate::link::spans;
 use mux_raft::machine::archive::ArchivedInvoice;
 use mux_raft::machine::command::{HtlcOffer, OFFERS_PER_ENTRY_MAX};
 use mux_raft::machine::model::{FailReason, Htlc, InvoiceKind, TemporaryCause, Verdict};
+use mux_raft::machine::parts::{CustomRecords, RECORD_BYTES_PER_ENTRY_MAX};
 use mux_raft::machine::reply::OfferReply;
-use mux_raft::machine::{Command, Reply, State};
+use mux_raft::machine::{Command, Reply, State, level};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{CircuitKey, LogTimeMs, Msat, PaymentHash};
 use muxd_lightning::htlc::HtlcRequest;
@@ -42,8 +43,8 @@ const LOST_HTLCS_LAST_MS: LogTimeMs = 15 * 24 * 3_600_000;
 pub(crate) enum ScreenResult {
     /// The HTLC paid a finished invoice, so its recorded decision applies.
     Archived(Box<ArchivedInvoice>),
-    /// The HTLC is not in the archive, and was validated with this result.
-    Screened(Screened),
+    /// The HTLC is not in the archive, and was validated with this result. The records are the payer's.
+    Screened(Screened, CustomRecords),
 }
 
 /// Maximum number of HTLCs in all `OfferHtlcs` proposals in flight.
@@ -99,6 +100,7 @@ impl LinkCore {
             stage: OfferStage::Waiting,
             proposed,
             proposal: None,
+            records: CustomRecords::default(),
             retry_at: 0,
             span: spans::htlc(&self.config.node, &circuit, &hash),
         };
@@ -307,9 +309,9 @@ impl LinkCore {
             (offer.stage, offer.retry_at) = (OfferStage::Held, now.saturating_add(LOOK_AGAIN_MS));
             return self.answer(htlc, ResponseAction::FailStale, state, now);
         }
-        let screened = match result {
+        let (screened, records) = match result {
             ScreenResult::Archived(archived) => return self.answer_archived(htlc, &archived, state, now),
-            ScreenResult::Screened(screened) => screened,
+            ScreenResult::Screened(screened, records) => (screened, records),
         };
         match screened {
             Screened::Foreign | Screened::Silent => self.not_ours(htlc, state, now),
@@ -319,6 +321,10 @@ impl LinkCore {
             }
             Screened::Offer(proposal) => {
                 offer.proposal = Some(Box::new(HtlcOffer { on_chain: offer.on_chain, ..*proposal }));
+                // The limit is only a safeguard, because an onion cannot hold that much.
+                if state.feature_level() >= level::PARTS && records.size() <= RECORD_BYTES_PER_ENTRY_MAX {
+                    offer.records = records;
+                }
                 stream.enqueue(htlc);
             }
         }
@@ -423,7 +429,7 @@ impl LinkCore {
             let Some(stream) = &mut self.stream else { return };
             let Some(up) = stream.up else { return };
             let (mut batch, mut spans) = (Vec::new(), Vec::new());
-            let mut later = Vec::new();
+            let (mut later, mut records) = (Vec::new(), Vec::<CustomRecords>::new());
             while batch.len() < OFFERS_PER_ENTRY_MAX {
                 let Some(htlc) = stream.queue.pop_front() else { break };
                 let Some(offer) = stream.offers.get_mut(&htlc) else { continue };
@@ -442,7 +448,14 @@ impl LinkCore {
                     later.push(htlc);
                     continue;
                 }
+                let record_bytes: usize =
+                    records.iter().chain([&offer.records]).map(CustomRecords::size).sum();
+                if record_bytes > RECORD_BYTES_PER_ENTRY_MAX {
+                    later.push(htlc);
+                    break;
+                }
                 batch.push((htlc, proposal.clone()));
+                records.push(offer.records.clone());
                 if !offer.span.is_disabled() {
                     spans.push(offer.span.clone());
                 }
@@ -458,7 +471,11 @@ impl LinkCore {
             }
             let (htlcs, offers) = batch.into_iter().unzip();
             let pending = PendingProposal::Offers { stream: number, htlcs };
-            let command = Command::OfferHtlcs { node: self.config.node, session: up.session, offers };
+            let command = if records.iter().all(|records| records.0.is_empty()) {
+                Command::OfferHtlcs { node, session: up.session, offers }
+            } else {
+                Command::OfferHtlcsWithRecords { node, session: up.session, offers, records }
+            };
             self.propose_as((id, spans), pending, command);
         }
     }

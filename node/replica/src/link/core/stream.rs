@@ -2,6 +2,7 @@ use super::verification::{StaleForwards, UnverifiedHtlcs};
 use super::{HtlcId, MonotonicMs};
 use mux_raft::machine::RequestId;
 use mux_raft::machine::command::HtlcOffer;
+use mux_raft::machine::parts::CustomRecords;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{LogIndex, PaymentHash, SessionId};
 use muxd_front_node::NewHtlcTracker;
@@ -82,6 +83,8 @@ pub(super) struct OutstandingHtlc {
     pub(super) proposed: bool,
     /// The HTLC's entry for the `OfferHtlcs` command.
     pub(super) proposal: Option<Box<HtlcOffer>>,
+    /// The payer's custom records, which are proposed with the HTLC.
+    pub(super) records: CustomRecords,
     /// Earliest time for the next attempt to propose the HTLC or to look it up in the archive.
     pub(super) retry_at: MonotonicMs,
     /// The tracing span from the delivery to the response.

@@ -18,6 +18,7 @@ use mux_raft::machine::command::{ChainTip, HtlcOffer};
 use mux_raft::machine::model::{
     FailReason, FrontNodePolicy, InvoiceKind, InvoiceState, InvoiceTerms, Settings, Verdict,
 };
+use mux_raft::machine::parts::CustomRecords;
 use mux_raft::machine::{Command, RequestId, State};
 use mux_raft::types::{CircuitKey, Msat, NodePubkey, PaymentHash, PaymentSecret, Preimage, ReplicaId};
 use muxd_front_node::ChannelSnapshot;
@@ -147,6 +148,8 @@ struct CoreFixture {
     keep_round_trips: bool,
     round_trips: Vec<u64>,
     proposed: Vec<Command>,
+    /// The custom records in every onion.
+    records: CustomRecords,
     /// The lookup result for each HTLC index. HTLCs without an entry are pending.
     looked_up: BTreeMap<u64, HtlcStatus>,
     /// Indexes of additional HTLCs that LND lists as pending.
@@ -189,6 +192,7 @@ impl CoreFixture {
             keep_round_trips: false,
             round_trips: Vec::new(),
             proposed: Vec::new(),
+            records: CustomRecords::default(),
             looked_up: BTreeMap::new(),
             others_pending: BTreeSet::new(),
             keep_look_ups: false,
@@ -301,7 +305,10 @@ impl CoreFixture {
                     let tip = cell.read(|state| *state.archive_tip());
                     let result = match cell.archive().invoice_of(&tip, &key).unwrap() {
                         Some(archived) => ScreenResult::Archived(Box::new(archived)),
-                        None => ScreenResult::Screened(self.screener.screen(&request, &context)),
+                        None => ScreenResult::Screened(
+                            self.screener.screen(&request, &context),
+                            self.records.clone(),
+                        ),
                     };
                     self.tell(|core, state, now| core.screened(vec![(number, htlc, result)], state, now));
                 }

@@ -271,7 +271,11 @@ fn screen_all(
         let tip = cell.read(|state| *state.archive_tip());
         let result = match cell.archive().invoice_of(&tip, &key) {
             Ok(Some(archived)) => ScreenResult::Archived(Box::new(archived)),
-            Ok(None) => ScreenResult::Screened(screening.in_scope(|| screener.screen(&request, &context))),
+            Ok(None) => {
+                let (screened, records) =
+                    screening.in_scope(|| screener.screen_with_records(&request, &context));
+                ScreenResult::Screened(screened, records)
+            }
             // An archive error stops the replica. Until then, it is safe not to respond.
             Err(error) => {
                 tracing::error!(circuit_key = %key, %error, "cannot read the decision for an HTLC from the archive");

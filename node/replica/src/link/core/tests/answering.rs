@@ -323,9 +323,11 @@ fn what_was_checked_together_is_proposed_together() {
         }
         let outputs = std::iter::from_fn(|| rig.core.next_output());
         let screen = |output| match output {
-            LinkOutput::Screen { number, htlc, request, context, .. } => {
-                (number, htlc, ScreenResult::Screened(rig.screener.screen(&request, &context)))
-            }
+            LinkOutput::Screen { number, htlc, request, context, .. } => (
+                number,
+                htlc,
+                ScreenResult::Screened(rig.screener.screen(&request, &context), CustomRecords::default()),
+            ),
             other => panic!("{other:?}"),
         };
         outputs.map(screen).collect::<Vec<_>>()
@@ -348,4 +350,18 @@ fn nothing_is_offered_to_the_log_while_no_height_is_known_to_judge_it_by() {
     rig.tell(|core, state, now| core.tip(Some(tip(HEIGHT)), state, now));
     rig.pass(50);
     assert_eq!(rig.sent, [(htlc(0), "settle")]);
+}
+
+#[test]
+fn htlcs_with_large_custom_records_are_proposed_in_entries_that_fit() {
+    let mut rig = CoreFixture::up_without_auto_settle();
+    (rig.records, rig.keep_proposals) = (CustomRecords(vec![(65_537, vec![7; 1_200])]), true);
+    for payment in 1..=20 {
+        rig.offer(request(payment, payment.into(), AMOUNT));
+    }
+    rig.resume_commits();
+    for payment in 1..=20 {
+        let records = rig.log.state().read(|state| state.parts_of(&hash(payment))[0].custom_records.clone());
+        assert_eq!(records, rig.records, "{payment}");
+    }
 }
