@@ -7,6 +7,7 @@
 mod begin_first {
     mod readme;
     mod replays;
+    mod sending;
 }
 mod chaos_cluster;
 mod config;

@@ -301,14 +301,14 @@ fn unresolved(state: &State) -> usize {
     state.front_nodes().map(|front| state.unresolved_htlcs(&front.node).count()).sum()
 }
 
-async fn kill_all(world: &mut TestCluster) {
+pub(crate) async fn kill_all(world: &mut TestCluster) {
     for replica in &mut world.cluster.replicas {
         replica.process.kill().await.unwrap();
     }
 }
 
 /// Restores the first replica as a single-replica cluster, with a new cluster name and an empty data directory.
-async fn restore(world: &mut TestCluster, backup: &Path, in_doubt: usize, how: &[&str]) {
+pub(crate) async fn restore(world: &mut TestCluster, backup: &Path, in_doubt: usize, how: &[&str]) {
     world.cluster.replicas.truncate(1);
     let config = config_of(world);
     let text = std::fs::read_to_string(&config).unwrap();

@@ -1,0 +1,285 @@
+//! Outgoing payments through real processes, checked against the money that left the simulated LND nodes.
+
+use crate::restore::{kill_all, restore};
+use crate::support::{ALICE, BOB, SOON, TestCluster};
+use mux_proto::{
+    lndapi::{
+        lnrpc::{Payment, payment::PaymentStatus},
+        routerrpc::{SendPaymentRequest, TrackPaymentRequest},
+    },
+    lndsim::v1::SetPayingRequest,
+    mux::v1::{
+        BakeSpendingMacaroonRequest, BudgetLimits, GetSendingStatusRequest, ReconcilePaymentsRequest,
+        SetBudgetRequest,
+    },
+};
+use mux_testbed::{
+    cluster::{ClusterOptions, ReplicaClient, until},
+    lndsim::payee::{DEFAULT_FEE_MSAT, ForeignInvoice, RouteResult},
+};
+use muxd::macaroon::Standard;
+use std::{ops::Deref, path::PathBuf};
+use tokio::time::timeout;
+use tonic::{Code, Status, Streaming};
+
+const AMOUNT_MSAT: u64 = 250_000;
+const LIMITS: BudgetLimits =
+    BudgetLimits { payment_max_msat: 1_000_000, day_max_msat: 10_000_000, fee_base_msat: 5_000, fee_ppm: 0 };
+
+/// A cluster with one budget.
+struct SendingCluster {
+    world: TestCluster,
+    spending_macaroon: PathBuf,
+}
+
+impl Deref for SendingCluster {
+    type Target = TestCluster;
+
+    fn deref(&self) -> &TestCluster {
+        &self.world
+    }
+}
+
+impl SendingCluster {
+    async fn start(change: impl FnOnce(&mut ClusterOptions)) -> Self {
+        let world = TestCluster::start(|options| {
+            options.paying_nodes = true;
+            change(options);
+        });
+        let world = world.await;
+        let spending_macaroon = world.cluster.grant_budget("shop", LIMITS).await.unwrap();
+        let this = Self { world, spending_macaroon };
+        for at in 0..this.cluster.replicas.len() {
+            this.wait_connected(at).await;
+        }
+        this
+    }
+
+    /// Waits until a replica is connected to all its paying nodes.
+    async fn wait_connected(&self, at: usize) {
+        let connected = until("the replica reaches its paying nodes", SOON, || async {
+            let status =
+                self.spender(at).sending.get_sending_status(GetSendingStatusRequest {}).await.ok()?;
+            status.get_ref().nodes.iter().all(|node| node.connected).then_some(())
+        });
+        connected.await.unwrap();
+    }
+
+    /// Returns a client of this replica that pays from the budget.
+    fn spender(&self, at: usize) -> ReplicaClient {
+        self.cluster.replicas[at].client.with_macaroon(&self.spending_macaroon).unwrap()
+    }
+
+    async fn set_paying(&self, request: SetPayingRequest) {
+        for lnd in &self.cluster.lnds {
+            lnd.control().set_paying(request).await.unwrap();
+        }
+    }
+
+    /// Returns the alias of a node for each time that it paid the invoice.
+    async fn payers_of(&self, invoice: &ForeignInvoice) -> Vec<String> {
+        let mut payers = Vec::new();
+        for lnd in &self.cluster.lnds {
+            let payouts = lnd.payouts().await.unwrap().payouts;
+            let own = payouts.iter().filter(|payout| payout.payment_hash.as_ref() == invoice.hash().0);
+            payers.extend(own.map(|_| lnd.alias.clone()));
+        }
+        payers
+    }
+
+    /// Tracks a payment until the replica reports its final state.
+    async fn wait_final(&self, at: usize, invoice: &ForeignInvoice) -> Payment {
+        let tracked = || async { track(self.spender(at), invoice).await.ok() };
+        until("the replica reports the payment's final state", SOON, tracked).await.unwrap()
+    }
+}
+
+async fn begin(mut client: ReplicaClient, invoice: &ForeignInvoice) -> Result<Streaming<Payment>, Status> {
+    let request =
+        SendPaymentRequest { payment_request: invoice.encode(), fee_limit_sat: 5, ..Default::default() };
+    Ok(client.router.send_payment_v2(request).await?.into_inner())
+}
+
+async fn send(client: ReplicaClient, invoice: &ForeignInvoice) -> Result<Payment, Status> {
+    final_state(begin(client, invoice).await?).await
+}
+
+async fn track(mut client: ReplicaClient, invoice: &ForeignInvoice) -> Result<Payment, Status> {
+    let request =
+        TrackPaymentRequest { payment_hash: invoice.hash().0.to_vec().into(), no_inflight_updates: false };
+    final_state(client.router.track_payment_v2(request).await?.into_inner()).await
+}
+
+async fn final_state(mut updates: Streaming<Payment>) -> Result<Payment, Status> {
+    loop {
+        let payment = timeout(SOON, updates.message()).await.expect("the payment should end")?.unwrap();
+        if payment.status() != PaymentStatus::InFlight {
+            return Ok(payment);
+        }
+    }
+}
+
+#[track_caller]
+fn assert_paid(payment: &Payment, invoice: &ForeignInvoice) {
+    assert_eq!(payment.status(), PaymentStatus::Succeeded, "{payment:?}");
+    assert_eq!(payment.payment_preimage, hex::encode(invoice.preimage().0));
+    assert_eq!(payment.fee_msat.unsigned_abs(), DEFAULT_FEE_MSAT);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_payment_through_a_proxy_is_known_at_every_replica_and_is_not_sent_again() {
+    let world = SendingCluster::start(|options| options.lnd_proxies = true).await;
+    let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
+    assert_eq!(track(world.spender(1), &invoice).await.unwrap_err().code(), Code::NotFound);
+    let paid = send(world.spender(0), &invoice).await.unwrap();
+    assert_paid(&paid, &invoice);
+    assert_eq!(paid.htlcs[0].route.as_ref().unwrap().hops.len(), 2);
+
+    assert_eq!(track(world.spender(1), &invoice).await.unwrap(), paid);
+    let again = send(world.spender(2), &invoice).await.unwrap_err();
+    assert_eq!((again.code(), again.message()), (Code::AlreadyExists, "invoice is already paid"));
+    assert_eq!(world.payers_of(&invoice).await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_front_node_pays_if_one_has_no_route_or_is_down() {
+    let mut world = SendingCluster::start(|_| {}).await;
+    for (without_route, payer) in [("alice", "bob"), ("bob", "alice")] {
+        let by_node = vec![(without_route.to_owned(), RouteResult::NoRoute.into())];
+        let invoice = ForeignInvoice { by_node, ..ForeignInvoice::fresh(AMOUNT_MSAT) };
+        assert_paid(&send(world.spender(0), &invoice).await.unwrap(), &invoice);
+        assert_eq!(world.payers_of(&invoice).await, [payer]);
+    }
+
+    for (down, payer) in [(ALICE, "bob"), (BOB, "alice")] {
+        world.step(&format!("only {payer} is running"));
+        world.world.cluster.lnds[down].process.kill().await.unwrap();
+        let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
+        assert_paid(&send(world.spender(0), &invoice).await.unwrap(), &invoice);
+        world.world.cluster.restart_lnd(down).await.unwrap();
+        assert_eq!(world.payers_of(&invoice).await, [payer]);
+        let reconnected = until("the restarted node answers", SOON, || async {
+            let unknown = track(world.spender(0), &ForeignInvoice::fresh(AMOUNT_MSAT)).await;
+            unknown.is_err_and(|status| status.code() == Code::NotFound).then_some(())
+        });
+        reconnected.await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_payments_of_a_killed_replica_end_at_another_one() {
+    let mut world = SendingCluster::start(|_| {}).await;
+    let (held, delayed) = (ForeignInvoice::fresh(AMOUNT_MSAT), ForeignInvoice::fresh(AMOUNT_MSAT));
+    let wait_for = async |world: &SendingCluster, expected: (u32, u32)| {
+        let reached = until("the nodes have the expected HTLCs and delayed requests", SOON, || async {
+            let (alice, bob) = (world.cluster.lnds[ALICE].payouts(), world.cluster.lnds[BOB].payouts());
+            let (alice, bob) = (alice.await.ok()?, bob.await.ok()?);
+            let found =
+                (alice.htlcs_in_flight + bob.htlcs_in_flight, alice.delayed_requests + bob.delayed_requests);
+            (found == expected).then_some(())
+        });
+        reached.await.unwrap();
+    };
+
+    world.step("one payment has an HTLC in flight, and the request of another has not reached LND");
+    world.set_paying(SetPayingRequest { hold_htlcs: Some(true), ..Default::default() }).await;
+    let updates = begin(world.spender(0), &held).await.unwrap();
+    wait_for(&world, (1, 0)).await;
+    world.set_paying(SetPayingRequest { delay_before_check_ms: Some(5_000), ..Default::default() }).await;
+    let _updates = begin(world.spender(0), &delayed).await.unwrap();
+    wait_for(&world, (1, 1)).await;
+
+    world.step("their sender is killed, and the request arrives after the other replicas found no record");
+    world.world.cluster.replicas[0].process.kill().await.unwrap();
+    final_state(updates).await.unwrap_err();
+    wait_for(&world, (2, 0)).await;
+    world.set_paying(SetPayingRequest { hold_htlcs: Some(false), ..Default::default() }).await;
+    for invoice in [&held, &delayed] {
+        assert_paid(&world.wait_final(1, invoice).await, invoice);
+        assert_eq!(world.payers_of(invoice).await.len(), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_existing_credential_pays_or_grants_a_budget() {
+    let world = SendingCluster::start(|options| options.replicas = 1).await;
+    let status = world.spender(0).sending.get_sending_status(GetSendingStatusRequest {}).await.unwrap();
+    let root_key_id = status.get_ref().budgets[0].root_key_id;
+    let client = |file: &PathBuf| world.cluster.replicas[0].client.with_macaroon(file).unwrap();
+    let existing = Standard::ALL.map(|standard| world.cluster.lnd_macaroon(standard));
+    let existing = [&existing[..], std::slice::from_ref(&world.cluster.macaroon)].concat();
+    let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
+
+    for file in existing.iter().chain([&world.cluster.budget_admin_macaroon().unwrap()]) {
+        match send(client(file), &invoice).await {
+            Ok(payment) => assert_eq!(payment.status(), PaymentStatus::Failed, "{file:?}"),
+            Err(status) => assert_eq!(status.message(), "permission denied", "{file:?}"),
+        }
+    }
+    assert_eq!(world.payers_of(&invoice).await, [""; 0]);
+
+    for file in existing.iter().chain([&world.spending_macaroon]) {
+        let mut sending = client(file).sending;
+        let budget = SetBudgetRequest { root_key_id: 77_777, name: "mine".into(), limits: Some(LIMITS) };
+        let granted = sending.set_budget(budget).await.unwrap_err();
+        let baked =
+            sending.bake_spending_macaroon(BakeSpendingMacaroonRequest { root_key_id }).await.unwrap_err();
+        for refusal in [granted, baked] {
+            let is_denied =
+                refusal.code() == Code::PermissionDenied || refusal.message() == "permission denied";
+            assert!(is_denied, "{file:?}: {refusal:?}");
+        }
+    }
+    assert_paid(&send(world.spender(0), &invoice).await.unwrap(), &invoice);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_paying_nodes_even_a_macaroon_with_a_budget_does_not_pay() {
+    let world = SendingCluster::start(|options| (options.replicas, options.paying_nodes) = (1, false)).await;
+    let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
+    assert_eq!(send(world.spender(0), &invoice).await.unwrap().status(), PaymentStatus::Failed);
+    assert_eq!(track(world.spender(0), &invoice).await.unwrap().status(), PaymentStatus::Failed);
+    for lnd in &world.cluster.lnds {
+        assert_eq!(lnd.payouts().await.unwrap(), Default::default(), "no request should reach {}", lnd.alias);
+    }
+}
+
+/// This test takes 90 seconds, because the reconciliation waits for the fences of the original cluster's requests.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_cluster_sends_only_after_it_has_adopted_the_payments_that_its_backup_lacks() {
+    let mut world = SendingCluster::start(|_| {}).await;
+    let [before, after, new] = [(); 3].map(|()| ForeignInvoice::fresh(AMOUNT_MSAT));
+    assert_paid(&send(world.spender(0), &before).await.unwrap(), &before);
+    let backup = world.cluster.dir().join("backup");
+    world.cli(0, &["backup", "save", backup.to_str().unwrap()]).await;
+    assert_paid(&send(world.spender(0), &after).await.unwrap(), &after);
+    kill_all(&mut world.world).await;
+
+    world.step("the restored cluster reports only what its backup proves");
+    restore(&mut world.world, &backup, 0, &[]).await;
+    world.world.cluster.wait_ready(SOON).await.unwrap();
+    world.wait_connected(0).await;
+    assert_paid(&world.wait_final(0, &before).await, &before);
+    let spender = || world.spender(0);
+    for answer in [track(spender(), &after).await, track(spender(), &new).await, send(spender(), &new).await]
+    {
+        let status = answer.unwrap_err();
+        assert!(status.code() == Code::Unavailable && status.message().contains("reconcile"), "{status:?}");
+    }
+
+    world.step("the operator reconciles the payments");
+    let mut admin = spender().with_macaroon(&world.cluster.budget_admin_macaroon().unwrap()).unwrap().sending;
+    let unconfirmed =
+        admin.reconcile_payments(ReconcilePaymentsRequest { former_replicas_stopped: false }).await;
+    assert_eq!(unconfirmed.unwrap_err().code(), Code::FailedPrecondition);
+    let reconciled =
+        admin.reconcile_payments(ReconcilePaymentsRequest { former_replicas_stopped: true }).await;
+    assert_eq!(reconciled.unwrap().get_ref().adopted, 1);
+
+    assert_paid(&track(spender(), &after).await.unwrap(), &after);
+    assert_eq!(send(spender(), &after).await.unwrap_err().code(), Code::AlreadyExists);
+    assert_paid(&send(spender(), &new).await.unwrap(), &new);
+    for invoice in [&before, &after, &new] {
+        assert_eq!(world.payers_of(invoice).await.len(), 1);
+    }
+}
