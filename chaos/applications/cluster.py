@@ -1,0 +1,95 @@
+"""The cluster of `demo --keep`: three replicas, and two simulated LND nodes that receive and pay."""
+
+import contextlib
+import json
+import os
+import subprocess
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from harness import call, responds, until
+
+
+@dataclass(frozen=True)
+class Replica:
+    id: int
+    api: str
+    metrics: str
+
+
+class Cluster:
+    def __init__(self, demo: Path, endpoints: dict[str, Any]) -> None:
+        self._demo, self._endpoints = demo, endpoints
+        self.replicas = [Replica(one["id"], one["grpc"], one["metrics"]) for one in endpoints["replicas"]]
+        self.tls_cert: str = endpoints["replicas"][0]["tls_cert"]
+
+    def _run(self, *arguments: str) -> str:
+        # The demo's muxcli exits as soon as its standard input closes.
+        reader, writer = os.pipe()
+        with open(reader) as stdin, open(writer, "w"):
+            return subprocess.check_output([self._demo, *arguments], stdin=stdin, text=True, timeout=120)
+
+    def muxcli(self, *arguments: str) -> Any:
+        """Runs a command with the budget admin macaroon, which can also read everything."""
+        target = [f"--rpc={','.join(replica.api for replica in self.replicas)}", f"--tls-cert={self.tls_cert}"]
+        macaroon = f"--macaroon={self._endpoints['sending']['budget_admin_macaroon']}"
+        return json.loads(self._run("__muxcli", "--json", "--timeout=60", *target, macaroon, *arguments))
+
+    def payments(self) -> dict[str, Any]:
+        """Returns the outgoing payments by invoice. No invoice may have two."""
+        payments = self.muxcli("payment", "list", "--limit=10000")["payments"]
+        by_invoice = {payment["payment_request"]: payment for payment in payments}
+        assert len(by_invoice) == len(payments), "an invoice was sent twice"
+        return by_invoice
+
+    def foreign_invoice(self, sat: int, result: str = "succeed", hold_ms: int = 0) -> str:
+        """Returns an invoice of a node outside the cluster."""
+        return self._run("invoice", f"--amount-msat={sat * 1000}", f"--result={result}", f"--hold-ms={hold_ms}").strip()
+
+    def pay(self, invoice: str) -> None:
+        """Pays an invoice of the cluster from outside. Like a wallet, it retries while a link fails over."""
+
+        def attempt() -> bool:
+            with contextlib.suppress(subprocess.CalledProcessError):
+                self._run("pay", *(f"--lnd={lnd['control']}" for lnd in self._endpoints["lnd"]), invoice)
+                return True
+            return False
+
+        until("the deposit is paid", attempt, 60)
+
+    def make_leader(self, replica: Replica) -> None:
+        admin = self._endpoints["replicas"][0]["macaroon"]
+        flags = [f"--rpc={replica.api}", f"--tls-cert={self.tls_cert}", f"--macaroon={admin}"]
+
+        def is_leader() -> bool:
+            if self.muxcli("status")["leader"] == replica.id:
+                return True
+            with contextlib.suppress(subprocess.CalledProcessError):
+                self._run("__muxcli", *flags, "transfer-leader", str(replica.id))
+            return False
+
+        until(f"replica {replica.id} is the leader", is_leader, 60)
+
+    @contextlib.contextmanager
+    def killed(self, replica: Replica) -> Iterator[None]:
+        """Kills a replica with SIGKILL. Afterwards, restarts it and waits until all replicas are ready."""
+        action = f"{self._endpoints['console']}demo/action"
+        call("POST", action, {"kill": replica.id})
+        yield
+        call("POST", action, {"start": replica.id})
+        until("all replicas are ready", lambda: all(responds(f"http://{one.metrics}/readyz") for one in self.replicas))
+
+
+@contextlib.contextmanager
+def running_cluster(demo: Path, directory: Path) -> Iterator[Cluster]:
+    command = [str(demo), "--payments=0", "--keep", "--json", f"--dir={directory}"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            line = next((line for line in process.stdout or () if line.startswith("{")), None)
+            if line is None:
+                raise RuntimeError("the demo exited before its cluster was ready")
+            yield Cluster(demo, json.loads(line)["endpoints"])
+        finally:
+            process.terminate()
