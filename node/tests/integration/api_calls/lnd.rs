@@ -184,6 +184,7 @@ async fn a_cancelled_invoice_is_gone_for_good_and_can_be_deleted() {
     let page = server.lightning().await.list_invoices(ListInvoiceRequest::default()).await.unwrap();
     assert_eq!(page.into_inner().invoices, []);
     let missing = (Code::Unknown, "unable to locate invoice".to_owned());
+    assert_eq!(error_of(settle(&server, &PREIMAGE.0).await), missing);
     assert_eq!(
         (error_of(delete().await), error_of(cancel(&server, &hash).await)),
         (missing.clone(), missing)

@@ -20,6 +20,9 @@ pub(super) async fn settle_invoice(
     let deadline = deadline(request.metadata());
     let preimage = Preimage(bytes_32("preimage", &request.get_ref().preimage)?);
     let hash = preimage.payment_hash();
+    if context.read(|state| state.is_deleted(&hash)) {
+        return Err(LndError::Missing.into());
+    }
     let settled = match context.settle(hash, None, Some(preimage), deadline).await {
         // The preimage matches the hash, so this is not a hold invoice: the cluster already has its preimage.
         Err(ApiError::Rejected(Rejection::WrongPreimage(_))) => {
