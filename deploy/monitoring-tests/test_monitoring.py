@@ -109,6 +109,9 @@ def test_every_panel_has_data_and_a_single_failed_payment_shows(stack, shop, tmp
 
 
 def test_an_outgoing_payment_shows_and_uses_up_its_budget(stack: Stack) -> None:
+    # The paying node can spend only what it has received beyond its channel reserve of 0.1 BTC.
+    deposit = stack.muxcli("invoice", "add", "0.11btc")["payment_request"]
+    subprocess.run([stack.programs / "demo", "pay", f"--lnd={stack.control['bob']}", deposit], check=True, timeout=60)
     invoice = subprocess.check_output([stack.programs / "demo", "invoice", "--amount-msat=950000"], text=True).strip()
     fee_msat = stack.muxcli("pay", invoice, "--yes", macaroon="shop")["fee_msat"]
     root_key = str(stack.muxcli("budget", "list")["budgets"][0]["root_key_id"])
