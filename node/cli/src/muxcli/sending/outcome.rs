@@ -14,7 +14,7 @@ use tonic::{Code, Status, Streaming};
 /// The time to wait for the outcome after the cluster has stopped trying routes.
 const OUTCOME_MARGIN: Duration = Duration::from_secs(15);
 
-/// A replica starts a payment within 5 seconds of the call or never. Until this long after a failed call, a missing
+/// A replica starts a payment within 3 seconds of the call or never. Until this long after a failed call, a missing
 /// record therefore proves nothing.
 const START_WITHIN: Duration = Duration::from_secs(7);
 
