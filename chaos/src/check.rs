@@ -9,10 +9,12 @@
 //! * `events`: the events that subscribers received.
 //! * `webhooks`: the deliveries that a webhook receiver got.
 //! * `availability`: whether payments succeeded when a usable route existed.
+//! * `sending`: the answers about outgoing payments, against the money that left the front nodes.
 
 pub mod availability;
 pub mod events;
 pub mod history;
 pub mod invoice;
 pub mod linear;
+pub mod sending;
 pub mod webhooks;

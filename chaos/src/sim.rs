@@ -14,6 +14,7 @@
 //! * `host`, `net`, `disk`: simulated processes, the network between them, and their disks.
 //! * `lnd`: LND nodes, each on its own host.
 //! * `payments`: payers and applications.
+//! * `sending`: applications that send payments through the cluster.
 //! * `trace`: the event trace and its hash.
 //! * `panics`: detection of panics in tasks.
 //! * `coverage`: the conditions that a set of runs must reach to be valid.
@@ -33,6 +34,7 @@ pub mod net;
 pub mod panics;
 pub mod payments;
 pub mod random;
+pub mod sending;
 pub mod swarm;
 pub mod time;
 pub mod trace;

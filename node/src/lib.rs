@@ -14,7 +14,7 @@ pub mod config {
     pub use muxd_replica::config::{
         Api, ApiAuth, CheckedConfig, CheckedConfig as Examined, Cluster, Config, ConfigError, EXAMPLE,
         Endpoint, FrontNode, Invoices, Links, Lnmux, Lnurl, LnurlName, Log, LogFormat, Metrics, Otlp,
-        Problem, Raft, Security, Shutdown, Telemetry, Webhooks,
+        PayingNode, Problem, Raft, Security, Shutdown, Telemetry, Webhooks,
     };
 }
 

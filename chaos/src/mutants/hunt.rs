@@ -1,5 +1,6 @@
 use super::report::MutantResult;
 use crate::sim::command::SeedProcess;
+use crate::sim::swarm::RunConfig;
 use mux_raft::mutant::Mutant;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -20,6 +21,11 @@ fn problem_of(result: Result<Vec<String>, String>) -> Option<SeedFailure> {
         Ok(violations) => violations.into_iter().next().map(SeedFailure::Violation),
         Err(error) => Some(SeedFailure::Error(error)),
     }
+}
+
+/// Returns whether a mutant can have an effect in the run of a seed. Only some seeds send payments.
+fn can_act(mutant: Mutant, seed: u64) -> bool {
+    !mutant.name().starts_with("send-") || RunConfig::draw(seed).sends()
 }
 
 /// The seed and the violation that exposed a mutant.
@@ -55,6 +61,9 @@ impl MutantRunner {
                 scope.spawn(|| {
                     while caught.lock().is_none() && started.elapsed() < self.budget {
                         let seed = next.fetch_add(1, Ordering::Relaxed);
+                        if !can_act(mutant, seed) {
+                            continue;
+                        }
                         let how = match self.problem(seed, Some(mutant)) {
                             None => continue,
                             Some(SeedFailure::Violation(how)) => how,
@@ -77,7 +86,8 @@ impl MutantRunner {
         let (caught, end) = (caught.into_inner(), next.into_inner());
         let took = started.elapsed().as_secs_f64();
         let last = caught.as_ref().map_or_else(|| end.saturating_sub(1), |caught| caught.seed);
-        let (unsound, without) = self.unsound(self.first_seed..=last);
+        let seeds: Vec<u64> = (self.first_seed..=last).filter(|seed| can_act(mutant, *seed)).collect();
+        let (unsound, without) = self.unsound(&seeds);
         let errors: Vec<_> = errors.into_inner().into_values().chain(without).collect();
         MutantResult {
             name: mutant.name(),
@@ -86,7 +96,7 @@ impl MutantRunner {
             seed: caught.as_ref().map(|caught| caught.seed),
             seconds: caught.as_ref().map_or(took, |caught| caught.seconds),
             how: caught.map(|caught| caught.how),
-            seeds: last + 1 - self.first_seed,
+            seeds: seeds.len() as u64,
             unsound,
             errors,
             on_disk: None,
@@ -94,8 +104,9 @@ impl MutantRunner {
     }
 
     /// Runs `seeds` without a mutant. Returns their violations, and the errors of seeds without a result.
-    fn unsound(&self, seeds: std::ops::RangeInclusive<u64>) -> (Vec<String>, Vec<String>) {
-        let todo: Vec<u64> = seeds.clone().filter(|seed| !self.sound.lock().contains_key(seed)).collect();
+    fn unsound(&self, seeds: &[u64]) -> (Vec<String>, Vec<String>) {
+        let todo: Vec<u64> =
+            seeds.iter().copied().filter(|seed| !self.sound.lock().contains_key(seed)).collect();
         let next = AtomicUsize::new(0);
         std::thread::scope(|scope| {
             for _ in 0..self.jobs {
@@ -109,7 +120,7 @@ impl MutantRunner {
         });
         let sound = self.sound.lock();
         let (mut unsound, mut errors) = (Vec::new(), Vec::new());
-        for (seed, problem) in sound.range(seeds) {
+        for (seed, problem) in sound.iter().filter(|(seed, _)| seeds.contains(seed)) {
             match problem {
                 None => {}
                 Some(SeedFailure::Violation(how)) => {

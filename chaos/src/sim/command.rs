@@ -8,6 +8,7 @@ mod batch;
 mod child;
 mod single;
 
+use super::swarm::RunConfig;
 pub use child::{ChildArgs, SeedProcess};
 use clap::Parser;
 use std::path::PathBuf;
@@ -30,6 +31,9 @@ pub struct SimulateArgs {
     /// First seed; the following seeds are consecutive
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Skip the seeds that send no payments; they do not count towards --seeds
+    #[arg(long)]
+    sending: bool,
     /// Total simulated hours, divided among the seeds
     #[arg(long, conflicts_with = "seconds")]
     hours: Option<f64>,
@@ -59,6 +63,12 @@ pub struct SimulateArgs {
 }
 
 impl SimulateArgs {
+    /// Returns the seeds to run.
+    fn seeds(&self) -> impl Iterator<Item = u64> {
+        let chosen = (self.seed..=u64::MAX).filter(|seed| !self.sending || RunConfig::draw(*seed).sends());
+        chosen.take(usize::try_from(self.seeds).unwrap_or(usize::MAX))
+    }
+
     fn child(&self, seed: u64) -> SeedProcess {
         SeedProcess { seed, time: self.each(), trace: self.trace, mutant: None, doctored: self.doctor }
     }

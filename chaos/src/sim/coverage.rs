@@ -149,6 +149,19 @@ conditions! {
     NoHeight Required "an HTLC waited because no height was known yet",
     LateClaim Required "a stream was claimed by a replica that had lost it",
     ForwardedWithoutLeader Required "an HTLC for somebody else passed while nobody led",
+    SendSucceeded Required "an outgoing payment succeeded",
+    SendThroughProxy Required "an outgoing payment succeeded through a proxy",
+    SendTracked Required "an application learned by tracking that its payment had succeeded",
+    SendNotFound Required "an application tracked a payment after an error and got NOT_FOUND",
+    SendAfterRefund Required "an outgoing payment succeeded after an application had refunded the same hash",
+    SendRerouted Required "an outgoing payment succeeded after it had failed at another front node",
+    SendOverBudget Required "a budget refused an outgoing payment",
+    SendFenced Required "the fence ended an attempt whose request LND had not recorded",
+    SendExpired Required "LND refused a send request because its macaroon had expired",
+    SendCanceled Required "an attempt was cancelled because its caller or its sender had disconnected",
+    SendAbandoned InMany "a payment stayed INITIATED until LND was restarted",
+    SenderKilled Required "a replica was killed between the commit of an attempt and its request",
+    SenderPaused Required "a replica was paused between the commit of an attempt and its request",
 }
 
 /// The number of times each condition was reached. Clones share the counts.

@@ -168,6 +168,12 @@ impl RunConfig {
         self.faults.iter().any(|(kind, _)| *kind == fault)
     }
 
+    /// Returns whether applications send payments through the cluster.
+    #[must_use]
+    pub fn sends(&self) -> bool {
+        self.has(FaultKind::DisturbPaying)
+    }
+
     /// Returns the replicas' timer settings.
     #[must_use]
     pub fn timing(&self) -> Timing {
@@ -267,6 +273,11 @@ fn faults(rng: &mut StdRng, late: &mut StdRng) -> Vec<(FaultKind, u64)> {
             | FaultKind::Leaves => (0.25, 2_000.0, 10_000.0),
             // Each attack sends dozens of HTLCs, which makes frequent ones expensive.
             FaultKind::Flood | FaultKind::SlowHolder => (0.25, 10_000.0, 30_000.0),
+            FaultKind::DisturbPaying => (0.25, 1_500.0, 8_000.0),
+            FaultKind::StopSender => {
+                let sends = faults.iter().any(|(kind, _)| *kind == FaultKind::DisturbPaying);
+                (f64::from(u8::from(sends)), 8_000.0, 60_000.0)
+            }
             _ => (0.25, 3_000.0, 60_000.0),
         };
         let rng = if kind.is_late() { &mut *late } else { &mut *rng };

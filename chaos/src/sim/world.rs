@@ -13,6 +13,7 @@
 //!   `stale_replicas`, `graceful_shutdown`.
 //! * LND and the chain: `lnd_faults`, `backends`, `blocks`, `stalling_peers`, `hostile_peers`, `jamming_peers`.
 //! * Proxies: `firewall_rules`.
+//! * Outgoing payments (see [`super::sending`]): `sending_faults`.
 //! * `swaps`: a last phase, in which hostile payers try to get accepted hold invoices refunded.
 //!
 //! Checks, whose results `outcome` reports:
@@ -24,6 +25,7 @@
 //! * `settlements`, `decisions`, `set_timeouts`, `link_guarantees`, `ghost_htlcs`: the safety of funds.
 //! * `firewall_checks`: the firewalls refuse only forwards, and recover their counts and rules.
 //! * `final_checks`: at the end, everything is resolved and payers, LND nodes and replicas agree.
+//! * `sending_checks`: the same for outgoing payments.
 
 mod availability;
 mod backends;
@@ -56,6 +58,8 @@ mod rejoin;
 mod replica_host;
 mod rolling_upgrade;
 mod schedule;
+mod sending_checks;
+mod sending_faults;
 mod set_timeouts;
 mod settlements;
 mod stale_replicas;
@@ -73,6 +77,7 @@ use super::lnd::{LndHost, SimChain};
 use super::net::Network;
 use super::payments::{PaymentWorkload, PaymentsHost, RECEIVER};
 use super::random;
+use super::sending::SendingWorkload;
 use super::swarm::RunConfig;
 use super::time::SimTime;
 use super::trace::{self, Trace};
@@ -132,6 +137,8 @@ pub struct World {
     stranding: StallingPeers,
     payments: PaymentWorkload,
     payers: PaymentsHost,
+    /// `None` in a run that sends no payments.
+    sending: Option<SendingWorkload>,
     settlements: SettlementChecker,
     ghosts: GhostHtlcs,
     owners: LinkOwners,
@@ -167,8 +174,10 @@ impl World {
         let (coverage, proposed) = (Coverage::default(), ProposalRecord::new(seed, swarm.load.clone()));
         let chain = SimChain::at(front_nodes::HEIGHT);
         let lnds = front_nodes::nodes(&swarm, ids.len() + 1, &chain, &network);
-        let cluster =
-            SharedReplicaConfig::new(&ids, dir, &swarm, Arc::new(FrontNodeConfig::new(&swarm, &lnds)));
+        let fronts = Arc::new(FrontNodeConfig::new(&swarm, &lnds));
+        let sending =
+            swarm.sends().then(|| SendingWorkload::new(seed, Arc::clone(&fronts.keys), coverage.clone()));
+        let cluster = SharedReplicaConfig::new(&ids, dir, &swarm, fronts, sending.clone());
         let hosts: Vec<ReplicaHost> =
             ids.iter().map(|id| ReplicaHost::new(*id, &cluster, &network, &swarm)).collect();
         let clients = HostId(hosts.len() + lnds.len() + 1);
@@ -184,6 +193,10 @@ impl World {
         let replicas = ids.iter().map(|id| (*id, replica_host::api_of(*id))).collect();
         network.name(&RECEIVER.to_string(), clients);
         let payers = PaymentsHost::start((clients, &network), SimTime::ZERO, &payments, peers, replicas);
+        if let Some(sending) = sending.clone() {
+            let replicas = (0..hosts.len()).filter_map(|at| payers.replica_channel(at)).collect();
+            drop(payers.call(Box::pin(sending.run(replicas, front_nodes::aliases(&swarm).collect()))));
+        }
         Self {
             dir: dir.display().to_string(),
             now: SimTime::ZERO,
@@ -217,6 +230,7 @@ impl World {
             chain,
             payments,
             payers,
+            sending,
             proposed,
         }
     }
@@ -236,6 +250,9 @@ impl World {
             self.run_final_checks();
         }
         if self.checker.is_fine() {
+            self.check_sending();
+        }
+        if self.checker.is_fine() {
             self.run_hostile_swaps();
         }
         if self.checker.is_fine() {
@@ -252,6 +269,7 @@ impl World {
         self.mine_due_block();
         self.pay_nodes_if_due();
         self.payments.set_time(HostClock::wall_at(self.now));
+        self.sending.iter().for_each(|sending| sending.set_time(self.now));
         let (replicas, lnds) = (self.hosts.len(), self.lnds.len());
         let mut order: Vec<usize> = (0..=replicas + lnds).collect();
         order.shuffle(&mut self.order);
@@ -276,6 +294,7 @@ impl World {
         self.checker.look(self.now, &mut self.hosts, &self.trace, &self.coverage);
         self.end_crashed_processes();
         self.kill_leader_if_decided();
+        self.stop_caught_sender();
         if self.now.is_multiple_of(CHECK_INTERVAL) {
             self.look_at_links();
             self.sample_availability();
@@ -358,6 +377,7 @@ impl World {
         self.undo_all();
         self.proposed.stop();
         self.payments.stop();
+        self.sending.iter().for_each(SendingWorkload::stop);
         let deadline = self.now + HEALED_WITHIN;
         loop {
             self.run_for(CHECK_INTERVAL);

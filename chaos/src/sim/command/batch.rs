@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use summary::{JsonSummary, SeedViolation};
 
@@ -56,17 +55,14 @@ impl BatchTotals {
 pub(super) fn run(args: &SimulateArgs) -> ExitCode {
     // Record the commit first, because a different one may be checked out by the end of the run.
     drop(Provenance::here());
-    let (sum, next, started) = (Mutex::new(BatchTotals::default()), AtomicU64::new(0), Instant::now());
+    let (sum, seeds, started) =
+        (Mutex::new(BatchTotals::default()), Mutex::new(args.seeds()), Instant::now());
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..args.jobs.unwrap_or(cores).max(1) {
             scope.spawn(|| {
                 loop {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= args.seeds {
-                        return;
-                    }
-                    let seed = args.seed.saturating_add(number);
+                    let Some(seed) = seeds.lock().next() else { return };
                     let result = run_seed(args, seed);
                     // Rerun the seed before taking the lock, so that other workers are not blocked.
                     let kept = keep_trace(args, seed, &result);

@@ -141,6 +141,12 @@ impl LndHost {
         &self.macaroon
     }
 
+    /// Returns the node's macaroon for outgoing payments.
+    #[must_use]
+    pub fn paying_macaroon(&self) -> Vec<u8> {
+        InProcessNode::paying_macaroon(&self.config)
+    }
+
     /// Returns the ID of the node's host.
     #[must_use]
     pub fn host_id(&self) -> HostId {

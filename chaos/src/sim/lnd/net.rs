@@ -1,4 +1,6 @@
+use crate::sim::host::HostId;
 use crate::sim::net::{ChannelSettings, KeepAlive, NetEndpoint, SimChannel};
+use crate::sim::sending::SenderTrap;
 use async_trait::async_trait;
 use mux_raft::network::PeerChannel;
 use muxd::lnd::{EndpointConfig, LndError, LndListener, LndNet};
@@ -20,20 +22,31 @@ const SETTINGS: ChannelSettings = ChannelSettings {
 pub struct SimLndConnector {
     port: NetEndpoint,
     macaroons: Arc<BTreeMap<PathBuf, Vec<u8>>>,
+    trap: Option<(HostId, SenderTrap)>,
 }
 
 impl SimLndConnector {
     /// Creates the connector for a host. `macaroons` maps file names to their contents.
     #[must_use]
     pub fn new(port: NetEndpoint, macaroons: Arc<BTreeMap<PathBuf, Vec<u8>>>) -> Self {
-        Self { port, macaroons }
+        Self { port, macaroons, trap: None }
+    }
+
+    /// Installs a trap, if there is one, on all connections of this host.
+    #[must_use]
+    pub fn with_trap(self, host: HostId, trap: Option<SenderTrap>) -> Self {
+        Self { trap: trap.map(|trap| (host, trap)), ..self }
     }
 }
 
 #[async_trait]
 impl LndNet for SimLndConnector {
     fn listener(&self, endpoint: &EndpointConfig) -> Arc<dyn LndListener> {
-        Arc::new(Listener { port: self.port.clone(), address: endpoint.address.clone() })
+        Arc::new(Listener {
+            port: self.port.clone(),
+            address: endpoint.address.clone(),
+            trap: self.trap.clone(),
+        })
     }
 
     async fn macaroon(&self, file: &Path) -> io::Result<Vec<u8>> {
@@ -44,11 +57,16 @@ impl LndNet for SimLndConnector {
 struct Listener {
     port: NetEndpoint,
     address: String,
+    trap: Option<(HostId, SenderTrap)>,
 }
 
 #[async_trait]
 impl LndListener for Listener {
     async fn connect(&self) -> Result<PeerChannel, LndError> {
-        Ok(PeerChannel::new(SimChannel::new(self.port.clone(), &self.address, SETTINGS)))
+        let channel = PeerChannel::new(SimChannel::new(self.port.clone(), &self.address, SETTINGS));
+        Ok(match &self.trap {
+            Some((host, trap)) => trap.install(*host, channel),
+            None => channel,
+        })
     }
 }

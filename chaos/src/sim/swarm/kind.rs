@@ -104,6 +104,11 @@ pub enum FaultKind {
     SlowHolder,
     /// An operator changes the firewall rules. This fault needs a run with proxies.
     FirewallRules,
+    /// Paying nodes delay requests, hold HTLCs or find no route. Only runs with this fault send payments.
+    DisturbPaying,
+    /// A replica is killed or paused between the commit of an attempt and its request to LND. Every run that sends
+    /// payments has this fault, and no other run.
+    StopSender,
 }
 
 impl FaultKind {

@@ -12,6 +12,7 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// The time after the end of a disk fault within which a replica may still stop because of it.
@@ -101,7 +102,7 @@ impl ActiveFaults {
         std::mem::replace(&mut self.ends, later).into_values().collect()
     }
 
-    pub(super) fn time(&mut self, range: std::ops::RangeInclusive<u64>) -> Duration {
+    pub(super) fn time(&mut self, range: RangeInclusive<u64>) -> Duration {
         random::time_in(&mut self.rng, &range)
     }
 }
@@ -126,6 +127,7 @@ impl World {
     pub(super) fn undo_all(&mut self) {
         self.schedule.stop();
         self.points.disarm();
+        self.arm_sender_trap(false);
         self.replacing.calm();
         self.tail = StaleTail::default();
         self.upgrade_all();
@@ -184,6 +186,7 @@ impl World {
             FaultKind::Leaves => self.begin_shutdown(),
             FaultKind::StaleTail => self.begin_stale_tail(),
             FaultKind::FirewallRules => self.change_firewall_rules(),
+            FaultKind::StopSender => self.arm_sender_trap(true),
             FaultKind::Shrink => self.shrink(),
             FaultKind::LaggingOwner => self.let_owner_lag(),
             FaultKind::CrashAtPoint => self.points.arm(self.now, &mut self.faults.rng),
@@ -242,7 +245,7 @@ impl World {
         leader.is_some() && self.end_one(leader, CrashKind::Killed, Condition::LeaderKilled)
     }
 
-    fn end_one(&mut self, which: Option<usize>, how: CrashKind, condition: Condition) -> bool {
+    pub(super) fn end_one(&mut self, which: Option<usize>, how: CrashKind, condition: Condition) -> bool {
         let Some(at) = which.or_else(|| self.any()) else { return false };
         if self.hosts[at].leads() && self.proposed.in_flight() > 0 {
             self.coverage.met(Condition::DiedWithProposals);
@@ -342,10 +345,19 @@ impl World {
     }
 
     fn pause(&mut self, which: Option<usize>, condition: Condition) -> bool {
+        self.pause_for(which, 50..=8_000, condition)
+    }
+
+    pub(super) fn pause_for(
+        &mut self,
+        which: Option<usize>,
+        ms: RangeInclusive<u64>,
+        condition: Condition,
+    ) -> bool {
         let Some(at) = which.or_else(|| self.any()).filter(|at| !self.hosts[*at].is_paused()) else {
             return false;
         };
-        let time = self.faults.time(50..=8_000);
+        let time = self.faults.time(ms);
         self.log_replica(at, format_args!("pauses for {time:?}"));
         self.coverage.met_if(condition, time > self.swarm.timing().election_max);
         self.hosts[at].pause(true);

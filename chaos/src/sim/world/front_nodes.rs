@@ -8,7 +8,7 @@ use crate::sim::lnd::{LndHost, SimChain};
 use crate::sim::net::{NetConditions, Network};
 use crate::sim::random;
 use crate::sim::swarm::{FaultKind, RunConfig};
-use muxd::config::Config;
+use muxd::config::{ApiAuth, Config, PayingNode, Security};
 use muxd::keys::{ClusterKeys, ClusterSeed};
 use muxd::server::NodeConfig;
 use std::collections::BTreeMap;
@@ -24,6 +24,7 @@ const ALIASES: [&str; 3] = ["alice", "bob", "carol"];
 #[derive(Clone, Debug)]
 pub(super) struct FrontNodeConfig {
     pub(super) config: NodeConfig,
+    pub(super) security: Security,
     pub(super) keys: Arc<ClusterKeys>,
     /// The macaroons, by file name.
     pub(super) macaroons: Arc<BTreeMap<PathBuf, Vec<u8>>>,
@@ -77,11 +78,19 @@ impl FrontNodeConfig {
             let _ = write!(text, "\n[links]\nrescue = true\nrescue_margin_blocks = {MARGIN}\n");
         }
         let config: Config = toml::from_str(&text).expect("the generated configuration should parse");
-        let macaroons =
+        let mut macaroons: BTreeMap<_, _> =
             nodes.iter().map(|lnd| (PathBuf::from(macaroon(lnd.alias())), lnd.macaroon().to_vec())).collect();
         let mut config = NodeConfig::of(&config, &keys);
         config.links.assign.balance_after = BALANCE_AFTER;
-        Self { config, keys, macaroons: Arc::new(macaroons) }
+        let mut security = Security::default();
+        for lnd in nodes.iter().filter(|_| swarm.sends()) {
+            let (alias, macaroon) =
+                (lnd.alias().to_owned(), PathBuf::from(format!("{}-paying.macaroon", lnd.alias())));
+            macaroons.insert(macaroon.clone(), lnd.paying_macaroon());
+            security.paying_nodes.push(PayingNode { alias, macaroon });
+            config.auth = ApiAuth::Macaroon;
+        }
+        Self { config, security, keys, macaroons: Arc::new(macaroons) }
     }
 }
 

@@ -56,6 +56,8 @@ pub(super) enum LndFaultStep {
     Backend(usize),
     /// The node lists its channels again.
     Lists(usize),
+    /// The node handles outgoing payments normally again.
+    Pays(usize),
     /// Restarts the node a second time, so that it may replay HTLCs that were resolved since the first restart.
     Again(usize),
 }
@@ -132,6 +134,7 @@ impl World {
                 true
             }
             FaultKind::HostilePeer => self.hold_forwards(at),
+            FaultKind::DisturbPaying => self.disturb_paying(at),
             FaultKind::Flood => self.flood(at),
             FaultKind::SlowHolder => self.hold_slowly(at),
             FaultKind::LndCutOff => self.cut_off(at),
@@ -166,6 +169,7 @@ impl World {
             | LndFaultStep::Sign(at)
             | LndFaultStep::Backend(at)
             | LndFaultStep::Lists(at)
+            | LndFaultStep::Pays(at)
             | LndFaultStep::Tell(at)
                 if self.lnds[at].running().is_none() =>
             {
@@ -198,6 +202,7 @@ impl World {
             }
             LndFaultStep::Backend(at) => self.resume_backend(at),
             LndFaultStep::Lists(at) => self.resume_lists(at),
+            LndFaultStep::Pays(at) => self.restore_paying(at),
             LndFaultStep::Again(at) => {
                 if self.swarm.has(FaultKind::ListsWait) {
                     self.silence_lists(at);

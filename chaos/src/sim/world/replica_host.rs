@@ -8,6 +8,7 @@ use crate::sim::lnd::SimLndConnector;
 use crate::sim::net::{NetEndpoint, Network, SimRaftConnector, SimWebhookConnector};
 use crate::sim::payments::RECEIVER;
 use crate::sim::random;
+use crate::sim::sending::SendingWorkload;
 use crate::sim::swarm::{FaultKind, RunConfig};
 use crate::sim::time::SimTime;
 use crate::sim::trace::TraceColumn;
@@ -48,6 +49,7 @@ pub(super) struct SharedReplicaConfig {
     timing: Timing,
     founding: BootstrapPolicy,
     fronts: Arc<FrontNodeConfig>,
+    sending: Option<SendingWorkload>,
 }
 
 impl SharedReplicaConfig {
@@ -56,6 +58,7 @@ impl SharedReplicaConfig {
         dir: &Path,
         swarm: &RunConfig,
         fronts: Arc<FrontNodeConfig>,
+        sending: Option<SendingWorkload>,
     ) -> Self {
         let members = ids.iter().map(|id| (*id, address_of(*id))).collect();
         let snapshot = SnapshotConfig {
@@ -71,6 +74,7 @@ impl SharedReplicaConfig {
             timing: swarm.timing(),
             founding: founding_of(swarm),
             fronts,
+            sending,
         }
     }
 
@@ -344,6 +348,8 @@ impl ReplicaHost {
             running: Arc::clone(&self.cluster.running),
             feature_level_max: self.feature_level_max(),
             fronts: Arc::clone(&self.cluster.fronts),
+            sending: self.cluster.sending.clone(),
+            host: self.host.id(),
             // The API address belongs to the host and does not change with the replica ID.
             api: api_of(ReplicaId::try_from(self.host.id().0).unwrap_or(self.id)),
             disk: self.disk.clone(),
@@ -426,6 +432,8 @@ struct ReplicaProcess {
     running: Arc<Mutex<BTreeMap<HostId, ReplicaId>>>,
     feature_level_max: u16,
     fronts: Arc<FrontNodeConfig>,
+    sending: Option<SendingWorkload>,
+    host: HostId,
     api: String,
     disk: SimDisk,
     met: VerifiedNodes,
@@ -463,8 +471,10 @@ impl ReplicaProcess {
             port.listen(&address_of(id), replica.routes(), admit);
         }
         let webhooks = webhooks(&port).map_err(|error| format!("cannot set up webhooks: {error}"))?;
+        let lnd = SimLndConnector::new(port.clone(), Arc::clone(&self.fronts.macaroons));
+        let trap = self.sending.as_ref().map(|sending| sending.trap.clone());
         let wiring = NodeWiring {
-            lnd: Arc::new(SimLndConnector::new(port.clone(), Arc::clone(&self.fronts.macaroons))),
+            lnd: Arc::new(lnd.with_trap(self.host, trap)),
             met: self.met,
             blocking: self.disk.blocking(),
             clock: Arc::new(clock),
@@ -472,10 +482,13 @@ impl ReplicaProcess {
         };
         let (config, keys) = (self.fronts.config.clone(), Arc::clone(&self.fronts.keys));
         let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;
-        let node = Node::start(config, keys, consensus, Arc::new(Readiness::default()), wiring);
+        let security = self.fronts.security.clone();
+        let node =
+            Node::start_with(config, security, keys, consensus, Arc::new(Readiness::default()), wiring);
         let node =
             Box::pin(node).await.map_err(|error| format!("cannot start the links and API: {error}"))?;
-        port.listen(&self.api, node.routes(), Arc::new(|_, _| ()));
+        let routes = self.sending.map_or_else(|| node.routes(), |sending| sending.wrap_api(node.routes()));
+        port.listen(&self.api, routes, Arc::new(|_, _| ()));
         let leave = Arc::new(Notify::new());
         *life.lock() = ReplicaPhase::Running(Arc::clone(&replica), node.links(), Arc::clone(&leave));
         self.proposed.begin(&replica, &port, &self.coverage);

@@ -127,7 +127,7 @@ impl World {
     fn is_served(&self, node: NodePubkey) -> bool {
         let links = self.hosts.iter().filter_map(ReplicaHost::replica).flat_map(|seen| seen.links.status());
         let mut of_node = links.filter(|link| link.node == node);
-        of_node.any(|link| matches!(link.phase, LinkPhase::Up | LinkPhase::Joining))
+        of_node.any(|link| matches!(link.phase, LinkPhase::Up | LinkPhase::Joining | LinkPhase::Degraded))
     }
 
     /// Checks that every stream keeps a client while the cluster is healthy and no delay can make a replica appear

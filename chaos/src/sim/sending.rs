@@ -1,0 +1,87 @@
+//! Applications that send payments through the cluster, in the runs that enable sending.
+//!
+//! * `withdrawals`: grants the budgets, and draws the invoices to pay.
+//! * `application`: pays one invoice, as an application that refunds its user does.
+//! * `api`: authenticates the other clients, and records when replicas handle send calls.
+//! * `trap`: catches a replica between the commit of an attempt and its request to LND.
+
+mod api;
+mod application;
+mod trap;
+mod withdrawals;
+
+pub use trap::SenderTrap;
+
+use super::coverage::Coverage;
+use super::host::HostClock;
+use super::time::SimTime;
+use crate::check::sending::SendHistory;
+use muxd::keys::ClusterKeys;
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// The state that the sending applications share with the replicas' hosts and the driver. Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct SendingWorkload {
+    seed: u64,
+    keys: Arc<ClusterKeys>,
+    coverage: Coverage,
+    state: Arc<Mutex<WorkloadState>>,
+    /// The trap on every replica's connections to LND.
+    pub trap: SenderTrap,
+}
+
+#[derive(Debug, Default)]
+struct WorkloadState {
+    /// The start of the current tick, in Unix milliseconds.
+    now_ms: u64,
+    history: SendHistory,
+    /// The number of applications that are waiting for the result of a payment.
+    waiting: usize,
+    is_stopped: bool,
+    has_paid_after_faults: bool,
+}
+
+impl SendingWorkload {
+    /// Creates the workload for a cluster with these keys.
+    #[must_use]
+    pub fn new(seed: u64, keys: Arc<ClusterKeys>, coverage: Coverage) -> Self {
+        Self { seed, keys, coverage, state: Arc::default(), trap: SenderTrap::default() }
+    }
+
+    /// Sets the time for the history. Call it at the start of every tick.
+    pub fn set_time(&self, now: SimTime) {
+        self.state.lock().now_ms = HostClock::wall_at(now);
+    }
+
+    /// Starts no more withdrawals, except for a last one that must succeed.
+    pub fn stop(&self) {
+        self.state.lock().is_stopped = true;
+    }
+
+    /// Checks that every application has learned its payment's result, and that the last withdrawal has succeeded.
+    ///
+    /// # Errors
+    /// Describes what is missing.
+    pub fn check_idle(&self) -> Result<(), String> {
+        match &*self.state.lock() {
+            WorkloadState { waiting: 0, has_paid_after_faults: true, .. } => Ok(()),
+            WorkloadState { waiting: 0, .. } => Err("no new payment has succeeded".into()),
+            WorkloadState { waiting, .. } => Err(format!("{waiting} applications have no result")),
+        }
+    }
+
+    /// Returns everything that the applications have done and learned.
+    #[must_use]
+    pub fn history(&self) -> SendHistory {
+        self.state.lock().history.clone()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.state.lock().now_ms
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.state.lock().is_stopped
+    }
+}
