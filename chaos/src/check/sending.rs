@@ -1,8 +1,8 @@
 //! Checks what applications were told about their outgoing payments against the money that left the front nodes.
 //!
 //! An application refunds its user when it gets FAILED or NOT_FOUND. After that, only another send call may cause a
-//! payment. Such a call can also be an earlier one that was still on its way to a replica, or that a replica was still
-//! handling: neither the cluster nor LND can know that a caller behind a broken connection has given up.
+//! payment. Such a call can also be an earlier one that had not reached its replica yet, of which neither the cluster
+//! nor LND can know. FAILED ends one payment, so a call that a replica was handling at that time may start the next.
 
 use mux_proto::mux::v1::BudgetLimits;
 use mux_raft::types::{PaymentHash, Preimage};
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 /// The time from a send call's arrival in which a replica may start its payment (docs/sending.md).
-pub const STARTS_WITHIN_MS: u64 = 5_000;
+pub const STARTS_WITHIN_MS: u64 = 3_000;
 
 /// Everything that applications did and learned. All times are Unix milliseconds of one correct clock.
 #[derive(Clone, Debug, Default)]
@@ -127,7 +127,8 @@ impl SendHistory {
             let Some(handled) = call.handled_ms.as_ref().filter(|_| refund.call != Some(at)) else {
                 return false;
             };
-            handled.end() >= refund.time_ms.start() && *handled.start() <= payout.sent_ms
+            let bound_from = if refund.answer == Answer::NotFound { handled.start() } else { handled.end() };
+            bound_from >= refund.time_ms.start() && *handled.start() <= payout.sent_ms
         };
         let is_wrong =
             |refund: &&PaymentReport| !self.calls_for(payout.hash).any(|call| explains(refund, call));

@@ -48,8 +48,9 @@ fn only_another_send_call_explains_a_payout_after_a_refund() {
         assert_eq!(sent_again.check(&[payout(30)]), [""; 0]);
         assert_finds(&sent_again, &[payout(5)], "without another send call");
     }
-    let overtaken = history(&[1..=15], vec![report(None, 10..=20, Answer::NotFound)]);
-    assert_eq!(overtaken.check(&[payout(30)]), [""; 0]);
+    let not_found = |handled| history(&[handled], vec![report(None, 10..=20, Answer::NotFound)]);
+    assert_eq!(not_found(12..=15).check(&[payout(30)]), [""; 0]);
+    assert_finds(&not_found(1..=15), &[payout(30)], "without another send call");
 }
 
 #[test]
