@@ -334,6 +334,8 @@ pub async fn diverging(pair: &mut Pair<'_>) {
     decode_texts(pair, "DecodePayReq, with a prefix", [text.clone(), text]).await;
 
     let held = paid + 1;
+    pair.send_part(held, 1_000_000, 1_000_000, HashMap::new()).await;
+    pair.observe(held, |invoice| invoice.state() == InvoiceState::Accepted).await;
     cancel(pair, held).await;
     delete(pair, held).await;
     pair.add("AddHoldInvoice, deleted hash", Kind::Hold, &valid, pair.twins[held].preimages.clone()).await;
