@@ -37,10 +37,13 @@ pub use security::Security;
 /// A commented example configuration with every key. `muxd init` uses it as a template, and a test parses it.
 pub const EXAMPLE: &str = include_str!("config/example.toml");
 
-/// Returns the example with its commented-out blocks enabled, so that every key has a valid value.
+/// Returns the example with its commented-out blocks enabled, so that every key has a valid value. Sending stays
+/// off, because [`Config::load`] refuses `[[paying_nodes]]`.
 #[cfg(test)]
 fn full_example() -> String {
-    muxd_common::config::in_full(EXAMPLE)
+    let text = muxd_common::config::in_full(EXAMPLE);
+    let (before, block) = text.split_once("[[paying_nodes]]").expect("the example should have the block");
+    format!("{before}{}", block.split_once("\n\n").map_or("", |(_, after)| after))
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ async fn a_replica_answers_like_lnd() {
 
     network.step(&format!("{STEPS} generated steps, with {SEED}={seed}"));
     for _ in 0..STEPS {
-        steps::generated(&mut pair, &mut rng).await;
+        Box::pin(steps::generated(&mut pair, &mut rng)).await;
     }
     network.step("the subscriptions have delivered the same invoices");
     pair.compare_subscriptions().await;

@@ -87,15 +87,23 @@ async fn applications_see_the_front_nodes_channels_peers_fees_and_blocks() {
     }
 
     network.step("LND and the replica verify each other's signatures");
-    let lnd = &network.fronts[0];
-    for (signer, key, is_known_to_lnd) in
-        [(&replica, &info.identity_pubkey, false), (&lnd.client, &lnd.pubkey, true)]
-    {
+    compare_signatures(&replica, &info.identity_pubkey, &network.fronts[0]).await;
+
+    network.step("a front node that is down is left out, and named in a header");
+    network.fronts[0].stop().await;
+    let response = http_get(&network, "/v1/channels").await;
+    assert!(response.contains("mux-missing-front-nodes: alice"), "{response}");
+    assert_eq!(get(&network, "/v1/channels").await["channels"][0]["chan_id"], chan_id.to_string());
+    network.end().await;
+}
+
+async fn compare_signatures(replica: &rpc::Client, virtual_node: &String, lnd: &super::Lnd) {
+    for (signer, key, is_known_to_lnd) in [(replica, virtual_node, false), (&lnd.client, &lnd.pubkey, true)] {
         let request = api::SignMessageRequest { msg: "tea".into(), single_hash: false };
         let api::SignMessageResponse { signature } =
             signer.call("/lnrpc.Lightning/SignMessage", request).await.unwrap();
         let request = api::VerifyMessageRequest { msg: "tea".into(), signature };
-        for (verifier, valid) in [(&replica, true), (&lnd.client, is_known_to_lnd)] {
+        for (verifier, valid) in [(replica, true), (&lnd.client, is_known_to_lnd)] {
             let verified: api::VerifyMessageResponse = verifier.call(VERIFY, request.clone()).await.unwrap();
             assert_eq!(verified, api::VerifyMessageResponse { valid, pubkey: key.clone() });
         }
@@ -111,16 +119,9 @@ async fn applications_see_the_front_nodes_channels_peers_fees_and_blocks() {
                     .await
                     .map_err(|status| status.message().to_owned())
             };
-            assert_eq!(verify(&replica).await, verify(&lnd.client).await);
+            assert_eq!(verify(replica).await, verify(&lnd.client).await);
         }
     }
-
-    network.step("a front node that is down is left out, and named in a header");
-    network.fronts[0].stop().await;
-    let response = http_get(&network, "/v1/channels").await;
-    assert!(response.contains("mux-missing-front-nodes: alice"), "{response}");
-    assert_eq!(get(&network, "/v1/channels").await["channels"][0]["chan_id"], chan_id.to_string());
-    network.end().await;
 }
 
 async fn get(network: &Network, path: &str) -> serde_json::Value {

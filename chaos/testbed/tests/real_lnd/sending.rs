@@ -1,7 +1,7 @@
 //! Outgoing payments: the books under faults, the proxy's cap, and the time that the cluster adds.
 
 use crate::network::payouts::{Order, Payouts, payments, succeeded};
-use crate::network::{RpcClient, TIMEOUT};
+use crate::network::{Network, RpcClient, TIMEOUT};
 use futures::{StreamExt as _, stream};
 use mux_proto::lndapi::lnrpc::{self, Payment, PaymentFailureReason};
 use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse};
@@ -41,6 +41,32 @@ async fn pay_out(clients: &[RpcClient], first: usize, order: &Order) -> Option<P
     unreachable!("the cycle does not end")
 }
 
+/// Kills or pauses a process whenever enough payouts have started.
+async fn inject_faults(network: &mut Network, started: &Cell<usize>) {
+    for fault in 1..PAYOUTS / BETWEEN_FAULTS {
+        let is_due = || async { (started.get() >= fault * BETWEEN_FAULTS).then_some(()) };
+        until("more payouts have started", END_TIMEOUT, is_due).await.unwrap();
+        let at = fault % 3;
+        match fault % 5 {
+            0 => {
+                network.step("a front node is killed and restarts");
+                network.fronts[fault / 5 % 2].restart().await;
+            }
+            1 | 3 => {
+                network.step("a replica is killed");
+                network.cluster.replicas[at].process.kill().await.unwrap();
+                network.cluster.restart_replica(at).unwrap();
+            }
+            _ => {
+                network.step("a replica is paused");
+                network.cluster.replicas[at].process.pause().unwrap();
+                sleep(PATIENCE + Duration::from_secs(1)).await;
+                network.cluster.replicas[at].process.resume().unwrap();
+            }
+        }
+    }
+}
+
 /// Returns the amount and fee of each payment that succeeded, and asserts that no hash appears twice.
 fn paid(payments: impl IntoIterator<Item = Payment>) -> BTreeMap<String, (i64, i64)> {
     let mut paid = BTreeMap::new();
@@ -76,31 +102,7 @@ async fn a_thousand_payouts_under_faults_match_the_books() {
         }
         payment
     });
-    let network = &mut setup.network;
-    let faults = async {
-        for fault in 1..PAYOUTS / BETWEEN_FAULTS {
-            let is_due = || async { (started.get() >= fault * BETWEEN_FAULTS).then_some(()) };
-            until("more payouts have started", END_TIMEOUT, is_due).await.unwrap();
-            let at = fault % 3;
-            match fault % 5 {
-                0 => {
-                    network.step("a front node is killed and restarts");
-                    network.fronts[fault / 5 % 2].restart().await;
-                }
-                1 | 3 => {
-                    network.step("a replica is killed");
-                    network.cluster.replicas[at].process.kill().await.unwrap();
-                    network.cluster.restart_replica(at).unwrap();
-                }
-                _ => {
-                    network.step("a replica is paused");
-                    network.cluster.replicas[at].process.pause().unwrap();
-                    sleep(PATIENCE + Duration::from_secs(1)).await;
-                    network.cluster.replicas[at].process.resume().unwrap();
-                }
-            }
-        }
-    };
+    let faults = inject_faults(&mut setup.network, started);
     let (reported, ()) = tokio::join!(payouts.buffer_unordered(12).collect::<Vec<_>>(), faults);
     let reported = paid(reported.into_iter().flatten());
     setup.network.wait_ready().await;

@@ -69,7 +69,8 @@ impl CheckedConfig {
     pub fn into_config(mut self) -> Result<Config, ConfigError> {
         if self.security != Security::default() {
             let wrong = "this program does not apply the section";
-            let problem = Problem::new("security", wrong, "use muxd, or remove the section");
+            let section = if self.security.paying_nodes.is_empty() { "security" } else { "paying_nodes" };
+            let problem = Problem::new(section, wrong, "use muxd, or remove the section");
             self.problems.extend(placed(vec![problem], &self.layers));
         }
         self.into_parts().map(|(config, _)| config)

@@ -1,5 +1,7 @@
 mod mounted;
 
+mod paying;
+
 mod printed;
 
 mod security;

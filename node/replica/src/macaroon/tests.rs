@@ -187,7 +187,9 @@ fn the_files_of_the_start_permit_what_lnds_do() {
         let (_, needs) = METHODS.iter().find(|(method, _)| *method == path).unwrap();
         permitted.check(needs.iter().copied(), path).is_ok()
     };
-    assert!(METHODS.iter().all(|(path, _)| opens(Standard::Admin, path)));
+    for (path, needs) in METHODS {
+        assert_eq!(opens(Standard::Admin, path), *needs != [("budget", "write")], "{path}");
+    }
     for (path, by_invoice, by_readonly) in [
         ("/lnrpc.Lightning/AddInvoice", true, false),
         ("/lnrpc.Lightning/ListInvoices", true, true),

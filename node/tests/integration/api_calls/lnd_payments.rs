@@ -6,7 +6,11 @@ use base64::Engine as _;
 use mux_proto::lndapi::routerrpc::router_client::RouterClient;
 use mux_proto::lndapi::{lnrpc, routerrpc};
 use mux_raft::local::SimulatedOutcome;
+use mux_raft::machine::Command;
+use mux_raft::machine::sending::{AttemptTag, Failure, FailureReason, NewPayment, SendingCommand};
+use mux_raft::types::{Msat, PaymentHash};
 use serde_json::json;
+use std::time::Duration;
 
 #[tokio::test]
 async fn sends_fail_over_rest() {
@@ -98,4 +102,28 @@ async fn no_failure_is_reported_without_a_quorum() {
     for response in [router.send_payment_v2(send).await, router.track_payment_v2(track).await] {
         assert_eq!(response.unwrap_err().code(), tonic::Code::Unavailable, "another replica may be paying");
     }
+}
+
+#[tokio::test]
+async fn tracking_waits_for_a_send_that_another_replica_may_be_starting() {
+    let server = Server::start().await;
+    let run = |command| server.consensus.commit(Command::Sending(Box::new(command)), None);
+    run(SendingCommand::SetBudget { root_key: 7, name: "shop".into(), limits: Default::default() });
+    let mut router = RouterClient::new(server.link().await);
+    let track = routerrpc::TrackPaymentRequest { payment_hash: vec![1; 32].into(), ..Default::default() };
+    let mut tracking = Box::pin(router.track_payment_v2(track));
+    assert!(tokio::time::timeout(Duration::from_millis(200), &mut tracking).await.is_err());
+    let payment = NewPayment {
+        hash: PaymentHash([1; 32]),
+        id: AttemptTag([1; 16]),
+        root_key: 7,
+        order: Default::default(),
+        amount_msat: Msat(5),
+        fee_limit_msat: Msat::ZERO,
+        timeout_ms: 0,
+    };
+    let attempt = Err(Failure { reason: FailureReason::NoRoute, detail: String::new() });
+    run(SendingCommand::Start { payment, follows: 0, attempt });
+    let update = tracking.await.unwrap().into_inner().message().await.unwrap().unwrap();
+    assert_eq!((update.payment_index, update.value_msat), (1, 5));
 }

@@ -21,7 +21,7 @@ pub async fn generated(pair: &mut Pair<'_>, rng: &mut StdRng) {
     let at = rng.random_range(count.saturating_sub(4)..count.max(1));
     match if count == 0 { 0 } else { rng.random_range(0..100) } {
         0..20 => add(pair, rng).await,
-        20..28 => add_invalid(pair, rng, at).await,
+        20..28 => Box::pin(add_invalid(pair, rng, at)).await,
         28..48 => pay(pair, rng, at).await,
         48..56 => settle(pair, at).await,
         56..61 => cancel(pair, at).await,

@@ -50,7 +50,7 @@ pub(super) fn decode(network: Network, text: &str) -> Result<lnrpc::PayReq, LndE
     let text = text.strip_prefix("lightning:").unwrap_or(text);
     let refused = |text: &str| LndError::Refused(text.to_owned());
     let signed: SignedRawBolt11Invoice = text.parse().map_err(|error: Bolt11ParseError| {
-        LndError::Refused(bech32::error_text(text).unwrap_or(error.to_string()))
+        LndError::Refused(bech32::error_text(text).unwrap_or_else(|| error.to_string()))
     })?;
     let raw = signed.raw_invoice();
     if network_of(raw.currency(), network) != Some(network) {

@@ -284,7 +284,7 @@ pub const CATALOGUE: &[Metric] = &[
         counter(
             "mux_outgoing_payments_total",
             &["result"],
-            "Outgoing payments of the cluster that have ended",
+            "Outgoing payments of the cluster that succeeded or failed",
         ),
     ),
     counter("mux_outgoing_sent_msat_total", &[], "Amounts that the cluster has paid, without routing fees"),
@@ -439,11 +439,7 @@ pub const CATALOGUE: &[Metric] = &[
     // `muxd proxy` exports only these metrics and the process metrics.
     with(
         &["sent", "refused"],
-        counter(
-            "mux_proxy_payments_total",
-            &["result"],
-            "Replicas' requests to pay with the proxy's macaroon",
-        ),
+        counter("mux_proxy_payments_total", &["result"], "Replicas' payments that the proxy sent or refused"),
     ),
     gauge("mux_proxy_seat_held", &[], "`muxd proxy`: 1 if the proxy holds LND's interceptor stream"),
     histogram(
