@@ -74,7 +74,8 @@ impl Target {
                 _ => return Err(WebhookUrlError("the port must be a number from 1 to 65535")),
             },
         };
-        let path = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
+        let path =
+            uri.query().map_or_else(|| uri.path().to_owned(), |query| format!("{}?{query}", uri.path()));
         Ok(Self { url: uri.to_string(), is_encrypted, host, port, authority: authority.to_string(), path })
     }
 
@@ -144,6 +145,11 @@ mod tests {
             let error = Target::parse(text).unwrap_err().to_string();
             assert!(error.contains(why) && !error.contains("secret"), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn a_query_without_a_path_is_sent_to_the_root() {
+        assert_eq!(Target::parse("https://shop.example?key=1").unwrap().path, "/?key=1");
     }
 
     proptest! {
