@@ -101,6 +101,7 @@ async fn readyz_names_its_reasons_and_lists_all_checks_when_asked() {
     assert!(page.body.ends_with("\nnot ready\n"), "{}", page.body);
     pages.readiness.set_serving();
     pages.quorum(true);
+    pages.raft.send_modify(|raft| raft.applied = 1);
     let page = pages.get("/readyz").await;
     assert_eq!((page.code, page.body.as_str()), (200, "ok\n"));
     let page = pages.get("/readyz?verbose").await;
