@@ -45,6 +45,14 @@ async fn lndhub_subscribes_with_the_highest_add_index_and_receives_new_payments(
 }
 
 #[tokio::test]
+async fn an_add_index_from_after_the_backup_is_refused_because_it_would_hide_payments() {
+    let server = Server::start().await;
+    let request = InvoiceSubscription { add_index: 7, settle_index: 0 };
+    let refused = server.lightning().await.subscribe_invoices(request).await.unwrap_err();
+    assert_eq!(refused.code(), Code::OutOfRange, "{refused}");
+}
+
+#[tokio::test]
 async fn aperture_lists_pages_of_100000_invoices() {
     let server = Server::start().await;
     store_blank_invoices(&server, 100_001);

@@ -65,6 +65,9 @@ pub(super) async fn estimate_fee(
     context: &Context,
     request: EstimateFeeRequest,
 ) -> RpcResult<EstimateFeeResponse> {
+    if !request.inputs.is_empty() {
+        return Err(tonic::Status::invalid_argument("the virtual node has no coins: omit inputs"));
+    }
     let estimate = first(context, "/lnrpc.Lightning/EstimateFee", request).await?;
     Ok(Response::new(EstimateFeeResponse { inputs: Vec::new(), ..estimate }))
 }

@@ -332,8 +332,12 @@ async fn load(
     range: (u64, u64),
     limit: usize,
 ) -> Result<Vec<IndexedInvoice>, ApiError> {
-    let found = find(context, kind, range, limit).await?;
-    Ok(found.iter().map(|one| kind.numbered(context, &one.found, kind.show(context, one))).collect())
+    let mut invoices = Vec::new();
+    for one in find(context, kind, range, limit).await? {
+        view::yield_if_signed(&one).await;
+        invoices.push(kind.numbered(context, &one.found, kind.show(context, &one)));
+    }
+    Ok(invoices)
 }
 
 /// Reads a range of invoices from the state and the archive.

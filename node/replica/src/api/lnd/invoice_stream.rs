@@ -135,13 +135,17 @@ pub(super) async fn subscribe_invoices(
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
         last = context.read(InvoiceIndexes::of);
     }
-    // LND accepts such an index, and then skips the next payments. An `add_index` that is too high hides no payment, and
-    // lndhub.go passes the highest one when it has no open invoices.
-    if at.settled > last.settled {
+    // LND accepts an index that does not exist yet, and then skips payments. An `add_index` matters only without a
+    // `settle_index`. lndhub.go passes the highest one when it has no open invoices.
+    let (name, index, latest) = if at.settled == 0 && at.added != u64::MAX {
+        ("add_index", at.added, last.added)
+    } else {
+        ("settle_index", at.settled, last.settled)
+    };
+    if index > latest {
         return Err(ApiError::OutOfRange(format!(
-            "settle_index {} does not exist yet, the latest is {}: the index is from another node or from before this \
-             cluster was restored from a backup; list the invoices, and subscribe with their indexes",
-            at.settled, last.settled
+            "{name} {index} does not exist yet, the latest is {latest}: the index is from another node or from before this \
+             cluster was restored from a backup; list the invoices, and subscribe with their indexes"
         ))
         .into());
     }

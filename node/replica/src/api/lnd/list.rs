@@ -29,6 +29,9 @@ const COUNT_DEFAULT: u64 = 100;
 /// truncated, because clients treat a short page as the last page.
 const COUNT_MAX: usize = 100_000;
 
+/// Maximum size of one response, which is LND's limit for a message. Payers influence it through custom records.
+const BYTES_MAX: usize = 200 << 20;
+
 /// Number of invoices to read from storage at a time.
 const BATCH: usize = 1_000;
 
@@ -87,9 +90,16 @@ pub(super) async fn list_invoices(
             return Err(ApiError::TooMany(why).into());
         }
         found.sort_by_key(|found| found.invoice.add_index);
-        let found = view::with_parts(context, found).await?;
-        let invoices = found.iter().map(|one| view::invoice(context, one)).collect();
+        let mut invoices = Vec::new();
+        for one in view::with_parts(context, found).await? {
+            view::yield_if_signed(&one).await;
+            invoices.push(view::invoice(context, &one));
+        }
         pieces.push(lnrpc::ListInvoiceResponse { invoices, ..Default::default() }.encode_to_vec());
+        if pieces.iter().map(Vec::len).sum::<usize>() > BYTES_MAX {
+            let why = format!("the page is larger than {} MiB: request fewer invoices", BYTES_MAX >> 20);
+            return Err(ApiError::TooMany(why).into());
+        }
     }
     if request.reversed {
         pieces.reverse();

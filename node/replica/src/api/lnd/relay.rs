@@ -67,11 +67,19 @@ impl Failure {
         }
     }
 
+    /// Returns the most relevant of all nodes' failures. An unreachable node may know what the others did not find.
+    fn of_all(mut failures: Vec<Self>) -> Self {
+        if failures.contains(&Self::Unreachable) {
+            failures.retain(|failure| !matches!(failure, Self::NotFound(_)));
+        }
+        failures.into_iter().max().unwrap_or(Self::Unreachable)
+    }
+
     fn status(self, path: &str) -> Status {
         match self {
-            Self::Unreachable => {
-                Status::unavailable("this replica cannot reach any front node: retry, or use another replica")
-            }
+            Self::Unreachable => Status::unavailable(
+                "this replica cannot reach the front nodes: retry, or use another replica",
+            ),
             Self::NotFound(message) => Status::not_found(message),
             Self::Lnd(code, message) => Status::new(code.into(), message),
             Self::Denied(alias) => denied(&alias, path),
@@ -135,14 +143,14 @@ where
     for node in &nodes {
         calls.push(call(context, node, path, request.clone()));
     }
-    let mut worst = Failure::Unreachable;
+    let mut failures = Vec::new();
     while let Some(response) = calls.next().await {
         match response {
             Ok(response) => return Ok(response),
-            Err(failure) => worst = worst.max(failure),
+            Err(failure) => failures.push(failure),
         }
     }
-    Err(worst.status(path))
+    Err(Failure::of_all(failures).status(path))
 }
 
 async fn call<In, Out>(
@@ -155,14 +163,31 @@ where
     In: Message + 'static,
     Out: Message + Default + 'static,
 {
-    let client = node.client.as_ref().ok_or(Failure::Unreachable)?;
+    let client = node.client.clone().ok_or(Failure::Unreachable)?;
     let new = || Arc::new(Semaphore::new(CALLS_PER_NODE_MAX));
     let permits = Arc::clone(context.relay.permits.lock().entry(node.node).or_insert_with(new));
-    let response = timeout(CALL_TIMEOUT, async {
-        let _permit = permits.acquire().await;
-        client.relay(path, request).await
+    let response = timeout(CALL_TIMEOUT, limited(permits, async move { client.relay(path, request).await }));
+    response
+        .await
+        .ok()
+        .flatten()
+        .ok_or(Failure::Unreachable)?
+        .map_err(|error| Failure::of(&node.alias, error))
+}
+
+/// Runs `call` with a permit. A call that has started keeps its permit until it ends, even if its caller leaves, because
+/// LND does not stop working on a cancelled call.
+async fn limited<T: Send + 'static>(
+    permits: Arc<Semaphore>,
+    call: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    let permit = permits.acquire_owned().await.ok()?;
+    let call = Box::pin(call);
+    let task = tokio::spawn(async move {
+        let _permit = permit;
+        call.await
     });
-    response.await.map_err(|_| Failure::Unreachable)?.map_err(|error| Failure::of(&node.alias, error))
+    task.await.ok()
 }
 
 /// Builds a response that lacks the data of the front nodes with these aliases.
@@ -175,4 +200,26 @@ pub(super) fn with_missing<T>(message: T, aliases: &[String]) -> Response<T> {
         response.metadata_mut().insert(MISSING, aliases);
     }
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::sleep;
+
+    #[test]
+    fn not_found_needs_an_answer_from_every_node() {
+        let not_found = || Failure::NotFound("no edge".into());
+        assert_eq!(Failure::of_all(vec![not_found(), not_found()]), not_found());
+        assert_eq!(Failure::of_all(vec![not_found(), Failure::Unreachable]), Failure::Unreachable);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_abandoned_call_keeps_its_permit_until_it_ends() {
+        let permits = Arc::new(Semaphore::new(1));
+        let slow = limited(Arc::clone(&permits), sleep(2 * CALL_TIMEOUT));
+        assert!(timeout(CALL_TIMEOUT, slow).await.is_err());
+        assert_eq!(permits.available_permits(), 0);
+        assert_eq!(limited(permits, async { 7 }).await, Some(7));
+    }
 }

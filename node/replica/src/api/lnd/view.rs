@@ -92,6 +92,14 @@ pub(super) fn invoice(context: &Context, one: &InvoiceWithParts) -> lnrpc::Invoi
     keep_unexpired(context, &one.found.invoice, current(context, one))
 }
 
+/// Lets other tasks run if converting this invoice takes a signature. Payers can create such invoices for free, and a
+/// batch of them would block Raft's timers for longer than an election timeout.
+pub(super) async fn yield_if_signed(one: &InvoiceWithParts) {
+    if one.found.invoice.terms.kind == InvoiceKind::Stateless {
+        tokio::task::yield_now().await;
+    }
+}
+
 /// Converts an invoice to LND's message as it was in an earlier state, for subscribers that have not seen that state
 /// yet.
 pub(super) fn invoice_in_state(context: &Context, one: &InvoiceWithParts, state: LndState) -> lnrpc::Invoice {
