@@ -1,13 +1,17 @@
 //! The programs `muxd` and `muxcli`, and the stable Rust API of the crates that implement them.
 //!
 //! Import from this crate. The following crates are internal, and each depends only on those listed before it:
-//! `muxd_common`, `muxd_lightning`, `muxd_front_node`, `muxd_proxy`, `muxd_replica`, `muxd_cli`.
+//! `muxd_common`, `muxd_lightning`, `muxd_front_node`, `muxd_cln`, `muxd_proxy`, `muxd_replica`, `muxd_cli`.
 
 pub use muxd_cli::{cli, muxcli};
 pub use muxd_lightning::{onion, secrets};
 pub use muxd_replica::{
     NodeWiring, api, fault, init, link, lnurl, macaroon, rest, restore, shutdown, telemetry, webhook,
 };
+
+/// Core Lightning as a front node. Public only for this project's programs and tests.
+#[doc(hidden)]
+pub use muxd_cln as cln;
 
 /// The configuration of a replica.
 pub mod config {

@@ -14,6 +14,7 @@ pub use payment_calls::{PaymentClient, TAG_RECORD, is_refusal};
 
 use super::error::{LndError, Refusal};
 use super::gate;
+use super::kind::{FRONT_NODE_KIND, NodeKind};
 use super::net::LndNet;
 use mux_proto::chainrpc::{BlockEpoch, chain_notifier_client::ChainNotifierClient};
 use mux_proto::lnrpc::lightning_client::LightningClient;
@@ -122,6 +123,7 @@ pub struct LndClient {
     /// Whether LND has rejected the macaroon for any call.
     is_refused: Arc<AtomicBool>,
     proxied: Arc<OnceLock<ProxyInfo>>,
+    kind: Arc<OnceLock<NodeKind>>,
     points: ChannelPoints,
     lightning: LightningClient<InterceptedService<PeerChannel, Macaroon>>,
     router: RouterClient<InterceptedService<PeerChannel, Macaroon>>,
@@ -151,6 +153,7 @@ impl LndClient {
             macaroon,
             is_refused: Arc::default(),
             proxied: Arc::default(),
+            kind: Arc::default(),
             points: ChannelPoints::default(),
             lightning: LightningClient::new(service.clone()).max_decoding_message_size(ANSWER_BYTES_MAX),
             router: RouterClient::new(service.clone()),
@@ -176,6 +179,13 @@ impl LndClient {
     #[must_use]
     pub fn is_shared(&self) -> bool {
         self.proxied.get().is_some()
+    }
+
+    /// Returns the node's implementation, which is known once [`Self::require_active`] has succeeded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn kind(&self) -> NodeKind {
+        self.kind.get().copied().unwrap_or_default()
     }
 
     pub(super) fn proxied(&self) -> Option<ProxyInfo> {
@@ -213,6 +223,9 @@ impl LndClient {
         let mut client = self.state.clone();
         let answer = async {
             let answer = client.get_state(GetStateRequest {}).await?;
+            if answer.metadata().get(FRONT_NODE_KIND).is_some_and(|kind| kind == NodeKind::Cln.label()) {
+                self.kind.get_or_init(|| NodeKind::Cln);
+            }
             let proxy = answer.metadata().get(PROXY).map(|proxy| proxy.as_bytes().to_vec());
             Ok(Response::new((proxy, answer.into_inner().state())))
         };
@@ -259,6 +272,10 @@ impl LndClient {
         let info = self.once("GetInfo", client.get_info(GetInfoRequest {})).await?;
         if let Some((node, network)) = &self.expected {
             gate::check(&info, node, network, &self.endpoint)?;
+            // The connection has been restored, to another implementation than the one that the caller knows.
+            if info.version.starts_with(gate::CLN_PREFIX) != (self.kind() == NodeKind::Cln) {
+                return Err(Refusal::Version { actual: info.version }.into());
+            }
         }
         Ok(info)
     }

@@ -14,6 +14,24 @@ const MINIMUM: NodeVersion = NodeVersion { major: 0, minor: 20, patch: 2 };
 /// A release that is newer than the minimum, but still drops intercepted on-chain HTLCs.
 const EXCLUDED: NodeVersion = NodeVersion { major: 0, minor: 21, patch: 0 };
 
+/// The text before the version of a Core Lightning node. Replicas that do not know CLN's limits refuse such a version.
+#[doc(hidden)]
+pub const CLN_PREFIX: &str = "Core Lightning ";
+
+/// The year and month of the first CLN release that lists its coin movements.
+const CLN_MINIMUM: (u32, u32) = (25, 9);
+
+/// Checks a version that CLN reports, such as `v26.06.6` or `25.09rc1-modded`. The error says what to do.
+#[doc(hidden)]
+pub fn check_cln_version(version: &str) -> Result<(), String> {
+    let mut numbers =
+        version.trim_start_matches('v').split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
+    match (numbers.next(), numbers.next()) {
+        (Some(Ok(year)), Some(Ok(month))) if (year, month) >= CLN_MINIMUM => Ok(()),
+        _ => Err(format!("{CLN_PREFIX}{version} cannot be used: upgrade it to 25.09 or later")),
+    }
+}
+
 /// An LND version number, parsed from a text such as `0.21.1-beta commit=v0.21.1-beta`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeVersion {
@@ -71,7 +89,10 @@ pub fn check(
     if actual != network {
         return Err(Refusal::WrongNetwork { expected: network.to_owned(), actual: actual.to_owned() });
     }
-    if !info.version.parse::<NodeVersion>().is_ok_and(NodeVersion::is_safe) {
+    // A proxy checks the version of its Core Lightning node, because that depends on the calls that the proxy makes.
+    if !info.version.starts_with(CLN_PREFIX)
+        && !info.version.parse::<NodeVersion>().is_ok_and(NodeVersion::is_safe)
+    {
         return Err(Refusal::Version { actual: info.version.clone() });
     }
     if !info.require_htlc_interceptor {
@@ -124,6 +145,22 @@ mod tests {
         ));
         assert_eq!(refusal(|i| i.require_htlc_interceptor = false), Some(Refusal::InterceptorNotRequired));
         assert_eq!(refusal(|i| i.store_final_htlc_resolutions = false), Some(Refusal::ResolutionsNotStored));
+    }
+
+    #[test]
+    fn core_lightning_needs_its_coin_movements_and_is_no_version_of_lnd() {
+        for (version, is_usable) in [
+            ("v25.09", true),
+            ("26.06rc1-modded", true),
+            ("v25.05.1", false),
+            ("v0.12.1", false),
+            ("basedon", false),
+        ] {
+            assert_eq!(check_cln_version(version).is_ok(), is_usable, "{version}");
+        }
+        let reported = format!("{CLN_PREFIX}v26.06.6");
+        assert!(reported.parse::<NodeVersion>().is_err(), "0.6.0 would accept the node");
+        assert_eq!(refusal(|i| i.version = reported), None);
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! The proxy's configuration file, `proxy.toml`.
 
+use super::cln::{ClnConfig, SOCKET_BYTES_MAX};
 use super::firewall::FirewallConfig;
 use super::service::ListenerKind;
 use super::spending::SendingConfig;
 use muxd_common::config::{
-    ConfigError, ConfigReader, ConfigSources, FileChecker, Problem, example_of, is_below, placed, wrong_alias,
+    ConfigError, ConfigReader, ConfigSources, FileChecker, Problem, TILDE_REMEDY, example_of, is_below,
+    is_in_tilde, placed, wrong_alias,
 };
 use muxd_common::input::address::{Address, GRPC_PORT, listener_of};
 use muxd_common::input::duration::milliseconds_of;
@@ -22,6 +24,21 @@ const EXAMPLE: &str = include_str!("example.toml");
 
 /// The allowed values of `answer_within_ms`. Payers give up after a minute.
 const ANSWER_WITHIN_MS: RangeInclusive<u64> = 10..=60_000;
+
+/// The sections that cannot be combined with `[cln]`, each with the reason and the remedy.
+const NOT_WITH_CLN: [(&str, &str, &str); 3] = [
+    (
+        "lnd",
+        "a proxy serves one node, and [cln] is set too",
+        "remove [lnd] or [cln], and run one proxy for each node",
+    ),
+    ("sending", "only LND front nodes send payments", "remove [sending]"),
+    (
+        "interceptors",
+        "Core Lightning has no interceptor slot to share",
+        "run each other interceptor as a plugin",
+    ),
+];
 
 /// The configuration keys of files that exist only after LND's first start.
 pub const FILES_OF_LND: [&str; 3] = ["lnd.tls_cert", "lnd.tls_key", "lnd.macaroon"];
@@ -66,6 +83,9 @@ pub struct LndConfig {
     /// The `[sending]` section, which is here for the same reason.
     #[serde(skip)]
     pub sending: Option<SendingConfig>,
+    /// The `[cln]` section, if the node is Core Lightning. The other fields are then derived from it.
+    #[serde(skip)]
+    pub cln: Option<ClnConfig>,
 }
 
 /// The `[cluster]` section.
@@ -122,14 +142,23 @@ impl ProxyConfig {
         let (layers, mut problems) = ConfigSources::read(file, overrides)?;
         let (mut given, example) = (layers.merged()?, example_of(EXAMPLE));
         let mut reader = ConfigReader::new(&example);
+        let base = file.parent().unwrap_or_else(|| Path::new("."));
+        let is_cln = given.contains_key("cln");
+        for (name, wrong, remedy) in NOT_WITH_CLN {
+            if is_cln && given.remove(name).is_some() {
+                problems.push(Problem::new(name, wrong, remedy));
+            }
+        }
         let mut config = Self {
-            lnd: reader.section(&mut given, "lnd"),
+            lnd: match is_cln {
+                true => reader.section::<ClnConfig>(&mut given, "cln").into_node(base),
+                false => reader.section(&mut given, "lnd"),
+            },
             cluster: given.contains_key("cluster").then(|| reader.section(&mut given, "cluster")),
             interceptors: reader.tables(&mut given, "interceptors"),
             metrics: reader.section(&mut given, "metrics"),
             log: reader.section(&mut given, "log"),
         };
-        let base = file.parent().unwrap_or_else(|| Path::new("."));
         let has_firewall = ["firewall", "firewall_limits"].iter().any(|name| given.contains_key(*name));
         let (firewall, mut wrong) =
             FirewallConfig::read(&mut reader, &mut given, file, config.cluster.is_some());
@@ -137,7 +166,9 @@ impl ProxyConfig {
         config.lnd.sending = given.contains_key("sending").then(|| reader.section(&mut given, "sending"));
         let (misread, replaced) = reader.finish(&given);
         problems.extend(misread);
-        config.resolve(base);
+        if !is_cln {
+            config.resolve(base);
+        }
         if config.cluster.is_none() && config.interceptors.is_empty() && !has_firewall {
             let remedy = "add [cluster] for the replicas of a cluster, an [[interceptors]] block for each other interceptor, or [firewall]";
             wrong.push(Problem::new("(file)", "no gRPC listener is configured", remedy));
@@ -198,15 +229,9 @@ impl ProxyConfig {
 
     fn check(&self) -> (Vec<Problem>, Vec<Problem>) {
         let (mut problems, mut files) = (Vec::new(), FileChecker::default());
-        if let Err(error) = Address::parse(&self.lnd.address, None) {
-            let remedy = "use the \"host:port\" of LND's gRPC listener";
-            problems.push(Problem::new("lnd.address", error.to_string(), remedy));
-        }
-        let [cert, key, macaroon] = FILES_OF_LND;
-        files.key_pair((cert, &self.lnd.tls_cert), (key, &self.lnd.tls_key));
-        files.macaroon(macaroon, &self.lnd.macaroon);
-        if let Some(path) = &self.lnd.client_ca {
-            files.certificates("lnd.client_ca", path);
+        match &self.lnd.cln {
+            Some(cln) => self.check_cln(cln, &mut files),
+            None => self.check_lnd(&mut files),
         }
         if let Some(sending) = &self.lnd.sending {
             sending.check(self.cluster.is_some(), &mut files);
@@ -220,6 +245,43 @@ impl ProxyConfig {
         }
         problems.append(&mut files.problems);
         (problems, files.warnings)
+    }
+
+    fn check_lnd(&self, files: &mut FileChecker) {
+        if let Err(error) = Address::parse(&self.lnd.address, None) {
+            let remedy = "use the \"host:port\" of LND's gRPC listener";
+            files.problems.push(Problem::new("lnd.address", error.to_string(), remedy));
+        }
+        self.check_credentials(FILES_OF_LND, files);
+        self.lnd.client_ca.iter().for_each(|path| drop(files.certificates("lnd.client_ca", path)));
+    }
+
+    fn check_cln(&self, cln: &ClnConfig, files: &mut FileChecker) {
+        let mut problem = |key, wrong: &str, remedy| files.problems.push(Problem::new(key, wrong, remedy));
+        for (key, path) in [("cln.socket", &cln.socket), ("cln.credentials_dir", &cln.credentials_dir)] {
+            if is_in_tilde(path) {
+                problem(key, "the path contains ~", TILDE_REMEDY);
+            }
+        }
+        if cln.socket.as_os_str().len() > SOCKET_BYTES_MAX {
+            let remedy = "set mux-socket in CLN's configuration to a path of at most 107 bytes, and use that";
+            problem("cln.socket", "the path is too long for a Unix socket", remedy);
+        } else if cln.socket.ends_with("lightning-rpc") {
+            problem(
+                "cln.socket",
+                "this is CLN's RPC socket",
+                "use the plugin's socket: mux.sock in the same directory",
+            );
+        }
+        if !cln.lacks_credentials() {
+            self.check_credentials(["cln.credentials_dir"; 3], files);
+        }
+        self.lnd.client_ca.iter().for_each(|path| drop(files.certificates("cln.client_ca", path)));
+    }
+
+    fn check_credentials(&self, [cert, key, macaroon]: [&str; 3], files: &mut FileChecker) {
+        files.key_pair((cert, &self.lnd.tls_cert), (key, &self.lnd.tls_key));
+        files.macaroon(macaroon, &self.lnd.macaroon);
     }
 
     fn check_listeners(&self, problems: &mut Vec<Problem>) {

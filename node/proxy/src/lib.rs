@@ -10,6 +10,7 @@
 //! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client. `event_filter` hides the
 //!   cluster's settlements from other interceptors. `spending` caps the replicas' outgoing payments.
 //! * `service` combines these parts, `run` adds the listeners, and `config` loads `proxy.toml`.
+//! * `cln` configures a Core Lightning node in the place of LND. [`muxd_cln::backend`] then serves LND's calls.
 //! * `listener_tls` loads and reloads the certificates of the listeners.
 //! * `hot_restart` hands over to a new process. `standby` is the process that takes over after a crash.
 //! * `telemetry` records the metrics, and `http_server` serves them and the probes.
@@ -19,6 +20,7 @@
 
 mod access;
 mod clients;
+mod cln;
 mod config;
 mod console;
 mod event_filter;

@@ -1,6 +1,6 @@
 //! A running proxy: its listeners and the service behind them.
 
-use super::config::ProxyConfig;
+use super::config::{LndConfig, ProxyConfig};
 use super::firewall::FirewallSetup;
 use super::hot_restart::HandoverChannel;
 use super::http_server;
@@ -8,7 +8,8 @@ use super::listener_tls::ListenerTls;
 use super::service::{ListenerKind, Service};
 use metrics_exporter_prometheus::PrometheusHandle;
 use mux_raft::network::{ConnectionLimiter, ServerTls, tls_incoming_until};
-use muxd_front_node::{LndClient, LndError, LocalLnd};
+use muxd_cln::backend::ClnNet;
+use muxd_front_node::{EndpointConfig, LndClient, LndError, LocalLnd};
 use rustix::net::sockopt::set_socket_reuseport;
 use std::io;
 use std::net::SocketAddr;
@@ -42,8 +43,8 @@ const BACKLOG: u32 = 1_024;
 /// An error that prevents the proxy from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
-    /// LND's TLS certificate or key is unusable.
-    #[error("cannot use the TLS certificate and key in lnd.tls_cert and lnd.tls_key: {0}")]
+    /// The TLS certificate or key is unusable, or the credentials for a Core Lightning node cannot be created.
+    #[error("{0}")]
     Certificate(String),
     /// A listener cannot be opened on this address.
     #[error("cannot listen on {0}: {1}")]
@@ -77,7 +78,7 @@ impl Proxy {
         metrics: PrometheusHandle,
         mut predecessor: Option<HandoverChannel>,
     ) -> Result<Self, ProxyError> {
-        let lnd = local_lnd(config);
+        let lnd = local_lnd(config)?;
         let client = match &mut predecessor {
             Some(handover) => Some(prepare_takeover(&lnd, handover).await?),
             None => None,
@@ -200,14 +201,23 @@ impl BoundListeners {
         let handles: Result<Vec<_>, _> =
             handles.map(|listener| listener.as_fd().try_clone_to_owned()).collect();
         let ports = Arc::new(handles.map_err(|error| ProxyError::Listen(config.metrics.listen, error))?);
-        let tls = ListenerTls::load(&config.lnd).map_err(ProxyError::Certificate)?;
+        let tls = ListenerTls::load(&config.lnd).map_err(|why| {
+            let keys =
+                if config.lnd.cln.is_some() { "cln.credentials_dir" } else { "lnd.tls_cert and lnd.tls_key" };
+            ProxyError::Certificate(format!("cannot use the TLS certificate and key in {keys}: {why}"))
+        })?;
         let grpc = grpc.into_iter().map(|(side, address, listener)| (side, listener, tls.of(side, address)));
         Ok(Self { grpc: grpc.collect(), http, ports, tls })
     }
 }
 
-pub(super) fn local_lnd(config: &ProxyConfig) -> LocalLnd {
-    config.dialer(config.lnd.address.clone())
+/// Returns the dialer for the proxy's node. For Core Lightning, it first creates the credentials if there are none.
+pub(super) fn local_lnd(config: &ProxyConfig) -> Result<LocalLnd, ProxyError> {
+    let LndConfig { address, tls_cert, macaroon, cln, .. } = &config.lnd;
+    let Some(cln) = cln else { return Ok(config.dialer(address.clone())) };
+    let net = ClnNet::at(cln.socket.clone(), cln.macaroon().map_err(ProxyError::Certificate)?);
+    let endpoint = EndpointConfig { address: address.clone(), tls_cert: tls_cert.clone().into() };
+    Ok(LocalLnd::new(Arc::new(net), &endpoint, macaroon.clone()))
 }
 
 /// Binds a listener. `is_shared` sets `SO_REUSEPORT`, so that two processes can share the port during a hot restart.

@@ -1,7 +1,7 @@
 //! `muxd` creates clusters and runs replicas. See [`muxd::cli`].
 //!
-//! When invoked under the name `muxcli`, it runs the client instead. The container image ships one binary under both
-//! names, which halves its size.
+//! When invoked under the name `muxcli` or `mux-cln-plugin`, it runs that program instead. The container image ships
+//! one binary under all names, which halves its size.
 
 #[path = "../version.rs"]
 mod version;
@@ -10,9 +10,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let called = std::env::args_os().next();
-    if called.is_some_and(|name| Path::new(&name).file_name() == Some("muxcli".as_ref())) {
-        return muxd::muxcli::main(std::env::args_os().collect(), version::version());
+    let called = std::env::args_os().next().unwrap_or_default();
+    match Path::new(&called).file_name().and_then(|name| name.to_str()) {
+        Some("muxcli") => muxd::muxcli::main(std::env::args_os().collect(), version::version()),
+        Some("mux-cln-plugin") => muxd::cln::plugin::main(version::version()),
+        _ => muxd::cli::main(std::env::args_os(), version::version()),
     }
-    muxd::cli::main(std::env::args_os(), version::version())
 }

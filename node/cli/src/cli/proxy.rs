@@ -52,8 +52,9 @@ pub(super) fn run(args: &ProxyArgs) -> ExitCode {
             Ok((config, warnings)) => {
                 warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
                 println!(
-                    "{}: valid proxy configuration for LND at {}",
+                    "{}: valid proxy configuration for {} at {}",
                     args.config.display(),
+                    if config.lnd.cln.is_some() { "Core Lightning" } else { "LND" },
                     config.lnd.address
                 );
                 ExitCode::SUCCESS

@@ -5,7 +5,7 @@ use super::connect::Client;
 use super::disable_wait::wait;
 use super::failure::Failure;
 use super::htlc::pubkey;
-use super::output::{health, json, note, render, short, table};
+use super::output::{health, json, node_name, note, render, short, table};
 use mux_proto::mux::v1::{
     AddFrontNodeRequest, FrontNodeEndpoint, FrontNodeInfo, FrontNodeMode, ListFrontNodesRequest,
     RemoveFrontNodeRequest, SetFrontNodeModeRequest,
@@ -166,7 +166,7 @@ fn row(node: &FrontNodeInfo) -> Vec<String> {
         (false, true) => "other replicas",
     };
     vec![
-        node.alias.clone(),
+        node_name(&node.alias, &node.kind),
         short(&node.pub_key),
         health(node.healthy, node.disabled),
         if node.assigned_replica == 0 { "-".to_owned() } else { node.assigned_replica.to_string() },
@@ -181,6 +181,7 @@ fn to_json(node: &FrontNodeInfo) -> Value {
     value!({
         "pub_key": hex::encode(&node.pub_key),
         "alias": node.alias,
+        "kind": node.kind,
         "disabled": node.disabled,
         "healthy": node.healthy,
         "from_configuration": node.from_configuration,

@@ -98,6 +98,11 @@ pub(super) fn yes(on: bool) -> String {
     if on { "yes" } else { "no" }.to_owned()
 }
 
+/// Formats a front node's alias for a table, and marks a Core Lightning node.
+pub(super) fn node_name(alias: &str, kind: &str) -> String {
+    if kind == "cln" { format!("{alias} (CLN)") } else { alias.to_owned() }
+}
+
 /// Formats the HEALTHY column, which shows whether new invoices have a route hint for a front node.
 pub(super) fn health(healthy: bool, disabled: bool) -> String {
     match (healthy, disabled) {

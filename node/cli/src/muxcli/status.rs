@@ -2,7 +2,7 @@
 
 use super::connect::Client;
 use super::failure::Failure;
-use super::output::{health, json, pairs, render, table};
+use super::output::{health, json, node_name, pairs, render, table};
 use mux_proto::mux::v1::{
     FrontNodeStatus, GetStatusRequest, GetStatusResponse, Member, RestorationStatus, TransferLeaderRequest,
 };
@@ -167,7 +167,7 @@ fn node_row(node: &FrontNodeStatus) -> Vec<String> {
         (height, true, true) => format!("{height} (implausible)"),
     };
     vec![
-        node.alias.clone(),
+        node_name(&node.alias, &node.kind),
         health(node.healthy, node.disabled),
         dash_0(node.assigned_replica),
         session,
@@ -253,5 +253,6 @@ fn node_json(node: &FrontNodeStatus) -> Value {
         "link_state": node.link_state,
         "healthy": node.healthy,
         "disabled": node.disabled,
+        "kind": node.kind,
     })
 }

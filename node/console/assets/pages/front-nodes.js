@@ -66,6 +66,7 @@ function nodeCard(node, overview, refresh) {
     node.link_owner === "0" ? "None" : `Replica ${node.link_owner}${node.has_proxy ? ", through a proxy" : ""}`;
   const facts = {
     "Held HTLCs": count(node.held_htlcs),
+    Software: { lnd: "LND", cln: "Core Lightning" }[node.kind] ?? "",
     Link: link,
     Block: count(node.block_height),
     Zone: node.zone,

@@ -2,8 +2,8 @@
 //!
 //! The named nodes must carry the amount together, even without the largest one, and should have twice the amount in
 //! all. If no set achieves that, the chosen set comes as close as any. Within these constraints, each place goes to the
-//! node that carries most of the amount alone, then to a new zone, a new peer, and the higher peer score. Nodes that
-//! are equal in all of these take turns.
+//! node that carries most of the amount alone, then to a new implementation, a new zone, a new peer, and the higher
+//! peer score. Nodes that are equal in all of these take turns.
 
 use mux_raft::types::{Msat, NodePubkey};
 use std::cmp::Reverse;
@@ -16,6 +16,8 @@ const SCORE_STEP: u32 = 10;
 pub struct HintCandidate<'a> {
     /// The inbound liquidity that a payer without a channel to the node can use.
     pub liquidity_msat: u64,
+    /// The name of the node's Lightning implementation.
+    pub kind: &'a str,
     /// The node's zone, or empty.
     pub zone: &'a str,
     /// The peer that provides most of the liquidity.
@@ -65,6 +67,7 @@ pub fn select_hints(candidates: &[HintCandidate<'_>], amount: Msat, count: usize
         let preference = |at: &usize| {
             let node = &candidates[*at];
             let quarters = u128::from(node.liquidity_msat.min(amount)) * 4 / u128::from(amount);
+            let is_new_kind = chosen.iter().all(|other| candidates[*other].kind != node.kind);
             let is_new_zone =
                 chosen.iter().all(|other| node.zone.is_empty() || candidates[*other].zone != node.zone);
             let is_new_peer =
@@ -73,6 +76,7 @@ pub fn select_hints(candidates: &[HintCandidate<'_>], amount: Msat, count: usize
             (
                 quarters,
                 node.liquidity_msat > 0,
+                is_new_kind,
                 is_new_zone,
                 is_new_peer,
                 node.score / SCORE_STEP,
@@ -111,6 +115,7 @@ mod tests {
     fn zones_count_before_peers_and_peers_before_the_score() {
         let node = |zone, peer, score| HintCandidate {
             liquidity_msat: 9,
+            kind: "",
             zone,
             peer: Some(NodePubkey([peer; 33])),
             score,
@@ -119,6 +124,15 @@ mod tests {
             [node("a", 1, 90), node("a", 2, 80), node("b", 1, 70), node("b", 3, 10), node("a", 1, 89)];
         for turn in 0..5 {
             assert_eq!(select_hints(&nodes, Msat(1), 3, turn), [0, 3, 1]);
+        }
+    }
+
+    #[test]
+    fn every_set_has_both_implementations() {
+        let node = |kind, zone| HintCandidate { liquidity_msat: 9, kind, zone, ..Default::default() };
+        let nodes = [node("lnd", "a"), node("lnd", "b"), node("lnd", "c"), node("cln", "a")];
+        for turn in 0..4 {
+            assert!(select_hints(&nodes, Msat(1), 2, turn).contains(&3), "turn {turn}");
         }
     }
 
@@ -144,7 +158,7 @@ mod tests {
             count in 1..5_usize,
             turn: usize,
         ) {
-            let node = |(liquidity_msat, zone, score)| HintCandidate { liquidity_msat, zone: ["", "a", "b"][zone], peer: None, score };
+            let node = |(liquidity_msat, zone, score)| HintCandidate { liquidity_msat, zone: ["", "a", "b"][zone], score, ..Default::default() };
             let nodes: Vec<_> = nodes.into_iter().map(node).collect();
             let chosen = select_hints(&nodes, Msat(amount), count, turn);
             prop_assert_eq!(chosen.iter().collect::<std::collections::BTreeSet<_>>().len(), count.min(nodes.len()));

@@ -33,7 +33,7 @@ pub async fn become_active(
     let first = config.listeners().next().map_or(config.metrics.listen, |(_, address)| address);
     let name = parent.map_or_else(|| socket_name(first), |parent| parent.socket.clone());
     let is_standby = parent.is_some() || mode == StandbyMode::Peer;
-    let mut lnd = ReadyLndConnection { lnd: local_lnd(config), client: None };
+    let mut lnd = ReadyLndConnection { lnd: local_lnd(config)?, client: None };
     let mut is_takeover = parent.is_some();
     let mut since = Instant::now();
     let listeners = loop {

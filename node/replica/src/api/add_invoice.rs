@@ -216,8 +216,13 @@ impl Context {
         let facts = self.node_facts();
         let turn = self.rotation.fetch_add(1, Ordering::Relaxed);
         let amount_msat = params.amount_msat;
+        let choose = if matches!(params.origin, PreimageSource::Hold(_)) {
+            hints::choose_for_hold
+        } else {
+            hints::choose
+        };
         let hints::HintSelection { hints, entry_hops, warnings } =
-            self.read(|state| hints::choose(state, &facts, amount_msat, defaults.hints, turn))?;
+            self.read(|state| choose(state, &facts, amount_msat, defaults.hints, turn))?;
         let spec = InvoiceSpec {
             hash: match &params.origin {
                 PreimageSource::Own => InvoiceHash::Stored,

@@ -20,6 +20,7 @@ use mux_raft::consensus::{Committed, Consensus, ProposeError, StateCell};
 use mux_raft::machine::model::{Event, InvoiceState};
 use mux_raft::machine::{ArchiveUnreadable, Command, Reply, RequestId, State};
 use mux_raft::trace;
+use mux_raft::types::NodePubkey;
 use mux_raft::types::PaymentHash;
 use muxd_lightning::keys::{ClusterKeys, Network};
 use std::collections::BTreeMap;
@@ -157,6 +158,15 @@ impl Context {
     /// Returns the consensus handle, for the middleware in front of the services.
     pub(crate) fn consensus(&self) -> Arc<dyn Consensus> {
         Arc::clone(&self.consensus)
+    }
+
+    /// Returns the name of a front node's implementation, or an empty string if it is unknown.
+    pub(super) fn kind_of(&self, node: &NodePubkey) -> String {
+        let kind = self
+            .running_links
+            .get()
+            .and_then(|links| links.views().iter().find(|view| view.node == *node)?.kind);
+        kind.map(|kind| kind.label().to_owned()).unwrap_or_default()
     }
 
     pub(super) fn read<T>(&self, reader: impl FnOnce(&State) -> T) -> T {

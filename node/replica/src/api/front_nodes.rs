@@ -247,5 +247,6 @@ fn info(context: &Context, state: &State, links: &[LinkStatus], front: &FrontNod
             .iter()
             .find(|link| link.node == front.node)
             .map_or_else(String::new, LinkStatus::text),
+        kind: context.kind_of(&front.node),
     }
 }

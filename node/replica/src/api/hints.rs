@@ -20,6 +20,7 @@ use crate::link::{LinkStatus, Reach};
 use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNode;
 use mux_raft::types::{Msat, NodePubkey};
+use muxd_front_node::NodeKind;
 use muxd_lightning::invoice::{Hint, HintCandidate, Receivable, excessive_fee_warning, select_hints};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,6 +38,7 @@ pub(super) struct HintSelection {
 #[derive(Clone, Debug, Default)]
 pub(super) struct NodeFacts {
     zone: String,
+    kind: NodeKind,
     reach: Option<Reach>,
 }
 
@@ -48,7 +50,12 @@ impl Context {
             Some(links) => links
                 .views()
                 .into_iter()
-                .map(|one| (one.node, NodeFacts { zone: one.zone, reach: one.reach }))
+                .map(|one| {
+                    (
+                        one.node,
+                        NodeFacts { zone: one.zone, kind: one.kind.unwrap_or_default(), reach: one.reach },
+                    )
+                })
                 .collect(),
             None => (self.links)().iter().map(|link| (link.node, NodeFacts::of_status(link))).collect(),
         }
@@ -61,6 +68,7 @@ impl NodeFacts {
         let liquidity_msat = if link.is_public == Some(false) { Some(0) } else { link.receivable_msat };
         Self {
             zone: String::new(),
+            kind: NodeKind::default(),
             reach: liquidity_msat.map(|liquidity_msat| Reach { liquidity_msat, ..Reach::default() }),
         }
     }
@@ -77,6 +85,7 @@ fn candidate<'a>(front: &FrontNode, facts: &'a FactsByNode, amount: Msat) -> Hin
             Some(reach) => reach.liquidity_msat,
             None => amount.0.max(1),
         },
+        kind: known.map(|known| known.kind).unwrap_or_default().label(),
         zone: known.map_or("", |known| &known.zone),
         peer: main_peer.map(|(peer, _)| peer),
         score: main_peer.map_or(0, |(_, score)| score),
@@ -94,7 +103,38 @@ pub(super) fn choose(
     count: usize,
     turn: usize,
 ) -> Result<HintSelection, ApiError> {
-    let all: Vec<&FrontNode> = state.active_front_nodes().collect();
+    choose_among(state.active_front_nodes().collect(), state, facts, amount, count, turn)
+}
+
+/// Selects like [`choose`], but only among the nodes that can carry a hold invoice.
+pub(super) fn choose_for_hold(
+    state: &State,
+    facts: &FactsByNode,
+    amount: Msat,
+    count: usize,
+    turn: usize,
+) -> Result<HintSelection, ApiError> {
+    let carries_holds =
+        |front: &&FrontNode| facts.get(&front.node).is_none_or(|known| known.kind.carries_holds());
+    let (usable, others): (Vec<_>, Vec<_>) = state.active_front_nodes().partition(carries_holds);
+    if usable.is_empty() && !others.is_empty() {
+        return Err(ApiError::Precondition(
+            "a hold invoice needs an LND front node, because Core Lightning can lose a held payment when it restarts: \
+             add or enable one (docs/core-lightning.md)"
+                .into(),
+        ));
+    }
+    choose_among(usable, state, facts, amount, count, turn)
+}
+
+fn choose_among(
+    all: Vec<&FrontNode>,
+    state: &State,
+    facts: &FactsByNode,
+    amount: Msat,
+    count: usize,
+    turn: usize,
+) -> Result<HintSelection, ApiError> {
     if all.is_empty() {
         return Err(ApiError::Precondition(
             "no front node is registered and enabled, so the invoice could not be paid: configure [[front_nodes]] and \
@@ -102,9 +142,10 @@ pub(super) fn choose(
                 .into(),
         ));
     }
-    let healthy: Vec<_> = state.healthy_front_nodes().collect();
+    let is_usable = |front: &&FrontNode| all.iter().any(|usable| usable.node == front.node);
+    let healthy: Vec<_> = state.healthy_front_nodes().filter(is_usable).collect();
     // After a leader change, no front node counts as healthy until the new leader receives its link report.
-    let interrupted = state.interrupted_front_nodes().collect();
+    let interrupted = state.interrupted_front_nodes().filter(is_usable).collect();
     let last_resort = if healthy.is_empty() { all.clone() } else { Vec::new() };
     let is_healthy = !healthy.is_empty();
     let mut chosen: Vec<&FrontNode> = Vec::new();
@@ -204,7 +245,7 @@ mod tests {
         let consensus = cluster();
         let chosen = |reaches: [Reach; 2]| {
             let known = |(number, reach)| {
-                (NodePubkey([number; 33]), NodeFacts { zone: String::new(), reach: Some(reach) })
+                (NodePubkey([number; 33]), NodeFacts { reach: Some(reach), ..NodeFacts::default() })
             };
             let facts = (1..).zip(reaches).map(known).collect();
             consensus.state().read(|state| choose(state, &facts, Msat(1_000), 3, 0)).unwrap()
@@ -223,6 +264,20 @@ mod tests {
         let entry_hops = chosen([with(1), Reach { entry_hop: Some(entry), ..with(1) }]).entry_hops;
         assert_eq!(entry_hops, [(NodePubkey([2; 33]), entry)].into());
         assert_eq!(chosen([Reach { entry_hop: Some(entry), ..with(1) }; 2]).entry_hops.len(), 1);
+    }
+
+    #[test]
+    fn a_hold_invoice_names_no_core_lightning_node() {
+        let named = |clns: &[u8]| {
+            let cln = |number: &u8| {
+                (NodePubkey([*number; 33]), NodeFacts { kind: NodeKind::Cln, ..NodeFacts::default() })
+            };
+            let facts = clns.iter().map(cln).collect();
+            let chosen = cluster().state().read(|state| choose_for_hold(state, &facts, Msat(1_000), 3, 0));
+            chosen.map(|chosen| chosen.hints.iter().map(|hint| hint.node.0[0]).collect::<Vec<_>>())
+        };
+        assert_eq!(named(&[1]).unwrap(), [2]);
+        assert!(named(&[1, 2]).unwrap_err().to_string().contains("needs an LND front node"));
     }
 
     #[test]

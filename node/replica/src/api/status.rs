@@ -9,6 +9,7 @@ use mux_proto::mux::v1 as proto;
 use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::State;
 use mux_raft::machine::model::{FrontNode, FrontNodeMode};
+use mux_raft::types::NodePubkey;
 use tonic::Response;
 
 /// `mux.v1.ClusterService/GetStatus`: reads this replica's local state and needs no quorum.
@@ -16,7 +17,7 @@ pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse
     let raft = context.consensus.status().borrow().clone();
     let links = (context.links)();
     let config = &context.config;
-    let status = context.read(|state| proto::GetStatusResponse {
+    let mut status = context.read(|state| proto::GetStatusResponse {
         cluster_id: view::bytes(&config.cluster_id),
         replica_id: raft.id,
         pub_key: view::bytes(&context.keys.node_pubkey().0),
@@ -39,6 +40,10 @@ pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse
         restoration: backup::restoration(state),
         feature_level: state.feature_level().into(),
     });
+    for front in &mut status.front_nodes {
+        front.kind =
+            NodePubkey::try_from(&*front.pub_key).map(|node| context.kind_of(&node)).unwrap_or_default();
+    }
     Response::new(status)
 }
 
@@ -103,5 +108,6 @@ fn front_node(state: &State, links: &[LinkStatus], front: &FrontNode) -> proto::
         link_state: link.map_or_else(String::new, LinkStatus::text),
         healthy: state.healthy_front_nodes().any(|healthy| healthy.node == front.node),
         disabled: state.front_node_mode(&front.node) == FrontNodeMode::Disabled,
+        kind: String::new(),
     }
 }

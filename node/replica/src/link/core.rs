@@ -37,6 +37,7 @@ use mux_raft::consensus::{Committed, ProposeError};
 use mux_raft::machine::command::ChainTip;
 use mux_raft::machine::{Command, RequestId, State};
 use mux_raft::types::{BlockHeight, CircuitKey, NodePubkey, ReplicaId, SessionId};
+use muxd_front_node::NodeKind;
 pub(crate) use muxd_lightning::htlc::HtlcId;
 use muxd_lightning::screen::HtlcScreener;
 pub(crate) use offers::ScreenResult;
@@ -74,6 +75,8 @@ pub(crate) struct CoreConfig {
 /// The state machine of one link. The module documentation lists its invariants.
 pub(crate) struct LinkCore {
     config: CoreConfig,
+    /// The implementation of the node on the latest connection.
+    pub(crate) kind: NodeKind,
     screener: Arc<dyn HtlcScreener>,
     stream: Option<StreamState>,
     quorum: bool,
@@ -118,6 +121,7 @@ impl LinkCore {
     pub(crate) fn new(config: CoreConfig, screener: Arc<dyn HtlcScreener>) -> Self {
         Self {
             config,
+            kind: NodeKind::default(),
             screener,
             stream: None,
             quorum: false,

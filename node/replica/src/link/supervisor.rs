@@ -355,6 +355,8 @@ impl Supervisor {
                     &self.parts.front,
                     Arc::clone(&self.parts.consensus),
                 );
+                self.core.kind = client.kind();
+                self.metrics.kind(client.kind());
                 self.client = Some(*client);
                 self.is_checked = is_checked;
                 self.listed_at = Instant::now();

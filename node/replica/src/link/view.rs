@@ -4,7 +4,7 @@ use super::lnd_calls::{firewall, graph};
 use super::reach::{ChannelList, Reach};
 use mux_raft::consensus::Consensus;
 use mux_raft::types::NodePubkey;
-use muxd_front_node::{FrontNodeConfig, LndClient};
+use muxd_front_node::{FrontNodeConfig, LndClient, NodeKind};
 use parking_lot::RwLock;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -16,6 +16,8 @@ pub(crate) struct FrontNodeView {
     pub(crate) node: NodePubkey,
     pub(crate) alias: String,
     pub(crate) zone: String,
+    /// `None` until this replica has connected to the node.
+    pub(crate) kind: Option<NodeKind>,
     /// `None` while the node is unreachable.
     pub(crate) client: Option<LndClient>,
     /// `None` until LND has listed its channels on this connection.
@@ -27,7 +29,11 @@ type SharedReach = Arc<RwLock<Option<Reach>>>;
 
 /// A link's current connection, if any. Clones refer to the same value.
 #[derive(Clone, Default)]
-pub(super) struct CurrentConnection(Arc<RwLock<Option<Connection>>>);
+pub(super) struct CurrentConnection {
+    connection: Arc<RwLock<Option<Connection>>>,
+    /// The node's implementation, which stays known after the connection is lost.
+    kind: Arc<RwLock<Option<NodeKind>>>,
+}
 
 /// A connection with its background task, which ends when this is dropped.
 struct Connection {
@@ -59,25 +65,28 @@ impl CurrentConnection {
                 graph::follow_reach(&lnd, node, listed, |reach| *published.write() = Some(reach))
             );
         }));
-        *self.0.write() = Some(Connection { client, lists, reach, _task: AbortOnDropHandle::new(task) });
+        *self.kind.write() = Some(client.kind());
+        *self.connection.write() =
+            Some(Connection { client, lists, reach, _task: AbortOnDropHandle::new(task) });
     }
 
     pub(super) fn lost(&self) {
-        *self.0.write() = None;
+        *self.connection.write() = None;
     }
 
     pub(super) fn listed(&self, list: ChannelList) {
-        if let Some(connection) = &*self.0.read() {
+        if let Some(connection) = &*self.connection.read() {
             connection.lists.send_replace(list);
         }
     }
 
     pub(super) fn view(&self, front: &FrontNodeConfig) -> FrontNodeView {
-        let connection = self.0.read();
+        let connection = self.connection.read();
         FrontNodeView {
             node: front.node,
             alias: front.alias.clone(),
             zone: front.zone.clone(),
+            kind: *self.kind.read(),
             client: connection.as_ref().map(|connection| connection.client.clone()),
             reach: connection.as_ref().and_then(|connection| *connection.reach.read()),
         }

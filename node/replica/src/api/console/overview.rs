@@ -120,6 +120,7 @@ fn front_node(
         link_owner: owner.unwrap_or(0),
         standbys: links().filter(|(_, link)| link.is_standby).map(|(id, _)| id).collect(),
         has_proxy: links().any(|(_, link)| link.has_proxy),
+        kind: view.and_then(|view| view.kind).map(|kind| kind.label().to_owned()).unwrap_or_default(),
         problem: problem.to_owned(),
         block_height: front.tip.map_or(0, |tip| tip.height),
         held_htlcs: state.held_count(&front.node),

@@ -95,7 +95,7 @@ fn describe(
             "all hints are taken by nodes with more liquidity"
         }
         Some(_) => {
-            "all hints are taken: other nodes add a zone or peer, have a better peer score, or have their turn"
+            "all hints are taken: other nodes add an implementation, zone or peer, have a better peer score, or have their turn"
         }
     };
     let main_peer = known.reach.and_then(|reach| reach.main_peer);

@@ -30,8 +30,10 @@ async fn deliver(
     let mut applied = context.consensus.state().watch();
     loop {
         applied.mark_unchanged();
-        let tip =
-            context.read(info::best_tip).map(|tip| BlockEpoch { hash: bytes(&tip.hash), height: tip.height });
+        let tip = context
+            .read(info::best_tip)
+            .filter(|tip| tip.hash != [0; 32])
+            .map(|tip| BlockEpoch { hash: bytes(&tip.hash), height: tip.height });
         let next = match (tip, &last) {
             (Some(tip), Some(last)) if tip.height.saturating_sub(last.height) > 1 => {
                 block_at(context, last.height + 1).await

@@ -65,7 +65,7 @@ async fn follow_all(context: Arc<Context>, events: broadcast::Sender<Event>) {
     let mut streams = BTreeMap::<NodePubkey, AbortOnDropHandle<()>>::new();
     loop {
         let mut earlier = std::mem::take(&mut streams);
-        for node in relay::front_nodes(&context) {
+        for node in relay::serving(&context, PATH) {
             let Some(client) = node.client else { continue };
             let open = || AbortOnDropHandle::new(tokio::spawn(follow(client, node.alias, events.clone())));
             let running = earlier.remove(&node.node).filter(|task| !task.is_finished());

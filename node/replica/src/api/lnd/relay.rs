@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use mux_raft::types::NodePubkey;
-use muxd_front_node::{LndError, Refusal};
+use muxd_front_node::{LndError, NodeKind, Refusal};
 use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -24,6 +24,9 @@ const MISSING: &str = "mux-missing-front-nodes";
 /// The maximum number of concurrent calls from this replica to one front node. Applications must not be able to slow
 /// down the calls that HTLCs wait for.
 const CALLS_PER_NODE_MAX: usize = 2;
+
+/// The calls for which a Core Lightning node's response is complete enough for applications.
+const CLN_CALLS: [&str; 2] = ["/lnrpc.Lightning/ListChannels", "/lnrpc.Lightning/GetChanInfo"];
 
 /// The time for a front node to respond, including the wait for earlier calls. It is below LNbits' timeout of 5 s.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -102,6 +105,21 @@ pub(super) fn front_nodes(context: &Context) -> Vec<FrontNodeView> {
     all
 }
 
+/// Returns the front nodes that serve the call with this gRPC path.
+pub(super) fn serving(context: &Context, path: &str) -> Vec<FrontNodeView> {
+    let mut nodes = front_nodes(context);
+    nodes.retain(|node| node.kind != Some(NodeKind::Cln) || CLN_CALLS.contains(&path));
+    nodes
+}
+
+/// Returns the error for a call that only LND serves, if all front nodes run Core Lightning.
+fn require_server(context: &Context, serving: &[FrontNodeView], path: &str) -> Result<(), Status> {
+    if serving.is_empty() && !front_nodes(context).is_empty() {
+        return Err(Status::unimplemented(format!("{path} needs an LND front node")));
+    }
+    Ok(())
+}
+
 /// Calls every front node, and combines the responses with `merge`. Front nodes that fail are listed in a response
 /// header. A missing permission fails the whole call, because the response would otherwise stay incomplete unnoticed.
 pub(super) async fn merged<In, Out>(
@@ -114,7 +132,8 @@ where
     In: Message + Clone + 'static,
     Out: Message + Default + 'static,
 {
-    let nodes = front_nodes(context);
+    let nodes = serving(context, path);
+    require_server(context, &nodes, path)?;
     let responses = join_all(nodes.iter().map(|node| call(context, node, path, request.clone()))).await;
     let (mut all, mut missing, mut worst) = (Out::default(), Vec::new(), Failure::Unreachable);
     for (node, response) in nodes.iter().zip(responses) {
@@ -138,7 +157,8 @@ where
     In: Message + Clone + 'static,
     Out: Message + Default + 'static,
 {
-    let nodes = front_nodes(context);
+    let nodes = serving(context, path);
+    require_server(context, &nodes, path)?;
     let mut calls = FuturesUnordered::new();
     for node in &nodes {
         calls.push(call(context, node, path, request.clone()));

@@ -45,6 +45,8 @@ pub(crate) enum ScreenResult {
     Archived(Box<ArchivedInvoice>),
     /// The HTLC is not in the archive, and was validated with this result. The records are the payer's.
     Screened(Screened, CustomRecords),
+    /// The HTLC is for a hold invoice, which this front node cannot carry.
+    Barred,
 }
 
 /// Maximum number of HTLCs in all `OfferHtlcs` proposals in flight.
@@ -247,6 +249,10 @@ impl LinkCore {
                 let action = ResponseAction::Reject { failure: failure.clone(), cause: *cause };
                 self.answer(htlc, action, state, now);
             }
+            OfferStage::Barred if may_fail && now.saturating_sub(offer.since) >= TEMPORARY_AFTER_MS => {
+                let reason = FailReason::Temporary { cause: TemporaryCause::GateClosed };
+                self.answer(htlc, ResponseAction::Fail(reason), state, now);
+            }
             OfferStage::Queued if may_fail && is_late => {
                 tracing::warn!(
                     circuit_key = %key, payment_hash = %offer.hash, in_doubt,
@@ -255,6 +261,7 @@ impl LinkCore {
                 self.answer(htlc, ResponseAction::Fail(FailReason::MppTimeout), state, now);
             }
             OfferStage::Rejected { .. }
+            | OfferStage::Barred
             | OfferStage::Screening(_)
             | OfferStage::Queued
             | OfferStage::Proposed(_)
@@ -312,6 +319,12 @@ impl LinkCore {
         let (screened, records) = match result {
             ScreenResult::Archived(archived) => return self.answer_archived(htlc, &archived, state, now),
             ScreenResult::Screened(screened, records) => (screened, records),
+            ScreenResult::Barred if offer.on_chain => return self.forget(htlc),
+            ScreenResult::Barred => {
+                tracing::warn!(payment_hash = %offer.hash, "refusing a part of a hold invoice at a Core Lightning node");
+                offer.stage = OfferStage::Barred;
+                return;
+            }
         };
         match screened {
             Screened::Foreign | Screened::Silent => self.not_ours(htlc, state, now),

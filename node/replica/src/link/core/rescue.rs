@@ -10,6 +10,7 @@ use mux_raft::machine::model::{FinalState, Htlc, LND_INTERCEPT_DELTA, Verdict};
 use mux_raft::machine::{Command, State};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{BlockHeight, CircuitKey, LogTimeMs, Msat, PaymentHash, PaymentSecret, Preimage};
+use muxd_front_node::NodeKind;
 use muxd_front_node::deltas::{LND_BROADCAST_DELTA, RESCUE_MARGIN_MIN};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,6 +79,8 @@ pub(crate) enum RescueRemedy {
     Owner,
     /// An operator must force-close the channel, because `links.rescue` is off or the macaroon does not permit it.
     Operator,
+    /// Core Lightning force-closes the channel and claims the HTLC by itself.
+    Node,
 }
 
 impl RescueRemedy {
@@ -96,6 +99,10 @@ impl RescueRemedy {
             }
             Self::Owner => "the link owner force-closes the channel if its macaroon permits it",
             Self::Operator => "force-close its channel",
+            Self::Node => {
+                "Core Lightning force-closes the channel and claims the HTLC by itself: check that it runs, and that \
+                 its wallet can pay the fee"
+            }
         }
     }
 }
@@ -180,7 +187,9 @@ impl LinkCore {
 
     fn remedy_for(&self, htlc: &Htlc) -> RescueRemedy {
         let is_owner = self.stream.as_ref().is_some_and(|stream| stream.up.is_some() || stream.degraded);
-        if htlc.on_chain {
+        if self.kind == NodeKind::Cln {
+            RescueRemedy::Node
+        } else if htlc.on_chain {
             RescueRemedy::Claim
         } else if htlc.incoming_amount_msat < DUST_LIMIT {
             RescueRemedy::Peer

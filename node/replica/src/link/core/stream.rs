@@ -97,6 +97,8 @@ pub(super) enum OfferStage {
     Waiting,
     /// Being validated by the background job with this id.
     Screening(u64),
+    /// For a hold invoice that this front node cannot carry, and waiting to be failed back.
+    Barred,
     /// Queued for the next `OfferHtlcs` proposal.
     Queued,
     /// Part of the proposal with this id.

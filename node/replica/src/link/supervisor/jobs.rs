@@ -10,11 +10,14 @@ use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::consensus::{Committed, Consensus, ProposeError};
 use mux_raft::fault;
 use mux_raft::machine::Command;
+use mux_raft::machine::model::InvoiceKind;
 use mux_raft::trace;
 use mux_raft::types::{CircuitKey, NodePubkey, PaymentHash, ReplicaId};
 use muxd_front_node::LndClient;
+use muxd_front_node::NodeKind;
 use muxd_front_node::stream::AnswerSender;
 use muxd_lightning::htlc::HtlcRequest;
+use muxd_lightning::screen::Screened;
 use muxd_lightning::screen::{HtlcScreener, ScreenContext};
 use std::sync::Arc;
 use std::time::Duration;
@@ -192,7 +195,7 @@ impl JobSpawner {
     }
 
     /// Validates HTLCs on a blocking thread. It checks the archive first, because a recorded decision takes precedence.
-    pub(super) fn screen(&self, node: NodePubkey, jobs: Vec<ScreenJob>) {
+    pub(super) fn screen(&self, node: (NodePubkey, NodeKind), jobs: Vec<ScreenJob>) {
         let (screener, consensus) = (Arc::clone(&self.screener), Arc::clone(&self.consensus));
         let (blocking, events) = (self.blocking.clone(), self.events.clone());
         tokio::spawn(async move {
@@ -258,7 +261,7 @@ impl JobSpawner {
 }
 
 fn screen_all(
-    node: NodePubkey,
+    (node, kind): (NodePubkey, NodeKind),
     jobs: Vec<ScreenJob>,
     screener: &dyn HtlcScreener,
     consensus: &dyn Consensus,
@@ -269,13 +272,23 @@ fn screen_all(
         let key = CircuitKey { node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
         let cell = consensus.state();
         let tip = cell.read(|state| *state.archive_tip());
-        let result = match cell.archive().invoice_of(&tip, &key) {
-            Ok(Some(archived)) => ScreenResult::Archived(Box::new(archived)),
-            Ok(None) => {
-                let (screened, records) =
-                    screening.in_scope(|| screener.screen_with_records(&request, &context));
-                ScreenResult::Screened(screened, records)
+        let result = cell.archive().invoice_of(&tip, &key).and_then(|archived| {
+            if let Some(archived) = archived {
+                return Ok(ScreenResult::Archived(Box::new(archived)));
             }
+            let (screened, records) = screening.in_scope(|| screener.screen_with_records(&request, &context));
+            // An invoice whose preimage the application supplied has the same terms as a hold invoice.
+            if let Screened::Offer(offer) = &screened
+                && offer.terms.kind == InvoiceKind::Hold
+                && !kind.carries_holds()
+                && cell.find_invoice(&offer.hash)?.is_none_or(|found| found.invoice.needs_preimage())
+            {
+                return Ok(ScreenResult::Barred);
+            }
+            Ok(ScreenResult::Screened(screened, records))
+        });
+        let result = match result {
+            Ok(result) => result,
             // An archive error stops the replica. Until then, it is safe not to respond.
             Err(error) => {
                 tracing::error!(circuit_key = %key, %error, "cannot read the decision for an HTLC from the archive");

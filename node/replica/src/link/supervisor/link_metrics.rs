@@ -1,6 +1,7 @@
 use crate::link::core::HtlcResponse;
 use crate::link::lnd_calls::watch::InboundLiquidity;
 use metrics::{counter, gauge, histogram};
+use muxd_front_node::NodeKind;
 use std::time::Duration;
 
 pub(super) struct LinkMetrics {
@@ -23,6 +24,10 @@ impl LinkMetrics {
         }
         histogram!("mux_lnd_stream_gap_seconds", "node" => metrics.node.clone()).record_many(0.0, 0);
         metrics
+    }
+
+    pub(super) fn kind(&self, kind: NodeKind) {
+        gauge!("mux_front_node_info", "node" => self.node.clone(), "kind" => kind.label()).set(1.0);
     }
 
     pub(super) fn intercepted(&self) {

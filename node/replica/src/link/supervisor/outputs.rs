@@ -59,7 +59,7 @@ impl Supervisor {
             }
         }
         if !screen.is_empty() {
-            self.jobs.screen(self.parts.front.node, screen);
+            self.jobs.screen((self.parts.front.node, self.core.kind), screen);
         }
     }
 

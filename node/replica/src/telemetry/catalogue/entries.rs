@@ -236,6 +236,11 @@ pub const CATALOGUE: &[Metric] = &[
         "Channels of a front node on which incomplete payments use their whole share of the HTLC slots",
     ),
     gauge(
+        "mux_front_node_info",
+        &["node", "kind"],
+        "1 once this replica has connected to a front node; `kind` is lnd or cln",
+    ),
+    gauge(
         "mux_front_node_unverified_channels",
         &["node"],
         "Channels that may not carry hold invoices until LND restarts, because LND may have restarted while they were opening",

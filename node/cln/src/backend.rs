@@ -1,0 +1,87 @@
+//! The proxy's backend for CLN: an in-process gRPC service with the calls that the proxy and the replicas make to LND.
+//!
+//! * `service` authenticates and routes the calls. `client` is the connection to the plugin.
+//! * `session` lasts as long as the proxy's interceptor stream. `interceptor` passes its HTLCs and answers.
+//! * `ledger` derives each HTLC's final resolution, which CLN does not record. `books` feeds and saves it.
+//! * `channel_ids` gives each channel an id that never changes. `channels` and `graph` convert CLN's lists.
+//! * `store` keeps the ledger and the ids in CLN's datastore, so the proxy needs no state of its own.
+
+mod books;
+mod channel_ids;
+mod channels;
+mod client;
+mod graph;
+mod interceptor;
+mod ledger;
+mod service;
+mod session;
+mod store;
+
+use crate::frames::Socket;
+use futures::future::BoxFuture;
+use mux_raft::network::{ChannelError, PeerChannel};
+use muxd_front_node::{EndpointConfig, LndError, LndListener, LndNet};
+use service::Backend;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fmt, io};
+use tokio::net::UnixStream;
+
+/// A function that connects to the plugin.
+type Connect = Box<dyn Fn() -> BoxFuture<'static, io::Result<Socket>> + Send + Sync>;
+
+/// The transport from a proxy to its CLN. Clones share one backend.
+#[derive(Clone)]
+pub struct ClnNet(Arc<Backend>);
+
+impl ClnNet {
+    /// Creates a backend for the plugin at `socket`. It accepts only calls with this macaroon.
+    #[must_use]
+    pub fn at(socket: PathBuf, macaroon: Vec<u8>) -> Self {
+        let connect = move || {
+            let socket = socket.clone();
+            async move {
+                let explain =
+                    |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", socket.display()));
+                Ok(Box::new(UnixStream::connect(&socket).await.map_err(explain)?) as Socket)
+            }
+        };
+        Self::new(connect, macaroon)
+    }
+
+    /// Creates a backend that reaches the plugin through `connect`.
+    pub fn new<F>(connect: impl Fn() -> F + Send + Sync + 'static, macaroon: Vec<u8>) -> Self
+    where
+        F: Future<Output = io::Result<Socket>> + Send + 'static,
+    {
+        Self(Arc::new(Backend::new(Box::new(move || Box::pin(connect())), macaroon)))
+    }
+}
+
+impl fmt::Debug for ClnNet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ClnNet")
+    }
+}
+
+#[async_trait::async_trait]
+impl LndNet for ClnNet {
+    fn listener(&self, _: &EndpointConfig) -> Arc<dyn LndListener> {
+        Arc::new(self.clone())
+    }
+
+    async fn macaroon(&self, _: &Path) -> io::Result<Vec<u8>> {
+        Ok(self.0.macaroon().to_vec())
+    }
+}
+
+#[async_trait::async_trait]
+impl LndListener for ClnNet {
+    async fn connect(&self) -> Result<PeerChannel, LndError> {
+        let backend = Arc::clone(&self.0);
+        Ok(PeerChannel::new(tower::service_fn(move |request| {
+            let backend = Arc::clone(&backend);
+            async move { Ok::<_, ChannelError>(backend.serve(request).await) }
+        })))
+    }
+}

@@ -1,0 +1,108 @@
+//! Gives each channel an id that never changes, because the id is part of an HTLC's circuit key in the Raft log.
+//!
+//! CLN names a channel by its current scid, which changes when a zero-conf channel confirms and with each splice. The
+//! id is the scid under which the backend first saw the channel, or an alias if it had none.
+
+use crate::rpc::{PeerChannel, Scid};
+use mux_raft::types::NodePubkey;
+use muxd_lightning::keys::SCID_BLOCK_MAX;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The first alias. LND's aliases start here too, above all real and virtual scids.
+const FIRST_ALIAS: u64 = (SCID_BLOCK_MAX as u64 + 1) << 40;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct KnownChannel {
+    pub(super) id: u64,
+    pub(super) peer: NodePubkey,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ChannelIds {
+    by_channel_id: BTreeMap<String, u64>,
+    peers: BTreeMap<u64, NodePubkey>,
+    /// The ids by the scids and aliases that CLN has listed.
+    by_scid: BTreeMap<Scid, u64>,
+}
+
+impl ChannelIds {
+    pub(super) fn insert(&mut self, channel_id: String, channel: KnownChannel) {
+        self.by_channel_id.insert(channel_id, channel.id);
+        self.peers.insert(channel.id, channel.peer);
+    }
+
+    /// Chooses the id of a channel that has none, unless the channel has not opened yet.
+    pub(super) fn choose(&self, channel: &PeerChannel) -> Option<KnownChannel> {
+        if self.of_channel(&channel.channel_id).is_some() || !channel.has_opened() {
+            return None;
+        }
+        // After a reorganization, another channel may have had this scid.
+        let mut candidates = channel.short_channel_id.map(|scid| scid.0).into_iter().chain(FIRST_ALIAS..);
+        Some(KnownChannel { id: candidates.find(|id| !self.peers.contains_key(id))?, peer: channel.peer_id? })
+    }
+
+    /// Notes the current names of a listed channel, and returns its id.
+    pub(super) fn note(&mut self, channel: &PeerChannel) -> Option<u64> {
+        let is_original = |id: &u64| channel.has_opened() && self.peers.get(id) == channel.peer_id.as_ref();
+        let id = self.of_channel(&channel.channel_id).filter(is_original)?;
+        self.by_scid.extend(
+            [channel.short_channel_id, channel.alias.local].into_iter().flatten().map(|scid| (scid, id)),
+        );
+        Some(id)
+    }
+
+    /// Forgets the scids until the next list, because they may now name other channels.
+    pub(super) fn forget_scids(&mut self) {
+        self.by_scid.clear();
+    }
+
+    pub(super) fn of_channel(&self, channel_id: &str) -> Option<u64> {
+        self.by_channel_id.get(channel_id).copied()
+    }
+
+    pub(super) fn of_scid(&self, scid: Scid) -> Option<u64> {
+        self.by_scid.get(&scid).copied()
+    }
+
+    pub(super) const fn peers(&self) -> &BTreeMap<u64, NodePubkey> {
+        &self.peers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_survives_new_scids_and_is_never_shared() {
+        let mut ids = ChannelIds::default();
+        let mut list = |channel_id: &str, scid: Option<u64>| {
+            let channel = PeerChannel {
+                channel_id: channel_id.into(),
+                peer_id: Some(NodePubkey([2; 33])),
+                state: "CHANNELD_NORMAL".into(),
+                short_channel_id: scid.map(Scid),
+                ..PeerChannel::default()
+            };
+            ids.choose(&channel).into_iter().for_each(|new| ids.insert(channel_id.into(), new));
+            ids.note(&channel).unwrap()
+        };
+        assert_eq!([list("a", None), list("a", Some(5))], [FIRST_ALIAS; 2]);
+        assert_eq!([list("b", Some(6)), list("b", Some(7))], [6; 2]);
+        assert_eq!(list("c", Some(6)), FIRST_ALIAS + 1);
+        assert_eq!([5, 6, 7].map(|scid| ids.of_scid(Scid(scid)).unwrap()), [FIRST_ALIAS, FIRST_ALIAS + 1, 6]);
+    }
+
+    #[test]
+    fn an_unfunded_copy_of_a_channel_id_gets_no_id() {
+        let peer_id = Some(NodePubkey([2; 33]));
+        let copy = PeerChannel { peer_id, state: "CHANNELD_SHUTTING_DOWN".into(), ..PeerChannel::default() };
+        let original = PeerChannel { short_channel_id: Some(Scid(5)), ..copy.clone() };
+        let mut ids = ChannelIds::default();
+        assert_eq!(ids.choose(&copy), None);
+        ids.insert(String::new(), ids.choose(&original).unwrap());
+        let of_stranger = PeerChannel { peer_id: Some(NodePubkey([3; 33])), ..original.clone() };
+        assert_eq!([original, copy, of_stranger].map(|channel| ids.note(&channel)), [Some(5), None, None]);
+    }
+}

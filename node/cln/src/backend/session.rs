@@ -1,0 +1,160 @@
+//! The backend's state while the proxy intercepts on one connection to the plugin.
+
+use super::channel_ids::ChannelIds;
+use super::client::{PluginClient, lost};
+use super::interceptor::{HeldHtlcs, RequestSender};
+use super::ledger::{Ledger, Revision};
+use super::store::Store;
+use crate::rpc::{Block, PeerChannel, PeerChannels};
+use mux_proto::lnrpc::{Chain, ChannelAcceptRequest, ChannelEventUpdate, GetInfoResponse};
+use mux_proto::routerrpc::HtlcEvent;
+use mux_raft::types::{BlockHeight, NodePubkey};
+use muxd_front_node::gate::{CLN_PREFIX, check_cln_version};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use tokio::sync::{Notify, broadcast, mpsc, watch};
+use tonic::Status;
+
+/// The number of events that a subscriber may fall behind. Its stream then ends, and it reconciles by lists.
+const EVENTS_QUEUED_MAX: usize = 4_096;
+
+/// The result of `getinfo`.
+#[derive(Debug, Deserialize)]
+pub(super) struct Info {
+    id: NodePubkey,
+    #[serde(default)]
+    alias: String,
+    version: String,
+    network: String,
+    blockheight: BlockHeight,
+    warning_bitcoind_sync: Option<String>,
+    warning_lightningd_sync: Option<String>,
+}
+
+impl Info {
+    /// Calls `getinfo`, and checks CLN's version.
+    pub(super) async fn checked(plugin: &PluginClient) -> Result<Self, Status> {
+        let info: Self = plugin.call("getinfo", json!({})).await?;
+        check_cln_version(&info.version).map_err(Status::failed_precondition)?;
+        Ok(info)
+    }
+}
+
+pub(super) struct Session {
+    pub(super) plugin: PluginClient,
+    pub(super) node: NodePubkey,
+    pub(super) ids: Mutex<ChannelIds>,
+    /// Held while new channel ids are saved.
+    naming: tokio::sync::Mutex<()>,
+    /// The proxy's interceptor stream.
+    pub(super) requests: RequestSender,
+    pub(super) held: Mutex<HeldHtlcs>,
+    pub(super) ledger: Mutex<Ledger>,
+    /// The last revision of the ledger that CLN has stored.
+    pub(super) saved: watch::Sender<Revision>,
+    pub(super) needs_save: Notify,
+    pub(super) needs_check: Notify,
+    /// The last block. Its hash is empty if the plugin has not seen the block arrive.
+    pub(super) block: watch::Sender<Block>,
+    /// The number of HTLCs offered so far. It stands in for the commitment numbers, which CLN does not list.
+    pub(super) offers: AtomicU64,
+    pub(super) htlc_events: broadcast::Sender<HtlcEvent>,
+    pub(super) channel_events: broadcast::Sender<ChannelEventUpdate>,
+    /// The firewall's stream of channel openings, while its policy is on.
+    pub(super) acceptor: Mutex<Option<mpsc::Sender<ChannelAcceptRequest>>>,
+}
+
+impl Session {
+    /// Loads the stored state. The plugin must have granted this connection its hook calls, so that no other proxy writes.
+    pub(super) async fn load(
+        plugin: PluginClient,
+        info: &Info,
+        requests: RequestSender,
+    ) -> Result<Self, Status> {
+        let mut ids = ChannelIds::default();
+        Store(&plugin).channels().await?.into_iter().for_each(|(name, channel)| ids.insert(name, channel));
+        let session = Self {
+            ledger: Mutex::new(Store(&plugin).ledger().await?),
+            plugin,
+            node: info.id,
+            ids: Mutex::new(ids),
+            naming: tokio::sync::Mutex::default(),
+            requests,
+            held: Mutex::default(),
+            saved: watch::Sender::default(),
+            needs_save: Notify::new(),
+            needs_check: Notify::new(),
+            block: watch::Sender::new(Block { height: info.blockheight, hash: String::new() }),
+            offers: AtomicU64::new(0),
+            htlc_events: broadcast::Sender::new(EVENTS_QUEUED_MAX),
+            channel_events: broadcast::Sender::new(EVENTS_QUEUED_MAX),
+            acceptor: Mutex::default(),
+        };
+        session.skip_old_moves().await?;
+        session.list_channels(None).await?;
+        Ok(session)
+    }
+
+    pub(super) const fn store(&self) -> Store<'_> {
+        Store(&self.plugin)
+    }
+
+    /// Returns when CLN has stored this revision of the ledger.
+    pub(super) async fn save(&self, revision: Revision) -> Result<(), Status> {
+        if *self.saved.borrow() >= revision {
+            return Ok(());
+        }
+        self.needs_save.notify_one();
+        let mut saved = self.saved.subscribe();
+        let saved = self.plugin.closed.run_until_cancelled(saved.wait_for(|saved| *saved >= revision)).await;
+        saved.map(drop).ok_or_else(lost)
+    }
+
+    /// Lists the channels that have opened, by id, with one peer or with all.
+    pub(super) async fn list_channels(
+        &self,
+        peer: Option<NodePubkey>,
+    ) -> Result<BTreeMap<u64, PeerChannel>, Status> {
+        let params = peer.map_or_else(|| json!({}), |peer| json!({ "id": peer }));
+        let PeerChannels { channels } = self.plugin.call("listpeerchannels", params).await?;
+        if channels.iter().any(|channel| self.ids.lock().choose(channel).is_some()) {
+            let _naming = self.naming.lock().await;
+            for channel in &channels {
+                let Some(new) = self.ids.lock().choose(channel) else { continue };
+                self.store().put_channel(&channel.channel_id, new).await?;
+                self.ids.lock().insert(channel.channel_id.clone(), new);
+            }
+        }
+        let mut ids = self.ids.lock();
+        Ok(channels.into_iter().filter_map(|channel| Some((ids.note(&channel)?, channel))).collect())
+    }
+
+    pub(super) async fn info(&self) -> Result<GetInfoResponse, Status> {
+        let info = Info::checked(&self.plugin).await?;
+        let block = self.block.borrow().clone();
+        let network = if info.network == "bitcoin" { "mainnet".to_owned() } else { info.network };
+        Ok(GetInfoResponse {
+            identity_pubkey: info.id.to_string(),
+            alias: info.alias,
+            block_height: info.blockheight,
+            block_hash: hex::encode(block.hash_at(info.blockheight)),
+            synced_to_chain: info.warning_bitcoind_sync.or(info.warning_lightningd_sync).is_none(),
+            version: format!("{CLN_PREFIX}{}", info.version),
+            chains: vec![Chain { chain: "bitcoin".into(), network }],
+            require_htlc_interceptor: true,
+            store_final_htlc_resolutions: true,
+            ..GetInfoResponse::default()
+        })
+    }
+}
+
+impl Block {
+    /// Returns the hash in display order if this is the block at `height`, and otherwise zeros.
+    pub(super) fn hash_at(&self, height: BlockHeight) -> [u8; 32] {
+        let hash = hex::decode(&self.hash).ok().and_then(|hash| hash.try_into().ok());
+        hash.filter(|_| self.height == height).unwrap_or_default()
+    }
+}

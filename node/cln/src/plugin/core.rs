@@ -1,0 +1,340 @@
+//! The plugin's rules, without I/O.
+//!
+//! * An HTLC with a virtual scid waits for a proxy, and is offered again to each proxy that connects.
+//! * Forwards and channel openings wait only while a proxy is connected.
+//! * Everything else continues at once, including calls that the plugin cannot parse.
+//!
+//! The plugin never responds with an error or a malformed result, because either aborts `lightningd`.
+
+use crate::frames::frame;
+use crate::protocol::{Answer, CallId, DATASTORE_PREFIX, Event, FromPlugin, ToPlugin, VERSION};
+use crate::rpc::{Block, HookCall, PeerChannels};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeMap;
+
+pub(super) const HOOKS: [&str; 3] = ["htlc_accepted", "openchannel", "openchannel2"];
+
+pub(super) const NOTIFICATIONS: [&str; 6] =
+    ["block_added", "channel_state_changed", "coin_movement", "connect", "disconnect", "forward_event"];
+
+/// The RPC methods that a proxy may call besides those of the datastore. The proxy faces the network, so it gets no
+/// method that moves funds.
+const READ_METHODS: [&str; 7] = [
+    "getinfo",
+    "listchainmoves",
+    "listchannelmoves",
+    "listchannels",
+    "listnodes",
+    "listpeerchannels",
+    "wait",
+];
+
+/// A forward with fewer blocks before its auto-fail height skips the firewall, because the proxy would not resume it.
+/// CLN accepts such a forward only if `cltv-delta` is far below its default on mainnet.
+const FORWARD_BLOCKS_MIN: u32 = 4;
+
+/// CLN forgets a channel 100 blocks after it has gone on chain, at the earliest. The margin covers a list that is late.
+const REMEMBERED_BLOCKS: u32 = 80;
+
+/// `temporary_channel_failure` with an empty channel update.
+const TEMPORARY_CHANNEL_FAILURE: &str = "10070000";
+
+/// The identifier of a proxy's connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ClientId(u64);
+
+/// An encoded message and its recipient.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Output {
+    Lightningd(String),
+    Rpc(String),
+    Proxy(ClientId, String),
+}
+
+/// A hook call that has no answer yet.
+#[derive(Debug)]
+struct OpenCall {
+    /// The JSON-RPC id.
+    id: Value,
+    /// `None` for a channel opening.
+    htlc: Option<Box<HookCall>>,
+    /// The `channel_id` of the HTLC, from the first list that shows it. A peer can copy the HTLC to another channel.
+    channel: Option<String>,
+    /// The last height at which the HTLC's channel was not on chain.
+    off_chain_at: u32,
+}
+
+/// What the plugin does with a call after a block.
+enum Deadline {
+    Keep,
+    Fail,
+    /// Gives up the call without an answer. CLN frees the HTLCs of a channel that it forgets, and an answer would make
+    /// it use that memory.
+    Abandon,
+}
+
+impl OpenCall {
+    fn deadline(&mut self, height: u32, list: Option<&PeerChannels>) -> Deadline {
+        let Some(call) = &self.htlc else { return Deadline::Keep };
+        let mut is_on_chain = false;
+        if let Some(list) = list {
+            let mut carriers = list.channels.iter().filter(|channel| channel.carries(&call.htlc));
+            let channel = match &self.channel {
+                Some(id) => carriers.find(|channel| channel.channel_id == *id),
+                None => list.carrying(&call.htlc),
+            };
+            let Some(channel) = channel else {
+                let is_ambiguous = self.channel.is_none() && carriers.next().is_some();
+                return if is_ambiguous { Deadline::Keep } else { Deadline::Abandon };
+            };
+            self.channel = Some(channel.channel_id.clone());
+            is_on_chain = channel.is_on_chain();
+        }
+        if !is_on_chain {
+            self.off_chain_at = height;
+        }
+        if height < call.auto_fail_height(is_on_chain) {
+            Deadline::Keep
+        } else if height.saturating_sub(self.off_chain_at) < REMEMBERED_BLOCKS {
+            Deadline::Fail
+        } else {
+            Deadline::Abandon
+        }
+    }
+}
+
+/// The purpose of an RPC request in flight.
+#[derive(Debug)]
+enum Requester {
+    Proxy(ClientId, u64),
+    /// The check of the deadlines of all calls up to this one, which existed when CLN was asked.
+    Deadlines(CallId),
+}
+
+#[derive(Deserialize)]
+struct RpcResponse {
+    id: u64,
+    result: Option<Box<RawValue>>,
+    #[serde(default)]
+    error: Value,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plugin {
+    calls: BTreeMap<CallId, OpenCall>,
+    requests: BTreeMap<u64, Requester>,
+    interceptor: Option<ClientId>,
+    block: Option<Block>,
+    /// Whether another check of the deadlines must follow the one in flight.
+    is_check_due: bool,
+    last_number: u64,
+    outputs: Vec<Output>,
+}
+
+impl Plugin {
+    pub(super) fn take_outputs(&mut self) -> Vec<Output> {
+        std::mem::take(&mut self.outputs)
+    }
+
+    pub(super) fn connect(&mut self) -> ClientId {
+        let client = ClientId(self.next_number());
+        self.send(client, &FromPlugin::Hello { version: VERSION });
+        client
+    }
+
+    pub(super) fn disconnect(&mut self, client: ClientId) {
+        if self.interceptor.take_if(|interceptor| *interceptor == client).is_none() {
+            return;
+        }
+        let is_optional = |call: &OpenCall| call.htlc.as_ref().is_none_or(|htlc| !htlc.is_virtual());
+        let optional: Vec<_> =
+            self.calls.iter().filter(|(_, call)| is_optional(call)).map(|(id, _)| *id).collect();
+        optional.into_iter().for_each(|call| self.answer(call, &Answer::Continue));
+    }
+
+    /// Handles a hook call or a notification.
+    pub(super) fn handle_lightningd(&mut self, message: &str) {
+        let Ok(Value::Object(mut message)) = serde_json::from_str(message) else { return };
+        let (params, id) = (message.remove("params").unwrap_or_default(), message.remove("id"));
+        let method = message.get("method").and_then(Value::as_str).unwrap_or_default();
+        let Some(id) = id else { return self.notified(method, &params[method]) };
+        let call = CallId(self.next_number());
+        let event = match method {
+            "htlc_accepted" => HookCall::deserialize(&params)
+                .ok()
+                .filter(|htlc| self.waits_for_proxy(htlc))
+                .map(|htlc| Event::Htlc(call, Box::new(htlc))),
+            _ => opening(call, &params[method]).filter(|_| self.interceptor.is_some()),
+        };
+        let htlc = if let Some(Event::Htlc(_, htlc)) = &event { Some(htlc.clone()) } else { None };
+        let is_late = htlc.as_ref().is_some_and(|htlc| self.height() >= htlc.auto_fail_height(false));
+        self.calls.insert(call, OpenCall { id, htlc, channel: None, off_chain_at: self.height() });
+        match event {
+            Some(event) => self.publish(event),
+            None => self.answer(call, &Answer::Continue),
+        }
+        if is_late {
+            self.check_deadlines();
+        }
+    }
+
+    fn waits_for_proxy(&self, htlc: &HookCall) -> bool {
+        let has_time = self.height().saturating_add(FORWARD_BLOCKS_MIN) <= htlc.auto_fail_height(false);
+        htlc.is_virtual() || (self.interceptor.is_some() && !htlc.is_for_this_node() && has_time)
+    }
+
+    fn height(&self) -> u32 {
+        self.block.as_ref().map_or(0, |block| block.height)
+    }
+
+    fn notified(&mut self, topic: &str, payload: &Value) {
+        let event = match topic {
+            "block_added" => Block::deserialize(payload).ok().map(Event::Block),
+            "coin_movement" => Some(Event::CoinsMoved),
+            "forward_event" => Deserialize::deserialize(payload).ok().map(Event::Forward),
+            _ => Some(Event::ChannelsChanged),
+        };
+        if let Some(Event::Block(block)) = &event {
+            self.block = Some(block.clone());
+            self.check_deadlines();
+        }
+        event.into_iter().for_each(|event| self.publish(event));
+    }
+
+    pub(super) fn handle_proxy(&mut self, client: ClientId, message: &str) {
+        match serde_json::from_str(message) {
+            Ok(ToPlugin::Intercept) => self.intercept(client),
+            Ok(ToPlugin::Request { id, method, params }) if is_permitted(&method, &params) => {
+                self.request(Requester::Proxy(client, id), &method, &params);
+            }
+            Ok(ToPlugin::Request { id, method, .. }) => {
+                self.send(
+                    client,
+                    &FromPlugin::Response(id, Err(format!("the plugin does not permit {method}"))),
+                );
+            }
+            Ok(ToPlugin::Answer(call, answer)) if self.interceptor == Some(client) => {
+                self.answer(call, &answer)
+            }
+            Ok(ToPlugin::Answer(..) | ToPlugin::Ping) | Err(_) => {}
+        }
+    }
+
+    fn intercept(&mut self, client: ClientId) {
+        self.send(client, &FromPlugin::Intercepting(self.interceptor.is_none()));
+        if self.interceptor.is_some() {
+            return;
+        }
+        self.interceptor = Some(client);
+        let held = self.calls.iter().filter_map(|(id, call)| Some(Event::Htlc(*id, call.htlc.clone()?)));
+        let events: Vec<_> = self.block.clone().map(Event::Block).into_iter().chain(held).collect();
+        events.into_iter().for_each(|event| self.publish(event));
+    }
+
+    /// Handles a message on the RPC connection.
+    pub(super) fn handle_response(&mut self, response: &str) {
+        let Ok(RpcResponse { id, result, error }) = serde_json::from_str(response) else { return };
+        match self.requests.remove(&id) {
+            Some(Requester::Proxy(client, id)) => {
+                let result = result.ok_or_else(|| error["message"].as_str().unwrap_or_default().to_owned());
+                self.send(client, &FromPlugin::Response(id, result));
+            }
+            Some(Requester::Deadlines(last)) => {
+                self.apply_deadlines(
+                    last,
+                    result.and_then(|list| serde_json::from_str(list.get()).ok()).as_ref(),
+                );
+                if self.is_check_due {
+                    self.check_deadlines();
+                }
+            }
+            None => {}
+        }
+    }
+
+    /// Asks for the channels, because an HTLC's deadline depends on whether its channel is on chain.
+    fn check_deadlines(&mut self) {
+        let is_asked = self.requests.values().any(|request| matches!(request, Requester::Deadlines(_)));
+        self.is_check_due = is_asked;
+        if let Some(last) = self.calls.keys().next_back().filter(|_| !is_asked) {
+            self.request(Requester::Deadlines(*last), "listpeerchannels", &json!({}));
+        }
+    }
+
+    /// Fails the HTLCs that have reached their auto-fail height. Otherwise, their peers would force-close.
+    fn apply_deadlines(&mut self, last: CallId, list: Option<&PeerChannels>) {
+        let height = self.height();
+        let calls = self.calls.range_mut(..=last);
+        let deadlines: Vec<_> = calls.map(|(id, call)| (*id, call.deadline(height, list))).collect();
+        for (call, deadline) in deadlines {
+            match deadline {
+                Deadline::Keep => continue,
+                Deadline::Fail => self.answer(call, &Answer::Fail),
+                Deadline::Abandon => drop(self.calls.remove(&call)),
+            }
+            self.publish(Event::Expired(call));
+        }
+    }
+
+    fn answer(&mut self, call: CallId, answer: &Answer) {
+        let Some(OpenCall { id, htlc, .. }) = self.calls.remove(&call) else { return };
+        let result = match (answer, htlc) {
+            (Answer::Settle(preimage), Some(_)) => {
+                json!({ "result": "resolve", "payment_key": hex::encode(preimage) })
+            }
+            (Answer::FailOnion(onion), Some(_)) => {
+                json!({ "result": "fail", "failure_onion": hex::encode(&onion[..]) })
+            }
+            (Answer::FailBadOnion(code), Some(htlc)) => {
+                let message = format!("{code:04x}{}", hex::encode(Sha256::digest(&htlc.onion.next_onion)));
+                json!({ "result": "fail", "failure_message": message })
+            }
+            (Answer::Fail, Some(_)) => {
+                json!({ "result": "fail", "failure_message": TEMPORARY_CHANNEL_FAILURE })
+            }
+            (Answer::Reject(why), None) => json!({ "result": "reject", "error_message": why }),
+            _ => json!({ "result": "continue" }),
+        };
+        self.outputs
+            .push(Output::Lightningd(frame(&json!({ "jsonrpc": "2.0", "id": id, "result": result }))));
+    }
+
+    fn request(&mut self, requester: Requester, method: &str, params: &Value) {
+        let id = self.next_number();
+        self.requests.insert(id, requester);
+        let request = json!({ "jsonrpc": "2.0", "id": id, "method": method, "params": params });
+        self.outputs.push(Output::Rpc(frame(&request)));
+    }
+
+    fn publish(&mut self, event: Event) {
+        if let Some(client) = self.interceptor {
+            self.send(client, &FromPlugin::Event(event));
+        }
+    }
+
+    fn send(&mut self, client: ClientId, message: &FromPlugin) {
+        self.outputs.push(Output::Proxy(client, frame(message)));
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+}
+
+/// Reads the payload of `openchannel` or `openchannel2`.
+fn opening(call: CallId, payload: &Value) -> Option<Event> {
+    let funding_msat = payload.get("funding_msat").or_else(|| payload.get("their_funding_msat"))?.as_u64()?;
+    Some(Event::Opening { call, peer: payload["id"].as_str()?.parse().ok()?, funding_msat })
+}
+
+fn is_permitted(method: &str, params: &Value) -> bool {
+    let is_own_key = params["key"][0] == DATASTORE_PREFIX;
+    READ_METHODS.contains(&method) || (matches!(method, "datastore" | "listdatastore") && is_own_key)
+}
+
+#[cfg(test)]
+mod tests;

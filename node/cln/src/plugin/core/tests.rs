@@ -1,0 +1,149 @@
+use super::*;
+
+const VIRTUAL: &str = "9000000x1x1";
+const EXPIRY: u32 = 200;
+
+fn hook(id: u64, onion: &Value) -> Value {
+    let mut params = json!({
+        "htlc": {
+            "short_channel_id": "100x1x0", "id": id, "amount_msat": 1_000, "cltv_expiry": EXPIRY,
+            "cltv_expiry_relative": -1, "payment_hash": "11".repeat(32),
+        },
+        "onion": { "forward_msat": 900, "outgoing_cltv_value": 150, "next_onion": "00" },
+    });
+    params["onion"].as_object_mut().unwrap().extend(onion.as_object().unwrap().clone());
+    json!({ "id": format!("cln:{id}"), "method": "htlc_accepted", "params": params })
+}
+
+fn to(scid: &str) -> Value {
+    json!({ "short_channel_id": scid })
+}
+
+/// The outputs since the last call: the results for `lightningd`, the RPC requests, and the proxies' events.
+fn outputs(plugin: &mut Plugin) -> (Vec<String>, Vec<Value>, Vec<Event>) {
+    let (mut results, mut requests, mut events) = (Vec::new(), Vec::new(), Vec::new());
+    for output in plugin.take_outputs() {
+        match output {
+            Output::Lightningd(text) => {
+                let response: Value = serde_json::from_str(&text).unwrap();
+                results.push(format!(
+                    "{} {}",
+                    response["id"].as_str().unwrap(),
+                    response["result"]["result"].as_str().unwrap()
+                ));
+            }
+            Output::Rpc(text) => requests.push(serde_json::from_str(&text).unwrap()),
+            Output::Proxy(_, text) => {
+                if let FromPlugin::Event(event) = serde_json::from_str(&text).unwrap() {
+                    events.push(event);
+                }
+            }
+        }
+    }
+    (results, requests, events)
+}
+
+fn intercept(plugin: &mut Plugin) -> ClientId {
+    let client = plugin.connect();
+    plugin.handle_proxy(client, &frame(&ToPlugin::Intercept));
+    client
+}
+
+#[test]
+fn without_a_proxy_only_virtual_htlcs_wait() {
+    let mut plugin = Plugin::default();
+    let mut aliased = hook(3, &to(VIRTUAL));
+    aliased["params"]["forward_to"] = json!("ab".repeat(32));
+    let broken = json!({ "id": "cln:4", "method": "htlc_accepted", "params": { "onion": 7 } });
+    for message in [hook(0, &to(VIRTUAL)), hook(1, &to("100x2x0")), hook(2, &json!({})), aliased, broken] {
+        plugin.handle_lightningd(&message.to_string());
+    }
+    assert_eq!(
+        outputs(&mut plugin).0,
+        ["cln:1 continue", "cln:2 continue", "cln:3 continue", "cln:4 continue"]
+    );
+}
+
+#[test]
+fn a_lost_proxy_releases_its_forwards_and_the_next_one_gets_the_held_htlcs() {
+    let mut plugin = Plugin::default();
+    let first = intercept(&mut plugin);
+    plugin.handle_lightningd(&hook(0, &to(VIRTUAL)).to_string());
+    plugin.handle_lightningd(&hook(1, &to("100x2x0")).to_string());
+    let (results, _, events) = outputs(&mut plugin);
+    assert_eq!((results.len(), events.len()), (0, 2));
+    let Event::Htlc(call, _) = events[0] else { panic!("{events:?}") };
+    let settle = frame(&ToPlugin::Answer(call, Answer::Settle([7; 32])));
+    let second = intercept(&mut plugin);
+    plugin.handle_proxy(second, &settle);
+    plugin.disconnect(second);
+    assert_eq!(outputs(&mut plugin), (vec![], vec![], vec![]), "a second proxy has no effect");
+
+    plugin.disconnect(first);
+    let third = intercept(&mut plugin);
+    assert_eq!(outputs(&mut plugin), (vec!["cln:1 continue".into()], vec![], events[..1].to_vec()));
+    plugin.handle_proxy(third, &json!({ "answer": [call, { "settle": "07" }] }).to_string());
+    plugin.handle_proxy(third, &settle);
+    plugin.handle_proxy(third, &settle);
+    assert_eq!(
+        outputs(&mut plugin).0,
+        ["cln:0 resolve"],
+        "a short preimage and a repeated answer are dropped"
+    );
+}
+
+/// Holds one HTLC, and adds blocks at which these channels carry it. Returns the results and the number of open calls.
+fn after_blocks(blocks: &[(u32, &[(&str, &str)])]) -> (Vec<String>, usize) {
+    let mut plugin = Plugin::default();
+    plugin.handle_lightningd(&hook(0, &to(VIRTUAL)).to_string());
+    let htlc = json!({
+        "direction": "in", "id": 0, "amount_msat": 1_000, "expiry": EXPIRY, "payment_hash": "11".repeat(32), "state": "",
+    });
+    for (height, channels) in blocks {
+        let block =
+            json!({ "method": "block_added", "params": { "block_added": { "height": height, "hash": "" } } });
+        plugin.handle_lightningd(&block.to_string());
+        let channel = |(scid, state)| json!({ "channel_id": scid, "short_channel_id": scid, "state": state, "htlcs": [htlc] });
+        let channels = Vec::from_iter(channels.iter().copied().map(channel));
+        let request = outputs(&mut plugin).1.remove(0);
+        plugin
+            .handle_response(&json!({ "id": request["id"], "result": { "channels": channels } }).to_string());
+    }
+    (outputs(&mut plugin).0, plugin.calls.len())
+}
+
+#[test]
+fn the_deadline_depends_on_the_channel() {
+    // A splice has changed the scid.
+    let (normal, closed) = (&[("150x1x0", "CHANNELD_NORMAL")][..], &[("150x1x0", "ONCHAIN")][..]);
+    let (held, failed) = ((vec![], 1), (vec!["cln:0 fail".to_owned()], 0));
+    assert_eq!(after_blocks(&[(EXPIRY - 20, normal)]), held);
+    assert_eq!(after_blocks(&[(EXPIRY - 19, normal)]), failed);
+    assert_eq!(after_blocks(&[(EXPIRY - 30, normal), (EXPIRY - 1, closed)]), held);
+    assert_eq!(after_blocks(&[(EXPIRY - 30, normal), (EXPIRY, closed)]), failed);
+}
+
+#[test]
+fn an_htlc_that_cln_may_have_freed_gets_no_answer() {
+    let (own, copy) = (("100x1x0", "CHANNELD_NORMAL"), ("101x1x0", "CHANNELD_NORMAL"));
+    assert_eq!(after_blocks(&[(EXPIRY, &[])]), (vec![], 0));
+    assert_eq!(after_blocks(&[(50, &[own, copy]), (EXPIRY - 19, &[copy])]), (vec![], 0));
+    assert_eq!(after_blocks(&[(EXPIRY - 101, &[own]), (EXPIRY, &[(own.0, "ONCHAIN")])]), (vec![], 0));
+}
+
+#[test]
+fn a_proxy_can_neither_spend_nor_touch_other_plugins_data() {
+    let mut plugin = Plugin::default();
+    let client = plugin.connect();
+    for (method, params, is_relayed) in [
+        ("getinfo", json!({}), true),
+        ("datastore", json!({ "key": ["mux", "ledger"] }), true),
+        ("datastore", json!({ "key": ["commando"] }), false),
+        ("listdatastore", json!({}), false),
+        ("listdatastore", json!([["mux"]]), false),
+        ("withdraw", json!({ "key": ["mux"] }), false),
+    ] {
+        plugin.handle_proxy(client, &frame(&ToPlugin::Request { id: 1, method: method.into(), params }));
+        assert_eq!(outputs(&mut plugin).1.len(), usize::from(is_relayed), "{method}");
+    }
+}

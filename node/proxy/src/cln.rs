@@ -1,0 +1,150 @@
+//! The `[cln]` section, and the credentials of a proxy next to Core Lightning, which has none of its own.
+
+use super::config::LndConfig;
+use muxd_common::input::encoded;
+use muxd_common::macaroon::Macaroon;
+use serde::Deserialize;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+const TLS_CERT: &str = "tls.cert";
+const TLS_KEY: &str = "tls.key";
+const MACAROON: &str = "mux.macaroon";
+
+/// The longest path of a Unix socket on Linux.
+pub(super) const SOCKET_BYTES_MAX: usize = 107;
+
+/// The `[cln]` section.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClnConfig {
+    /// The socket of `mux-cln-plugin`.
+    pub socket: PathBuf,
+    /// The directory with the proxy's certificate, key and macaroon.
+    #[serde(default = "default_credentials_dir")]
+    pub credentials_dir: PathBuf,
+    /// PEM file with the CAs of the proxy's clients.
+    #[serde(default)]
+    pub client_ca: Option<PathBuf>,
+}
+
+/// Returns a directory below the one that systemd's `StateDirectory=` names, or else next to the configuration file.
+fn default_credentials_dir() -> PathBuf {
+    PathBuf::from(std::env::var_os("STATE_DIRECTORY").unwrap_or_default()).join("credentials")
+}
+
+impl ClnConfig {
+    /// Resolves the paths against `base`, and describes the node as the rest of the proxy sees it.
+    pub(super) fn into_node(self, base: &Path) -> LndConfig {
+        let (socket, dir) = (base.join(self.socket), base.join(self.credentials_dir));
+        LndConfig {
+            address: socket.display().to_string(),
+            tls_cert: dir.join(TLS_CERT),
+            tls_key: dir.join(TLS_KEY),
+            macaroon: dir.join(MACAROON),
+            allow_remote_unlock: false,
+            client_ca: self.client_ca.as_ref().map(|path| base.join(path)),
+            firewall: super::firewall::FirewallConfig::default(),
+            sending: None,
+            cln: Some(Self { socket, credentials_dir: dir, client_ca: self.client_ca }),
+        }
+    }
+
+    /// Returns whether the proxy has yet to create its credentials.
+    pub(super) fn lacks_credentials(&self) -> bool {
+        match fs::read_dir(&self.credentials_dir) {
+            Ok(mut entries) => entries.next().is_none(),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Returns the macaroon that clients must present. The first call creates all credentials.
+    pub(super) fn macaroon(&self) -> Result<Vec<u8>, String> {
+        let dir = &self.credentials_dir;
+        // Creation fails if a standby that started at the same time was faster.
+        if self.lacks_credentials()
+            && let Err(error) = create_credentials(dir)
+            && self.lacks_credentials()
+        {
+            let remedy = "set cln.credentials_dir to a new directory inside one that the proxy may write to";
+            return Err(format!("cannot create {}: {error}: {remedy}", dir.display()));
+        }
+        let path = dir.join(MACAROON);
+        let file = fs::read(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        let macaroon = encoded::macaroon(&file).to_vec();
+        if !encoded::is_of_lnd(&macaroon) {
+            return Err(format!(
+                "{} is not a macaroon: remove its directory to get new credentials",
+                path.display()
+            ));
+        }
+        Ok(macaroon)
+    }
+}
+
+/// Creates the directory with all its files, or nothing.
+fn create_credentials(dir: &Path) -> io::Result<()> {
+    let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(io::Error::other)?;
+    // The proxy compares the whole macaroon, so it needs no root key.
+    let macaroon = Macaroon::new(&rand::random(), "muxd proxy", rand::random::<[u8; 16]>().into());
+    let draft = dir.with_extension(format!("{:08x}.new", rand::random::<u32>()));
+    DirBuilder::new().recursive(true).mode(0o750).create(&draft)?;
+    let write = |name, mode, bytes: &[u8]| {
+        let mut file = File::options().write(true).create_new(true).mode(mode).open(draft.join(name))?;
+        file.write_all(bytes).and_then(|()| file.sync_all())
+    };
+    let created = write(TLS_CERT, 0o644, identity.cert.pem().as_bytes())
+        .and_then(|()| write(TLS_KEY, 0o600, identity.signing_key.serialize_pem().as_bytes()))
+        .and_then(|()| write(MACAROON, 0o640, &macaroon.to_bytes()))
+        .and_then(|()| File::open(&draft)?.sync_all())
+        .and_then(|()| fs::rename(&draft, dir));
+    if created.is_err() {
+        let _ = fs::remove_dir_all(&draft);
+        return created;
+    }
+    tracing::info!(dir = %dir.display(), "created the TLS certificate and the macaroon for the replicas");
+    File::open(dir.join(".."))?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::ProxyConfig;
+
+    fn load(dir: &tempfile::TempDir, text: &str) -> Result<ProxyConfig, String> {
+        let file = dir.path().join("proxy.toml");
+        std::fs::write(&file, format!("{text}\n[cluster]\nlisten = \"127.0.0.1:0\"\n")).unwrap();
+        ProxyConfig::load(&file, &[]).map(|(config, _)| config).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn credentials_are_created_once_and_not_by_a_check() {
+        let (dir, text) =
+            (tempfile::tempdir().unwrap(), "[cln]\nsocket = \"mux.sock\"\ncredentials_dir = \"own\"");
+        let cln = load(&dir, text).unwrap().lnd.cln.unwrap();
+        assert!(cln.lacks_credentials());
+        assert_eq!(cln.macaroon().unwrap(), cln.macaroon().unwrap());
+        std::fs::remove_file(load(&dir, text).unwrap().lnd.tls_key).unwrap();
+        assert!(load(&dir, text).unwrap_err().contains("cln.credentials_dir"));
+    }
+
+    #[test]
+    fn what_only_lnd_supports_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        for (more, expected) in [
+            ("[lnd]\naddress = \"a:1\"", "one node"),
+            ("[sending]\nday_max_sat = 1", "only LND"),
+            ("[[interceptors]]\nname = \"a\"\nlisten = \"127.0.0.1:0\"", "plugin"),
+        ] {
+            let error = load(&dir, &format!("[cln]\nsocket = \"mux.sock\"\n{more}")).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+        for (socket, expected) in
+            [("a".repeat(120), "too long"), ("lightning-rpc".into(), "mux.sock"), ("~/a".into(), "full path")]
+        {
+            let error = load(&dir, &format!("[cln]\nsocket = \"{socket}\"")).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

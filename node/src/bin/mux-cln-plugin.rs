@@ -1,0 +1,10 @@
+//! `mux-cln-plugin` runs inside Core Lightning and holds a cluster's HTLCs. See docs/core-lightning.md.
+
+#[path = "../version.rs"]
+mod version;
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    muxd::cln::plugin::main(version::version())
+}
