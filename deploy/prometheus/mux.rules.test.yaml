@@ -530,6 +530,21 @@ tests:
               runbook_url: deploy/runbooks/MuxPaymentInDoubt.md
       - {eval_time: 9m, alertname: MuxPaymentInDoubt}
 
+  - name: an outgoing payment fires after an hour in flight, until it ends
+    interval: 1m
+    input_series:
+      - {series: 'mux_outgoing_oldest_in_flight_seconds{job="mux",instance="mux-0"}', values: '0+60x70 0x5'}
+    alert_rule_test:
+      - {eval_time: 60m, alertname: MuxPaymentStuck}
+      - eval_time: 68m
+        alertname: MuxPaymentStuck
+        exp_alerts:
+          - exp_labels: {job: mux, severity: warning}
+            exp_annotations:
+              summary: "mux: an outgoing payment has been in flight for more than an hour"
+              runbook_url: deploy/runbooks/MuxPaymentStuck.md
+      - {eval_time: 73m, alertname: MuxPaymentStuck}
+
   - name: a restore fires until the outgoing payments are reconciled
     interval: 1m
     input_series:

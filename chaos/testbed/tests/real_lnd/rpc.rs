@@ -472,6 +472,8 @@ pub async fn tls(address: SocketAddr, cert: &Path, http2: bool) -> io::Result<Tl
         config.alpn_protocols.clear();
     }
     let tcp = TcpStream::connect(address).await?;
+    // Without this, a delayed ACK adds 40 ms to many calls.
+    tcp.set_nodelay(true)?;
     TlsConnector::from(Arc::new(config))
         .connect(ServerName::from(std::net::IpAddr::from(Ipv4Addr::LOCALHOST)), tcp)
         .await

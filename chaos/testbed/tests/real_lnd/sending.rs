@@ -7,8 +7,8 @@ use mux_proto::lndapi::lnrpc::{self, Payment, PaymentFailureReason};
 use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse};
 use mux_testbed::cluster::until;
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
@@ -21,10 +21,10 @@ const BETWEEN_FAULTS: usize = 60;
 const PATIENCE: Duration = Duration::from_secs(4);
 
 /// Longer than a fence.
-const END_TIMEOUT: Duration = Duration::from_secs(240);
+const END_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Pays like an application, and tracks the payment at other replicas after an error. Returns `None` if the application
-/// would refund its user.
+/// would refund its user, and a payment without a status if it does not end.
 async fn pay_out(clients: &[RpcClient], first: usize, order: &Order) -> Option<Payment> {
     let mut answer = timeout(PATIENCE, order.send(&clients[first % clients.len()])).await;
     let started = Instant::now();
@@ -35,10 +35,17 @@ async fn pay_out(clients: &[RpcClient], first: usize, order: &Order) -> Option<P
             Ok(Err(_)) => sleep(Duration::from_millis(100)).await,
             Err(_) => {}
         }
-        assert!(started.elapsed() < END_TIMEOUT, "{} did not end", order.hash);
+        if started.elapsed() > END_TIMEOUT {
+            return Some(Payment { payment_hash: order.hash.clone(), ..Payment::default() });
+        }
         answer = timeout(PATIENCE, order.track(client)).await;
     }
     unreachable!("the cycle does not end")
+}
+
+fn in_flight(records: &[Payment]) -> BTreeSet<String> {
+    let open = records.iter().filter(|record| record.status() == lnrpc::payment::PaymentStatus::InFlight);
+    open.map(|record| record.payment_hash.clone()).collect()
 }
 
 /// Kills or pauses a process whenever enough payouts have started.
@@ -104,17 +111,23 @@ async fn a_thousand_payouts_under_faults_match_the_books() {
     });
     let faults = inject_faults(&mut setup.network, started);
     let (reported, ()) = tokio::join!(payouts.buffer_unordered(12).collect::<Vec<_>>(), faults);
-    let reported = paid(reported.into_iter().flatten());
+    let (reported, stuck): (Vec<_>, Vec<_>) = reported.into_iter().flatten().partition(succeeded);
+    let (reported, stuck) =
+        (paid(reported), BTreeSet::from_iter(stuck.into_iter().map(|one| one.payment_hash)));
     setup.network.wait_ready().await;
     let mut at_nodes = Vec::new();
     for front in &setup.network.fronts {
         let records = payments(&front.client).await;
         assert!(records.iter().any(succeeded), "{} paid nothing", front.name);
+        assert!(front.channels().await.iter().all(|channel| channel.pending_htlcs.is_empty()));
         at_nodes.extend(records);
     }
+    // An LND that is killed between its switch and the channel keeps that HTLC attempt in flight for good.
+    assert_eq!(in_flight(&at_nodes), stuck, "only payments that LND itself never ends are left");
     assert_eq!(paid(at_nodes), reported, "the front nodes paid what the applications were told");
     for client in &setup.clients {
-        assert_eq!(paid(payments(client).await), reported);
+        let records = payments(client).await;
+        assert_eq!((in_flight(&records), paid(records)), (stuck.clone(), reported.clone()));
     }
     let (amounts, fees): (i64, i64) =
         (reported.values().map(|one| one.0).sum(), reported.values().map(|one| one.1).sum());
@@ -126,9 +139,10 @@ async fn a_thousand_payouts_under_faults_match_the_books() {
     let matches = || async { (setup.balance_msat().await == left_msat).then_some(()) };
     until("the channel balances match", TIMEOUT, matches).await.unwrap();
     println!(
-        "{} paid, {} refunded at the first try; {amounts} msat and {fees} msat of fees",
+        "{} paid, {} refunded at the first try, {} stuck in LND; {amounts} msat and {fees} msat of fees",
         reported.len(),
-        refunds.get()
+        refunds.get(),
+        stuck.len()
     );
     assert!(reported.len() > PAYOUTS / 2 && fees > 0);
     setup.network.end().await;
@@ -201,23 +215,30 @@ async fn the_proxy_caps_a_node_and_payments_move_to_the_other() {
 #[ignore = "needs lnd and btcd on the PATH, and a quiet machine"]
 async fn figures_of_the_time_that_the_cluster_adds() {
     let setup = Payouts::start(None).await;
-    let mut overheads = [Vec::new(), Vec::new()];
-    for number in 0..400 {
+    let mut samples = [Vec::new(), Vec::new()];
+    let now_ns = || i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_nanos()).unwrap();
+    for number in 0..240 {
         let order = setup.order(10).await;
         let client =
             if number % 2 == 0 { &setup.network.fronts[0].client } else { &setup.clients[number % 3] };
-        let started = Instant::now();
+        let started_ns = now_ns();
         assert!(succeeded(&order.send(client).await.unwrap()));
-        let took = started.elapsed();
+        let ended_ns = now_ns();
         let record = order.track(&setup.network.fronts[0].client).await.unwrap();
-        let in_lnd =
-            Duration::from_nanos((record.htlcs[0].resolve_time_ns - record.creation_time_ns).unsigned_abs());
-        overheads[number % 2].push(took.saturating_sub(in_lnd));
+        let (before, after) =
+            (record.creation_time_ns - started_ns, ended_ns - record.htlcs[0].resolve_time_ns);
+        samples[number % 2].push([before, after, before + after, ended_ns - started_ns]);
     }
-    overheads.iter_mut().for_each(|times| times.sort_unstable());
-    for percent in [50, 99] {
-        let [direct, cluster] = [0, 1].map(|way| overheads[way][overheads[way].len() * percent / 100]);
-        println!("p{percent}: {direct:?} directly, {cluster:?} through the cluster");
+    let parts = ["before LND's record", "after the HTLC", "both", "the whole call"];
+    for (part, name) in parts.iter().enumerate() {
+        samples.iter_mut().for_each(|times| times.sort_unstable_by_key(|sample| sample[part]));
+        for percent in [50, 99] {
+            let at = |times: &Vec<[i64; 4]>| {
+                Duration::from_nanos(times[times.len() * percent / 100][part].unsigned_abs())
+            };
+            let [direct, cluster] = samples.each_ref().map(at);
+            println!("{name}, p{percent}: {direct:.1?} directly, {cluster:.1?} through the cluster");
+        }
     }
     setup.network.end().await;
 }

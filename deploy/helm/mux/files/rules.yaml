@@ -73,6 +73,14 @@ groups:
           summary: "{{ $labels.job }}: outgoing payments in doubt: {{ $value }}"
           runbook_url: deploy/runbooks/MuxPaymentInDoubt.md
 
+      - alert: MuxPaymentStuck
+        expr: max by (job, namespace) (mux_outgoing_oldest_in_flight_seconds) > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: an outgoing payment has been in flight for more than an hour"
+          runbook_url: deploy/runbooks/MuxPaymentStuck.md
+
       - alert: MuxSendingNeedsReconciliation
         expr: max by (job, namespace) (mux_outgoing_needs_reconciliation) > 0
         for: 5m
