@@ -6,6 +6,7 @@
 pub mod backup;
 pub mod macaroon;
 pub mod onion;
+pub mod plugin;
 pub mod rest;
 
 /// A fuzz target.
@@ -19,10 +20,11 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 4] = [
+pub const TARGETS: [Target; 5] = [
     Target { name: "backup", run: backup::run, seeds: backup::seeds },
     Target { name: "macaroon", run: macaroon::run, seeds: macaroon::seeds },
     Target { name: "onion", run: onion::run, seeds: onion::seeds },
+    Target { name: "plugin", run: plugin::run, seeds: plugin::seeds },
     Target { name: "rest", run: rest::run, seeds: rest::seeds },
 ];
 

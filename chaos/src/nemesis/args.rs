@@ -34,6 +34,9 @@ pub struct Arguments {
     /// Run a `muxd proxy` next to each LND node.
     #[arg(long)]
     pub proxies: bool,
+    /// Make the last front node a simulated Core Lightning node with its proxy.
+    #[arg(long, conflicts_with_all = ["previous", "build_previous"])]
+    pub cln: bool,
     /// An older `muxd` binary for the mixed-version faults. By default, this build is used, limited to the first
     /// feature level.
     #[arg(long, value_name = "PATH")]

@@ -81,6 +81,9 @@ pub(super) fn repeat(arguments: &Arguments, zones: bool) -> String {
     if !arguments.kinds.is_empty() {
         text.push_str(&format!(" --kinds {}", arguments.kinds.join(",")));
     }
+    if arguments.cln {
+        text.push_str(" --cln");
+    }
     if arguments.proxies {
         text.push_str(" --proxies");
     }

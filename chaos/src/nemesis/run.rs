@@ -52,6 +52,7 @@ pub(super) async fn run(
     options.site = site.clone();
     options.seed = seed;
     options.lnd_proxies = arguments.proxies;
+    options.cln = arguments.cln;
     options.dir.clone_from(&arguments.dir);
     if kinds.contains(&FaultKind::OtherVersion) {
         options.start_as = older(&arguments);

@@ -34,6 +34,9 @@ pub struct SimulateArgs {
     /// Skip the seeds that send no payments; they do not count towards --seeds
     #[arg(long)]
     sending: bool,
+    /// Skip the seeds without a Core Lightning node; they do not count towards --seeds
+    #[arg(long, conflicts_with = "sending")]
+    cln: bool,
     /// Total simulated hours, divided among the seeds
     #[arg(long, conflicts_with = "seconds")]
     hours: Option<f64>,
@@ -65,7 +68,8 @@ pub struct SimulateArgs {
 impl SimulateArgs {
     /// Returns the seeds to run.
     fn seeds(&self) -> impl Iterator<Item = u64> {
-        let chosen = (self.seed..=u64::MAX).filter(|seed| !self.sending || RunConfig::draw(*seed).sends());
+        let is_wanted = |run: RunConfig| (!self.sending || run.sends()) && (!self.cln || run.lnds.cln);
+        let chosen = (self.seed..=u64::MAX).filter(move |seed| is_wanted(RunConfig::draw(*seed)));
         chosen.take(usize::try_from(self.seeds).unwrap_or(usize::MAX))
     }
 

@@ -75,6 +75,8 @@ pub struct SimLndConfig {
     pub standbys: bool,
     /// Whether each node has a `muxd proxy` sidecar that the replicas connect to.
     pub proxies: bool,
+    /// Whether the last node is Core Lightning. Only runs with proxies that send no payments have one.
+    pub cln: bool,
     /// The mean block interval, in milliseconds.
     pub block_ms: u64,
     /// The commitment batching interval, in milliseconds. HTLCs that arrive on a channel within one interval are locked
@@ -223,6 +225,7 @@ impl RunConfig {
         // A proxy needs a fast connection to its node, but no simulated message is faster than one tick.
         let is_quick = *network.delay_ms.start() <= PROXIED_DELAY_MS;
         let proxies = is_quick && random::stream(seed, "proxies").random_bool(0.6);
+        let cln = proxies && !has(FaultKind::DisturbPaying) && random::stream(seed, "cln").random_bool(0.5);
         let is_jammed = has(FaultKind::Flood) || has(FaultKind::SlowHolder);
         let has_few_slots = is_jammed && random::stream(seed, "slots").random_bool(0.7);
         if proxies {
@@ -246,6 +249,7 @@ impl RunConfig {
             payments: payments(rng, (lags, replays_ghosts), (blocks_jump, avoids_dust), has_hostile_peer),
             lnds: SimLndConfig {
                 proxies,
+                cln,
                 slots: if has_few_slots { FEW_SLOTS } else { CHANNEL_SLOTS_MAX.into() },
                 ..lnds(rng, &mut random::stream(seed, "commitments"), replays_ghosts)
             },
@@ -379,6 +383,7 @@ fn lnds(rng: &mut StdRng, commitments: &mut StdRng, replays_ghosts: bool) -> Sim
         channels: rng.random_range(1..=2),
         standbys: rng.random_bool(0.3),
         proxies: false,
+        cln: false,
         slots: CHANNEL_SLOTS_MAX.into(),
         block_ms: *pick(rng, &[4_000, 15_000, 60_000]),
         commitment_ms: *pick(

@@ -268,7 +268,7 @@ async fn put_proxies(config: &Path, lnds: &[Lnd]) -> Result<Vec<TcpRelay>, Clust
 }
 
 fn front_node(options: &ClusterOptions, lnd: &Lnd) -> FrontNode {
-    let directly = lnd.proxy.as_ref().filter(|_| options.lnds_directly_too).map(|_| lnd.grpc);
+    let directly = lnd.proxy.as_ref().filter(|_| options.lnds_directly_too && !lnd.is_cln).map(|_| lnd.grpc);
     let endpoint =
         |address: SocketAddr| Endpoint { address: address.to_string(), tls_cert: lnd.tls_cert.clone() };
     FrontNode {

@@ -119,20 +119,27 @@ async fn run_and_report(
     options: &DemoOptions,
     link: Option<String>,
 ) -> Result<(Cluster, ExitCode), DemoError> {
-    let progress = ProgressLog::begin(
-        "Replicated Lightning multiplexer: one virtual node, two LND nodes, three replicas.",
-    );
+    let (cln, simulated_cln) = if options.cln {
+        (", one Core Lightning node", ", 1 simulated Core Lightning node")
+    } else {
+        ("", "")
+    };
+    let progress = ProgressLog::begin(&format!(
+        "Replicated Lightning multiplexer: one virtual node, two LND nodes{cln}, three replicas.",
+    ));
     let mut setup = ClusterOptions::new(Executable::this()?);
     setup.dir.clone_from(&options.dir);
     setup.seed = options.seed;
     setup.lnd_proxies = true;
+    setup.cln = options.cln;
+    setup.lnds += u32::from(options.cln);
     setup.paying_nodes = options.keep;
     if options.keep {
         console::prepare(&mut setup);
     }
-    progress.say(
-        "Starting 2 simulated LND nodes, a proxy for each, and 3 replicas as separate processes on localhost.",
-    );
+    progress.say(format!(
+        "Starting 2 simulated LND nodes{simulated_cln}, a proxy for each, and 3 replicas as separate processes on localhost.",
+    ));
     let mut cluster = Cluster::start(setup).await?;
     let outcome = scenario::run(&mut cluster, options, &progress).await;
     let outcome = match outcome {

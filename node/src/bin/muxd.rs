@@ -1,7 +1,7 @@
 //! `muxd` creates clusters and runs replicas. See [`muxd::cli`].
 //!
 //! When invoked under the name `muxcli` or `mux-cln-plugin`, it runs that program instead. The container image ships
-//! one binary under all names, which halves its size.
+//! only this binary, which halves its size.
 
 #[path = "../version.rs"]
 mod version;

@@ -90,7 +90,7 @@ impl LndHost {
             journal: MemoryJournal::default(),
             node,
             macaroon,
-            standby: like.standbys,
+            standby: like.standbys && !config.is_cln,
             proxied: like.proxies,
             seen: SeenForwards::default(),
             commitment_ms: like.commitment_ms,
@@ -127,6 +127,12 @@ impl LndHost {
     #[must_use]
     pub fn alias(&self) -> &str {
         &self.config.alias
+    }
+
+    /// Returns whether the node simulates Core Lightning.
+    #[must_use]
+    pub fn is_cln(&self) -> bool {
+        self.config.is_cln
     }
 
     /// Returns the node's public key.
@@ -286,8 +292,14 @@ impl LndProcess {
             port.listen(&address, other.routes(), Arc::new(|_, _| ()));
             other
         });
-        if let Some((listeners, macaroon, seen)) = self.proxy {
-            sidecar::start(&port, &self.address, macaroon, &listeners, seen);
+        match self.proxy {
+            Some((listeners, ..)) if self.config.is_cln => {
+                sidecar::start_for_cln(&port, node.cln_backend(), &listeners)
+            }
+            Some((listeners, macaroon, seen)) => {
+                sidecar::start(&port, &self.address, macaroon, &listeners, seen)
+            }
+            None => {}
         }
         *self.running.lock() = Some(Arc::clone(&node));
         self.peers.open();

@@ -5,6 +5,7 @@ use crate::sim::net::NetEndpoint;
 use mux_proto::routerrpc::router_client::RouterClient;
 use mux_proto::routerrpc::{ForwardHtlcInterceptResponse, ResolveHoldForwardAction};
 use mux_raft::network::PeerChannel;
+use muxd::cln::backend::ClnNet;
 use muxd::keys::is_virtual_scid;
 use muxd::lnd::{EndpointConfig, LndNet as _};
 use muxd::proxy::{Interceptor, ListenerKind, Service};
@@ -58,6 +59,13 @@ pub(super) fn start(
             sleep(RETRY).await;
         }
     });
+}
+
+/// Starts a proxy for a Core Lightning node, which has no other interceptors.
+pub(super) fn start_for_cln(port: &NetEndpoint, backend: ClnNet, listeners: &ProxyAddresses) {
+    let endpoint = EndpointConfig { address: "mux.sock".into(), tls_cert: PathBuf::new().into() };
+    let proxy = Service::beside(Arc::new(backend), &endpoint, PathBuf::new(), &[], CancellationToken::new());
+    port.listen(&listeners.cluster, proxy.routes(ListenerKind::Cluster), Arc::new(|_, _| ()));
 }
 
 /// Runs a third-party interceptor that resumes each new HTLC and tries to fail each replayed one. Such a failure must

@@ -42,6 +42,7 @@ pub(super) fn nodes(swarm: &RunConfig, first: usize, chain: &SimChain, network: 
             height: chain.height(),
             channels: swarm.lnds.channels,
             max_accepted_htlcs: swarm.lnds.slots,
+            is_cln: swarm.lnds.cln && host + 1 == first + swarm.lnds.nodes,
             ..LndConfig::new(alias)
         };
         // Connections to sidecars have a constant delay, so LND's messages stay in order across connections.

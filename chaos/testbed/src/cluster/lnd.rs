@@ -48,6 +48,8 @@ pub struct Lnd {
     pub process: Process,
     /// The `muxd proxy` that replicas connect to instead of the node, if any.
     pub proxy: Option<ProxyProcess>,
+    /// Whether the node simulates Core Lightning. `tls_cert` and `macaroon` are then its proxy's.
+    pub is_cln: bool,
     number: u32,
 }
 
@@ -57,7 +59,7 @@ impl Lnd {
         dir: &Path,
         number: u32,
     ) -> Result<Self, ClusterError> {
-        let (process, ready) = launch(options, dir, number).await?;
+        let (process, mut ready) = launch(options, dir, number).await?;
         let control = ready.control.to_string();
         let peer =
             if options.for_load { LndPeer::silent(&control).await } else { LndPeer::connect(&control).await };
@@ -68,7 +70,14 @@ impl Lnd {
             peer.control().open_channel(funded).await.map_err(unavailable)?;
         }
         let alias = alias(number);
-        let proxy = if options.lnd_proxies {
+        let proxy = if options.is_cln(number) {
+            let spot = options.site.spot(Host::Lnd(number)).await?;
+            let socket = ready.tls_cert.with_file_name("mux.sock");
+            let proxy =
+                ProxyProcess::start_for_cln(&options.executable, (&spot, dir), &alias, &socket).await?;
+            (ready.tls_cert, ready.macaroon) = proxy.cln_credentials();
+            Some(proxy)
+        } else if options.lnd_proxies {
             let spot = options.site.spot(Host::Lnd(number)).await?;
             let (grpc, tls_cert, macaroon) = (ready.grpc, &*ready.tls_cert, &*ready.macaroon);
             let own = LndEndpoint { alias: &alias, grpc, tls_cert, macaroon };
@@ -89,6 +98,7 @@ impl Lnd {
             peer,
             process,
             proxy,
+            is_cln: options.is_cln(number),
             number,
         })
     }
@@ -175,6 +185,9 @@ async fn launch(
     ];
     if options.for_load {
         arguments.push(text("--ephemeral"));
+    }
+    if options.is_cln(number) {
+        arguments.push(text("--cln"));
     }
     let host = Host::Lnd(number);
     let spot = options.site.spot(host).await?;

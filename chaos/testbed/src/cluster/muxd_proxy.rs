@@ -10,6 +10,8 @@ use std::{
     time::Duration,
 };
 
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
 const PEER: [&str; 2] = ["--standby", "peer"];
 
 /// A `muxd proxy`, running or temporarily down.
@@ -58,19 +60,54 @@ impl ProxyProcess {
         lnd: &LndEndpoint<'_>,
         interceptors: usize,
     ) -> Result<Self, ClusterError> {
+        let (tls_cert, tls_key) = (lnd.tls_cert, lnd.tls_cert.with_file_name("tls.key"));
+        let node = format!(
+            "[lnd]\naddress = \"{}\"\ntls_cert = {tls_cert:?}\ntls_key = {tls_key:?}\nmacaroon = {:?}\n",
+            lnd.grpc, lnd.macaroon,
+        );
+        Self::start_with(executable, (spot, dir), (lnd.alias, &node), interceptors)
+    }
+
+    /// Starts a proxy for the Core Lightning plugin at `socket`, and waits until it has created its credentials.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_for_cln(
+        executable: &Executable,
+        (spot, dir): (&ProcessPlacement, &Path),
+        alias: &str,
+        socket: &Path,
+    ) -> Result<Self, ClusterError> {
+        let node = format!("[cln]\nsocket = {socket:?}\ncredentials_dir = \"proxy-{alias}.credentials\"\n");
+        let proxy = Self::start_with(executable, (spot, dir), (alias, &node), 0)?;
+        let exist = || std::future::ready(proxy.cln_credentials().1.exists().then_some(()));
+        until("the proxy has created its credentials", START_TIMEOUT, exist).await?;
+        Ok(proxy)
+    }
+
+    /// Returns the paths of the certificate and the macaroon of a proxy for Core Lightning.
+    #[must_use]
+    pub fn cln_credentials(&self) -> (PathBuf, PathBuf) {
+        let dir = self.config.with_extension("credentials");
+        (dir.join("tls.cert"), dir.join("mux.macaroon"))
+    }
+
+    /// `node` is the section of the configuration that names the node.
+    fn start_with(
+        executable: &Executable,
+        (spot, dir): (&ProcessPlacement, &Path),
+        (alias, node): (&str, &str),
+        interceptors: usize,
+    ) -> Result<Self, ClusterError> {
         let free = ports::free(interceptors + 2)?;
         let mut free = free.into_iter().map(|port| SocketAddr::new(spot.ip, port.port()));
         let mut next = || free.next().expect("two ports should have been allocated for the proxy");
         let (address, metrics) = (next(), next());
         let interceptors: Vec<_> = free.collect();
-        let name = format!("proxy-{}", lnd.alias);
+        let name = format!("proxy-{alias}");
         let config = dir.join(&name).with_extension("toml");
-        let (tls_cert, tls_key) = (lnd.tls_cert, lnd.tls_cert.with_file_name("tls.key"));
-        let mut text = format!(
-            "[lnd]\naddress = \"{}\"\ntls_cert = {tls_cert:?}\ntls_key = {tls_key:?}\nmacaroon = {:?}\n\
-             [cluster]\nlisten = \"{address}\"\n[metrics]\nlisten = \"{metrics}\"\n",
-            lnd.grpc, lnd.macaroon,
-        );
+        let mut text =
+            format!("{node}[cluster]\nlisten = \"{address}\"\n[metrics]\nlisten = \"{metrics}\"\n");
         for (at, listen) in interceptors.iter().enumerate() {
             text += &format!("[[interceptors]]\nname = \"interceptor-{at}\"\nlisten = \"{listen}\"\n");
         }

@@ -26,6 +26,8 @@ pub struct ClusterOptions {
     pub proxied: bool,
     /// Whether each LND has a `muxd proxy` that the replicas connect to.
     pub lnd_proxies: bool,
+    /// Whether the last node simulates Core Lightning. It always has a proxy, and never pays.
+    pub cln: bool,
     /// Whether replicas are given each LND's own address in addition to its proxy's.
     pub lnds_directly_too: bool,
     /// Number of LND nodes, counted from the last, that are left out of the replicas' configuration.
@@ -44,6 +46,12 @@ pub struct ClusterOptions {
 }
 
 impl ClusterOptions {
+    /// Returns whether the node with this number, counted from 1, simulates Core Lightning.
+    #[must_use]
+    pub fn is_cln(&self, number: u32) -> bool {
+        self.cln && number == self.lnds
+    }
+
     /// Returns the defaults: three replicas and two LND nodes.
     #[must_use]
     pub fn new(executable: Executable) -> Self {
@@ -58,6 +66,7 @@ impl ClusterOptions {
             settings: Vec::new(),
             proxied: false,
             lnd_proxies: false,
+            cln: false,
             lnds_directly_too: false,
             spare_lnds: 0,
             paying_nodes: false,

@@ -16,10 +16,10 @@ use std::{
 /// The root key of the budget admin macaroon.
 const BUDGET_ADMIN_KEY: u64 = 0xb0d6_e7ad;
 
-/// Appends a `[[paying_nodes]]` block for each of these nodes to a replica's configuration.
+/// Appends a `[[paying_nodes]]` block for each LND among these nodes to a replica's configuration.
 pub(super) fn add_paying_nodes(config: &Path, lnds: &[Lnd]) -> std::io::Result<()> {
     let mut file = OpenOptions::new().append(true).open(config)?;
-    lnds.iter().try_for_each(|lnd| {
+    lnds.iter().filter(|lnd| !lnd.is_cln).try_for_each(|lnd| {
         writeln!(file, "\n[[paying_nodes]]\nalias = {:?}\nmacaroon = {:?}", lnd.alias, lnd.paying_macaroon)
     })
 }

@@ -32,6 +32,9 @@ pub struct DemoOptions {
     /// Start the console with simulated traffic, which includes a jamming peer. The console has a switch for it too.
     #[arg(long, requires = "keep")]
     pub traffic: bool,
+    /// Add a simulated Core Lightning node as a third front node.
+    #[arg(long)]
+    pub cln: bool,
     /// Keep data and logs in this directory instead of a temporary one. It must be empty or not exist.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,

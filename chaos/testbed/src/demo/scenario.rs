@@ -38,7 +38,7 @@ pub(super) async fn run(
     let mut scenario = DemoScenario { cluster, load, ledger, progress, next: 0, kills: Vec::new() };
     if options.payments > 0 {
         let third = options.payments / 3;
-        progress.say("Paying stored and stateless invoices in one to four parts through both nodes. Some payments are deliberately invalid.");
+        progress.say("Paying stored and stateless invoices in one to four parts through all nodes. Some payments are deliberately invalid.");
         scenario.pay_without_faults(third).await?;
         scenario.pay_during_kill(KillTarget::Leader, third).await?;
         scenario.pay_during_kill(KillTarget::LinkOwner, options.payments - 2 * third).await?;

@@ -58,6 +58,9 @@ struct Arguments {
     /// Write no journal, for load tests. If killed, the node loses its channels and HTLCs.
     #[arg(long)]
     ephemeral: bool,
+    /// Simulate Core Lightning with the plugin, whose socket is mux.sock in the directory.
+    #[arg(long)]
+    cln: bool,
 }
 
 /// Runs `lndsim`. The first argument is the program name.
@@ -101,6 +104,7 @@ async fn serve(arguments: Arguments) -> anyhow::Result<()> {
         standby: arguments.standby,
         ephemeral: arguments.ephemeral,
         no_macaroons: false,
+        is_cln: arguments.cln,
     })
     .await?;
     let mut out = std::io::stdout().lock();

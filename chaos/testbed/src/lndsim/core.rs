@@ -15,6 +15,8 @@ mod backend;
 mod blocks;
 mod chain;
 mod channel;
+mod cln;
+mod cln_views;
 mod commands;
 mod failure;
 mod forward;
@@ -44,6 +46,7 @@ mod tests;
 pub use backend::BlockingQuery;
 pub use chain::Chain;
 pub use channel::Channel;
+pub use cln::CoinMove;
 pub use failure::{Code, Failure};
 pub use htlc::{FinalResolution, HtlcKey, Outcome, Resolution};
 pub use input::{Command, Input, SendPayment, StreamId};
@@ -81,6 +84,10 @@ struct PersistentState {
     payments: BTreeMap<PaymentHash, Payment>,
     /// The highest payment index.
     payments_total: u64,
+    /// CLN's coin movements in channels, and on chain.
+    moves: [Vec<CoinMove>; 2],
+    /// CLN's datastore, with values in hexadecimal.
+    datastore: BTreeMap<Vec<String>, String>,
     outcomes: Vec<Outcome>,
     complaints: Vec<String>,
 }
@@ -103,6 +110,7 @@ struct InterceptorCounters {
     refused: u64,
     killed: u64,
     offers: u64,
+    starts: u64,
 }
 
 /// The simulated node.
@@ -168,6 +176,8 @@ impl Core {
                 self.db.payments_total = self.db.payments_total.max(payment.index);
                 self.db.payments.insert(payment.terms.hash, *payment);
             }
+            Record::CoinMove(credit) => self.db.moves[usize::from(credit.is_on_chain)].push(credit),
+            Record::Datastore(key, value) => drop(self.db.datastore.insert(key, value)),
             Record::Outcome(outcome) => self.db.outcomes.push(outcome),
             Record::Complaint(text) => self.db.complaints.push(text),
         }
@@ -187,6 +197,8 @@ impl Core {
         records.extend(db.witness.values().cloned().map(Record::Witness));
         records.extend(db.invoices.iter().copied().map(Record::Invoice));
         records.extend(db.payments.values().cloned().map(Box::new).map(Record::Payment));
+        records.extend(db.moves.iter().flatten().cloned().map(Record::CoinMove));
+        records.extend(db.datastore.clone().into_iter().map(|(key, value)| Record::Datastore(key, value)));
         records.extend(db.outcomes.iter().cloned().map(Record::Outcome));
         records.extend(db.complaints.iter().cloned().map(Record::Complaint));
         records
@@ -218,6 +230,11 @@ impl Core {
             Input::SendPayment(send) => return self.send_payment(&send),
             Input::CancelPayment(hash, index) => self.cancel_payment(hash, index),
             Input::BlocksAsked => self.blocks_asked(),
+            Input::Store(key, value) => {
+                self.db.datastore.insert(key.clone(), value.clone());
+                self.dirty.records.push(Record::Datastore(key, value));
+            }
+            Input::Complaint(text) => self.complain(text),
             Input::Tick => {}
             Input::Command(command) => return self.command(*command),
         }

@@ -8,6 +8,7 @@
 mod caveats;
 mod chain_kit;
 mod chain_notifier;
+mod cln;
 mod config;
 mod conn;
 mod control;

@@ -9,7 +9,9 @@ mod begin_first {
     mod replays;
     mod sending;
 }
+mod backend_contract;
 mod chaos_cluster;
+mod cln;
 mod config;
 mod demo_command;
 mod drain;

@@ -1,4 +1,4 @@
-//! A btcd node on simnet that mines blocks on request.
+//! A btcd node that mines blocks on request.
 
 use super::{LndAndBtcdPaths, TIMEOUT, free_ports, rpc::tls};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -23,6 +23,7 @@ pub struct Chain {
     pub cert: PathBuf,
     dir: PathBuf,
     executable: Executable,
+    network: &'static str,
 }
 
 impl Chain {
@@ -40,8 +41,8 @@ impl Chain {
         let [rpc, peers] = free_ports();
         let executable = Executable::at(&programs.btcd);
         let more = follow.map(|other| format!("--connect={}", other.peers));
-        let process = launch(&executable, &dir, (rpc, peers), more);
-        let chain = Self { process, rpc, peers, cert, dir, executable };
+        let process = launch(&executable, &dir, programs.network, (rpc, peers), more);
+        let chain = Self { process, rpc, peers, cert, dir, executable, network: programs.network };
         chain.serves().await;
         chain
     }
@@ -50,7 +51,7 @@ impl Chain {
     pub async fn restart_for(&mut self, address: &str) {
         self.process.terminate(TIMEOUT).await.unwrap();
         let mining = Some(format!("--miningaddr={address}"));
-        self.process = launch(&self.executable, &self.dir, (self.rpc, self.peers), mining);
+        self.process = launch(&self.executable, &self.dir, self.network, (self.rpc, self.peers), mining);
         self.serves().await;
     }
 
@@ -75,7 +76,7 @@ impl Chain {
     /// Returns the flags that connect an LND to this node.
     pub fn for_lnd(&self) -> Vec<String> {
         vec![
-            "--bitcoin.simnet".to_owned(),
+            format!("--bitcoin.{}", self.network),
             "--bitcoin.node=btcd".to_owned(),
             format!("--btcd.rpchost={}", self.rpc),
             format!("--btcd.rpcuser={USER}"),
@@ -84,9 +85,13 @@ impl Chain {
         ]
     }
 
+    pub fn login() -> String {
+        format!("{USER}:{USER}")
+    }
+
     async fn call(&self, method: &str, params: Value) -> io::Result<Value> {
         let body = json!({ "jsonrpc": "1.0", "id": 1, "method": method, "params": params }).to_string();
-        let login = BASE64_STANDARD.encode(format!("{USER}:{USER}"));
+        let login = BASE64_STANDARD.encode(Self::login());
         let head = format!(
             "POST / HTTP/1.0\r\nAuthorization: Basic {login}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
             body.len()
@@ -112,12 +117,13 @@ impl Chain {
 fn launch(
     executable: &Executable,
     dir: &Path,
+    network: &str,
     (rpc, peers): (SocketAddr, SocketAddr),
     more: Option<String>,
 ) -> Process {
     let at = |name: &str| dir.join(name).display().to_string();
     let arguments = [
-        "--simnet".to_owned(),
+        format!("--{network}"),
         "--nodnsseed".to_owned(),
         "--nostalldetect".to_owned(),
         // Without this flag, btcd bans the other btcd for requesting transactions that LND has just replaced.

@@ -19,6 +19,7 @@ mod node;
 mod payments;
 pub mod payouts;
 mod proxy;
+mod real_cln;
 mod relayed_calls;
 mod rpc;
 
@@ -51,8 +52,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Environment variable: the `demo` executable that runs replicas and proxies. Defaults to the one from this build.
 const EXECUTABLE: &str = "MUX_TEST_EXECUTABLE";
 
-/// Number of blocks after which SegWit is active on simnet.
-const BLOCKS_FIRST: u32 = 400;
+/// Number of blocks after which SegWit is active on simnet and on regtest.
+const BLOCKS_FIRST: u32 = 440;
 
 /// Capacity of each channel in satoshis, below LND's default maximum.
 const CAPACITY: i64 = 16_000_000;
@@ -89,13 +90,15 @@ pub const PERMISSIONS: &[&str] = &[
 pub struct LndAndBtcdPaths {
     lnd: PathBuf,
     btcd: PathBuf,
+    /// `simnet`, or `regtest` if Core Lightning takes part.
+    network: &'static str,
 }
 
 impl LndAndBtcdPaths {
     /// Finds the executables on the PATH. The error names the missing ones.
     pub fn find() -> Result<Self, String> {
         match (on_path("lnd"), on_path("btcd")) {
-            (Some(lnd), Some(btcd)) => Ok(Self { lnd, btcd }),
+            (Some(lnd), Some(btcd)) => Ok(Self { lnd, btcd, network: "simnet" }),
             (None, Some(_)) => Err("put lnd on the PATH".to_owned()),
             (Some(_), None) => Err("put btcd on the PATH".to_owned()),
             (None, None) => Err("put lnd and btcd on the PATH".to_owned()),
@@ -173,7 +176,7 @@ impl Network {
             lnds: 0,
             dir: Some(dir.0.path().join("mux")),
             settings: vec![
-                ("cluster.network".to_owned(), "\"simnet\"".to_owned()),
+                ("cluster.network".to_owned(), format!("{:?}", programs.network)),
                 // Up to 0.6.0, `muxd init` wrote this low margin. Newer replicas must use their higher default instead.
                 ("links.rescue_margin_blocks".to_owned(), "4".to_owned()),
             ],
@@ -388,11 +391,15 @@ impl Network {
 
     /// Waits until every replica has a quorum and reports every front node as healthy and linked.
     pub async fn wait_ready(&self) {
+        self.wait_healthy(self.fronts.len()).await;
+    }
+
+    async fn wait_healthy(&self, front_nodes: usize) {
         until("the cluster is ready", TIMEOUT, || async {
             for replica in &self.cluster.replicas {
                 let status = replica.client.status().await.ok()?;
                 let held = status.front_nodes.iter().filter(|front| front.session_confirmed && front.healthy);
-                if !status.quorum || held.count() != self.fronts.len() {
+                if !status.quorum || held.count() != front_nodes {
                     return None;
                 }
             }

@@ -33,6 +33,7 @@ pub struct Lnd {
     executable: Executable,
     arguments: Vec<OsString>,
     dir: PathBuf,
+    network: &'static str,
 }
 
 impl Lnd {
@@ -77,6 +78,7 @@ impl Lnd {
             executable,
             arguments,
             dir,
+            network: programs.network,
         };
         lnd.wait_state(WalletState::RpcActive).await;
         let macaroon = std::fs::read(lnd.macaroon_file()).unwrap();
@@ -87,7 +89,7 @@ impl Lnd {
 
     /// Returns the path of the admin macaroon.
     pub fn macaroon_file(&self) -> PathBuf {
-        self.dir.join("data/chain/bitcoin/simnet/admin.macaroon")
+        self.dir.join(format!("data/chain/bitcoin/{}/admin.macaroon", self.network))
     }
 
     /// Creates a client with this node's credentials for a proxy at `address`.
@@ -193,7 +195,11 @@ impl Lnd {
     }
 
     pub async fn connect(&self, peer: &Lnd) {
-        let addr = rpc::PeerAddress { pubkey: peer.pubkey.clone(), host: peer.peers.to_string() };
+        self.connect_to(&peer.pubkey, peer.peers).await;
+    }
+
+    pub async fn connect_to(&self, pubkey: &str, address: SocketAddr) {
+        let addr = rpc::PeerAddress { pubkey: pubkey.to_owned(), host: address.to_string() };
         let connect = rpc::ConnectPeer { addr: Some(addr) };
         let _: rpc::EmptyMessage = self.client.call("/lnrpc.Lightning/ConnectPeer", connect).await.unwrap();
     }

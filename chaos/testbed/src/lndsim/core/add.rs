@@ -105,6 +105,9 @@ impl Core {
     pub(super) fn fail_htlc(&mut self, request: &ctl::FailHtlcRequest) -> Result<Reply, Rejected> {
         let key = HtlcKey { chan_id: request.chan_id, htlc_id: request.htlc_id };
         let htlc = self.db.htlcs.get(&key).ok_or_else(|| Rejected::NotFound(format!("no HTLC {key}")))?;
+        if self.is_cln() {
+            return Err(Rejected::Precondition("CLN never fails a held HTLC".to_owned()));
+        }
         if htlc.progress.stage != HtlcStage::Locked || self.mem.mailbox.contains_key(&key) {
             return Err(Rejected::Precondition("the HTLC already has a resolution".to_owned()));
         }

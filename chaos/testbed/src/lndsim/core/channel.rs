@@ -55,6 +55,9 @@ pub struct Channel {
     pub closing_unix_ms: u64,
     /// The height of the block that contains the closing transaction; 0 if unconfirmed.
     pub spent_height: u32,
+    /// The height at which the last output was resolved.
+    #[serde(default)]
+    pub resolved_height: u32,
 }
 
 /// The stage at which a test pauses HTLC resolutions on their way from the mailbox to finality.
@@ -157,6 +160,7 @@ impl Channel {
             downstream: DownstreamBehavior::Settle,
             closing_unix_ms: 0,
             spent_height: 0,
+            resolved_height: 0,
         }
     }
 

@@ -200,6 +200,9 @@ impl Core {
     }
 
     fn cut_streams(&mut self, request: &ctl::CutStreamsRequest) {
+        if self.is_cln() {
+            return self.outputs.push(Output::CutProxies);
+        }
         let slot = self.mem.slot.filter(|slot| !slot.broken && !slot.dead);
         let connection = slot.map(|slot| slot.stream);
         if connection.is_none() && !request.all_connections {

@@ -217,6 +217,9 @@ pub struct HtlcProgress {
     /// The HTLC's output, if a confirmed commitment has one.
     #[serde(default)]
     pub(super) output: Option<HtlcOutput>,
+    /// The answer that CLN has stored.
+    #[serde(default)]
+    pub(super) stored: Option<Resolution>,
 }
 
 impl HtlcProgress {

@@ -26,6 +26,10 @@ pub enum Input {
     CancelPayment(PaymentHash, u64),
     /// A client subscribed to block notifications from a given starting block.
     BlocksAsked,
+    /// A plugin wrote this value, in hexadecimal, to CLN's datastore.
+    Store(Vec<String>, String),
+    /// A plugin did something that real CLN does not survive.
+    Complaint(String),
     /// Time passed; see [`super::Core::next_deadline_ms`].
     Tick,
     /// A control command.

@@ -175,6 +175,9 @@ impl Core {
 
     fn finish_off_chain(&mut self, key: HtlcKey, resolution: &Resolution) {
         self.finish(key, resolution.settles(), true);
+        if resolution.settles() {
+            self.record_credit(key, false);
+        }
         self.committed(key.chan_id);
         if let Resolution::Fail(_) = resolution {
             self.outcome(key, resolution.clone());

@@ -79,6 +79,12 @@ impl Core {
             channel.online = false;
             channel.closing_unix_ms = closing_unix_ms;
         }
+        if let Some(channel) = self.db.channels.get(&chan_id).filter(|_| self.is_cln()) {
+            self.channel_event(
+                event::UpdateType::InactiveChannel,
+                event::Channel::InactiveChannel(channel.point_message()),
+            );
+        }
     }
 
     /// Counts a confirmation of the closing transaction, which is mined in the first block after its broadcast.
@@ -127,7 +133,6 @@ impl Core {
             }
             return;
         }
-        let hash = htlc.terms.payment_hash;
         // The peer can time the HTLC out without waiting for LND's confirmations.
         let taken_back = height > htlc.terms.incoming_expiry;
         let own_commitment = commitment == Commitment::Local;
@@ -136,7 +141,7 @@ impl Core {
         htlc.progress.output = (!dust).then_some(HtlcOutput::Unspent);
         if dust || taken_back {
             self.lose(key);
-        } else if self.db.witness.contains_key(&hash) {
+        } else if self.preimage_for(&self.db.htlcs[&key]).is_some() {
             self.claim(key);
         } else {
             self.mem.queue.push_back(EventLoopInput::InterceptOnChain(key));
@@ -170,7 +175,7 @@ impl Core {
     /// Broadcasts the claim of an HTLC output whose preimage is known.
     pub(super) fn claim(&mut self, key: HtlcKey) {
         let Some(htlc) = self.db.htlcs.get(&key) else { return };
-        let preimage = self.db.witness.get(&htlc.terms.payment_hash).cloned();
+        let preimage = self.preimage_for(htlc);
         if let Some(HtlcStage::OnChain(output)) = self.htlc_mut(key).map(|htlc| &mut htlc.progress.stage) {
             output.claim = output.claim.take().or(preimage);
         }
@@ -215,6 +220,7 @@ impl Core {
         if output.claimed_height.is_none() {
             self.spend_output(key, HtlcOutput::Claimed(height, preimage.clone()));
             self.reveal(key, preimage);
+            self.record_credit(key, true);
             if let Some(HtlcStage::OnChain(output)) = self.htlc_mut(key).map(|htlc| &mut htlc.progress.stage)
             {
                 output.claimed_height = Some(height);
@@ -236,7 +242,7 @@ impl Core {
             return;
         }
         let hash = self.db.htlcs[&key].terms.payment_hash;
-        let known = self.db.witness.contains_key(&hash) || self.db.invoices.contains(&hash);
+        let known = self.preimage_for(&self.db.htlcs[&key]).is_some() || self.db.invoices.contains(&hash);
         if known && height.saturating_add(self.rules().broadcast_delta) >= expiry {
             self.broadcast(key.chan_id, Commitment::Local);
         } else if height >= expiry && !matches!(stage, HtlcStage::Revoked(_)) {
@@ -263,6 +269,7 @@ impl Core {
         let Some(channel) = self.channel_mut(chan_id) else { return };
         let closed_at = if let ChannelStatus::ForceClosed(_, at) = channel.status { at } else { height };
         channel.status = ChannelStatus::Resolved(closure, closed_at);
+        channel.resolved_height = height;
         channel.online = false;
         let point = channel.point_message();
         self.drop_packages(chan_id);

@@ -23,6 +23,8 @@ pub enum Output {
     },
     /// Stall the connection that carries a stream, or all of them (`None`): it stays open, but passes no data.
     StallConnections(Option<StreamId>),
+    /// Close the connections between proxies and CLN's plugin.
+    CutProxies,
     /// The node is up (listening) or down.
     Listening(bool),
     /// Publish an HTLC event.

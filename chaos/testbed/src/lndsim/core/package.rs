@@ -150,7 +150,7 @@ impl Core {
                     self.pay_itself(key, place, preimage);
                 }
                 Some(_) => {}
-                None if forwarded => {
+                None if forwarded && !self.is_cln() => {
                     self.mem.queue.push_back(EventLoopInput::Intercept { key, replay: true, place });
                 }
                 None => {}

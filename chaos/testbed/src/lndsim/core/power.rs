@@ -136,5 +136,9 @@ impl Core {
             self.unsend(chan_id);
             self.peer_online(chan_id);
         }
+        self.counters.starts += 1;
+        if self.is_cln() {
+            self.resubmit();
+        }
     }
 }

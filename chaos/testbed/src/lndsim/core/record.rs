@@ -1,6 +1,7 @@
 use super::{
     chain::Chain,
     channel::Channel,
+    cln::CoinMove,
     htlc::{HtlcKey, HtlcProgress, HtlcTerms, Outcome},
     package::Package,
     payment::Payment,
@@ -35,4 +36,8 @@ pub enum Record {
     Invoice(PaymentHash),
     /// An outgoing payment's current state.
     Payment(Box<Payment>),
+    /// A coin movement of CLN.
+    CoinMove(CoinMove),
+    /// An entry in CLN's datastore.
+    Datastore(Vec<String>, String),
 }

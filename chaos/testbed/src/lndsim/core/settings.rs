@@ -2,6 +2,8 @@ use super::version::VersionRules;
 use mux_proto::lndsim::v1::SetPayingRequest;
 use serde::{Deserialize, Serialize};
 
+const LND_VERSION: &str = "0.21.2-beta commit=v0.21.2-beta";
+
 /// The node's identity, flags and injected faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
@@ -13,6 +15,8 @@ pub struct Settings {
     pub network: String,
     /// The version in LND's format, such as `0.21.2-beta commit=v0.21.2-beta`.
     pub version: String,
+    /// Whether the node simulates Core Lightning instead of LND.
+    pub is_cln: bool,
     /// Whether LND's `--requireinterceptor` flag is set.
     pub require_interceptor: bool,
     /// Whether LND's `--store-final-htlc-resolutions` flag is set.
@@ -69,7 +73,13 @@ impl PayingSettings {
 
 impl Settings {
     pub(super) fn rules(&self) -> VersionRules {
-        VersionRules::of(&self.version)
+        VersionRules::of(if self.is_cln { LND_VERSION } else { &self.version })
+    }
+
+    /// Turns these settings into those of a Core Lightning node.
+    #[must_use]
+    pub fn into_cln(self) -> Self {
+        Self { is_cln: true, version: "v26.06.6".to_owned(), miscounts: false, ..self }
     }
 
     /// Creates settings with the flags that the multiplexer requires.
@@ -79,7 +89,7 @@ impl Settings {
             alias: alias.to_owned(),
             identity_pubkey: identity_pubkey.to_owned(),
             network: network.to_owned(),
-            version: "0.21.2-beta commit=v0.21.2-beta".to_owned(),
+            version: LND_VERSION.to_owned(),
             require_interceptor: true,
             store_final_htlc_resolutions: true,
 

@@ -142,6 +142,9 @@ impl Core {
     /// peer reconnects shortly before expiry, LND fails the HTLC without notifying the client, and its held entry
     /// remains. LND does not check whether the HTLC still exists.
     fn intercept(&mut self, key: HtlcKey, replay: bool, place: PackageRef) {
+        if self.is_cln() {
+            return self.call_hook(key, place);
+        }
         let Some(htlc) = self.db.htlcs.get(&key) else { return };
         let (expiry, rules) = (htlc.terms.incoming_expiry, self.rules());
         if i32::try_from(htlc.auto_fail_height(rules)).is_err() {
@@ -176,7 +179,7 @@ impl Core {
     fn intercept_on_chain(&mut self, key: HtlcKey) {
         let Some(htlc) = self.db.htlcs.get(&key) else { return };
         let HtlcStage::OnChain(output) = &htlc.progress.stage else { return };
-        if output.claim.is_some() || self.is_held_on_chain(key) {
+        if output.claim.is_some() || self.is_held_on_chain(key) || self.is_cln() {
             return;
         }
         self.mem.held.insert(key, HeldHtlc { on_chain: true, place: htlc.terms.place });
@@ -189,6 +192,9 @@ impl Core {
     /// chain.
     fn loop_block(&mut self, height: u32) {
         self.mem.loop_height = height;
+        if self.is_cln() {
+            return;
+        }
         let due = |(key, held): (&HtlcKey, &HeldHtlc)| {
             let htlc = self.db.htlcs.get(key)?;
             let deadline =
@@ -250,6 +256,10 @@ impl Core {
             .held
             .get(&key)
             .ok_or_else(|| StreamError::unknown(format!("forward does not exist: {key}")))?;
+        if self.is_cln() {
+            self.answer_hook(key, action, place);
+            return Ok(());
+        }
         match action {
             InterceptorAction::Settle(preimage) => {
                 let hash = self.db.htlcs.get(&key).map(|htlc| htlc.terms.payment_hash);

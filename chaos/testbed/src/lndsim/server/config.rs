@@ -33,6 +33,8 @@ pub struct Config {
     pub ephemeral: bool,
     /// Whether to disable authentication, like LND's `--no-macaroons`.
     pub no_macaroons: bool,
+    /// Whether a new node simulates Core Lightning. A proxy then connects to its plugin, at `mux.sock` in `dir`.
+    pub is_cln: bool,
 }
 
 impl Config {
@@ -55,6 +57,7 @@ impl Config {
             standby: false,
             ephemeral: false,
             no_macaroons: false,
+            is_cln: false,
         }
     }
 }

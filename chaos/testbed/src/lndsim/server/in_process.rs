@@ -6,6 +6,7 @@ use mux_proto::lndsim::{
     routerrpc::router_server::RouterServer,
     v1::{self as ctl, Power, control_server::ControlServer},
 };
+use muxd::cln::backend::ClnNet;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::service::Routes;
@@ -13,7 +14,7 @@ use tower::layer::layer_fn;
 
 use super::{
     super::core::{Command, Core, HtlcKey, Input, Rejected, Reply, Settings},
-    NodeService,
+    NodeService, cln,
     config::Config,
     fault_layer::ConnectionFaultService,
     identity,
@@ -29,6 +30,7 @@ pub struct InProcessNode {
     pub(super) node: Arc<NodeRuntime>,
     identity_pubkey: String,
     _timers: AbortOnDropHandle<()>,
+    _lightningd: Option<AbortOnDropHandle<()>>,
 }
 
 impl InProcessNode {
@@ -69,6 +71,7 @@ impl InProcessNode {
         started: (Instant, u64),
     ) -> Result<Self, StartError> {
         let settings = Settings::new(&config.alias, &identity_pubkey, &config.network);
+        let settings = if config.is_cln { settings.into_cln() } else { settings };
         let records = place.read()?;
         let new = records.is_empty();
         // Vary the seed so that restarts do not repeat the same random numbers.
@@ -91,7 +94,9 @@ impl InProcessNode {
             node.apply(Input::Command(Box::new(Command::OpenChannel(channel))))?;
         }
         let _timers = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&node).run_timers()));
-        Ok(Self { node, identity_pubkey, _timers })
+        let _lightningd =
+            config.is_cln.then(|| AbortOnDropHandle::new(tokio::spawn(cln::run(Arc::clone(&node)))));
+        Ok(Self { node, identity_pubkey, _timers, _lightningd })
     }
 
     /// Starts the node's services, unless `config.standby` keeps the node in WAITING_TO_START.
@@ -123,6 +128,13 @@ impl InProcessNode {
 
     fn service(&self) -> NodeService {
         NodeService { node: Arc::clone(&self.node) }
+    }
+
+    /// Returns a proxy's backend for a node that simulates Core Lightning. It accepts the admin macaroon.
+    #[must_use]
+    pub fn cln_backend(&self) -> ClnNet {
+        let node = Arc::clone(&self.node);
+        ClnNet::new(move || std::future::ready(cln::connect(&node)), self.macaroon().to_vec())
     }
 
     /// Returns the control API (`lndsim.v1.Control`) as routes.

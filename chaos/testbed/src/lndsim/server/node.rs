@@ -15,6 +15,7 @@ use mux_proto::lndsim::{
 };
 use parking_lot::Mutex;
 use tokio::{
+    io::DuplexStream,
     sync::{Notify, broadcast, mpsc, watch},
     time::Instant,
 };
@@ -88,6 +89,9 @@ pub(super) struct NodeRuntime {
     /// Incremented after every input to the core, to wake the tasks that wait for a state change.
     pub(super) changed: watch::Sender<u64>,
     pub(super) macaroons: Macaroons,
+    /// Takes the connections of proxies to CLN's plugin.
+    pub(super) plugin: Mutex<Option<mpsc::Sender<DuplexStream>>>,
+    pub(super) proxy_cuts: watch::Sender<()>,
     /// `None` for an in-process node, which has no TLS.
     tls: Option<Arc<TlsIdentity>>,
     /// Time after which a stalled connection is reset, for connections without a real keepalive.
@@ -129,6 +133,8 @@ impl NodeRuntime {
             listening: watch::channel(false).0,
             changed: watch::channel(0).0,
             macaroons,
+            plugin: Mutex::default(),
+            proxy_cuts: watch::Sender::default(),
             tls,
             keepalive: None,
             timer: Notify::new(),
@@ -239,6 +245,7 @@ impl NodeRuntime {
                     }
                 }
             }
+            Output::CutProxies => self.proxy_cuts.send_replace(()),
             Output::Listening(up) => drop(self.listening.send_replace(up)),
             Output::HtlcEvent(event) => drop(self.htlc_events.send(event)),
             Output::Payment(payment) => drop(self.payment_updates.send(payment.into())),

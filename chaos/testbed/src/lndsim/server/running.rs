@@ -9,11 +9,17 @@ use std::{
 
 use mux_proto::lndsim::v1::{self as ctl, Power};
 use serde::{Deserialize, Serialize};
-use tokio::{net::TcpListener, sync::mpsc, task::JoinSet, time::Instant};
+use tokio::{
+    net::{TcpListener, UnixListener},
+    sync::mpsc,
+    task::JoinSet,
+    time::Instant,
+};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 
 use super::{
     super::core::{Command, Core, Rejected, Reply},
+    cln,
     config::Config,
     in_process::InProcessNode,
     listener, macaroon,
@@ -108,7 +114,15 @@ impl Server {
             paying_macaroon: dir.join(macaroon::PAYING_FILE),
             pid: std::process::id(),
         };
-        let tasks = spawn(&node, &config, (listener, &tls), control);
+        let mut tasks = spawn(&node, &config, (listener, &tls), control);
+        if config.is_cln {
+            let path = dir.join("mux.sock");
+            drop(std::fs::remove_file(&path));
+            tasks.spawn(cln::accept(
+                Arc::clone(&node.node),
+                UnixListener::bind(path).map_err(StartError::Disk)?,
+            ));
+        }
         node.turn_on(&config)?;
         let text = serde_json::to_vec(&ready).map_err(|error| StartError::Disk(error.into()))?;
         let new = dir.join("ready.tmp");

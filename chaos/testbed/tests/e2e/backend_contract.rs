@@ -1,0 +1,342 @@
+//! What the proxy and the replicas rely on in a front node. Each test runs against the simulated LND, and against the
+//! real plugin and backend in a simulated Core Lightning.
+
+use crate::support::SOON;
+use mux_proto::lndsim::v1::{
+    self as ctl, AddHtlcRequest, CutStreamsRequest, ForceCloseRequest, MineBlocksRequest, RestartRequest,
+    SetStageLimitRequest, Stage,
+};
+use mux_raft::types::Preimage;
+use mux_testbed::cluster::until;
+use mux_testbed::lndsim::core::{Command, Reply};
+use mux_testbed::lndsim::{Config, RunningNode, Server};
+use muxd::cln::backend::ClnNet;
+use muxd_front_node::stream::{Stream, StreamItem};
+use muxd_front_node::{EndpointConfig, LndClient, LndError, LndNet, LocalLnd, Refusal, TlsNet, listing};
+use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, HtlcId, HtlcRequest, Resolution};
+use std::sync::Arc;
+use tokio::time::timeout;
+
+const PREIMAGE: Preimage = Preimage([7; 32]);
+const AMOUNT_MSAT: u64 = 1_000_500;
+const VIRTUAL_SCID: u64 = 9_000_000 << 40;
+const HEIGHT: u32 = 800;
+const EXPIRY: u32 = HEIGHT + 60;
+
+/// Runs each of these functions against both backends.
+macro_rules! for_both {
+    ($($name:ident),* $(,)?) => {
+        mod lnd {
+            $(#[tokio::test] async fn $name() { Box::pin(super::$name(super::Node::start(false).await)).await; })*
+        }
+        mod cln {
+            $(#[tokio::test] async fn $name() { Box::pin(super::$name(super::Node::start(true).await)).await; })*
+        }
+    };
+}
+
+for_both!(
+    an_htlc_is_offered_and_listed_until_its_settlement_is_final,
+    a_held_htlc_is_offered_again_under_the_same_id,
+    equal_htlcs_keep_their_outcomes_while_no_client_is_connected,
+    an_unanswered_htlc_is_failed_19_blocks_before_its_expiry,
+    an_htlc_on_chain_is_offered_again_and_claimed,
+    a_resumed_forward_is_forwarded,
+    outcomes_are_kept_for_good,
+    there_is_one_interceptor_and_it_needs_the_macaroon,
+);
+
+struct Node {
+    sim: RunningNode,
+    net: Arc<dyn LndNet>,
+}
+
+impl Node {
+    async fn start(is_cln: bool) -> Self {
+        let sim = Server::start(Config { is_cln, height: HEIGHT, ..Config::new("alice") }).await.unwrap();
+        let macaroon = std::fs::read(&sim.ready().macaroon).unwrap();
+        let net: Arc<dyn LndNet> = if is_cln {
+            Arc::new(ClnNet::at(sim.dir().join("mux.sock"), macaroon))
+        } else {
+            Arc::new(TlsNet)
+        };
+        Self { sim, net }
+    }
+
+    fn endpoint(&self) -> EndpointConfig {
+        EndpointConfig {
+            address: self.sim.grpc_addr().to_string(),
+            tls_cert: self.sim.ready().tls_cert.clone().into(),
+        }
+    }
+
+    /// Connects as the proxy does, and retries until it intercepts.
+    async fn intercept(&self) -> Client {
+        let dialer =
+            LocalLnd::new(Arc::clone(&self.net), &self.endpoint(), self.sim.ready().macaroon.clone());
+        let open = || async {
+            let calls = dialer.connect().await.ok()?;
+            let mut stream = Stream::open(calls.clone(), ());
+            matches!(stream.items.recv().await?, StreamItem::Held).then_some(Client { calls, stream })
+        };
+        until("the client intercepts", SOON, open).await.unwrap()
+    }
+
+    fn run(&self, command: Command) -> Reply {
+        self.sim.command(command).unwrap()
+    }
+
+    fn add(&self, outgoing_requested_chan_id: u64) -> HtlcId {
+        let request = AddHtlcRequest {
+            chan_id: self
+                .sim
+                .state()
+                .channels
+                .iter()
+                .find(|channel| channel.remote_msat > 0)
+                .unwrap()
+                .chan_id,
+            payment_hash: PREIMAGE.payment_hash().0.to_vec().into(),
+            incoming_amount_msat: AMOUNT_MSAT,
+            outgoing_amount_msat: AMOUNT_MSAT - 1,
+            incoming_expiry: EXPIRY,
+            outgoing_expiry: EXPIRY - 30,
+            outgoing_requested_chan_id,
+            onion_blob: vec![3; 1_366].into(),
+            downstream_preimage: PREIMAGE.0.to_vec().into(),
+            ..AddHtlcRequest::default()
+        };
+        let Reply::Added(key) = self.run(Command::AddHtlc(request)) else { panic!("no HTLC was added") };
+        HtlcId { chan_id: key.chan_id, htlc_id: key.htlc_id }
+    }
+
+    fn mine(&self, blocks: u32) {
+        self.run(Command::MineBlocks(MineBlocksRequest { blocks }));
+    }
+
+    fn limit(&self, limit: Stage) {
+        self.run(Command::SetStageLimit(SetStageLimitRequest {
+            chan_id: 0,
+            limit: limit.into(),
+            release_after_ms: 0,
+        }));
+    }
+
+    fn force_close(&self, id: HtlcId) {
+        self.run(Command::ForceClose(ForceCloseRequest { chan_id: id.chan_id, ..Default::default() }));
+    }
+
+    async fn wait(&self, id: HtlcId, fits: impl Fn(&ctl::HtlcEntry) -> bool) {
+        let key = mux_testbed::lndsim::core::HtlcKey { chan_id: id.chan_id, htlc_id: id.htlc_id };
+        timeout(SOON, self.sim.wait_for(|core| core.htlc(key).is_some_and(|htlc| fits(&htlc))))
+            .await
+            .unwrap();
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        assert!(
+            std::thread::panicking() || self.sim.state().complaints.is_empty(),
+            "{:?}",
+            self.sim.state().complaints
+        );
+    }
+}
+
+struct Client {
+    calls: LndClient,
+    stream: Stream,
+}
+
+impl Client {
+    async fn offer(&mut self) -> Arc<HtlcRequest> {
+        match timeout(SOON, self.stream.items.recv()).await.unwrap().unwrap() {
+            StreamItem::Request(request) => request,
+            StreamItem::Held => panic!("the slot was granted twice"),
+            StreamItem::Ended(error) => panic!("{error}"),
+        }
+    }
+
+    fn answer(&self, id: HtlcId, action: HtlcAction) {
+        self.stream.answers.send(Resolution::new(id, action));
+    }
+
+    /// Waits for the final resolution, and returns whether it is a settlement and whether it is off chain.
+    async fn outcome(&self, id: HtlcId) -> (bool, bool) {
+        let found = || async { self.calls.lookup_htlc(id.chan_id, id.htlc_id).await.unwrap() };
+        let record = until("the HTLC has a final resolution", SOON, found).await.unwrap();
+        (record.settled, record.offchain)
+    }
+}
+
+fn refusal() -> HtlcAction {
+    HtlcAction::Fail(Some(Failure::Message(Box::new([9; 292]))))
+}
+
+async fn an_htlc_is_offered_and_listed_until_its_settlement_is_final(node: Node) {
+    let mut client = node.intercept().await;
+    let mut events = client.calls.htlc_events().await.unwrap();
+    node.limit(Stage::Signed);
+    let id = node.add(VIRTUAL_SCID);
+    let expected = HtlcRequest {
+        id: Some(id),
+        payment_hash: PREIMAGE.payment_hash().0.to_vec().into(),
+        incoming_amount_msat: AMOUNT_MSAT,
+        incoming_expiry: EXPIRY,
+        outgoing_amount_msat: AMOUNT_MSAT - 1,
+        outgoing_expiry: EXPIRY - 30,
+        outgoing_requested_chan_id: VIRTUAL_SCID,
+        onion_blob: vec![3; 1_366].into(),
+        auto_fail_height: (EXPIRY - 19).try_into().unwrap(),
+        ..HtlcRequest::default()
+    };
+    assert_eq!(*client.offer().await, expected);
+    let listed = listing(&client.calls.list_channels().await.unwrap());
+    assert!(listed.contains(&id) && listed.active.contains(&id.chan_id), "{listed:?}");
+    client.answer(id, HtlcAction::Settle(PREIMAGE));
+    node.wait(id, |htlc| htlc.stage() == Stage::Signed).await;
+    assert_eq!(
+        client.calls.lookup_htlc(id.chan_id, id.htlc_id).await.unwrap(),
+        None,
+        "the peer has not signed"
+    );
+    node.limit(Stage::Final);
+    let is_final = |event| matches!(event, Some(mux_proto::routerrpc::htlc_event::Event::FinalHtlcEvent(end)) if end.settled);
+    while !is_final(timeout(SOON, events.message()).await.unwrap().unwrap().unwrap().event) {}
+    assert_eq!(client.outcome(id).await, (true, true));
+    assert_eq!(client.calls.list_channels().await.unwrap()[0].pending_htlcs, []);
+}
+
+async fn a_held_htlc_is_offered_again_under_the_same_id(node: Node) {
+    let mut client = node.intercept().await;
+    let (id, first) = (node.add(VIRTUAL_SCID), client.offer().await);
+    for fault in
+        [Command::CutStreams(CutStreamsRequest::default()), Command::Restart(RestartRequest::default())]
+    {
+        // A simulated CLN splices its channels meanwhile.
+        node.mine(9);
+        node.run(fault);
+        assert!(matches!(timeout(SOON, client.stream.items.recv()).await, Ok(Some(StreamItem::Ended(_)))));
+        client = node.intercept().await;
+        assert_eq!(client.offer().await, first);
+    }
+    client.answer(id, refusal());
+    assert_eq!(client.outcome(id).await, (false, true));
+}
+
+async fn equal_htlcs_keep_their_outcomes_while_no_client_is_connected(node: Node) {
+    let mut client = node.intercept().await;
+    node.limit(Stage::Signed);
+    let mut expected = Vec::new();
+    for is_settled in [false, true, false, true] {
+        let id = node.add(VIRTUAL_SCID);
+        client.offer().await;
+        client.answer(id, if is_settled { HtlcAction::Settle(PREIMAGE) } else { refusal() });
+        node.wait(id, |htlc| htlc.stage() == Stage::Signed).await;
+        expected.push((id, is_settled));
+    }
+    drop(client);
+    node.run(Command::Restart(RestartRequest::default()));
+    node.limit(Stage::Final);
+    let client = node.intercept().await;
+    for (id, is_settled) in expected {
+        assert_eq!(client.outcome(id).await, (is_settled, true), "{id:?}");
+    }
+}
+
+async fn an_unanswered_htlc_is_failed_19_blocks_before_its_expiry(node: Node) {
+    let mut client = node.intercept().await;
+    let (early, late) = (node.add(VIRTUAL_SCID), node.add(VIRTUAL_SCID));
+    client.offer().await;
+    client.offer().await;
+    node.mine(EXPIRY - 20 - HEIGHT);
+    client.answer(early, HtlcAction::Settle(PREIMAGE));
+    assert_eq!(client.outcome(early).await, (true, true));
+    drop(client);
+    node.mine(1);
+    node.wait(late, |htlc| htlc.outcome.is_some()).await;
+    assert_eq!(node.intercept().await.outcome(late).await, (false, true));
+}
+
+async fn an_htlc_on_chain_is_offered_again_and_claimed(node: Node) {
+    let mut client = node.intercept().await;
+    let id = node.add(VIRTUAL_SCID);
+    client.offer().await;
+    node.force_close(id);
+    assert_eq!(client.offer().await.auto_fail_height, i32::try_from(EXPIRY).unwrap());
+    assert_eq!(client.calls.list_channels().await.unwrap(), []);
+    node.mine(EXPIRY - 10 - HEIGHT);
+    client.answer(id, HtlcAction::Settle(PREIMAGE));
+    node.wait(id, |htlc| !htlc.answers.is_empty()).await;
+    node.mine(6);
+    assert_eq!(client.outcome(id).await, (true, false));
+}
+
+async fn a_resumed_forward_is_forwarded(node: Node) {
+    let open = ctl::OpenChannelRequest { capacity_sat: 100_000, local_sat: 100_000, ..Default::default() };
+    let Reply::Opened(outgoing, _) = node.run(Command::OpenChannel(open)) else {
+        panic!("no channel was opened")
+    };
+    let mut client = node.intercept().await;
+    let id = node.add(outgoing);
+    assert_eq!(client.offer().await.outgoing_requested_chan_id, outgoing);
+    client.answer(id, HtlcAction::Resume(HtlcChanges::default()));
+    node.wait(id, |htlc| htlc.forwarded_chan_id == outgoing && htlc.node_paid).await;
+}
+
+async fn outcomes_are_kept_for_good(node: Node) {
+    let mut client = node.intercept().await;
+    let ids: Vec<_> = (0..300).map(|_| node.add(VIRTUAL_SCID)).collect();
+    for _ in &ids {
+        let id = client.offer().await.id.unwrap();
+        client.answer(id, if id.htlc_id % 3 == 0 { refusal() } else { HtlcAction::Settle(PREIMAGE) });
+    }
+    for is_restarted in [false, true] {
+        for id in &ids {
+            assert_eq!(client.outcome(*id).await, (id.htlc_id % 3 != 0, true), "{id:?} {is_restarted}");
+        }
+        node.run(Command::Restart(RestartRequest::default()));
+        client = node.intercept().await;
+    }
+}
+
+async fn there_is_one_interceptor_and_it_needs_the_macaroon(node: Node) {
+    let client = node.intercept().await;
+    let second = Stream::open(client.calls.clone(), ()).items.recv().await;
+    assert!(matches!(second, Some(StreamItem::Ended(error)) if error.is_slot_taken()));
+    assert!(client.calls.may_intercept(vec![2; 100].into()).await.is_err());
+    let channel = node.net.listener(&node.endpoint()).connect().await.unwrap();
+    let mut anonymous = mux_proto::lnrpc::lightning_client::LightningClient::new(channel);
+    let refused =
+        anonymous.list_channels(mux_proto::lnrpc::ListChannelsRequest::default()).await.unwrap_err();
+    assert!(
+        matches!(LndError::from_status("", "", &refused), LndError::Refused(Refusal::Macaroon { .. })),
+        "{refused}"
+    );
+}
+
+#[tokio::test]
+async fn cln_holds_an_htlc_that_arrives_while_no_proxy_is_connected() {
+    let node = Node::start(true).await;
+    let id = node.add(VIRTUAL_SCID);
+    node.wait(id, |htlc| htlc.offers > 0).await;
+    assert_eq!(node.intercept().await.offer().await.id, Some(id));
+}
+
+#[tokio::test]
+async fn an_htlc_that_cln_fails_at_its_start_on_a_closing_channel_is_never_reported_as_settled() {
+    let node = Node::start(true).await;
+    let mut client = node.intercept().await;
+    let id = node.add(VIRTUAL_SCID);
+    client.offer().await;
+    node.force_close(id);
+    client.offer().await;
+    // The record is saved before the on-chain offer is followed by another check.
+    client.calls.closed_channels().await.unwrap();
+    node.run(Command::Restart(RestartRequest::default()));
+    client.answer(id, HtlcAction::Settle(PREIMAGE));
+    let client = node.intercept().await;
+    node.mine(EXPIRY + 10 - HEIGHT);
+    assert_eq!(client.outcome(id).await, (false, false));
+}

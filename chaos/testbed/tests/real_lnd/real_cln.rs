@@ -1,0 +1,337 @@
+//! Core Lightning as a front node and as a payer. These tests also need `lightningd` and `python3` on the PATH.
+
+mod node;
+mod setup;
+
+use super::{BackgroundPayments, CAPACITY, SendPayment, TIMEOUT, proxy, rpc};
+use mux_proto::lndapi::lnrpc::{ChannelBalanceRequest, ChannelBalanceResponse};
+use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, Invoice, InvoiceState, Settings};
+use mux_proto::routerrpc::ForwardHtlcInterceptResponse;
+use mux_raft::types::{PaymentHash, Preimage};
+use mux_testbed::cluster::until;
+use muxd::cln::Scid;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use setup::MixedNetwork;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio_stream::wrappers::ReceiverStream;
+
+/// The number of payments between two faults.
+const MEANWHILE: usize = 15;
+
+fn hash_of(invoice: &AddInvoiceResponse) -> PaymentHash {
+    PaymentHash::try_from(&*invoice.hash).unwrap()
+}
+
+fn front_nodes_of(invoice: &Invoice) -> usize {
+    invoice
+        .htlcs
+        .iter()
+        .filter(|htlc| htlc.verdict == "settle")
+        .map(|htlc| &htlc.front_node)
+        .collect::<BTreeSet<_>>()
+        .len()
+}
+
+fn kill(pid: u32) {
+    kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), Signal::KILL).unwrap();
+}
+
+impl MixedNetwork {
+    async fn wait_settled(&self, invoice: &AddInvoiceResponse) -> Invoice {
+        let settled = self.network.wait_state(hash_of(invoice), InvoiceState::Settled).await;
+        assert_eq!(settled.amount_received_msat, settled.amount_msat);
+        settled
+    }
+
+    async fn set_auto_settle(&self, is_on: bool) {
+        let settings =
+            Settings { auto_settle: Some(is_on), accept_timeout_ms: Some(300_000), ..Settings::default() };
+        self.network.clients()[0].update_settings(settings).await.unwrap();
+    }
+
+    /// Asserts that the front nodes' channel balances are what the cluster reports as received.
+    async fn check_books(&self) {
+        let invoices = self.network.clients()[0].list_invoices().await.unwrap();
+        let received_msat: u64 = invoices.iter().map(|invoice| invoice.amount_received_msat).sum();
+        let balances = || async {
+            let at_alice = self.network.fronts[0]
+                .client
+                .call("/lnrpc.Lightning/ChannelBalance", ChannelBalanceRequest {});
+            let ChannelBalanceResponse { local_balance, .. } = at_alice.await.unwrap();
+            let at_carol: u64 = self
+                .carol
+                .client
+                .channels()
+                .await
+                .iter()
+                .map(|one| one["to_us_msat"].as_u64().unwrap())
+                .sum();
+            at_carol + local_balance.unwrap().msat
+        };
+        let matches =
+            until("the books match", TIMEOUT, || async { (balances().await == received_msat).then_some(()) });
+        assert!(
+            matches.await.is_ok(),
+            "{} msat in channels, {received_msat} msat received",
+            balances().await
+        );
+        println!("{} invoices, {received_msat} msat", invoices.len());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd, btcd and lightningd on the PATH"]
+async fn payments_arrive_through_both_kinds_of_node_whatever_is_killed() {
+    let mut net = MixedNetwork::start().await;
+
+    net.network.step("the preflight checks name a wrong key, and the status shows each node's kind");
+    let refused = net.add_carol(&net.dave.pubkey).await;
+    assert!(
+        refused.err.contains(&format!("is {}, not {}", net.carol.pubkey, net.dave.pubkey)),
+        "{refused:?}"
+    );
+    let status = net.network.clients()[1].status().await.unwrap();
+    let kinds: BTreeSet<_> = status.front_nodes.iter().map(|front| (&*front.alias, &*front.kind)).collect();
+    assert_eq!(kinds, [("alice", "lnd"), ("carol", "cln")].into());
+
+    net.network.step("an LND payer and a CLN payer each pay in parts across both front nodes");
+    let (by_lnd, by_cln) = (net.invoice(CAPACITY * 9 / 8).await, net.invoice(CAPACITY * 9 / 8).await);
+    let payment = net.network.payers[0].client.pay(SendPayment::to(&by_lnd)).await.unwrap();
+    assert!(payment.succeeded(), "{payment:?}");
+    net.dave.client.call("xpay", json!({ "invstring": by_cln.payment_request })).await;
+    for invoice in [by_lnd, by_cln] {
+        assert_eq!(front_nodes_of(&net.wait_settled(&invoice).await), 2);
+    }
+
+    net.network.step("the payer reads the virtual node's refusal through CLN");
+    let cancelled = net.invoice(1_000).await;
+    net.network.clients()[0].cancel(hash_of(&cancelled), &cancelled.payment_request).await.unwrap();
+    let failure = net.begin_over_carol(&cancelled).await.unwrap().attempts.pop().unwrap().failure.unwrap();
+    assert_eq!((failure.code, failure.failure_source_index), (1, 2));
+
+    net.network.step("the LND front node stops, and invoices that were issued earlier are paid");
+    let (by_lnd, by_cln) = (net.invoice(1_000).await, net.invoice(1_000).await);
+    net.stop_alice().await;
+    assert!(net.network.payers[0].client.pay(SendPayment::to(&by_lnd)).await.unwrap().succeeded());
+    net.dave.client.call("xpay", json!({ "invstring": by_cln.payment_request })).await;
+    tokio::join!(net.wait_settled(&by_lnd), net.wait_settled(&by_cln));
+
+    net.network.step("each replica and the proxy are killed under load, and no HTLC fails");
+    let payments = BackgroundPayments::start(&net.network);
+    for at in 0..3 {
+        payments.wait_for_more(MEANWHILE).await;
+        net.network.cluster.replicas[at].process.kill().await.unwrap();
+        payments.wait_for_more(MEANWHILE).await;
+        net.network.cluster.restart_replica(at).unwrap();
+        net.network.wait_healthy(1).await;
+    }
+    net.proxy.kill_active(TIMEOUT).await.unwrap();
+    payments.wait_for_more(MEANWHILE).await;
+    net.proxy.hand_over(TIMEOUT).await.unwrap();
+    payments.wait_for_more(MEANWHILE).await;
+    net.proxy.restart().await.unwrap();
+    payments.wait_for_more(MEANWHILE).await;
+    let payments = payments.stop().await;
+    for payment in &payments {
+        assert!(payment.succeeded() && payment.attempts.len() == 1, "{payment:?}");
+    }
+    net.network.agree(&payments).await;
+    net.network.fronts[0].restart().await;
+    net.check_books().await;
+
+    net.network.step("the cluster counts CLN's inbound liquidity");
+    let has_liquidity =
+        |node: &Value| node["alias"] == "carol" && node["reachable_msat"].as_u64() > Some(1_000_000);
+    net.network
+        .wait_output("hints", |hints| hints["front_nodes"].as_array().unwrap().iter().any(has_liquidity))
+        .await;
+    net.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd, btcd and lightningd on the PATH"]
+async fn held_htlcs_survive_crashes_and_a_force_close_is_claimed_on_chain() {
+    let mut net = MixedNetwork::start().await;
+    let client = net.network.clients().remove(0);
+    net.set_auto_settle(false).await;
+    let (paid, cancelled) = (net.invoice(50_000).await, net.invoice(60_000).await);
+    let (paying, refused) = (net.begin_over_carol(&paid), net.begin_over_carol(&cancelled));
+    for invoice in [&paid, &cancelled] {
+        net.network.wait_state(hash_of(invoice), InvoiceState::Accepted).await;
+    }
+
+    net.network.step("lightningd is killed while it holds HTLCs");
+    net.carol.restart().await;
+    net.network.step("the plugin's worker is killed, which stops lightningd");
+    kill(net.carol.plugin_pids()[1]);
+    net.carol.process.ended(TIMEOUT).await.unwrap();
+    net.carol.restart().await;
+    net.network.step("lightningd is stopped");
+    let _ = net.carol.client.try_call("stop", json!({})).await;
+    net.carol.process.ended(TIMEOUT).await.unwrap();
+    net.carol.restart().await;
+    net.network.step("the plugin's parent is killed, and the worker carries on");
+    kill(net.carol.plugin_pids()[0]);
+    net.wait_channels().await;
+    net.wait_ready().await;
+    client.cancel(hash_of(&cancelled), &cancelled.payment_request).await.unwrap();
+    client.settle(hash_of(&paid)).await.unwrap();
+    let (paying, refused) = (paying.await.unwrap(), refused.await.unwrap());
+    assert!(
+        paying.succeeded() && paying.attempts.len() == 1 && !refused.succeeded(),
+        "{paying:?} {refused:?}"
+    );
+    net.wait_settled(&paid).await;
+    net.check_books().await;
+
+    net.network
+        .step("the payer vanishes after the decision, and CLN force-closes and claims the HTLC by itself");
+    let claimed = net.invoice(70_000).await;
+    let paying = net.begin_over_carol(&claimed);
+    let expiry =
+        net.network.wait_state(hash_of(&claimed), InvoiceState::Accepted).await.htlcs[0].incoming_expiry;
+    paying.abort();
+    net.network.payers[0].stop().await;
+    client.settle(hash_of(&claimed)).await.unwrap();
+    let is_answered = || async {
+        json!(net.carol.client.channels().await).to_string().contains("SENT_REMOVE_HTLC").then_some(())
+    };
+    until("CLN has the preimage", TIMEOUT, is_answered).await.unwrap();
+    net.proxy.restart().await.unwrap();
+    net.mine(expiry - 17 - u32::try_from(net.network.chain.height().await.unwrap()).unwrap()).await;
+    for _ in 0..2 {
+        let is_broadcast = || async { net.network.chain.has_transactions().await.then_some(()) };
+        until("CLN has broadcast the commitment, and then its claim", TIMEOUT, is_broadcast).await.unwrap();
+        net.network.wait_state(hash_of(&claimed), InvoiceState::Settling).await;
+        net.mine(1).await;
+    }
+    net.wait_settled(&claimed).await;
+    net.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd, btcd and lightningd on the PATH"]
+async fn the_firewall_sees_forwards_and_openings_and_the_plugin_keeps_the_deadline() {
+    let mut net = MixedNetwork::start().await;
+    let payer = net.network.payers[0].client.clone();
+    let invoice = net.invoice(100_000).await;
+    net.stop_alice().await;
+    net.dave.client.call("xpay", json!({ "invstring": invoice.payment_request })).await;
+    let invoice = net.invoice(1_000_000).await;
+    net.dave.client.call("xpay", json!({ "invstring": invoice.payment_request })).await;
+    let forward = async |net: &MixedNetwork, label: &str| {
+        let invoice = json!({ "amount_msat": 5_000_000, "label": label, "description": "" });
+        let invoice = net.dave.client.call("invoice", invoice).await["bolt11"].as_str().unwrap().to_owned();
+        payer.pay(SendPayment::for_request(invoice)).await.unwrap()
+    };
+
+    net.network.step("a forward passes the firewall, and is refused once its peer is blocked");
+    let channels = net.dave.client.channels().await;
+    let to_dave = channels.iter().find(|channel| channel["peer_id"] == net.carol.pubkey).unwrap();
+    let Scid(to_dave) = serde_json::from_value(to_dave["short_channel_id"].clone()).unwrap();
+    let is_known = || async { net.network.payers[0].knows_policies(to_dave).await.then_some(()) };
+    until("the payer knows the route", 2 * TIMEOUT, is_known).await.unwrap();
+    assert!(forward(&net, "first").await.succeeded());
+    let history = net
+        .network
+        .wait_output("firewall history --front-node carol", |all| all["forwards"].get(0).is_some())
+        .await;
+    assert!(
+        history.to_string().contains(&net.dave.pubkey) && history.to_string().contains("settled"),
+        "{history}"
+    );
+    net.network.muxcli(&format!("firewall set --from {} --mode block", net.network.payers[0].pubkey)).await;
+    net.network
+        .muxcli("firewall settings --enforce true --channel-policy true --channel-min-size 1000000sat")
+        .await;
+    let is_refused = || async {
+        let open = json!({ "id": net.carol.pubkey, "amount": 100_000, "minconf": 0 });
+        net.dave
+            .client
+            .try_call("fundchannel", open)
+            .await
+            .err()
+            .filter(|why| why.contains("1000000") || why.contains("1,000,000"))
+    };
+    until("a small channel is refused", TIMEOUT, is_refused).await.unwrap();
+    let failure = forward(&net, "second").await.attempts.remove(0).failure.unwrap();
+    assert_eq!((failure.code, failure.failure_source_index), (15, 1));
+
+    net.network.step("without a proxy, forwards continue and the plugin fails a held HTLC at its deadline");
+    let invoice = net.invoice(1_000).await;
+    net.proxy.kill_all().await.unwrap();
+    net.network.payers[0].restart().await;
+    let _: rpc::EmptyMessage = payer.call("/routerrpc.Router/ResetMissionControl", ()).await.unwrap();
+    net.carol.wait_channels(2).await;
+    assert!(forward(&net, "third").await.succeeded());
+    let paying = net.begin_over_carol(&invoice);
+    let held = || async {
+        let htlcs = net
+            .carol
+            .client
+            .channels()
+            .await
+            .into_iter()
+            .flat_map(|one| one["htlcs"].as_array().unwrap().clone());
+        htlcs.into_iter().find(|htlc| {
+            htlc["payment_hash"] == hex::encode(&invoice.hash) && htlc["state"] == "RCVD_ADD_ACK_REVOCATION"
+        })
+    };
+    let expiry = until("CLN holds the HTLC", TIMEOUT, held).await.unwrap()["expiry"].as_u64().unwrap();
+    net.mine(u32::try_from(expiry - 20 - net.network.chain.height().await.unwrap()).unwrap()).await;
+    assert!(held().await.is_some());
+    net.mine(1).await;
+    assert_eq!(paying.await.unwrap().attempts[0].failure.as_ref().unwrap().code, 15);
+    net.end().await;
+}
+
+/// Measures the time for which CLN waits for the hook, with a client that settles at once in the place of a replica.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd, btcd and lightningd on the PATH, and a quiet machine"]
+async fn figures_of_the_time_that_the_plugin_and_the_proxy_add() {
+    let mut net = MixedNetwork::start().await;
+    let (mut preimages, mut invoices) = (BTreeMap::new(), Vec::new());
+    for preimage in (0..200).map(|number| Preimage([number; 32])) {
+        let request = AddInvoiceRequest {
+            amount_msat: 1_000_000,
+            preimage: preimage.0.to_vec().into(),
+            ..Default::default()
+        };
+        invoices.push(net.network.clients()[0].add_invoice(request).await.unwrap());
+        preimages.insert(preimage.payment_hash().0.to_vec(), preimage.0.to_vec());
+    }
+    for replica in &mut net.network.cluster.replicas {
+        replica.process.kill().await.unwrap();
+    }
+    proxy::wait_attached(&net.proxy).await;
+    let (cert, macaroon) = net.proxy.cln_credentials();
+    let mut client = rpc::Client::new(net.proxy.address, &cert);
+    client.macaroon = Some(hex::encode(std::fs::read(macaroon).unwrap()).parse().unwrap());
+    let (answers, queued) = tokio::sync::mpsc::channel(1);
+    let mut offers = client.intercept(ReceiverStream::new(queued)).await.unwrap();
+    for invoice in &invoices {
+        let (paying, offer) = (net.begin_over_carol(invoice), offers.message().await.unwrap().unwrap());
+        let (incoming_circuit_key, preimage) =
+            (offer.incoming_circuit_key, preimages[&*offer.payment_hash].clone().into());
+        answers
+            .send(ForwardHtlcInterceptResponse { incoming_circuit_key, preimage, ..Default::default() })
+            .await
+            .unwrap();
+        assert!(paying.await.unwrap().succeeded());
+    }
+    let log = net.carol.client.call("getlog", json!({ "level": "trace" })).await;
+    let is_hook = |entry: &&Value| {
+        entry["log"]
+            .as_str()
+            .is_some_and(|line| line.contains("htlc_accepted hook") && line.contains("mux-cln-plugin"))
+    };
+    let seconds = |entry: &Value| entry["time"].as_str().unwrap().parse::<f64>().unwrap();
+    let times: Vec<f64> = log["log"].as_array().unwrap().iter().filter(is_hook).map(seconds).collect();
+    let mut waits_ms: Vec<f64> = times.rchunks_exact(2).map(|call| (call[1] - call[0]) * 1_000.0).collect();
+    waits_ms.sort_by(f64::total_cmp);
+    assert!(waits_ms.len() >= 50 && waits_ms[0] > 0.0, "{waits_ms:?}");
+    let [p50, p99] = [50, 99].map(|percent| waits_ms[waits_ms.len() * percent / 100]);
+    println!("{} hook calls: p50 {p50:.2} ms, p99 {p99:.2} ms", waits_ms.len());
+    net.end().await;
+}
