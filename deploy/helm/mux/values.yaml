@@ -210,6 +210,16 @@ lndProxy:
     paymentMaxSat: 0
     dayMaxSat: 0
 
+clnProxy:
+  # Whether to generate a patch that adds the two proxy containers to a Core Lightning pod. See docs/core-lightning.md. List the
+  # pod's namespace in lndProxy.namespaces to scrape its metrics.
+  enabled: false
+  # The user id that lightningd runs as, the name of its container, and the name of its persistent volume. The proxies mount only
+  # that volume's directory mux-proxy, which runAsUser must be able to write to.
+  runAsUser: 1000
+  container: lightningd
+  volume: cln
+
 monitoring:
   # Whether to create a PodMonitor and a PrometheusRule. Both require the Prometheus Operator.
   podMonitor: false

@@ -49,6 +49,7 @@ podLabels: {team: payments}
 networkPolicy:
   apiFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: shop}}}]
   metricsFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
+clnProxy: {enabled: true, runAsUser: 1002, container: cln, volume: cln-data}
 lndProxy:
   enabled: true
   runAsUser: 1001

@@ -17,7 +17,7 @@ spec:
       relabelings:
         - sourceLabels: [__meta_kubernetes_pod_name]
           targetLabel: instance
-{{- if .Values.lndProxy.enabled }}
+{{- if or .Values.lndProxy.enabled (.Values.clnProxy | default dict).enabled }}
 ---
 # Finds the proxies by the name of their port, because the chart does not know the labels of LND's pods.
 apiVersion: monitoring.coreos.com/v1
