@@ -216,18 +216,17 @@ impl PeerChannel {
 }
 
 impl PeerChannels {
-    /// Finds the channel of a hook call. A confirmation or a splice may have changed the scid since the call.
-    pub(crate) fn carrying(&self, wanted: &HookHtlc) -> Option<&PeerChannel> {
-        let carries = |channel: &&PeerChannel| channel.carries(wanted);
+    /// Returns the channels that a hook call may belong to. If a confirmation or a splice has changed the scid since the
+    /// call, these are all channels with an equal HTLC.
+    pub(crate) fn candidates(&self, wanted: &HookHtlc) -> Vec<&PeerChannel> {
         let scid = Some(wanted.short_channel_id);
         let is_named =
-            |channel: &&PeerChannel| channel.short_channel_id == scid || channel.alias.local == scid;
-        if let Some(named) = self.channels.iter().find(is_named) {
-            return Some(named).filter(carries);
-        }
-        // Without a unique match, the call could be attributed to a copy of its HTLC on another channel.
-        let mut carriers = self.channels.iter().filter(carries);
-        carriers.next().filter(|_| carriers.next().is_none())
+            |channel: &PeerChannel| channel.short_channel_id == scid || channel.alias.local == scid;
+        let has_named = self.channels.iter().any(is_named);
+        self.channels
+            .iter()
+            .filter(|channel| channel.carries(wanted) && is_named(channel) == has_named)
+            .collect()
     }
 }
 

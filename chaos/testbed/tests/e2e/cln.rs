@@ -14,7 +14,9 @@ const CLN: usize = BOB;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_htlc_at_cln_fails_when_its_proxy_or_a_replica_is_lost() {
     let mut world = TestCluster::start(|options| options.cln = true).await;
-    assert!(world.cli(0, &["status"]).await.contains("bob (CLN)"));
+    for command in [&["status"][..], &["front-node", "list"], &["hints"], &["firewall", "status"]] {
+        assert!(world.cli(0, command).await.contains("bob (CLN)"), "{command:?}");
+    }
     let metrics = fetch(world.cluster.replicas[0].metrics, "/metrics").await.unwrap();
     assert!(String::from_utf8_lossy(&metrics).contains("mux_front_node_info{node=\"bob\",kind=\"cln\"} 1"));
     let load = BackgroundPayments::start(&world);

@@ -1,20 +1,18 @@
 //! Core Lightning as a front node and as a payer. These tests also need `lightningd` and `python3` on the PATH.
 
+mod figures;
 mod node;
 mod setup;
 
-use super::{BackgroundPayments, CAPACITY, SendPayment, TIMEOUT, proxy, rpc};
+use super::{BackgroundPayments, CAPACITY, SendPayment, TIMEOUT, rpc};
 use mux_proto::lndapi::lnrpc::{ChannelBalanceRequest, ChannelBalanceResponse};
-use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, Invoice, InvoiceState, Settings};
-use mux_proto::routerrpc::ForwardHtlcInterceptResponse;
-use mux_raft::types::{PaymentHash, Preimage};
+use mux_proto::mux::v1::{AddInvoiceResponse, Invoice, InvoiceState, Settings};
+use mux_raft::types::PaymentHash;
 use mux_testbed::cluster::until;
-use muxd::cln::Scid;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use setup::MixedNetwork;
-use std::collections::{BTreeMap, BTreeSet};
-use tokio_stream::wrappers::ReceiverStream;
+use std::collections::BTreeSet;
 
 /// The number of payments between two faults.
 const MEANWHILE: usize = 15;
@@ -207,6 +205,10 @@ async fn held_htlcs_survive_crashes_and_a_force_close_is_claimed_on_chain() {
         net.mine(1).await;
     }
     net.wait_settled(&claimed).await;
+    let moves = net.carol.client.call("listchainmoves", json!({})).await;
+    let claims =
+        moves["chainmoves"].as_array().unwrap().iter().filter(|one| one["primary_tag"] == "htlc_fulfill");
+    assert_eq!(claims.map(|one| one["credit_msat"].as_u64().unwrap()).sum::<u64>(), 70_000_000);
     net.end().await;
 }
 
@@ -227,11 +229,7 @@ async fn the_firewall_sees_forwards_and_openings_and_the_plugin_keeps_the_deadli
     };
 
     net.network.step("a forward passes the firewall, and is refused once its peer is blocked");
-    let channels = net.dave.client.channels().await;
-    let to_dave = channels.iter().find(|channel| channel["peer_id"] == net.carol.pubkey).unwrap();
-    let Scid(to_dave) = serde_json::from_value(to_dave["short_channel_id"].clone()).unwrap();
-    let is_known = || async { net.network.payers[0].knows_policies(to_dave).await.then_some(()) };
-    until("the payer knows the route", 2 * TIMEOUT, is_known).await.unwrap();
+    net.wait_route_to_dave().await;
     assert!(forward(&net, "first").await.succeeded());
     let history = net
         .network
@@ -283,55 +281,5 @@ async fn the_firewall_sees_forwards_and_openings_and_the_plugin_keeps_the_deadli
     assert!(held().await.is_some());
     net.mine(1).await;
     assert_eq!(paying.await.unwrap().attempts[0].failure.as_ref().unwrap().code, 15);
-    net.end().await;
-}
-
-/// Measures the time for which CLN waits for the hook, with a client that settles at once in the place of a replica.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs lnd, btcd and lightningd on the PATH, and a quiet machine"]
-async fn figures_of_the_time_that_the_plugin_and_the_proxy_add() {
-    let mut net = MixedNetwork::start().await;
-    let (mut preimages, mut invoices) = (BTreeMap::new(), Vec::new());
-    for preimage in (0..200).map(|number| Preimage([number; 32])) {
-        let request = AddInvoiceRequest {
-            amount_msat: 1_000_000,
-            preimage: preimage.0.to_vec().into(),
-            ..Default::default()
-        };
-        invoices.push(net.network.clients()[0].add_invoice(request).await.unwrap());
-        preimages.insert(preimage.payment_hash().0.to_vec(), preimage.0.to_vec());
-    }
-    for replica in &mut net.network.cluster.replicas {
-        replica.process.kill().await.unwrap();
-    }
-    proxy::wait_attached(&net.proxy).await;
-    let (cert, macaroon) = net.proxy.cln_credentials();
-    let mut client = rpc::Client::new(net.proxy.address, &cert);
-    client.macaroon = Some(hex::encode(std::fs::read(macaroon).unwrap()).parse().unwrap());
-    let (answers, queued) = tokio::sync::mpsc::channel(1);
-    let mut offers = client.intercept(ReceiverStream::new(queued)).await.unwrap();
-    for invoice in &invoices {
-        let (paying, offer) = (net.begin_over_carol(invoice), offers.message().await.unwrap().unwrap());
-        let (incoming_circuit_key, preimage) =
-            (offer.incoming_circuit_key, preimages[&*offer.payment_hash].clone().into());
-        answers
-            .send(ForwardHtlcInterceptResponse { incoming_circuit_key, preimage, ..Default::default() })
-            .await
-            .unwrap();
-        assert!(paying.await.unwrap().succeeded());
-    }
-    let log = net.carol.client.call("getlog", json!({ "level": "trace" })).await;
-    let is_hook = |entry: &&Value| {
-        entry["log"]
-            .as_str()
-            .is_some_and(|line| line.contains("htlc_accepted hook") && line.contains("mux-cln-plugin"))
-    };
-    let seconds = |entry: &Value| entry["time"].as_str().unwrap().parse::<f64>().unwrap();
-    let times: Vec<f64> = log["log"].as_array().unwrap().iter().filter(is_hook).map(seconds).collect();
-    let mut waits_ms: Vec<f64> = times.rchunks_exact(2).map(|call| (call[1] - call[0]) * 1_000.0).collect();
-    waits_ms.sort_by(f64::total_cmp);
-    assert!(waits_ms.len() >= 50 && waits_ms[0] > 0.0, "{waits_ms:?}");
-    let [p50, p99] = [50, 99].map(|percent| waits_ms[waits_ms.len() * percent / 100]);
-    println!("{} hook calls: p50 {p50:.2} ms, p99 {p99:.2} ms", waits_ms.len());
     net.end().await;
 }

@@ -3,7 +3,7 @@
 use super::connect::{Client, RouteHintApi};
 use super::failover::CallEffect;
 use super::failure::Failure;
-use super::output::{json, pairs, short, table, warn};
+use super::output::{json, node_name, pairs, short, table, warn};
 use mux_proto::mux::v1::{ExplainRouteHintsRequest, HintCandidate};
 use mux_raft::types::Msat;
 use muxd_common::input::amount::format_amount;
@@ -32,7 +32,7 @@ pub(super) async fn run(client: &mut Client, amount: Option<Msat>, as_json: bool
 fn to_row(node: &HintCandidate) -> Vec<String> {
     let or_dash = |text: String| if text.is_empty() { "-".to_owned() } else { text };
     vec![
-        node.alias.clone(),
+        node_name(&node.alias, &node.kind),
         match node.hops {
             0 => "left out".to_owned(),
             1 => "1 hop".to_owned(),
@@ -51,6 +51,7 @@ fn to_json(node: &HintCandidate) -> Value {
     value!({
         "alias": node.alias,
         "pubkey": hex::encode(&node.pub_key),
+        "kind": node.kind,
         "zone": node.zone,
         "hops": node.hops,
         "reachable_msat": node.reachable_msat,

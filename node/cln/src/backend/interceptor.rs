@@ -172,7 +172,8 @@ impl Session {
             return Ok(known);
         }
         let list = PeerChannels { channels: self.list_channels(None).await?.into_values().collect() };
-        Ok(list.carrying(htlc).and_then(|channel| self.ids.lock().of_channel(&channel.channel_id)))
+        let [channel] = list.candidates(htlc)[..] else { return Ok(None) };
+        Ok(self.ids.lock().of_channel(&channel.channel_id))
     }
 
     fn expired(&self, call: CallId) {

@@ -66,6 +66,13 @@ pub(super) struct OpenHtlc {
     needs_claim: bool,
 }
 
+impl OpenHtlc {
+    /// Orders equal HTLCs by their claim to a movement. One that needs no claim may have been paid by the commitment.
+    const fn rank(&self) -> (Intent, bool) {
+        (self.intent, !self.needs_claim)
+    }
+}
+
 /// A coin movement that may belong to an open HTLC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Credit {
@@ -80,6 +87,7 @@ impl Credit {
         // An output has whole satoshis.
         let amount_msat = if self.is_on_chain { htlc.amount_msat / 1_000 * 1_000 } else { htlc.amount_msat };
         (self.chan_id, self.hash, self.amount_msat) == (chan_id, htlc.hash, amount_msat)
+            && (self.is_on_chain || !htlc.needs_claim)
     }
 }
 
@@ -165,7 +173,18 @@ impl Ledger {
         htlcs: &[HtlcId],
         channels: &BTreeMap<u64, PeerChannel>,
     ) -> Vec<(HtlcId, Outcome)> {
-        let open = htlcs.iter().filter_map(|htlc| Some((self.open.get(&key(*htlc))?.intent, key(*htlc))));
+        for key in htlcs.iter().copied().map(key) {
+            let listed = channels
+                .get(&key.0)
+                .filter(|channel| channel.is_on_chain())
+                .and_then(|channel| channel.incoming(key.1));
+            if listed.is_some_and(ListedHtlc::is_in_every_commitment)
+                && self.open.get_mut(&key).is_some_and(|htlc| !std::mem::replace(&mut htlc.needs_claim, true))
+            {
+                self.change();
+            }
+        }
+        let open = htlcs.iter().filter_map(|htlc| Some((self.open.get(&key(*htlc))?.rank(), key(*htlc))));
         let mut open: Vec<_> = open.collect();
         open.sort_unstable();
         let mut ended = Vec::new();
@@ -213,12 +232,7 @@ impl Ledger {
             .htlcs
             .iter()
             .filter(|other| other.is_incoming() && other.payment_hash == listed.payment_hash);
-        let is_failed = parts.all(is_refused) && !listed.is_unanswered();
-        let htlc = self.open.get_mut(&key)?;
-        if listed.is_in_every_commitment() && !std::mem::replace(&mut htlc.needs_claim, true) {
-            self.change();
-        }
-        is_failed.then_some(Outcome::FailedOnChain)
+        (parts.all(is_refused) && !listed.is_unanswered()).then_some(Outcome::FailedOnChain)
     }
 
     /// CLN forgets a channel 100 blocks after all its outputs are resolved. The outcome stays unknown if a commitment
@@ -244,7 +258,7 @@ impl Ledger {
         let Some(at) = self.credits.iter().position(fits) else { return false };
         let rivals = self
             .open_on(key.0)
-            .filter(|(other, rival)| rival.intent < htlc.intent && self.credits[at].fits(**other, rival));
+            .filter(|(other, rival)| rival.rank() < htlc.rank() && self.credits[at].fits(**other, rival));
         let is_spare = self.credits.iter().filter(|credit| fits(credit)).count() > rivals.count();
         if is_spare {
             self.credits.swap_remove(at);

@@ -8,7 +8,7 @@
 
 use crate::frames::frame;
 use crate::protocol::{Answer, CallId, DATASTORE_PREFIX, Event, FromPlugin, ToPlugin, VERSION};
-use crate::rpc::{Block, HookCall, PeerChannels};
+use crate::rpc::{Block, HookCall, PeerChannel, PeerChannels};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -61,8 +61,9 @@ struct OpenCall {
     id: Value,
     /// `None` for a channel opening.
     htlc: Option<Box<HookCall>>,
-    /// The `channel_id` of the HTLC, from the first list that shows it. A peer can copy the HTLC to another channel.
-    channel: Option<String>,
+    /// The `channel_id` of the HTLC, from the first list that shows it. There are several if the scid has changed and a
+    /// peer has copied the HTLC to other channels.
+    channels: Vec<String>,
     /// The last height at which the HTLC's channel was not on chain.
     off_chain_at: u32,
 }
@@ -79,26 +80,29 @@ enum Deadline {
 impl OpenCall {
     fn deadline(&mut self, height: u32, list: Option<&PeerChannels>) -> Deadline {
         let Some(call) = &self.htlc else { return Deadline::Keep };
+        let is_remembered = |off_chain_at| height.saturating_sub(off_chain_at) < REMEMBERED_BLOCKS;
         let mut is_on_chain = false;
         if let Some(list) = list {
-            let mut carriers = list.channels.iter().filter(|channel| channel.carries(&call.htlc));
-            let channel = match &self.channel {
-                Some(id) => carriers.find(|channel| channel.channel_id == *id),
-                None => list.carrying(&call.htlc),
-            };
-            let Some(channel) = channel else {
-                let is_ambiguous = self.channel.is_none() && carriers.next().is_some();
-                return if is_ambiguous { Deadline::Keep } else { Deadline::Abandon };
-            };
-            self.channel = Some(channel.channel_id.clone());
-            is_on_chain = channel.is_on_chain();
+            let mut carriers = list.candidates(&call.htlc);
+            if !self.channels.is_empty() {
+                let is_known = |channel: &&PeerChannel| self.channels.contains(&channel.channel_id);
+                carriers =
+                    list.channels.iter().filter(is_known).filter(|one| one.carries(&call.htlc)).collect();
+            }
+            if carriers.is_empty()
+                || (carriers.len() < self.channels.len() && !is_remembered(self.off_chain_at))
+            {
+                return Deadline::Abandon;
+            }
+            is_on_chain = carriers.iter().any(|channel| channel.is_on_chain());
+            self.channels = carriers.iter().map(|channel| channel.channel_id.clone()).collect();
         }
         if !is_on_chain {
             self.off_chain_at = height;
         }
         if height < call.auto_fail_height(is_on_chain) {
             Deadline::Keep
-        } else if height.saturating_sub(self.off_chain_at) < REMEMBERED_BLOCKS {
+        } else if is_remembered(self.off_chain_at) {
             Deadline::Fail
         } else {
             Deadline::Abandon
@@ -171,7 +175,7 @@ impl Plugin {
         };
         let htlc = if let Some(Event::Htlc(_, htlc)) = &event { Some(htlc.clone()) } else { None };
         let is_late = htlc.as_ref().is_some_and(|htlc| self.height() >= htlc.auto_fail_height(false));
-        self.calls.insert(call, OpenCall { id, htlc, channel: None, off_chain_at: self.height() });
+        self.calls.insert(call, OpenCall { id, htlc, channels: Vec::new(), off_chain_at: self.height() });
         match event {
             Some(event) => self.publish(event),
             None => self.answer(call, &Answer::Continue),

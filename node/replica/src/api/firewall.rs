@@ -85,7 +85,7 @@ impl FirewallService for FirewallApi {
             if status.error.is_empty() && status.revision < revision {
                 status.warnings.push("the proxy has not received the latest rules yet".into());
             }
-            proto::FirewallStatus { front_node: view.alias, ..status }
+            proto::FirewallStatus { kind: self.0.kind_of(&view.node), front_node: view.alias, ..status }
         };
         let front_nodes = join_all(self.views(&front_node)?.into_iter().map(status_of)).await;
         Ok(Response::new(proto::GetFirewallStatusResponse { front_nodes }))

@@ -38,7 +38,7 @@ pub(super) struct HintSelection {
 #[derive(Clone, Debug, Default)]
 pub(super) struct NodeFacts {
     zone: String,
-    kind: NodeKind,
+    kind: Option<NodeKind>,
     reach: Option<Reach>,
 }
 
@@ -50,12 +50,7 @@ impl Context {
             Some(links) => links
                 .views()
                 .into_iter()
-                .map(|one| {
-                    (
-                        one.node,
-                        NodeFacts { zone: one.zone, kind: one.kind.unwrap_or_default(), reach: one.reach },
-                    )
-                })
+                .map(|one| (one.node, NodeFacts { zone: one.zone, kind: one.kind, reach: one.reach }))
                 .collect(),
             None => (self.links)().iter().map(|link| (link.node, NodeFacts::of_status(link))).collect(),
         }
@@ -68,7 +63,7 @@ impl NodeFacts {
         let liquidity_msat = if link.is_public == Some(false) { Some(0) } else { link.receivable_msat };
         Self {
             zone: String::new(),
-            kind: NodeKind::default(),
+            kind: None,
             reach: liquidity_msat.map(|liquidity_msat| Reach { liquidity_msat, ..Reach::default() }),
         }
     }
@@ -85,7 +80,7 @@ fn candidate<'a>(front: &FrontNode, facts: &'a FactsByNode, amount: Msat) -> Hin
             Some(reach) => reach.liquidity_msat,
             None => amount.0.max(1),
         },
-        kind: known.map(|known| known.kind).unwrap_or_default().label(),
+        kind: known.and_then(|known| known.kind).unwrap_or_default().label(),
         zone: known.map_or("", |known| &known.zone),
         peer: main_peer.map(|(peer, _)| peer),
         score: main_peer.map_or(0, |(_, score)| score),
@@ -114,8 +109,9 @@ pub(super) fn choose_for_hold(
     count: usize,
     turn: usize,
 ) -> Result<HintSelection, ApiError> {
-    let carries_holds =
-        |front: &&FrontNode| facts.get(&front.node).is_none_or(|known| known.kind.carries_holds());
+    let carries_holds = |front: &&FrontNode| {
+        facts.get(&front.node).and_then(|known| known.kind).is_none_or(NodeKind::carries_holds)
+    };
     let (usable, others): (Vec<_>, Vec<_>) = state.active_front_nodes().partition(carries_holds);
     if usable.is_empty() && !others.is_empty() {
         return Err(ApiError::Precondition(
@@ -270,7 +266,7 @@ mod tests {
     fn a_hold_invoice_names_no_core_lightning_node() {
         let named = |clns: &[u8]| {
             let cln = |number: &u8| {
-                (NodePubkey([*number; 33]), NodeFacts { kind: NodeKind::Cln, ..NodeFacts::default() })
+                (NodePubkey([*number; 33]), NodeFacts { kind: Some(NodeKind::Cln), ..NodeFacts::default() })
             };
             let facts = clns.iter().map(cln).collect();
             let chosen = cluster().state().read(|state| choose_for_hold(state, &facts, Msat(1_000), 3, 0));

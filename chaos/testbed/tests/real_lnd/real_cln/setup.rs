@@ -4,6 +4,7 @@ use super::super::{CAPACITY, LndAndBtcdPaths, Network, PAYER, SendPayment, TIMEO
 use super::node::Cln;
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse};
 use mux_testbed::cluster::{CommandOutput, ProcessPlacement, ProxyProcess, until};
+use muxd::cln::Scid;
 use serde_json::json;
 
 pub struct MixedNetwork {
@@ -89,6 +90,15 @@ impl MixedNetwork {
         tokio::join!(self.carol.wait_channels(2), self.dave.wait_channels(2));
         let usable = || async { (self.network.payers[0].usable_channels().await == 2).then_some(()) };
         until("the payer's channels are usable", TIMEOUT, usable).await.unwrap();
+    }
+
+    /// Waits until the LND payer can route to dave through carol.
+    pub async fn wait_route_to_dave(&self) {
+        let channels = self.dave.client.channels().await;
+        let to_dave = channels.iter().find(|channel| channel["peer_id"] == self.carol.pubkey).unwrap();
+        let Scid(to_dave) = serde_json::from_value(to_dave["short_channel_id"].clone()).unwrap();
+        let is_known = || async { self.network.payers[0].knows_policies(to_dave).await.then_some(()) };
+        until("the payer knows the route", 2 * TIMEOUT, is_known).await.unwrap();
     }
 
     /// Kills the LND front node, and waits until the payers have noticed. An HTLC that they send earlier would be stuck.

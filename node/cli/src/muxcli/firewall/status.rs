@@ -1,7 +1,7 @@
 //! Formats the firewall's counts, peers and history.
 
 use crate::muxcli::failure::Failure;
-use crate::muxcli::output::{json, note, short, table};
+use crate::muxcli::output::{json, node_name, note, short, table};
 use mux_proto::mux::v1::{FirewallPeer, FirewallStatus, Forward, HtlcCounts, HtlcTraffic, RuleCounts};
 use muxd_common::input::amount::format_amount;
 use muxd_common::time::format_ms;
@@ -21,7 +21,7 @@ pub(super) fn summary(nodes: &[FirewallStatus], as_json: bool) -> Result<String,
     report_problems(nodes);
     let row = |node: &FirewallStatus| {
         let (forwards, receiving) = (node.forwards.unwrap_or_default(), node.receiving.unwrap_or_default());
-        let mut row = vec![node.front_node.clone(), mode(node).to_owned()];
+        let mut row = vec![node_name(&node.front_node, &node.kind), mode(node).to_owned()];
         if node.error.is_empty() {
             row.extend(traffic_cells(&forwards));
             row.extend([receiving.pending.to_string(), both(&receiving, |counts| counts.settled)]);
@@ -213,6 +213,7 @@ fn node_json(node: &FirewallStatus, with_peers: bool) -> Value {
     };
     let mut all = value!({
         "front_node": node.front_node,
+        "kind": node.kind,
         "error": (!node.error.is_empty()).then_some(&node.error),
         "enforcing": node.enforcing,
         "warnings": node.warnings,

@@ -88,6 +88,14 @@ fn on_chain_only_a_confirmed_claim_settles() {
 }
 
 #[test]
+fn a_claim_counts_first_for_the_htlc_that_every_commitment_has() {
+    let mut ledger = ledger(&[Settle, Settle], &[CLAIM]);
+    let listed = [(0, "SENT_REMOVE_COMMIT"), (1, "SENT_REMOVE_HTLC")];
+    assert_eq!(conclude(&mut ledger, "ONCHAIN", &listed), [(1, SettledOnChain)]);
+    assert_eq!(conclude(&mut ledger, "", &[]), []);
+}
+
+#[test]
 fn on_chain_a_refused_htlc_fails_unless_cln_can_claim_it_with_another_part() {
     let mut alone = ledger(&[Refuse], &[]);
     let ended = conclude(&mut alone, "ONCHAIN", &[(0, "RCVD_ADD_ACK_REVOCATION")]);

@@ -127,6 +127,8 @@ fn the_deadline_depends_on_the_channel() {
 fn an_htlc_that_cln_may_have_freed_gets_no_answer() {
     let (own, copy) = (("100x1x0", "CHANNELD_NORMAL"), ("101x1x0", "CHANNELD_NORMAL"));
     assert_eq!(after_blocks(&[(EXPIRY, &[])]), (vec![], 0));
+    let spliced = ("150x1x0", "ONCHAIN");
+    assert_eq!(after_blocks(&[(50, &[spliced, copy]), (EXPIRY - 19, &[copy])]), (vec![], 0));
     assert_eq!(after_blocks(&[(50, &[own, copy]), (EXPIRY - 19, &[copy])]), (vec![], 0));
     assert_eq!(after_blocks(&[(EXPIRY - 101, &[own]), (EXPIRY, &[(own.0, "ONCHAIN")])]), (vec![], 0));
 }

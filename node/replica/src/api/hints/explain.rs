@@ -10,6 +10,7 @@ use mux_proto::mux::v1::route_hint_service_server::RouteHintService;
 use mux_raft::machine::State;
 use mux_raft::machine::model::{FrontNode, FrontNodeMode};
 use mux_raft::types::Msat;
+use muxd_front_node::NodeKind;
 use muxd_lightning::invoice::Receivable;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -108,5 +109,6 @@ fn describe(
         main_peer: main_peer.map(|(peer, _)| bytes(&peer.0)).unwrap_or_default(),
         main_peer_score: main_peer.map_or(0, |(_, score)| score),
         note: note.to_owned(),
+        kind: known.kind.map_or("", NodeKind::label).to_owned(),
     }
 }
