@@ -217,10 +217,21 @@ async fn figures_of_the_time_that_the_cluster_adds() {
     let setup = Payouts::start(None).await;
     let mut samples = [Vec::new(), Vec::new()];
     let now_ns = || i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_nanos()).unwrap();
-    for number in 0..240 {
+    for number in 0..180 {
         let order = setup.order(10).await;
         let client =
             if number % 2 == 0 { &setup.network.fronts[0].client } else { &setup.clients[number % 3] };
+        // The nodes share the machine, so the previous payment's commitment updates would delay this one.
+        let is_idle = || async {
+            setup.network.payers[0]
+                .channels()
+                .await
+                .iter()
+                .all(|one| one.pending_htlcs.is_empty())
+                .then_some(())
+        };
+        until("the previous payment has left the channels", TIMEOUT, is_idle).await.unwrap();
+        sleep(Duration::from_millis(100)).await;
         let started_ns = now_ns();
         assert!(succeeded(&order.send(client).await.unwrap()));
         let ended_ns = now_ns();

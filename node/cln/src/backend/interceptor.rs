@@ -233,8 +233,11 @@ impl Session {
         if let Some(recorded) = held.recorded {
             let intent = if matches!(answer, Answer::Settle(_)) { Intent::Settle } else { Intent::Refuse };
             let answered = self.ledger.lock().answer(id, intent);
-            // The HTLC's record was saved while the cluster decided, so a settle usually does not wait.
-            self.save(if intent == Intent::Settle { recorded } else { answered }).await?;
+            // The HTLC's record is saved while the cluster decides. Another write would get ahead of the settle.
+            match intent {
+                Intent::Settle => self.wait_saved(recorded).await?,
+                _ => self.save(answered).await?,
+            }
         }
         self.plugin.answer(held.call, answer);
         Ok(())

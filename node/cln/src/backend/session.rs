@@ -102,12 +102,16 @@ impl Session {
         Store(&self.plugin)
     }
 
-    /// Returns when CLN has stored this revision of the ledger.
+    /// Requests a save if necessary, and returns when CLN has stored this revision of the ledger.
     pub(super) async fn save(&self, revision: Revision) -> Result<(), Status> {
-        if *self.saved.borrow() >= revision {
-            return Ok(());
+        if *self.saved.borrow() < revision {
+            self.needs_save.notify_one();
         }
-        self.needs_save.notify_one();
+        self.wait_saved(revision).await
+    }
+
+    /// Waits for a save that has already been requested.
+    pub(super) async fn wait_saved(&self, revision: Revision) -> Result<(), Status> {
         let mut saved = self.saved.subscribe();
         let saved = self.plugin.closed.run_until_cancelled(saved.wait_for(|saved| *saved >= revision)).await;
         saved.map(drop).ok_or_else(lost)
