@@ -91,6 +91,16 @@ async fn who_is_wanted_joins_whoever_leads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_replica_rejoins_while_the_leader_is_not_in_its_configuration() {
+    let mut cluster = start().await;
+    cluster.start_one(4).await;
+    change(&cluster, 1, want(&[1, 2, 3, 4])).await;
+    supervise(&mut cluster, "the fourth replica votes", |cluster| voters(cluster, 1).len() == 4).await;
+    cluster.lead(1, cluster.status(4).id).await;
+    assert!(comes_back(&mut cluster, 2).await > 1_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_a_removed_replica_has_left_is_set_aside_when_its_name_is_wanted_again() {
     let mut cluster = start().await;
     cluster.start_one(4).await;

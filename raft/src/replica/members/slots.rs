@@ -9,7 +9,7 @@ use crate::machine::{Command, Reply, State, level};
 use crate::members::MemberChange;
 use crate::replica::core::ReplicaCore;
 use crate::replica::directory::give_id;
-use crate::replica::peer_status::PeerStatuses;
+use crate::replica::peer_status::{PeerStatuses, leaders_named};
 use crate::replica::propose::ProposalOutcome;
 use crate::types::{ReplicaId, StoreId};
 use mux_proto::mux::raft::v1 as pb;
@@ -46,7 +46,10 @@ impl ReplicaCore {
                          other replicas; if a majority of the disks is lost, restore a backup (muxd restore)";
             return Ok(Some(waits.to_owned()));
         };
-        let Ok(mut client) = self.gateway_of(*leader) else {
+        // A leader that joined later is not in this replica's configuration.
+        let reported = leaders_named(statuses).find(|(id, _)| id == leader).map(|(_, address)| address);
+        let address = self.address_of(*leader).or(reported);
+        let Some(Ok(mut client)) = address.map(|address| self.gateway_at(*leader, &address)) else {
             return Ok(Some("the leader is unreachable".into()));
         };
         let message = pb::TakeSeatRequest { header: Some(self.peers.header(*leader)) };
