@@ -83,9 +83,7 @@ pub const EXCEPTIONS: &[(&str, Applies)] = &[
     ("`add_index` without `settle_index`", |at| {
         at.call == "SubscribeInvoices, no settle_index" && at.has_states("OPEN", "SETTLED")
     }),
-    ("A `settle_index` that is too high", |at| {
-        at.is_refused_by_replica("SubscribeInvoices, future settle_index")
-    }),
+    ("An index that is too high", |at| at.is_refused_by_replica("SubscribeInvoices, future settle_index")),
     ("AMP, blinded paths", |at| at.is_refused_by_replica("AddInvoice, AMP")),
     ("`cltv_expiry` above 1,008, NUL in `memo`", |at| {
         at.is_refused_by_replica("AddInvoice, beyond the limits")
