@@ -13,7 +13,7 @@ const AUTO_FAIL_BLOCKS: BlockHeight = 19;
 pub struct Scid(pub u64);
 
 impl Scid {
-    fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('x');
         let mut part = |bits: u32| parts.next()?.parse::<u64>().ok().filter(|part| part >> bits == 0);
         Some(Self(part(24)? << 40 | part(24)? << 16 | part(16)?))

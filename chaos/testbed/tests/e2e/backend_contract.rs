@@ -14,6 +14,7 @@ use muxd::cln::backend::ClnNet;
 use muxd_front_node::stream::{Stream, StreamItem};
 use muxd_front_node::{EndpointConfig, LndClient, LndError, LndNet, LocalLnd, Refusal, TlsNet, listing};
 use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, HtlcId, HtlcRequest, Resolution};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::timeout;
 
@@ -38,6 +39,7 @@ macro_rules! for_both {
 for_both!(
     an_htlc_is_offered_and_listed_until_its_settlement_is_final,
     a_held_htlc_is_offered_again_under_the_same_id,
+    copies_of_an_htlc_on_two_channels_are_offered_again_under_their_own_ids,
     equal_htlcs_keep_their_outcomes_while_no_client_is_connected,
     an_unanswered_htlc_is_failed_19_blocks_before_its_expiry,
     an_htlc_on_chain_is_offered_again_and_claimed,
@@ -87,15 +89,14 @@ impl Node {
     }
 
     fn add(&self, outgoing_requested_chan_id: u64) -> HtlcId {
+        let channels = self.sim.state().channels;
+        let chan_id = channels.iter().find(|channel| channel.remote_msat > 0).unwrap().chan_id;
+        self.add_on(chan_id, outgoing_requested_chan_id)
+    }
+
+    fn add_on(&self, chan_id: u64, outgoing_requested_chan_id: u64) -> HtlcId {
         let request = AddHtlcRequest {
-            chan_id: self
-                .sim
-                .state()
-                .channels
-                .iter()
-                .find(|channel| channel.remote_msat > 0)
-                .unwrap()
-                .chan_id,
+            chan_id,
             payment_hash: PREIMAGE.payment_hash().0.to_vec().into(),
             incoming_amount_msat: AMOUNT_MSAT,
             outgoing_amount_msat: AMOUNT_MSAT - 1,
@@ -223,6 +224,29 @@ async fn a_held_htlc_is_offered_again_under_the_same_id(node: Node) {
     }
     client.answer(id, refusal());
     assert_eq!(client.outcome(id).await, (false, true));
+}
+
+async fn copies_of_an_htlc_on_two_channels_are_offered_again_under_their_own_ids(node: Node) {
+    let open = || ctl::OpenChannelRequest { capacity_sat: 100_000, ..Default::default() };
+    let channels = [open(), open()].map(|open| match node.run(Command::OpenChannel(open)) {
+        Reply::Opened(chan_id, _) => chan_id,
+        _ => panic!("no channel was opened"),
+    });
+    let mut client = node.intercept().await;
+    // A simulated CLN splices its channels before the HTLCs arrive, and again while it holds them.
+    node.mine(9);
+    let ids = channels.map(|chan_id| node.add_on(chan_id, VIRTUAL_SCID));
+    assert_eq!(ids[0].htlc_id, ids[1].htlc_id);
+    client.offer().await;
+    client.offer().await;
+    node.mine(9);
+    drop(client);
+    let mut client = node.intercept().await;
+    let offered = BTreeSet::from([client.offer().await.id.unwrap(), client.offer().await.id.unwrap()]);
+    assert_eq!(offered, ids.into());
+    client.answer(ids[0], refusal());
+    client.answer(ids[1], HtlcAction::Settle(PREIMAGE));
+    assert_eq!([client.outcome(ids[0]).await, client.outcome(ids[1]).await], [(false, true), (true, true)]);
 }
 
 async fn equal_htlcs_keep_their_outcomes_while_no_client_is_connected(node: Node) {

@@ -119,7 +119,7 @@ impl Session {
     async fn offer(&self, call: CallId, hook: Box<HookCall>) -> Result<(), Status> {
         let Some(chan_id) = self.incoming_channel(&hook.htlc).await? else {
             tracing::warn!(scid = %hook.htlc.short_channel_id, htlc_id = hook.htlc.id, "cannot find the channel of an HTLC");
-            // An HTLC with a virtual scid may have a settle decision, so it waits for the next session or its deadline.
+            // An HTLC with a virtual scid waits for the next session or its deadline.
             if !hook.is_virtual() {
                 self.plugin.answer(call, Answer::Continue);
             }
@@ -167,13 +167,14 @@ impl Session {
     }
 
     async fn incoming_channel(&self, htlc: &HookHtlc) -> Result<Option<u64>, Status> {
-        let known = self.ids.lock().of_scid(htlc.short_channel_id);
+        let known = self.ids.lock().of_arrival(htlc.short_channel_id);
         if known.is_some() {
             return Ok(known);
         }
         let list = PeerChannels { channels: self.list_channels(None).await?.into_values().collect() };
-        let [channel] = list.candidates(htlc)[..] else { return Ok(None) };
-        Ok(self.ids.lock().of_channel(&channel.channel_id))
+        let Some(id) = self.ids.lock().of_htlc(&list, htlc) else { return Ok(None) };
+        self.save_scid(htlc.short_channel_id, id).await?;
+        Ok(Some(id))
     }
 
     fn expired(&self, call: CallId) {

@@ -5,7 +5,7 @@ use super::client::{PluginClient, lost};
 use super::interceptor::{HeldHtlcs, RequestSender};
 use super::ledger::{Ledger, Revision};
 use super::store::Store;
-use crate::rpc::{Block, PeerChannel, PeerChannels};
+use crate::rpc::{Block, PeerChannel, PeerChannels, Scid};
 use mux_proto::lnrpc::{Chain, ChannelAcceptRequest, ChannelEventUpdate, GetInfoResponse};
 use mux_proto::routerrpc::HtlcEvent;
 use mux_raft::types::{BlockHeight, NodePubkey};
@@ -47,7 +47,7 @@ pub(super) struct Session {
     pub(super) plugin: PluginClient,
     pub(super) node: NodePubkey,
     pub(super) ids: Mutex<ChannelIds>,
-    /// Held while new channel ids are saved.
+    /// Held while new channel ids and scids are saved.
     naming: tokio::sync::Mutex<()>,
     /// The proxy's interceptor stream.
     pub(super) requests: RequestSender,
@@ -76,6 +76,7 @@ impl Session {
     ) -> Result<Self, Status> {
         let mut ids = ChannelIds::default();
         Store(&plugin).channels().await?.into_iter().for_each(|(name, channel)| ids.insert(name, channel));
+        Store(&plugin).scids().await?.into_iter().for_each(|(scid, history)| ids.set_history(scid, history));
         let session = Self {
             ledger: Mutex::new(Store(&plugin).ledger().await?),
             plugin,
@@ -124,16 +125,43 @@ impl Session {
     ) -> Result<BTreeMap<u64, PeerChannel>, Status> {
         let params = peer.map_or_else(|| json!({}), |peer| json!({ "id": peer }));
         let PeerChannels { channels } = self.plugin.call("listpeerchannels", params).await?;
-        if channels.iter().any(|channel| self.ids.lock().choose(channel).is_some()) {
-            let _naming = self.naming.lock().await;
+        let is_new = |channel| {
+            let ids = self.ids.lock();
+            ids.choose(channel).is_some() || ids.new_scid(channel).is_some()
+        };
+        // Both are stored before their first use, so that the next session finds the channel of every HTLC that this
+        // one offers.
+        if channels.iter().any(is_new) {
             for channel in &channels {
-                let Some(new) = self.ids.lock().choose(channel) else { continue };
-                self.store().put_channel(&channel.channel_id, new).await?;
-                self.ids.lock().insert(channel.channel_id.clone(), new);
+                self.save_names(channel).await?;
             }
         }
         let mut ids = self.ids.lock();
         Ok(channels.into_iter().filter_map(|channel| Some((ids.note(&channel)?, channel))).collect())
+    }
+
+    async fn save_names(&self, channel: &PeerChannel) -> Result<(), Status> {
+        let naming = self.naming.lock().await;
+        let new = self.ids.lock().choose(channel);
+        if let Some(new) = new {
+            self.store().put_channel(&channel.channel_id, new).await?;
+            self.ids.lock().insert(channel.channel_id.clone(), new);
+        }
+        drop(naming);
+        let Some((scid, id)) = self.ids.lock().new_scid(channel) else { return Ok(()) };
+        self.save_scid(scid, id).await
+    }
+
+    /// Stores that this channel has had this scid.
+    pub(super) async fn save_scid(&self, scid: Scid, id: u64) -> Result<(), Status> {
+        let _naming = self.naming.lock().await;
+        let mut history = self.ids.lock().history_of(scid).to_vec();
+        if !history.contains(&id) {
+            history.push(id);
+            self.store().put_scid(scid, &history).await?;
+            self.ids.lock().set_history(scid, history);
+        }
+        Ok(())
     }
 
     pub(super) async fn info(&self) -> Result<GetInfoResponse, Status> {

@@ -4,13 +4,14 @@
 //! |---|---|
 //! | `ledger` | the encoded [`Ledger`] |
 //! | `channels`, CLN's `channel_id` | a [`KnownChannel`] in JSON |
+//! | `scids`, an scid | the ids of the channels that have had it, in JSON |
 //! | `outcomes`, the channel id, a page number | one byte for each of [`PAGE_HTLCS`] HTLCs |
 
 use super::channel_ids::KnownChannel;
 use super::client::PluginClient;
 use super::ledger::{Ledger, Outcome};
 use crate::protocol::DATASTORE_PREFIX;
-use crate::rpc::hex_bytes;
+use crate::rpc::{Scid, hex_bytes};
 use muxd_lightning::htlc::HtlcId;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -61,6 +62,16 @@ impl Store<'_> {
 
     pub(super) async fn put_channel(self, channel_id: &str, channel: KnownChannel) -> Result<(), Status> {
         self.put(&["channels", channel_id], json!(channel).to_string().as_bytes()).await
+    }
+
+    pub(super) async fn scids(self) -> Result<Vec<(Scid, Vec<u64>)>, Status> {
+        let read =
+            |entry: Entry| Some((Scid::parse(entry.key.last()?)?, serde_json::from_slice(&entry.hex).ok()?));
+        self.list(&["scids"]).await?.into_iter().map(read).collect::<Option<_>>().ok_or_else(unreadable)
+    }
+
+    pub(super) async fn put_scid(self, scid: Scid, ids: &[u64]) -> Result<(), Status> {
+        self.put(&["scids", &scid.to_string()], json!(ids).to_string().as_bytes()).await
     }
 
     pub(super) async fn outcome(self, htlc: HtlcId) -> Result<Option<Outcome>, Status> {
