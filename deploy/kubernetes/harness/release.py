@@ -123,7 +123,8 @@ class Release:
         until(f"the members are {count} voters", lambda: [member["voter"] for member in self.members()] == [True] * count)
 
         def front_nodes_healthy() -> bool:
-            return [node["healthy"] for node in self.muxcli("front-node", "list")["front_nodes"]] == [True] * len(LNDS)
+            nodes = self.muxcli("front-node", "list")["front_nodes"]
+            return len(nodes) >= len(LNDS) and all(node["healthy"] for node in nodes)
 
         until("all front nodes are healthy", front_nodes_healthy)
 

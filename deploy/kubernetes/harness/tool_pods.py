@@ -43,9 +43,9 @@ def pod(settings: Settings, name: str, command: list[str], secret: str | None = 
     return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {**spec, "restartPolicy": "Never"}}
 
 
-def lnd(settings: Settings, alias: str) -> list[Manifest]:
-    """Returns the StatefulSet and the Service of a simulated LND node, whose files are under /lnd."""
-    command = ["demo", "__lndsim", "--dir=/lnd", f"--alias={alias}", "--listen=0.0.0.0:10009"]
+def lnd(settings: Settings, alias: str, *flags: str) -> list[Manifest]:
+    """Returns the StatefulSet and the Service of a simulated front node, whose files are under /lnd."""
+    command = ["demo", "__lndsim", "--dir=/lnd", f"--alias={alias}", "--listen=0.0.0.0:10009", *flags]
     spec = _pod_spec(
         settings,
         [*command, f"--control=0.0.0.0:{CONTROL_PORT}"],

@@ -58,9 +58,12 @@ struct Arguments {
     /// Write no journal, for load tests. If killed, the node loses its channels and HTLCs.
     #[arg(long)]
     ephemeral: bool,
-    /// Simulate Core Lightning with the plugin, whose socket is mux.sock in the directory.
+    /// Simulate Core Lightning with the plugin, instead of LND.
     #[arg(long)]
     cln: bool,
+    /// The plugin's socket, relative to the directory.
+    #[arg(long, default_value = "mux.sock")]
+    plugin_socket: PathBuf,
 }
 
 /// Runs `lndsim`. The first argument is the program name.
@@ -105,6 +108,7 @@ async fn serve(arguments: Arguments) -> anyhow::Result<()> {
         ephemeral: arguments.ephemeral,
         no_macaroons: false,
         is_cln: arguments.cln,
+        plugin_socket: arguments.plugin_socket,
     })
     .await?;
     let mut out = std::io::stdout().lock();

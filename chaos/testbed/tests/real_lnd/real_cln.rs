@@ -214,6 +214,72 @@ async fn held_htlcs_survive_crashes_and_a_force_close_is_claimed_on_chain() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd, btcd and lightningd on the PATH"]
+async fn a_payer_gains_nothing_by_closing_its_channel_around_a_restart_of_cln() {
+    let mut net = MixedNetwork::start().await;
+    let client = net.network.clients().remove(0);
+    net.set_auto_settle(false).await;
+
+    net.network.step("a payment with a part on a closing channel gets no settle decision");
+    let undecided = net.invoice(CAPACITY * 9 / 8).await;
+    let (dave, pay) = (net.dave.client.clone(), json!({ "invstring": undecided.payment_request }));
+    let paying = tokio::spawn(async move { dave.try_call("xpay", pay).await });
+    net.network.wait_state(hash_of(&undecided), InvoiceState::Accepted).await;
+    let (dave, close) = (net.dave.client.clone(), json!({ "id": net.carol.pubkey, "unilateraltimeout": 0 }));
+    let closing = tokio::spawn(async move { dave.try_call("close", close).await });
+    let is_closing = || async {
+        json!(net.carol.client.channels().await).to_string().contains("SHUTTING_DOWN").then_some(())
+    };
+    until("the channel is closing", TIMEOUT, is_closing).await.unwrap();
+    net.mine(1).await;
+    let height = net.network.chain.height().await.unwrap();
+    let is_reported = || async {
+        let status = client.status().await.unwrap();
+        status.front_nodes.iter().all(|front| u64::from(front.block_height) == height).then_some(())
+    };
+    until("the Raft log has a later report from each node", TIMEOUT, is_reported).await.unwrap();
+    let settle = ["invoice", "settle", &hash_of(&undecided).to_string(), "--timeout=2"];
+    let refused = net.network.cluster.muxcli(0, &settle).await.unwrap();
+    assert!(refused.err.contains("the channel is not active"), "{refused:?}");
+    net.carol.restart().await;
+    net.network.wait_state(hash_of(&undecided), InvoiceState::Open).await;
+    client.cancel(hash_of(&undecided), &undecided.payment_request).await.unwrap();
+    paying.await.unwrap().unwrap_err();
+    net.dave.process.kill().await.unwrap();
+    closing.abort();
+
+    net.network.step("CLN dies before it reads the settle response, and the payer force-closes meanwhile");
+    let payer = net.network.payers[0].client.clone();
+    let usable = || async { (net.network.payers[0].usable_channels().await == 2).then_some(()) };
+    until("the payer's channels are usable", TIMEOUT, usable).await.unwrap();
+    net.wait_ready().await;
+    let decided = net.invoice(CAPACITY * 9 / 8).await;
+    let request = SendPayment::to(&decided);
+    let paying = tokio::spawn(async move { payer.pay(request).await });
+    let htlcs = net.network.wait_state(hash_of(&decided), InvoiceState::Accepted).await.htlcs;
+    let expiry = htlcs.iter().map(|htlc| htlc.incoming_expiry).min().unwrap();
+    net.carol.process.pause().unwrap();
+    client.settle(hash_of(&decided)).await.unwrap();
+    net.carol.process.kill().await.unwrap();
+    net.network.payers[0].force_close_channel(net.to_carol).await;
+    net.network.mine(3).await;
+    net.carol.restart().await;
+    // While the expiry is far away, CLN offers a fee that btcd does not relay.
+    net.network.mine_to(expiry - 12).await;
+    let is_settled = || async {
+        if net.network.chain.has_transactions().await {
+            net.network.mine(1).await;
+        }
+        let invoice = client.invoice(hash_of(&decided)).await.unwrap().unwrap();
+        (invoice.state() == InvoiceState::Settled).then_some(())
+    };
+    until("CLN has claimed its parts", TIMEOUT, is_settled).await.unwrap();
+    assert_eq!(front_nodes_of(&net.wait_settled(&decided).await), 2);
+    paying.abort();
+    net.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd, btcd and lightningd on the PATH"]
 async fn the_firewall_sees_forwards_and_openings_and_the_plugin_keeps_the_deadline() {
     let mut net = MixedNetwork::start().await;
     let payer = net.network.payers[0].client.clone();

@@ -33,8 +33,10 @@ pub struct Config {
     pub ephemeral: bool,
     /// Whether to disable authentication, like LND's `--no-macaroons`.
     pub no_macaroons: bool,
-    /// Whether a new node simulates Core Lightning. A proxy then connects to its plugin, at `mux.sock` in `dir`.
+    /// Whether a new node simulates Core Lightning.
     pub is_cln: bool,
+    /// The socket on which the plugin of a simulated Core Lightning listens for a proxy, relative to `dir`.
+    pub plugin_socket: PathBuf,
 }
 
 impl Config {
@@ -58,6 +60,7 @@ impl Config {
             ephemeral: false,
             no_macaroons: false,
             is_cln: false,
+            plugin_socket: "mux.sock".into(),
         }
     }
 }

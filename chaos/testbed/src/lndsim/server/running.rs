@@ -116,7 +116,7 @@ impl Server {
         };
         let mut tasks = spawn(&node, &config, (listener, &tls), control);
         if config.is_cln {
-            let path = dir.join("mux.sock");
+            let path = dir.join(&config.plugin_socket);
             drop(std::fs::remove_file(&path));
             tasks.spawn(cln::accept(
                 Arc::clone(&node.node),
