@@ -1,10 +1,10 @@
 //! The benchmark. It runs three replica processes with durable writes and two simulated LND processes on one machine,
 //! and measures at the LND nodes.
 //!
-//! * `generator` prepares payments in advance. `drive` submits them in bulk and collects the timestamps that the simulated
-//!   LND nodes record.
-//! * `idle`, `latency`, `throughput` (with `invoices`), `failover`, `restart`, `clients`, `api`, `history`, `lost_disk`
-//!   (with `catch_up`), `open` and `proxy` are the measurements.
+//! * `onions` builds payments in advance, for the stateless invoices of `generator` or the API's invoices of `shop`.
+//!   `drive` submits them in bulk and collects the timestamps that the simulated LND nodes record.
+//! * `compare`, `zones`, `idle`, `latency`, `throughput` (with `invoices`), `failover`, `stability`, `restart`, `clients`,
+//!   `api`, `history`, `lost_disk` (with `catch_up`), `open` and `proxy` are the measurements.
 //! * `firewall` and `hints` are measurements that run inside this process, without a cluster.
 //! * `console` prepares a cluster for a measurement in a browser.
 //! * `machine` describes the host, `usage` reads resource usage, and `report` prints the results.
@@ -13,6 +13,7 @@ mod api;
 mod args;
 mod catch_up;
 mod clients;
+mod compare;
 mod console;
 mod drive;
 mod failover;
@@ -26,19 +27,24 @@ mod invoices;
 mod latency;
 mod lost_disk;
 mod machine;
+mod onions;
 mod open;
 mod proxy;
 mod quantiles;
 mod report;
 mod restart;
 mod setup;
+mod shop;
+mod stability;
 mod throughput;
 mod usage;
+mod zones;
 
 pub use api::{ApiResults, CallStats};
 pub use args::{BenchArgs, BenchOptions, Measurement};
 pub use catch_up::CatchUpResults;
 pub use clients::ClientResults;
+pub use compare::{ServerResults, ServerRound};
 pub use drive::PaymentCounts;
 pub use failover::FailoverResults;
 pub use firewall::{CallTimes, FirewallCalls, FirewallMemory, FirewallResults};
@@ -54,8 +60,11 @@ pub use proxy::ProxyResults;
 pub use quantiles::Quantiles;
 pub use report::BenchReport;
 pub use restart::RollingRestartResults;
+pub use shop::LoadPoint;
+pub use stability::StabilityResults;
 pub use throughput::{ConcurrencyTrial, SaturationResults, ThroughputResults};
 pub use usage::CpuUsage;
+pub use zones::ZoneResults;
 
 use crate::{child, progress::ProgressLog, signals};
 use anyhow::Result;
@@ -80,7 +89,7 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
         runtime.block_on(interruptible(command, arguments.options).boxed_local())
     };
     run().unwrap_or_else(|error| {
-        eprintln!("bench: {error}");
+        eprintln!("bench: {error:#}");
         ExitCode::FAILURE
     })
 }
@@ -112,10 +121,13 @@ async fn measure(command: Measurement, options: &BenchOptions) -> Result<()> {
     // The firewall runs first, because it reports the memory of this process.
     run_if_selected!(Firewall, firewall, firewall);
     run_if_selected!(Hints, hints, hints);
+    run_if_selected!(Compare, compare, compare);
+    run_if_selected!(Zones, zones, zones);
     run_if_selected!(Idle, idle, idle);
     run_if_selected!(Latency, latency, latency);
     run_if_selected!(Throughput, throughput, throughput);
     run_if_selected!(Failover, failover, failover);
+    run_if_selected!(Stability, stability, stability);
     run_if_selected!(Restart, restarts, restart);
     run_if_selected!(Clients, clients, clients);
     run_if_selected!(Api, api, api);

@@ -1,7 +1,7 @@
 //! Command-line arguments of `bench`.
 
 use clap::{Args, Parser, Subcommand};
-use std::path::PathBuf;
+use std::{num::NonZero, path::PathBuf};
 
 /// Benchmark a cluster of three replica processes with durable writes and two simulated LND nodes on this machine.
 /// Everything runs on loopback in a temporary directory. Without a command, all measurements run.
@@ -28,10 +28,10 @@ pub struct BenchOptions {
     /// Keep data and logs in this directory, and measure its file system, instead of using a temporary directory.
     #[arg(long, global = true, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Number of payments through each link. Used by `latency`.
+    /// Number of payments through each link in `latency`. `compare` makes half as many at low load, and `zones` a tenth.
     #[arg(long, global = true, value_name = "N", default_value_t = 2_000)]
     pub samples: usize,
-    /// Duration of the observation in `idle`, of each saturation run in `throughput` and `history`, or of the timed
+    /// Duration of the observation in `idle` and `stability`, of each saturation run in `throughput` and `history`, or of the timed
     /// calls in `open`.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 60)]
     pub seconds: u64,
@@ -41,8 +41,8 @@ pub struct BenchOptions {
     /// Number of failures of each kind in `failover` and `proxy`, or total number of restarts in `restart`.
     #[arg(long, global = true, value_name = "N", default_value_t = 30)]
     pub kills: usize,
-    /// Make `failover` measure only this kind of failure: kill-leader, kill-owner, kill-both, stop-leader or
-    /// stop-owner. Repeatable.
+    /// Make `failover` measure only this kind of failure: kill-leader, kill-owner, kill-both, stop-leader,
+    /// stop-owner or stop-both. Repeatable.
     #[arg(long, global = true, value_name = "KIND")]
     pub kind: Vec<String>,
     /// Make `restart` alternate between killing and pausing the replicas instead of shutting them down gracefully.
@@ -66,6 +66,19 @@ pub struct BenchOptions {
     /// Number of payments for each rule and scenario in `hints`.
     #[arg(long, global = true, value_name = "N", default_value_t = 2_000)]
     pub payments: u32,
+    /// Make `compare` measure this server too. It must have lnmux's API, and is started as `PROGRAM --config FILE run`
+    /// with a file in lnmux's format.
+    #[arg(long, global = true, value_name = "PROGRAM")]
+    pub server: Option<PathBuf>,
+    /// Append these YAML settings, such as lnmux's `db` section, to the generated configuration of `--server`.
+    #[arg(long, global = true, value_name = "FILE", requires = "server")]
+    pub server_config: Option<PathBuf>,
+    /// Number of rounds in `compare`.
+    #[arg(long, global = true, value_name = "N", default_value = "3")]
+    pub rounds: NonZero<usize>,
+    /// Make `compare` write a plot of latency against load to this SVG file.
+    #[arg(long, global = true, value_name = "FILE")]
+    pub plot: Option<PathBuf>,
 }
 
 /// The measurement that a `bench` subcommand selects.
@@ -103,4 +116,10 @@ pub enum Measurement {
     Console,
     /// Run all measurements except `console`.
     All,
+    /// Measure invoices and their payments over lnmux's API at several loads, alternately with another server.
+    Compare,
+    /// Measure payments through 20 front nodes with three and five replicas that are 1 ms and 30 ms apart.
+    Zones,
+    /// Count elections and link moves while other threads keep every core busy.
+    Stability,
 }

@@ -3,7 +3,8 @@
 
 use super::{
     drive::{LoadDriver, LoadResults},
-    generator::{PaymentGenerator, PaymentShape},
+    generator::PaymentGenerator,
+    onions::PaymentShape,
     setup, usage,
 };
 use crate::{

@@ -1,7 +1,7 @@
 //! Submits prepared payments to the simulated LND nodes, with a fixed number in flight, and records their latency.
 
-use super::{generator::PreparedPayment, quantiles::Quantiles};
-use crate::cluster::Cluster;
+use super::{onions::PreparedPayment, quantiles::Quantiles};
+use crate::cluster::Lnd;
 use anyhow::{Context as _, Result, anyhow, bail};
 use mux_proto::lndsim::v1::{HtlcBatch, TaggedHtlc, Verdict, VerdictBatch, verdict::Kind};
 use serde::Serialize;
@@ -91,10 +91,10 @@ struct PendingPayment {
 }
 
 impl LoadDriver {
-    pub(super) async fn open(cluster: &Cluster) -> Result<Self> {
+    pub(super) async fn open(lnds: &[Lnd]) -> Result<Self> {
         let (ended_to, ended) = mpsc::channel(BATCHES_MAX);
         let mut lanes = Vec::new();
-        for lnd in &cluster.lnds {
+        for lnd in lnds {
             let (batches, outgoing) = mpsc::channel(BATCHES_MAX);
             let mut verdicts = lnd
                 .control()

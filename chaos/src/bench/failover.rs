@@ -7,13 +7,14 @@
 use super::{
     BenchOptions,
     drive::{LoadDriver, unix_us},
-    generator::{PaymentGenerator, PaymentShape},
+    generator::PaymentGenerator,
     interceptor_gaps::InterceptorGapMeter,
+    onions::PaymentShape,
     quantiles::Quantiles,
     setup,
 };
 use crate::{cluster::Cluster, progress::ProgressLog};
-use FailureKind::{KillBoth, KillLeader, KillOwner, StopLeader, StopOwner};
+use FailureKind::{KillBoth, KillLeader, KillOwner, StopBoth, StopLeader, StopOwner};
 use anyhow::{Context as _, Result, bail};
 use mux_proto::lndsim::v1::{Verdict, verdict::Kind as VerdictKind};
 use serde::Serialize;
@@ -40,9 +41,10 @@ enum FailureKind {
     KillBoth,
     StopLeader,
     StopOwner,
+    StopBoth,
 }
 
-const KINDS: [FailureKind; 5] = [KillLeader, KillOwner, KillBoth, StopLeader, StopOwner];
+const KINDS: [FailureKind; 6] = [KillLeader, KillOwner, KillBoth, StopLeader, StopOwner, StopBoth];
 
 impl FailureKind {
     fn name(self) -> &'static str {
@@ -52,6 +54,7 @@ impl FailureKind {
             Self::KillBoth => "kill-both",
             Self::StopLeader => "stop-leader",
             Self::StopOwner => "stop-owner",
+            Self::StopBoth => "stop-both",
         }
     }
 
@@ -62,11 +65,12 @@ impl FailureKind {
             Self::KillBoth => "SIGKILL of the leader (also the link owner)",
             Self::StopLeader => "SIGSTOP of the leader (not a link owner)",
             Self::StopOwner => "SIGSTOP of a link owner (not the leader)",
+            Self::StopBoth => "SIGSTOP of the leader (also the link owner)",
         }
     }
 
     fn stops(self) -> bool {
-        matches!(self, Self::StopLeader | Self::StopOwner)
+        matches!(self, Self::StopLeader | Self::StopOwner | Self::StopBoth)
     }
 }
 
@@ -95,7 +99,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     }
     let mut cluster = setup::start(options, "failover").await?;
     let generator = PaymentGenerator::open(&cluster).await?;
-    let driver = LoadDriver::open(&cluster).await?;
+    let driver = LoadDriver::open(&cluster.lnds).await?;
     let mut scenario = FailoverScenario { cluster: &mut cluster, generator, driver };
     let mut all = Vec::new();
     for kind in KINDS {
@@ -186,7 +190,7 @@ impl FailoverScenario<'_> {
         Ok(match kind {
             KillLeader | StopLeader => (idle, idle, (0..owners.len()).collect()),
             KillOwner | StopOwner => (idle, owners[lane], vec![lane]),
-            KillBoth => (owners[lane], owners[lane], vec![lane]),
+            KillBoth | StopBoth => (owners[lane], owners[lane], vec![lane]),
         })
     }
 

@@ -7,7 +7,7 @@
 use super::{
     BenchOptions, SaturationResults,
     catch_up::{self, CatchUpResults},
-    generator::PaymentShape,
+    onions::PaymentShape,
     setup,
     throughput::LoadedCluster,
     usage,
@@ -136,7 +136,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     parts += more_parts;
     setup::settled_everywhere(&cluster, settled).await?;
     let (received_msat, expected_msat) =
-        (setup::received_msat(&cluster).await?, generator.received_msat(parts));
+        (setup::received_msat(&cluster).await?, generator.onions.received_msat(parts));
     let restarts = restart_each(&mut cluster, progress).await?;
     Ok(HistoryResults {
         invoices,

@@ -12,7 +12,7 @@ use serde::Serialize;
 use std::time::Instant;
 
 /// Number of concurrent calls, distributed round-robin over the replicas.
-const CALLS: usize = 32;
+pub(super) const CALLS: usize = 32;
 
 const COUNT: usize = 10_000;
 
@@ -52,18 +52,18 @@ pub(super) fn request(stateless: bool) -> AddInvoiceRequest {
 }
 
 pub(super) async fn make(cluster: &Cluster, count: usize, stateless: bool) -> Result<InvoiceCreationStats> {
-    make_like(cluster, count, || request(stateless)).await
+    make_with(cluster, (count, CALLS), || request(stateless)).await
 }
 
-/// Creates `count` invoices of one kind, calling `request` once for each.
+/// Creates `count` invoices of one kind in concurrent calls, calling `request` once for each.
 #[allow(clippy::cast_precision_loss, reason = "rates are approximate")]
-pub(super) async fn make_like(
+pub(super) async fn make_with(
     cluster: &Cluster,
-    count: usize,
+    (count, concurrent): (usize, usize),
     request: impl Fn() -> AddInvoiceRequest,
 ) -> Result<InvoiceCreationStats> {
     let stateless = request().stateless;
-    let clients: Vec<_> = cluster.replicas.iter().map(|replica| replica.client.clone()).collect();
+    let clients = super::setup::clients(cluster);
     let began = Instant::now();
     let mut calls = stream::iter(0..count)
         .map(|number| {
@@ -73,14 +73,14 @@ pub(super) async fn make_like(
                 client.add_invoice(request).await.map(|_| micros(began.elapsed()))
             })
         })
-        .buffer_unordered(CALLS);
+        .buffer_unordered(concurrent);
     let mut samples = Vec::with_capacity(count);
     while let Some(ended) = calls.next().await {
         samples.push(ended??);
     }
     Ok(InvoiceCreationStats {
         kind: if stateless { "stateless" } else { "stored" },
-        calls: CALLS,
+        calls: concurrent,
         made: samples.len(),
         per_s: samples.len() as f64 / began.elapsed().as_secs_f64(),
         answered: Quantiles::of(samples),

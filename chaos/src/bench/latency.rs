@@ -3,21 +3,19 @@
 use super::{
     BenchOptions,
     drive::{LoadDriver, LoadResults},
-    generator::{PaymentGenerator, PaymentShape},
+    generator::PaymentGenerator,
+    onions::PaymentShape,
     quantiles::Quantiles,
     setup,
+    shop::PAUSE,
     usage::CpuUsage,
 };
 use crate::progress::ProgressLog;
-use anyhow::{Result, bail};
+use anyhow::Result;
 use serde::Serialize;
 use std::time::Duration;
-use tokio::time::Instant;
 
 const WARM_UP: usize = 200;
-
-/// Delay between payments. It keeps the load low and avoids synchronizing with the Raft heartbeats.
-const PAUSE: Duration = Duration::from_millis(7);
 
 /// Timeout for all payments through one link.
 const LIMIT: Duration = Duration::from_secs(600);
@@ -39,22 +37,11 @@ pub struct LatencyResults {
 
 pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<LatencyResults> {
     let mut cluster = setup::start(options, "latency").await?;
-    let deadline = Instant::now() + setup::READY;
-    loop {
-        let owners = setup::owners(&mut cluster).await?;
-        setup::lead(&mut cluster, owners[0]).await?;
-        let now = setup::owners(&mut cluster).await?;
-        if cluster.leader().await == Some(now[0]) && now[1] != now[0] {
-            break;
-        }
-        if Instant::now() >= deadline {
-            bail!("cannot set up the latency measurement: leadership or links keep moving");
-        }
-    }
+    setup::give_first_link_to_leader(&mut cluster).await?;
     let samples = if options.quick { 50 } else { options.samples };
     progress.say(format!("latency: {samples} payments through each link, one at a time."));
     let generator = PaymentGenerator::open(&cluster).await?;
-    let mut driver = LoadDriver::open(&cluster).await?;
+    let mut driver = LoadDriver::open(&cluster.lnds).await?;
     let (warm_up, mut runs) = (WARM_UP.min(samples), [LoadResults::default(), LoadResults::default()]);
     for lane in [0, 1] {
         let payments = generator.make(warm_up, PaymentShape::SingleAt(lane)).await?;

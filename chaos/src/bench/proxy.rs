@@ -3,8 +3,8 @@
 //! latency` with and without `--proxies`.
 
 use super::{
-    BenchOptions, drive::LoadDriver, generator::PaymentGenerator, generator::PaymentShape,
-    interceptor_gaps::InterceptorGapMeter, quantiles::Quantiles, setup, usage::resident_bytes,
+    BenchOptions, drive::LoadDriver, generator::PaymentGenerator, interceptor_gaps::InterceptorGapMeter,
+    onions::PaymentShape, quantiles::Quantiles, setup, usage::resident_bytes,
 };
 use crate::{
     cluster::{Cluster, fetch, until},
@@ -50,7 +50,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     let options = BenchOptions { proxies: true, channels: CHANNELS, ..options.clone() };
     let mut cluster = setup::start(&options, "proxy").await?;
     let generator = PaymentGenerator::open(&cluster).await?;
-    let mut driver = LoadDriver::open(&cluster).await?;
+    let mut driver = LoadDriver::open(&cluster.lnds).await?;
 
     progress.say(format!("proxy: measuring {restarts} hot restarts."));
     let handed_over = unheld(&mut cluster, restarts, true).await?;

@@ -2,12 +2,13 @@
 
 mod firewall;
 mod hints;
+mod payments;
 
 use super::{
     ApiResults, BenchOptions, CatchUpResults, ClientResults, CpuUsage, ExpiryResults, FailoverResults,
     FirewallResults, HintResults, HistoryResults, HostInfo, IdleResults, LatencyResults, LostDiskResults,
     OpenInvoiceResults, ProxyResults, Quantiles, RestartResult, RollingRestartResults, SaturationResults,
-    ThroughputResults, UsageSample, setup,
+    ServerResults, StabilityResults, ThroughputResults, UsageSample, ZoneResults, setup,
 };
 use crate::progress::ProgressLog;
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
@@ -61,6 +62,15 @@ pub struct BenchReport {
     /// Results of `bench hints`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hints: Option<HintResults>,
+    /// Results of `bench compare`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compare: Option<Vec<ServerResults>>,
+    /// Results of `bench zones`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zones: Option<Vec<ZoneResults>>,
+    /// Results of `bench stability`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stability: Option<StabilityResults>,
 }
 
 impl BenchReport {
@@ -71,6 +81,9 @@ impl BenchReport {
     pub(super) fn print(&self, progress: &ProgressLog) {
         progress.print("");
         self.print_machine(progress);
+        self.compare.iter().for_each(|servers| payments::print_comparison(progress, servers));
+        self.zones.iter().for_each(|layouts| payments::print_zones(progress, layouts));
+        self.stability.iter().for_each(|results| payments::print_stability(progress, results));
         if let Some(idle) = &self.idle {
             print_idle(progress, idle);
         }

@@ -8,8 +8,9 @@
 use super::{
     BenchOptions,
     drive::LoadDriver,
-    generator::{PaymentGenerator, PaymentShape},
+    generator::PaymentGenerator,
     interceptor_gaps::InterceptorGapMeter,
+    onions::PaymentShape,
     quantiles::{Quantiles, micros},
     setup,
 };
@@ -76,7 +77,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     progress.say(format!("restart: {signal} to each replica in turn, {times} times, under load."));
     let mut payers = RetryingPayers {
         generator: PaymentGenerator::open(&cluster).await?,
-        driver: LoadDriver::open(&cluster).await?,
+        driver: LoadDriver::open(&cluster.lnds).await?,
         nodes: cluster.lnds.len(),
         open: HashMap::new(),
         made: 0,

@@ -19,11 +19,15 @@ pub(super) async fn start(options: &BenchOptions, name: &str) -> Result<Cluster>
     start_with(options, name, (REPLICAS, LNDS)).await
 }
 
-pub(super) async fn start_with(
+pub(super) async fn start_with(options: &BenchOptions, name: &str, size: (u16, u32)) -> Result<Cluster> {
+    Ok(Cluster::start(layout(options, name, size)?).await?)
+}
+
+pub(super) fn layout(
     options: &BenchOptions,
     name: &str,
     (replicas, lnds): (u16, u32),
-) -> Result<Cluster> {
+) -> Result<ClusterOptions> {
     let mut setup = ClusterOptions::new(Executable::this()?);
     (setup.replicas, setup.lnds) = (replicas, lnds);
     setup.start_as.binary.clone_from(&options.muxd);
@@ -34,7 +38,7 @@ pub(super) async fn start_with(
     if let Some(dir) = setup.dir.as_ref().filter(|dir| dir.exists()) {
         bail!("{} already exists: choose another --dir", dir.display());
     }
-    Ok(Cluster::start(setup).await?)
+    Ok(setup)
 }
 
 /// Returns the directory that will hold the cluster's data, for the disk probe.
@@ -55,7 +59,7 @@ pub(super) fn settings(options: &BenchOptions) -> Vec<(&'static str, String)> {
             "election timeout",
             format!("{}–{} ms", timing.election_min.as_millis(), timing.election_max.as_millis()),
         ),
-        ("invoices", "stateless, auto-settled, issued in advance; onions built in advance by LDK".into()),
+        ("invoices", "auto-settled and issued in advance: stored in compare and zones, otherwise stateless; onions by LDK".into()),
         ("everything else", "defaults".into()),
     ]
 }
@@ -91,6 +95,22 @@ pub(super) async fn owners(cluster: &mut Cluster) -> Result<Vec<usize>> {
             bail!("timed out waiting for the links to be spread over the replicas");
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Arranges that the leader owns the first link, and a follower the second.
+pub(super) async fn give_first_link_to_leader(cluster: &mut Cluster) -> Result<()> {
+    let deadline = tokio::time::Instant::now() + READY;
+    loop {
+        let before = owners(cluster).await?;
+        lead(cluster, before[0]).await?;
+        let now = owners(cluster).await?;
+        if cluster.leader().await == Some(now[0]) && now[1] != now[0] {
+            return Ok(());
+        }
+        if tokio::time::Instant::now() >= deadline {
+            bail!("cannot set up the measurement: leadership or links keep moving");
+        }
     }
 }
 
@@ -144,8 +164,7 @@ pub(super) async fn settled_everywhere(cluster: &Cluster, count: u64) -> Result<
 /// Waits until every replica has caught up and every link is up.
 pub(super) async fn healthy(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_ready(READY).await?;
-    let clients: Vec<_> = cluster.replicas.iter().map(|replica| replica.client.clone()).collect();
-    let clients = &clients;
+    let clients = &clients(cluster);
     until("every replica has caught up", READY, || async move {
         let response = clients.iter().map(|client| client.status());
         let all = futures::future::try_join_all(response).await.ok()?;
@@ -154,6 +173,10 @@ pub(super) async fn healthy(cluster: &mut Cluster) -> Result<()> {
     })
     .await?;
     Ok(())
+}
+
+pub(super) fn clients(cluster: &Cluster) -> Vec<ReplicaClient> {
+    cluster.replicas.iter().map(|replica| replica.client.clone()).collect()
 }
 
 /// Creates a client with its own connection to the replica.

@@ -3,8 +3,9 @@
 use super::{
     BenchOptions,
     drive::{LoadDriver, PaymentCounts},
-    generator::{PaymentGenerator, PaymentShape},
+    generator::PaymentGenerator,
     invoices::{self, InvoiceCreationStats},
+    onions::PaymentShape,
     quantiles::Quantiles,
     setup,
     usage::CpuUsage,
@@ -82,7 +83,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     let single = bench.saturate(PaymentShape::Single, options, progress).await?;
     let four_parts = bench.saturate(PaymentShape::Parts(MPP_PARTS), options, progress).await?;
     let (settled, parts) = (bench.settled, bench.parts);
-    let expected_msat = bench.generator.received_msat(parts);
+    let expected_msat = bench.generator.onions.received_msat(parts);
     setup::settled_everywhere(&cluster, settled).await?;
     let received_msat = setup::received_msat(&cluster).await?;
     let invoices = invoices::measure(&cluster, options, progress).await?;
@@ -100,7 +101,8 @@ pub(super) struct LoadedCluster<'a> {
 
 impl<'a> LoadedCluster<'a> {
     pub(super) async fn open(cluster: &'a Cluster) -> Result<Self> {
-        let (generator, driver) = (PaymentGenerator::open(cluster).await?, LoadDriver::open(cluster).await?);
+        let (generator, driver) =
+            (PaymentGenerator::open(cluster).await?, LoadDriver::open(&cluster.lnds).await?);
         Ok(Self { cluster, generator, driver, settled: 0, parts: 0 })
     }
 

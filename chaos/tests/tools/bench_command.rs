@@ -211,3 +211,41 @@ fn hint_rules_are_compared_on_the_same_payments_in_every_run() {
     let by_amount = hints["amounts"].as_array().unwrap().iter().map(|range| count(range, "payments"));
     assert_eq!(by_amount.sum::<u64>(), 20, "each payment without a lost node is in one range");
 }
+
+#[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
+fn the_comparison_has_a_point_and_a_label_for_every_load() {
+    let dir = tempfile::tempdir().unwrap();
+    let plot = dir.path().join("plot.svg");
+    let report = bench(&["compare", "--quick", "--json", "--plot", plot.to_str().unwrap()]);
+    let median = &report["compare"][0]["median"];
+    assert!(median["invoices_per_s"].as_f64() > Some(0.0) && median["stateless_per_s"].as_f64() > Some(0.0));
+    let (loads, svg) = (median["loads"].as_array().unwrap(), std::fs::read_to_string(plot).unwrap());
+    assert_eq!(Vec::from_iter(loads.iter().map(|load| count(load, "in_flight"))), [1, 4, 16, 64, 256]);
+    assert!(svg.contains("cluster, p99") && svg.contains("\n256\n"), "{svg}");
+}
+
+#[test]
+fn a_server_that_exits_is_reported_with_its_log() {
+    let output =
+        Command::new(env!("CARGO_BIN_EXE_bench")).args(["compare", "--server", "ls"]).output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(errors.contains("the server exited") && errors.contains("ls: "), "{errors}");
+    assert_eq!(output.status.code(), Some(1));
+}
+
+#[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
+fn a_payment_across_zones_takes_at_least_its_round_trips() {
+    let zones = &bench(&["zones", "--quick", "--json"])["zones"][0];
+    assert_quantiles(&zones["owner_is_leader"], 10);
+    assert!(zones["owner_is_leader"]["p50_ms"].as_f64() >= Some(30.0), "{zones}");
+    assert!(zones["owner_is_follower"]["p50_ms"].as_f64() >= Some(60.0), "{zones}");
+}
+
+#[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
+fn payments_continue_next_to_busy_threads() {
+    let stability = &bench(&["stability", "--quick", "--json"])["stability"];
+    assert!(count(&stability["settled"], "count") > 0 && count(stability, "failed") == 0, "{stability}");
+}

@@ -330,6 +330,20 @@ impl ReplicaClient {
         Ok(call(CALL_TIMEOUT, self.webhooks.clone().list_webhooks(ListWebhooksRequest {})).await?.webhooks)
     }
 
+    /// Creates an invoice that is valid for an hour, using the lnmux-compatible API. Returns its payment request.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn lnmux_add_invoice(&self, amount_msat: u64) -> Result<String, CallError> {
+        let request = lnmux::AddInvoiceRequest {
+            amt_msat: i64::try_from(amount_msat).unwrap_or(i64::MAX),
+            description: "order".into(),
+            expiry_secs: 3_600,
+            ..lnmux::AddInvoiceRequest::default()
+        };
+        Ok(call(CALL_TIMEOUT, self.lnmux.clone().add_invoice(request)).await?.payment_request)
+    }
+
     /// Waits for the final status of a decided invoice, using the lnmux-compatible API.
     ///
     /// # Errors

@@ -54,11 +54,11 @@ pub struct Lnd {
 }
 
 impl Lnd {
-    pub(super) async fn start(
-        options: &ClusterOptions,
-        dir: &Path,
-        number: u32,
-    ) -> Result<Self, ClusterError> {
+    /// Starts the node with this number, counted from 1, with its files below `dir`.
+    ///
+    /// # Errors
+    /// [`ClusterError`] if it does not become ready.
+    pub async fn start(options: &ClusterOptions, dir: &Path, number: u32) -> Result<Self, ClusterError> {
         let (process, mut ready) = launch(options, dir, number).await?;
         let control = ready.control.to_string();
         let peer =

@@ -29,6 +29,7 @@ mod router;
 mod running;
 mod state;
 mod tls;
+mod versioner;
 
 pub use config::Config;
 pub use conn::ConnId;

@@ -1,5 +1,6 @@
 use std::{path::Path, sync::Arc};
 
+use mux_proto::lndapi::verrpc::versioner_server::VersionerServer;
 use mux_proto::lndsim::{
     chainrpc::{chain_kit_server::ChainKitServer, chain_notifier_server::ChainNotifierServer},
     lnrpc::{lightning_server::LightningServer, state_server::StateServer},
@@ -124,6 +125,7 @@ impl InProcessNode {
             .add_service(ChainNotifierServer::new(self.service()))
             .add_service(ChainKitServer::new(self.service()))
             .add_service(StateServer::new(self.service()))
+            .add_service(VersionerServer::new(self.service()))
     }
 
     fn service(&self) -> NodeService {
