@@ -2,7 +2,7 @@ use super::interceptor_monitor::{INTERCEPTOR, SIT, messages};
 use super::packet::{ConnectionEnd, ConnectionId, Packet, Payload, StreamId};
 use crate::sim::host::HostId;
 use mux_proto::lnrpc::CloseChannelRequest;
-use mux_proto::mux::proxy::v1::{SitRequest, sit_request};
+use mux_proto::mux::proxy::v1::{SitRequest, SitResponse, sit_request, sit_response};
 use prost::Message as _;
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ const CLOSE: &str = "/lnrpc.Lightning/CloseChannel";
 /// Observes network traffic for force-closes requested by replicas that never owned the link.
 #[derive(Debug, Default)]
 pub(super) struct ForceCloseMonitor {
-    /// The (replica, LND node) pairs in which the replica has ever requested the node's interceptor stream.
+    /// The (replica, LND node) pairs in which the replica has ever requested or received the node's interceptor stream.
     owners: BTreeSet<(HostId, HostId)>,
     /// The streams to proxies, on which a replica announces that it is the link owner.
     seats: BTreeSet<(ConnectionId, StreamId)>,
@@ -25,7 +25,14 @@ impl ForceCloseMonitor {
     pub(super) fn see(&mut self, (from, to): (HostId, HostId), packet: &Packet) {
         let call = (packet.connection, packet.stream.original());
         match &packet.content {
-            // Ignore responses, and calls that a proxy relays to its own node.
+            // A proxy also gives its stream to a replica without a claim, as soon as the link owner disappears.
+            Payload::Data(bytes) if packet.to == ConnectionEnd::Client && self.seats.contains(&call) => {
+                let served = SitResponse { word: Some(sit_response::Word::IsServed(true)) };
+                if messages(bytes).any(|bytes| SitResponse::decode(bytes).is_ok_and(|said| said == served)) {
+                    self.owners.insert((to, from));
+                }
+            }
+            // Ignore other responses, and calls that a proxy relays to its own node.
             _ if packet.to == ConnectionEnd::Client || from == to => {}
             Payload::Request(head) if head.uri.path() == INTERCEPTOR => {
                 self.owners.insert((from, to));
@@ -88,5 +95,21 @@ mod tests {
         }
         assert_eq!(closes.take_by_strangers(), [(other, lnd)]);
         assert_eq!(closes.take_by_strangers(), [], "each close is reported only once");
+    }
+
+    #[test]
+    fn a_replica_that_the_proxy_serves_may_close_without_a_claim() {
+        let (replica, lnd) = (HostId(1), HostId(7));
+        let mut closes = ForceCloseMonitor::default();
+        closes.see((replica, lnd), &packet(1, Payload::request(SIT)));
+        for (is_served, strangers) in [(false, 1), (true, 0)] {
+            let response =
+                Payload::framed([SitResponse { word: Some(sit_response::Word::IsServed(is_served)) }]);
+            closes.see((lnd, replica), &Packet { to: ConnectionEnd::Client, ..packet(1, response) });
+            closes.see((replica, lnd), &packet(2, Payload::request(CLOSE)));
+            let request = CloseChannelRequest { force: true, ..CloseChannelRequest::default() };
+            closes.see((replica, lnd), &packet(2, Payload::framed([request])));
+            assert_eq!(closes.take_by_strangers().len(), strangers);
+        }
     }
 }
