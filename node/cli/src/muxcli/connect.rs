@@ -4,6 +4,7 @@ use super::args::ConnectionArgs;
 use super::endpoint::{CertificateTrust, ClientCertificate, ReplicaEndpoint};
 use super::failover::{CallEffect, Failover, FailoverAction};
 use super::failure::{Failure, client_certificate_remedy};
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
 use mux_proto::lndapi::routerrpc::router_client::RouterClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
@@ -21,6 +22,7 @@ use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::api::{AdminToken, METADATA_KEY};
 use muxd_replica::config::{ApiAuth, Config, Security};
 use muxd_replica::macaroon::{Bakery, Standard};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -33,9 +35,9 @@ use zeroize::Zeroizing;
 /// responds.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Shorter timeout for the first round when several replicas are listed. If none responds in time, a second round uses
-/// [`HANDSHAKE_TIMEOUT`].
-const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for which a replica's connection attempt runs alone. The next replica is then tried in parallel, so that a
+/// paused replica causes no longer delay.
+const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Default timeout for a response. `--timeout` and some commands override it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -149,7 +151,7 @@ impl Client {
                     FailoverAction::End(failure) => return Err(failure),
                     FailoverAction::Retry(pause) => sleep(pause).await,
                 }
-                match self.connect_to_next(failover.share(left())).await {
+                match self.connect_to_next(failover.untried(), failover.share(left())).await {
                     Ok(()) => break,
                     Err(why) => failure = Failure::Unavailable(why),
                 }
@@ -157,14 +159,13 @@ impl Client {
         }
     }
 
-    /// Tries to connect to the next replica only. With a single replica this does nothing, because its channel
-    /// reconnects automatically.
-    async fn connect_to_next(&mut self, limit: Duration) -> Result<(), String> {
+    /// Connects to one of the next `untried` replicas, or returns the error of the first. With a single replica this
+    /// does nothing, because its channel reconnects automatically.
+    async fn connect_to_next(&mut self, untried: usize, limit: Duration) -> Result<(), String> {
         if self.replicas.len() > 1 {
             self.replicas.rotate_left(1);
-            let endpoints = self.replicas.first_mut().map(Vec::as_mut_slice).unwrap_or_default();
-            self.channel =
-                reach(endpoints, Some(limit), HANDSHAKE_TIMEOUT).await.map_err(|errors| errors.join("; "))?;
+            let connected = race(self.replicas.get_mut(..untried).unwrap_or_default(), Some(limit)).await;
+            self.channel = connected.map_err(|errors| errors.into_iter().next().unwrap_or_default())?;
         }
         Ok(())
     }
@@ -255,48 +256,45 @@ fn addresses(typed: &str) -> Result<Vec<Address>, AddressError> {
     Ok(addresses)
 }
 
-/// Connects to the first replica that responds, and rotates it to the front. `limit` is the total timeout. Each replica
-/// gets an equal share of the remaining time.
+/// Connects to the first replica that responds, and rotates it to the front. `limit` is the total timeout.
 async fn first(replicas: &mut [ReplicaEndpoints], limit: Option<Duration>) -> Result<Channel, Failure> {
-    let ends = limit.map(|limit| Instant::now() + limit);
-    let rounds: &[Duration] =
-        if replicas.len() > 1 { &[FIRST_ROUND_TIMEOUT, HANDSHAKE_TIMEOUT] } else { &[HANDSHAKE_TIMEOUT] };
-    let mut errors = Vec::new();
-    for endpoint_timeout in rounds {
-        // When the time is up, keep the first round's errors, which are more informative than immediate timeouts.
-        if !errors.is_empty() && ends.is_some_and(|ends| ends <= Instant::now()) {
-            break;
-        }
-        errors.clear();
-        for at in 0..replicas.len() {
-            let waiting = u32::try_from(replicas.len() - at).unwrap_or(u32::MAX);
-            let share = ends.map(|ends| ends.saturating_duration_since(Instant::now()) / waiting);
-            let endpoints = replicas.get_mut(at).map(Vec::as_mut_slice).unwrap_or_default();
-            match reach(endpoints, share, *endpoint_timeout).await {
-                Ok(channel) => {
-                    replicas.rotate_left(at);
-                    return Ok(channel);
-                }
-                Err(causes) => errors.extend(causes),
-            }
-        }
-    }
-    Err(Failure::Unavailable(format!("no replica is reachable ({})", errors.join("; "))))
+    let unreachable = |errors: Vec<String>| format!("no replica is reachable ({})", errors.join("; "));
+    race(replicas, limit).await.map_err(|errors| Failure::Unavailable(unreachable(errors)))
 }
 
-/// Connects to one replica, or returns an error for each of its endpoints. `limit` is the total timeout, and `endpoint_timeout`
-/// is the timeout per endpoint. The connected endpoint becomes the first.
-async fn reach(
-    endpoints: &mut [ReplicaEndpoint],
-    limit: Option<Duration>,
-    endpoint_timeout: Duration,
-) -> Result<Channel, Vec<String>> {
+/// Connects like [`first`], but returns the error of each replica.
+async fn race(replicas: &mut [ReplicaEndpoints], limit: Option<Duration>) -> Result<Channel, Vec<String>> {
+    let (ends, count) =
+        (limit.map(|limit| Instant::now() + limit), u32::try_from(replicas.len()).unwrap_or(u32::MAX));
+    let head_start = limit.map_or(HEAD_START, |limit| HEAD_START.min(limit / count.max(1)));
+    let (mut waiting, mut attempts) = (replicas.iter_mut().enumerate(), FuturesUnordered::new());
+    let mut errors = BTreeMap::new();
+    let (at, channel) = loop {
+        if let Some((at, endpoints)) = waiting.next() {
+            let left = ends.map(|ends| ends.saturating_duration_since(Instant::now()));
+            attempts.push(async move { (at, reach(endpoints, left).await) });
+        }
+        match timeout(head_start, attempts.next()).await {
+            Ok(Some((at, Ok(channel)))) => break (at, channel),
+            Ok(Some((at, Err(causes)))) => drop(errors.insert(at, causes.join("; "))),
+            Ok(None) => return Err(errors.into_values().collect()),
+            Err(_) => {}
+        }
+    };
+    drop(attempts);
+    replicas.rotate_left(at);
+    Ok(channel)
+}
+
+/// Connects to one replica, or returns an error for each of its endpoints. `limit` is the total timeout.
+/// The connected endpoint becomes the first.
+async fn reach(endpoints: &mut [ReplicaEndpoint], limit: Option<Duration>) -> Result<Channel, Vec<String>> {
     let ends = limit.map(|limit| Instant::now() + limit);
     let mut errors = Vec::new();
     for (at, endpoint) in endpoints.iter().enumerate() {
         let left = u32::try_from(endpoints.len() - at).unwrap_or(u32::MAX);
         let share = ends.map(|ends| ends.saturating_duration_since(Instant::now()) / left);
-        let limit = share.map_or(endpoint_timeout, |share| share.min(endpoint_timeout));
+        let limit = share.map_or(HANDSHAKE_TIMEOUT, |share| share.min(HANDSHAKE_TIMEOUT));
         let why = match timeout(limit, endpoint.connect()).await {
             Ok(Ok(channel)) => {
                 endpoints.rotate_left(at);

@@ -61,10 +61,15 @@ impl Failover {
         Self { effect, replicas, errors: Vec::new(), unknown: None }
     }
 
+    /// Returns the number of replicas that this round has not tried yet.
+    pub(super) fn untried(&self) -> usize {
+        self.replicas.saturating_sub(self.errors.len())
+    }
+
     /// Returns the timeout of the next attempt: the remaining time `left`, divided among the replicas not yet tried. A
     /// call that cannot be retried gets all of it.
     pub(super) fn share(&self, left: Duration) -> Duration {
-        let waiting = u32::try_from(self.replicas.saturating_sub(self.errors.len())).unwrap_or(u32::MAX);
+        let waiting = u32::try_from(self.untried()).unwrap_or(u32::MAX);
         match self.effect {
             CallEffect::Once => left,
             CallEffect::Reads | CallEffect::Idempotent => (left / waiting.max(1)).max(SHARE_MIN).min(left),

@@ -157,6 +157,22 @@ async fn the_next_replica_is_asked_when_one_has_no_quorum_hangs_or_cannot_tell()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_next_replica_is_tried_while_a_paused_one_is_still_being_connected() {
+    let server = Server::start().await;
+    let [paused, next] = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let mut command = bare(&["status"]);
+    for listener in [&paused, &next] {
+        command.arg("--address").arg(listener.local_addr().unwrap().to_string());
+    }
+    command.arg("--tls-cert").arg(&server.files.api_cert).arg("--macaroon").arg(&server.files.admin_macaroon);
+    let _muxcli = Process(command.spawn().unwrap());
+    let ((mut first, _), _second) = (paused.accept().unwrap(), next.accept().unwrap());
+    first.set_nonblocking(true).unwrap();
+    let open = std::io::copy(&mut first, &mut std::io::sink()).unwrap_err();
+    assert_eq!(open.kind(), std::io::ErrorKind::WouldBlock);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn when_none_can_each_has_its_say_and_the_exit_code_tells_what_may_have_happened() {
     let shop = TestCluster::open().await;
     shop.first.fault.send_replace(Fault::Alone);
