@@ -39,7 +39,12 @@ impl LeaderContact {
 
     /// Returns whether a message from `leader`, acting as the leader, arrived within `time`.
     pub(crate) fn within(&self, leader: ReplicaId, time: Duration) -> bool {
-        self.last.lock().is_some_and(|(who, when)| who == leader && when.elapsed() <= time)
+        self.since(leader).is_some_and(|silence| silence <= time)
+    }
+
+    /// Returns the age of the last message from a leader, if it came from `leader`.
+    pub(crate) fn since(&self, leader: ReplicaId) -> Option<Duration> {
+        self.last.lock().filter(|(who, _)| *who == leader).map(|(_, when)| when.elapsed())
     }
 
     fn turned_away(&self, header: Option<&pb::Header>) {

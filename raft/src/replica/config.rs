@@ -98,8 +98,8 @@ impl TlsPaths {
     }
 }
 
-/// Timers and deadlines. Failover takes about `election_max` plus a random time between `election_min` and
-/// `election_max`.
+/// Timers and deadlines. An unresponsive leader is replaced after about `election_min`. If no majority confirms its
+/// failure, the election waits for `election_max` plus a random time between `election_min` and `election_max`.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// Interval between the leader's heartbeats.

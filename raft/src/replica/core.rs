@@ -59,7 +59,7 @@ pub(crate) struct ReplicaCore {
     /// The leader's batched ReadIndex checks with a quorum.
     pub(crate) read_indices: ReadBatcher<ReadIndexError>,
     pub(crate) leaving: LeavingReplicas,
-    /// Members that have stopped responding to this leader; see `leadership::unresponsive`.
+    /// The unresponsive members on the leader, and the unresponsive leader on a follower; see `leadership::unresponsive`.
     pub(crate) silent: watch::Sender<BTreeSet<ReplicaId>>,
     pub(crate) addresses: AdvertisedAddresses,
     pub(crate) detector: FailureDetector,
@@ -210,6 +210,14 @@ impl ReplicaCore {
     pub(crate) async fn applied(&self, index: LogIndex, deadline: Instant) -> bool {
         let mut applied = self.cell.watch();
         timeout_at(deadline, applied.wait_for(|applied| *applied >= index)).await.is_ok_and(|got| got.is_ok())
+    }
+
+    /// Returns once another replica is the leader, so that a call does not wait for an unresponsive leader that was
+    /// replaced. A call of normal duration ends before this starts to watch.
+    pub(crate) async fn replaced(&self, leader: ReplicaId) {
+        tokio::time::sleep(self.timing.election_min).await;
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.status.subscribe().wait_for(|status| status.leader.is_some_and(|id| id != leader)).await;
     }
 
     pub(crate) fn is_handing_over(&self) -> bool {

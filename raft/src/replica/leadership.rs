@@ -1,9 +1,9 @@
 //! Leadership changes, and the tasks that only the leader runs.
 //!
-//! * `failover`: replaces a leader whose process has died, before its lease expires.
+//! * `failover`: replaces a dead or unresponsive leader before its lease expires.
 //! * `transfer`: transfers leadership gracefully.
 //! * `periodic`: sends heartbeats, proposes ticks, compares wall clocks and records replication progress.
-//! * `unresponsive`: detects members that stop responding although their connections stay open.
+//! * `unresponsive`: detects replicas that stop responding although their connections stay open.
 //! * `time_keeper`: keeps log time for the current term.
 
 mod failover;

@@ -260,7 +260,14 @@ impl ReplicaCore {
         {
             call.metadata_mut().insert(trace::HEADER, header);
         }
-        match timeout_at(deadline, client.propose(call)).await {
+        let response = tokio::select! {
+            biased;
+            response = timeout_at(deadline, client.propose(call)) => response,
+            () = self.replaced(leader) => {
+                return ProposalOutcome::Unknown("the leader was replaced before it answered".into());
+            }
+        };
+        match response {
             Err(_) => ProposalOutcome::Unknown("the leader did not answer in time".into()),
             Ok(Ok(response)) => forwarded(response.into_inner().outcome),
             Ok(Err(status)) if status.code() == Code::OutOfRange => {

@@ -81,7 +81,12 @@ impl ReplicaCore {
         let message = pb::ReadIndexRequest { header: Some(self.peers.header(leader)) };
         // An unresponsive leader may have been replaced, so leave time for a retry within the deadline.
         let once = deadline.min(Instant::now() + self.timing.election_max * 2);
-        match timeout_at(once, client.read_index(message)).await {
+        let response = tokio::select! {
+            biased;
+            response = timeout_at(once, client.read_index(message)) => response,
+            () = self.replaced(leader) => return Err(nobody(format!("leader {leader} was replaced"))),
+        };
+        match response {
             Err(_) => Err(nobody(format!("leader {leader} did not answer in time"))),
             Ok(Err(status)) => Err(nobody(format!("leader {leader}: {}", status.message()))),
             Ok(Ok(response)) => match response.into_inner().outcome {

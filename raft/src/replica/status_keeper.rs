@@ -174,7 +174,7 @@ fn status_of(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> RaftStatu
     let applied = core.cell.read(|state| state.applied().index);
     let (last_log_index, committed) = ends(metrics, applied);
     let fatal = core.latch.reason();
-    let silent = core.silent.borrow().clone();
+    let silent = if is_leader { core.silent.borrow().clone() } else { BTreeSet::new() };
     let alive = fatal.is_none() && core.removed.get().is_none();
     RaftStatus {
         id: core.id,

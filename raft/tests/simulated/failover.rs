@@ -1,6 +1,7 @@
-//! Leader election after the leader's process has died.
+//! Leader election after the leader has died or stopped responding.
 
 use crate::cluster::{CONNECT_TIME, Cluster, eventually, simulate};
+use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::types::ReplicaId;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -33,6 +34,45 @@ fn a_leader_whose_process_dies_is_replaced_long_before_its_lease_is_over() {
             cluster.stop_all().await;
         });
     }
+}
+
+#[test]
+fn a_silent_leader_is_replaced_within_half_a_second_and_calls_stop_waiting_for_it() {
+    for count in [3, 5] {
+        simulate(async {
+            let (mut cluster, leader, others) = start_connected(count).await;
+            let began = Instant::now();
+            cluster.net.silence(leader, &cluster.members[&leader]);
+            let follower = &cluster.running[&others[1]];
+            let (written, read) =
+                tokio::join!(follower.propose(crate::cluster::command(), None), follower.read_barrier());
+            assert!(matches!(written, Err(ProposeError::Unknown(_))) && read.is_ok(), "{written:?} {read:?}");
+            let next = cluster.status(others[1]).leader.unwrap();
+            assert_eq!(
+                cluster.status(next).silent,
+                [leader].into(),
+                "the links of the former leader must move"
+            );
+            assert!(began.elapsed() < Duration::from_millis(450), "{count} replicas: {:?}", began.elapsed());
+            cluster.kill(leader).await;
+            cluster.stop_all().await;
+        });
+    }
+}
+
+#[test]
+fn a_silent_follower_is_reported_within_half_a_second_and_causes_no_election() {
+    simulate(async {
+        let (mut cluster, leader, others) = start_connected(3).await;
+        let term = cluster.status(leader).term;
+        cluster.net.silence(others[0], &cluster.members[&others[0]]);
+        sleep(Duration::from_millis(450)).await;
+        assert_eq!(cluster.status(leader).silent, [others[0]].into());
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!((cluster.status(others[0]).term, cluster.status(leader).term), (term, term));
+        cluster.kill(others[0]).await;
+        cluster.stop_all().await;
+    });
 }
 
 #[test]

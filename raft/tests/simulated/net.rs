@@ -34,6 +34,8 @@ pub(crate) struct SimulatedNetwork {
     /// Whether new connections are refused, by source replica and target address.
     refused: Arc<Mutex<BTreeMap<(ReplicaId, String), bool>>>,
     dead: Arc<Mutex<BTreeSet<ReplicaId>>>,
+    /// The replicas whose traffic is dropped, with their addresses.
+    silenced: Arc<Mutex<BTreeMap<ReplicaId, String>>>,
     /// The replicas that run an older version, with their addresses.
     old: Arc<Mutex<BTreeMap<ReplicaId, String>>>,
     listening: Arc<Mutex<BTreeMap<String, Routes>>>,
@@ -73,6 +75,11 @@ impl SimulatedNetwork {
             }
             !ends
         });
+    }
+
+    /// Drops all traffic of a replica for good, without closing its connections.
+    pub(crate) fn silence(&self, id: ReplicaId, address: &str) {
+        self.silenced.lock().insert(id, address.to_owned());
     }
 
     /// Lets a killed replica send again.
@@ -129,6 +136,12 @@ struct SimulatedChannel {
     net: SimulatedNetwork,
 }
 
+impl SimulatedChannel {
+    fn is_silenced(&self) -> bool {
+        self.net.silenced.lock().iter().any(|(id, address)| *id == self.me || *address == self.address)
+    }
+}
+
 impl Service<http::Request<Body>> for SimulatedChannel {
     type Response = http::Response<Body>;
     type Error = ChannelError;
@@ -142,16 +155,19 @@ impl Service<http::Request<Body>> for SimulatedChannel {
         request.extensions_mut().insert(CallerId(self.me));
         let this = self.clone();
         Box::pin(async move {
-            let Self { me, address, net } = this;
+            if this.is_silenced() {
+                return std::future::pending().await;
+            }
+            let Self { me, address, net } = this.clone();
             let refused = || ChannelError::new(ConnectError("connection refused".into()));
             let connection = net.connection(me, &address);
             let broken = connection.clone().cancelled_owned();
             tokio::select! {
                 biased;
                 () = broken => Err(ChannelError::new(Status::unavailable("the connection broke"))),
-                response = net.carry(me, &address, request.map(|body| BreakableBody::over(&connection, body))) => {
+                response = net.carry(me, &address, request.map(|body| BreakableBody::over(&this, &connection, body))) => {
                     let response = response.ok_or_else(refused)?;
-                    Ok(response.map(|body| BreakableBody::over(&connection, body)))
+                    Ok(response.map(|body| BreakableBody::over(&this, &connection, body)))
                 }
             }
         })
@@ -192,12 +208,17 @@ impl SimulatedNetwork {
 /// An HTTP body that fails when its connection breaks.
 struct BreakableBody {
     body: Body,
+    channel: SimulatedChannel,
     broken: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl BreakableBody {
-    fn over(connection: &CancellationToken, body: Body) -> Body {
-        Body::new(Self { body, broken: Box::pin(connection.clone().cancelled_owned()) })
+    fn over(channel: &SimulatedChannel, connection: &CancellationToken, body: Body) -> Body {
+        Body::new(Self {
+            body,
+            channel: channel.clone(),
+            broken: Box::pin(connection.clone().cancelled_owned()),
+        })
     }
 }
 
@@ -211,6 +232,9 @@ impl http_body::Body for BreakableBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if self.broken.as_mut().poll(context).is_ready() {
             return Poll::Ready(Some(Err(Status::unavailable("the connection broke"))));
+        }
+        if self.channel.is_silenced() {
+            return Poll::Pending;
         }
         Pin::new(&mut self.body).poll_frame(context)
     }

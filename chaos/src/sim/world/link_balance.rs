@@ -67,7 +67,9 @@ impl World {
 
     /// Returns whether the cluster is healthy and no random delay can make a replica appear down.
     pub(super) fn nobody_seems_gone(&self) -> bool {
-        !self.network.can_take(SEEMS_GONE_AFTER) && self.all_are_well(None)
+        // A replica counts as silent if a heartbeat and a probe are each delayed in both directions.
+        let seems_gone_after = SEEMS_GONE_AFTER.min(self.swarm.timing().election_min / 2);
+        !self.network.can_take(seems_gone_after) && self.all_are_well(None)
     }
 }
 

@@ -1,7 +1,8 @@
-//! Replaces a leader whose process has died, without waiting for its lease to expire.
+//! Replaces a leader that has died or is unresponsive, without waiting for its lease to expire.
 //!
 //! No election can succeed during a leader's lease, so that a leader stays in office when a single follower loses
-//! contact. A dead process, however, shows immediately through its closed connections (see `failure_detector`). A
+//! contact. A dead process, however, shows immediately through its closed connections (see `failure_detector`), and a
+//! stalled one by an unanswered probe (see `unresponsive`). A
 //! replica that loses the leader therefore queries the other voters. Only if a majority of all voters has lost the
 //! leader too, the replica with the longest log starts an election that ignores the lease. The others wait, and step in
 //! if that replica does not win soon. A single broken connection changes nothing.
@@ -22,7 +23,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// Time that a replica waits to detect the leader's failure itself before it answers another voter's failover query.
 /// Replicas detect the failure at slightly different times.
@@ -63,11 +64,18 @@ impl ReplicaCore {
         leader: ReplicaId,
         term: u64,
     ) -> Option<Option<LogId>> {
-        let mut unreached = self.detector.unreached();
-        timeout(LEARNS, unreached.wait_for(|unreached| unreached.contains(&leader))).await.ok()?.ok()?;
+        let (mut unreached, mut silent) = (self.detector.unreached(), self.silent.subscribe());
+        let is_lost = tokio::select! {
+            biased;
+            found = unreached.wait_for(|unreached| unreached.contains(&leader)) => found.is_ok(),
+            found = silent.wait_for(|silent| silent.contains(&leader)) => {
+                found.is_ok() && !self.heard.within(leader, self.timing.suspect_after())
+            }
+            () = sleep(LEARNS) => false,
+        };
         let asked_by_voter =
             self.with_metrics(|metrics| metrics.membership_config.voter_ids().any(|id| id == source));
-        if asked_by_voter { self.follows(leader, term).await } else { None }
+        if is_lost && asked_by_voter { self.follows(leader, term).await } else { None }
     }
 
     /// Returns this replica's last log id if it may vote and follows `leader` in `term`.
@@ -83,14 +91,14 @@ impl ReplicaCore {
     }
 
     /// Runs the failover for a leader that appears to be dead.
-    async fn replace_leader(&self, leader: ReplicaId) {
+    pub(super) async fn replace_leader(&self, leader: ReplicaId) {
         let (term, membership) =
             self.with_metrics(|metrics| (metrics.current_term, Arc::clone(&metrics.membership_config)));
         let Some(last) = self.follows(leader, term).await else { return };
         let mut witnesses = LeaderLossReports::from([(self.id, last)]);
         self.find_witnesses(&mut witnesses, &membership, (leader, term)).await;
         if !are_majority(&witnesses, &membership) && !planted(Mutant::ElectsAlone) {
-            tracing::info!(
+            tracing::debug!(
                 leader,
                 term,
                 ?witnesses,
@@ -104,7 +112,7 @@ impl ReplicaCore {
             leader,
             term,
             next = first,
-            "the leader's process has exited: starting an early election"
+            "a majority has lost the leader: starting an early election"
         );
         let turn = order.iter().position(|id| *id == self.id).and_then(|turn| u32::try_from(turn).ok());
         let turn = turn.unwrap_or(0);

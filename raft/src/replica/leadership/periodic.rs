@@ -28,7 +28,7 @@ const REMIND_EVERY: Duration = Duration::from_secs(600);
 const OUTVOTED_MAX: u32 = 3;
 
 /// Runs the leader's periodic tasks: heartbeats, clock comparison, ticks and recording of replication progress. Runs on
-/// every replica, but is idle on followers.
+/// every replica. A follower only watches whether the leader responds.
 pub(crate) async fn lead(core: Arc<ReplicaCore>) {
     let clocks = Box::pin(compare_clocks(&core));
     let ticks = Box::pin(tick(&core));
@@ -154,7 +154,9 @@ impl LoggedClockSkew {
 
 async fn compare_once(core: &ReplicaCore, term: u64, logged: &mut LoggedClockSkew) {
     let voters = core.other_voters();
-    let answers = voters.iter().map(|(id, address)| async move { (*id, clock_of(core, *id, address).await) });
+    let answers = voters.iter().map(|(id, address)| async move {
+        (*id, timeout(CLOCK_TIMEOUT, clock_of(core, *id, address)).await.ok().flatten())
+    });
     let walls: BTreeMap<ReplicaId, Option<u64>> = join_all(answers).await.into_iter().collect();
     let log_time_ms = core.cell.read(State::time_ms);
     let (judgement, outvoted) = core.time.judge(term, log_time_ms, &walls);
@@ -212,7 +214,7 @@ pub(super) async fn clock_of(core: &ReplicaCore, id: ReplicaId, address: &str) -
     let mut client = core.gateway_at(id, address).ok()?;
     let message = pb::ClockRequest { header: Some(core.peers.header(id)) };
     let sent_at = Instant::now();
-    let answer = timeout(CLOCK_TIMEOUT, client.clock(message)).await.ok()?.ok()?.into_inner();
+    let answer = client.clock(message).await.ok()?.into_inner();
     let round_trip = sent_at.elapsed();
     let peer = id.to_string();
     metrics::histogram!("mux_raft_peer_round_trip_seconds", "peer" => peer).record(round_trip.as_secs_f64());

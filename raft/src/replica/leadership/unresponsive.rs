@@ -1,59 +1,141 @@
-//! Detects unresponsive members: a stalled process, or a host that vanished without closing its connections.
+//! Detects unresponsive replicas: a stalled process, or a host that vanished without closing its connections.
 //!
-//! `failure_detector` detects an exited process immediately by its closed connections. Unresponsive members show only
-//! through unanswered heartbeats. A slow disk can also delay heartbeat responses, so the leader confirms with a request
-//! that needs no disk access.
+//! `failure_detector` detects an exited process immediately by its closed connections. An unresponsive replica shows only
+//! through missing heartbeats or responses. A slow disk can also delay those, so the suspicion is confirmed with a request
+//! that needs no disk access. The leader watches the other members, and each follower watches the leader.
 
 use super::periodic::{clock_of, leads};
+use crate::raft_types::TypeConfig;
+use crate::replica::config::Timing;
 use crate::replica::core::ReplicaCore;
 use crate::types::ReplicaId;
-use futures::future::join_all;
-use openraft::Instant as _;
-use std::collections::BTreeMap;
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use openraft::{Instant as _, type_config::alias::InstantOf};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time without a heartbeat response after which a member is probed.
-const SUSPECT_AFTER: Duration = Duration::from_millis(400);
-/// Interval between probes of a member that still does not respond to heartbeats.
+/// Interval between probes of a member that is already known to be unresponsive.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// Delay before the other voters are asked again whether they have lost the leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Keeps [`RaftStatus::silent`](crate::consensus::RaftStatus::silent) up to date while this replica is the leader.
+/// The sending time of the last heartbeat that a member has answered in this term.
+type LastAnswer = Option<InstantOf<TypeConfig>>;
+
+impl Timing {
+    /// Returns the silence after which a replica is probed. It is at least one and a half heartbeat intervals.
+    pub(crate) fn suspect_after(&self) -> Duration {
+        (self.election_min / 2).max(self.heartbeat * 3 / 2)
+    }
+
+    fn probe_timeout(&self) -> Duration {
+        self.election_min * 2 / 3
+    }
+
+    /// Returns the leader's silence after which openraft's own election timeout has passed.
+    fn early_election_max(&self) -> Duration {
+        self.election_max * 2
+    }
+}
+
+/// Keeps [`ReplicaCore::silent`] up to date, and starts a failover if the leader is unresponsive.
 pub(super) async fn notice(core: &ReplicaCore) {
-    let mut probed_at: BTreeMap<ReplicaId, Instant> = BTreeMap::new();
     loop {
-        core.beat.next(POLL_INTERVAL).await;
-        let suspects = if leads(core).is_some() { suspects(core) } else { BTreeMap::new() };
-        probed_at.retain(|id, _| suspects.contains_key(id));
-        core.silent.send_if_modified(|silent| {
-            let before = silent.len();
-            silent.retain(|id| suspects.contains_key(id));
-            silent.len() != before
-        });
-        let due = suspects
-            .iter()
-            .filter(|(id, _)| probed_at.get(id).is_none_or(|at| at.elapsed() >= ASK_AGAIN))
-            .map(|(id, address)| async move { (*id, clock_of(core, *id, address).await.is_some()) });
-        for (id, answers) in join_all(due).await {
-            probed_at.insert(id, Instant::now());
-            core.silent
-                .send_if_modified(|silent| if answers { silent.remove(&id) } else { silent.insert(id) });
+        while leads(core).is_none() {
+            watch_leader(core).await;
+        }
+        watch_members(core).await;
+        set_silent(core, BTreeSet::new());
+    }
+}
+
+/// Checks the leader once. An unresponsive leader stays in the set during the election, so that its successor moves its
+/// links immediately.
+async fn watch_leader(core: &ReplicaCore) {
+    let suspect_after = core.timing.suspect_after();
+    let contact = core.leader().and_then(|leader| Some((leader, core.heard.since(leader)?)));
+    match contact {
+        Some((_, silence)) if silence < suspect_after => {
+            set_silent(core, BTreeSet::new());
+            return sleep(suspect_after.saturating_sub(silence)).await;
+        }
+        Some((leader, silence)) if silence < core.timing.early_election_max() => {
+            let is_suspect = || {
+                let window = suspect_after..core.timing.early_election_max();
+                core.leader() == Some(leader)
+                    && core.heard.since(leader).is_some_and(|age| window.contains(&age))
+            };
+            let is_silent = is_unanswered(core, leader).await && is_suspect();
+            set_silent(core, is_silent.then_some(leader).into_iter().collect());
+            // The other voters may notice later than this one.
+            while is_silent && is_suspect() {
+                core.replace_leader(leader).await;
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+        _ => {}
+    }
+    core.beat.next(POLL_INTERVAL).await;
+}
+
+/// Probes the members that miss heartbeats, for as long as this replica is the leader.
+async fn watch_members(core: &ReplicaCore) {
+    let (mut probes, mut probed) = (FuturesUnordered::new(), BTreeSet::new());
+    while leads(core).is_some() {
+        let suspects = suspects(core);
+        let still_silent =
+            core.silent.borrow().iter().copied().filter(|id| suspects.contains_key(id)).collect();
+        set_silent(core, still_silent);
+        let due = suspects.into_iter().filter(|(id, _)| probed.insert(*id));
+        probes.extend(due.map(|(id, answered)| probe_member(core, id, answered)));
+        let tick_at = core.beat.upcoming(POLL_INTERVAL);
+        while let Ok(Some(id)) = timeout_at(tick_at, probes.next()).await {
+            probed.remove(&id);
+        }
+        sleep_until(tick_at).await;
+    }
+}
+
+/// Records whether a member is unresponsive, and returns its id when it may be probed again. A distant member can miss
+/// the probe's timeout, but it answers heartbeats meanwhile.
+async fn probe_member(core: &ReplicaCore, id: ReplicaId, answered: LastAnswer) -> ReplicaId {
+    let is_silent = is_unanswered(core, id).await && suspects(core).get(&id) == Some(&answered);
+    core.silent.send_if_modified(|silent| if is_silent { silent.insert(id) } else { silent.remove(&id) });
+    if is_silent {
+        sleep(ASK_AGAIN).await;
+    }
+    id
+}
+
+fn set_silent(core: &ReplicaCore, silent: BTreeSet<ReplicaId>) {
+    core.silent.send_if_modified(|current| std::mem::replace(current, silent) != *current);
+}
+
+/// Probes a replica. A timeout that fires late proves nothing, because this process may have been the one that stalled.
+async fn is_unanswered(core: &ReplicaCore, id: ReplicaId) -> bool {
+    let Some(address) = core.address_of(id) else { return false };
+    let limit = core.timing.probe_timeout();
+    loop {
+        let began = Instant::now();
+        match timeout(limit, clock_of(core, id, &address)).await {
+            Ok(clock) => return clock.is_none(),
+            Err(_) if began.elapsed() < limit * 5 / 4 => return true,
+            Err(_) => {}
         }
     }
 }
 
-/// Returns the members that have not responded to a heartbeat recently, with their addresses.
-fn suspects(core: &ReplicaCore) -> BTreeMap<ReplicaId, String> {
+/// Returns the members that have not responded to a heartbeat recently.
+fn suspects(core: &ReplicaCore) -> BTreeMap<ReplicaId, LastAnswer> {
+    let suspect_after = core.timing.suspect_after();
     core.with_metrics(|metrics| {
-        let Some(heartbeats) = &metrics.heartbeat else { return BTreeMap::new() };
-        let answered = |id: &ReplicaId| {
-            heartbeats.get(id).copied().flatten().is_some_and(|answered| answered.elapsed() < SUSPECT_AFTER)
-        };
-        let members = metrics.membership_config.nodes();
-        members
-            .filter(|(id, _)| **id != core.id && !answered(id))
-            .map(|(id, node)| (*id, node.addr.clone()))
+        let answered = |id: &ReplicaId| metrics.heartbeat.as_ref()?.get(id)?.map(|sent| *sent);
+        let others = metrics.membership_config.nodes().filter(|(id, _)| **id != core.id);
+        others
+            .map(|(id, _)| (*id, answered(id)))
+            .filter(|(_, answered)| answered.is_none_or(|sent| sent.elapsed() >= suspect_after))
             .collect()
     })
 }

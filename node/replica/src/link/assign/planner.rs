@@ -227,9 +227,10 @@ impl AssignmentPlanner {
             self.links.get(&node).and_then(|link| link.assigned).map_or(CLAIM_TIME_MS, claim_time);
         let memory = self.links.entry(node).or_default();
         let since = |at: u64| now.saturating_sub(at);
-        reason == MoveReason::OwnerGone
+        let is_reporting = memory.reported_at.is_some_and(|at| since(at) < REPORTED_MS);
+        matches!(reason, MoveReason::OwnerGone | MoveReason::OwnerSilent)
             && (since(*memory.gone_since.get_or_insert(now)) < claim_time_ms
-                || memory.reported_at.is_some_and(|at| since(at) < REPORTED_MS))
+                || (reason == MoveReason::OwnerGone && is_reporting))
     }
 
     /// Returns whether a recent move is still in progress, or finished only a moment ago. This includes moves that a

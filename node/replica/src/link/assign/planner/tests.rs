@@ -13,6 +13,8 @@ struct Cluster {
     planner: AssignmentPlanner,
     /// Whether the leader is draining.
     draining: bool,
+    /// A replica whose connections stay open although it is not alive.
+    paused: Option<ReplicaId>,
     /// Whether all replicas report all nodes as reachable, even while no stream is up.
     all_reach: bool,
     now: u64,
@@ -49,7 +51,7 @@ impl Cluster {
         };
         let log = LocalConsensus::new(LEADER, 1_000_000);
         let planner = AssignmentPlanner::new(Arc::new(config));
-        Self { log, raft, planner, draining: false, all_reach: false, now: 0 }
+        Self { log, raft, planner, draining: false, paused: None, all_reach: false, now: 0 }
     }
 
     /// Creates a cluster without zones, and runs it with this number of front nodes.
@@ -90,7 +92,8 @@ impl Cluster {
                 member.reached =
                     Some(if self.all_reach || up.contains(id) { nodes.clone() } else { BTreeSet::new() });
             }
-            let ended = [2, 3].into_iter().filter(|id| !alive.contains(id)).collect();
+            let ended =
+                [2, 3].into_iter().filter(|id| !alive.contains(id) && self.paused != Some(*id)).collect();
             self.planner.observe(&self.raft, ended, self.now);
             let (raft, draining, now) = (self.raft.clone(), self.draining, self.now);
             let planner = &mut self.planner;
@@ -169,6 +172,14 @@ fn standbys_have_a_moment_to_claim_the_links_of_a_dead_owner_before_the_leader_m
     assert_eq!(cluster.pass(400, &[3], &[1, 3]).len(), 1, "nobody did");
 }
 
+#[test]
+fn standbys_keep_that_moment_if_the_dead_owner_also_fails_a_probe() {
+    let mut cluster = Cluster::upgraded_with_owner_2();
+    cluster.raft.silent = BTreeSet::from([2]);
+    assert_eq!(cluster.pass(200, &[3], &[1, 3]), []);
+    assert_eq!(cluster.pass(300, &[3], &[1, 3]).len(), 1);
+}
+
 /// Each move briefly leaves LND without an interceptor.
 #[test]
 fn an_owner_that_reports_keeps_its_links_though_its_disk_is_slow() {
@@ -184,7 +195,7 @@ fn an_owner_that_reports_keeps_its_links_though_its_disk_is_slow() {
 #[test]
 fn an_owner_that_does_not_answer_when_asked_loses_its_links_at_once() {
     let mut cluster = Cluster::upgraded_with_owner_2();
-    cluster.raft.silent = BTreeSet::from([2]);
+    (cluster.raft.silent, cluster.paused) = (BTreeSet::from([2]), Some(2));
     assert_eq!(cluster.pass(100, &[3], &[1, 3]).len(), 1);
     assert_ne!(cluster.owner(1), Some(2));
     assert_eq!(cluster.pass(5_000, &[3], &[1, 3]), [], "and it gets none");
