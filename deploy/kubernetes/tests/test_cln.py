@@ -19,7 +19,9 @@ listen = "0.0.0.0:10019"
 def test_cln_sidecar(new_release):
     release, namespace, kubectl = new_release, new_release.namespace, new_release.kubectl
     kubectl.apply(*tool_pods.lnd(namespace.settings, "carol", "--cln"))
-    release.install("clnProxy.enabled=true", f"clnProxy.runAsUser={tool_pods.USER}", "clnProxy.container=main", "clnProxy.volume=lnd")
+    release.install(
+        "clnProxy.enabled=true", f"clnProxy.runAsUser={tool_pods.USER}", "clnProxy.container=main", "clnProxy.volume=lnd"
+    )
     patches = kubectl.get("configmap", "mux-cln-proxy")["data"]
     kubectl.apply(secret("mux-cln-proxy", {"proxy.toml": PROXY_TOML}))
     kubectl("patch", "statefulset", "carol", "--patch", patches["patch.yaml"])
