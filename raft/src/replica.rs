@@ -11,7 +11,7 @@
 //! * `members`: membership changes, draining and removal.
 //! * `leadership`: failover, leadership transfer and the leader's periodic tasks.
 //! * `failure_detector`: detects peers whose process has exited.
-//! * `propose`, `read`, `read_rounds`: proposals and read barriers.
+//! * `propose`, `group_commit`, `read`, `read_rounds`: proposals and read barriers.
 //! * `gateway`: the RPCs between replicas that are not part of Raft. `stream_takeover`: requests to take over a stream.
 //! * `peer_status`: the status that peers report. `status_keeper`: this replica's status and gauges.
 //! * `upgrade`: raises the cluster's feature level. `divergence`: checks that all replicas have the same state.
@@ -23,6 +23,7 @@ pub(crate) mod directory;
 mod divergence;
 mod failure_detector;
 mod gateway;
+mod group_commit;
 mod leadership;
 mod members;
 mod peer_status;
@@ -194,6 +195,7 @@ async fn supervise(started: StartedReplica, stop: CancellationToken, closed: wat
     let mut tasks = JoinSet::new();
     tasks.spawn(status_keeper::keep_status(Arc::clone(&core), stop.clone()));
     let mut background = vec![
+        group_commit::append_proposals(Arc::clone(&core)).boxed(),
         leadership::lead(Arc::clone(&core)).boxed(),
         upgrade::keep_feature_level(Arc::clone(&core)).boxed(),
         divergence::compare_states(Arc::clone(&core)).boxed(),

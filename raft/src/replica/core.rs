@@ -1,6 +1,7 @@
 use super::admission::{AcknowledgedPositions, BootstrapState};
 use super::config::{ReplicaConfig, SnapshotConfig, Timing};
 use super::failure_detector::FailureDetector;
+use super::group_commit::WriteQueue;
 use super::leadership::LogTimeKeeper;
 use super::members::{AdvertisedAddresses, LeavingReplicas};
 use super::peer_status::KnownPeers;
@@ -54,6 +55,7 @@ pub(crate) struct ReplicaCore {
     pub(crate) confirmed: AcknowledgedPositions,
     pub(crate) status: watch::Sender<RaftStatus>,
     pub(crate) proposals: Semaphore,
+    pub(crate) writes: WriteQueue,
     /// This replica's batched read barrier requests to the leader.
     pub(crate) barriers: ReadBatcher<ProposeError>,
     /// The leader's batched ReadIndex checks with a quorum.
@@ -142,6 +144,7 @@ impl ReplicaCore {
             confirmed: AcknowledgedPositions::default(),
             status,
             proposals: Semaphore::new(PROPOSALS_MAX),
+            writes: WriteQueue::new(),
             barriers: ReadBatcher::default(),
             read_indices: ReadBatcher::default(),
             leaving: LeavingReplicas::default(),

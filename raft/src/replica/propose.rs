@@ -2,20 +2,16 @@ use super::core::ReplicaCore;
 use crate::codec::LoggedCommand;
 use crate::consensus::{Committed, ProposeError};
 use crate::machine::command::COMMAND_FORMAT;
-use crate::machine::{Command, Envelope, LogPosition, Reply, RequestId};
+use crate::machine::{Command, Envelope, LogPosition, RequestId};
 use crate::mutant::{Mutant, planted};
 use crate::network::{MESSAGE_BYTES_MAX, PeerChannel, TrafficClass};
-use crate::raft_types::{TypeConfig, position};
 use crate::trace;
 use crate::trace_step;
 use crate::types::ReplicaId;
 use bytes::Bytes;
-use futures::FutureExt as _;
 use mux_proto::mux::raft::v1 as pb;
 use mux_proto::mux::raft::v1::leader_gateway_client::LeaderGatewayClient;
-use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 use std::error::Error as _;
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Request, Status};
@@ -207,10 +203,6 @@ impl ReplicaCore {
             }
             sleep(CLOCK_PAUSE).await;
         };
-        // The deadline may have passed while this task was waiting or the process was stalled.
-        if Instant::now() >= deadline {
-            return ProposalOutcome::Refused("the proposal timed out before it was written".into());
-        }
         let envelope = Envelope { format: command.level(), time_ms, request_id, command: command.clone() };
         #[cfg(feature = "mutants")]
         let early = {
@@ -228,18 +220,7 @@ impl ReplicaCore {
             tokio::spawn(async move { raft.client_write(command).await });
             return ProposalOutcome::Committed(committed);
         }
-        // openraft 0.10.0-alpha.37 sometimes panics when two callers concurrently query why it stopped. Catching the
-        // panic is safe, because the replica is stopping anyway.
-        let written = AssertUnwindSafe(self.raft.client_write(command)).catch_unwind();
-        match timeout_at(deadline, written).await {
-            Err(_) => ProposalOutcome::Unknown("the proposal was not committed in time".into()),
-            Ok(Ok(Ok(written))) => ProposalOutcome::Committed(Committed {
-                at: position(written.log_id),
-                reply: written.data.unwrap_or(Reply::Done),
-            }),
-            Ok(Ok(Err(error))) => write_failed(error),
-            Ok(Err(_)) => ProposalOutcome::Unknown("Raft stopped while writing the proposal".into()),
-        }
+        self.writes.write(command, deadline).await
     }
 
     async fn forward(&self, leader: ReplicaId, request: &Bytes, deadline: Instant) -> ProposalOutcome {
@@ -300,27 +281,6 @@ impl ReplicaCore {
     }
 }
 
-fn write_failed(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ProposalOutcome {
-    match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(ForwardToLeader {
-            leader_id, reason, ..
-        })) => {
-            let reason = match reason {
-                ForwardReason::NotLeader => "leadership has moved",
-                ForwardReason::LeadershipTransfer => "leadership is moving",
-                ForwardReason::LeaseExpired => "the leader has lost contact with a quorum",
-            };
-            ProposalOutcome::NotLeader { leader: leader_id, reason: reason.into() }
-        }
-        RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
-            ProposalOutcome::Unknown("the leader changed before the entry was committed".into())
-        }
-        RaftError::APIError(error) => ProposalOutcome::Refused(error.to_string()),
-        // The entry may have been appended and replicated before this replica stopped.
-        RaftError::Fatal(error) => ProposalOutcome::Unknown(error.to_string()),
-    }
-}
-
 fn forwarded(outcome: Option<pb::propose_response::Outcome>) -> ProposalOutcome {
     use pb::propose_response::Outcome;
     match outcome {
@@ -367,12 +327,6 @@ pub(super) fn not_processed(status: &Status) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use openraft::errors::Fatal;
-
-    #[test]
-    fn a_write_that_this_replica_stopped_on_may_have_happened() {
-        assert!(matches!(write_failed(RaftError::Fatal(Fatal::Stopped)), ProposalOutcome::Unknown(_)));
-    }
 
     #[test]
     fn a_forwarded_command_round_trips_and_later_formats_are_refused() {

@@ -18,6 +18,7 @@ struct DiskContents {
     records: BTreeMap<u64, Record>,
     marks: BTreeMap<Mark, Vec<u8>>,
     unsynced: bool,
+    syncs: u64,
 }
 
 impl MemoryDisk {
@@ -28,6 +29,10 @@ impl MemoryDisk {
     /// Returns whether there are writes that have not been synced.
     pub(crate) fn is_unsynced(&self) -> bool {
         self.content.lock().unsynced
+    }
+
+    pub(crate) fn syncs(&self) -> u64 {
+        self.content.lock().syncs
     }
 }
 
@@ -58,7 +63,8 @@ impl Engine for MemoryDisk {
     }
 
     fn sync(&mut self) -> Result<(), EngineError> {
-        self.content.lock().unsynced = false;
+        let mut content = self.content.lock();
+        (content.unsynced, content.syncs) = (false, content.syncs + 1);
         Ok(())
     }
 }

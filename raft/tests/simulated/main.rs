@@ -7,6 +7,7 @@ mod cluster;
 mod disk;
 mod failover;
 mod failure_detector;
+mod group_commit;
 mod net;
 #[cfg(feature = "faults")]
 mod points;
