@@ -31,6 +31,13 @@ impl MemoryDisk {
         self.content.lock().unsynced
     }
 
+    /// Takes over another replica's entries and commit index, as if it had replicated them.
+    pub(crate) fn receive_log_of(&self, other: &Self) {
+        let (mut own, other) = (self.content.lock(), other.content.lock());
+        own.records.clone_from(&other.records);
+        own.marks.insert(Mark::Committed, other.marks[&Mark::Committed].clone());
+    }
+
     pub(crate) fn syncs(&self) -> u64 {
         self.content.lock().syncs
     }

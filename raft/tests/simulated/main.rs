@@ -11,5 +11,6 @@ mod group_commit;
 mod net;
 #[cfg(feature = "faults")]
 mod points;
+mod removal;
 mod rules;
 mod speed;

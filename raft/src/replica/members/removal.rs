@@ -13,18 +13,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time without a leader after which this replica checks with its peers whether it is still a member.
 const SILENCE: Duration = Duration::from_secs(2);
 
-/// Detects that this replica was removed. A removed replica receives no more messages, not even about its removal, so
-/// it queries its peers when it has no leader. If it was removed, it stops participating and reports that in its
-/// status.
+/// Detects that this replica was removed. A removed replica usually receives no message about its removal, so it queries
+/// its peers when it has no leader. If it was removed, it stops participating and reports that in its status.
 ///
 /// An initial member that was never contacted also queries its peers. A peer may reply that its id is registered to
 /// another data directory, which stops the replica.
 pub(crate) async fn notice_removal(core: Arc<ReplicaCore>) {
-    let mut heard = Instant::now();
+    let (mut heard, mut was_member) = (Instant::now(), false);
     let is_founder = core.initial_members.contains_key(&core.seat);
     loop {
         core.beat.next(POLL_INTERVAL).await;
-        let was_member = core.with_metrics(|metrics| metrics.membership_config.get_node(&core.id).is_some());
+        // A replica that lags behind can still receive the membership that no longer lists it.
+        was_member |= core.with_metrics(|metrics| metrics.membership_config.get_node(&core.id).is_some())
+            || core.cell.read(|state| state.retired_replicas().contains(&core.id));
         if core.status.borrow().quorum || !(was_member || is_founder) {
             heard = Instant::now();
         } else if heard.elapsed() >= SILENCE {

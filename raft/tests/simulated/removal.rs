@@ -1,0 +1,22 @@
+//! How a replica learns that it was removed.
+
+use crate::cluster::{Cluster, eventually, simulate};
+use mux_raft::consensus::Consensus as _;
+use mux_raft::members::MemberChange;
+
+#[test]
+fn a_replica_that_receives_the_membership_without_itself_notices_its_removal() {
+    simulate(async {
+        let mut cluster = Cluster::start(4).await;
+        cluster.at_the_highest_level().await;
+        let (leader, id) = (cluster.leader().await, cluster.follower().await);
+        cluster.running[&leader].change_members(MemberChange::Remove { id, force: false }).await.unwrap();
+        cluster.stop(id).await;
+        // An append stream that opens only after the removal carries the whole log.
+        cluster.disks[&id].receive_log_of(&cluster.disks[&leader]);
+        cluster.start_one(id).await;
+        eventually("it notices its removal", || cluster.status(id).removed.is_some()).await;
+        assert_eq!(cluster.status(id).members.len(), 3);
+        cluster.stop_all().await;
+    });
+}
