@@ -19,6 +19,11 @@ const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// The maximum time between syncs of written data. Regular syncs keep shutdowns and snapshots fast.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How much the writer lowers its priority. A batch needs about 100 ms of CPU time, which would otherwise delay payments.
+/// A higher value would delay them too, because the writer briefly holds the queue's lock.
+#[cfg(target_os = "linux")]
+const WRITER_NICE: i32 = 5;
+
 /// The number of written records removed from the queue each time the lock is taken.
 const WRITTEN_MAX: usize = 128;
 
@@ -114,6 +119,11 @@ impl SharedArchiveState {
 
     /// Runs the writer thread. A panic fails the archive, so that callers do not wait forever.
     pub(super) fn run_writer(&self) {
+        // On Linux, the nice value belongs to the thread. A failure only costs latency.
+        #[cfg(target_os = "linux")]
+        if let Err(error) = rustix::process::nice(WRITER_NICE) {
+            tracing::info!(%error, "cannot lower the archive writer's priority: allow the system call setpriority");
+        }
         self.or_fail("the archive's writer panicked", || self.run());
     }
 
