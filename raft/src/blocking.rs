@@ -83,14 +83,6 @@ impl BlockingRunner {
         if !self.is_inline() {
             return tokio::task::spawn_blocking(job).await.map_err(|error| WorkFailed(error.to_string()));
         }
-        self.run_in_task(work, job).await
-    }
-
-    /// Runs a job in the calling task. This suits jobs that take less time than waking a thread.
-    ///
-    /// # Errors
-    /// The job panicked.
-    pub async fn run_in_task<T>(&self, work: BlockingWork, job: impl FnOnce() -> T) -> Result<T, WorkFailed> {
         self.pass(work).await;
         let job = AssertUnwindSafe(async move { job() });
         job.catch_unwind().await.map_err(|_| WorkFailed("the blocking job panicked".into()))

@@ -45,9 +45,6 @@ const HEAR_PAUSE: Duration = Duration::from_secs(1);
 /// Time to wait after LND's response, so that the events that LND sent before it reach the supervisor first.
 const HEARD_AFTER: Duration = Duration::from_millis(10);
 
-/// Maximum number of HTLCs that are validated without waking a blocking thread. Each takes about 0.1 ms.
-const SCREENED_IN_TASK_MAX: usize = 2;
-
 pub(super) enum JobResult {
     Proposed {
         id: u64,
@@ -197,18 +194,14 @@ impl JobSpawner {
         }
     }
 
-    /// Validates HTLCs. It checks the archive first, because a recorded decision takes precedence.
+    /// Validates HTLCs on a blocking thread. It checks the archive first, because a recorded decision takes precedence.
     pub(super) fn screen(&self, node: (NodePubkey, NodeKind), jobs: Vec<ScreenJob>) {
         let (screener, consensus) = (Arc::clone(&self.screener), Arc::clone(&self.consensus));
         let (blocking, events) = (self.blocking.clone(), self.events.clone());
         tokio::spawn(async move {
-            let is_small = jobs.len() <= SCREENED_IN_TASK_MAX;
-            let job = move || screen_all(node, jobs, &*screener, &*consensus);
-            let screening = if is_small {
-                blocking.run_in_task(BlockingWork::Screen, job).await
-            } else {
-                blocking.run(BlockingWork::Screen, job).await
-            };
+            let screening = blocking
+                .run(BlockingWork::Screen, move || screen_all(node, jobs, &*screener, &*consensus))
+                .await;
             // If the job panicked, its HTLCs get no response. LND replays them on the next stream.
             if let Ok(done) = screening {
                 fault::point("offer.screened");
