@@ -13,7 +13,9 @@ use crate::link::config::LinksConfig;
 use crate::zones::Zones;
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::Command;
+use mux_raft::types::NodePubkey;
 use planner::AssignmentPlanner;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -24,11 +26,13 @@ use vacancy::VacancyTracker;
 /// Timeout for one proposal. A command that is still needed afterwards is proposed again.
 const PROPOSAL_DEADLINE: Duration = Duration::from_secs(1);
 
-/// Assigns links while this replica is the leader, until `stop` is cancelled.
+/// Assigns links while this replica is the leader, until `stop` is cancelled. `proxied` lists the front nodes that have
+/// a proxy.
 pub(crate) async fn run(
     config: Arc<LinksConfig>,
     consensus: Arc<dyn Consensus>,
     zones: Zones,
+    proxied: impl Fn() -> BTreeSet<NodePubkey>,
     draining: watch::Receiver<bool>,
     stop: CancellationToken,
 ) {
@@ -64,6 +68,7 @@ pub(crate) async fn run(
         pace = config.assign.interval * if all_held { 2 } else { 1 };
         planner.observe(&status, ended.borrow().clone(), now);
         planner.set_replica_zones(zones.learned(&status));
+        planner.set_proxied(proxied());
         let is_draining = *draining.borrow();
         let commands = consensus.state().read(|state| planner.plan(state, &status, is_draining, now));
         for command in commands {

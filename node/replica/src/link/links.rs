@@ -97,7 +97,12 @@ impl Links {
         let shared = LinkDependencies { config: Arc::new(config), consensus, screener, wiring };
         let (draining, stop) = (links.draining.subscribe(), links.stop.clone());
         let (config, consensus) = (Arc::clone(&shared.config), Arc::clone(&shared.consensus));
-        links.tasks.spawn(assign::run(config, consensus, links.zones(), draining, stop));
+        let running = Arc::clone(&links.running);
+        let proxied = move || {
+            let running = running.read();
+            running.iter().filter(|(_, link)| link.connection.is_proxied()).map(|(node, _)| *node).collect()
+        };
+        links.tasks.spawn(assign::run(config, consensus, links.zones(), proxied, draining, stop));
         links.follow(&shared);
         let following = links.clone();
         links.tasks.spawn(async move { following.follow_targets(shared).await });

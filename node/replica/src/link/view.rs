@@ -70,6 +70,10 @@ impl CurrentConnection {
             Some(Connection { client, lists, reach, _task: AbortOnDropHandle::new(task) });
     }
 
+    pub(super) fn is_proxied(&self) -> bool {
+        self.connection.read().as_ref().is_some_and(|connection| connection.client.is_shared())
+    }
+
     pub(super) fn lost(&self) {
         *self.connection.write() = None;
     }

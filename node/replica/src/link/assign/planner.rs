@@ -28,6 +28,10 @@ const MOVING_MS: u64 = 3_000;
 /// Time that the leader waits before it reassigns the links of a crashed owner, so that another replica can claim them.
 const CLAIM_TIME_MS: u64 = 300;
 
+/// Time for which an owner must stay unresponsive before it loses a link without a proxy. Such a move fails the HTLCs that
+/// arrive during it, and a stalled owner keeps LND's interceptor slot for longer anyway.
+const UNPROXIED_SILENCE_MS: u64 = 600;
+
 /// A link owner counts as alive if its last link report is newer than this, even if a slow disk delays its Raft
 /// acknowledgements: it can still handle payments. Owners report every second.
 const REPORTED_MS: u64 = 1_500;
@@ -47,6 +51,8 @@ pub(super) struct AssignmentPlanner {
     /// Replicas whose connections to this replica have closed, which indicates a crash. The other replicas see the same
     /// signal, and may take over the crashed replica's links before the leader reassigns them.
     ended: BTreeSet<ReplicaId>,
+    /// The front nodes that this replica reaches through a proxy.
+    proxied: BTreeSet<NodePubkey>,
     links: BTreeMap<NodePubkey, LinkHistory>,
     zones: BTreeMap<NodePubkey, String>,
     /// The replicas' zones as the platform reports them.
@@ -121,6 +127,7 @@ impl AssignmentPlanner {
         Self {
             live,
             ended: BTreeSet::new(),
+            proxied: BTreeSet::new(),
             links: BTreeMap::new(),
             zones: BTreeMap::new(),
             replica_zones: ZonesById::new(),
@@ -152,6 +159,10 @@ impl AssignmentPlanner {
 
     pub(super) fn set_replica_zones(&mut self, zones: ZonesById) {
         self.replica_zones = zones;
+    }
+
+    pub(super) fn set_proxied(&mut self, nodes: BTreeSet<NodePubkey>) {
+        self.proxied = nodes;
     }
 
     /// Returns the commands that the leader should propose now.
@@ -220,16 +231,20 @@ impl AssignmentPlanner {
     /// Standbys detect a crash before the leader misses acknowledgements, so one of them probably holds the stream and
     /// is about to claim the link. An owner that still reports is not down: only its disk is slow.
     fn is_just_gone(&mut self, node: NodePubkey, reason: MoveReason, now: u64) -> bool {
-        // Other replicas claim a link only if its owner's connections have closed. Otherwise there is no reason to
-        // wait.
-        let claim_time = |owner| if self.ended.contains(&owner) { CLAIM_TIME_MS } else { 0 };
-        let claim_time_ms =
-            self.links.get(&node).and_then(|link| link.assigned).map_or(CLAIM_TIME_MS, claim_time);
+        // Other replicas claim a link only if its owner's connections have closed.
+        let owner = self.links.get(&node).and_then(|link| link.assigned);
+        let wait_ms = if owner.is_none_or(|owner| self.ended.contains(&owner)) {
+            CLAIM_TIME_MS
+        } else if reason == MoveReason::OwnerSilent && !self.proxied.contains(&node) {
+            UNPROXIED_SILENCE_MS
+        } else {
+            0
+        };
         let memory = self.links.entry(node).or_default();
         let since = |at: u64| now.saturating_sub(at);
         let is_reporting = memory.reported_at.is_some_and(|at| since(at) < REPORTED_MS);
         matches!(reason, MoveReason::OwnerGone | MoveReason::OwnerSilent)
-            && (since(*memory.gone_since.get_or_insert(now)) < claim_time_ms
+            && (since(*memory.gone_since.get_or_insert(now)) < wait_ms
                 || (reason == MoveReason::OwnerGone && is_reporting))
     }
 

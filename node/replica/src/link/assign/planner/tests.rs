@@ -193,12 +193,26 @@ fn an_owner_that_reports_keeps_its_links_though_its_disk_is_slow() {
 
 /// The owner does not appear to have crashed: its connections are open, and it reported recently.
 #[test]
-fn an_owner_that_does_not_answer_when_asked_loses_its_links_at_once() {
+fn an_owner_that_does_not_answer_when_asked_loses_a_proxied_link_at_once() {
     let mut cluster = Cluster::upgraded_with_owner_2();
+    cluster.planner.set_proxied(BTreeSet::from([front(1, "").node]));
     (cluster.raft.silent, cluster.paused) = (BTreeSet::from([2]), Some(2));
     assert_eq!(cluster.pass(100, &[3], &[1, 3]).len(), 1);
     assert_ne!(cluster.owner(1), Some(2));
     assert_eq!(cluster.pass(5_000, &[3], &[1, 3]), [], "and it gets none");
+}
+
+#[test]
+fn a_short_stall_does_not_move_a_link_without_a_proxy() {
+    let mut cluster = Cluster::upgraded_with_owner_2();
+    for _ in 0..3 {
+        (cluster.raft.silent, cluster.paused) = (BTreeSet::from([2]), Some(2));
+        assert_eq!(cluster.pass(400, &[3], &[1, 3]), []);
+        cluster.raft.silent.clear();
+        assert_eq!(cluster.pass(1_000, &[2, 3], &[1, 2, 3]), []);
+    }
+    cluster.raft.silent = BTreeSet::from([2]);
+    assert_eq!(cluster.pass(800, &[3], &[1, 3]).len(), 1);
 }
 
 #[test]
