@@ -72,6 +72,8 @@ struct PersistentState {
     chain: Chain,
     channels: BTreeMap<u64, Channel>,
     htlcs: BTreeMap<HtlcKey, Htlc>,
+    /// The HTLC that each request with an idempotency key added.
+    requested: BTreeMap<u64, HtlcKey>,
     /// Index of the unresolved HTLCs.
     live: BTreeSet<HtlcKey>,
     /// The incoming HTLCs that were forwarded and are still in the circuit map or unresolved downstream.
@@ -161,6 +163,7 @@ impl Core {
             Record::Chain(chain) => self.db.chain = chain,
             Record::Channel(channel) => drop(self.db.channels.insert(channel.chan_id, channel)),
             Record::HtlcAdded(terms) => drop(self.db.htlcs.insert(terms.key, Htlc::new(terms))),
+            Record::Requested(request, key) => drop(self.db.requested.insert(request, key)),
             Record::HtlcProgress(key, progress) => {
                 if let Some(htlc) = self.db.htlcs.get_mut(&key) {
                     htlc.progress = progress;
@@ -194,6 +197,7 @@ impl Core {
             records.push(Record::HtlcProgress(htlc.terms.key, htlc.progress.clone()));
         }
         records.extend(db.packages.iter().map(|(key, package)| Record::Package(*key, Some(package.clone()))));
+        records.extend(db.requested.iter().map(|(request, key)| Record::Requested(*request, *key)));
         records.extend(db.witness.values().cloned().map(Record::Witness));
         records.extend(db.invoices.iter().copied().map(Record::Invoice));
         records.extend(db.payments.values().cloned().map(Box::new).map(Record::Payment));

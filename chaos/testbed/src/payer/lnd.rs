@@ -4,6 +4,7 @@
 //! resumes by sequence number, so no outcome is missed.
 
 use super::{BlockHeight, FrontPeer, HtlcKey, HtlcOutcome, NewHtlc, PeerError, outcomes::OutcomeRegistry};
+use crate::{cluster::CallError, lndsim::IDEMPOTENCY_KEY};
 use async_trait::async_trait;
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, GetStateRequest, SubscribeOutcomesRequest, control_client::ControlClient,
@@ -14,13 +15,16 @@ use mux_raft::{
 };
 use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Code, Request, Status, transport::Channel};
 use tower::ServiceExt as _;
 
 /// Timeout for control calls. They are local and return immediately, so this only guards against a hang.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-const FOLLOW_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// How long the payer waits for a node that stopped responding while it added an HTLC.
+const REESTABLISH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum gRPC message size in bytes. Ledgers of long runs exceed tonic's default of 4 MiB.
 pub const MESSAGE_LEN_MAX: usize = 256 << 20;
@@ -112,8 +116,30 @@ impl FrontPeer for LndPeer {
         Ok(state.chain.unwrap_or_default().tip_height)
     }
 
+    /// A node that is killed during the call may already have stored the HTLC. The payer then repeats the call until
+    /// the node responds, just as a real peer learns the channel's state from `channel_reestablish`.
     async fn add_htlc(&self, htlc: NewHtlc) -> Result<HtlcKey, PeerError> {
-        let added = deadline(self.control.clone().add_htlc(AddHtlcRequest::from(htlc))).await?;
+        let (message, id) = (AddHtlcRequest::from(htlc), rand::random::<u64>());
+        let add = async {
+            let mut may_be_added = false;
+            loop {
+                let mut request = Request::new(message.clone());
+                request.metadata_mut().insert(IDEMPOTENCY_KEY, id.into());
+                let status = match self.control.clone().add_htlc(request).await {
+                    Ok(added) => return Ok(added.into_inner()),
+                    Err(status) => status,
+                };
+                let error = CallError::from(status.clone());
+                may_be_added |= !error.never_sent();
+                if error.said().is_some() || !may_be_added {
+                    return Err(peer_error(&status));
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        };
+        let added = tokio::time::timeout(REESTABLISH_TIMEOUT, add)
+            .await
+            .map_err(|_| PeerError::Unavailable("the node did not say whether it added the HTLC".into()))??;
         Ok(HtlcKey { chan_id: added.chan_id, htlc_id: added.htlc_id })
     }
 
@@ -126,10 +152,14 @@ async fn deadline<T>(call: impl Future<Output = Result<tonic::Response<T>, Statu
     match tokio::time::timeout(CALL_TIMEOUT, call).await {
         Err(_) => Err(PeerError::Unavailable("the call to the control port timed out".into())),
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(match status.code() {
-            Code::InvalidArgument => PeerError::Refused(status.message().into()),
-            _ => PeerError::Unavailable(status.message().into()),
-        }),
+        Ok(Err(status)) => Err(peer_error(&status)),
+    }
+}
+
+fn peer_error(status: &Status) -> PeerError {
+    match status.code() {
+        Code::InvalidArgument => PeerError::Refused(status.message().into()),
+        _ => PeerError::Unavailable(status.message().into()),
     }
 }
 
@@ -147,6 +177,6 @@ async fn follow(mut control: ControlClient<PeerChannel>, ends: OutcomeRegistry) 
                 ends.deliver(outcome);
             }
         }
-        tokio::time::sleep(FOLLOW_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

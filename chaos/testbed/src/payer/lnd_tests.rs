@@ -4,10 +4,19 @@ use super::{Ledger, LndPeer, Payer, RetryPolicy, tests::invoice_over};
 use crate::{
     ledger::{FailureSource, PaymentOutcome},
     lndsim::{Config, Server},
-    payer::{FrontPeer, PaymentPlan},
+    payer::{FrontPeer, NewHtlc, PaymentPlan},
 };
-use mux_proto::lndsim::v1::{OpenChannelRequest, SetFlagsRequest};
-use std::sync::Arc;
+use mux_proto::lndsim::v1::{GetLedgerRequest, OpenChannelRequest, SetFlagsRequest};
+use mux_raft::{
+    network::{ChannelError, PeerChannel},
+    types::PaymentHash,
+};
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+use tonic::{ConnectError, body::Body, codegen::http::Request, transport::Channel};
+use tower::ServiceExt as _;
 
 /// A permanent BOLT 4 failure from an intermediate node.
 const UNKNOWN_NEXT_PEER: u16 = 0x4000 | 10;
@@ -34,5 +43,40 @@ async fn forwards_pass_and_the_virtual_node_is_nobody_without_an_interceptor() {
     let [PaymentOutcome::Failed(failure)] = record.ends.as_slice() else { panic!("{record:?}") };
     assert_eq!((failure.source, failure.code), (FailureSource::FrontNode, UNKNOWN_NEXT_PEER));
     assert_eq!(record.parts.len(), 1, "a permanent failure should not be retried");
+    lnd.stop().await;
+}
+
+#[tokio::test]
+async fn an_htlc_whose_confirmation_is_lost_is_added_once_and_reported() {
+    let lnd = Server::start(Config::new("alice")).await.unwrap();
+    let channel = Channel::from_shared(format!("http://{}", lnd.ready().control)).unwrap().connect_lazy();
+    let adds = Arc::new(AtomicUsize::new(0));
+    // The first call reaches the node but loses its response. The second cannot connect.
+    let lossy = tower::service_fn(move |request: Request<Body>| {
+        let attempt = request.uri().path().ends_with("/AddHtlc").then(|| adds.fetch_add(1, Ordering::SeqCst));
+        let channel = channel.clone();
+        async move {
+            if attempt == Some(1) {
+                return Err(ChannelError::new(ConnectError("connection refused".into())));
+            }
+            let response = channel.oneshot(request).await.map_err(ChannelError::new)?;
+            if attempt == Some(0) { Err(ChannelError::new("connection reset")) } else { Ok(response) }
+        }
+    });
+    let peer = LndPeer::over(PeerChannel::new(lossy)).await.unwrap();
+    let htlc = NewHtlc {
+        hash: Some(PaymentHash([1; 32])),
+        incoming_amount_msat: 1_000,
+        outgoing_amount_msat: 1_000,
+        incoming_expiry: peer.height().await.unwrap() + 200,
+        onion: vec![0; 1366].into(),
+        ..NewHtlc::default()
+    };
+
+    let key = peer.add_htlc(htlc).await.unwrap();
+
+    let htlcs = peer.control().get_ledger(GetLedgerRequest {}).await.unwrap().into_inner().htlcs;
+    let added: Vec<_> = htlcs.iter().map(|htlc| (htlc.chan_id, htlc.htlc_id)).collect();
+    assert_eq!(added, [(key.chan_id, key.htlc_id)]);
     lnd.stop().await;
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use mux_proto::lndsim::v1::{self as ctl, control_client::ControlClient};
-use mux_testbed::lndsim::ReadyInfo;
+use mux_testbed::lndsim::{IDEMPOTENCY_KEY, ReadyInfo};
 
 struct LndsimProcess(Child, ReadyInfo);
 
@@ -55,7 +55,12 @@ async fn a_killed_process_comes_back_as_the_same_node_with_its_database() {
         onion_blob: vec![0; 1366].into(),
         ..Default::default()
     };
-    control.add_htlc(request).await.unwrap();
+    let once = || {
+        let mut request = tonic::Request::new(request.clone());
+        request.metadata_mut().insert(IDEMPOTENCY_KEY, 7.into());
+        request
+    };
+    let added = control.add_htlc(once()).await.unwrap().into_inner();
     let before = control.get_ledger(ctl::GetLedgerRequest {}).await.unwrap().into_inner();
     let pubkey = process.1.identity_pubkey.clone();
     let (cert, macaroon) =
@@ -69,6 +74,7 @@ async fn a_killed_process_comes_back_as_the_same_node_with_its_database() {
     let mut control = ControlClient::connect(format!("http://{}", again.1.control)).await.unwrap();
     let state = control.get_state(ctl::GetStateRequest {}).await.unwrap().into_inner();
     assert_eq!((state.chain.unwrap().height, state.channels.len()), (905, 2));
+    assert_eq!(control.add_htlc(once()).await.unwrap().into_inner(), added);
     let after = control.get_ledger(ctl::GetLedgerRequest {}).await.unwrap().into_inner();
     assert_eq!(after, before);
     let ledger = control.stream_ledger(ctl::StreamLedgerRequest { skip: 0 }).await.unwrap();

@@ -29,6 +29,18 @@ impl Core {
         Ok(Reply::Added(key))
     }
 
+    pub(super) fn add_htlc_once(&mut self, id: u64, request: ctl::AddHtlcRequest) -> Result<Reply, Rejected> {
+        if let Some(key) = self.db.requested.get(&id) {
+            return Ok(Reply::Added(*key));
+        }
+        let reply = self.add_htlc(request)?;
+        if let Reply::Added(key) = reply {
+            self.db.requested.insert(id, key);
+            self.dirty.records.push(Record::Requested(id, key));
+        }
+        Ok(reply)
+    }
+
     /// Locks in several HTLCs with one commitment that contains no other new HTLC.
     pub(super) fn add_htlcs(&mut self, request: ctl::AddHtlcsRequest) -> Result<Reply, Rejected> {
         let wanted = request.htlcs.first().map_or(0, |first| first.chan_id);

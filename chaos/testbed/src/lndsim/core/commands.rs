@@ -18,6 +18,7 @@ impl Core {
     pub(super) fn command(&mut self, command: Command) -> Result<Reply, Rejected> {
         match command {
             Command::AddHtlc(request) => return self.add_htlc(request),
+            Command::AddHtlcOnce(id, request) => return self.add_htlc_once(id, request),
             Command::AddHtlcs(request) => return self.add_htlcs(request),
             Command::FailHtlc(request) => return self.fail_htlc(&request),
             Command::OpenChannel(request) => return self.open_channel(request),

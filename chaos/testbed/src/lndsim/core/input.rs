@@ -53,6 +53,8 @@ pub struct SendPayment {
 pub enum Command {
     /// The peer adds an HTLC.
     AddHtlc(ctl::AddHtlcRequest),
+    /// Like [`Self::AddHtlc`], but a repeat with the same idempotency key returns the HTLC that was already added.
+    AddHtlcOnce(u64, ctl::AddHtlcRequest),
     /// The peer adds several HTLCs in one commitment.
     AddHtlcs(ctl::AddHtlcsRequest),
     /// The node fails an HTLC without notifying the interceptor client.

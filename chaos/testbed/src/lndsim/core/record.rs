@@ -40,4 +40,6 @@ pub enum Record {
     CoinMove(CoinMove),
     /// An entry in CLN's datastore.
     Datastore(Vec<String>, String),
+    /// The HTLC that a request with this idempotency key added.
+    Requested(u64, HtlcKey),
 }

@@ -77,7 +77,16 @@ impl Control for NodeService {
     }
 
     async fn add_htlc(&self, request: Request<ctl::AddHtlcRequest>) -> RpcResult<ctl::AddHtlcResponse> {
-        match self.run(Command::AddHtlc(request.into_inner()))? {
+        let command = match request.metadata().get(crate::lndsim::IDEMPOTENCY_KEY) {
+            None => Command::AddHtlc(request.into_inner()),
+            Some(value) => {
+                let id = value.to_str().ok().and_then(|text| text.parse().ok());
+                let id =
+                    id.ok_or_else(|| Status::invalid_argument("the idempotency key must be a number"))?;
+                Command::AddHtlcOnce(id, request.into_inner())
+            }
+        };
+        match self.run(command)? {
             Reply::Added(key) => {
                 Ok(Response::new(ctl::AddHtlcResponse { chan_id: key.chan_id, htlc_id: key.htlc_id }))
             }
