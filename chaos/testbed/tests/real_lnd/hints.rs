@@ -31,6 +31,9 @@ async fn start() -> Network {
     let programs = LndAndBtcdPaths::find().unwrap();
     let mut network =
         Network::without_channels(&programs, (&peers, &peer_flags), (&fronts, &front_flags)).await;
+    // If both peers support aliases, LND deletes and adds a public channel's edge when it announces it. A `channel_update` that
+    // arrives in between is lost, and the front nodes would never learn that policy.
+    network.payers[0].restart_without(SCID_ALIASES).await;
     let [payer, hub, loner] = [0, 1, 2].map(|at| &network.payers[at]);
     network.open_channel(payer, hub, rpc::OpenChannel::to(&hub.pubkey, CAPACITY)).await;
     for (front, (peer, scid_alias)) in network.fronts.iter().zip([(hub, false), (hub, true), (loner, false)])

@@ -134,6 +134,12 @@ impl Lnd {
         self.wait_state(WalletState::ServerActive).await;
     }
 
+    /// Restarts LND without one of its flags.
+    pub async fn restart_without(&mut self, flag: &str) {
+        self.arguments.retain(|argument| argument != flag);
+        self.restart().await;
+    }
+
     /// Waits until LND has reached at least the given startup state.
     pub async fn wait_state(&self, least: WalletState) {
         let what = format!("{} is {least:?}", self.name);
