@@ -101,8 +101,14 @@ fn every_kind_of_failover_is_measured_once() {
     let report = bench(&["failover", "--quick", "--json"]);
     let kinds = report["failover"].as_array().unwrap();
     // Losing the leader affects both front nodes. Losing a link owner affects only that owner's node.
-    let expected =
-        [("kill-leader", 2), ("kill-owner", 1), ("kill-both", 1), ("stop-leader", 2), ("stop-owner", 1)];
+    let expected = [
+        ("kill-leader", 2),
+        ("kill-owner", 1),
+        ("kill-both", 1),
+        ("stop-leader", 2),
+        ("stop-owner", 1),
+        ("stop-both", 1),
+    ];
     for (kind, (name, samples)) in kinds.iter().zip(expected) {
         assert_eq!(kind["kind"], name);
         assert_eq!(count(kind, "times"), 1);
