@@ -20,6 +20,10 @@ const ATTEMPT_EVERY: Duration = Duration::from_millis(25);
 /// Number of invoices created in advance, because creation may fail while there is no leader.
 const AHEAD: usize = 64;
 
+/// Time after which invoice creation is abandoned. A probe that waited for a paused replica would run out of invoices,
+/// and report that wait as downtime.
+const CREATE_TIMEOUT: Duration = Duration::from_millis(150);
+
 /// Delay before invoice creation is retried at another replica.
 const TRY_NEXT: Duration = Duration::from_millis(50);
 
@@ -36,7 +40,16 @@ pub(crate) async fn run(
     let mut rng = StdRng::seed_from_u64(seed);
     let (sender, mut invoices) = mpsc::channel(AHEAD);
     let mut minting = JoinSet::new();
-    minting.spawn(mint(clients.clone(), sender, StdRng::from_rng(&mut rng)));
+    let roster = clients.roster.clone();
+    let create = move || {
+        let request = AddInvoiceRequest {
+            stateless: true,
+            ..invoice_request("probe", rng.random_range(20_000..50_000))
+        };
+        let client = roster.any(&mut rng);
+        async move { client.add_invoice(request).await.ok().map(|made| made.payment_request) }
+    };
+    minting.spawn(mint(create, sender));
     let quick = RetryPolicy {
         backoff: ATTEMPT_EVERY,
         backoff_max: ATTEMPT_EVERY,
@@ -57,19 +70,19 @@ pub(crate) async fn run(
     }
 }
 
-async fn mint(clients: ClientContext, sender: mpsc::Sender<String>, mut rng: StdRng) {
+/// Keeps `sender` filled with invoices. `create` returns `None` if it fails.
+async fn mint<F: Future<Output = Option<String>>>(
+    mut create: impl FnMut() -> F,
+    sender: mpsc::Sender<String>,
+) {
     loop {
-        let request = AddInvoiceRequest {
-            stateless: true,
-            ..invoice_request("probe", rng.random_range(20_000..50_000))
-        };
-        match clients.roster.any(&mut rng).add_invoice(request).await {
-            Ok(made) => {
-                if sender.send(made.payment_request).await.is_err() {
+        match tokio::time::timeout(CREATE_TIMEOUT, create()).await {
+            Ok(Some(invoice)) => {
+                if sender.send(invoice).await.is_err() {
                     return;
                 }
             }
-            Err(_) => tokio::time::sleep(TRY_NEXT).await,
+            Ok(None) | Err(_) => tokio::time::sleep(TRY_NEXT).await,
         }
     }
 }
@@ -83,7 +96,23 @@ pub(crate) fn longest_wait(settle_times: &[u64], from_ms: u64, to_ms: u64) -> Op
 
 #[cfg(test)]
 mod tests {
-    use super::longest_wait;
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_replica_that_never_responds_does_not_stop_the_supply_of_invoices() {
+        let mut responds = [false, true].into_iter().cycle();
+        let create = move || {
+            let responds = responds.next();
+            async move {
+                if responds == Some(true) { Some("lnbc1".to_owned()) } else { std::future::pending().await }
+            }
+        };
+        let (sender, mut invoices) = mpsc::channel(1);
+        let mut minting = JoinSet::new();
+        minting.spawn(mint(create, sender));
+        let invoice = tokio::time::timeout(Duration::from_secs(1), invoices.recv()).await;
+        assert_eq!(invoice, Ok(Some("lnbc1".to_owned())));
+    }
 
     #[test]
     fn a_wait_counts_if_some_of_it_lies_in_the_stretch() {
