@@ -188,11 +188,11 @@ impl ProcessEnvironment for TestNetwork {
         let (listen, sources): (_, CallerLookup) = match &self.backend {
             NetworkBackend::Zones(zones) => (
                 zones.lock().relay(host, listener.port())?,
-                Arc::new(|peer: SocketAddr| zones::owner(peer.ip())),
+                Arc::new(|peer: SocketAddr, _| zones::owner(peer.ip())),
             ),
             NetworkBackend::Loopback(pids) => {
                 let pids = Arc::clone(pids);
-                (SocketAddr::new(listener.ip(), 0), Arc::new(move |peer| pids.owner(peer)))
+                (SocketAddr::new(listener.ip(), 0), Arc::new(move |peer, relay| pids.owner(peer, relay)))
             }
         };
         let ends = RelayEndpoints { host, target: listener, sources };

@@ -28,8 +28,8 @@ const ACCEPT_AGAIN: Duration = Duration::from_millis(10);
 /// The condition of each direction. Directions without an entry are open.
 pub(crate) type ConditionMap = BTreeMap<Direction, NetworkCondition>;
 
-/// Returns the host that a connection comes from, or `None` for a caller that faults do not apply to.
-pub(crate) type CallerLookup = Arc<dyn Fn(SocketAddr) -> Option<Host> + Send + Sync>;
+/// Given the addresses of the caller and the relay, returns the calling host, or `None` if faults do not apply to it.
+pub(crate) type CallerLookup = Arc<dyn Fn(SocketAddr, SocketAddr) -> Option<Host> + Send + Sync>;
 
 /// A running relay. Dropping it closes its listener and its connections.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ async fn relay(
     ends: RelayEndpoints,
     mut state: watch::Receiver<ConditionMap>,
 ) {
-    let source = (ends.sources)(peer);
+    let source = client.local_addr().ok().and_then(|relay| (ends.sources)(peer, relay));
     let there = source.map(|source| (source, ends.host));
     let back = source.map(|source| (ends.host, source));
     let is_cut = |state: &ConditionMap| {
@@ -188,7 +188,7 @@ mod tests {
     async fn each_direction_is_held_back_on_its_own_and_a_cut_ends_the_connection() {
         let (target, mut arrived) = echo().await;
         let (set, state) = watch::channel(ConditionMap::new());
-        let ends = RelayEndpoints { host: CALLED, target, sources: Arc::new(|_| Some(CALLER)) };
+        let ends = RelayEndpoints { host: CALLED, target, sources: Arc::new(|_, _| Some(CALLER)) };
         let relay = Relay::start(HERE, ends, state).await.unwrap();
         let mut stream = TcpStream::connect(relay.address()).await.unwrap();
         stream.write_u8(1).await.unwrap();
