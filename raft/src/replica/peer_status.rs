@@ -13,6 +13,7 @@ use mux_proto::mux::raft::v1 as pb;
 use mux_proto::mux::raft::v1::leader_gateway_client::LeaderGatewayClient;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -36,6 +37,8 @@ pub(crate) struct KnownPeers {
     reported: Mutex<BTreeMap<ReplicaId, PeerInfo>>,
     /// The latest error of each member that rejected a status request. Cleared when the member responds again.
     refusals: Mutex<BTreeMap<ReplicaId, String>>,
+    /// Whether this process took part in the bootstrap of the cluster.
+    has_bootstrapped: AtomicBool,
 }
 
 /// The version and the reachable front nodes that a member reported.
@@ -63,7 +66,17 @@ impl KnownPeers {
             own_reached: Mutex::default(),
             reported: Mutex::default(),
             refusals: Mutex::default(),
+            has_bootstrapped: AtomicBool::new(false),
         }
+    }
+
+    pub(super) fn note_bootstrap(&self) {
+        self.has_bootstrapped.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether this process bootstrapped the cluster, and has never had a response from the member.
+    pub(super) fn is_absent_since_bootstrap(&self, id: ReplicaId) -> bool {
+        self.has_bootstrapped.load(Ordering::Relaxed) && self.program_of(id).is_none()
     }
 
     pub(super) fn feature_level_max(&self) -> u16 {

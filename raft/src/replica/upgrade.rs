@@ -67,16 +67,24 @@ pub(crate) async fn keep_feature_level(core: Arc<ReplicaCore>) {
 /// Raises the feature level if possible, and returns whether it did. *Every* member must have just responded, because
 /// one may have been downgraded. The increase is therefore proposed promptly or not at all.
 ///
+/// The exception is the first increase in a new cluster, which does not wait for an initial member that has never
+/// responded. Otherwise the cluster would take payments without the guarantees of the later levels.
+///
 /// The level is not raised while a replica is joining, because that replica was checked against the current level.
 async fn raise(core: &ReplicaCore, answers: &VersionReports) -> bool {
     let deadline = Instant::now() + FRESH;
     let Ok(_nobody_joins) = timeout_at(deadline, core.joining.lock()).await else { return false };
-    let all = core.other_members().iter().all(|(id, _)| answers.contains_key(id));
+    let level = core.feature_level();
+    let is_exempt = |id: &ReplicaId| {
+        level == level::FIRST
+            && core.initial_members.contains_key(id)
+            && core.known_peers.is_absent_since_bootstrap(*id)
+    };
+    let all = core.other_members().iter().all(|(id, _)| answers.contains_key(id) || is_exempt(id));
     let others = answers.values().map(|(program, _)| program.feature_level_max);
     let known = others.fold(core.known_peers.feature_level_max(), u16::min);
     let early = planted(Mutant::LevelTooEarly);
     let (all, known) = if early { (true, core.known_peers.feature_level_max()) } else { (all, known) };
-    let level = core.feature_level();
     if !all || known <= level {
         return false;
     }
@@ -87,7 +95,7 @@ async fn raise(core: &ReplicaCore, answers: &VersionReports) -> bool {
                 tracing::info!(
                     from = level,
                     to = known,
-                    "raised the feature level: every member supports it"
+                    "raised the feature level: every responding member supports it"
                 );
                 return true;
             }

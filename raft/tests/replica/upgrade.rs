@@ -177,3 +177,32 @@ async fn a_replica_that_is_too_old_is_not_added_either_while_the_level_rises() {
     }
     panic!("the level always rose before the disk was blocked");
 }
+
+/// Bootstraps a cluster of three initial members without replica 3.
+async fn two_of_three(levels: &[(u64, u16)]) -> Cluster {
+    let mut cluster = Cluster::prepare(3);
+    cluster.levels.extend(levels.iter().copied());
+    for config in cluster.configs.values_mut() {
+        config.founding = crate::bootstrap::order(3_600);
+    }
+    cluster.start_one(1).await;
+    cluster.start_one(2).await;
+    cluster.leader().await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_does_not_wait_for_an_initial_member_that_never_ran() {
+    let mut cluster = two_of_three(&[]).await;
+    eventually("the level rises", || (1..=2).all(|id| level(&cluster, id) == COMMAND_FORMAT)).await;
+    cluster.start_one(3).await;
+    eventually("the late member joins", || level(&cluster, 3) == COMMAND_FORMAT).await;
+    cluster.commit(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_starts_at_the_level_of_its_oldest_responding_member() {
+    let cluster = two_of_three(&[(2, 6)]).await;
+    eventually("the level rises", || (1..=2).all(|id| level(&cluster, id) > 1)).await;
+    assert_eq!([level(&cluster, 1), level(&cluster, 2)], [6, 6]);
+}

@@ -4,6 +4,7 @@
 use super::World;
 use crate::sim::coverage::Condition;
 use crate::sim::host::CrashKind;
+use crate::sim::swarm::FaultKind;
 use mux_raft::machine::command::COMMAND_FORMAT;
 use rand::Rng as _;
 
@@ -11,7 +12,9 @@ impl World {
     /// Upgrades a random replica that has the old version.
     pub(super) fn upgrade_one(&mut self) -> bool {
         let old: Vec<usize> = (0..self.hosts.len()).filter(|at| self.is_old(*at)).collect();
-        if old.is_empty() {
+        // A cluster that new versions bootstrap without an old initial member rightly excludes that member.
+        let may_bootstrap = self.swarm.has(FaultKind::FoundedShort) && self.leader().is_none();
+        if old.is_empty() || may_bootstrap {
             return false;
         }
         let at = old[self.faults.rng.random_range(0..old.len())];

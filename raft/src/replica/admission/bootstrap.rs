@@ -102,6 +102,7 @@ async fn await_admission(core: &ReplicaCore) -> io::Result<()> {
         let waits = if founds {
             match next_bootstrap_step(core, &statuses, &mut since) {
                 BootstrapStep::Begin => {
+                    core.known_peers.note_bootstrap();
                     clear(core);
                     core.begin_cluster().await;
                     return Ok(());
