@@ -274,6 +274,22 @@ tests:
               runbook_url: deploy/runbooks/MuxChannelUnverified.md
       - {eval_time: 22m, alertname: MuxChannelUnverified}
 
+  - name: a macaroon lacks a permission until it is replaced
+    interval: 1m
+    input_series:
+      - {series: 'mux_guarantee_off{job="mux",instance="mux-0",cause="permission"}', values: '1x20 0x9'}
+      - {series: 'mux_guarantee_off{job="mux",instance="mux-0",cause="no_proxy"}', values: '1x30'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: MuxGuaranteeOff}
+      - eval_time: 20m
+        alertname: MuxGuaranteeOff
+        exp_alerts:
+          - exp_labels: {job: mux, cause: permission, severity: warning}
+            exp_annotations:
+              summary: "mux: a guarantee does not hold (permission); muxcli status gives the remedy"
+              runbook_url: deploy/runbooks/MuxGuaranteeOff.md
+      - {eval_time: 22m, alertname: MuxGuaranteeOff}
+
   - name: one zone holds a majority until a replica moves
     interval: 1m
     input_series:

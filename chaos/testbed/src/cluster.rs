@@ -129,7 +129,9 @@ impl Cluster {
             }
         }
         let mut replicas = Vec::new();
-        for ((plan, files), (spot, reached)) in plan.replicas.into_iter().zip(files.replicas).zip(placed) {
+        let started =
+            placed.into_iter().take(options.replicas.saturating_sub(options.absent_replicas).into());
+        for ((plan, files), (spot, reached)) in plan.replicas.into_iter().zip(files.replicas).zip(started) {
             let start_as = options.start_as.clone();
             let placed = ReplicaSetup { plan, files, reached, spot, site: Arc::clone(&options.site) };
             replicas.push(Replica::start(&options.executable, start_as, placed, &dir.path)?);

@@ -16,6 +16,7 @@ mod error;
 mod events;
 mod firewall;
 mod front_nodes;
+mod guarantees;
 mod hints;
 mod htlcs;
 mod invoices;

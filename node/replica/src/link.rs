@@ -41,4 +41,4 @@ pub(crate) use reach::Reach;
 pub(crate) use refusals::RefusalCause;
 pub use status::{ChannelSums, LinkPhase, LinkStatus};
 pub(crate) use targets::from_log;
-pub(crate) use view::FrontNodeView;
+pub(crate) use view::{FrontNodeView, ProtectionGaps};

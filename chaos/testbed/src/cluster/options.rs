@@ -10,6 +10,8 @@ pub struct ClusterOptions {
     pub executable: Executable,
     /// Number of replicas.
     pub replicas: u16,
+    /// Number of initial members, counted from the last, that never start.
+    pub absent_replicas: u16,
     /// Number of simulated LND nodes.
     pub lnds: u32,
     /// Number of channels per LND node.
@@ -58,6 +60,7 @@ impl ClusterOptions {
         Self {
             executable,
             replicas: 3,
+            absent_replicas: 0,
             lnds: 2,
             channels: 2,
             fee_base_msat: 100,

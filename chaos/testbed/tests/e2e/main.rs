@@ -18,6 +18,7 @@ mod drain;
 mod failover;
 mod faults;
 mod firewall;
+mod guarantees;
 mod lnd;
 mod lnd_api;
 mod members;

@@ -9,6 +9,7 @@ mod differential;
 mod firewall;
 mod forward_script;
 mod forwards;
+mod guarantees;
 mod hints;
 mod hold_invoice;
 mod hub;
@@ -136,7 +137,12 @@ impl Network {
         fronts: &[&'static str],
         is_proxied: bool,
     ) -> Self {
-        let mut network = Self::without_channels(programs, (payers, PAYER), (fronts, &[])).await;
+        let network = Self::without_channels(programs, (payers, PAYER), (fronts, &[])).await;
+        Self::connect(network, is_proxied).await
+    }
+
+    /// Opens a channel from each payer to each front node, and adds the front nodes to the cluster.
+    async fn connect(mut network: Self, is_proxied: bool) -> Self {
         for payer in &network.payers {
             for front in &network.fronts {
                 network.open_channel(payer, front, rpc::OpenChannel::to(&front.pubkey, CAPACITY)).await;
@@ -151,6 +157,15 @@ impl Network {
     /// Starts and funds the nodes, given as names and LND flags, and starts a cluster that has no front nodes yet.
     async fn without_channels(
         programs: &LndAndBtcdPaths,
+        payers: (&[&'static str], &[&str]),
+        fronts: (&[&'static str], &[&str]),
+    ) -> Self {
+        Self::with_absent_replicas(programs, 0, payers, fronts).await
+    }
+
+    async fn with_absent_replicas(
+        programs: &LndAndBtcdPaths,
+        absent_replicas: u16,
         (payers, payer_flags): (&[&'static str], &[&str]),
         (fronts, front_flags): (&[&'static str], &[&str]),
     ) -> Self {
@@ -174,6 +189,7 @@ impl Network {
         std::fs::copy(source, &executable).unwrap();
         let options = ClusterOptions {
             lnds: 0,
+            absent_replicas,
             dir: Some(dir.0.path().join("mux")),
             settings: vec![
                 ("cluster.network".to_owned(), format!("{:?}", programs.network)),

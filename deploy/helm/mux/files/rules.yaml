@@ -168,6 +168,15 @@ groups:
           summary: "{{ $labels.job }}: LND {{ $labels.node }} has a channel that cannot carry hold invoices until LND restarts"
           runbook_url: deploy/runbooks/MuxChannelUnverified.md
 
+      - alert: MuxGuaranteeOff
+        # A cluster without proxies is a supported set-up, so only the status and the console show that cause.
+        expr: max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a guarantee does not hold ({{ $labels.cause }}); muxcli status gives the remedy"
+          runbook_url: deploy/runbooks/MuxGuaranteeOff.md
+
       - alert: MuxReceivableLow
         # The threshold is in satoshis, and the chart replaces it with monitoring.minReceivableSat. The second clause needs two healthy
         # front nodes, because losing the only one always leaves nothing. Other alerts cover a cluster without any.

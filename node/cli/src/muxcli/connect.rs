@@ -215,6 +215,10 @@ impl Client {
         ClusterServiceClient::new(self.channel.clone())
     }
 
+    pub(super) fn console(&self) -> ConsoleApi {
+        ConsoleApi::NEW(self.channel.clone())
+    }
+
     pub(super) fn webhooks(&self) -> WebhookServiceClient<Channel> {
         WebhookServiceClient::new(self.channel.clone())
     }

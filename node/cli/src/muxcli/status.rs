@@ -4,22 +4,64 @@ use super::connect::Client;
 use super::failure::Failure;
 use super::output::{health, json, node_name, pairs, render, table};
 use mux_proto::mux::v1::{
-    FrontNodeStatus, GetStatusRequest, GetStatusResponse, Member, RestorationStatus, TransferLeaderRequest,
+    Alarm, FrontNodeStatus, GetOverviewRequest, GetOverviewResponse, GetStatusRequest, GetStatusResponse,
+    Member, RestorationStatus, TransferLeaderRequest,
 };
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Default time that the front nodes have to become healthy.
 const FRONT_NODES_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The time for the reports of the other replicas. The queried replica waits less than a second for each.
+const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What the queried replica learned from the other replicas, or the reason why that is unknown.
+struct ClusterReport(Result<GetOverviewResponse, String>);
+
+impl ClusterReport {
+    /// Never fails, because `status` must also work with an older replica or a narrow macaroon.
+    async fn fetch(client: &Client) -> Self {
+        let request = client.request(GetOverviewRequest {});
+        Self(match timeout(OVERVIEW_TIMEOUT, client.console().get_overview(request)).await {
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) => Err(format!("GetOverview failed: {} ({:?})", status.message(), status.code())),
+            Err(_) => Err("GetOverview timed out".into()),
+        })
+    }
+
+    fn is_reachable(&self, id: u64) -> Option<bool> {
+        let replicas = &self.0.as_ref().ok()?.replicas;
+        replicas.iter().find(|replica| replica.id == id).map(|replica| replica.reachable)
+    }
+
+    fn disabled_guarantees(&self) -> Result<impl Iterator<Item = &Alarm>, &String> {
+        Ok(self.0.as_ref()?.alarms.iter().filter(|alarm| alarm.name == "MuxGuaranteeOff"))
+    }
+
+    fn guarantees_text(&self) -> String {
+        let entry = |off: &Alarm| format!("\nGUARANTEE OFF: {}\n    -> {}\n", off.summary, off.remedy);
+        match self.disabled_guarantees() {
+            Ok(disabled) => disabled.map(entry).collect(),
+            Err(why) => format!("\nCannot check the guarantees, or which replicas are reachable: {why}\n"),
+        }
+    }
+
+    fn guarantees_json(&self) -> Option<Vec<Value>> {
+        let entry = |off: &Alarm| value!({ "summary": off.summary, "remedy": off.remedy });
+        Some(self.disabled_guarantees().ok()?.map(entry).collect())
+    }
+}
+
 pub(super) async fn status(client: &mut Client, as_json: bool) -> Result<String, Failure> {
     let request = client.request(GetStatusRequest {});
     let status = client.cluster().get_status(request).await.map_err(Failure::of_read)?.into_inner();
-    Ok(if as_json { json(&to_json(&status)) } else { to_text(&status) })
+    let report = ClusterReport::fetch(client).await;
+    Ok(if as_json { json(&to_json(&status, &report)) } else { to_text(&status, &report) })
 }
 
 /// Waits until every enabled front node is healthy.
@@ -56,7 +98,7 @@ pub(super) async fn transfer_leader(
     Ok(render(as_json, &value!({ "leader": answer.leader }), &text))
 }
 
-fn to_text(status: &GetStatusResponse) -> String {
+fn to_text(status: &GetStatusResponse, report: &ClusterReport) -> String {
     let leader = match status.leader {
         0 => "none".to_owned(),
         leader => format!("replica {leader}, term {}", status.term),
@@ -74,8 +116,10 @@ fn to_text(status: &GetStatusResponse) -> String {
         ("Settle", settle_mode(status).to_owned()),
     ]);
     let head = head + &restoration(status);
-    let members =
-        table(&["REPLICA", "ADDRESS", "ROLE", "LAG", "VERSION"], status.members.iter().map(member_row));
+    let members = table(
+        &["REPLICA", "ADDRESS", "ROLE", "LAG", "VERSION"],
+        status.members.iter().map(|member| member_row(member, report)),
+    );
     let mut text = format!("{head}\n{members}");
     if status.front_nodes.is_empty() {
         text.push_str("\nNo front node is registered.\n");
@@ -85,7 +129,7 @@ fn to_text(status: &GetStatusResponse) -> String {
         text.push('\n');
         text.push_str(&table(&header, status.front_nodes.iter().map(node_row)));
     }
-    text
+    text + &report.guarantees_text()
 }
 
 /// Formats the progress of a restore. Returns an empty string if the cluster was not restored from a backup.
@@ -126,8 +170,9 @@ fn counts(status: &GetStatusResponse) -> String {
     ORDER.map(|state| format!("{} {state}", count(state))).join(", ")
 }
 
-fn member_row(member: &Member) -> Vec<String> {
+fn member_row(member: &Member, report: &ClusterReport) -> Vec<String> {
     let role = match (member.leader, member.voter) {
+        _ if report.is_reachable(member.id) == Some(false) => "unreachable",
         (true, _) => "leader",
         (false, true) => "follower",
         (false, false) => "learner",
@@ -178,7 +223,7 @@ fn node_row(node: &FrontNodeStatus) -> Vec<String> {
     ]
 }
 
-fn to_json(status: &GetStatusResponse) -> Value {
+fn to_json(status: &GetStatusResponse, report: &ClusterReport) -> Value {
     let invoices: BTreeMap<_, _> = status.invoices_by_state.iter().collect();
     value!({
         "cluster_id": hex::encode(&status.cluster_id),
@@ -198,8 +243,9 @@ fn to_json(status: &GetStatusResponse) -> Value {
         "event_sequence": status.event_sequence,
         "invoices_by_state": invoices,
         "settings": super::settings::to_json(&status.settings.unwrap_or_default()),
-        "members": status.members.iter().map(member_json).collect::<Vec<_>>(),
+        "members": status.members.iter().map(|member| member_json(member, report)).collect::<Vec<_>>(),
         "front_nodes": status.front_nodes.iter().map(node_json).collect::<Vec<_>>(),
+        "disabled_guarantees": report.guarantees_json(),
         "restoration": status.restoration.as_ref().map(restoration_json),
     })
 }
@@ -222,12 +268,13 @@ fn restoration_json(restored: &RestorationStatus) -> Value {
     })
 }
 
-fn member_json(member: &Member) -> Value {
+fn member_json(member: &Member, report: &ClusterReport) -> Value {
     value!({
         "id": member.id,
         "address": member.address,
         "voter": member.voter,
         "leader": member.leader,
+        "reachable": report.is_reachable(member.id),
         "lag_entries": member.lag_entries,
         "version": member.version,
         "feature_level_max": member.feature_level_max,

@@ -163,6 +163,7 @@ impl Context {
         let margin_blocks = self.read(|state| state.settings().margin_blocks);
         if matches!(params.origin, PreimageSource::Hold(_)) {
             warnings.extend(invoice::keep_hold_time(&mut spec, margin_blocks));
+            warnings.extend(self.hold_invoice_warnings());
         }
         warnings.extend(invoice::make_payable(&mut spec, margin_blocks));
         // Date a stored invoice ahead if it could otherwise expire before it is committed.

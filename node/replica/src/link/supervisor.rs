@@ -414,11 +414,18 @@ impl Supervisor {
     fn admitted(&mut self) {
         self.parts.status.write().last_error = None;
         self.logged_errors.forget();
-        if let Some(client) = self.client.clone().filter(|_| self.parts.config.rescue.force_close) {
-            self.jobs.check_close_permissions(client, self.parts.front.alias.clone());
+        let (alias, connection) = (&self.parts.front.alias, &self.parts.connection);
+        let force_close = self.parts.config.rescue.force_close;
+        connection.update_protection(|gaps| gaps.force_close_is_off = !force_close);
+        if let Some(client) = self.client.clone().filter(|_| force_close) {
+            self.jobs.check_close_permissions(client, alias.clone(), connection.clone());
         }
         if let Some(client) = self.client.clone() {
-            tokio::spawn(super::lnd_calls::claims::check_permissions(client, self.parts.front.alias.clone()));
+            tokio::spawn(super::lnd_calls::claims::check_permissions(
+                client,
+                alias.clone(),
+                connection.clone(),
+            ));
         }
         self.open_at = Instant::now();
         self.backoff.reset();

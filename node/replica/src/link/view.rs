@@ -22,6 +22,16 @@ pub(crate) struct FrontNodeView {
     pub(crate) client: Option<LndClient>,
     /// `None` until LND has listed its channels on this connection.
     pub(crate) reach: Option<Reach>,
+    pub(crate) protection: ProtectionGaps,
+}
+
+/// What this replica cannot do at a front node, because of its macaroon or its configuration.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ProtectionGaps {
+    pub(crate) force_close_is_off: bool,
+    pub(crate) cannot_close: bool,
+    pub(crate) cannot_store_preimages: bool,
+    pub(crate) cannot_read_blocks: bool,
 }
 
 /// The latest [`Reach`] of a connection.
@@ -33,6 +43,8 @@ pub(super) struct CurrentConnection {
     connection: Arc<RwLock<Option<Connection>>>,
     /// The node's implementation, which stays known after the connection is lost.
     kind: Arc<RwLock<Option<NodeKind>>>,
+    /// The results of the latest permission checks, which also stay known.
+    protection: Arc<RwLock<ProtectionGaps>>,
 }
 
 /// A connection with its background task, which ends when this is dropped.
@@ -74,6 +86,10 @@ impl CurrentConnection {
         self.connection.read().as_ref().is_some_and(|connection| connection.client.is_shared())
     }
 
+    pub(super) fn update_protection(&self, change: impl FnOnce(&mut ProtectionGaps)) {
+        change(&mut self.protection.write());
+    }
+
     pub(super) fn lost(&self) {
         *self.connection.write() = None;
     }
@@ -93,6 +109,7 @@ impl CurrentConnection {
             kind: *self.kind.read(),
             client: connection.as_ref().map(|connection| connection.client.clone()),
             reach: connection.as_ref().and_then(|connection| *connection.reach.read()),
+            protection: *self.protection.read(),
         }
     }
 }

@@ -13,6 +13,7 @@ mod scan;
 mod spends;
 
 use super::finals::HtlcUpdate;
+use crate::link::view::CurrentConnection;
 use bitcoin::OutPoint;
 use mux_raft::blocking::BlockingRunner;
 use mux_raft::machine::command::FinalOutcome;
@@ -60,8 +61,14 @@ pub(super) async fn verify(
 }
 
 /// Warns if the macaroon does not permit reading blocks, so that it can be replaced before a channel closes.
-pub(crate) async fn check_permissions(client: LndClient, alias: String) {
-    if !client.may_read_blocks().await {
+pub(in crate::link) async fn check_permissions(
+    client: LndClient,
+    alias: String,
+    connection: CurrentConnection,
+) {
+    let is_denied = !client.may_read_blocks().await;
+    connection.update_protection(|gaps| gaps.cannot_read_blocks = is_denied);
+    if is_denied {
         tracing::warn!(
             front_node = %alias,
             "the macaroon does not permit reading blocks: an HTLC that LND reports as settled on chain after its expiry, as it \

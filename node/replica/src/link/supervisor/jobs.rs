@@ -6,6 +6,7 @@ use crate::link::core::{EndangeredHtlc, HtlcId, HtlcResponse, LookupResult, Scre
 use crate::link::lnd_calls::lookup;
 use crate::link::lnd_calls::rescue;
 use crate::link::spans;
+use crate::link::view::CurrentConnection;
 use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::consensus::{Committed, Consensus, ProposeError};
 use mux_raft::fault;
@@ -225,12 +226,21 @@ impl JobSpawner {
         });
     }
 
-    pub(super) fn check_close_permissions(&self, client: LndClient, alias: String) {
+    pub(super) fn check_close_permissions(
+        &self,
+        client: LndClient,
+        alias: String,
+        connection: CurrentConnection,
+    ) {
         let events = self.events.clone();
         tokio::spawn(async move {
             let may_close = client.may_close_channels().await;
             let _ = events.send(JobResult::MayClose(may_close)).await;
-            if may_close && !client.may_store_preimages().await {
+            let cannot_store = may_close && !client.may_store_preimages().await;
+            connection.update_protection(|gaps| {
+                (gaps.cannot_close, gaps.cannot_store_preimages) = (!may_close, cannot_store);
+            });
+            if cannot_store {
                 rescue::warn_cannot_store_preimages(&alias);
             }
         });

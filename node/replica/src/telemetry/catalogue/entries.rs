@@ -351,6 +351,12 @@ pub const CATALOGUE: &[Metric] = &[
         ),
     ),
     // The process.
+    gauge(
+        "mux_guarantee_off",
+        &["cause"],
+        "1 while a guarantee does not hold on this replica, by cause: `feature_level`, `permission`, `force_close_off` or \
+         `no_proxy`. `muxcli status` gives the remedy",
+    ),
     gauge("mux_ready", &[], "1 if /readyz reports ready"),
     gauge(
         "mux_replica_info",
