@@ -18,6 +18,7 @@ mod records;
 #[cfg(test)]
 mod tests;
 
+#[cfg(test)]
 pub(crate) use disk::DiskArchive;
 pub use disk::{ArchiveOpenError, DiskArchives};
 pub use keys::{InvoiceOrder, RecordKeys};

@@ -11,18 +11,24 @@
 //! * `format`: the frames and the header. `writer`: produces the frames. `reader`: verifies and reads them.
 //! * `restore`: creates the data directory of a new cluster's first replica. `staging`: makes that directory appear
 //!   atomically.
+//! * `books`: merges the receipts from the proxies' journals, in `scratch`. `recover`: applies them to the backup.
 
+mod books;
 mod format;
 mod reader;
+mod recover;
 mod restore;
+mod scratch;
 mod staging;
 #[cfg(test)]
 mod tests;
 mod writer;
 
+pub use books::RecoveredBooks;
+pub use recover::RecoveryReport;
 pub use format::{BackupHeader, BackupLabel};
 pub use reader::{BackupError, BackupSummary, inspect};
-pub use restore::{RestoreError, RestorePlan, RestoreSummary, restore_new_cluster};
+pub use restore::{RestoreError, RestorePlan, RestoreSummary, restore_new_cluster, restore_new_cluster_with, restore_to_storage};
 pub(crate) use staging::is_unfinished;
 pub use writer::BackupFrames;
 

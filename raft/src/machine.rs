@@ -28,6 +28,7 @@
 //!   needs. `unpaid`: open invoices that are kept in the archive.
 //! * `stores`: the binding of replicas to data directories. `member_slots`: replacing a replica that lost its disk.
 //!   `desired_members`: the desired members. [`restoring`]: reconciliation after a restore from a backup.
+//! * [`receipt`]: the records of the proxies' journals. [`recovery`]: the numbers and invoices from before a restore.
 //! * `clients`: macaroon root keys and deleted invoices. `webhooks`, `delivery_cursor`: webhooks and their delivery
 //!   progress. [`sending`]: outgoing payments and budgets. [`parts`]: the details of HTLCs that applications see.
 //!
@@ -67,6 +68,8 @@ pub mod model;
 mod offer;
 pub mod parts;
 mod readers;
+pub mod receipt;
+pub mod recovery;
 pub mod reply;
 pub mod restoring;
 mod retention;

@@ -126,6 +126,10 @@ mutants! {
     SendStartsAgain "send-starts-again" "A repeated proposal starts a payment again after it has failed.",
     SendTracksStale "send-tracks-stale" "A payment is reported as failed or unknown without a read barrier.",
     SendIgnoresReserved "send-ignores-reserved" "A budget does not count its payments in flight.",
+    RestoreSkipsUnconfirmed "restore-skips-unconfirmed" "A restore ignores a payment whose final resolution reached no journal.",
+    RestoreVoidsNothing "restore-voids-nothing" "A restored cluster accepts stateless invoices that may have been paid in a gap.",
+    RestoreForgetsHolds "restore-forgets-holds" "A restore ignores that a hold invoice was accepted after the backup.",
+    RestoreReusesNumbers "restore-reuses-numbers" "A restored cluster continues with the backup's settle index.",
 }
 
 impl Mutant {

@@ -4,6 +4,7 @@ mod blocks;
 mod channel_points;
 mod firewall_calls;
 mod graph_calls;
+mod journal_calls;
 mod payment_calls;
 mod preimages;
 mod proxy_calls;

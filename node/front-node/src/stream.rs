@@ -5,7 +5,7 @@
 
 use crate::adapter::{request_from_lnd, resolution_to_lnd};
 use crate::{LndClient, LndError};
-use mux_proto::mux::proxy::v1::{SitRequest, sit_request, sit_response};
+use mux_proto::mux::proxy::v1::{SealedRecord, SitRequest, sit_request, sit_response};
 use mux_raft::types::LogIndex;
 use muxd_lightning::htlc::{HtlcRequest, Resolution};
 use std::convert::Infallible;
@@ -56,7 +56,8 @@ pub struct Stream {
 
 /// A message to LND or to a proxy.
 enum OutboundMessage {
-    Answer(Resolution),
+    /// A response, with the receipt that a proxy must journal first.
+    Answer(Resolution, Option<SealedRecord>),
     /// For a proxy only: the Raft log index at which this replica became the link owner, or 0 if it is not the owner.
     Claim(LogIndex),
 }
@@ -72,7 +73,12 @@ impl AnswerSender {
     /// Queues a response. A full queue closes the stream, because a dropped response would never be sent again on it.
     /// LND replays the HTLC on the next stream.
     pub fn send(&self, response: Resolution) {
-        self.write(OutboundMessage::Answer(response));
+        self.send_with_receipt(response, None);
+    }
+
+    /// Queues a response like [`Self::send`]. A proxy journals the receipt before it passes the response on.
+    pub fn send_with_receipt(&self, response: Resolution, receipt: Option<SealedRecord>) {
+        self.write(OutboundMessage::Answer(response, receipt));
     }
 
     /// Sends a proxy the Raft log index at which this replica became the link owner, or 0 if it is not the owner.
@@ -177,7 +183,7 @@ async fn read_from_lnd(
     put: &impl Fn(StreamItem) -> Result<(), LndError>,
 ) -> Result<Infallible, LndError> {
     let answers = ReceiverStream::new(messages).filter_map(|message| match message {
-        OutboundMessage::Answer(answer) => Some(resolution_to_lnd(answer)),
+        OutboundMessage::Answer(answer, _) => Some(resolution_to_lnd(answer)),
         OutboundMessage::Claim(_) => None,
     });
     let is_reported = AtomicBool::new(false);
@@ -210,10 +216,12 @@ async fn read_from_proxy(
     put: &impl Fn(StreamItem) -> Result<(), LndError>,
 ) -> Result<Infallible, LndError> {
     let messages = ReceiverStream::new(messages).map(|message| match message {
-        OutboundMessage::Answer(answer) => sit_request::Word::Answer(resolution_to_lnd(answer)),
-        OutboundMessage::Claim(at) => sit_request::Word::Claim(at),
+        OutboundMessage::Answer(answer, receipt) => {
+            SitRequest { word: Some(sit_request::Word::Answer(resolution_to_lnd(answer))), receipt }
+        }
+        OutboundMessage::Claim(at) => SitRequest { word: Some(sit_request::Word::Claim(at)), receipt: None },
     });
-    let mut stream = client.sit(messages.map(|word| SitRequest { word: Some(word) })).await?;
+    let mut stream = client.sit(messages).await?;
     while let Some(response) = stream.message().await.map_err(|status| client.error(SIT, &status))? {
         match response.word {
             Some(sit_response::Word::IsServed(true)) => put(StreamItem::Held)?,

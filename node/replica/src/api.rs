@@ -24,6 +24,7 @@ mod lnd;
 mod lnmux;
 mod lnurl;
 mod members;
+mod restore_gaps;
 mod sending;
 mod services;
 mod settings;
@@ -35,6 +36,7 @@ mod view;
 mod want_members;
 mod webhooks;
 
+pub(crate) use restore_gaps::describe_gap;
 pub use crate::macaroon::{AdminToken, METADATA_KEY};
 pub use backup::UNCONFIRMED_BACKUP;
 pub(crate) use console::ConsoleApi;

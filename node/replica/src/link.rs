@@ -15,7 +15,7 @@
 //! * `supervisor` is the task of one link, and `core` is its HTLC logic.
 //! * `channel_verifier` finds the channels that may carry hold invoices, and `slot_reporter` records their HTLC slots.
 //! * `reach` calculates the liquidity that payers can use, and `view` gives it and the connection to the API.
-//! * `refusals` remembers the HTLCs that a link failed back.
+//! * `refusals` remembers the HTLCs that a link failed back. `journal` writes receipts to the proxy's journal.
 //! * `lnd_calls` has the LND calls other than the interceptor stream, and `spans` has the tracing spans.
 
 mod assign;
@@ -23,6 +23,7 @@ mod backoff;
 mod channel_verifier;
 mod config;
 mod core;
+mod journal;
 mod links;
 mod lnd_calls;
 mod node_locks;
@@ -36,9 +37,10 @@ mod targets;
 mod view;
 
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
+pub(crate) use journal::{gap_cause, gap_matters};
 pub use links::Links;
 pub(crate) use reach::Reach;
 pub(crate) use refusals::RefusalCause;
 pub use status::{ChannelSums, LinkPhase, LinkStatus};
-pub(crate) use targets::from_log;
+pub(crate) use targets::{from_log, wanted};
 pub(crate) use view::{FrontNodeView, ProtectionGaps};

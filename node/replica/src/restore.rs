@@ -1,12 +1,21 @@
-//! `muxd restore --new-cluster`: creates the data directory of a new cluster's first replica from a backup.
+//! `muxd restore --new-cluster`: creates the data directory of a new cluster's first replica from a backup and the
+//! proxies' receipt journals.
 
+mod journals;
+mod report;
+
+pub use journals::{JournalCopy, JournalSources};
+
+use crate::NodeWiring;
 use crate::config::{Config, Security};
-use mux_raft::backup::{RestorePlan, RestoreSummary, inspect, restore_new_cluster};
+use crate::link::LinksConfig;
+use crate::server::NodeConfig;
+use mux_raft::backup::{RecoveredBooks, RestoreError, RestorePlan, RestoreSummary, inspect, restore_new_cluster_with};
 use mux_raft::machine::State;
-use mux_raft::machine::level::{VOIDED, version_of};
+use mux_raft::machine::level::{RECOVERY, version_of};
 use muxd_common::time::format_ms;
 use muxd_lightning::keys::ClusterKeys;
-use std::fmt::Write as _;
+use report::PaymentList;
 use std::path::{Path, PathBuf};
 
 /// Restores a backup into the configured data directory, and returns the next steps for the operator. For `void_open`,
@@ -33,6 +42,21 @@ pub fn restore_with(
     security: &Security,
     backup: PathBuf,
     void_open: bool,
+) -> Result<String, String> {
+    restore_with_copies(config_path, config, security, backup, void_open, &[])
+}
+
+/// Restores a backup like [`restore_with`], and also reads these copies of journals.
+///
+/// # Errors
+/// As for [`restore`].
+pub fn restore_with_copies(
+    config_path: &Path,
+    config: &Config,
+    security: &Security,
+    backup: PathBuf,
+    void_open: bool,
+    copies: &[Box<dyn JournalCopy>],
 ) -> Result<String, String> {
     let cluster = &config.cluster;
     let seed = security.seed(config)?;
@@ -88,21 +112,52 @@ pub fn restore_with(
         address: address.clone(),
         void_open,
     };
-    let restoration = restore_new_cluster(&plan).map_err(|error| error.to_string())?;
-    let mut text = next_steps(config_path, config, &restoration);
+    let links = NodeConfig::of(config, &keys).links;
+    let (restoration, findings) = recover(&plan, &links, &keys, copies).map_err(|error| error.to_string())?;
+    let mut text = next_steps(config_path, config, &restoration, void_open) + &findings;
+    text += &revocation_warning(&restoration.backup.state);
     if restoration.backup.state.has_used_sending() || !security.paying_nodes.is_empty() {
         text.push_str(&reconciliation_steps(config_path));
     }
     Ok(text)
 }
 
-fn next_steps(config_path: &Path, config: &Config, restoration: &RestoreSummary) -> String {
+/// Restores the backup and the journals. Also returns the text about the journals.
+fn recover(
+    plan: &RestorePlan,
+    links: &LinksConfig,
+    keys: &ClusterKeys,
+    copies: &[Box<dyn JournalCopy>],
+) -> Result<(RestoreSummary, String), RestoreError> {
+    let NodeWiring { lnd: net, clock, .. } = NodeWiring::default();
+    let sources = JournalSources { links, net, keys, copies };
+    let failed = |error| RestoreError::Storage(format!("{}: {error}", plan.data_dir.display()));
+    let mut findings = String::new();
+    let summary = restore_new_cluster_with(plan, &mut |state, archive, dir| {
+        let mut books = RecoveredBooks::new(state, Some(dir))?;
+        // On its own thread, because the caller may be inside a runtime. The worker answers the proxies' pings.
+        let read = || {
+            let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+            runtime.map_err(failed)?.block_on(sources.read(state, &mut books, clock.wall_ms()))
+        };
+        std::thread::scope(|scope| scope.spawn(read).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        let mut list = PaymentList::create(dir).map_err(failed)?;
+        let now = (clock.wall_ms(), &mut rand::rng());
+        let report = books.apply((state, archive), now, plan.void_open, &mut |invoice| list.add(invoice))?;
+        findings = list.finish(&report, &plan.data_dir).map_err(failed)?;
+        findings += &report::findings(&report, state, plan.void_open);
+        Ok(report.voided)
+    })?;
+    Ok((summary, findings))
+}
+
+fn next_steps(config_path: &Path, config: &Config, restoration: &RestoreSummary, void_open: bool) -> String {
     let (header, cluster) = (&restoration.backup.header, &config.cluster);
-    let mut text = format!(
+    let steps = format!(
         "restored entry {} of cluster {:?} into {} as replica {} of the new cluster {:?}\n\n\
          1. Make sure that no replica of {:?} is still running.\n\
          2. muxd run --config {}\n\
-         3. muxcli --config {} status\n     HTLCs in doubt: {}; no payment is decided until LND has reported the final resolution of each.\n\
+         3. muxcli --config {} status\n     HTLCs in doubt: {}; their payments wait until the front nodes have reported on them.\n\
          4. On the machine that has ca.key, add more replicas with ids that the old cluster never used:\n     \
          muxd add-replica --dir DIR --id ID --like {}\n",
         header.at.index,
@@ -116,29 +171,21 @@ fn next_steps(config_path: &Path, config: &Config, restoration: &RestoreSummary)
         restoration.in_doubt,
         config_path.display(),
     );
-    // Writing to a string cannot fail.
-    let _ = match (restoration.open, restoration.voided) {
-        (_, voided) if voided > 0 => writeln!(
-            text,
-            "\nCancelled invoices that were open: {voided}, each with a cancel event. An invoice paid after the backup cannot be \
-             paid again. Every replica of the new cluster must be muxd {} or later.",
-            version_of(VOIDED)
-        ),
-        (0, _) => Ok(()),
-        (open, _) => writeln!(
-            text,
-            "\nOpen invoices: {open}. Those that were paid after the backup could be paid again. To cancel all of them instead, \
-             empty the data directory and restore with --void-open."
-        ),
+    let open = if void_open {
+        format!(
+            "Cancelled invoices that were open: {}, each with a cancel event. No earlier invoice accepts a new payment, \
+             including stateless and Lightning address invoices.",
+            restoration.voided
+        )
+    } else {
+        format!("Open invoices: {}. They stay payable, as do stateless invoices.", restoration.open)
     };
-    let _ = writeln!(
-        text,
-        "\nThe backup does not include invoices created or payments started after {}, and LND cannot supply them. \
-         Compare with the front nodes' own records. Indexes (add, decision, settle, event) assigned after that time will be \
-         reused.",
-        format_ms(header.log_time_ms)
-    );
-    text + &revocation_warning(&restoration.backup.state)
+    format!(
+        "{steps}\n{open} Unpaid invoices that were stored after {} are not restored, and cannot be paid. Every replica of \
+         the new cluster must be muxd {} or later.\n",
+        format_ms(header.log_time_ms),
+        version_of(RECOVERY)
+    )
 }
 
 fn reconciliation_steps(config_path: &Path) -> String {

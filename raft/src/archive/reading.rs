@@ -6,6 +6,7 @@ use crate::machine::State;
 use crate::machine::archive::{ArchiveTip, ArchiveUnreadable, ArchivedInvoice};
 use crate::machine::model::{Event, Htlc, Invoice, InvoiceState};
 use crate::machine::parts::Part;
+use crate::machine::receipt::Receipt;
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, PaymentHash};
 
 /// An invoice together with the HTLCs of its set.
@@ -102,6 +103,23 @@ impl StateCell {
         } else {
             Ok(found)
         }
+    }
+
+    /// Returns the receipt of an invoice from memory or the archive. May block on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    pub fn find_receipt(&self, hash: &PaymentHash) -> Result<Option<Receipt>, ArchiveUnreadable> {
+        let (found, origin, tip) = self.read(|state| (state.receipt(hash), state.origin(), *state.archive_tip()));
+        if found.is_some() {
+            return Ok(found);
+        }
+        let Some(archived) = self.archive().invoice(&tip, hash)? else { return Ok(None) };
+        let parts = match archived.invoice.attempt {
+            0 => Vec::new(),
+            _ => self.archive().parts(&tip, archived.invoice.add_index)?,
+        };
+        Ok(Some(self.read(|state| state.receipt_of(origin, archived, parts))))
     }
 
     /// Returns an HTLC from memory or the archive. May block on disk I/O.

@@ -239,6 +239,7 @@ impl State {
             Command::SetChannelSlots { node, slots } => self.set_channel_slots(*node, slots),
             Command::ChangeFirewall { changes } => self.change_firewall(changes),
             Command::Sending(command) => self.execute_sending(step, command),
+            Command::Recovery(command) => self.execute_recovery(command),
         }
     }
 
@@ -246,6 +247,7 @@ impl State {
         // A busy leader proposes no ticks, but every link reports its inactive channels once per second.
         if matches!(command, Command::Tick | Command::LinkReport { .. }) {
             self.accept_deferred_sets(step);
+            self.forget_pending();
         }
         let scope = match command {
             Command::Tick | Command::Configure(_) => SetsToRecheck::All,
@@ -286,6 +288,7 @@ impl State {
             | Command::SetChannelSlots { .. }
             | Command::ChangeFirewall { .. }
             | Command::Sending(_)
+            | Command::Recovery(_)
             | Command::RemoveDeadLetter { .. } => SetsToRecheck::None,
         };
         match scope {

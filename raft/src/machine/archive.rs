@@ -40,7 +40,7 @@ pub enum ArchiveRecord {
     /// A finished invoice with the HTLCs of its settled set, if any. From feature level 5 on, also an unpaid open
     /// invoice, which a later record or the in-memory state may supersede.
     Invoice(Box<ArchivedInvoice>),
-    /// Consecutive events that continue the previous event record without a gap.
+    /// Consecutive events that continue the previous event record. Only a restore skips sequence numbers.
     Events(Vec<Event>),
     /// A finished outgoing payment. Used from feature level 11 on.
     Payment(Box<OutgoingPayment>),

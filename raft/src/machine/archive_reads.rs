@@ -119,6 +119,7 @@ impl State {
             | Command::VerifyChannels { .. }
             | Command::SetChannelSlots { .. }
             | Command::ChangeFirewall { .. }
+            | Command::Recovery(_)
             | Command::RemoveDeadLetter { .. } => {}
         }
         Ok(recall.recalled)

@@ -98,6 +98,11 @@ impl State {
             }
         }
         for record in records {
+            if let ArchiveRecord::Events(events) = &record
+                && let Some(last) = events.last()
+            {
+                self.recovery.note_pruned_event(last.sequence);
+            }
             if let ArchiveRecord::Payment(payment) = record {
                 self.keep_paid_hash(step, *payment);
             }

@@ -7,6 +7,7 @@ use super::delivery_cursor::DeliveryCursor;
 use super::firewall::FirewallChange;
 use super::model::{FrontNodeAccess, FrontNodePolicy, InvoiceTerms, Settings};
 use super::parts::CustomRecords;
+use super::recovery::RecoveryCommand;
 use super::sending::SendingCommand;
 use super::state::LogPosition;
 use super::webhooks::DeadLetter;
@@ -20,7 +21,7 @@ use std::fmt;
 
 /// The highest feature level that this version supports (see [`super::level`]). An entry with a higher level stops the
 /// replica.
-pub const COMMAND_FORMAT: u16 = 11;
+pub const COMMAND_FORMAT: u16 = 12;
 
 /// A command with its metadata, as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -317,6 +318,8 @@ pub enum Command {
         /// bytes in total.
         records: Vec<CustomRecords>,
     },
+    /// Completes a restore. Requires feature level 12.
+    Recovery(RecoveryCommand),
 }
 
 /// The maximum size of [`Command::PutFrontNodeAccess::access`] in bytes. Keeps an entry below the log store's 7 KB

@@ -43,7 +43,7 @@ impl State {
         Reply::InvoiceAdded { add_index: self.number_and_insert(step, invoice) }
     }
 
-    /// Creates the record of a stateless invoice from its first HTLC.
+    /// Creates the record of a stateless invoice, or of a hold invoice that a restore lost, from its first HTLC.
     pub(super) fn create_from_offer(&mut self, step: &mut ApplyEffects, offer: &HtlcOffer) {
         let invoice = self.blank_invoice(offer.hash, offer.secret.clone(), offer.terms);
         self.number_and_insert(step, invoice);

@@ -183,6 +183,9 @@ impl State {
     pub(super) fn fail_on_chain_part(&mut self, step: &mut ApplyEffects, key: CircuitKey) {
         let Some(htlc) = self.core.htlcs.get(&key).filter(|htlc| htlc.verdict.is_none()) else { return };
         let (hash, failure) = (htlc.hash, SetFailure::OnChain(key));
+        if self.keeps_on_chain_parts(&hash) {
+            return;
+        }
         self.select_set_of(&key);
         let is_open = self.invoice(&hash).is_some_and(|invoice| invoice.state == InvoiceState::Open);
         if is_open && self.feature_level() >= level::ON_CHAIN_PARTS {

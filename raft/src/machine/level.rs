@@ -17,6 +17,7 @@
 //! | 9 | 0.7.0 | each total has its own set; junk parts give way; incomplete sets get half of a channel's slots; firewall rules |
 //! | 10 | 0.7.0 | a part that goes on chain leaves an incomplete set, instead of failing it |
 //! | 11 | 0.7.0 | outgoing payments and budgets; the arrival and custom records of each HTLC, and the HTLCs that were failed back |
+//! | 12 | 0.8.0 | a restored cluster continues above all earlier numbers, and has rules for earlier invoices |
 
 use super::apply::ApplyEffects;
 use super::command::{COMMAND_FORMAT, Command};
@@ -79,6 +80,9 @@ pub const SENDING: u16 = 11;
 /// The feature level from which the state holds the details of each invoice's HTLCs: see [`super::parts`].
 pub const PARTS: u16 = 11;
 
+/// The feature level from which a restore recovers payments from the journals: see [`super::recovery`].
+pub const RECOVERY: u16 = 12;
+
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {
@@ -90,6 +94,7 @@ pub fn version_of(level: u16) -> &'static str {
         5 => "0.5.0",
         6 => "0.6.0",
         7..=11 => "0.7.0",
+        12 => "0.8.0",
         _ => "a later version",
     }
 }
@@ -136,6 +141,7 @@ impl Command {
             Self::SetChannelSlots { .. } | Self::ChangeFirewall { .. } => JAMMING,
             Self::Sending(_) => SENDING,
             Self::OfferHtlcsWithRecords { .. } => PARTS,
+            Self::Recovery(_) => RECOVERY,
         }
     }
 

@@ -83,7 +83,7 @@ pub struct InvoiceTerms {
     pub expires_at_ms: LogTimeMs,
     /// BOLT 11 `min_final_cltv_expiry_delta`.
     pub min_final_cltv: u16,
-    /// The version of the cluster's keys that encrypted the payment secret.
+    /// 0, or part of the [`RestoreMark`](super::recovery::RestoreMark) of a restored cluster's stateless invoice.
     pub key_epoch: u8,
 }
 

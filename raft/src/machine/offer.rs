@@ -11,6 +11,7 @@ use super::model::{
     ACCEPT_SLACK_BLOCKS, DetailsCause, FailReason, FinalState, FrontNode, Htlc, Invoice, InvoiceKind,
     InvoiceState, LND_INTERCEPT_DELTA, MIN_FINAL_SLACK_BLOCKS, TemporaryCause, Verdict,
 };
+use super::recovery::Admission;
 use super::reply::{OfferReply, Rejection, Reply};
 use super::state::State;
 use crate::mutant::{Mutant, planted};
@@ -23,7 +24,7 @@ enum OfferRejection {
     Temporary(TemporaryCause),
     /// Parts that are funded at least as well fill the set, or the channel's share for incomplete sets.
     NoRoom,
-    /// No block height is known yet, so the link must propose the HTLC again later.
+    /// No block height is known yet, or a restore is not complete, so the link must propose the HTLC again later.
     NotYet,
 }
 
@@ -134,18 +135,17 @@ impl State {
         key: CircuitKey,
         offer: &HtlcOffer,
     ) -> Result<(), OfferRejection> {
-        if is_on_chain(offer) {
-            return Err(OfferRejection::Details(DetailsCause::OnChain));
-        }
-        // Skip the expiry check if the set is in doubt after a restore: the original cluster may have settled it.
-        let in_doubt = self.is_set_in_doubt(&offer.hash);
-        if !in_doubt {
-            let front = self.core.front_nodes.get(&key.node);
-            let height = front.and_then(|front: &FrontNode| self.accept_height(front));
-            let height = height.ok_or_else(|| self.without_height())?;
-            if !has_enough_blocks(offer, height, self.core.settings.margin_blocks) {
-                return Err(OfferRejection::Details(DetailsCause::TooSoon));
-            }
+        let admission = self.admission(&key, offer);
+        let is_pending_hold = matches!(admission, Admission::PendingHold(_));
+        // Skip the expiry checks if the set is in doubt after a restore: the original cluster may have settled it.
+        let in_doubt = is_pending_hold || self.is_set_in_doubt(&offer.hash);
+        match admission {
+            Admission::Wait => return Err(OfferRejection::NotYet),
+            Admission::PendingHold(backup_height) => self.revive_hold(step, (&key, offer), backup_height)?,
+            _ if is_on_chain(offer) => return Err(OfferRejection::Details(DetailsCause::OnChain)),
+            Admission::Refused(cause) => return Err(OfferRejection::Details(cause)),
+            Admission::Regular if in_doubt => {}
+            Admission::Regular => self.check_expiry(&key, offer)?,
         }
         if self.known_invoice(&offer.hash).is_none() {
             self.create_stateless(step, offer)?;
@@ -178,11 +178,42 @@ impl State {
         if !released.is_empty() {
             self.release_parts(step, offer.hash, offer.total_msat, &released);
         }
-        if completes || self.is_protected(&offer.hash) || self.make_room(step, key.node, offer) {
+        if completes || is_pending_hold || self.is_protected(&offer.hash) || self.make_room(step, key.node, offer) {
             Ok(())
         } else {
             Err(OfferRejection::NoRoom)
         }
+    }
+
+    fn check_expiry(&self, key: &CircuitKey, offer: &HtlcOffer) -> Result<(), OfferRejection> {
+        let height = self.current_height(key)?;
+        let is_early = has_enough_blocks(offer, height, self.core.settings.margin_blocks);
+        is_early.then_some(()).ok_or(OfferRejection::Details(DetailsCause::TooSoon))
+    }
+
+    /// Checks that an HTLC had enough blocks left at the backup's height, and that it can still be settled. Creates its
+    /// hold invoice if the restore lost it.
+    fn revive_hold(
+        &mut self,
+        step: &mut ApplyEffects,
+        (key, offer): (&CircuitKey, &HtlcOffer),
+        backup_height: BlockHeight,
+    ) -> Result<(), OfferRejection> {
+        let margin_blocks = self.core.settings.margin_blocks;
+        let deadline = offer.incoming_expiry.saturating_sub(LND_INTERCEPT_DELTA).saturating_sub(margin_blocks);
+        if self.current_height(key)? >= deadline || !has_enough_blocks(offer, backup_height, margin_blocks) {
+            return Err(OfferRejection::Details(DetailsCause::TooSoon));
+        }
+        if self.known_invoice(&offer.hash).is_none() {
+            self.note_revived(offer.hash);
+            self.create_from_offer(step, offer);
+        }
+        Ok(())
+    }
+
+    fn current_height(&self, key: &CircuitKey) -> Result<BlockHeight, OfferRejection> {
+        let front = self.core.front_nodes.get(&key.node);
+        front.and_then(|front: &FrontNode| self.accept_height(front)).ok_or_else(|| self.without_height())
     }
 
     /// Chooses the response when no height is known. Waiting is better than failing, because a payer avoids the front
@@ -259,7 +290,7 @@ fn check_total(invoice: &Invoice, offer: &HtlcOffer) -> Result<Msat, OfferReject
 }
 
 /// Returns whether the HTLC is on chain, where it can only be settled, not failed.
-fn is_on_chain(offer: &HtlcOffer) -> bool {
+pub(super) fn is_on_chain(offer: &HtlcOffer) -> bool {
     offer.on_chain || offer.auto_fail_height >= offer.incoming_expiry
 }
 

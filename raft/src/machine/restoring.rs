@@ -13,8 +13,8 @@
 //! of the set is then settled too, including HTLCs that arrived after the backup. From feature level 4 on, this also
 //! applies if LND replayed the HTLC first: LND had sent the preimage, but its peer had not signed yet.
 //!
-//! Invoices, HTLCs and events that were created entirely after the backup cannot be recovered, because LND can only
-//! look up resolutions by circuit key.
+//! LND can only look up resolutions by circuit key, so payments that started after the backup come from the proxies'
+//! journals: see [`super::recovery`].
 
 use super::apply::ApplyEffects;
 use super::archive::{ArchiveLookup, ArchiveUnreadable, NewRecord};
@@ -173,6 +173,9 @@ impl State {
         self.extended.level = self.extended.level.max(level::VOIDED);
         let time_ms = self.core.time_ms;
         for hash in open {
+            if self.may_have_been_accepted(hash) {
+                continue;
+            }
             self.change_invoice(hash, |invoice| {
                 invoice.state = InvoiceState::Canceled;
                 invoice.finalized_at_ms = time_ms;
@@ -335,13 +338,16 @@ impl State {
     /// original cluster may have settled the set and notified the application. Below feature level 4, timers are only
     /// suspended while an HTLC is in doubt.
     fn awaits_parts(&self, hash: &PaymentHash) -> bool {
-        let Some(restored) = self.extended.restored.as_ref().filter(|restored| !restored.closed) else {
-            return false;
-        };
-        let all_offered = restored.unheard.is_empty() && self.core.time_ms >= restored.closes_at_ms;
         self.feature_level() >= level::DOUBT_OF_SETS
-            && !all_offered
-            && self.began_before(hash, restored.time_ms)
+            && self.awaits_replays()
+            && self.restored().is_some_and(|restored| self.began_before(hash, restored.time_ms))
+    }
+
+    /// Returns whether a front node has not had the time to replay its HTLCs since the restore.
+    pub(super) fn awaits_replays(&self) -> bool {
+        self.restored().is_some_and(|restored| {
+            !restored.closed && (!restored.unheard.is_empty() || self.core.time_ms < restored.closes_at_ms)
+        })
     }
 
     /// Returns whether LND may still replay HTLCs that arrived after the backup.

@@ -62,10 +62,10 @@ impl State {
         self.sending.in_flight.values().map(Deref::deref)
     }
 
-    /// Returns the sequence number of the latest start or end of a payment, or 0.
+    /// Returns the sequence number of the latest start or end of a payment, or else the [`Self::generation`].
     #[must_use]
     pub fn payment_sequence(&self) -> u64 {
-        self.sending.last_sequence
+        self.sending.last_sequence.max(self.generation())
     }
 
     /// Returns the totals of all outgoing payments.

@@ -29,8 +29,20 @@ impl State {
     /// Returns the log time at which the invoice got its `settle_index`, if that was before its final resolution.
     #[must_use]
     pub fn settled_early_at_ms(&self, invoice: &Invoice) -> Option<LogTimeMs> {
-        let mode = self.settle_modes.iter().rfind(|mode| mode.after_index < invoice.settle_index)?;
+        let mode = self.settle_mode_of(invoice)?;
         mode.at_decision.then_some(mode.time_ms.max(invoice.decided_at_ms))
+    }
+
+    pub(super) fn settle_mode_of(&self, invoice: &Invoice) -> Option<&SettleModeChange> {
+        self.settle_modes.iter().rfind(|mode| mode.after_index < invoice.settle_index)
+    }
+
+    /// Adds a change that a receipt reports, unless it is known.
+    pub(super) fn recover_settle_mode(&mut self, mode: SettleModeChange) {
+        if !self.settle_modes.contains(&mode) {
+            self.settle_modes.push(mode);
+            self.settle_modes.sort_by_key(|mode| (mode.after_index, mode.time_ms));
+        }
     }
 
     /// Changes the setting. Enabling it also assigns an index to the invoices that are decided but not yet final.

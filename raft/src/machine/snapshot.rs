@@ -96,6 +96,7 @@ impl State {
             (self.firewall.is_empty(), encode(&self.firewall)),
             (self.sending.is_empty(), encode(&self.sending)),
             (self.parts.is_empty(), encode(&self.parts)),
+            (self.recovery.is_empty(), encode(&self.recovery)),
         ];
         let empty = sections.iter().rev().take_while(|(is_empty, _)| *is_empty).count();
         for (_, section) in sections.iter().rev().skip(empty).rev() {
@@ -122,6 +123,7 @@ impl State {
             firewall: self.firewall.clone(),
             sending: self.sending.clone(),
             parts: self.parts.clone(),
+            recovery: self.recovery.clone(),
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }
@@ -189,6 +191,7 @@ impl State {
             firewall: later.decode(level::JAMMING)?,
             sending: later.decode(level::SENDING)?,
             parts: later.decode(level::PARTS)?,
+            recovery: later.decode(level::RECOVERY)?,
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         };

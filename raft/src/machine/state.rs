@@ -20,6 +20,7 @@ use super::model::{
     Event, FrontNode, FrontNodeExtra, FrontNodeMode, Htlc, Invoice, InvoiceState, Settings, Verdict,
 };
 use super::parts::Part;
+use super::recovery::Recovery;
 use super::reply::Reply;
 use super::restoring::RestoreStatus;
 use super::sending::Sending;
@@ -70,6 +71,8 @@ pub struct State {
     pub(super) sending: Sending,
     /// The parts of the invoices in memory, from feature level 11 on.
     pub(super) parts: BTreeMap<PaymentHash, Vec<Part>>,
+    /// The restores that led to this state, from feature level 12 on.
+    pub(super) recovery: Recovery,
     pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,
@@ -268,9 +271,7 @@ impl State {
 
     /// Returns the in-memory events after a sequence number, oldest first.
     pub fn events_after(&self, sequence: u64) -> impl Iterator<Item = &Event> {
-        let first = self.core.events.front().map_or(0, |event| event.sequence);
-        let skipped = sequence.saturating_add(1).saturating_sub(first);
-        let skipped = usize::try_from(skipped).unwrap_or(usize::MAX).min(self.core.events.len());
+        let skipped = self.core.events.partition_point(|event| event.sequence <= sequence);
         self.core.events.range(skipped..)
     }
 

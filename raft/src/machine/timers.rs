@@ -58,7 +58,7 @@ impl State {
         let competing =
             time_ms.checked_sub(timeout_ms).map(|started_ms| due(&self.index.competing, started_ms));
         for (hash, total_msat) in selected.chain(competing.into_iter().flatten()).collect::<Vec<_>>() {
-            if self.is_protected(&hash) {
+            if self.is_protected(&hash) || self.awaits_hold_parts(&hash) {
                 continue;
             }
             match self.timeout_failure(&hash) {
@@ -85,7 +85,7 @@ impl State {
 
     fn run_expiries(&mut self, step: &mut ApplyEffects) {
         for hash in due(&self.index.expiries, self.core.time_ms) {
-            if self.is_protected(&hash) {
+            if self.is_protected(&hash) || self.awaits_hold_parts(&hash) {
                 continue;
             }
             self.fail_set(step, hash, SetFailure::Details(DetailsCause::Expired));

@@ -44,6 +44,7 @@ impl ReferenceModel {
             | Command::ChangeFirewall { .. }
             | Command::Sending(_)
             | Command::OfferHtlcsWithRecords { .. }
+            | Command::Recovery(_)
             | Command::RemoveDeadLetter { .. } => {}
             Command::Configure(settings) => {
                 for part in &mut self.parts {

@@ -7,6 +7,7 @@ use lightning_invoice::{
     PaymentSecret as WireSecret, RouteHint, RouteHintHop, RoutingFees, Sha256,
 };
 use mux_raft::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms};
+use mux_raft::machine::recovery::RestoreMark;
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};
 use rand::CryptoRng;
 use secp256k1::{PublicKey, SECP256K1};
@@ -167,15 +168,16 @@ pub fn create(
     now_s: u64,
     rng: &mut (impl CryptoRng + ?Sized),
 ) -> Result<IssuedInvoice, InvoiceError> {
-    create_with_entry_hops(keys, network, (spec, &BTreeMap::new()), now_s, rng)
+    create_with_entry_hops(keys, network, (spec, &BTreeMap::new()), None, now_s, rng)
 }
 
 /// Creates an invoice like [`create`]. The hint of a front node in `entry_hops` gets two hops: the given one, from a
-/// peer over a private channel, and then the hop to the virtual node.
+/// peer over a private channel, and then the hop to the virtual node. A stateless invoice carries `mark`.
 pub fn create_with_entry_hops(
     keys: &ClusterKeys,
     network: Network,
     (spec, entry_hops): (&InvoiceSpec, &BTreeMap<NodePubkey, Hint>),
+    mark: Option<RestoreMark>,
     now_s: u64,
     rng: &mut (impl CryptoRng + ?Sized),
 ) -> Result<IssuedInvoice, InvoiceError> {
@@ -192,9 +194,10 @@ pub fn create_with_entry_hops(
         min_final_cltv: spec.min_final_cltv,
         key_epoch: KEY_EPOCH,
     };
+    let mark = mark.filter(|_| spec.hash == InvoiceHash::Stateless);
     let issued = match spec.hash {
         InvoiceHash::Stored | InvoiceHash::Stateless => {
-            keys.secrets().issue_labelled(&terms, spec.label, rng)
+            keys.secrets().issue_marked(&terms, spec.label, mark, rng)
         }
         InvoiceHash::Hold(hash) => keys.secrets().issue_for_hash(&terms, &hash).map(|secret| (secret, hash)),
     };
@@ -205,6 +208,7 @@ pub fn create_with_entry_hops(
         }
     })?;
     let payment_request = sign(keys, network, (spec, entry_hops), now_s, (&hash, &secret))?.to_string();
+    let terms = InvoiceTerms { key_epoch: mark.map_or(KEY_EPOCH, |mark| mark.key_epoch.get()), ..terms };
     Ok(IssuedInvoice { payment_request, hash, secret, terms })
 }
 

@@ -1,4 +1,4 @@
-use super::{ClusterSeed, Network, scid};
+use super::{ClusterSeed, JournalKey, Network, scid};
 use crate::secrets::SecretCodec;
 use hkdf::Hkdf;
 use hmac::{Hmac, Mac as _};
@@ -33,6 +33,7 @@ pub struct ClusterKeys {
     scid: Zeroizing<[u8; 32]>,
     macaroon_root: Zeroizing<[u8; 32]>,
     webhooks: Zeroizing<[u8; 32]>,
+    journal: JournalKey,
     fingerprint: Fingerprint,
 }
 
@@ -56,6 +57,7 @@ impl ClusterKeys {
             scid: sub_key(&hkdf, b"virtual short channel id"),
             macaroon_root: sub_key(&hkdf, b"macaroon root"),
             webhooks: sub_key(&hkdf, b"webhook signatures"),
+            journal: JournalKey(sub_key(&hkdf, b"receipt journal")),
             fingerprint: Fingerprint(fingerprint),
         }
     }
@@ -100,6 +102,12 @@ impl ClusterKeys {
     #[must_use]
     pub fn webhook_key(&self, id: u64) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(hmac(self.webhooks.as_slice(), &[&id.to_be_bytes()]))
+    }
+
+    /// Returns the key of the proxies' receipt journals.
+    #[must_use]
+    pub fn journal(&self) -> &JournalKey {
+        &self.journal
     }
 
     /// Returns the seed's fingerprint. Replicas compare fingerprints when they connect.

@@ -2,7 +2,7 @@ use super::checks::{Screened, screen_with_records};
 use super::htlc::InterceptedHtlc;
 use super::recorded_failure::answer_recorded;
 use crate::htlc::{Failure, FrontNodeCode, HtlcRequest};
-use crate::keys::{ClusterKeys, is_virtual_scid};
+use crate::keys::{ClusterKeys, JournalKey, is_virtual_scid};
 use mux_raft::machine::model::{FailReason, FrontNodePolicy};
 use mux_raft::machine::parts::CustomRecords;
 use mux_raft::types::{BlockHeight, PaymentHash, PaymentSecret, Preimage};
@@ -39,6 +39,11 @@ pub trait HtlcScreener: Send + Sync + 'static {
     /// encrypted. Called only after a decision to settle has been applied.
     fn callers_preimage(&self, _hash: &PaymentHash, kept: &Preimage) -> Preimage {
         kept.clone()
+    }
+
+    /// Returns the key that encrypts receipts. Without one, links settle without receipts.
+    fn journal_key(&self) -> Option<JournalKey> {
+        None
     }
 }
 
@@ -101,5 +106,9 @@ impl HtlcScreener for ClusterScreener {
 
     fn callers_preimage(&self, hash: &PaymentHash, kept: &Preimage) -> Preimage {
         self.keys.secrets().open_preimage(hash, kept)
+    }
+
+    fn journal_key(&self) -> Option<JournalKey> {
+        Some(self.keys.journal().clone())
     }
 }

@@ -1,6 +1,7 @@
 use super::terms::{TermsError, pack, unpack};
 use crate::keys::hmac;
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
+use mux_raft::machine::recovery::RestoreMark;
 use mux_raft::types::{PaymentHash, PaymentSecret, Preimage};
 use rand::CryptoRng;
 use std::fmt;
@@ -11,7 +12,8 @@ type CodecKey = Zeroizing<[u8; 32]>;
 type PackedTerms = Zeroizing<[u8; 16]>;
 
 /// Length of a label in bytes: long enough that an unlabelled secret does not match a known label by chance. The other
-/// 9 bytes of the IV are random, which is enough to distinguish invoices with the same expiry second and amount.
+/// 9 bytes of the IV are random (7 after a restore), which is enough to distinguish invoices with the same expiry second
+/// and amount.
 const LABEL_BYTES: usize = 7;
 
 /// A tag in the payment secret that identifies an invoice's purpose, such as a Lightning address, without any stored
@@ -52,12 +54,27 @@ impl SecretCodec {
         label: Option<Label>,
         rng: &mut (impl CryptoRng + ?Sized),
     ) -> Result<(PaymentSecret, PaymentHash), TermsError> {
+        self.issue_marked(terms, label, None, rng)
+    }
+
+    /// Issues a secret like [`Self::issue_labelled`]. `mark` replaces the key epoch and the start of the IV.
+    pub(crate) fn issue_marked(
+        &self,
+        terms: &InvoiceTerms,
+        label: Option<Label>,
+        mark: Option<RestoreMark>,
+        rng: &mut (impl CryptoRng + ?Sized),
+    ) -> Result<(PaymentSecret, PaymentHash), TermsError> {
         if terms.kind == InvoiceKind::Hold {
             return Err(TermsError::Kind(terms.kind));
         }
-        let packed = pack(terms)?;
+        let mut packed = pack(terms)?;
         let mut iv = [0; 16];
         rng.fill_bytes(&mut iv);
+        if let Some(RestoreMark { key_epoch, prefix }) = mark {
+            packed[15] = key_epoch.get();
+            iv[..prefix.len()].copy_from_slice(&prefix);
+        }
         if let Some(label) = label {
             let (random, end) = iv.split_at_mut(16 - LABEL_BYTES);
             end.copy_from_slice(&self.mask(random, label).0);

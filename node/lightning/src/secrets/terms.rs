@@ -10,7 +10,7 @@ pub const SECRET_AMOUNT_MSAT_MAX: u64 = (1 << AMOUNT_BITS) - 1;
 /// Latest expiry that a payment secret can encode, in seconds since the Unix epoch (40 bits).
 pub const EXPIRY_S_MAX: u64 = (1 << 40) - 1;
 
-/// The key epoch (key rotation counter) of new secrets. No other epoch is supported yet.
+/// The key epoch of new secrets. Only the stateless invoices of a restored cluster have another.
 pub const KEY_EPOCH: u8 = 0;
 
 const AMOUNT_BITS: u32 = 61;
@@ -70,7 +70,7 @@ pub(super) fn unpack(packed: &[u8; 16]) -> Option<InvoiceTerms> {
         3 => InvoiceKind::Hold,
         _ => return None,
     };
-    if key_epoch != KEY_EPOCH {
+    if key_epoch != KEY_EPOCH && kind != InvoiceKind::Stateless {
         return None;
     }
     Some(InvoiceTerms {

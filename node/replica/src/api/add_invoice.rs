@@ -174,6 +174,7 @@ impl Context {
             &self.keys,
             self.config.network,
             (&spec, &entry_hops),
+            self.read(State::restore_mark),
             now_secs,
             &mut rand::rng(),
         )

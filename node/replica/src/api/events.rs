@@ -35,6 +35,7 @@ pub(super) async fn subscribe_events(
         context.read(mux_raft::machine::State::event_sequence)
     } else {
         check_sequence_exists(context, request.after_sequence).await?;
+        context.check_resumable("after_sequence", request.after_sequence)?;
         request.after_sequence
     };
     let (sender, receiver) = mpsc::channel(QUEUE);
@@ -85,7 +86,7 @@ async fn deliver(
         applied.mark_unchanged();
         let batch = next_events(context, after).await?;
         if let Some(first) = batch.first()
-            && first.sequence > after.saturating_add(1)
+            && context.read(|state| state.are_events_pruned(after, first.sequence))
         {
             let why = format!(
                 "events before {} are no longer kept: list the invoices, then subscribe from there",

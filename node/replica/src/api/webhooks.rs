@@ -52,7 +52,7 @@ impl WebhookService for Webhooks {
         self.0.consensus.read_barrier().await.map_err(ApiError::from)?;
         let webhooks = self
             .0
-            .read(|state| state.webhooks().map(|webhook| info(webhook, state.event_sequence())).collect());
+            .read(|state| state.webhooks().map(|webhook| info(webhook, state)).collect());
         Ok(Response::new(proto::ListWebhooksResponse { webhooks }))
     }
 
@@ -166,7 +166,7 @@ impl Context {
     }
 
     fn webhook(&self, id: u64) -> Result<proto::Webhook, ApiError> {
-        let found = self.read(|state| state.webhook(id).map(|found| info(found, state.event_sequence())));
+        let found = self.read(|state| state.webhook(id).map(|found| info(found, state)));
         found.ok_or_else(|| webhook_not_found(id))
     }
 
@@ -205,7 +205,7 @@ fn webhook_not_found(id: u64) -> ApiError {
     ApiError::NotFound(format!("there is no webhook {id}"))
 }
 
-fn info(webhook: &Webhook, last_event: u64) -> proto::Webhook {
+fn info(webhook: &Webhook, state: &mux_raft::machine::State) -> proto::Webhook {
     let dead_letters = webhook.dead.iter().map(|dead| proto::DeadLetter {
         sequence: dead.sequence,
         hash: bytes(&dead.hash.0),
@@ -221,7 +221,7 @@ fn info(webhook: &Webhook, last_event: u64) -> proto::Webhook {
         paused: !webhook.active,
         created_at_ms: webhook.created_at_ms,
         delivered_sequence: delivered,
-        pending_events: last_event.saturating_sub(delivered),
+        pending_events: state.event_count_after(delivered),
         dead_letters: dead_letters.collect(),
         dead_letters_total: webhook.dead_total,
     }

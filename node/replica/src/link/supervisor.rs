@@ -25,6 +25,7 @@ use super::LinksConfig;
 use super::backoff::{Backoff, jitter};
 use super::channel_verifier::ChannelVerifier;
 use super::core::{CoreConfig, LinkCore, MonotonicMs, StreamMode};
+use super::journal::ReceiptSource;
 use super::lnd_calls::finals::{self, HtlcUpdate};
 use super::lnd_calls::rescue;
 use super::lnd_calls::watch::{self, FrontNodeUpdate, InboundLiquidity};
@@ -178,6 +179,12 @@ impl Supervisor {
             blocking: parts.wiring.blocking.clone(),
             events: events_to,
             listing: None,
+            receipts: ReceiptSource {
+                node: parts.front.node,
+                key: parts.screener.journal_key(),
+                consensus: Arc::clone(&parts.consensus),
+                blocking: parts.wiring.blocking.clone(),
+            },
         };
         let mut supervisor = Self {
             core: LinkCore::new(core_config, Arc::clone(&parts.screener)),
@@ -353,7 +360,7 @@ impl Supervisor {
                 self.parts.connection.connected(
                     LndClient::clone(&client),
                     &self.parts.front,
-                    Arc::clone(&self.parts.consensus),
+                    self.jobs.receipts.clone(),
                 );
                 self.core.kind = client.kind();
                 self.metrics.kind(client.kind());

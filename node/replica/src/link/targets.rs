@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Returns the configured front nodes that were not removed, and those whose connection settings are in the Raft log.
-pub(super) fn wanted(config: &LinksConfig, state: &State) -> BTreeMap<NodePubkey, FrontNodeConfig> {
+pub(crate) fn wanted(config: &LinksConfig, state: &State) -> BTreeMap<NodePubkey, FrontNodeConfig> {
     let here = |front: &&FrontNode| !config.front_nodes.iter().any(|known| known.node == front.node);
     let logged = state.front_nodes().filter(here).filter_map(|front| {
         let access = state.front_node_access(&front.node)?;

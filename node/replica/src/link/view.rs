@@ -1,8 +1,8 @@
 //! What the API needs from the links beyond their status.
 
+use super::journal::{JournalView, ReceiptSource, keep_journal};
 use super::lnd_calls::{firewall, graph};
 use super::reach::{ChannelList, Reach};
-use mux_raft::consensus::Consensus;
 use mux_raft::types::NodePubkey;
 use muxd_front_node::{FrontNodeConfig, LndClient, NodeKind};
 use parking_lot::RwLock;
@@ -23,6 +23,7 @@ pub(crate) struct FrontNodeView {
     /// `None` until LND has listed its channels on this connection.
     pub(crate) reach: Option<Reach>,
     pub(crate) protection: ProtectionGaps,
+    pub(crate) journal: JournalView,
 }
 
 /// What this replica cannot do at a front node, because of its macaroon or its configuration.
@@ -52,38 +53,50 @@ struct Connection {
     client: LndClient,
     lists: watch::Sender<ChannelList>,
     reach: SharedReach,
+    journal: Arc<RwLock<JournalView>>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl CurrentConnection {
-    /// Starts following the node's reach and, behind a proxy, sending it the firewall rules.
+    /// Starts following the node's reach and, behind a proxy, sending it the firewall rules and the receipts.
     pub(super) fn connected(
         &self,
         client: LndClient,
         front: &FrontNodeConfig,
-        consensus: Arc<dyn Consensus>,
+        receipts: ReceiptSource,
     ) {
         let ((lists, listed), reach) = (watch::channel(ChannelList::default()), SharedReach::default());
         let (lnd, published, node, alias) =
             (client.clone(), Arc::clone(&reach), front.node, front.alias.clone());
+        let journal = Arc::<RwLock<JournalView>>::default();
+        let shown = Arc::clone(&journal);
         let task = tokio::spawn(Box::pin(async move {
+            let show = |view| *shown.write() = view;
             let rules = async {
                 if lnd.is_shared() {
-                    firewall::distribute_rules(&lnd, &*consensus, &alias).await;
+                    firewall::distribute_rules(&lnd, &*receipts.consensus, &alias).await;
                 }
             };
             tokio::join!(
                 rules,
+                keep_journal(&receipts, &lnd, &alias, &show),
                 graph::follow_reach(&lnd, node, listed, |reach| *published.write() = Some(reach))
             );
         }));
         *self.kind.write() = Some(client.kind());
         *self.connection.write() =
-            Some(Connection { client, lists, reach, _task: AbortOnDropHandle::new(task) });
+            Some(Connection { client, lists, reach, journal, _task: AbortOnDropHandle::new(task) });
     }
 
     pub(super) fn is_proxied(&self) -> bool {
         self.connection.read().as_ref().is_some_and(|connection| connection.client.is_shared())
+    }
+
+    /// Returns whether the connection may lead to a journal.
+    pub(super) fn takes_receipts(&self) -> bool {
+        self.connection.read().as_ref().is_some_and(|connection| {
+            connection.client.is_shared() && !matches!(*connection.journal.read(), JournalView::Absent)
+        })
     }
 
     pub(super) fn update_protection(&self, change: impl FnOnce(&mut ProtectionGaps)) {
@@ -110,6 +123,7 @@ impl CurrentConnection {
             client: connection.as_ref().map(|connection| connection.client.clone()),
             reach: connection.as_ref().and_then(|connection| *connection.reach.read()),
             protection: *self.protection.read(),
+            journal: connection.as_ref().map(|connection| connection.journal.read().clone()).unwrap_or_default(),
         }
     }
 }

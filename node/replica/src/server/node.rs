@@ -339,6 +339,7 @@ async fn update_gauges_and_health(
         sampler.sample(|reader| cell.read(|state| reader(state)), clock.wall_ms());
         context.record_receivable();
         context.record_guarantees();
+        context.record_restore_gaps();
         context.sender.tick();
         let raft = consensus.status().borrow().clone();
         zone_gauge.record(&raft, cell.read(|state| zones.of_members(&raft, state)));

@@ -91,7 +91,7 @@ impl Message {
             set_id: change.set_id.map(|id| hex::encode(id.0)),
             lightning_address: change.lightning_address.clone(),
         };
-        // The id includes the time, because sequence numbers are reused after a restore from a backup.
+        // The id includes the time, because a restore by version 0.7.0 or earlier reused sequence numbers.
         let id = format!("evt_{}_{}", change.sequence, change.time_ms);
         Self::new(id, format!("invoice.{}", state.to_ascii_lowercase()), change.time_ms, data)
     }

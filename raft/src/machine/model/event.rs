@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// One change to an invoice. Events are in the order of the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// The gap-free sequence number, starting at 1.
+    /// The sequence number, starting at 1. Only a restore skips numbers.
     pub sequence: u64,
     /// Log time of the change.
     pub time_ms: LogTimeMs,

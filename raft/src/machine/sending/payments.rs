@@ -95,7 +95,7 @@ impl State {
     }
 
     fn next_payment_sequence(&mut self) -> u64 {
-        self.sending.last_sequence = self.sending.last_sequence.saturating_add(1);
+        self.sending.last_sequence = self.payment_sequence().saturating_add(1);
         self.sending.last_sequence
     }
 

@@ -46,8 +46,7 @@ impl PaymentHistory {
                 counted.end = batch.last().map_or(last, |event| event.sequence) + 1;
                 batch
             } else if self.covered_after_ms >= from_ms && counted.start > 1 {
-                let mut batch = events_after((counted.start - 1).saturating_sub(BATCH as u64))?;
-                batch.retain(|event| event.sequence < counted.start);
+                let batch = events_before(&events_after, counted.start)?;
                 // An empty batch means that all older events were pruned.
                 (counted.start, self.covered_after_ms) =
                     batch.first().map_or((1, 0), |event| (event.sequence, event.time_ms));
@@ -77,6 +76,27 @@ impl PaymentHistory {
         let steps = self.steps.range(period_ms.start / STEP_MS..period_ms.end / STEP_MS);
         steps.for_each(|(_, step)| add(&mut sum, step));
         sum
+    }
+}
+
+/// Returns a batch of the latest events before the sequence number `end`, also where a restore skipped numbers.
+fn events_before(
+    events_after: impl Fn(u64) -> Result<Vec<Event>, ArchiveUnreadable>,
+    end: u64,
+) -> Result<Vec<Event>, ArchiveUnreadable> {
+    // A binary search for a batch that starts before `end` and reaches it. Without skipped numbers, the first try does.
+    let (mut low, mut high) = (0, end - 1);
+    let mut after = high.saturating_sub(BATCH as u64);
+    loop {
+        let mut batch = events_after(after)?;
+        batch.retain(|event| event.sequence < end);
+        match batch.last() {
+            None if after == low => return Ok(batch),
+            None => high = after,
+            Some(last) if batch.len() == BATCH && last.sequence < high => low = last.sequence - 1,
+            Some(_) => return Ok(batch),
+        }
+        after = low + (high - low) / 2;
     }
 }
 
@@ -128,6 +148,16 @@ mod tests {
             kind: EventKind::Settled { received_msat: Msat(sequence) },
         };
         move |after| Ok((retained.start.max(after + 1)..retained.end).take(BATCH).map(event).collect())
+    }
+
+    #[test]
+    fn events_are_counted_across_the_numbers_that_a_restore_skipped() {
+        const BASE: u64 = 460_000_000_000_000;
+        let (old, new) = (events(1..5_001), events(BASE + 1..BASE + 11));
+        let both = |after| Ok(old(after)?.into_iter().chain(new(after)?).take(BATCH).collect());
+        let mut history = PaymentHistory::default();
+        assert_eq!(history.extend(both, BASE + 10, 0), Ok(true));
+        assert_eq!(history.sum(0..u64::MAX).payments, 5_010);
     }
 
     #[test]

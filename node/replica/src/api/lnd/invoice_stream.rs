@@ -149,6 +149,7 @@ pub(super) async fn subscribe_invoices(
         ))
         .into());
     }
+    context.check_resumable(name, index)?;
     if at.settled == 0 && is_known(at.added, last.added) {
         at.settled = settled_before(context, at.added, last.settled).await?;
     } else if at.settled == 0 {

@@ -3,6 +3,7 @@
 
 use super::answers;
 use crate::link::core::{EndangeredHtlc, HtlcId, HtlcResponse, LookupResult, ScreenResult};
+use crate::link::journal::ReceiptSource;
 use crate::link::lnd_calls::lookup;
 use crate::link::lnd_calls::rescue;
 use crate::link::spans;
@@ -17,7 +18,7 @@ use mux_raft::types::{CircuitKey, NodePubkey, PaymentHash, ReplicaId};
 use muxd_front_node::LndClient;
 use muxd_front_node::NodeKind;
 use muxd_front_node::stream::AnswerSender;
-use muxd_lightning::htlc::HtlcRequest;
+use muxd_lightning::htlc::{HtlcRequest, Resolution};
 use muxd_lightning::screen::Screened;
 use muxd_lightning::screen::{HtlcScreener, ScreenContext};
 use std::sync::Arc;
@@ -95,21 +96,43 @@ pub(super) struct JobSpawner {
     pub(super) events: mpsc::Sender<JobResult>,
     /// The running `ListChannels` lookup, which can take minutes. Replacing this handle aborts the previous lookup.
     pub(super) listing: Option<AbortOnDropHandle<()>>,
+    pub(super) receipts: ReceiptSource,
 }
 
 impl JobSpawner {
-    /// Proposes a command. `htlcs` contains the spans of its HTLCs if tracing is enabled.
-    pub(super) fn propose(&self, id: u64, htlcs: &[Span], command: Command) {
-        let (consensus, events) = (Arc::clone(&self.consensus), self.events.clone());
+    /// Proposes a command. `htlcs` contains the spans of its HTLCs if tracing is enabled. The HTLCs of hold invoices
+    /// first go to the journal behind `proxy`.
+    pub(super) fn propose(&self, id: u64, htlcs: &[Span], command: Command, proxy: Option<LndClient>) {
+        let (receipts, events) = (self.receipts.clone(), self.events.clone());
         let (span, context) = spans::proposal(htlcs);
         let proposing = async move {
-            let result = timeout(PROPOSAL_DEADLINE, consensus.propose(command, None)).await;
+            let proposal = async {
+                if let Some(proxy) = proxy {
+                    let written = Box::pin(receipts.write_ahead(&proxy, &command)).await;
+                    written.map_err(|error| ProposeError::Unavailable(format!("cannot journal an HTLC: {error}")))?;
+                }
+                receipts.consensus.propose(command, None).await
+            };
+            let result = timeout(PROPOSAL_DEADLINE, proposal).await;
             let result =
                 result.unwrap_or_else(|_| Err(ProposeError::Unknown("the proposal timed out".into())));
             fault::point("proposal.ended");
             let _ = events.send(JobResult::Proposed { id, result }).await;
         };
         tokio::spawn(trace::scope(context, proposing).instrument(span));
+    }
+
+    /// Sends a SETTLE response with the invoice's receipt. Only the replay of a finished payment needs the archive.
+    pub(super) fn settle(&self, hash: PaymentHash, response: Resolution, answers: AnswerSender) {
+        if let Some(receipt) = self.consensus.state().read(|state| state.receipt(&hash)) {
+            return answers.send_with_receipt(response, self.receipts.seal(receipt));
+        }
+        let receipts = self.receipts.clone();
+        tokio::spawn(async move {
+            // Without a receipt, the proxy records a gap.
+            let receipt = receipts.find(hash).await.ok().flatten();
+            answers.send_with_receipt(response, receipt.and_then(|receipt| receipts.seal(receipt)));
+        });
     }
 
     /// Proposes a command without reporting the result. If the proposal is lost, the caller notices from the unchanged

@@ -4,6 +4,7 @@ use super::Supervisor;
 use super::answers;
 use super::jobs::ScreenJob;
 use crate::link::core::{HtlcResponse, LinkOutput, ResponseAction};
+use crate::link::journal::hold_offers;
 use crate::link::spans;
 
 impl Supervisor {
@@ -12,7 +13,10 @@ impl Supervisor {
         while let Some(output) = self.core.next_output() {
             match output {
                 LinkOutput::Send(answer) => self.send(answer),
-                LinkOutput::Propose { id, spans, command } => self.jobs.propose(id, &spans, command),
+                LinkOutput::Propose { id, spans, command } => {
+                    let proxy = self.client.as_ref().filter(|client| client.is_shared() && hold_offers(&command).next().is_some());
+                    self.jobs.propose(id, &spans, command, proxy.cloned());
+                }
                 LinkOutput::Barrier { stream } => self.jobs.barrier(stream),
                 LinkOutput::Hear { number } => {
                     // Without a connection, the stream is about to end and the round trip is not needed.
@@ -75,7 +79,12 @@ impl Supervisor {
             return self.jobs.answer(answer, answers);
         }
         match answers::response(&answer, &*self.parts.screener) {
-            Ok(response) => answers.send(response),
+            Ok(response) => match answer.action {
+                ResponseAction::Settle { hash, .. } if self.parts.connection.takes_receipts() => {
+                    self.jobs.settle(hash, response, answers);
+                }
+                _ => answers.send(response),
+            },
             Err(error) => {
                 tracing::error!(
                     front_node = %self.parts.front.alias, circuit_key = %answer.key(&self.parts.front.node),

@@ -1,0 +1,146 @@
+//! Writes receipts to the journal of a front node's proxy.
+//!
+//! * The receipt of a settle decision travels with each SETTLE response.
+//! * An HTLC of a hold invoice is journalled before it is proposed, so no application sees ACCEPTED before every part
+//!   is in a journal.
+//! * `writer` adds the later changes, and `restore_check` checks the node once after a restore.
+
+mod gaps;
+mod restore_check;
+mod writer;
+
+pub(crate) use gaps::{gap_cause, gap_matters};
+pub(super) use writer::keep_journal;
+
+use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord, UpdateJournalRequest};
+use mux_raft::blocking::{BlockingRunner, BlockingWork};
+use mux_raft::consensus::{Consensus, ProposeError, StateCell};
+use mux_raft::machine::command::HtlcOffer;
+use mux_raft::machine::model::{InvoiceKind, InvoiceState};
+use mux_raft::machine::receipt::{JournalRecord, Receipt};
+use mux_raft::machine::{ArchiveUnreadable, Command};
+use mux_raft::types::{CircuitKey, NodePubkey, PaymentHash};
+use muxd_front_node::{LndClient, LndError};
+use muxd_lightning::keys::JournalKey;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The proxy's limit for one record.
+const RECORD_BYTES_MAX: usize = 1 << 20;
+
+/// What a replica last learned about a front node's journal.
+#[derive(Clone, Debug, Default)]
+pub(crate) enum JournalView {
+    /// The replica is not connected, or the proxy has not responded yet.
+    #[default]
+    Unknown,
+    /// There is no proxy, the proxy is too old, or its journal is off.
+    Absent,
+    /// The last attempt to read the status or to write receipts failed.
+    Failing(String),
+    Present(JournalStatus),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum JournalError {
+    #[error(transparent)]
+    Proxy(#[from] LndError),
+    #[error(transparent)]
+    Consensus(#[from] ProposeError),
+    #[error(transparent)]
+    Archive(#[from] ArchiveUnreadable),
+}
+
+/// Creates the receipts for one front node's journal.
+#[derive(Clone)]
+pub(super) struct ReceiptSource {
+    pub(super) node: NodePubkey,
+    /// `None` if the links were started without the cluster's keys. The proxy then records a gap.
+    pub(super) key: Option<JournalKey>,
+    pub(super) consensus: Arc<dyn Consensus>,
+    pub(super) blocking: BlockingRunner,
+}
+
+impl ReceiptSource {
+    /// Encrypts a receipt. One that is too large loses the details of its parts, on which no amount depends.
+    pub(super) fn seal(&self, receipt: Receipt) -> Option<SealedRecord> {
+        let mut record = JournalRecord::Receipt(Box::new(receipt));
+        self.seal_record(&record).or_else(|| {
+            if let JournalRecord::Receipt(receipt) = &mut record {
+                receipt.parts.clear();
+            }
+            self.seal_record(&record)
+        })
+    }
+
+    fn seal_record(&self, record: &JournalRecord) -> Option<SealedRecord> {
+        let sealed = self.key.as_ref()?.seal(&self.node, record, &mut rand::rng());
+        (sealed.ciphertext.len() <= RECORD_BYTES_MAX).then_some(sealed)
+    }
+
+    pub(super) async fn find(&self, hash: PaymentHash) -> Result<Option<Receipt>, ArchiveUnreadable> {
+        self.look_up(move |cell| cell.find_receipt(&hash)).await
+    }
+
+    async fn look_up<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&StateCell) -> Result<T, ArchiveUnreadable> + Send + 'static,
+    ) -> Result<T, ArchiveUnreadable> {
+        let consensus = Arc::clone(&self.consensus);
+        let read = self.blocking.run(BlockingWork::Archive, move || read(consensus.state())).await;
+        read.map_err(|error| ArchiveUnreadable(error.to_string()))?
+    }
+
+    /// Journals the HTLCs in this command that may join the set of a hold invoice.
+    pub(super) async fn write_ahead(&self, client: &LndClient, command: &Command) -> Result<(), JournalError> {
+        let mut invoices = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for offer in hold_offers(command) {
+            let key = CircuitKey { node: self.node, chan_id: offer.chan_id, htlc_id: offer.htlc_id };
+            if self.consensus.state().read(|state| state.htlc(&key).is_none()) {
+                invoices.entry(offer.hash).or_default().insert(key, offer.incoming_expiry);
+            }
+        }
+        let mut records = Vec::new();
+        for (hash, offered) in invoices {
+            let mut found = self.find(hash).await?;
+            if found.is_none() {
+                // This replica may not have applied the invoice yet.
+                self.consensus.read_barrier().await?;
+                found = self.find(hash).await?;
+            }
+            // An accepted invoice may be open again when the HTLC is applied.
+            if let Some(mut receipt) = found
+                && receipt.invoice.needs_preimage()
+                && matches!(receipt.invoice.state, InvoiceState::Open | InvoiceState::Accepted)
+            {
+                receipt.offered = offered;
+                records.extend(self.seal(receipt));
+            }
+        }
+        while !records.is_empty() {
+            let records = take_batch(&mut records);
+            client.update_journal(UpdateJournalRequest { records, sync: true, ..Default::default() }).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the HTLCs in a command whose payment hash came from an application.
+pub(super) fn hold_offers(command: &Command) -> impl Iterator<Item = &HtlcOffer> {
+    let offers = match command {
+        Command::OfferHtlcs { offers, .. } | Command::OfferHtlcsWithRecords { offers, .. } => offers.as_slice(),
+        _ => &[],
+    };
+    offers.iter().filter(|offer| offer.terms.kind == InvoiceKind::Hold)
+}
+
+/// Removes as many of the first records as fit into one call.
+fn take_batch(records: &mut Vec<SealedRecord>) -> Vec<SealedRecord> {
+    let mut bytes = 0;
+    let fits = |record: &&SealedRecord| {
+        bytes += record.ciphertext.len();
+        bytes <= RECORD_BYTES_MAX
+    };
+    let count = records.iter().take_while(fits).count();
+    records.drain(..count).collect()
+}

@@ -1,0 +1,36 @@
+//! Checks a front node once after a restore, before it may receive a payment of an earlier invoice.
+
+use super::{JournalError, ReceiptSource};
+use mux_proto::lnrpc::Channel;
+use mux_proto::mux::proxy::v1::UpdateJournalRequest;
+use mux_raft::machine::Command;
+use mux_raft::machine::recovery::{PENDING_PER_ENTRY_MAX, PendingHtlc, RecoveryCommand};
+use mux_raft::types::PaymentHash;
+use muxd_front_node::LndClient;
+
+/// The proxy's limit for a cursor.
+const CURSOR_BYTES_MAX: usize = 64;
+
+/// Reports the journal's cursor, and the pending HTLCs of a node whose journal may not name them all.
+pub(super) async fn check(source: &ReceiptSource, client: &LndClient) -> Result<(), JournalError> {
+    let (node, consensus) = (source.node, &source.consensus);
+    let propose = |command| consensus.propose(Command::Recovery(command), None);
+    if consensus.state().read(|state| state.has_gap_at(&node)) {
+        let pending: Vec<_> = client.list_channels_patiently().await?.iter().flat_map(held_htlcs).collect();
+        for htlcs in pending.chunks(PENDING_PER_ENTRY_MAX) {
+            propose(RecoveryCommand::NotePending { node, htlcs: htlcs.to_vec() }).await?;
+        }
+    }
+    let status = client.update_journal(UpdateJournalRequest::default()).await?;
+    let cursor = status.map(|status| status.cursor.into_iter().take(CURSOR_BYTES_MAX).collect());
+    propose(RecoveryCommand::FinishCheck { node, cursor }).await?;
+    Ok(())
+}
+
+fn held_htlcs(channel: &Channel) -> impl Iterator<Item = PendingHtlc> {
+    let held = channel.pending_htlcs.iter().filter(|htlc| htlc.incoming && htlc.forwarding_channel == 0);
+    held.filter_map(|htlc| {
+        let hash = PaymentHash::try_from(&*htlc.hash_lock).ok()?;
+        Some(PendingHtlc { chan_id: channel.chan_id, htlc_id: htlc.htlc_index, hash, expiry: htlc.expiration_height })
+    })
+}

@@ -1,0 +1,256 @@
+//! Follows the invoice events on the link owner, and journals the changes that no SETTLE response carries.
+//!
+//! A finished payment goes to the journals of the nodes that carried it. Cancellations and the changes of hold invoices
+//! go to every journal, because they also happen while those nodes are down. The journal stores the writer's cursor, so
+//! the next owner continues where this one stopped.
+
+use super::{JournalError, JournalView, ReceiptSource, restore_check, take_batch};
+use bytes::Bytes;
+use mux_proto::mux::proxy::v1::{CloseGaps, JournalStatus, SealedRecord, UpdateJournalRequest};
+use mux_raft::consensus::StateCell;
+use mux_raft::machine::model::{Event, EventKind, Invoice, InvoiceKind, InvoiceState};
+use mux_raft::machine::receipt::{ClusterRecord, JournalRecord, Receipt};
+use mux_raft::machine::{ArchiveUnreadable, State};
+use mux_raft::types::{NodePubkey, PaymentHash, SessionId};
+use muxd_front_node::{LndClient, LoggedErrors};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// The interval at which a replica checks whether it owns the link.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The minimum interval between writes. A restore announces the payments that finished in the last interval again.
+const WRITE_INTERVAL: Duration = Duration::from_millis(25);
+
+/// The interval between attempts to close a gap that stays open.
+const CLOSE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The number of events per read.
+const BATCH: usize = 1_024;
+
+/// Keeps the journal up to date while this replica owns the link, and always publishes its status. Never returns.
+pub(in crate::link) async fn keep_journal(
+    source: &ReceiptSource,
+    client: &LndClient,
+    alias: &str,
+    publish: &(dyn Fn(JournalView) + Sync),
+) {
+    let (mut logged_errors, mut due) = (LoggedErrors::default(), Instant::now());
+    let mut tried_session = None;
+    loop {
+        let (session, awaits_check) =
+            (own_session(source), source.consensus.state().read(|state| state.awaits_check(&source.node)));
+        if Instant::now() >= due || awaits_check || session != tried_session {
+            tried_session = session;
+            let round = async {
+                if awaits_check {
+                    restore_check::check(source, client).await?;
+                }
+                let mut writer = Writer { source, client, publish, after: 0, cluster: None };
+                writer.run().await
+            };
+            match Box::pin(round).await {
+                Ok(()) => logged_errors.forget(),
+                // The loss of the quorum has its own alarm.
+                Err(JournalError::Consensus(_)) => {}
+                Err(error) => {
+                    if logged_errors.is_news(&error.to_string()) {
+                        tracing::warn!(front_node = alias, %error, "cannot use the proxy's receipt journal; retrying");
+                    }
+                    publish(JournalView::Failing(error.to_string()));
+                }
+            }
+            due = Instant::now() + STATUS_INTERVAL;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn own_session(source: &ReceiptSource) -> Option<SessionId> {
+    let me = source.consensus.status().borrow().id;
+    source.consensus.state().read(|state| {
+        let session = state.front_node(&source.node)?.session.as_ref()?;
+        (session.owner == me && !state.awaits_check(&source.node)).then_some(session.id)
+    })
+}
+
+struct Writer<'a> {
+    source: &'a ReceiptSource,
+    client: &'a LndClient,
+    publish: &'a (dyn Fn(JournalView) + Sync),
+    /// The sequence number of the last event that was read.
+    after: u64,
+    /// The description of the cluster that was last written.
+    cluster: Option<ClusterRecord>,
+}
+
+impl Writer<'_> {
+    /// Writes until the session ends, a write is lost or a gap opens. The next run starts from the journal's cursor.
+    async fn run(&mut self) -> Result<(), JournalError> {
+        let status = self.call(UpdateJournalRequest::default()).await?;
+        let session = own_session(self.source).filter(|_| self.source.key.is_some());
+        let Some(first) = status.filter(|status| session.is_some() && status.write_error.is_empty()) else {
+            return Ok(());
+        };
+        let Some(mut status) = self.catch_up(&first).await? else { return Ok(()) };
+        let (started, mut applied) = (Instant::now(), self.source.consensus.state().watch());
+        let mut due = started + STATUS_INTERVAL;
+        while own_session(self.source) == session && status.gap_revision == first.gap_revision {
+            if status.gaps.iter().any(|gap| gap.covered_after_ms == 0) && started.elapsed() >= CLOSE_INTERVAL {
+                break;
+            }
+            applied.mark_unchanged();
+            let EventBatch { records, is_full, .. } = self.next_batch().await?;
+            if !records.is_empty() || Instant::now() >= due {
+                let Some(next) = self.write(records, &status, None).await? else { break };
+                (status, due) = (next, Instant::now() + STATUS_INTERVAL);
+            }
+            if !is_full {
+                sleep(WRITE_INTERVAL).await;
+                let _ = timeout_at(due, applied.changed()).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the payments in flight and everything since the journal's cursor, and then closes the open gaps.
+    async fn catch_up(&mut self, first: &JournalStatus) -> Result<Option<JournalStatus>, JournalError> {
+        let source = self.source;
+        source.consensus.read_barrier().await?;
+        let (resumed, start, last, time_ms, in_flight) = source.consensus.state().read(|state| {
+            let committed = state.accepted_sets().filter(|invoice| invoice.needs_preimage());
+            let in_flight = state.decided_from(1).chain(committed).filter(|one| belongs(one, &source.node));
+            let receipts: Vec<_> = in_flight.filter_map(|invoice| state.receipt(&invoice.hash)).collect();
+            let start = state.first_event_in_memory().saturating_sub(1).max(state.generation());
+            // Every backup covers the time before the cluster's first event.
+            let time_ms = if state.event_sequence() == 0 { 1 } else { state.time_ms() };
+            (position(&first.cursor, state), start, state.event_sequence(), time_ms, receipts)
+        });
+        self.after = resumed.unwrap_or(start);
+        let (mut is_caught_up, mut status) = (resumed.is_some(), first.clone());
+        let mut records: Vec<_> = in_flight.into_iter().filter_map(|receipt| source.seal(receipt)).collect();
+        loop {
+            let batch = self.next_batch().await?;
+            is_caught_up &= !batch.follows_pruning;
+            records.extend(batch.records);
+            let close = CloseGaps { revision: first.gap_revision, time_ms, is_caught_up };
+            let close = (self.after >= last || !batch.is_full).then_some(close);
+            match self.write(std::mem::take(&mut records), &status, close).await? {
+                Some(next) if close.is_none() => status = next,
+                ended => return Ok(ended),
+            }
+        }
+    }
+
+    async fn next_batch(&mut self) -> Result<EventBatch, JournalError> {
+        let (source, after) = (self.source, self.after);
+        let (last, cluster) = source.consensus.state().read(|state| (state.event_sequence(), state.cluster_record()));
+        let mut batch = EventBatch { last: after, ..EventBatch::default() };
+        if last > after {
+            let sealer = source.clone();
+            batch = source.look_up(move |cell| EventBatch::read(cell, &sealer, after)).await?;
+        }
+        self.after = batch.last;
+        let is_same = |one: &ClusterRecord| (&one.front_nodes, one.has_gaps) == (&cluster.front_nodes, cluster.has_gaps);
+        if !self.cluster.as_ref().is_some_and(is_same) {
+            batch.records.extend(source.seal_record(&JournalRecord::Cluster(cluster.clone())));
+            self.cluster = Some(cluster);
+        }
+        Ok(batch)
+    }
+
+    /// Writes the records and then the cursor. Returns `None` if the journal may have lost anything since `before`.
+    async fn write(
+        &self,
+        mut records: Vec<SealedRecord>,
+        before: &JournalStatus,
+        close_gaps: Option<CloseGaps>,
+    ) -> Result<Option<JournalStatus>, JournalError> {
+        let generation = self.source.consensus.state().read(State::generation);
+        let cursor = Bytes::from([generation.to_be_bytes(), self.after.to_be_bytes()].concat());
+        loop {
+            let mut request = UpdateJournalRequest { records: take_batch(&mut records), ..Default::default() };
+            if records.is_empty() {
+                request.close_gaps = close_gaps;
+                request.cursor = if cursor == before.cursor { Bytes::new() } else { cursor.clone() };
+            }
+            let status = self.call(request).await?.filter(|status| status.gap_revision == before.gap_revision);
+            if records.is_empty() || status.is_none() {
+                return Ok(status.filter(|status| status.cursor == cursor));
+            }
+        }
+    }
+
+    async fn call(&self, request: UpdateJournalRequest) -> Result<Option<JournalStatus>, JournalError> {
+        let status = self.client.update_journal(request).await?;
+        (self.publish)(status.clone().map_or(JournalView::Absent, JournalView::Present));
+        Ok(status)
+    }
+}
+
+/// Returns the sequence number in a cursor, unless another cluster wrote it.
+fn position(cursor: &[u8], state: &State) -> Option<u64> {
+    let sequence = cursor.strip_prefix(&state.generation().to_be_bytes())?.try_into().ok()?;
+    Some(u64::from_be_bytes(sequence)).filter(|sequence| *sequence <= state.event_sequence())
+}
+
+/// The receipts for consecutive events.
+#[derive(Default)]
+struct EventBatch {
+    records: Vec<SealedRecord>,
+    /// The sequence number of the last event.
+    last: u64,
+    is_full: bool,
+    follows_pruning: bool,
+}
+
+impl EventBatch {
+    fn read(cell: &StateCell, source: &ReceiptSource, after: u64) -> Result<Self, ArchiveUnreadable> {
+        let events = cell.list_events(after, BATCH)?;
+        let (last, is_full) = (events.last().map_or(after, |event| event.sequence), events.len() == BATCH);
+        let follows_pruning = events.first().is_some_and(|first| first.sequence > after.saturating_add(1));
+        let mut changes = BTreeMap::<PaymentHash, Vec<Event>>::new();
+        cell.read(|state| {
+            for event in events.into_iter().filter(|event| needs_receipt(event, state)) {
+                changes.entry(event.hash).or_default().push(event);
+            }
+        });
+        let mut records = Vec::new();
+        for (hash, events) in changes {
+            let is_wanted = |receipt: &Receipt| belongs(&receipt.invoice, &source.node);
+            if let Some(mut receipt) = cell.find_receipt(&hash)?.filter(is_wanted) {
+                receipt.events.extend(events.into_iter().map(|event| (event.sequence, event)));
+                records.extend(source.seal(receipt));
+            }
+        }
+        Ok(Self { records, last, is_full, follows_pruning })
+    }
+}
+
+fn needs_receipt(event: &Event, state: &State) -> bool {
+    match event.kind {
+        EventKind::Settled { .. } | EventKind::Partial { .. } | EventKind::Canceled | EventKind::SetFailed { .. } => true,
+        // An invoice that has left memory is finished, and its final event follows.
+        EventKind::Accepted { .. } | EventKind::Settling { .. } => state.invoice(&event.hash).is_some_and(is_hold),
+        EventKind::Added
+        | EventKind::HtlcJoined { .. }
+        | EventKind::HtlcFinal { .. }
+        | EventKind::Expired
+        | EventKind::Voided => false,
+    }
+}
+
+/// Returns whether this version of an invoice belongs in a node's journal.
+fn belongs(invoice: &Invoice, node: &NodePubkey) -> bool {
+    let has_part = || invoice.set.iter().flat_map(|set| &set.parts).any(|key| key.node == *node);
+    is_hold(invoice) || invoice.state == InvoiceState::Canceled || (invoice.state.is_decided() && has_part())
+}
+
+/// Returns whether the preimage is up to the application. One that was given at creation is stored encrypted.
+fn is_hold(invoice: &Invoice) -> bool {
+    invoice.terms.kind == InvoiceKind::Hold
+        && invoice.preimage.as_ref().is_none_or(|preimage| preimage.payment_hash() == invoice.hash)
+}

@@ -1,0 +1,179 @@
+//! Reads the journals of all front nodes, and finds the periods that they do not cover.
+
+use crate::link::{LinksConfig, gap_cause, gap_matters, wanted};
+use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord, UpdateJournalRequest};
+use mux_raft::backup::{RecoveredBooks, RestoreError};
+use mux_raft::machine::State;
+use mux_raft::machine::recovery::RestoreGap;
+use mux_raft::types::LogTimeMs;
+use muxd_front_node::{Dialer, EndpointConfig, FrontNodeConfig, LndError, LndNet, VerifiedNodes};
+use muxd_lightning::keys::ClusterKeys;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a proxy may need to notice that a replica's host is gone.
+const DETACH_WAIT: Duration = Duration::from_secs(15);
+
+const RETRY: Duration = Duration::from_millis(500);
+
+/// The number of attempts to read one endpoint.
+const ATTEMPTS: u32 = 3;
+
+/// A copy of a front node's journal, for a proxy that cannot be reached.
+pub trait JournalCopy: Send + Sync {
+    /// Returns the front node's alias.
+    fn alias(&self) -> &str;
+
+    /// Passes the records from a log time on to `take`, and returns the journal's status.
+    ///
+    /// # Errors
+    /// The copy cannot be read, or `take` failed.
+    fn read(&self, since_ms: u64, take: &mut dyn FnMut(Vec<SealedRecord>) -> io::Result<()>) -> io::Result<JournalStatus>;
+}
+
+/// Where a restore finds the journals.
+#[doc(hidden)]
+pub struct JournalSources<'a> {
+    pub links: &'a LinksConfig,
+    pub net: Arc<dyn LndNet>,
+    pub keys: &'a ClusterKeys,
+    pub copies: &'a [Box<dyn JournalCopy>],
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    /// The restore continues with a gap.
+    #[error(transparent)]
+    Endpoint(#[from] LndError),
+    #[error(transparent)]
+    Fatal(#[from] RestoreError),
+}
+
+impl JournalSources<'_> {
+    /// Adds the records and gaps of every front node in the configuration or the backup to `books`.
+    pub async fn read(&self, backup: &State, books: &mut RecoveredBooks, now_ms: LogTimeMs) -> Result<(), RestoreError> {
+        let mut fronts = wanted(self.links, backup);
+        let is_known = |alias: &str| fronts.values().any(|front| front.alias == alias);
+        if let Some(copy) = self.copies.iter().find(|copy| !is_known(copy.alias())) {
+            let aliases: Vec<_> = fronts.values().map(|front| front.alias.as_str()).collect();
+            return Err(RestoreError::Refused(format!(
+                "--journal: there is no front node {:?}: use one of {}, or add the node to the configuration",
+                copy.alias(),
+                aliases.join(", ")
+            )));
+        }
+        while let Some((_, front)) = fronts.pop_first() {
+            let period = (backup.time_ms(), now_ms.max(backup.time_ms()));
+            let reader = NodeReader { sources: self, front: &front, books, period, gaps: Vec::new(), unreadable: None };
+            Box::pin(reader.read()).await?;
+        }
+        Ok(())
+    }
+}
+
+struct NodeReader<'a> {
+    sources: &'a JournalSources<'a>,
+    front: &'a FrontNodeConfig,
+    books: &'a mut RecoveredBooks,
+    /// The time of the backup and of the restore.
+    period: (LogTimeMs, LogTimeMs),
+    gaps: Vec<RestoreGap>,
+    /// The period of the records that could not be decrypted.
+    unreadable: Option<(LogTimeMs, LogTimeMs)>,
+}
+
+impl NodeReader<'_> {
+    async fn read(mut self) -> Result<(), RestoreError> {
+        let (front, mut journals, mut errors) = (self.front, Vec::new(), Vec::new());
+        for copy in self.sources.copies.iter().filter(|copy| copy.alias() == front.alias) {
+            let status = copy.read(self.books.since_ms(), &mut |records| self.add(&records).map_err(io::Error::other));
+            journals.push(status.map_err(|error| RestoreError::Refused(format!("--journal {}: {error}", front.alias)))?);
+        }
+        let has_copy = !journals.is_empty();
+        for endpoint in &front.endpoints {
+            match self.read_with_retries(endpoint).await {
+                Ok(status) => journals.extend(status),
+                Err(ReadError::Endpoint(error)) => errors.push(error),
+                Err(ReadError::Fatal(error)) => return Err(error),
+            }
+        }
+        if journals.is_empty() {
+            let cause = errors.first().map_or_else(
+                || "the node has no proxy with a journal".to_owned(),
+                |error| format!("the journal could not be read: {error}"),
+            );
+            self.add_gap(self.period, &cause);
+        }
+        // Another endpoint can have had the interceptor slot only while these proxies did not.
+        let can_bypass = journals.len() < front.endpoints.len() || (has_copy && front.endpoints.len() > 1);
+        let backup_ms = self.period.0;
+        for status in &journals {
+            for gap in status.gaps.iter().filter(|gap| gap_matters(gap, backup_ms, can_bypass)) {
+                self.add_gap((gap.from_ms, if gap.to_ms == 0 { u64::MAX } else { gap.to_ms }), gap_cause(gap));
+            }
+            if status.attached_replicas > 0 {
+                self.add_gap(self.period, "a replica is still connected to the proxy, and can receive more payments");
+            }
+        }
+        if let Some(period) = self.unreadable {
+            self.add_gap(period, "some receipts were altered, or are from another node, seed or version");
+        }
+        // The new cluster may connect to a journal that was not read here, whose cursor would prove nothing.
+        let cursors = journals.iter().filter(|_| errors.is_empty()).map(|status| status.cursor.to_vec());
+        self.books.finish_node(front.node, cursors.collect(), self.gaps);
+        Ok(())
+    }
+
+    async fn read_with_retries(&mut self, endpoint: &EndpointConfig) -> Result<Option<JournalStatus>, ReadError> {
+        for _ in 1..ATTEMPTS {
+            match self.read_endpoint(endpoint).await {
+                Err(ReadError::Endpoint(_)) => sleep(RETRY).await,
+                ended => return ended,
+            }
+        }
+        self.read_endpoint(endpoint).await
+    }
+
+    /// Returns `None` if the endpoint has no journal.
+    async fn read_endpoint(&mut self, endpoint: &EndpointConfig) -> Result<Option<JournalStatus>, ReadError> {
+        let JournalSources { links, net, .. } = self.sources;
+        let front = FrontNodeConfig { endpoints: vec![endpoint.clone()], ..self.front.clone() };
+        let dialer = Dialer::new(front, &links.network, Arc::clone(net), VerifiedNodes::default());
+        let (client, started) = (dialer.attach().await?.client, Instant::now());
+        let attached = loop {
+            match client.update_journal(UpdateJournalRequest::default()).await? {
+                None => return Ok(None),
+                Some(status) if status.attached_replicas > 0 && started.elapsed() < DETACH_WAIT => sleep(RETRY).await,
+                Some(status) => break status.attached_replicas,
+            }
+        };
+        let mut reader = client.read_journal(self.books.since_ms()).await?;
+        loop {
+            let message = reader.message().await?;
+            self.add(&message.records)?;
+            if let Some(status) = message.status {
+                return Ok(Some(JournalStatus { attached_replicas: attached.max(status.attached_replicas), ..status }));
+            }
+        }
+    }
+
+    fn add(&mut self, records: &[SealedRecord]) -> Result<(), RestoreError> {
+        for sealed in records {
+            if let Some(record) = self.sources.keys.journal().open(&self.front.node, sealed) {
+                self.books.add(record)?;
+            } else if sealed.time_ms >= self.period.0 {
+                let (from_ms, to_ms) = self.unreadable.unwrap_or((u64::MAX, 0));
+                self.unreadable = Some((from_ms.min(sealed.time_ms), to_ms.max(sealed.time_ms)));
+            }
+        }
+        Ok(())
+    }
+
+    fn add_gap(&mut self, (from_ms, to_ms): (LogTimeMs, LogTimeMs), cause: &str) {
+        let [from_ms, to_ms] = [from_ms, to_ms].map(|time_ms| time_ms.clamp(self.period.0, self.period.1));
+        let (node, alias) = (Some(self.front.node), self.front.alias.clone());
+        self.gaps.push(RestoreGap { node, alias, from_ms, to_ms, cause: cause.into() });
+    }
+}

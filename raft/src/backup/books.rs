@@ -1,0 +1,122 @@
+//! Merges the records of all journals into the latest version of each invoice.
+
+use super::restore::RestoreError;
+use super::scratch::{Map, Scratch};
+use crate::machine::State;
+use crate::machine::model::{Invoice, InvoiceState};
+use crate::machine::receipt::{ClusterRecord, JournalRecord, Receipt, RecordOrigin};
+use crate::machine::recovery::RestoreGap;
+use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+/// The merged receipt of each payment hash.
+pub(super) const RECEIPTS: Map = Map::new("receipts");
+
+/// How far before the backup the journals are read. A link journals the HTLC of a hold invoice before it proposes it.
+const OVERLAP_MS: LogTimeMs = 600_000;
+
+/// What the journals add to a backup. Records can be added in any order, and more than once.
+pub struct RecoveredBooks {
+    pub(super) scratch: Scratch,
+    pub(super) backup: RecordOrigin,
+    /// Every front node that the backup or a later record names, with its alias.
+    pub(super) front_nodes: BTreeMap<NodePubkey, String>,
+    /// The front nodes that were read or have a gap, with the cursors of their journals.
+    pub(super) cursors: BTreeMap<NodePubkey, Vec<Vec<u8>>>,
+    pub(super) gaps: Vec<RestoreGap>,
+    pub(super) conflicts: BTreeSet<PaymentHash>,
+    pub(super) latest_ms: LogTimeMs,
+    /// The highest index, sequence number or generation in any record.
+    pub(super) highest_number: u64,
+    /// The highest `settle_index` in the receipts of the backup's own generation.
+    pub(super) highest_settle_index: u64,
+    /// Whether another restore with gaps has run since the backup.
+    pub(super) follows_gaps: bool,
+}
+
+impl RecoveredBooks {
+    /// Starts with the state of a backup. The receipts are kept in a temporary file in `dir`, or else in memory.
+    ///
+    /// # Errors
+    /// The file cannot be created.
+    pub fn new(backup: &State, dir: Option<&Path>) -> Result<Self, RestoreError> {
+        let ClusterRecord { origin, front_nodes, .. } = backup.cluster_record();
+        Ok(Self {
+            scratch: Scratch::create(dir)?,
+            backup: origin,
+            front_nodes,
+            cursors: BTreeMap::new(),
+            gaps: Vec::new(),
+            conflicts: BTreeSet::new(),
+            latest_ms: origin.time_ms,
+            highest_number: backup.event_sequence().max(backup.payment_sequence()),
+            highest_settle_index: 0,
+            follows_gaps: false,
+        })
+    }
+
+    /// Returns the log time from which the journals must be read.
+    #[must_use]
+    pub fn since_ms(&self) -> LogTimeMs {
+        self.backup.time_ms.saturating_sub(OVERLAP_MS)
+    }
+
+    /// Records the result of reading a front node's journals. A node that is never reported gets a gap.
+    pub fn finish_node(&mut self, node: NodePubkey, cursors: Vec<Vec<u8>>, gaps: Vec<RestoreGap>) {
+        self.cursors.insert(node, cursors);
+        self.gaps.extend(gaps);
+    }
+
+    /// Adds an authenticated record.
+    ///
+    /// # Errors
+    /// The temporary file cannot be written.
+    pub fn add(&mut self, record: JournalRecord) -> Result<(), RestoreError> {
+        let origin = record.origin();
+        self.latest_ms = self.latest_ms.max(origin.time_ms);
+        self.highest_number = self.highest_number.max(origin.generation);
+        match record {
+            JournalRecord::Receipt(receipt) if origin > self.backup || !receipt.offered.is_empty() => {
+                return self.add_receipt(*receipt);
+            }
+            JournalRecord::Cluster(cluster) if origin > self.backup => {
+                self.front_nodes.extend(cluster.front_nodes);
+                self.follows_gaps |= cluster.has_gaps && origin.generation != self.backup.generation;
+            }
+            JournalRecord::Receipt(_) | JournalRecord::Cluster(_) => {}
+        }
+        Ok(())
+    }
+
+    fn add_receipt(&mut self, mut receipt: Receipt) -> Result<(), RestoreError> {
+        let Invoice { hash, add_index, decision_index, settle_index, .. } = receipt.invoice;
+        let numbers = receipt.events.keys().copied().chain([add_index, decision_index, settle_index]);
+        self.highest_number = numbers.fold(self.highest_number, u64::max);
+        if receipt.origin.generation == self.backup.generation {
+            self.highest_settle_index = self.highest_settle_index.max(settle_index);
+        }
+        if let Some(mut other) = self.scratch.get::<Receipt>(RECEIPTS, &hash.0)? {
+            if precedence(&other) > precedence(&receipt) {
+                std::mem::swap(&mut other, &mut receipt);
+            }
+            if other.invoice.state.is_decided() && !is_same_payment(&other.invoice, &receipt.invoice) {
+                self.conflicts.insert(hash);
+            }
+            receipt.events.extend(other.events);
+            receipt.offered.extend(other.offered);
+        }
+        self.scratch.put(RECEIPTS, &hash.0, &receipt)
+    }
+}
+
+/// A settle decision outranks every version without one, even a later version from a restore that lacked it.
+fn precedence(receipt: &Receipt) -> (bool, bool, RecordOrigin) {
+    let state = receipt.invoice.state;
+    (state.is_decided(), matches!(state, InvoiceState::Settled | InvoiceState::Partial), receipt.origin)
+}
+
+/// Returns whether two versions of an invoice have a part in common.
+pub(super) fn is_same_payment(one: &Invoice, other: &Invoice) -> bool {
+    one.set.as_ref().zip(other.set.as_ref()).is_some_and(|(one, other)| !one.parts.is_disjoint(&other.parts))
+}

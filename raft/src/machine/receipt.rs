@@ -1,0 +1,129 @@
+//! The records that replicas write to the proxies' journals, from which a restore recovers payments.
+//!
+//! This is a stored format, encoded by position: only append new variants to [`JournalRecord`].
+
+use super::archive::ArchivedInvoice;
+use super::model::{Event, EventKind, Htlc, Invoice};
+use super::parts::Part;
+use super::settle_index::SettleModeChange;
+use super::state::State;
+use crate::types::{BlockHeight, CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// One record of a journal, before it is encrypted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JournalRecord {
+    /// A version of an invoice.
+    Receipt(Box<Receipt>),
+    /// The cluster that writes the journal.
+    Cluster(ClusterRecord),
+}
+
+impl JournalRecord {
+    /// Encodes the record.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_stdvec(self).expect("serializing a journal record should not fail")
+    }
+
+    /// Decodes a record. Returns `None` if a newer version wrote it.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        postcard::take_from_bytes(bytes).ok().filter(|(_, rest)| rest.is_empty()).map(|(record, _)| record)
+    }
+
+    /// Returns the point at which the record was read from the state.
+    #[must_use]
+    pub fn origin(&self) -> RecordOrigin {
+        match self {
+            Self::Receipt(receipt) => receipt.origin,
+            Self::Cluster(cluster) => cluster.origin,
+        }
+    }
+}
+
+/// A point in the history of a cluster and its restores. Later points compare greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RecordOrigin {
+    /// The log time.
+    pub time_ms: LogTimeMs,
+    /// The cluster's [`State::generation`].
+    pub generation: u64,
+    /// The index of the last applied entry.
+    pub index: LogIndex,
+}
+
+/// Everything that a restore needs to rebuild an invoice. A later receipt supersedes an earlier one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receipt {
+    /// The point at which the invoice had this version.
+    pub origin: RecordOrigin,
+    /// The invoice.
+    pub invoice: Invoice,
+    /// The HTLCs of its set, at all front nodes.
+    pub htlcs: Vec<Htlc>,
+    /// The details of its HTLCs.
+    pub parts: Vec<Part>,
+    /// Its recent changes of state, by sequence number.
+    pub events: BTreeMap<u64, Event>,
+    /// For a hold invoice: the HTLCs that the link is about to propose, each with its expiry.
+    pub offered: BTreeMap<CircuitKey, BlockHeight>,
+    pub(super) settle_mode: Option<SettleModeChange>,
+}
+
+/// Lets a restore learn of the front nodes and the other restores that are newer than its backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterRecord {
+    /// The point at which this was true.
+    pub origin: RecordOrigin,
+    /// The alias of each front node.
+    pub front_nodes: BTreeMap<NodePubkey, String>,
+    /// Whether the cluster comes from a restore with gaps.
+    pub has_gaps: bool,
+}
+
+impl State {
+    /// Returns the point that this state has reached.
+    #[must_use]
+    pub fn origin(&self) -> RecordOrigin {
+        RecordOrigin { time_ms: self.time_ms(), generation: self.generation(), index: self.applied().index }
+    }
+
+    /// Describes this cluster for the journals.
+    #[must_use]
+    pub fn cluster_record(&self) -> ClusterRecord {
+        let front_nodes = self.front_nodes().map(|front| (front.node, front.alias.clone())).collect();
+        ClusterRecord { origin: self.origin(), front_nodes, has_gaps: !self.restore_gaps().is_empty() }
+    }
+
+    /// Returns the receipt of an in-memory invoice.
+    #[must_use]
+    pub fn receipt(&self, hash: &PaymentHash) -> Option<Receipt> {
+        let invoice = self.invoice(hash)?.clone();
+        let keys = invoice.set.iter().flat_map(|set| &set.parts);
+        let htlcs = keys.filter_map(|key| self.htlc(key)).cloned().collect();
+        Some(self.receipt_of(self.origin(), ArchivedInvoice { invoice, htlcs }, self.parts_of(hash).to_vec()))
+    }
+
+    /// Returns the receipt of an invoice that was read at `origin`, with those of its events that are still in memory.
+    pub(crate) fn receipt_of(&self, origin: RecordOrigin, found: ArchivedInvoice, parts: Vec<Part>) -> Receipt {
+        let ArchivedInvoice { invoice, htlcs } = found;
+        let accepted_at_ms = invoice.set.as_ref().map_or(0, |set| set.accepted_at_ms);
+        let times = [invoice.created_at_ms, accepted_at_ms, invoice.decided_at_ms, invoice.finalized_at_ms];
+        let events = BTreeSet::from(times)
+            .into_iter()
+            .flat_map(|time_ms| self.events_at(time_ms))
+            .filter(|event| event.hash == invoice.hash)
+            .filter(|event| !matches!(event.kind, EventKind::HtlcJoined { .. } | EventKind::HtlcFinal { .. }))
+            .map(|event| (event.sequence, event.clone()))
+            .collect();
+        let settle_mode = self.settle_mode_of(&invoice).copied();
+        Receipt { origin, invoice, htlcs, parts, events, offered: BTreeMap::new(), settle_mode }
+    }
+
+    fn events_at(&self, time_ms: LogTimeMs) -> impl Iterator<Item = &Event> {
+        let first = self.core.events.partition_point(|event| event.time_ms < time_ms);
+        self.core.events.range(first..).take_while(move |event| event.time_ms == time_ms)
+    }
+}

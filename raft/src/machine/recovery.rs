@@ -1,0 +1,225 @@
+//! What a restored cluster remembers about the clusters before it, from feature level 12 on.
+//!
+//! Each restore starts a *generation*. Its indexes and sequence numbers start above those of every earlier generation,
+//! and its stateless invoices carry its [`RestoreMark`].
+//!
+//! * `install` puts the invoices from the journals into a backup's state, before the new cluster starts.
+//! * `earlier_invoices` has the rules for HTLCs that pay an invoice of an earlier generation.
+
+mod earlier_invoices;
+mod install;
+
+pub(super) use earlier_invoices::Admission;
+pub(crate) use install::InvoiceNumbers;
+
+use super::model::InvoiceTerms;
+use super::reply::{Reply, invalid};
+use super::state::State;
+use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, PaymentHash, PaymentSecret};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU8;
+
+/// The maximum number of pending HTLCs in one entry. Keeps an entry below the log store's 7 KB limit.
+pub const PENDING_PER_ENTRY_MAX: usize = 100;
+
+/// The snapshot section of a restored cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Recovery {
+    /// The restores that led to this state, oldest first.
+    generations: Vec<Generation>,
+    /// The invoices from before this generation accept no new payment. 0 if all do.
+    voided_before: u64,
+    gaps: Vec<RestoreGap>,
+    are_gaps_accepted: bool,
+    /// The front nodes that no replica has checked since the restore, with the cursors of their journals at that time.
+    unchecked: BTreeMap<NodePubkey, Vec<Vec<u8>>>,
+    /// The HTLCs that an earlier generation may have accepted and that LND has not replayed yet, with their expiries.
+    pending: BTreeMap<PaymentHash, BTreeMap<CircuitKey, BlockHeight>>,
+    /// The hold invoices that exist only for the sake of such HTLCs.
+    revived: BTreeSet<PaymentHash>,
+    /// The lowest block height in the backup.
+    backup_height: BlockHeight,
+    /// The sequence number of the last event that was pruned since the first restore.
+    last_pruned_event: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Generation {
+    /// All numbers of this generation are higher.
+    base: u64,
+    mark: RestoreMark,
+    /// The sequence number of the last event in the backup.
+    backup_event: u64,
+    /// The sequence number of the last event in the backup or the journals.
+    recovered_event: u64,
+}
+
+/// The 24 random bits that identify a generation in the payment secrets of its stateless invoices.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreMark {
+    /// The value of [`InvoiceTerms::key_epoch`], which is 0 in a cluster that was never restored.
+    pub key_epoch: NonZeroU8,
+    /// The first bytes of the payment secret.
+    pub prefix: [u8; 2],
+}
+
+impl RestoreMark {
+    fn is_on(self, terms: &InvoiceTerms, secret: &PaymentSecret) -> bool {
+        terms.key_epoch == self.key_epoch.get() && secret.0.starts_with(&self.prefix)
+    }
+}
+
+/// A period for which a restore may lack payments.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreGap {
+    /// The front node, or `None` if it is unknown.
+    pub node: Option<NodePubkey>,
+    /// The front node's alias.
+    pub alias: String,
+    /// The start of the period.
+    pub from_ms: LogTimeMs,
+    /// The end of the period.
+    pub to_ms: LogTimeMs,
+    /// The cause, for operators.
+    pub cause: String,
+}
+
+/// An incoming HTLC that a front node lists as pending.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingHtlc {
+    /// The incoming channel.
+    pub chan_id: u64,
+    /// The index of the HTLC in that channel.
+    pub htlc_id: u64,
+    /// The payment hash.
+    pub hash: PaymentHash,
+    /// The CLTV expiry.
+    pub expiry: BlockHeight,
+}
+
+/// A step that completes a restore. Each is idempotent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RecoveryCommand {
+    /// Records HTLCs that were pending when the cluster first reached a front node with a gap.
+    NotePending {
+        /// The front node.
+        node: NodePubkey,
+        /// The HTLCs, at most [`PENDING_PER_ENTRY_MAX`].
+        htlcs: Vec<PendingHtlc>,
+    },
+    /// Lets a front node receive payments of earlier invoices.
+    FinishCheck {
+        /// The front node.
+        node: NodePubkey,
+        /// The current cursor of its journal, if it was read.
+        cursor: Option<Vec<u8>>,
+    },
+    /// Lets subscribers resume across the gaps, at an operator's request.
+    AcceptGaps,
+}
+
+impl Recovery {
+    pub(super) fn is_empty(&self) -> bool {
+        self.generations.is_empty()
+    }
+
+    pub(super) fn note_pruned_event(&mut self, sequence: u64) {
+        if !self.is_empty() {
+            self.last_pruned_event = sequence;
+        }
+    }
+}
+
+impl State {
+    /// Returns the number above which the latest restore continued all indexes and sequence numbers, or 0.
+    #[must_use]
+    pub fn generation(&self) -> u64 {
+        self.recovery.generations.last().map_or(0, |generation| generation.base)
+    }
+
+    /// Returns the mark that new stateless invoices must carry.
+    #[must_use]
+    pub fn restore_mark(&self) -> Option<RestoreMark> {
+        self.recovery.generations.last().map(|generation| generation.mark)
+    }
+
+    /// Returns the periods for which the restore may lack payments.
+    #[must_use]
+    pub fn restore_gaps(&self) -> &[RestoreGap] {
+        &self.recovery.gaps
+    }
+
+    /// Returns the gaps of the restore, unless an operator has accepted them.
+    #[must_use]
+    pub fn unaccepted_gaps(&self) -> &[RestoreGap] {
+        if self.recovery.are_gaps_accepted { &[] } else { &self.recovery.gaps }
+    }
+
+    /// Returns whether the restore may lack payments of this front node.
+    #[must_use]
+    pub fn has_gap_at(&self, node: &NodePubkey) -> bool {
+        self.recovery.gaps.iter().any(|gap| gap.node.is_none_or(|known| known == *node))
+    }
+
+    /// Returns whether this front node waits for [`RecoveryCommand::FinishCheck`].
+    #[must_use]
+    pub fn awaits_check(&self, node: &NodePubkey) -> bool {
+        self.recovery.unchecked.contains_key(node)
+    }
+
+    /// Returns whether events were pruned between `after` and `next`, the first event that is kept after it. A restore
+    /// also skips sequence numbers.
+    #[must_use]
+    pub fn are_events_pruned(&self, after: u64, next: u64) -> bool {
+        let Recovery { generations, last_pruned_event, .. } = &self.recovery;
+        next > after.saturating_add(1)
+            && generations.first().is_none_or(|first| after < first.backup_event.max(*last_pruned_event))
+    }
+
+    /// Returns an upper bound for the number of events after a sequence number, which is exact within a generation.
+    #[must_use]
+    pub fn event_count_after(&self, after: u64) -> u64 {
+        let skipped = |one: &Generation| one.base.saturating_sub(one.recovered_event.max(after));
+        let numbers = self.core.last_event.saturating_sub(after);
+        self.recovery.generations.iter().map(skipped).fold(numbers, u64::saturating_sub)
+    }
+
+    pub(super) fn execute_recovery(&mut self, command: &RecoveryCommand) -> Reply {
+        match command {
+            RecoveryCommand::NotePending { htlcs, .. } if htlcs.len() > PENDING_PER_ENTRY_MAX => {
+                return invalid(format!("more than {PENDING_PER_ENTRY_MAX} in one entry"));
+            }
+            RecoveryCommand::NotePending { node, htlcs } if self.awaits_check(node) => {
+                for htlc in htlcs {
+                    let key = CircuitKey { node: *node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
+                    self.expect_replay(htlc.hash, key, htlc.expiry);
+                }
+            }
+            RecoveryCommand::NotePending { .. } => {}
+            RecoveryCommand::FinishCheck { node, cursor } => self.finish_check(*node, cursor.as_ref()),
+            RecoveryCommand::AcceptGaps if self.recovery.gaps.is_empty() => {
+                return invalid("this cluster does not come from a restore with gaps");
+            }
+            RecoveryCommand::AcceptGaps => self.recovery.are_gaps_accepted = true,
+        }
+        Reply::Done
+    }
+
+    /// A cursor that has changed since the restore shows that another cluster may have received payments since then.
+    fn finish_check(&mut self, node: NodePubkey, cursor: Option<&Vec<u8>>) {
+        let Some(read) = self.recovery.unchecked.remove(&node) else { return };
+        if read.is_empty() || cursor.is_none_or(|cursor| read.contains(cursor)) {
+            return;
+        }
+        self.recovery.gaps.push(RestoreGap {
+            node: Some(node),
+            alias: self.front_node(&node).map(|front| front.alias.clone()).unwrap_or_default(),
+            from_ms: self.restored().map_or(0, |restored| restored.time_ms),
+            to_ms: self.core.time_ms,
+            cause: "the journal changed after the restore read it, so all earlier invoices are refused".into(),
+        });
+        self.recovery.are_gaps_accepted = false;
+        self.refuse_earlier_invoices();
+    }
+}

@@ -1,0 +1,126 @@
+//! The rules for HTLCs that pay an invoice from before a restore.
+//!
+//! * A stateless invoice of a generation that is not an ancestor of this one is refused, because it may be paid.
+//! * After `--void-open`, every earlier invoice is refused.
+//! * Neither applies to a *pending* HTLC of a hold invoice: one that a journal names, or that was already on a channel
+//!   of a node with a gap. The application may have paid out, so the invoice is accepted again, even if it is unknown
+//!   or has expired since.
+
+use crate::machine::command::HtlcOffer;
+use crate::machine::model::{DetailsCause, Invoice, InvoiceKind, InvoiceState, LND_INTERCEPT_DELTA};
+use crate::machine::offer::is_on_chain;
+use crate::machine::state::State;
+use crate::mutant::{Mutant, planted};
+use crate::types::{BlockHeight, CircuitKey, PaymentHash};
+
+/// How a restored cluster treats an HTLC that is not in its state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::machine) enum Admission {
+    /// The usual checks apply.
+    Regular,
+    /// An earlier generation may have accepted the HTLC, at this height or later.
+    PendingHold(BlockHeight),
+    /// The front node has not been checked since the restore.
+    Wait,
+    Refused(DetailsCause),
+}
+
+impl State {
+    pub(in crate::machine) fn admission(&self, key: &CircuitKey, offer: &HtlcOffer) -> Admission {
+        if self.recovery.is_empty() {
+            return Admission::Regular;
+        }
+        let (hash, invoice) = (&offer.hash, self.known_invoice(&offer.hash));
+        let generation = self.generation_of(offer, invoice);
+        if generation == Some(self.generation()) || invoice.is_some_and(|one| one.state != InvoiceState::Open) {
+            return Admission::Regular;
+        }
+        if self.awaits_check(&key.node) {
+            return Admission::Wait;
+        }
+        let has_gap = self.has_gap_at(&key.node);
+        // LND does not list the HTLCs of a closed channel.
+        let is_pending = self.recovery.pending.get(hash).is_some_and(|keys| keys.contains_key(key))
+            || (has_gap && is_on_chain(offer));
+        let is_hold = invoice.map_or(offer.terms.kind == InvoiceKind::Hold, Invoice::needs_preimage);
+        if is_pending && is_hold && !planted(Mutant::RestoreForgetsHolds) {
+            return Admission::PendingHold(self.recovery.backup_height);
+        }
+        let completes_earlier_set = self.is_protected(hash) && (is_pending || !has_gap);
+        match generation {
+            _ if planted(Mutant::RestoreVoidsNothing) => Admission::Regular,
+            None => Admission::Refused(DetailsCause::UnknownInvoice),
+            Some(base) if base >= self.recovery.voided_before || completes_earlier_set => Admission::Regular,
+            Some(_) => Admission::Refused(DetailsCause::Canceled),
+        }
+    }
+
+    /// Returns the generation that issued an invoice, if it is known to be this one or an ancestor.
+    fn generation_of(&self, offer: &HtlcOffer, invoice: Option<&Invoice>) -> Option<u64> {
+        let mut generations = self.recovery.generations.iter().rev();
+        if offer.terms.kind == InvoiceKind::Stateless {
+            let marked = generations.find(|one| one.mark.is_on(&offer.terms, &offer.secret));
+            return marked.map(|one| one.base).or_else(|| (offer.terms.key_epoch == 0).then_some(0));
+        }
+        let add_index = invoice.filter(|invoice| !self.recovery.revived.contains(&invoice.hash))?.add_index;
+        Some(generations.find(|one| one.base < add_index).map_or(0, |one| one.base))
+    }
+
+    /// Makes every invoice of an earlier generation refuse new payments.
+    pub(crate) fn refuse_earlier_invoices(&mut self) {
+        self.recovery.voided_before = self.generation();
+    }
+
+    /// Records that an earlier generation may have accepted this HTLC.
+    pub(crate) fn expect_replay(&mut self, hash: PaymentHash, key: CircuitKey, expiry: BlockHeight) {
+        if self.htlc(&key).is_none() {
+            self.recovery.pending.entry(hash).or_default().insert(key, expiry);
+        }
+    }
+
+    pub(in crate::machine) fn note_revived(&mut self, hash: PaymentHash) {
+        self.recovery.revived.insert(hash);
+    }
+
+    /// Forgets the pending HTLCs that LND has replayed, or that are too close to their expiry to be accepted.
+    pub(in crate::machine) fn forget_pending(&mut self) {
+        let mut pending = std::mem::take(&mut self.recovery.pending);
+        pending.retain(|_, keys| {
+            keys.retain(|key, expiry| {
+                let last = expiry.saturating_sub(LND_INTERCEPT_DELTA);
+                self.htlc(key).is_none() && self.lowest_fresh_height().is_none_or(|height| height < last)
+            });
+            !keys.is_empty()
+        });
+        self.recovery.pending = pending;
+    }
+
+    fn is_earlier_open_hold(&self, hash: &PaymentHash) -> bool {
+        !self.recovery.is_empty()
+            && self.invoice(hash).is_some_and(|invoice| {
+                let is_earlier = invoice.add_index < self.generation() || self.recovery.revived.contains(hash);
+                is_earlier && invoice.state == InvoiceState::Open && invoice.needs_preimage()
+            })
+    }
+
+    /// Returns whether this is an open hold invoice that an earlier generation may have accepted.
+    pub(in crate::machine) fn may_have_been_accepted(&self, hash: &PaymentHash) -> bool {
+        self.is_earlier_open_hold(hash)
+            && (self.recovery.pending.contains_key(hash) || !self.recovery.gaps.is_empty())
+    }
+
+    /// Returns whether LND may still replay parts of such an invoice, which must not expire or time out until then.
+    pub(in crate::machine) fn awaits_hold_parts(&self, hash: &PaymentHash) -> bool {
+        let is_being_checked = |node| self.front_node(node).is_some_and(|front| front.session.is_some());
+        self.may_have_been_accepted(hash)
+            && (self.recovery.pending.contains_key(hash)
+                || self.awaits_replays()
+                || self.recovery.unchecked.keys().any(is_being_checked))
+    }
+
+    /// Returns whether an open hold invoice keeps its parts that are on chain, because it may be accepted again.
+    pub(in crate::machine) fn keeps_on_chain_parts(&self, hash: &PaymentHash) -> bool {
+        self.awaits_hold_parts(hash)
+            || (self.is_earlier_open_hold(hash) && self.sets_of(hash).any(|set| set.sum_msat >= set.total_msat))
+    }
+}
