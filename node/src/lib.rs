@@ -73,6 +73,8 @@ pub mod proxy {
     pub use muxd_proxy::{
         HandoverChannel, Interceptor, ListenerKind, Proxy, ProxyConfig, ProxyError, Service, hand_over,
     };
+    #[doc(hidden)]
+    pub use muxd_proxy::{MemoryJournalDisk, check_journal_parsers, read_journal_directory};
 }
 
 /// The stateless validation of intercepted HTLCs.

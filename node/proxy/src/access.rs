@@ -3,13 +3,20 @@
 use bytes::Bytes;
 use http::HeaderMap;
 use muxd_front_node::{LndClient, LndError, NO_RECORDS, Refusal};
+use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::time::timeout;
+use subtle::ConstantTimeEq as _;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 /// The timeout for checking, when a replica connects, that LND stores final HTLC resolutions.
 const RESOLUTIONS_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a [`MacaroonCache`] trusts a check, and how many macaroons it holds.
+const CACHE_LIFETIME: Duration = Duration::from_secs(5);
+const CACHED_MAX: usize = 16;
 
 /// The macaroon caveats that restrict the client's IP address. LND would compare them with the proxy's address.
 const ADDRESS_CONDITIONS: [&[u8]; 2] = [b"ipaddr ", b"iprange "];
@@ -90,6 +97,28 @@ pub(super) async fn check(lnd: &LndClient, headers: &HeaderMap) -> Result<(), St
         ));
     }
     lnd.may_intercept(Bytes::from(macaroon)).await
+}
+
+/// The macaroons that recently passed [`check`], for calls that are too frequent to check each with LND.
+#[derive(Default)]
+pub(super) struct MacaroonCache(Mutex<VecDeque<(Vec<u8>, Instant)>>);
+
+impl MacaroonCache {
+    pub(super) async fn check(&self, lnd: &LndClient, headers: &HeaderMap) -> Result<(), Status> {
+        let given: Vec<_> = headers.get_all("macaroon").iter().collect();
+        let [macaroon] = given[..] else { return check(lnd, headers).await };
+        let is_valid = |(known, at): &(Vec<u8>, Instant)| {
+            at.elapsed() < CACHE_LIFETIME && known.ct_eq(macaroon.as_bytes()).into()
+        };
+        if self.0.lock().iter().any(is_valid) {
+            return Ok(());
+        }
+        check(lnd, headers).await?;
+        let mut cached = self.0.lock();
+        cached.push_front((macaroon.as_bytes().to_vec(), Instant::now()));
+        cached.truncate(CACHED_MAX);
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ impl StreamingService<ForwardHtlcInterceptResponse> for InterceptorHandler {
             let to = session.answers();
             let reading = async move {
                 while let Ok(Some(answer)) = answers.message().await {
-                    to.send(resolution_from_lnd(answer)).await;
+                    to.send(resolution_from_lnd(answer), None).await;
                 }
             };
             let offer = |message| match message {
@@ -132,9 +132,9 @@ fn owned(offer: SharedRequest) -> ForwardHtlcInterceptRequest {
 }
 
 async fn read_replica_messages(mut requests: Streaming<SitRequest>, to: ResponseSender) {
-    while let Ok(Some(SitRequest { word })) = requests.message().await {
+    while let Ok(Some(SitRequest { word, receipt })) = requests.message().await {
         match word {
-            Some(sit_request::Word::Answer(answer)) => to.send(resolution_from_lnd(answer)).await,
+            Some(sit_request::Word::Answer(answer)) => to.send(resolution_from_lnd(answer), receipt).await,
             Some(sit_request::Word::Claim(at)) => to.claim(at).await,
             // Ignore message types from newer versions.
             None => {}

@@ -48,6 +48,7 @@ impl ClnConfig {
             client_ca: self.client_ca.as_ref().map(|path| base.join(path)),
             firewall: super::firewall::FirewallConfig::default(),
             sending: None,
+            journal: None,
             cln: Some(Self { socket, credentials_dir: dir, client_ca: self.client_ca }),
         }
     }

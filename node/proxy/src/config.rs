@@ -2,6 +2,7 @@
 
 use super::cln::{ClnConfig, SOCKET_BYTES_MAX};
 use super::firewall::FirewallConfig;
+use super::journal::JournalConfig;
 use super::service::ListenerKind;
 use super::spending::SendingConfig;
 use muxd_common::config::{
@@ -83,6 +84,9 @@ pub struct LndConfig {
     /// The `[sending]` section, which is here for the same reason.
     #[serde(skip)]
     pub sending: Option<SendingConfig>,
+    /// The receipt journal, if it is enabled.
+    #[serde(skip)]
+    pub journal: Option<JournalConfig>,
     /// The `[cln]` section, if the node is Core Lightning. The other fields are then derived from it.
     #[serde(skip)]
     pub cln: Option<ClnConfig>,
@@ -162,6 +166,9 @@ impl ProxyConfig {
         let has_firewall = ["firewall", "firewall_limits"].iter().any(|name| given.contains_key(*name));
         let (firewall, mut wrong) =
             FirewallConfig::read(&mut reader, &mut given, file, config.cluster.is_some());
+        let dirs = (base, firewall.state_dir.as_path());
+        config.lnd.journal =
+            JournalConfig::read(&mut reader, &mut given, dirs, config.cluster.is_some(), &mut wrong);
         config.lnd.firewall = firewall;
         config.lnd.sending = given.contains_key("sending").then(|| reader.section(&mut given, "sending"));
         let (misread, replaced) = reader.finish(&given);

@@ -6,6 +6,7 @@
 //!
 //! * `routing` decides which client gets each HTLC and whose response counts. `slot` is the task that holds the slot.
 //! * `firewall` connects the HTLC firewall to its API, its files and LND's channel acceptor.
+//! * `journal` makes a receipt durable before each of the cluster's settles reaches the node.
 //! * `clients` serves the interceptor RPCs, and `access` authorizes callers.
 //! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client. `event_filter` hides the
 //!   cluster's settlements from other interceptors. `spending` caps the replicas' outgoing payments.
@@ -27,6 +28,7 @@ mod event_filter;
 mod firewall;
 mod hot_restart;
 mod http_server;
+mod journal;
 mod listener_tls;
 mod passthrough;
 mod routing;
@@ -41,6 +43,7 @@ mod upstream;
 pub use config::{FILES_OF_LND, Interceptor, ProxyConfig};
 pub use hot_restart::{HandoverChannel, hand_over, own_command};
 pub use http_server::serve_liveness;
+pub use journal::{MemoryJournalDisk, check_journal_parsers, read_journal_directory};
 pub use run::{Proxy, ProxyError};
 pub use service::{ListenerKind, Service};
 pub use standby::{ParentProcess, StandbyMode, become_active, supervise};

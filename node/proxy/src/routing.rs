@@ -328,6 +328,21 @@ impl HtlcRouter {
         self.with_firewall(now, |firewall| firewall.tick(now));
     }
 
+    pub(super) fn is_of_cluster(&self, client: ClientId) -> bool {
+        matches!(self.clients.get(&client), Some(ClientRole::Replica { .. } | ClientRole::Exclusive))
+    }
+
+    /// Removes the SETTLE response that the last event caused from the outputs, if there is one.
+    pub(super) fn take_settle(&mut self) -> Option<Resolution> {
+        let is_settle = |output: &mut RouterOutput| {
+            matches!(output, RouterOutput::Answer(Resolution { action: HtlcAction::Settle(_), .. }))
+        };
+        match self.outputs.extract_if(.., is_settle).next()? {
+            RouterOutput::Answer(settle) => Some(settle),
+            _ => None,
+        }
+    }
+
     /// Counts the connected clients in this role. All of the cluster's clients count as the same role.
     pub(super) fn clients_as(&self, role: ClientRole) -> usize {
         let is_same = |other: &&ClientRole| match (role, other) {

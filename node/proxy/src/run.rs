@@ -4,6 +4,7 @@ use super::config::{LndConfig, ProxyConfig};
 use super::firewall::FirewallSetup;
 use super::hot_restart::HandoverChannel;
 use super::http_server;
+use super::journal::Journal;
 use super::listener_tls::ListenerTls;
 use super::service::{ListenerKind, Service};
 use metrics_exporter_prometheus::PrometheusHandle;
@@ -102,7 +103,8 @@ impl Proxy {
         let stop = CancellationToken::new();
         let has_cluster = config.cluster.is_some();
         let firewall = FirewallSetup::load(&config.lnd.firewall, has_cluster);
-        let service = Service::start(lnd, &config.interceptors, has_cluster, firewall, stop.clone())
+        let journal = config.lnd.journal.as_ref().map(|journal| Journal::in_directory(journal, stop.clone()));
+        let service = Service::start(lnd, &config.interceptors, has_cluster, firewall, journal, stop.clone())
             .with_remote_unlock(config.lnd.allow_remote_unlock)
             .with_sending(config.lnd.sending.clone());
         let pages = http_server::serve(http, metrics, service.slot_status());
@@ -152,6 +154,7 @@ impl Proxy {
 
     /// Closes all streams. LND keeps holding the HTLCs that it has delivered.
     pub async fn stop(mut self) {
+        self.service.close_journal().await;
         // Close the duplicate descriptors, so that no client can connect to a port that is no longer served.
         self.ports = Arc::default();
         self.stop.cancel();

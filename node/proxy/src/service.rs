@@ -3,6 +3,7 @@
 use super::config::Interceptor;
 use super::console::with_console;
 use super::firewall::{FirewallHandle, FirewallSetup};
+use super::journal::{self, Journal, MemoryJournalDisk};
 use super::passthrough::{self, Passthrough};
 use super::routing::WaitPolicy;
 use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
@@ -29,12 +30,13 @@ pub struct Service {
     slot: InterceptorSlotHandle,
     passthrough: Passthrough,
     firewall: FirewallHandle,
+    journal: Option<Arc<Journal>>,
     has_cluster: bool,
     serves_others: bool,
 }
 
 impl Service {
-    /// Starts the service for a cluster and an LND that is reached through `net`.
+    /// Starts the service for a cluster and an LND that is reached through `net`. It has no receipt journal.
     #[must_use]
     pub fn beside(
         net: Arc<dyn LndNet>,
@@ -48,8 +50,24 @@ impl Service {
             interceptors,
             true,
             FirewallSetup::default(),
+            None,
             stop,
         )
+    }
+
+    /// Like [`Self::beside`], with a receipt journal on a simulated disk. Cancelling `stop` counts as a crash.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn beside_with_journal(
+        net: Arc<dyn LndNet>,
+        endpoint: &EndpointConfig,
+        macaroon: PathBuf,
+        interceptors: &[Interceptor],
+        disk: MemoryJournalDisk,
+        stop: CancellationToken,
+    ) -> Self {
+        let (lnd, journal) = (LocalLnd::new(net, endpoint, macaroon), Journal::in_memory(disk, stop.clone()));
+        Self::start((lnd, None), interceptors, true, FirewallSetup::default(), Some(journal), stop)
     }
 
     pub(super) fn start(
@@ -57,6 +75,7 @@ impl Service {
         interceptors: &[Interceptor],
         has_cluster: bool,
         firewall: FirewallSetup,
+        journal: Option<Arc<Journal>>,
         stop: CancellationToken,
     ) -> Self {
         let named = interceptors.iter().map(|interceptor| {
@@ -68,11 +87,18 @@ impl Service {
         });
         let listener = lnd.listener();
         let rules = (firewall.rules.clone(), firewall.epoch);
-        let slot =
-            InterceptorSlotHandle::start(lnd, named.collect(), has_cluster, client, rules, stop.clone());
+        let slot = InterceptorSlotHandle::start(
+            lnd,
+            named.collect(),
+            has_cluster,
+            client,
+            rules,
+            journal.clone(),
+            stop.clone(),
+        );
         let firewall = FirewallHandle::start(slot.clone(), firewall, has_cluster, stop);
         let passthrough = Passthrough::new(listener, slot.slot_status());
-        Self { slot, passthrough, firewall, has_cluster, serves_others: !interceptors.is_empty() }
+        Self { slot, passthrough, firewall, journal, has_cluster, serves_others: !interceptors.is_empty() }
     }
 
     /// Sets whether other hosts may call LND's `WalletUnlocker`.
@@ -94,6 +120,8 @@ impl Service {
         passthrough.hides_cluster_settlements = self.has_cluster && side != ListenerKind::Cluster;
         passthrough.cap = passthrough.cap.filter(|_| side == ListenerKind::Cluster);
         let routes = passthrough::router(self.slot.clone(), (side, self.serves_others), passthrough);
+        let journal = self.journal.clone().filter(|_| side == ListenerKind::Cluster);
+        let routes = routes.merge(journal::routes(journal, self.slot.clone()));
         routes.merge(self.firewall.routes(side == ListenerKind::Cluster)).into()
     }
 
@@ -105,6 +133,13 @@ impl Service {
     /// Releases LND's interceptor slot permanently.
     pub(super) async fn resign(&self) {
         self.slot.resign().await;
+    }
+
+    /// Closes the journal gracefully. The cluster's settles no longer reach the node.
+    pub(super) async fn close_journal(&self) {
+        if let Some(journal) = &self.journal {
+            journal.close().await;
+        }
     }
 
     pub(super) fn slot_status(&self) -> watch::Receiver<InterceptorSlotStatus> {

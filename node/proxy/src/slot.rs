@@ -8,8 +8,10 @@ mod notifications;
 mod retries;
 mod task;
 
+use super::journal::Journal;
 use super::routing::{ClientId, ClientRole, HtlcRouter, SharedRequest, WaitPolicy};
 use super::telemetry::ProxyMetrics;
+use mux_proto::mux::proxy::v1::SealedRecord;
 use mux_raft::types::LogIndex;
 use muxd_firewall::Firewall;
 use muxd_firewall::rules::Rules;
@@ -55,8 +57,8 @@ enum SlotTaskEvent {
         role: ClientRole,
         reply: oneshot::Sender<Result<ClientSession, Status>>,
     },
-    /// A client's response, and the time at which it arrived.
-    Answered(ClientId, Result<Resolution, Status>, Instant),
+    /// A client's response, its receipt, and the time at which it arrived.
+    Answered(ClientId, Result<Resolution, Status>, Option<SealedRecord>, Instant),
     Claimed(ClientId, LogIndex),
     Left(ClientId),
     Firewall(FirewallCall),
@@ -109,6 +111,7 @@ impl InterceptorSlotHandle {
         has_cluster: bool,
         client: Option<LndClient>,
         (rules, epoch): (Rules, Duration),
+        journal: Option<Arc<Journal>>,
         stop: CancellationToken,
     ) -> Self {
         let (events, input) = mpsc::channel(EVENTS_MAX);
@@ -130,6 +133,8 @@ impl InterceptorSlotHandle {
             logged_errors: LoggedErrors::default(),
             settles_since: None,
             metrics: ProxyMetrics::new(names),
+            journal,
+            attached_replicas: 0,
         };
         let task = Box::pin(task.run(lnd, client, input));
         tokio::spawn(async move { stop.run_until_cancelled(task).await });
@@ -196,9 +201,9 @@ pub(super) struct ResponseSender {
 }
 
 impl ResponseSender {
-    pub(super) async fn send(&self, answer: Result<Resolution, Status>) {
+    pub(super) async fn send(&self, answer: Result<Resolution, Status>, receipt: Option<SealedRecord>) {
         // Sending fails only while the proxy shuts down, and LND then replays the HTLC.
-        let _ = self.events.send(SlotTaskEvent::Answered(self.id, answer, Instant::now())).await;
+        let _ = self.events.send(SlotTaskEvent::Answered(self.id, answer, receipt, Instant::now())).await;
     }
 
     /// Reports the Raft log index at which this replica became the link owner.

@@ -156,7 +156,7 @@ impl ReplicaStream {
     }
 
     async fn say(&self, word: sit_request::Word) {
-        self.requests.send(SitRequest { word: Some(word) }).await.unwrap();
+        self.requests.send(SitRequest { word: Some(word), receipt: None }).await.unwrap();
     }
 
     async fn hear(&mut self) -> Result<sit_response::Word, Status> {

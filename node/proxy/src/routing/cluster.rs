@@ -43,9 +43,7 @@ impl HtlcRouter {
 
     /// Returns whether this client is a replica other than the active one.
     pub(super) fn is_replaced(&self, client: ClientId) -> bool {
-        let is_of_cluster =
-            matches!(self.clients.get(&client), Some(ClientRole::Replica { .. } | ClientRole::Exclusive));
-        is_of_cluster && self.served() != Some(client) && !planted(Mutant::ProxyHearsReplaced)
+        self.is_of_cluster(client) && self.served() != Some(client) && !planted(Mutant::ProxyHearsReplaced)
     }
 
     /// Notifies both replicas if the active replica has changed, and delivers the cluster's HTLCs to the new one.

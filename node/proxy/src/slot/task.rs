@@ -9,7 +9,8 @@ use super::{
     ClientMessage, ClientSession, CloseReason, EVENTS_MAX, InterceptorSlotStatus, LACKS_EVENTS, OFFERS_MAX,
     SlotTaskEvent, lnd_unavailable,
 };
-use crate::routing::{ClientId, HtlcRouter, RouterOutput, SharedRequest};
+use crate::journal::Journal;
+use crate::routing::{ClientId, ClientRole, HtlcRouter, RouterOutput, SharedRequest};
 use crate::telemetry::ProxyMetrics;
 use bytes::Bytes;
 use muxd_firewall::Firewall;
@@ -46,6 +47,9 @@ pub(super) struct SlotTask {
     /// The time at which the slot was acquired. It is cleared after [`SETTLED_AFTER`].
     pub(super) settles_since: Option<Instant>,
     pub(super) metrics: ProxyMetrics,
+    pub(super) journal: Option<Arc<Journal>>,
+    /// The number of the cluster's clients that was last reported to the journal.
+    pub(super) attached_replicas: usize,
 }
 
 /// A connection to LND, with its interceptor stream (open or being opened) and its notifications.
@@ -126,8 +130,8 @@ impl SlotTask {
                         return;
                     }
                     Some(event) => {
-                        let is_held = up.as_ref().is_some_and(|up| up.stream.held);
-                        self.event(event, is_held);
+                        let stream = up.as_ref().map(|up| &up.stream);
+                        self.event(event, stream.is_some_and(|up| up.held), stream.map(|up| &up.answers));
                     }
                     None => return,
                 },
@@ -174,11 +178,23 @@ impl SlotTask {
     /// against which new HTLCs are recognized, must be requested only after this.
     fn held(&mut self, up: &mut Option<LndConnection>) {
         if let Some(up) = up {
-            self.metrics.slot_held(true);
+            self.report_slot(true);
             self.settles_since = Some(Instant::now());
             up.stream.held = true;
             up.slot_held.notify_one();
             self.status_sender.send_replace(InterceptorSlotStatus::Held);
+        }
+    }
+
+    fn report_slot(&mut self, is_held: bool) {
+        self.metrics.slot_held(is_held);
+        self.journal.iter().for_each(|journal| journal.set_slot_held(is_held));
+    }
+
+    fn report_replicas(&mut self) {
+        let count = self.router.clients_as(ClientRole::Exclusive);
+        if std::mem::replace(&mut self.attached_replicas, count) != count {
+            self.journal.iter().for_each(|journal| journal.set_attached_replicas(count));
         }
     }
 
@@ -211,7 +227,7 @@ impl SlotTask {
 
     /// Records that the slot is not held. Each distinct error is logged once, even if several alternate.
     fn record_not_held(&mut self, error: &LndError) {
-        self.metrics.slot_held(false);
+        self.report_slot(false);
         self.settles_since = None;
         let why = match error {
             LndError::Refused(_) => InterceptorSlotStatus::Refused(error.to_string()),
@@ -254,7 +270,7 @@ impl SlotTask {
         }
     }
 
-    fn event(&mut self, event: SlotTaskEvent, is_held: bool) {
+    fn event(&mut self, event: SlotTaskEvent, is_held: bool, answers: Option<&AnswerSender>) {
         let now = self.now();
         match event {
             SlotTaskEvent::Attach { role, reply } => {
@@ -271,8 +287,20 @@ impl SlotTask {
                 // If the client has already disconnected, dropping the session detaches it.
                 let _ = reply.send(session);
             }
-            SlotTaskEvent::Answered(client, answer, came) => {
+            SlotTaskEvent::Answered(client, answer, receipt, came) => {
                 self.router.answered(now, client, answer);
+                // The router has finished with the HTLC, so the settle no longer depends on its client. It is bound to
+                // the current stream, because LND replays the HTLC on the next one.
+                if let (Some(journal), Some(answers)) = (&self.journal, answers)
+                    && self.router.is_of_cluster(client)
+                    && let Some(settle) = self.router.take_settle()
+                {
+                    let answers = answers.clone();
+                    journal.settle(receipt, move || {
+                        ProxyMetrics::answered(&settle.action);
+                        answers.send(settle);
+                    });
+                }
                 ProxyMetrics::record_latency(came);
             }
             SlotTaskEvent::Claimed(client, at) => self.router.claimed(client, at),
@@ -292,7 +320,7 @@ impl SlotTask {
         loop {
             let outputs = self.router.take_outputs();
             if outputs.is_empty() {
-                return;
+                return self.report_replicas();
             }
             for output in outputs {
                 match output {
@@ -356,7 +384,7 @@ async fn next_input(up: &mut Option<LndConnection>) -> Option<LndInput> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routing::{ClientRole, WaitPolicy};
+    use crate::routing::WaitPolicy;
     use muxd_lightning::htlc::{HtlcId, HtlcRequest};
     use tonic::Code;
 
@@ -384,6 +412,8 @@ mod tests {
             logged_errors: LoggedErrors::default(),
             settles_since: None,
             metrics: ProxyMetrics::new(Vec::new()),
+            journal: None,
+            attached_replicas: 0,
         }
     }
 
@@ -407,7 +437,7 @@ mod tests {
         let mut task = task(events);
         let mut attach = |index| {
             let (reply, mut attached) = oneshot::channel();
-            task.event(SlotTaskEvent::Attach { role: ClientRole::Interceptor(index), reply }, true);
+            task.event(SlotTaskEvent::Attach { role: ClientRole::Interceptor(index), reply }, true, None);
             attached.try_recv().unwrap().unwrap()
         };
         let (slow, mut quick) = (attach(0), attach(1));

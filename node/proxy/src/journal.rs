@@ -1,0 +1,108 @@
+//! The receipt journal, from which a restore recovers the payments that are newer than its backup.
+//!
+//! * `queue` holds what waits for the disk, and decides when to stop waiting. `task` passes its batches to `store`.
+//! * `store` writes the files, `startup` finds out what they contain, and `reader` reads their records.
+//! * `segment` and `manifest` are the two file formats. `gaps` lists the periods that may lack receipts.
+//! * `disk` accesses the directory, `memory` simulates one, and `volatility` detects storage that does not last.
+//! * `api` serves the journal, `config` reads `[journal]`, and `retention` applies its limits.
+//! * `telemetry` records the metrics.
+
+mod api;
+mod config;
+mod disk;
+mod gaps;
+mod manifest;
+mod memory;
+mod queue;
+mod reader;
+mod retention;
+mod segment;
+mod startup;
+mod store;
+mod task;
+mod telemetry;
+#[cfg(test)]
+mod tests;
+mod volatility;
+
+pub(super) use api::routes;
+pub(super) use config::JournalConfig;
+pub use memory::MemoryJournalDisk;
+pub use reader::read_journal_directory;
+pub use segment::check_journal_parsers;
+
+use disk::{Directory, Disk};
+use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord, UpdateJournalRequest};
+use parking_lot::Mutex;
+use queue::WriteQueue;
+use retention::Limits;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+/// How long a graceful shutdown waits for the last write.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A running journal. No method blocks on the disk.
+pub(super) struct Journal {
+    disk: Arc<dyn Disk>,
+    queue: Mutex<WriteQueue>,
+    has_work: Notify,
+    /// Cancelled when the task has exited.
+    exited: CancellationToken,
+}
+
+impl Journal {
+    /// Starts the journal in its directory. Cancelling `stop` without [`Self::close`] counts as a crash.
+    pub(super) fn in_directory(config: &JournalConfig, stop: CancellationToken) -> Arc<Self> {
+        Self::start(Arc::new(Directory::new(config.dir.clone())), config.limits, stop)
+    }
+
+    pub(super) fn in_memory(disk: MemoryJournalDisk, stop: CancellationToken) -> Arc<Self> {
+        Self::start(Arc::new(disk), Limits::default(), stop)
+    }
+
+    fn start(disk: Arc<dyn Disk>, limits: Limits, stop: CancellationToken) -> Arc<Self> {
+        let queue = Mutex::new(WriteQueue::new(Arc::clone(&disk), limits));
+        let journal =
+            Arc::new(Self { disk, queue, has_work: Notify::new(), exited: CancellationToken::new() });
+        tokio::spawn(task::run(Arc::clone(&journal), limits, stop));
+        journal
+    }
+
+    /// Calls `send` once the receipt, or a gap in its place, is recorded. A closed journal drops the settle, and the
+    /// node then replays the HTLC to the next proxy.
+    pub(super) fn settle(&self, receipt: Option<SealedRecord>, send: impl FnOnce() + Send + 'static) {
+        self.change(|queue| queue.settle(receipt, Box::new(send)));
+    }
+
+    pub(super) fn set_slot_held(&self, is_held: bool) {
+        self.change(|queue| queue.set_slot_held(is_held));
+    }
+
+    pub(super) fn set_attached_replicas(&self, count: usize) {
+        self.change(|queue| queue.set_attached_replicas(u32::try_from(count).unwrap_or(u32::MAX)));
+    }
+
+    /// Writes what is queued and the idle mark, and unlocks the directory.
+    pub(super) async fn close(&self) {
+        self.change(WriteQueue::close);
+        if tokio::time::timeout(CLOSE_TIMEOUT, self.exited.cancelled()).await.is_err() {
+            tracing::warn!("cannot close the receipt journal, because its disk does not respond");
+        }
+    }
+
+    async fn update(&self, request: UpdateJournalRequest) -> Result<JournalStatus, Status> {
+        let (done, is_done) = oneshot::channel();
+        self.change(|queue| queue.update(request, Box::new(move || done.send(()).unwrap_or_default())));
+        is_done.await.map_err(|_| Status::unavailable("the proxy is shutting down"))?;
+        Ok(self.queue.lock().status())
+    }
+
+    fn change(&self, change: impl FnOnce(&mut WriteQueue)) {
+        change(&mut self.queue.lock());
+        self.has_work.notify_one();
+    }
+}

@@ -1,0 +1,57 @@
+//! The limits on the journal's age and size.
+
+use super::manifest::{Index, Segment};
+use mux_proto::mux::proxy::v1::JournalGap;
+use mux_proto::mux::proxy::v1::journal_gap::Kind;
+
+/// The size at which a segment is finished. A start reads the last segment, so this bounds the time of a takeover.
+const SEGMENT_BYTES: u64 = 4 << 20;
+
+/// A segment is also finished at this fraction of either limit, because only whole segments are removed.
+const SEGMENTS_PER_LIMIT: u64 = 16;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Limits {
+    pub(super) age_ms: u64,
+    pub(super) bytes: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { age_ms: 30 * 86_400_000, bytes: 1 << 30 }
+    }
+}
+
+impl Limits {
+    pub(super) fn is_full(self, segment: &Segment, now_ms: u64) -> bool {
+        segment.bytes >= SEGMENT_BYTES.min(self.bytes / SEGMENTS_PER_LIMIT)
+            || (segment.bytes > 0
+                && now_ms.saturating_sub(segment.from_ms) >= self.age_ms / SEGMENTS_PER_LIMIT)
+    }
+
+    /// Returns how many of the oldest segments must go. Nothing expires while the journal is idle, because the cluster
+    /// may be lost and about to be restored.
+    pub(super) fn excess(self, index: &Index, now_ms: u64, is_idle: bool) -> usize {
+        let mut size = index.size_bytes();
+        let must_go = |segment: &&Segment| {
+            let is_too_large = size > self.bytes;
+            size = size.saturating_sub(segment.bytes);
+            is_too_large || (!is_idle && now_ms.saturating_sub(segment.to_ms) > self.age_ms)
+        };
+        index.finished.iter().take_while(must_go).count()
+    }
+
+    /// Returns whether the records since the backup have reached half of a limit, or some of them were removed.
+    pub(super) fn needs_backup(
+        self,
+        index: &Index,
+        gaps: &[JournalGap],
+        backup_time_ms: u64,
+        now_ms: u64,
+    ) -> bool {
+        let uncovered = || index.segments().skip_while(|segment| segment.highest_time_ms <= backup_time_ms);
+        uncovered().next().is_some_and(|oldest| now_ms.saturating_sub(oldest.to_ms) > self.age_ms / 2)
+            || uncovered().map(|segment| segment.bytes).sum::<u64>() > self.bytes / 2
+            || gaps.iter().any(|gap| gap.kind() == Kind::Pruned && gap.covered_after_ms > backup_time_ms)
+    }
+}
