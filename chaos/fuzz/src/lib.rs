@@ -4,6 +4,7 @@
 //! run seeded mutations of these; `.ci/run fuzz` runs libFuzzer.
 
 pub mod backup;
+pub mod journal;
 pub mod macaroon;
 pub mod onion;
 pub mod plugin;
@@ -20,8 +21,9 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 5] = [
+pub const TARGETS: [Target; 6] = [
     Target { name: "backup", run: backup::run, seeds: backup::seeds },
+    Target { name: "journal", run: journal::run, seeds: journal::seeds },
     Target { name: "macaroon", run: macaroon::run, seeds: macaroon::seeds },
     Target { name: "onion", run: onion::run, seeds: onion::seeds },
     Target { name: "plugin", run: plugin::run, seeds: plugin::seeds },

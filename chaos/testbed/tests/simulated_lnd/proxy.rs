@@ -1,6 +1,7 @@
 //! `muxd proxy` between a simulated LND and its clients.
 
 mod access;
+mod journal;
 mod revoking;
 mod standby;
 
@@ -44,7 +45,8 @@ async fn start(node: &RunningNode) -> Proxy {
 
 /// Starts a proxy with three listeners: for the cluster, for "opener" and for "firewall".
 async fn launch(node: &RunningNode) -> Proxy {
-    let dir = tempfile::tempdir().unwrap();
+    // The journal uses this directory for as long as the proxy runs.
+    let dir = tempfile::tempdir_in(node.dir()).unwrap().keep();
     let ready = node.ready();
     let text = format!(
         r#"
@@ -70,8 +72,8 @@ async fn launch(node: &RunningNode) -> Proxy {
         ready.tls_cert.with_file_name("tls.key").display(),
         ready.macaroon.display(),
     );
-    std::fs::write(dir.path().join("proxy.toml"), text).unwrap();
-    let (config, _) = ProxyConfig::load(&dir.path().join("proxy.toml"), &[]).unwrap();
+    std::fs::write(dir.join("proxy.toml"), text).unwrap();
+    let (config, _) = ProxyConfig::load(&dir.join("proxy.toml"), &[]).unwrap();
     let metrics = PrometheusBuilder::new().build_recorder().handle();
     Proxy::start(&config, metrics, None).await.unwrap()
 }

@@ -142,7 +142,9 @@ impl Store {
         let current = &mut self.index.current;
         current.bytes += bytes.len() as u64;
         current.highest_time_ms = current.highest_time_ms.max(batch.highest_time_ms);
-        current.to_ms = self.disk.now_ms();
+        if !bytes.is_empty() {
+            current.to_ms = self.disk.now_ms();
+        }
         if before.bytes == 0 {
             current.from_ms = current.to_ms;
         }

@@ -25,7 +25,7 @@ pub(super) async fn run(journal: Arc<Journal>, limits: Limits, stop: Cancellatio
 }
 
 async fn write_batches(journal: &Journal, mut store: Store) {
-    let (mut tick, mut telemetry) = (Instant::now(), JournalTelemetry::new());
+    let (mut tick, mut telemetry) = (Instant::now(), JournalTelemetry::default());
     loop {
         let started = Instant::now();
         let is_tick = started >= tick;
@@ -48,6 +48,7 @@ async fn write_batches(journal: &Journal, mut store: Store) {
         // The runtime is shutting down.
         let Ok((outcome, returned)) = written else { return };
         store = returned;
+        let is_written = outcome.error.is_none();
         journal.queue.lock().finish_batch(outcome);
         if syncs && has_records {
             JournalTelemetry::record_sync(started.elapsed());
@@ -56,12 +57,12 @@ async fn write_batches(journal: &Journal, mut store: Store) {
         if is_tick || is_failing {
             telemetry.publish(journal);
         }
-        if is_failing && !was_failing {
+        if is_written && is_failing && !was_failing {
             // Retry at once, because a disk that was only slow has no trace of the gap yet.
             tick = started;
         } else if is_last {
             return;
-        } else if is_tick {
+        } else if is_tick || is_failing {
             tick = Instant::now() + TICK;
         }
     }

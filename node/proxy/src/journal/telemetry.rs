@@ -1,7 +1,7 @@
 //! The journal's metrics and log lines.
 
 use super::Journal;
-use metrics::{counter, gauge, histogram};
+use metrics::{gauge, histogram};
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
 use mux_proto::mux::proxy::v1::{JournalGap, JournalStatus};
 use std::time::Duration;
@@ -17,16 +17,12 @@ const KINDS: [(Kind, &str); 7] = [
     (Kind::SlotNotHeld, "slot_not_held"),
 ];
 
+#[derive(Default)]
 pub(super) struct JournalTelemetry {
     last: JournalStatus,
 }
 
 impl JournalTelemetry {
-    pub(super) fn new() -> Self {
-        counter!("mux_proxy_journal_failures_total").increment(0);
-        Self { last: JournalStatus::default() }
-    }
-
     pub(super) fn record_sync(took: Duration) {
         histogram!("mux_proxy_journal_sync_seconds").record(took.as_secs_f64());
     }
@@ -57,7 +53,6 @@ impl JournalTelemetry {
     fn log_changes(&self, status: &JournalStatus) {
         match (self.last.write_error.is_empty(), status.write_error.is_empty()) {
             (true, false) => {
-                counter!("mux_proxy_journal_failures_total").increment(1);
                 tracing::error!(
                     error = status.write_error,
                     "cannot write the receipt journal, so payments settle without receipts: fix the disk, or set journal.dir to a writable directory"

@@ -14,9 +14,9 @@ use std::time::Duration;
 use tokio::net::UnixDatagram;
 use tokio::time::timeout;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn start() -> (RunningNode, ProxyProcess) {
+pub(super) async fn start() -> (RunningNode, ProxyProcess) {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let proxy = start_at(&node, node.ready().grpc, &ProcessPlacement::here()).await;
     (node, proxy)

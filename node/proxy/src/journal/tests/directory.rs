@@ -1,0 +1,81 @@
+//! Journals in real directories.
+
+use super::*;
+use std::fs;
+use std::path::Path;
+
+fn start(dir: &Path) -> TestJournal {
+    TestJournal::start(Directory::new(dir.to_owned()), Limits::default())
+}
+
+fn read_copy(dir: &Path) -> std::io::Result<(Vec<SealedRecord>, JournalStatus)> {
+    let mut all = Vec::new();
+    let status = read_journal_directory(dir, 0, &mut |records| {
+        all.extend(records);
+        Ok(())
+    })?;
+    Ok((all, status))
+}
+
+/// Never change the fixture: every later version must read it.
+#[tokio::test(start_paused = true)]
+async fn the_first_format_is_read_and_written_byte_for_byte() {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/journal-1");
+    let (records, status) = read_copy(&fixture).unwrap();
+    assert_eq!((records, gaps_of(&status)), (vec![record(10), record(11)], vec![(Kind::SlotNotHeld, 0)]));
+    assert!(status.cursor == "11" && status.backup_time_ms == 5);
+
+    let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
+    disk.0.lock().now_ms = 100;
+    proxy.settle(Some(record(10))).await;
+    disk.0.lock().now_ms = 101;
+    proxy.write(11).await;
+    proxy.journal.update(UpdateJournalRequest { backup_time_ms: 5, ..Default::default() }).await.unwrap();
+    proxy.journal.close().await;
+    for name in disk.list().unwrap().keys() {
+        assert_eq!(disk.read(name).unwrap(), fs::read(fixture.join(name)).unwrap(), "{name}");
+    }
+}
+
+#[test]
+fn another_directory_is_not_read_as_an_empty_journal() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(read_copy(dir.path()).unwrap_err().to_string().contains("not a receipt journal"));
+    assert!(read_copy(&dir.path().join("missing")).unwrap_err().to_string().contains("missing"));
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_proxy_writes_only_after_the_first_has_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = start(dir.path());
+    first.write(10).await;
+    let second = start(dir.path());
+    assert!(second.status().await.write_error.contains("another proxy"));
+    first.write(11).await;
+    assert_eq!(gaps_of(&read_copy(dir.path()).unwrap().1), [(Kind::NotStarted, 0), (Kind::SlotNotHeld, 0)]);
+    first.journal.close().await;
+    second.recovered().await;
+    second.write(12).await;
+    assert_eq!(second.read(0).await, [10, 11, 12]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unusable_or_deleted_directory_is_reported_and_created_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = dir.path().join("state");
+    fs::write(&state, "not a directory").unwrap();
+    let proxy = start(&state.join("journal"));
+    proxy.settle(Some(record(10))).await;
+    assert!(proxy.status().await.write_error.contains("state/journal"));
+    assert_eq!((proxy.read(0).await, proxy.gaps().await[0]), (vec![], (Kind::WriteFailed, 0)));
+    fs::remove_file(&state).unwrap();
+    proxy.recovered().await;
+    proxy.settle(Some(record(11))).await;
+
+    fs::remove_dir_all(&state).unwrap();
+    proxy.settle(Some(record(12))).await;
+    proxy.recovered().await;
+    proxy.settle(Some(record(13))).await;
+    assert_eq!((proxy.read(0).await, proxy.gaps().await[0]), (vec![13], (Kind::Damaged, 11)));
+}

@@ -1,0 +1,115 @@
+//! When settles are released, and which gaps they leave.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn settles_share_one_sync_and_survive_a_power_cut() {
+    let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
+    let waited = futures::future::join_all((10..20).map(|time| proxy.settle(Some(record(time))))).await;
+    assert_eq!(waited, [1; 10]);
+    let proxy = proxy.after_power_cut(&disk).await;
+    assert_eq!(proxy.read(0).await, Vec::from_iter(10..20));
+    assert_eq!(proxy.read(18).await, [18, 19]);
+    assert_eq!(proxy.gaps().await, [(Kind::Crashed, 0), (Kind::SlotNotHeld, 0)]);
+    proxy.close_gaps(20).await;
+    assert_eq!(proxy.gaps().await, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_after_the_last_replica_has_left_is_no_gap() {
+    let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
+    proxy.write(10).await;
+    proxy.journal.set_attached_replicas(0);
+    assert_eq!(proxy.status().await.attached_replicas, 0);
+    let proxy = proxy.after_power_cut(&disk).await;
+    assert_eq!((proxy.read(0).await, proxy.gaps().await), (vec![10], vec![(Kind::SlotNotHeld, 0)]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_closed_journal_passes_no_settle_on() {
+    let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
+    proxy.journal.close().await;
+    proxy.journal.settle(Some(record(10)), || panic!("the settle has no receipt"));
+    assert_eq!(proxy.after_power_cut(&disk).await.gaps().await, [(Kind::SlotNotHeld, 0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_first_settle_without_a_receipt_waits_for_its_gap() {
+    let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
+    assert_eq!((proxy.settle(None).await, proxy.settle(None).await), (1, 0));
+    proxy.close_gaps(10).await;
+    assert_eq!(proxy.gaps().await, [(Kind::NoReceipt, 10)]);
+    assert_eq!(proxy.settle(None).await, 1);
+    assert_eq!(
+        proxy.after_power_cut(&disk).await.gaps().await[..2],
+        [(Kind::NoReceipt, 10), (Kind::NoReceipt, 0)]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gap_stays_open_if_it_grew_or_its_cause_persists() {
+    let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
+    proxy.journal.set_slot_held(false);
+    proxy.settle(None).await;
+    let revision = proxy.status().await.gap_revision;
+    proxy.settle(None).await;
+    proxy.close_gaps_of(revision, 10).await;
+    assert_eq!(proxy.gaps().await, [(Kind::NoReceipt, 0), (Kind::SlotNotHeld, 0)]);
+
+    let revision = proxy.status().await.gap_revision;
+    let proxy = proxy.after_power_cut(&disk).await;
+    proxy.close_gaps_of(revision, 10).await;
+    assert_eq!(proxy.gaps().await, [(Kind::NoReceipt, 0), (Kind::Crashed, 0), (Kind::SlotNotHeld, 0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_delays_nothing_and_leaves_a_trace() {
+    let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
+    disk.set_failing(true);
+    assert_eq!((proxy.settle(Some(record(10))).await, proxy.settle(Some(record(11))).await), (1, 0));
+    proxy.close_gaps(12).await;
+    let status = proxy.write(12).await;
+    assert!(!status.write_error.is_empty() && status.cursor.is_empty());
+    assert_eq!(gaps_of(&status), [(Kind::WriteFailed, 0)]);
+    let proxy = proxy.after_power_cut(&disk).await;
+    proxy.close_gaps(13).await;
+    assert_eq!(proxy.gaps().await, [(Kind::WriteFailed, 13)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_disk_delays_one_settle_and_the_journal_recovers() {
+    let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
+    disk.0.lock().stall = Duration::from_secs(60);
+    assert_eq!((proxy.settle(Some(record(10))).await, proxy.settle(Some(record(11))).await), (500, 0));
+    assert!(proxy.status().await.write_error.contains("does not respond"));
+    disk.0.lock().stall = Duration::ZERO;
+    proxy.recovered().await;
+    assert_eq!(proxy.settle(Some(record(12))).await, 1);
+    let proxy = proxy.after_power_cut(&disk).await;
+    assert_eq!((proxy.read(0).await, proxy.gaps().await[0]), (vec![10, 11, 12], (Kind::WriteFailed, 0)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_queue_of_a_hung_disk_is_bounded() {
+    let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
+    disk.0.lock().stall = Duration::from_secs(60);
+    let ciphertext = Bytes::from(vec![0; segment::RECORD_BYTES_MAX]);
+    for time_ms in 0..30 {
+        proxy.settle(Some(SealedRecord { time_ms, ciphertext: ciphertext.clone() })).await;
+    }
+    disk.0.lock().stall = Duration::ZERO;
+    proxy.recovered().await;
+    assert_eq!(proxy.read(0).await, Vec::from_iter(0..17));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_cursor_does_not_pass_records_that_a_failed_sync_lost() {
+    let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
+    assert_eq!(proxy.write(10).await.cursor, "10");
+    disk.set_failing(true);
+    sleep(Duration::from_secs(1)).await;
+    disk.set_failing(false);
+    proxy.recovered().await;
+    assert_eq!(proxy.write(11).await.cursor, "");
+    assert_eq!(proxy.write(10).await.cursor, "10");
+}
