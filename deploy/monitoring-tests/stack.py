@@ -132,6 +132,7 @@ class Stack:
             f'macaroon = "{home}/admin.macaroon"\n'
             f'[cluster]\nlisten = "{self.proxy}"\n[metrics]\nlisten = "{self.proxy_metrics}"\n'
             f'[firewall]\nstate_dir = "{self.firewall_state}"\n'
+            '[journal]\ndir = "journal"\n'
             f'[sending]\nmacaroon = "{home}/paying.macaroon"\ncaller_macaroon = "{home}/multiplexer.macaroon"\n'
             "payment_max_sat = 1000\nday_max_sat = 1000\n"
         )

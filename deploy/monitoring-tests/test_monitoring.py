@@ -95,8 +95,8 @@ def test_every_panel_has_data_and_a_single_failed_payment_shows(stack, shop, tmp
         return missing - {"Voters by zone"}  # Zones come from Kubernetes.
 
     until("every panel has data", lambda: not empty())
-    # These two depend on the machine that runs the test.
-    assert stack.alerts("pending|firing") <= {"MuxRoomEnds", "MuxSlow"}
+    # These depend on the machine that runs the test.
+    assert stack.alerts("pending|firing") <= {"MuxRoomEnds", "MuxSlow", "MuxJournalVolatile"}
     assert not stack.alerts()
     assert set(stack.panel("cluster", "Replication lag")) == set(REPLICAS)
     assert stack.panel("payments", "Availability") == {"": 1}

@@ -596,3 +596,57 @@ tests:
             exp_annotations:
               summary: "mux: the budget of root key 7 has used 95% of its limit per day"
               runbook_url: deploy/runbooks/MuxBudgetNearlyUsed.md
+
+  - name: the journal's alerts fire until their causes end, even if a disk fails only at times
+    interval: 15s
+    input_series:
+      - {series: 'mux_proxy_journal_failing{instance="alice"}', values: '0x60 1 1 0 1 0 1 1 0 1 0 1 1 0 1 1 0 1 1 0 0x40'}
+      - {series: 'mux_proxy_journal_failing{instance="bob"}', values: '0x69 1 0x50'}
+      - {series: 'mux_proxy_journal_volatile{instance="alice"}', values: '1x80 0x40'}
+      - {series: 'mux_proxy_journal_needs_backup{instance="alice"}', values: '1x80 0x40'}
+      - {series: 'mux_proxy_journal_gaps{instance="alice",kind="damaged"}', values: '1x80 0x40'}
+      - {series: 'mux_proxy_journal_gaps{instance="alice",kind="crashed"}', values: '0x70 1x3 0x40'}
+      - {series: 'mux_proxy_journal_gaps{instance="alice",kind="slot_not_held"}', values: '1x120'}
+      - {series: 'mux_restore_gaps{job="mux",instance="mux-0"}', values: '2x80 0x40'}
+      - {series: 'mux_restore_gaps{job="mux",instance="mux-1"}', values: '2x80 0x40'}
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: MuxJournalFailing
+        exp_alerts:
+          - exp_labels: {instance: alice, severity: warning}
+            exp_annotations:
+              summary: "alice: the proxy cannot write its receipt journal"
+              runbook_url: deploy/runbooks/MuxJournalFailing.md
+      - {eval_time: 25m, alertname: MuxJournalFailing}
+      - eval_time: 18m
+        alertname: MuxJournalVolatile
+        exp_alerts:
+          - exp_labels: {instance: alice, severity: warning}
+            exp_annotations:
+              summary: "alice: the receipt journal is not on persistent storage"
+              runbook_url: deploy/runbooks/MuxJournalVolatile.md
+      - {eval_time: 25m, alertname: MuxJournalVolatile}
+      - eval_time: 18m
+        alertname: MuxJournalNeedsBackup
+        exp_alerts:
+          - exp_labels: {instance: alice, severity: warning}
+            exp_annotations:
+              summary: "alice: take a backup before the journal removes receipts that no backup covers"
+              runbook_url: deploy/runbooks/MuxJournalNeedsBackup.md
+      - {eval_time: 25m, alertname: MuxJournalNeedsBackup}
+      - eval_time: 18m
+        alertname: MuxJournalGap
+        exp_alerts:
+          - exp_labels: {instance: alice, kind: damaged, severity: warning}
+            exp_annotations:
+              summary: "alice: the receipt journal has a gap (damaged); take a backup"
+              runbook_url: deploy/runbooks/MuxJournalGap.md
+      - {eval_time: 25m, alertname: MuxJournalGap}
+      - eval_time: 18m
+        alertname: MuxRestoreIncomplete
+        exp_alerts:
+          - exp_labels: {job: mux, severity: warning}
+            exp_annotations:
+              summary: "mux: the restore may have missed payments; reconcile them and accept the gaps"
+              runbook_url: deploy/runbooks/MuxRestoreIncomplete.md
+      - {eval_time: 25m, alertname: MuxRestoreIncomplete}

@@ -152,6 +152,48 @@ groups:
           summary: "{{ $labels.instance }}: the proxy has no standby, so a crash would fail payments"
           runbook_url: deploy/runbooks/MuxProxyNoStandby.md
 
+      - alert: MuxJournalFailing
+        # A nearly full disk fails only some writes, so the expression ignores short recoveries.
+        expr: max_over_time(mux_proxy_journal_failing[1m]) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the proxy cannot write its receipt journal"
+          runbook_url: deploy/runbooks/MuxJournalFailing.md
+
+      - alert: MuxJournalVolatile
+        expr: mux_proxy_journal_volatile == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the receipt journal is not on persistent storage"
+          runbook_url: deploy/runbooks/MuxJournalVolatile.md
+
+      - alert: MuxJournalNeedsBackup
+        expr: mux_proxy_journal_needs_backup == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: take a backup before the journal removes receipts that no backup covers"
+          runbook_url: deploy/runbooks/MuxJournalNeedsBackup.md
+
+      - alert: MuxJournalGap
+        # slot_not_held matters only if the replicas can bypass the proxy, which the proxy does not know. muxcli status reports that case.
+        expr: mux_proxy_journal_gaps{kind!="slot_not_held"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the receipt journal has a gap ({{ $labels.kind }}); take a backup"
+          runbook_url: deploy/runbooks/MuxJournalGap.md
+
+      - alert: MuxRestoreIncomplete
+        expr: max by (job, namespace) (mux_restore_gaps) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the restore may have missed payments; reconcile them and accept the gaps"
+          runbook_url: deploy/runbooks/MuxRestoreIncomplete.md
+
       - alert: MuxFrontNodeUnused
         expr: max by (job, namespace, node) (mux_front_node_healthy) == 0 unless on (job, namespace, node) mux_front_node_removed == 1
         for: 5m

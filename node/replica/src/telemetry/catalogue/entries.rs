@@ -350,12 +350,17 @@ pub const CATALOGUE: &[Metric] = &[
             "Unix time at which a complete backup was last downloaded from this replica, or confirmed if it has a receipt; 0 if none since the replica started",
         ),
     ),
+    gauge(
+        "mux_restore_gaps",
+        &[],
+        "Gaps of a restore that the operator has not accepted with `muxcli restore accept --gaps`",
+    ),
     // The process.
     gauge(
         "mux_guarantee_off",
         &["cause"],
-        "1 while a guarantee does not hold on this replica, by cause: `feature_level`, `permission`, `force_close_off` or \
-         `no_proxy`. `muxcli status` gives the remedy",
+        "1 while a guarantee does not hold on this replica, by cause: `feature_level`, `permission`, `force_close_off`, \
+         `no_proxy` or `no_journal`. `muxcli status` gives the remedy",
     ),
     gauge("mux_ready", &[], "1 if /readyz reports ready"),
     gauge(
@@ -458,11 +463,34 @@ pub const CATALOGUE: &[Metric] = &[
         &[],
         "`muxd proxy`: time spent without LND's interceptor stream, recorded at each reconnect",
     ),
+    of(BYTES, gauge("mux_proxy_journal_bytes", &[], "`muxd proxy`: size of the receipt journal")),
+    histogram(
+        "mux_proxy_journal_sync_seconds",
+        &[],
+        "`muxd proxy`: time to write and sync one batch of receipts",
+    ),
+    gauge("mux_proxy_journal_failing", &[], "`muxd proxy`: 1 while the receipt journal cannot be written"),
+    gauge(
+        "mux_proxy_journal_volatile",
+        &[],
+        "`muxd proxy`: 1 if the receipt journal is not on persistent storage",
+    ),
+    gauge(
+        "mux_proxy_journal_needs_backup",
+        &[],
+        "`muxd proxy`: 1 if the receipts since the last verified backup have reached half of the journal's limit on age or size",
+    ),
+    gauge(
+        "mux_proxy_journal_gaps",
+        &["kind"],
+        "`muxd proxy`: gaps in the receipt journal that no verified backup covers, by kind: `not_started`, `pruned`, \
+         `write_failed`, `no_receipt`, `damaged`, `crashed` or `slot_not_held`",
+    ),
     gauge("mux_proxy_standbys", &[], "`muxd proxy`: standby processes that are connected to LND"),
     histogram(
         "mux_proxy_added_seconds",
         &[],
-        "`muxd proxy`: time from receiving a client's response to passing the result on to LND or the next client",
+        "`muxd proxy`: time from receiving a client's response to passing the result on to LND or the next client, without the wait for the journal",
     ),
     gauge(
         "mux_proxy_clients",
