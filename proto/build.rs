@@ -17,6 +17,7 @@ const FILES: &[&str] = &[
     "mux/v1/hints.proto",
     "mux/v1/console.proto",
     "mux/v1/sending.proto",
+    "mux/v1/books.proto",
     "mux/raft/v1/raft.proto",
     "mux/raft/v1/relay.proto",
     "mux/proxy/v1/proxy.proto",

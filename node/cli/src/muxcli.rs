@@ -5,6 +5,7 @@
 
 mod args;
 mod backup;
+mod books;
 mod completion;
 mod connect;
 mod console;
@@ -19,6 +20,7 @@ mod failover;
 mod failure;
 mod firewall;
 mod front_node;
+mod gaps;
 mod hints;
 mod htlc;
 mod invoice;
@@ -100,7 +102,9 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Payment(command) => return sending::payment(client, command, json).await,
         Command::Budget(command) => sending::budget(&mut client, command, json).await?,
         Command::Htlc(command) => htlc::run(&mut client, command, json).await?,
-        Command::Restore(RestoreCommand::Accept) => backup::accept(&mut client, json).await?,
+        Command::Books(command) => return books::run(&client, command, json).await,
+        Command::Restore(RestoreCommand::Accept { gaps: true }) => backup::accept_gaps(&client, json).await?,
+        Command::Restore(RestoreCommand::Accept { gaps: false }) => backup::accept(&mut client, json).await?,
         Command::FrontNode(command) => front_node::run(&mut client, command, json).await?,
         Command::Cluster(ClusterCommand::Found) => member::found_cluster(&client, json).await?,
         Command::Member(command) => member::run(&mut client, command, json).await?,

@@ -37,7 +37,7 @@ mod targets;
 mod view;
 
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
-pub(crate) use journal::{gap_cause, gap_matters};
+pub(crate) use journal::{JournalView, gap_cause, gap_matters};
 pub use links::Links;
 pub(crate) use reach::Reach;
 pub(crate) use refusals::RefusalCause;

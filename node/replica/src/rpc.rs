@@ -15,6 +15,7 @@ const PEERS: &[RequiredPermission] = &[("peers", "read")];
 const SIGN_MESSAGES: &[RequiredPermission] = &[("message", "write")];
 const VERIFY_MESSAGES: &[RequiredPermission] = &[("message", "read")];
 const OVERVIEW: &[RequiredPermission] = &[("info", "read"), ("offchain", "read")];
+const BOOKS: &[RequiredPermission] = &[("invoices", "read"), ("offchain", "read")];
 const READ_MACAROONS: &[RequiredPermission] = &[("macaroon", "read")];
 const WRITE_MACAROONS: &[RequiredPermission] = &[("macaroon", "write")];
 const BAKE_MACAROONS: &[RequiredPermission] = &[("macaroon", "generate")];
@@ -100,6 +101,7 @@ pub(crate) const RPCS: &[Rpc] = &[
     rpc("/mux.v1.ClusterService/AddFrontNode", OPERATE),
     rpc("/mux.v1.ClusterService/SetFrontNodeMode", OPERATE).post("/mux/v1/front-node/mode"),
     rpc("/mux.v1.ClusterService/RemoveFrontNode", OPERATE),
+    rpc("/mux.v1.BooksService/CheckBooks", BOOKS).long_lived(),
     rpc("/mux.v1.RouteHintService/ExplainRouteHints", OFFCHAIN).get("/mux/v1/hints").without_quorum(),
     rpc("/mux.v1.FirewallService/GetFirewallRules", OFFCHAIN).get("/mux/v1/firewall/rules"),
     rpc("/mux.v1.FirewallService/UpdateFirewallRules", OPERATE).post("/mux/v1/firewall/rules"),

@@ -3,6 +3,7 @@
 //! Hashes and keys differ between runs, so they are replaced by placeholders of the same length. `UPDATE_GOLDEN=1`
 //! regenerates the files. Review the diff before you commit it.
 
+mod books;
 mod exits;
 mod golden_files;
 mod hold;
@@ -64,7 +65,11 @@ fn text(bytes: &[u8]) -> String {
 /// Asserts that the command succeeded and that its output matches the golden file `name`.
 fn assert_golden(name: &str, output: &Output) {
     assert!(output.status.success(), "{}", text(&output.stderr));
-    let seen = without_chance(&text(&output.stdout));
+    assert_golden_text(name, &text(&output.stdout));
+}
+
+fn assert_golden_text(name: &str, text: &str) {
+    let seen = without_chance(text);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/integration/cli_output/golden").join(name);
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, &seen).unwrap();

@@ -13,7 +13,10 @@ async fn wait_causes(world: &TestCluster, expected: &[&str]) {
             let value = u8::from(expected.contains(cause));
             page.contains(&format!("\nmux_guarantee_off{{cause=\"{cause}\"}} {value}\n"))
         };
-        ["feature_level", "permission", "force_close_off", "no_proxy"].iter().all(has).then_some(())
+        ["feature_level", "permission", "force_close_off", "no_proxy", "no_journal"]
+            .iter()
+            .all(has)
+            .then_some(())
     })
     .await
     .unwrap();
@@ -71,6 +74,16 @@ async fn a_narrow_macaroon_and_a_stopped_replica_are_shown() {
     })
     .await
     .unwrap();
+
+    world.step("a proxy's journal is turned off");
+    let config = &world.cluster.lnds[ALICE].proxy.as_ref().unwrap().config;
+    std::fs::write(config, std::fs::read_to_string(config).unwrap() + "[journal]\nenabled = false\n")
+        .unwrap();
+    world.cluster.restart_proxy(ALICE).await.unwrap();
+    wait_causes(&world, &["no_journal"]).await;
+    assert!(hold_warnings(&world).await.contains("no receipt journal at alice,"));
+    let checked = world.try_cli(0, &["books", "check"]).await;
+    assert!(checked.code == Some(3) && checked.out.contains("no proxy with a journal"), "{checked:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -83,9 +96,10 @@ async fn a_low_level_a_missing_proxy_and_a_disabled_force_close_are_shown() {
     .await;
     wait_causes(&world, &["feature_level", "force_close_off", "no_proxy"]).await;
     let (status, warnings) = (world.cli(0, &["status"]).await, hold_warnings(&world).await);
-    for text in ["take back the payment of an accepted hold invoice", "links.rescue = true"] {
+    for text in
+        ["take back the payment of an accepted hold invoice", "links.rescue = true", "no receipt journal"]
+    {
         assert!(status.contains(text) && warnings.contains(text), "{text}: {status} {warnings}");
     }
     assert!(status.contains("at alice, bob, because a replica connects to LND without a proxy"), "{status}");
-    assert!(!warnings.contains("without a proxy"), "{warnings}");
 }

@@ -10,6 +10,7 @@ mod begin_first {
     mod sending;
 }
 mod backend_contract;
+mod books;
 mod chaos_cluster;
 mod cln;
 mod config;

@@ -7,6 +7,7 @@ pub(super) use invoice::{
     parse_hash,
 };
 
+use super::books::BooksCommand;
 use super::firewall::FirewallArgs;
 use super::macaroon::{BakeArgs, MacaroonCommand};
 use super::rollout::RolloutArgs;
@@ -121,6 +122,9 @@ pub enum Command {
     /// Save or inspect a backup.
     #[command(subcommand)]
     Backup(BackupCommand),
+    /// Check the cluster's records against the proxies' receipt journals.
+    #[command(subcommand)]
+    Books(BooksCommand),
     /// Complete a restore from a backup. `muxcli status` shows the progress.
     #[command(subcommand)]
     Restore(RestoreCommand),
@@ -233,7 +237,14 @@ pub enum RestoreCommand {
     ///
     /// An HTLC that was settled after the backup may then be failed, and its funds lost. Use this command only if the
     /// front node will not come back.
-    Accept,
+    Accept {
+        /// Accept the restore's gaps instead, and keep waiting for the HTLCs in doubt.
+        ///
+        /// Subscribers can then resume from an index before the restore, although they may have missed payments.
+        /// Reconcile your applications first, for the periods that `muxcli status` lists.
+        #[arg(long)]
+        gaps: bool,
+    },
 }
 
 /// `muxcli cluster …`

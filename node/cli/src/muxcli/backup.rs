@@ -6,9 +6,12 @@ mod verifier;
 use super::args::{BackupCommand, ConnectionArgs};
 use super::connect::Client;
 use super::failure::Failure;
+use super::gaps;
 use super::output::{json, pairs, render};
 use crate::backup_encryption::{Recipients, decrypt, is_encrypted};
-use mux_proto::mux::v1::{AcceptRestorationRequest, ConfirmBackupRequest, SaveBackupRequest};
+use mux_proto::mux::v1::{
+    AcceptRestorationRequest, ConfirmBackupRequest, GetStatusRequest, SaveBackupRequest,
+};
 use mux_raft::backup::{self, BackupSummary};
 use mux_raft::machine::model::InvoiceState;
 use muxd_common::time::format_ms;
@@ -43,9 +46,9 @@ pub(super) async fn run(
             }
             let summary = save(&client, request, file, recipients.as_ref()).await?;
             match receipt {
-                Some(receipt) => Receipt::of(file)?.write(receipt)?,
-                // The backup is saved, so a failure to update the metrics does not fail the command.
-                None => drop(confirm(&client).await),
+                Some(receipt) => Receipt::of(file, confirmation(&summary))?.write(receipt)?,
+                // The backup is saved, so a failure to report it does not fail the command.
+                None => drop(confirm(&client, confirmation(&summary)).await),
             }
             Ok(show(&summary, as_json))
         }
@@ -53,22 +56,28 @@ pub(super) async fn run(
             Ok(show(&inspect(file, identity.as_deref())?, as_json))
         }
         BackupCommand::Inspect { file, identity, receipt: Some(receipt) } => {
-            let Receipt { sha256, bytes } = Receipt::check(receipt, file)?;
+            let Receipt { sha256, bytes, mut backup } = Receipt::check(receipt, file)?;
             let text = if is_encrypted(file) && identity.is_none() {
                 let text = pairs([("Size", format!("{bytes} bytes, encrypted, matches the receipt"))]);
                 render(as_json, &value!({ "bytes": bytes, "sha256": sha256 }), &text)
             } else {
-                show(&inspect(file, identity.as_deref())?, as_json)
+                let summary = inspect(file, identity.as_deref())?;
+                backup = confirmation(&summary);
+                show(&summary, as_json)
             };
-            confirm(&Client::connect(target).await?).await?;
+            confirm(&Client::connect(target).await?, backup).await?;
             Ok(text)
         }
     }
 }
 
-/// Reports a stored backup to the replica, for its metrics. Older replicas lack the RPC.
-async fn confirm(client: &Client) -> Result<(), Failure> {
-    match client.cluster().confirm_backup(client.request(ConfirmBackupRequest {})).await {
+fn confirmation(BackupSummary { header, .. }: &BackupSummary) -> ConfirmBackupRequest {
+    ConfirmBackupRequest { log_time_ms: header.log_time_ms, cluster_id: header.cluster_id.to_vec().into() }
+}
+
+/// Reports a stored backup to the replica, for its metrics and the proxies' journals. Older replicas lack the RPC.
+async fn confirm(client: &Client, backup: ConfirmBackupRequest) -> Result<(), Failure> {
+    match client.cluster().confirm_backup(client.request(backup)).await {
         Err(status) if status.code() != Code::Unimplemented => Err(Failure::of_read(status)),
         _ => Ok(()),
     }
@@ -186,10 +195,10 @@ fn to_text(summary: &BackupSummary) -> String {
 fn open_invoices(open: u64) -> String {
     match open {
         0 => "no invoices".into(),
-        1 => "1 invoice; if it was paid after the backup, muxd restore --void-open prevents a second payment"
+        1 => "1 invoice; if no journal covers the time since, muxd restore --void-open prevents a second payment"
             .into(),
         _ => format!(
-            "{open} invoices; if any was paid after the backup, muxd restore --void-open prevents a second payment"
+            "{open} invoices; if no journal covers the time since, muxd restore --void-open prevents a second payment"
         ),
     }
 }
@@ -228,7 +237,7 @@ fn unresolved(summary: &BackupSummary) -> usize {
 }
 
 pub(super) async fn accept(client: &mut Client, as_json: bool) -> Result<String, Failure> {
-    let request = client.request(AcceptRestorationRequest {});
+    let request = client.request(AcceptRestorationRequest::default());
     let answer = client.cluster().accept_restoration(request).await.map_err(Failure::of_write)?;
     let given_up = answer.into_inner().given_up;
     if as_json {
@@ -240,4 +249,20 @@ pub(super) async fn accept(client: &mut Client, as_json: bool) -> Result<String,
         text.push('\n');
     }
     Ok(text)
+}
+
+pub(super) async fn accept_gaps(client: &Client, as_json: bool) -> Result<String, Failure> {
+    // A replica before 0.8.0 reports no gaps. It would ignore the flag, and abandon the HTLCs in doubt.
+    let status =
+        client.cluster().get_status(client.request(GetStatusRequest {})).await.map_err(Failure::of_read)?;
+    if status.into_inner().restoration.is_none_or(|restored| restored.gaps.is_empty()) {
+        return Err(Failure::Refused(
+            "there is nothing to accept: this cluster does not come from a restore with gaps".into(),
+        ));
+    }
+    let request = client.request(AcceptRestorationRequest { gaps: true });
+    let accepted =
+        client.cluster().accept_restoration(request).await.map_err(Failure::of_write)?.into_inner().gaps;
+    let text = format!("subscribers can now resume across these gaps:\n{}", gaps::to_text(&accepted));
+    Ok(render(as_json, &value!({ "gaps": gaps::to_json(&accepted) }), &text))
 }

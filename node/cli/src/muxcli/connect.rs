@@ -7,6 +7,7 @@ use super::failure::{Failure, client_certificate_remedy};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
 use mux_proto::lndapi::routerrpc::router_client::RouterClient;
+use mux_proto::mux::v1::books_service_client::BooksServiceClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::console_service_client::ConsoleServiceClient;
 use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
@@ -213,6 +214,10 @@ impl Client {
 
     pub(super) fn cluster(&self) -> ClusterServiceClient<Channel> {
         ClusterServiceClient::new(self.channel.clone())
+    }
+
+    pub(super) fn books(&self) -> BooksServiceClient<Channel> {
+        BooksServiceClient::new(self.channel.clone())
     }
 
     pub(super) fn console(&self) -> ConsoleApi {

@@ -55,7 +55,7 @@ pub(super) async fn run(client: &mut Client, args: &ExportArgs, as_json: bool) -
 }
 
 /// Parses a month, a day or an instant into its start and end, in milliseconds since the Unix epoch.
-fn parse_period(text: &str) -> Result<Range<u64>, String> {
+pub(super) fn parse_period(text: &str) -> Result<Range<u64>, String> {
     let text = text.trim();
     let ms = |time: OffsetDateTime| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok();
     let days = |year: &str, month: &str, day: Option<&str>| {

@@ -2,11 +2,13 @@
 
 use super::connect::Client;
 use super::failure::Failure;
+use super::gaps;
 use super::output::{health, json, node_name, pairs, render, table};
 use mux_proto::mux::v1::{
     Alarm, FrontNodeStatus, GetOverviewRequest, GetOverviewResponse, GetStatusRequest, GetStatusResponse,
     Member, RestorationStatus, TransferLeaderRequest,
 };
+use muxd_common::input::shown;
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
 use std::collections::BTreeMap;
@@ -49,6 +51,28 @@ impl ClusterReport {
             Ok(disabled) => disabled.map(entry).collect(),
             Err(why) => format!("\nCannot check the guarantees, or which replicas are reachable: {why}\n"),
         }
+    }
+
+    /// Returns the alarms about the receipt journals and the gaps of a restore.
+    fn journal_alarms(&self) -> Option<impl Iterator<Item = &Alarm>> {
+        let alarms = self.0.as_ref().ok()?.alarms.iter();
+        Some(
+            alarms
+                .filter(|alarm| alarm.name.starts_with("MuxJournal") || alarm.name == "MuxRestoreIncomplete"),
+        )
+    }
+
+    fn alarms_text(&self) -> String {
+        let entry = |alarm: &Alarm| {
+            let level = if alarm.critical { "CRITICAL" } else { "ALARM" };
+            format!("\n{level} {}: {}\n    -> {}\n", alarm.name, shown::line(&alarm.summary), alarm.remedy)
+        };
+        self.journal_alarms().into_iter().flatten().map(entry).collect()
+    }
+
+    fn alarms_json(&self) -> Option<Vec<Value>> {
+        let entry = |Alarm { name, critical, summary, remedy }: &Alarm| value!({ "name": name, "critical": critical, "summary": summary, "remedy": remedy });
+        Some(self.journal_alarms()?.map(entry).collect())
     }
 
     fn guarantees_json(&self) -> Option<Vec<Value>> {
@@ -129,7 +153,7 @@ fn to_text(status: &GetStatusResponse, report: &ClusterReport) -> String {
         text.push('\n');
         text.push_str(&table(&header, status.front_nodes.iter().map(node_row)));
     }
-    text + &report.guarantees_text()
+    text + &report.alarms_text() + &report.guarantees_text()
 }
 
 /// Formats the progress of a restore. Returns an empty string if the cluster was not restored from a backup.
@@ -152,6 +176,11 @@ fn restoration(status: &GetStatusResponse) -> String {
     }
     for htlc in &restored.given_up {
         text.push_str(&format!("  abandoned {htlc}\n"));
+    }
+    if !restored.gaps.is_empty() {
+        let state = if restored.gaps_accepted { "accepted" } else { "NOT ACCEPTED" };
+        text.push_str(&format!("Gaps in which payments may be missing ({state}):\n"));
+        text.push_str(&gaps::to_text(&restored.gaps));
     }
     text
 }
@@ -246,6 +275,7 @@ fn to_json(status: &GetStatusResponse, report: &ClusterReport) -> Value {
         "members": status.members.iter().map(|member| member_json(member, report)).collect::<Vec<_>>(),
         "front_nodes": status.front_nodes.iter().map(node_json).collect::<Vec<_>>(),
         "disabled_guarantees": report.guarantees_json(),
+        "journal_alarms": report.alarms_json(),
         "restoration": status.restoration.as_ref().map(restoration_json),
     })
 }
@@ -265,6 +295,8 @@ fn restoration_json(restored: &RestorationStatus) -> Value {
         "in_doubt": restored.in_doubt,
         "differences": differences.collect::<Vec<_>>(),
         "given_up": restored.given_up,
+        "gaps": gaps::to_json(&restored.gaps),
+        "gaps_accepted": restored.gaps_accepted,
     })
 }
 

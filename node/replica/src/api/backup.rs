@@ -3,6 +3,7 @@
 use super::RpcResult;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
+use super::restore_gaps::gap_view;
 use super::view::bytes;
 use mux_proto::mux::v1 as proto;
 use mux_raft::backup::{BackupFrames, BackupLabel};
@@ -115,7 +116,7 @@ pub(super) async fn accept_restoration(
         restored.iter().flat_map(|restored| &restored.given_up).map(ToString::to_string).collect()
     });
     tracing::warn!(?given_up, "an operator accepted the restore, which ends the reconciliation with LND");
-    Ok(Response::new(proto::AcceptRestorationResponse { given_up }))
+    Ok(Response::new(proto::AcceptRestorationResponse { given_up, gaps: Vec::new() }))
 }
 
 /// Returns the restore section of the cluster status, if the cluster was restored from a backup.
@@ -132,6 +133,8 @@ pub(super) fn restoration(state: &State) -> Option<proto::RestorationStatus> {
             .chain(state.refused_on_chain_since_restoration().map(on_chain))
             .collect(),
         given_up: given_up.iter().map(ToString::to_string).collect(),
+        gaps: state.restore_gaps().iter().map(gap_view).collect(),
+        gaps_accepted: !state.restore_gaps().is_empty() && state.unaccepted_gaps().is_empty(),
     })
 }
 

@@ -25,7 +25,7 @@ use mux_raft::types::PaymentHash;
 use muxd_lightning::keys::{ClusterKeys, Network};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, watch};
@@ -99,6 +99,10 @@ pub struct Context {
     pub(super) relay: Relay,
     /// Notifies subscriptions of a lost quorum. The first subscription creates the channel.
     pub(super) outages: OnceLock<watch::Sender<()>>,
+    /// Locked while this replica checks the books.
+    pub(super) books_check: Arc<Mutex<()>>,
+    /// The log time of the latest backup that a client confirmed to this process, or 0.
+    pub(super) verified_backup_ms: AtomicU64,
     /// Its lock also keeps the console's expensive calls to one at a time.
     payment_history: Arc<Mutex<PaymentHistory>>,
     shared_lookup: LookupBatchQueue,
@@ -135,6 +139,8 @@ impl Context {
             feed: InvoiceEventFeed::default(),
             relay: Relay::default(),
             outages: OnceLock::new(),
+            books_check: Arc::default(),
+            verified_backup_ms: AtomicU64::new(0),
             payment_history: Arc::default(),
             shared_lookup: LookupBatchQueue::default(),
         })

@@ -3,7 +3,7 @@
 //! Each replica checks its own links. The console and `muxcli status` collect the results of all replicas as alarms.
 
 use super::context::Context;
-use crate::link::{Links, ProtectionGaps};
+use crate::link::{JournalView, Links, ProtectionGaps};
 use mux_proto::mux::v1::Alarm;
 use mux_raft::machine::level;
 use mux_raft::types::ReplicaId;
@@ -15,14 +15,16 @@ enum Cause {
     Permission,
     ForceCloseOff,
     NoProxy,
+    NoJournal,
 }
 
 /// Each cause with its metric label.
-const CAUSES: [(Cause, &str); 4] = [
+const CAUSES: [(Cause, &str); 5] = [
     (Cause::FeatureLevel, "feature_level"),
     (Cause::Permission, "permission"),
     (Cause::ForceCloseOff, "force_close_off"),
     (Cause::NoProxy, "no_proxy"),
+    (Cause::NoJournal, "no_journal"),
 ];
 
 /// A guarantee that does not hold.
@@ -34,11 +36,14 @@ struct DisabledGuarantee {
     remedy: &'static str,
 }
 
-/// How this replica is connected to one LND node.
+/// How this replica is connected to one front node.
 #[derive(Debug, Default)]
 struct NodeSetup {
     alias: String,
     lacks_proxy: bool,
+    /// Whether there is a proxy without a journal. A set-up without proxies is supported, and must not fire the alert.
+    lacks_journal: bool,
+    is_cln: bool,
     protection: ProtectionGaps,
 }
 
@@ -52,7 +57,7 @@ struct NodeRule {
     remedy: &'static str,
 }
 
-const NODE_RULES: [NodeRule; 5] = [
+const NODE_RULES: [NodeRule; 6] = [
     NodeRule {
         cause: Cause::Permission,
         affects_hold_invoices: true,
@@ -88,20 +93,31 @@ const NODE_RULES: [NodeRule; 5] = [
     },
     NodeRule {
         cause: Cause::NoProxy,
-        affects_hold_invoices: false,
+        affects_hold_invoices: true,
         is_off: |node| node.lacks_proxy,
-        summary: "The loss of a replica can fail payments at {nodes}, because a replica connects to LND without a proxy.",
+        summary: "The loss of a replica can fail payments at {nodes}, because a replica connects to LND without a proxy. \
+                  There is also no receipt journal, so a restore loses the payments that were received or held there \
+                  after the backup, and their invoices can be paid again.",
         remedy: "Run `muxd proxy` next to LND, and list it first in the front node's endpoints.",
+    },
+    NodeRule {
+        cause: Cause::NoJournal,
+        affects_hold_invoices: true,
+        is_off: |node| node.lacks_journal,
+        summary: "There is no receipt journal at {nodes}, so a restore loses the payments that were received or held \
+                  there after the backup, and their invoices can be paid again.",
+        remedy: "Upgrade the proxy to 0.8.0 or later, and set journal.enabled = true in its configuration.",
     },
 ];
 
 fn of_nodes(replica: ReplicaId, nodes: &[NodeSetup]) -> impl Iterator<Item = DisabledGuarantee> {
     NODE_RULES.iter().filter_map(move |rule| {
         let affected = nodes.iter().filter(|node| (rule.is_off)(node));
-        let aliases: Vec<_> = affected.map(|node| node.alias.as_str()).collect();
+        let aliases: Vec<_> = affected.clone().map(|node| node.alias.as_str()).collect();
         (!aliases.is_empty()).then(|| DisabledGuarantee {
             cause: rule.cause,
-            affects_hold_invoices: rule.affects_hold_invoices,
+            // Core Lightning carries no hold invoices.
+            affects_hold_invoices: rule.affects_hold_invoices && affected.clone().any(|node| !node.is_cln),
             summary: rule
                 .summary
                 .replace("{replica}", &replica.to_string())
@@ -133,15 +149,15 @@ fn of_level(current: u16) -> Option<DisabledGuarantee> {
 impl Context {
     fn disabled_guarantees(&self) -> Vec<DisabledGuarantee> {
         let views = self.running_links.get().map(Links::views).unwrap_or_default();
-        // Core Lightning always has a proxy, carries no hold invoices, and closes channels by itself.
-        let lnd = views.into_iter().filter(|view| view.kind.is_some_and(|kind| kind != NodeKind::Cln));
-        let mut nodes: Vec<_> = lnd
-            .map(|view| NodeSetup {
-                lacks_proxy: view.client.is_some_and(|client| !client.is_shared()),
-                alias: view.alias,
-                protection: view.protection,
-            })
-            .collect();
+        let setups = views.into_iter().filter_map(|view| {
+            let is_cln = view.kind? == NodeKind::Cln;
+            // Core Lightning always has a proxy, and closes channels by itself.
+            let lacks_proxy = !is_cln && view.client.is_some_and(|client| !client.is_shared());
+            let protection = if is_cln { ProtectionGaps::default() } else { view.protection };
+            let lacks_journal = !lacks_proxy && matches!(view.journal, JournalView::Absent);
+            Some(NodeSetup { alias: view.alias, lacks_proxy, lacks_journal, is_cln, protection })
+        });
+        let mut nodes: Vec<_> = setups.collect();
         nodes.sort_by(|one, other| one.alias.cmp(&other.alias));
         // A replica that has applied nothing does not know the cluster's level.
         let current = self.read(|state| (state.applied().index > 0).then(|| state.feature_level()));
@@ -183,6 +199,16 @@ mod tests {
         assert_eq!([1, 6, 7].map(affects), [Some(true); 3]);
         assert_eq!([8, 9].map(affects), [Some(false); 2]);
         assert_eq!([10, 11].map(affects), [None; 2]);
+    }
+
+    #[test]
+    fn a_missing_journal_affects_hold_invoices_only_at_lnd() {
+        for is_cln in [false, true] {
+            let nodes = [NodeSetup { lacks_journal: true, is_cln, ..NodeSetup::default() }];
+            let found: Vec<_> =
+                of_nodes(1, &nodes).map(|off| (off.cause, off.affects_hold_invoices)).collect();
+            assert_eq!(found, [(Cause::NoJournal, !is_cln)]);
+        }
     }
 
     #[test]

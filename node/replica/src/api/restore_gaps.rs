@@ -1,11 +1,14 @@
-//! Reports the periods for which a restore may lack payments.
+//! Reports and accepts the periods for which a restore may lack payments.
 
-use super::context::Context;
+use super::RpcResult;
+use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::view::bytes;
-use mux_proto::mux::v1::ReceiptGap;
-use mux_raft::machine::recovery::RestoreGap;
+use mux_proto::mux::v1::{AcceptRestorationRequest, AcceptRestorationResponse, Alarm, ReceiptGap};
+use mux_raft::machine::Command;
+use mux_raft::machine::recovery::{RecoveryCommand, RestoreGap};
 use muxd_common::time::format_ms;
+use tonic::{Request, Response};
 
 /// Describes a gap in one line.
 pub(crate) fn describe_gap(gap: &RestoreGap) -> String {
@@ -23,7 +26,31 @@ pub(super) fn gap_view(gap: &RestoreGap) -> ReceiptGap {
     }
 }
 
+pub(super) async fn accept_gaps(
+    context: &Context,
+    request: Request<AcceptRestorationRequest>,
+) -> RpcResult<AcceptRestorationResponse> {
+    let command = Command::Recovery(RecoveryCommand::AcceptGaps);
+    context.submit(command, fresh_request(), deadline(request.metadata())).await?;
+    let gaps: Vec<_> = context.read(|state| state.restore_gaps().iter().map(gap_view).collect());
+    tracing::warn!(
+        gaps = gaps.len(),
+        "an operator accepted the restore's gaps, so subscribers can resume across them"
+    );
+    Ok(Response::new(AcceptRestorationResponse { given_up: Vec::new(), gaps }))
+}
+
 impl Context {
+    pub(super) fn restore_alarm(&self) -> Option<Alarm> {
+        let first = self.read(|state| state.unaccepted_gaps().first().map(describe_gap))?;
+        Some(Alarm {
+            name: "MuxRestoreIncomplete".into(),
+            critical: true,
+            summary: format!("The restore may lack payments, so subscribers cannot resume ({first})."),
+            remedy: "Reconcile your applications for each gap in `muxcli status`, and then run `muxcli restore accept --gaps`.".into(),
+        })
+    }
+
     /// Refuses to resume a subscription across a gap, because the subscriber would miss payments without noticing.
     pub(super) fn check_resumable(&self, name: &str, after: u64) -> Result<(), ApiError> {
         self.read(|state| match state.unaccepted_gaps().first() {

@@ -30,10 +30,11 @@ impl ClusterService for Cluster {
         backup::save_backup(&self.0, request).await
     }
 
-    async fn confirm_backup(&self, _: Request<ConfirmBackupRequest>) -> RpcResult<ConfirmBackupResponse> {
-        let now_ms = self.0.wiring.clock.wall_ms();
-        backup::record_backup_saved(now_ms);
-        backup::record_backup_stored(now_ms);
+    async fn confirm_backup(
+        &self,
+        request: Request<ConfirmBackupRequest>,
+    ) -> RpcResult<ConfirmBackupResponse> {
+        super::verified_backup::confirm_backup(&self.0, request.get_ref());
         Ok(Response::new(ConfirmBackupResponse {}))
     }
 
@@ -41,6 +42,10 @@ impl ClusterService for Cluster {
         &self,
         request: Request<AcceptRestorationRequest>,
     ) -> RpcResult<AcceptRestorationResponse> {
+        if request.get_ref().gaps {
+            audit::describe(&request, |_| "the gaps".into());
+            return super::restore_gaps::accept_gaps(&self.0, request).await;
+        }
         backup::accept_restoration(&self.0, request).await
     }
 

@@ -3,8 +3,8 @@
 use super::handled::InstrumentLayer;
 use super::readiness::CallClass;
 use crate::api::{
-    Cluster, ConsoleApi, Context, FirewallApi, Invoices, LndServices, LnmuxService, RouteHints, SendingApi,
-    Webhooks, answer_elsewhere, serve_by_path, serve_payments,
+    BooksApi, Cluster, ConsoleApi, Context, FirewallApi, Invoices, LndServices, LnmuxService, RouteHints,
+    SendingApi, Webhooks, answer_elsewhere, serve_by_path, serve_payments,
 };
 use crate::audit;
 use crate::macaroon::{Admission, Revocations, check_revocation};
@@ -16,6 +16,7 @@ use mux_proto::lndapi::lnrpc::lightning_server::LightningServer;
 use mux_proto::lndapi::lnrpc::state_server::StateServer;
 use mux_proto::lndapi::verrpc::versioner_server::VersionerServer;
 use mux_proto::lnmux::service_server::ServiceServer;
+use mux_proto::mux::v1::books_service_server::BooksServiceServer;
 use mux_proto::mux::v1::cluster_service_server::ClusterServiceServer;
 use mux_proto::mux::v1::console_service_server::ConsoleServiceServer;
 use mux_proto::mux::v1::firewall_service_server::FirewallServiceServer;
@@ -81,6 +82,7 @@ fn reflection() -> Result<Routes, String> {
         .register_encoded_file_descriptor_set(mux_proto::lndapi::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .with_service_name("lnmux.Service")
+        .with_service_name("mux.v1.BooksService")
         .with_service_name("mux.v1.ClusterService")
         .with_service_name("mux.v1.ConsoleService")
         .with_service_name("mux.v1.FirewallService")
@@ -118,6 +120,7 @@ impl ApiRoutes {
         let services = reflection()?
             .add_service(health_service)
             .add_service(ServiceServer::new(LnmuxService(Arc::clone(&context))))
+            .add_service(BooksServiceServer::new(BooksApi(Arc::clone(&context))))
             .add_service(ClusterServiceServer::new(Cluster(Arc::clone(&context))))
             .add_service(ConsoleServiceServer::new(ConsoleApi(Arc::clone(&context))))
             .add_service(WebhookServiceServer::new(Webhooks(Arc::clone(&context))))

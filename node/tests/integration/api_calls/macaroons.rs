@@ -27,7 +27,7 @@ async fn the_files_of_muxd_init_open_what_they_are_for() {
     let mut cluster = ClusterServiceClient::new(server.channel().await);
     for (file, reads, operates) in [(admin, true, true), (invoice, false, false), (readonly, true, false)] {
         let read = cluster.get_status(with(GetStatusRequest {}, &file)).await;
-        let operated = cluster.confirm_backup(with(ConfirmBackupRequest {}, &file)).await;
+        let operated = cluster.confirm_backup(with(ConfirmBackupRequest::default(), &file)).await;
         for (is_open, code) in [(reads, read.err()), (operates, operated.err())] {
             assert_eq!(code.map(|status| status.code()), (!is_open).then_some(Code::PermissionDenied));
         }

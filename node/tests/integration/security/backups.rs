@@ -85,5 +85,12 @@ fn with_a_receipt_the_timestamps_advance_only_once_the_stored_copy_is_verified()
         assert_eq!(advanced(), [false, false]);
         job("inspect b").is(0, if is_encrypted { "matches the receipt" } else { "verified" });
         assert_eq!(advanced(), [true, true]);
+
+        // A receipt from before 0.8.0 has only the checksum and the size.
+        let new: serde_json::Value = serde_json::from_slice(&fs::read(replica.path("r")).unwrap()).unwrap();
+        assert!(new["log_time_ms"].as_u64() > Some(0), "{new}");
+        let old = serde_json::json!({ "sha256": new["sha256"], "bytes": new["bytes"] });
+        fs::write(replica.path("r"), old.to_string()).unwrap();
+        job("inspect b").is(0, "bytes");
     }
 }

@@ -2,6 +2,7 @@
 
 use super::local;
 use crate::muxcli::Failure;
+use mux_proto::mux::v1::ConfirmBackupRequest;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use std::fs::File;
@@ -11,18 +12,20 @@ use std::path::Path;
 const RECEIPT_BYTES_MAX: u64 = 1_024;
 
 /// The checksum and size of a backup file that was verified when it was saved.
-#[derive(PartialEq, Eq)]
+#[derive(PartialEq)]
 pub(super) struct Receipt {
     pub(super) sha256: String,
     pub(super) bytes: u64,
+    /// The backup's log time and cluster. Empty in a receipt from before 0.8.0.
+    pub(super) backup: ConfirmBackupRequest,
 }
 
 impl Receipt {
-    pub(super) fn of(backup: &Path) -> Result<Self, Failure> {
+    pub(super) fn of(path: &Path, backup: ConfirmBackupRequest) -> Result<Self, Failure> {
         let mut hasher = Sha256::new();
-        let bytes = File::open(backup).and_then(|mut file| std::io::copy(&mut file, &mut hasher));
-        let bytes = bytes.map_err(|error| local(backup, &error))?;
-        Ok(Self { sha256: hex::encode(hasher.finalize()), bytes })
+        let bytes = File::open(path).and_then(|mut file| std::io::copy(&mut file, &mut hasher));
+        let bytes = bytes.map_err(|error| local(path, &error))?;
+        Ok(Self { sha256: hex::encode(hasher.finalize()), bytes, backup })
     }
 
     /// Writes the receipt. Replaces only another receipt, so that a wrong path cannot destroy a backup.
@@ -38,8 +41,13 @@ impl Receipt {
                 path.display()
             )));
         }
-        let text = format!("{}\n", json!({ "sha256": self.sha256, "bytes": self.bytes }));
-        std::fs::write(path, text).map_err(|error| local(path, &error))
+        let fields = json!({
+            "sha256": self.sha256,
+            "bytes": self.bytes,
+            "log_time_ms": self.backup.log_time_ms,
+            "cluster_id": hex::encode(&self.backup.cluster_id),
+        });
+        std::fs::write(path, format!("{fields}\n")).map_err(|error| local(path, &error))
     }
 
     /// Returns the receipt at `path` if it belongs to `backup`.
@@ -51,7 +59,7 @@ impl Receipt {
                     "{name} is not a receipt: pass the file that `backup save --receipt` wrote"
                 ))
             })?;
-        if receipt != Self::of(backup)? {
+        if receipt != Self::of(backup, receipt.backup.clone())? {
             return Err(Failure::Refused(format!(
                 "{} does not match the receipt {}: it is damaged or is another backup; store the backup again",
                 backup.display(),
@@ -66,6 +74,10 @@ impl Receipt {
         Some(Self {
             sha256: fields.get("sha256")?.as_str()?.to_owned(),
             bytes: fields.get("bytes")?.as_u64()?,
+            backup: ConfirmBackupRequest {
+                log_time_ms: fields["log_time_ms"].as_u64().unwrap_or(0),
+                cluster_id: hex::decode(fields["cluster_id"].as_str().unwrap_or_default()).ok()?.into(),
+            },
         })
     }
 }

@@ -56,6 +56,7 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
         alarms: Vec::new(),
     };
     let mut all = alarms::of_cluster(&overview, in_doubt);
+    all.extend(context.restore_alarm());
     for alarm in reports.into_values().flat_map(|report| report.alarms) {
         if !all.contains(&alarm) {
             all.push(alarm);
