@@ -6,6 +6,7 @@ mod firewall_calls;
 mod graph_calls;
 mod journal_calls;
 mod payment_calls;
+mod permissions;
 mod preimages;
 mod proxy_calls;
 mod relayed_calls;
@@ -333,11 +334,14 @@ impl LndClient {
 
     /// Returns whether the macaroon permits closing channels. Probes with a `CloseChannel` request that names no
     /// channel: LND checks the macaroon first and then rejects the request, so no channel is closed.
+    ///
+    /// Retries until LND responds.
     pub async fn may_close_channels(&self) -> bool {
-        let mut client = self.lightning.clone();
-        let call = client.close_channel(CloseChannelRequest::default());
-        let answer = self.subscribe("CloseChannel", call).await;
-        !matches!(answer, Err(LndError::Refused(Refusal::Macaroon { .. })))
+        permissions::is_permitted(|| async {
+            let mut client = self.lightning.clone();
+            self.subscribe("CloseChannel", client.close_channel(CloseChannelRequest::default())).await
+        })
+        .await
     }
 
     /// Subscribes to final resolutions and forwarding events. LND confirms the subscription with a `subscribed_event`.

@@ -1,6 +1,7 @@
 //! Calls that read the chain through LND.
 
-use super::{ANSWER_BYTES_MAX, LndClient, LndError, Macaroon, Refusal};
+use super::permissions::is_permitted;
+use super::{ANSWER_BYTES_MAX, LndClient, LndError, Macaroon};
 use bytes::Bytes;
 use mux_proto::chainrpc::{GetBlockHashRequest, GetBlockRequest, chain_kit_client::ChainKitClient};
 use mux_raft::network::PeerChannel;
@@ -40,10 +41,9 @@ impl LndClient {
     }
 
     /// Returns whether the macaroon permits `GetBlockHash` and `GetBlock`. LND checks the macaroon before the
-    /// arguments, so no block is downloaded.
+    /// arguments, so no block is downloaded. Retries until LND responds.
     pub async fn may_read_blocks(&self) -> bool {
-        let is_denied = |answer| matches!(answer, Err(LndError::Refused(Refusal::Macaroon { .. })));
-        !is_denied(self.block_hash(0).await) && !is_denied(self.raw_block(Bytes::new()).await)
+        is_permitted(|| self.block_hash(0)).await && is_permitted(|| self.raw_block(Bytes::new())).await
     }
 
     fn chain_kit(&self) -> ChainKitClient<InterceptedService<PeerChannel, Macaroon>> {

@@ -3,8 +3,8 @@
 //! LND defends an incoming HTLC on chain only if it finds the preimage in its witness cache or in one of its own invoices
 //! (`isPreimageAvailable` in contractcourt/channel_arbitrator.go). An interceptor's SETTLE writes to neither.
 
+use super::permissions::is_permitted;
 use super::{LndClient, LndError};
-use crate::Refusal;
 use bytes::Bytes;
 use mux_proto::lndapi::lnrpc::{Invoice, lightning_client::LightningClient};
 use mux_raft::types::Preimage;
@@ -25,9 +25,9 @@ impl LndClient {
     }
 
     /// Returns whether the macaroon permits [`Self::store_preimage`]. The probe sends a preimage that is too short: LND
-    /// checks the macaroon first and then rejects the request, so no invoice is created.
+    /// checks the macaroon first and then rejects the request, so no invoice is created. Retries until LND responds.
     pub async fn may_store_preimages(&self) -> bool {
-        !matches!(self.add_invoice(&[0]).await, Err(LndError::Refused(Refusal::Macaroon { .. })))
+        is_permitted(|| self.add_invoice(&[0])).await
     }
 
     async fn add_invoice(&self, preimage: &[u8]) -> Result<(), LndError> {

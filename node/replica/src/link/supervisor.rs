@@ -179,6 +179,7 @@ impl Supervisor {
             blocking: parts.wiring.blocking.clone(),
             events: events_to,
             listing: None,
+            permission_checks: Default::default(),
             receipts: ReceiptSource {
                 node: parts.front.node,
                 key: parts.screener.journal_key(),
@@ -424,11 +425,12 @@ impl Supervisor {
         let (alias, connection) = (&self.parts.front.alias, &self.parts.connection);
         let force_close = self.parts.config.rescue.force_close;
         connection.update_protection(|gaps| gaps.force_close_is_off = !force_close);
+        self.jobs.permission_checks = Default::default();
         if let Some(client) = self.client.clone().filter(|_| force_close) {
             self.jobs.check_close_permissions(client, alias.clone(), connection.clone());
         }
         if let Some(client) = self.client.clone() {
-            tokio::spawn(super::lnd_calls::claims::check_permissions(
+            self.jobs.permission_checks.spawn(super::lnd_calls::claims::check_permissions(
                 client,
                 alias.clone(),
                 connection.clone(),
@@ -441,6 +443,7 @@ impl Supervisor {
     }
 
     fn lost(&mut self, error: &LndError) {
+        self.jobs.permission_checks.abort_all();
         let text = error.to_string();
         let is_new_error = self.logged_errors.is_news(&text);
         let mut status = self.parts.status.write();

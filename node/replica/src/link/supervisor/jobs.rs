@@ -24,6 +24,7 @@ use muxd_lightning::screen::{HtlcScreener, ScreenContext};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, Span};
@@ -96,6 +97,8 @@ pub(super) struct JobSpawner {
     pub(super) events: mpsc::Sender<JobResult>,
     /// The running `ListChannels` lookup, which can take minutes. Replacing this handle aborts the previous lookup.
     pub(super) listing: Option<AbortOnDropHandle<()>>,
+    /// The checks of the current connection and macaroon, which retry until LND responds.
+    pub(super) permission_checks: JoinSet<()>,
     pub(super) receipts: ReceiptSource,
 }
 
@@ -250,13 +253,13 @@ impl JobSpawner {
     }
 
     pub(super) fn check_close_permissions(
-        &self,
+        &mut self,
         client: LndClient,
         alias: String,
         connection: CurrentConnection,
     ) {
         let events = self.events.clone();
-        tokio::spawn(async move {
+        self.permission_checks.spawn(async move {
             let may_close = client.may_close_channels().await;
             let _ = events.send(JobResult::MayClose(may_close)).await;
             let cannot_store = may_close && !client.may_store_preimages().await;
