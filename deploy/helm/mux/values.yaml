@@ -196,9 +196,9 @@ lndProxy:
   # The user id that LND runs as, and the name of the volume in LND's pod that contains LND's files.
   runAsUser: 1000
   volume: lnd
-  # The name of a persistent volume in LND's pod for the firewall's history and last known rules. It can be LND's own volume: the
-  # proxies mount only its directory mux-proxy, which runAsUser must be able to write to. Defaults to an emptyDir, which is lost
-  # with the pod.
+  # The name of a persistent volume in LND's pod for the receipt journal and the firewall's files. It can be LND's own volume: the
+  # proxies mount only its directory mux-proxy, which runAsUser must be able to write to. By default, the journal is in
+  # mux-proxy/journal on LND's volume, and the firewall's files are in an emptyDir, which is lost with the pod.
   stateVolume: ""
   # The namespaces of the LND pods, in which monitoring.podMonitor looks for proxies. Defaults to the release's namespace.
   namespaces: []
@@ -262,6 +262,9 @@ restore:
   fromClaim: ""
   # Name of a Secret whose key identity.txt is the age identity for a backup that was encrypted to backup.recipients.
   identitySecret: ""
-  # Whether to cancel the invoices that are open in the backup. Otherwise an invoice that was paid after the backup could be paid
-  # a second time.
+  # Whether to refuse new payments of the invoices from before the restore. Otherwise an invoice that was paid during a gap in
+  # the receipt journals could be paid a second time.
   voidOpen: true
+  # Copies of the receipt journals of front nodes that are down, as directories by alias, such as {alice: /mnt/alice/journal}.
+  # Mount them with extraVolumes and extraVolumeMounts.
+  journals: {}

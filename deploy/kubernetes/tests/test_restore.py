@@ -1,9 +1,14 @@
 """Losing a majority of the volumes, and restoring the cluster as the chart's README describes."""
 
-from harness.commands import until
+import pytest
+
+from harness.commands import CommandError, until
 from harness.kubectl import is_ready
 from harness.payments import payments
 from harness.restoring import restore
+from harness.sidecars import expose_sidecars, install_with_sidecars
+
+INCORRECT_OR_UNKNOWN_PAYMENT_DETAILS = 0x400F
 
 
 def wipe(release, *ordinals):
@@ -42,6 +47,37 @@ def test_restore_from_a_backup(new_release):
     restored = restore(release, invoices, "backup.persistence.existingClaim=mux-backups")
     with payments(restored):
         restored.upgrade("replicas=3")
+
+
+def test_restore_recovers_the_payments_since_the_backup_from_the_sidecars(new_release):
+    release, namespace = new_release, new_release.namespace
+    install_with_sidecars(release)
+    expose_sidecars(release)
+    paid = [release.muxcli("invoice", "add", "2500sat")]
+    release.upgrade("backup.enabled=true")
+    # A scheduled backup could include the payments.
+    release.kubectl("patch", "cronjob", "mux-backup", "--patch", '{"spec": {"suspend": true}}')
+    assert release.run_backup()
+    paid += [release.muxcli("invoice", "add", "2500sat", *flags) for flags in ([], ["--stateless"])]
+    for invoice in paid:
+        namespace.pay(invoice["payment_request"])
+
+    def settle_indexes(cluster):
+        return [cluster.muxcli("invoice", "show", invoice["hash"])["settle_index"] for invoice in paid]
+
+    until("the invoices are settled", lambda: all(settle_indexes(release)))
+    invoices, indexes = release.invoice_hashes(), settle_indexes(release)
+    release.scale_pods(0)
+    wipe(release, 0, 1, 2)
+
+    # Without voidOpen, only the receipts keep the invoices from being paid again.
+    restored = restore(release, invoices, "backup.persistence.existingClaim=mux-backups", "restore.voidOpen=false", recovered=3)
+    for invoice in paid:
+        with pytest.raises(CommandError, match=f'"code": {INCORRECT_OR_UNKNOWN_PAYMENT_DETAILS}'):
+            namespace.pay(invoice["payment_request"])
+    assert settle_indexes(restored) == indexes
+    (new,) = restored.invoice_hashes() - invoices
+    assert 10**14 < restored.muxcli("invoice", "show", new)["settle_index"] < 2**53
 
 
 def test_restore_from_the_last_replica_and_replace_its_volume(new_release):

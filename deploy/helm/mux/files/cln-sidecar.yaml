@@ -18,7 +18,7 @@ spec:
         # An active proxy and its standby, as in lnd-sidecar.yaml.
         - name: mux-proxy
           restartPolicy: Always
-          image: registry.example/mux:0.7.0
+          image: registry.example/mux:0.8.0
           args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
                  --standby, peer, --livez-listen, "0.0.0.0:9103"]
           env: &env
@@ -42,11 +42,11 @@ spec:
           volumeMounts: &mounts
             - {name: mux-socket, mountPath: /run/mux}
             - {name: mux-proxy, mountPath: /etc/mux-proxy, readOnly: true}
-            # The proxy's credentials and the firewall's files. The proxy sees no other directory of this volume.
+            # The proxy's credentials, its receipt journal and the firewall's files. It sees no other directory of this volume.
             - {name: cln, subPath: mux-proxy, mountPath: /var/lib/mux-proxy}
         - name: mux-proxy-2
           restartPolicy: Always
-          image: registry.example/mux:0.7.0
+          image: registry.example/mux:0.8.0
           args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
                  --standby, peer, --livez-listen, "0.0.0.0:9104"]
           env: *env

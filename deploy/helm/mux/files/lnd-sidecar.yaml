@@ -16,7 +16,7 @@ spec:
         # container.
         - name: mux-proxy
           restartPolicy: Always
-          image: registry.example/mux:0.7.0
+          image: registry.example/mux:0.8.0
           args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
                  --standby, peer, --livez-listen, "0.0.0.0:9103"]
           env: &env
@@ -43,9 +43,11 @@ spec:
             # The firewall's forwarding history and last known rules. An emptyDir is lost with the pod. To keep them, name a
             # persistent volume of LND's pod here, and add `subPath: mux-proxy`.
             - {name: mux-proxy-state, mountPath: /var/lib/mux-proxy}
+            # The receipt journal, which must outlast the pod. LND's user must be able to write here, which fsGroup ensures.
+            - {name: lnd, subPath: mux-proxy/journal, mountPath: /var/lib/mux-proxy/journal}
         - name: mux-proxy-2
           restartPolicy: Always
-          image: registry.example/mux:0.7.0
+          image: registry.example/mux:0.8.0
           args: [proxy, --config, /etc/mux-proxy/proxy.toml, --set, "metrics.listen=0.0.0.0:9102",
                  --standby, peer, --livez-listen, "0.0.0.0:9104"]
           env: *env

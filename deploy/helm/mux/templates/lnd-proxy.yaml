@@ -6,6 +6,7 @@
 {{- $patch = $patch | replace "runAsUser: 1000" (printf "runAsUser: %d" (int .Values.lndProxy.runAsUser)) }}
 {{- $patch = $patch | replace "name: lnd," (printf "name: %s," .Values.lndProxy.volume) }}
 {{- with .Values.lndProxy.stateVolume }}
+{{- $patch = regexReplaceAll "(?m)^.*subPath: mux-proxy/journal,.*\n" $patch "" }}
 {{- $patch = regexReplaceAll "(?m)^ *- .name: mux-proxy-state, emptyDir.*\n" $patch "" }}
 {{- $patch = $patch | replace "name: mux-proxy-state," (printf "name: %s, subPath: mux-proxy," (quote .)) }}
 {{- end }}

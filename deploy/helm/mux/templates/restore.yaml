@@ -49,6 +49,9 @@ spec:
             {{- if .Values.restore.voidOpen }}
             - --void-open
             {{- end }}
+            {{- range $alias, $directory := .Values.restore.journals }}
+            - {{ printf "--journal=%s=%s" $alias $directory | quote }}
+            {{- end }}
             - /work/{{ ternary "work/mux.backup" "last.backup" (empty .Values.restore.fromClaim) }}
           env:
             {{- if .Values.restore.identitySecret }}
