@@ -10,8 +10,10 @@
 //! * `webhooks`: the deliveries that a webhook receiver got.
 //! * `availability`: whether payments succeeded when a usable route existed.
 //! * `sending`: the answers about outgoing payments, against the money that left the front nodes.
+//! * `disaster`: the books and the subscribers after a restore, against the money that the front nodes received.
 
 pub mod availability;
+pub(crate) mod disaster;
 pub mod events;
 pub mod history;
 pub mod invoice;

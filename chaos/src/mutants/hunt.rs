@@ -28,6 +28,17 @@ fn can_act(mutant: Mutant, seed: u64) -> bool {
     !mutant.name().starts_with("send-") || RunConfig::draw(seed).sends()
 }
 
+/// Returns the check of [`crate::check::disaster`] that must detect a mutant, if the mutant needs a restore.
+fn disaster_check(mutant: Mutant) -> Option<&'static str> {
+    match mutant {
+        Mutant::RestoreSkipsUnconfirmed => Some("books:"),
+        Mutant::RestoreVoidsNothing => Some("paid twice:"),
+        Mutant::RestoreForgetsHolds => Some("hold invoice:"),
+        Mutant::RestoreReusesNumbers => Some("subscriber:"),
+        _ => None,
+    }
+}
+
 /// The seed and the violation that exposed a mutant.
 struct MutantDetection {
     seed: u64,
@@ -42,8 +53,9 @@ pub(super) struct MutantRunner {
     time: Duration,
     budget: Duration,
     jobs: usize,
-    /// The result of each seed without a mutant, cached because it is the same for all mutants.
-    sound: Mutex<BTreeMap<u64, Option<SeedFailure>>>,
+    /// The result of each seed without a mutant, cached because it is the same for all mutants. The key also says
+    /// whether the run has a disaster.
+    sound: Mutex<BTreeMap<(u64, bool), Option<SeedFailure>>>,
 }
 
 impl MutantRunner {
@@ -55,7 +67,7 @@ impl MutantRunner {
     pub(super) fn hunt(&self, mutant: Mutant) -> MutantResult {
         let (started, next) = (Instant::now(), AtomicU64::new(self.first_seed));
         let caught: Mutex<Option<MutantDetection>> = Mutex::new(None);
-        let errors = Mutex::new(BTreeMap::new());
+        let (errors, disaster) = (Mutex::new(BTreeMap::new()), disaster_check(mutant).is_some());
         std::thread::scope(|scope| {
             for _ in 0..self.jobs {
                 scope.spawn(|| {
@@ -64,7 +76,7 @@ impl MutantRunner {
                         if !can_act(mutant, seed) {
                             continue;
                         }
-                        let how = match self.problem(seed, Some(mutant)) {
+                        let how = match self.problem(seed, disaster, Some(mutant)) {
                             None => continue,
                             Some(SeedFailure::Violation(how)) => how,
                             Some(SeedFailure::Error(error)) => {
@@ -87,7 +99,7 @@ impl MutantRunner {
         let took = started.elapsed().as_secs_f64();
         let last = caught.as_ref().map_or_else(|| end.saturating_sub(1), |caught| caught.seed);
         let seeds: Vec<u64> = (self.first_seed..=last).filter(|seed| can_act(mutant, *seed)).collect();
-        let (unsound, without) = self.unsound(&seeds);
+        let (unsound, without) = self.unsound(&seeds, disaster);
         let errors: Vec<_> = errors.into_inner().into_values().chain(without).collect();
         MutantResult {
             name: mutant.name(),
@@ -104,24 +116,27 @@ impl MutantRunner {
     }
 
     /// Runs `seeds` without a mutant. Returns their violations, and the errors of seeds without a result.
-    fn unsound(&self, seeds: &[u64]) -> (Vec<String>, Vec<String>) {
-        let todo: Vec<u64> =
-            seeds.iter().copied().filter(|seed| !self.sound.lock().contains_key(seed)).collect();
+    fn unsound(&self, seeds: &[u64], disaster: bool) -> (Vec<String>, Vec<String>) {
+        let todo: Vec<u64> = seeds
+            .iter()
+            .copied()
+            .filter(|seed| !self.sound.lock().contains_key(&(*seed, disaster)))
+            .collect();
         let next = AtomicUsize::new(0);
         std::thread::scope(|scope| {
             for _ in 0..self.jobs {
                 scope.spawn(|| {
                     while let Some(seed) = todo.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        let problem = self.problem(*seed, None);
-                        self.sound.lock().insert(*seed, problem);
+                        let problem = self.problem(*seed, disaster, None);
+                        self.sound.lock().insert((*seed, disaster), problem);
                     }
                 });
             }
         });
         let sound = self.sound.lock();
         let (mut unsound, mut errors) = (Vec::new(), Vec::new());
-        for (seed, problem) in sound.iter().filter(|(seed, _)| seeds.contains(seed)) {
-            match problem {
+        for seed in seeds {
+            match &sound[&(*seed, disaster)] {
                 None => {}
                 Some(SeedFailure::Violation(how)) => {
                     unsound.push(format!("seed {seed} without the mutant: {how}"))
@@ -134,15 +149,18 @@ impl MutantRunner {
         (unsound, errors)
     }
 
-    fn problem(&self, seed: u64, mutant: Option<Mutant>) -> Option<SeedFailure> {
+    fn problem(&self, seed: u64, disaster: bool, mutant: Option<Mutant>) -> Option<SeedFailure> {
         let child = SeedProcess {
             seed,
             time: self.time,
+            disaster,
             trace: false,
             mutant: mutant.map(Mutant::name),
             doctored: false,
         };
-        problem_of(child.run().map(|report| report.outcome.violations))
+        let check = mutant.and_then(disaster_check).unwrap_or_default();
+        let counts = |violation: &String| violation.starts_with(check);
+        problem_of(child.run().map(|report| report.outcome.violations.into_iter().filter(counts).collect()))
     }
 }
 

@@ -37,6 +37,9 @@ pub struct SimulateArgs {
     /// Skip the seeds without a Core Lightning node; they do not count towards --seeds
     #[arg(long, conflicts_with = "sending")]
     cln: bool,
+    /// Lose all replicas in every run, restore a backup, and check the books against the front nodes
+    #[arg(long, conflicts_with = "sending")]
+    disaster: bool,
     /// Total simulated hours, divided among the seeds
     #[arg(long, conflicts_with = "seconds")]
     hours: Option<f64>,
@@ -74,7 +77,14 @@ impl SimulateArgs {
     }
 
     fn child(&self, seed: u64) -> SeedProcess {
-        SeedProcess { seed, time: self.each(), trace: self.trace, mutant: None, doctored: self.doctor }
+        SeedProcess {
+            seed,
+            time: self.each(),
+            disaster: self.disaster,
+            trace: self.trace,
+            mutant: None,
+            doctored: self.doctor,
+        }
     }
 
     fn each(&self) -> Duration {

@@ -39,6 +39,8 @@ pub enum CoverageLevel {
     Required,
     /// Rare, so required only in large batches of seeds.
     InMany,
+    /// Required in every batch of `--disaster` seeds that counts as a full test.
+    Disaster,
 }
 
 // Extend this list when you add hosts or faults. Each line has a name, a requirement level and a description. The
@@ -162,6 +164,18 @@ conditions! {
     SendAbandoned InMany "a payment stayed INITIATED until LND was restarted",
     SenderKilled Required "a replica was killed between the commit of an attempt and its request",
     SenderPaused Required "a replica was paused between the commit of an attempt and its request",
+    RestoredWithoutGap Disaster "a restore without gaps left the open invoices payable",
+    VoidedWithoutGap Disaster "a restore without gaps cancelled the open invoices",
+    BackupRestoredTwice Disaster "the same backup was restored after two disasters",
+    RestoredClusterRestored Disaster "the backup of a restored cluster was restored",
+    RestoredClusterGrew Disaster "a replica joined a restored cluster",
+    PaymentRecovered Disaster "a restore recovered a payment from a journal",
+    AnnouncedAgain Disaster "a restore listed payments that it announces again",
+    PaymentLostInGap Disaster "the books lacked a payment in a reported gap",
+    GapAccepted Disaster "every subscriber got an error for a gap, and the operator accepted it",
+    RepeatRefused Disaster "a second payment of an invoice that was paid before a restore failed",
+    HoldForceClosed Disaster "the payer of an accepted hold invoice force-closed its channel",
+    HoldSettledAfterRestore Disaster "a hold invoice was accepted before a disaster and settled after it",
 }
 
 /// The number of times each condition was reached. Clones share the counts.

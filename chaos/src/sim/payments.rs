@@ -22,6 +22,7 @@ mod webhook;
 
 pub use flood::{JUNK_MAX_MSAT, JammingAttack};
 pub use host::PaymentsHost;
+pub(super) use host::client;
 pub use kind::PaymentKind;
 pub use replica_views::ReplicaViews;
 pub use webhook::RECEIVER;

@@ -26,6 +26,8 @@
 //! * `firewall_checks`: the firewalls refuse only forwards, and recover their counts and rules.
 //! * `final_checks`: at the end, everything is resolved and payers, LND nodes and replicas agree.
 //! * `sending_checks`: the same for outgoing payments.
+//!
+//! `disaster` is a separate kind of run with the same hosts, which loses all replicas and restores a backup.
 
 mod availability;
 mod backends;
@@ -33,6 +35,7 @@ mod blocks;
 mod bootstrap;
 mod decisions;
 mod direct_payments;
+mod disaster;
 mod fault_points;
 mod faults;
 mod final_checks;
@@ -86,6 +89,7 @@ use availability::AvailabilityTracker;
 use backends::BackendFaults;
 use blocks::BlockSchedule;
 use bootstrap::LateInitialMember;
+pub use disaster::Disaster;
 use fault_points::FaultPoints;
 pub(crate) use fault_points::needed as needed_points;
 use faults::ActiveFaults;

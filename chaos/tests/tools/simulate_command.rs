@@ -58,6 +58,15 @@ fn a_seed_gives_the_same_trace_in_another_process_with_a_column_for_each_host() 
     assert!(table.iter().any(|line| line.contains("| HTLC ")), "{text}");
 }
 
+/// This seed restores the oldest backup, and then the newest.
+#[test]
+fn a_cluster_that_loses_all_replicas_recovers_its_payments() {
+    let (output, text) = simulate(&["--disaster", "--seeds", "1", "--seed", "8", "--seconds", "10"]);
+    assert!(output.status.success(), "{text}");
+    let recovered = text.lines().find(|line| line.ends_with("a restore recovered a payment from a journal"));
+    assert!(!recovered.unwrap().contains("NEVER"), "{text}");
+}
+
 #[test]
 fn a_failed_seed_is_reported_with_its_trace_and_a_command_to_reproduce_it() {
     let dir = tempfile::TempDir::new().unwrap();

@@ -22,6 +22,7 @@ const SEEDS_FOR_RARE: u64 = 1_000;
 
 #[derive(Debug, Default)]
 struct BatchTotals {
+    is_disaster: bool,
     coverage: Coverage,
     faults: BTreeMap<FaultKind, u64>,
     points: BTreeMap<String, u64>,
@@ -42,6 +43,11 @@ struct BatchTotals {
 impl BatchTotals {
     /// Returns the conditions, fault points and fault kinds at this requirement level that were never reached.
     fn missing(&self, need: CoverageLevel) -> Vec<String> {
+        if self.is_disaster {
+            let missing = self.coverage.missing(CoverageLevel::Disaster);
+            let required = missing.into_iter().filter(|_| need == CoverageLevel::Required);
+            return required.map(|condition| condition.text().to_owned()).collect();
+        }
         let conditions = self.coverage.missing(need).into_iter().map(|condition| condition.text().to_owned());
         let points = needed_points(need).filter(|point| !self.points.contains_key(*point));
         let points = points.map(|point| format!("a replica died at {point}"));
@@ -55,8 +61,8 @@ impl BatchTotals {
 pub(super) fn run(args: &SimulateArgs) -> ExitCode {
     // Record the commit first, because a different one may be checked out by the end of the run.
     drop(Provenance::here());
-    let (sum, seeds, started) =
-        (Mutex::new(BatchTotals::default()), Mutex::new(args.seeds()), Instant::now());
+    let sum = BatchTotals { is_disaster: args.disaster, ..BatchTotals::default() };
+    let (sum, seeds, started) = (Mutex::new(sum), Mutex::new(args.seeds()), Instant::now());
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..args.jobs.unwrap_or(cores).max(1) {
@@ -130,9 +136,9 @@ fn add(
         println!("seed {seed} FAILED");
         problems.iter().chain(&kept).for_each(|line| println!("  {line}"));
         sum.failures.extend(problems.into_iter().map(|evidence| SeedViolation { seed, evidence }));
-        let seconds = args.each().as_secs();
+        let (seconds, mode) = (args.each().as_secs(), if args.disaster { " --disaster" } else { "" });
         println!(
-            "  to reproduce: cargo run --release --bin simulate -- --seeds 1 --seed {seed} --seconds {seconds} --trace"
+            "  to reproduce: cargo run --release --bin simulate --{mode} --seeds 1 --seed {seed} --seconds {seconds} --trace"
         );
     }
 }
@@ -193,21 +199,25 @@ fn print_summary(args: &SimulateArgs, sum: &BatchTotals, took: Duration) -> Exit
         took.as_secs_f64(),
         to_f64(sum.simulated_ms) / to_f64(sum.cpu_ms.max(1))
     );
-    println!(
-        "{} terms with a leader, {} log entries, {} acknowledged proposals; longest recovery time {} ms",
-        sum.terms,
-        sum.entries,
-        sum.acknowledged,
-        sum.healed_ms.iter().map(|(_, ms)| *ms).max().unwrap_or(0)
-    );
-    print_payments(&sum.payments);
-    println!("{}", sum.ways);
-    println!("faults: {:?}", sum.faults);
+    if args.disaster {
+        println!("{} payments, of which {} settled", sum.payments.begun, sum.payments.settled);
+    } else {
+        println!(
+            "{} terms with a leader, {} log entries, {} acknowledged proposals; longest recovery time {} ms",
+            sum.terms,
+            sum.entries,
+            sum.acknowledged,
+            sum.healed_ms.iter().map(|(_, ms)| *ms).max().unwrap_or(0)
+        );
+        print_payments(&sum.payments);
+        println!("{}", sum.ways);
+        println!("faults: {:?}", sum.faults);
+        println!("crashes by fault point: {:?}", sum.points);
+    }
     println!("conditions reached:");
     for (condition, times) in sum.coverage.counts() {
         println!("  {times:>8}  {}", condition.text());
     }
-    println!("crashes by fault point: {:?}", sum.points);
     let (missing, rare) = (sum.missing(CoverageLevel::Required), sum.missing(CoverageLevel::InMany));
     missing.iter().for_each(|text| println!("     NEVER  {text}"));
     rare.iter().for_each(|text| println!("     NEVER  {text} (rare)"));

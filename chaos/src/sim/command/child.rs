@@ -16,6 +16,8 @@ pub struct SeedProcess {
     pub seed: u64,
     /// The simulated duration of the fault phase.
     pub time: Duration,
+    /// Whether the run loses all replicas and restores a backup.
+    pub disaster: bool,
     /// Whether to print the event trace.
     pub trace: bool,
     /// The deliberate bug to enable for mutation testing; see [`mux_raft::mutant`]. Requires a program built with
@@ -34,6 +36,8 @@ pub struct ChildArgs {
     #[arg(long, hide = true)]
     here_seconds: Option<u64>,
     #[arg(long, hide = true)]
+    here_disaster: bool,
+    #[arg(long, hide = true)]
     here_trace: bool,
     #[arg(long, hide = true)]
     here_doctor: bool,
@@ -50,7 +54,14 @@ impl ChildArgs {
             return Some(ExitCode::FAILURE);
         }
         let (seed, seconds) = self.here.zip(self.here_seconds)?;
-        Some(single::run(seed, Duration::from_secs(seconds), self.here_trace, self.here_doctor))
+        Some(single::run(SeedProcess {
+            seed,
+            time: Duration::from_secs(seconds),
+            disaster: self.here_disaster,
+            trace: self.here_trace,
+            mutant: None,
+            doctored: self.here_doctor,
+        }))
     }
 }
 
@@ -93,6 +104,9 @@ impl SeedProcess {
         }
         if self.trace {
             command.arg("--here-trace");
+        }
+        if self.disaster {
+            command.arg("--here-disaster");
         }
         if self.doctored {
             command.arg("--here-doctor");

@@ -1,10 +1,10 @@
+use super::SeedProcess;
 use crate::sim::swarm::RunConfig;
-use crate::sim::world::{RunOutcome, World};
+use crate::sim::world::{Disaster, RunOutcome, World};
 use crate::sim::{entropy, panics, random};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 use tempfile::TempDir;
 
 /// The number of trace lines kept when a trace is requested. A run of several minutes has far fewer.
@@ -25,7 +25,7 @@ pub(crate) struct SeedReport {
 }
 
 /// Runs a seed in this process and prints the report as the last line. The process must not have run anything before.
-pub(super) fn run(seed: u64, time: Duration, with_trace: bool, doctored: bool) -> ExitCode {
+pub(super) fn run(process: SeedProcess) -> ExitCode {
     if std::env::var_os("RUST_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         tracing_subscriber::fmt().with_env_filter(filter).without_time().with_writer(std::io::stderr).init();
@@ -33,8 +33,8 @@ pub(super) fn run(seed: u64, time: Duration, with_trace: bool, doctored: bool) -
     panics::keep();
     // Use a new thread, which has not requested any randomness yet.
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
-        entropy::seed_thread(random::seed_of(seed, "operating system"));
-        simulate(seed, time, with_trace, doctored)
+        entropy::seed_thread(random::seed_of(process.seed, "operating system"));
+        simulate(&process)
     });
     match thread.map(std::thread::JoinHandle::join) {
         Ok(Ok(Ok(report))) => {
@@ -60,12 +60,17 @@ fn cpu_ms() -> u64 {
     nanoseconds / 1_000_000
 }
 
-fn simulate(seed: u64, time: Duration, with_trace: bool, doctored: bool) -> Result<String, String> {
+fn simulate(process: &SeedProcess) -> Result<String, String> {
+    let SeedProcess { seed, time, disaster, trace: with_trace, doctored, .. } = *process;
     let dir = if Path::new(MEMORY).is_dir() { TempDir::new_in(MEMORY) } else { TempDir::new() };
     let dir = dir.map_err(|error| format!("cannot create a directory for snapshots: {error}"))?;
     let started = cpu_ms();
     let keep = if with_trace { LINES } else { 0 };
-    let (mut outcome, trace) = World::new(RunConfig::draw(seed), dir.path(), keep).run(time);
+    let (mut outcome, trace) = if disaster {
+        Disaster::new(seed, dir.path(), keep).run(time)
+    } else {
+        World::new(RunConfig::draw(seed), dir.path(), keep).run(time)
+    };
     let cpu_ms = cpu_ms().saturating_sub(started);
     if doctored {
         outcome.violations.push("failure forced by --doctor".into());

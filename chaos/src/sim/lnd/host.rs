@@ -4,13 +4,14 @@ use crate::lndsim::core::Command;
 use crate::lndsim::{Config, ConnId, InProcessNode, MemoryJournal};
 use crate::payer::FrontPeer;
 use crate::sim::host::{CrashKind, Host, HostClock, HostId};
-use crate::sim::net::{ConnectionId, NetEndpoint, Network};
+use crate::sim::net::{ConnectionId, NetConditions, NetEndpoint, Network};
 use crate::sim::swarm::SimLndConfig;
 use crate::sim::time::SimTime;
 use crate::sim::trace::TraceColumn;
 use mux_proto::lndsim::v1::{OpenChannelRequest, SetFlagsRequest, SetHeightRequest};
 use mux_raft::clock::Clock as _;
 use mux_raft::types::NodePubkey;
+use muxd::proxy::MemoryJournalDisk;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -61,6 +62,9 @@ pub struct LndHost {
     /// Whether a standby LND waits at a second address. The active node and the standby swap addresses at every start.
     standby: bool,
     proxied: bool,
+    /// The proxy's host, if the proxy does not start and crash with the node.
+    proxy_host: Option<Host>,
+    receipts: MemoryJournalDisk,
     seen: SeenForwards,
     commitment_ms: u32,
     starts: usize,
@@ -92,6 +96,8 @@ impl LndHost {
             macaroon,
             standby: like.standbys && !config.is_cln,
             proxied: like.proxies,
+            proxy_host: None,
+            receipts: MemoryJournalDisk::default(),
             seen: SeenForwards::default(),
             commitment_ms: like.commitment_ms,
             starts: 0,
@@ -202,7 +208,9 @@ impl LndHost {
         let start = LndProcess {
             address: addresses.swap_remove(active),
             standby: addresses.pop(),
-            proxy: self.proxied.then(|| (self.proxy(), self.macaroon.clone(), Arc::clone(&self.seen))),
+            receipts: self.receipts.clone(),
+            proxy: (self.proxied && self.proxy_host.is_none())
+                .then(|| (self.proxy(), self.macaroon.clone(), Arc::clone(&self.seen))),
             commitment_ms: self.commitment_ms,
             config: self.config.clone(),
             journal: self.journal.clone(),
@@ -222,11 +230,15 @@ impl LndHost {
             running.kill();
         }
         self.host.crash(how);
+        if how == CrashKind::PowerCut && self.proxy_host.is_none() {
+            self.receipts.power_cut();
+        }
     }
 
     /// Runs the node from `now` to `until`.
     pub fn step(&mut self, now: SimTime, until: SimTime) {
         self.host.step(now, until);
+        self.proxy_host.iter_mut().for_each(|host| host.step(now, until));
     }
 
     /// Sends a control command to the node in the next step, if the node is still running then.
@@ -238,12 +250,68 @@ impl LndHost {
     }
 }
 
+/// The faults of the proxy and its receipt journal.
+impl LndHost {
+    /// Makes replicas connect to the node directly. The node must not have started yet.
+    pub(in crate::sim) fn remove_proxy(&mut self) {
+        self.proxied = false;
+    }
+
+    /// Moves an LND node's proxy to its own host, so that either can crash alone. The node must not have started yet.
+    pub(in crate::sim) fn separate_proxy(&mut self, host: HostId, network: &Network, link: &NetConditions) {
+        if !self.proxied || self.is_cln() {
+            return;
+        }
+        let ProxyAddresses { cluster, other } = self.proxy();
+        network.name(&cluster, host);
+        network.name(&other, host);
+        network.set_conditions(host, self.host_id(), Some(link.clone()));
+        network.set_conditions(self.host_id(), host, Some(link.clone()));
+        self.proxy_host = Some(Host::new(host, network.clone()));
+    }
+
+    pub(in crate::sim) fn is_proxy_down(&self) -> bool {
+        self.proxy_host.as_ref().is_some_and(|host| !host.is_up())
+    }
+
+    /// Starts a separate proxy if it is down.
+    pub(in crate::sim) fn start_proxy(&mut self, now: SimTime) {
+        let (lnd, listeners) = (self.addresses().swap_remove(0), self.proxy());
+        let Some(host) = self.proxy_host.as_mut().filter(|host| !host.is_up()) else { return };
+        let (macaroon, seen, receipts) =
+            (self.macaroon.clone(), Arc::clone(&self.seen), self.receipts.clone());
+        host.start(now, 0, |port, _| async move {
+            sidecar::start(&port, &lnd, macaroon, &listeners, seen, receipts)
+        });
+    }
+
+    /// Crashes a separate proxy.
+    pub(in crate::sim) fn end_proxy(&mut self, how: CrashKind) {
+        let Some(host) = &mut self.proxy_host else { return };
+        host.crash(how);
+        if how == CrashKind::PowerCut {
+            self.receipts.power_cut();
+        }
+    }
+
+    pub(in crate::sim) fn receipts(&self) -> &MemoryJournalDisk {
+        &self.receipts
+    }
+
+    /// Kills a separate proxy, and replaces its disk with an empty one.
+    pub(in crate::sim) fn lose_receipts(&mut self) {
+        self.end_proxy(CrashKind::Killed);
+        self.receipts = MemoryJournalDisk::default();
+    }
+}
+
 struct LndProcess {
     address: String,
     standby: Option<String>,
     /// The addresses of the proxy that starts with the node, the node's macaroon, and the third-party interceptor's
     /// state.
     proxy: Option<(ProxyAddresses, Vec<u8>, SeenForwards)>,
+    receipts: MemoryJournalDisk,
     commitment_ms: u32,
     config: Config,
     journal: MemoryJournal,
@@ -294,10 +362,10 @@ impl LndProcess {
         });
         match self.proxy {
             Some((listeners, ..)) if self.config.is_cln => {
-                sidecar::start_for_cln(&port, node.cln_backend(), &listeners)
+                sidecar::start_for_cln(&port, node.cln_backend(), &listeners, self.receipts)
             }
             Some((listeners, macaroon, seen)) => {
-                sidecar::start(&port, &self.address, macaroon, &listeners, seen)
+                sidecar::start(&port, &self.address, macaroon, &listeners, seen, self.receipts)
             }
             None => {}
         }

@@ -8,7 +8,7 @@ use mux_raft::network::PeerChannel;
 use muxd::cln::backend::ClnNet;
 use muxd::keys::is_virtual_scid;
 use muxd::lnd::{EndpointConfig, LndNet as _};
-use muxd::proxy::{Interceptor, ListenerKind, Service};
+use muxd::proxy::{Interceptor, ListenerKind, MemoryJournalDisk, Service};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -32,13 +32,14 @@ pub(super) struct ProxyAddresses {
     pub(super) other: String,
 }
 
-/// Starts a proxy for the node at address `lnd`. The proxy exits with the node's process.
+/// Starts a proxy for the node at address `lnd`. The proxy exits with the process of `port`.
 pub(super) fn start(
     port: &NetEndpoint,
     lnd: &str,
     macaroon: Vec<u8>,
     listeners: &ProxyAddresses,
     seen: SeenForwards,
+    receipts: MemoryJournalDisk,
 ) {
     let header = hex::encode(&macaroon);
     let file = PathBuf::from("proxy.macaroon");
@@ -46,7 +47,14 @@ pub(super) fn start(
     let at = |address: &str| EndpointConfig { address: address.to_owned(), tls_cert: PathBuf::new().into() };
     let nowhere = SocketAddr::from(([192, 0, 2, 1], 1));
     let other = Interceptor { name: "other".into(), listen: nowhere, answer_within_ms: None };
-    let proxy = Service::beside(Arc::new(net.clone()), &at(lnd), file, &[other], CancellationToken::new());
+    let proxy = Service::beside_with_journal(
+        Arc::new(net.clone()),
+        &at(lnd),
+        file,
+        &[other],
+        receipts,
+        CancellationToken::new(),
+    );
     port.listen(&listeners.cluster, proxy.routes(ListenerKind::Cluster), Arc::new(|_, _| ()));
     port.listen(&listeners.other, proxy.routes(ListenerKind::Interceptor(0)), Arc::new(|_, _| ()));
     let listener = net.listener(&at(&listeners.other));
@@ -62,9 +70,21 @@ pub(super) fn start(
 }
 
 /// Starts a proxy for a Core Lightning node, which has no other interceptors.
-pub(super) fn start_for_cln(port: &NetEndpoint, backend: ClnNet, listeners: &ProxyAddresses) {
+pub(super) fn start_for_cln(
+    port: &NetEndpoint,
+    backend: ClnNet,
+    listeners: &ProxyAddresses,
+    receipts: MemoryJournalDisk,
+) {
     let endpoint = EndpointConfig { address: "mux.sock".into(), tls_cert: PathBuf::new().into() };
-    let proxy = Service::beside(Arc::new(backend), &endpoint, PathBuf::new(), &[], CancellationToken::new());
+    let proxy = Service::beside_with_journal(
+        Arc::new(backend),
+        &endpoint,
+        PathBuf::new(),
+        &[],
+        receipts,
+        CancellationToken::new(),
+    );
     port.listen(&listeners.cluster, proxy.routes(ListenerKind::Cluster), Arc::new(|_, _| ()));
 }
 

@@ -170,7 +170,7 @@ fn channel(port: &NetEndpoint, address: &str) -> PeerChannel {
     PeerChannel::new(SimChannel::new(port.clone(), address, API))
 }
 
-fn client(port: &NetEndpoint, address: &str) -> ReplicaClient {
+pub(in crate::sim) fn client(port: &NetEndpoint, address: &str) -> ReplicaClient {
     ReplicaClient::over(channel(port, address))
 }
 

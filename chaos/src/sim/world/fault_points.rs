@@ -81,6 +81,7 @@ pub(crate) fn needed(need: CoverageLevel) -> impl Iterator<Item = &'static str> 
     reachable().filter(move |name| match need {
         CoverageLevel::Required => COMMON.contains(name),
         CoverageLevel::InMany => !COMMON.contains(name),
+        CoverageLevel::Disaster => false,
     })
 }
 

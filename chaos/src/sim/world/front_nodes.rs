@@ -45,10 +45,7 @@ pub(super) fn nodes(swarm: &RunConfig, first: usize, chain: &SimChain, network: 
             is_cln: swarm.lnds.cln && host + 1 == first + swarm.lnds.nodes,
             ..LndConfig::new(alias)
         };
-        // Connections to sidecars have a constant delay, so LND's messages stay in order across connections.
-        let least = *swarm.network.delay_ms.start();
-        let near = NetConditions { delay_ms: least..=least, slow: 0.0, ..of_lnds(swarm) };
-        network.set_conditions(HostId(host), HostId(host), Some(near));
+        network.set_conditions(HostId(host), HostId(host), Some(of_sidecars(swarm)));
         LndHost::new(HostId(host), config, &swarm.lnds, chain.clone(), network)
     });
     nodes.collect()
@@ -63,6 +60,13 @@ pub(super) fn of_clients(swarm: &RunConfig) -> NetConditions {
 /// explicit faults break connections.
 pub(super) fn of_lnds(swarm: &RunConfig) -> NetConditions {
     NetConditions { lose: 0.0, stray: 0.0, ..of_clients(swarm) }
+}
+
+/// Returns the network conditions between an LND node and its sidecars. The delay is constant, so LND's messages stay in
+/// order across connections.
+pub(super) fn of_sidecars(swarm: &RunConfig) -> NetConditions {
+    let least = *swarm.network.delay_ms.start();
+    NetConditions { delay_ms: least..=least, slow: 0.0, ..of_lnds(swarm) }
 }
 
 impl FrontNodeConfig {

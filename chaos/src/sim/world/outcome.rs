@@ -1,4 +1,5 @@
 use crate::check::availability;
+use crate::ledger::Ledger;
 use crate::sim::coverage::CoverageCounts;
 use crate::sim::net::TrafficCounters;
 use crate::sim::payments::PaymentWorkload;
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The result of one run.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunOutcome {
     /// The run's seed.
     pub seed: u64,
@@ -71,7 +72,11 @@ pub struct PaymentCounts {
 
 impl PaymentCounts {
     pub(super) fn of(payments: &PaymentWorkload) -> Self {
-        let totals = payments.ledger().totals();
+        Self { calls: payments.calls(), events: payments.events_seen(), ..Self::of_ledger(payments.ledger()) }
+    }
+
+    pub(super) fn of_ledger(ledger: &Ledger) -> Self {
+        let totals = ledger.totals();
         Self {
             begun: totals.payments,
             settled: totals.settled,
@@ -82,8 +87,7 @@ impl PaymentCounts {
             htlcs: totals.htlcs,
             forwards: totals.forwards_passed,
             forwards_begun: totals.forwards,
-            calls: payments.calls(),
-            events: payments.events_seen(),
+            ..Self::default()
         }
     }
 

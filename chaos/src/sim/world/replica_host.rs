@@ -288,6 +288,17 @@ impl ReplicaHost {
         self.initial_members = self.cluster.others(id);
     }
 
+    /// Wipes the disk and configures the host as a member of another cluster.
+    pub(super) fn move_to(&mut self, cluster: &SharedReplicaConfig, id: ReplicaId) {
+        self.cluster = cluster.clone();
+        self.become_another(id);
+        self.initial_members = cluster.members.clone();
+    }
+
+    pub(super) fn data_dir(&self) -> PathBuf {
+        self.cluster.data_dir(self.seat)
+    }
+
     fn is_now(&mut self, id: ReplicaId) {
         self.id = id;
         self.network.name(&address_of(id), self.host.id());

@@ -1,0 +1,259 @@
+//! A run in which all replicas are lost while payments are in flight, and an operator restores an earlier backup.
+//!
+//! It uses the hosts of [`super::World`], but not its checks, which assume a single Raft log.
+//!
+//! * `shop`, `subscriber`: the applications and their payers.
+//! * `faults`: the faults around the disaster, and the gaps that they may cause.
+//! * `operator`: backups and restores.
+//! * `audit`: the end of a run, which collects the records for [`crate::check::disaster`].
+
+mod audit;
+mod faults;
+mod operator;
+mod shop;
+mod subscriber;
+
+use super::front_nodes::{self, FrontNodeConfig};
+use super::load::ProposalRecord;
+use super::replica_host::{ReplicaHost, RunningReplica, SharedReplicaConfig, api_of};
+use super::{CHECK_INTERVAL, PaymentCounts, RunOutcome};
+use crate::sim::coverage::Coverage;
+use crate::sim::host::{Host, HostId};
+use crate::sim::lnd::{LndHost, SimChain};
+use crate::sim::net::{NetConditions, NetEndpoint, Network};
+use crate::sim::swarm::RunConfig;
+use crate::sim::time::SimTime;
+use crate::sim::trace::{self, Trace};
+use crate::sim::{panics, payments, random};
+use faults::FaultPlan;
+use futures::FutureExt as _;
+use mux_raft::machine::recovery::RestoreGap;
+use mux_raft::types::ReplicaId;
+use operator::Backup;
+use rand::Rng as _;
+use rand::rngs::StdRng;
+use shop::Shop;
+use std::fmt::Arguments;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+const FIRST_MEMBERS: [ReplicaId; 3] = [1, 2, 3];
+
+/// The time limit for everything that must succeed while there are no faults.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// One in this many seeds restores the oldest backup, and then the newest.
+const WRONG_BACKUP_EVERY: u64 = 8;
+
+/// The time without payments before that newest backup.
+const QUIET_PERIOD: Duration = Duration::from_secs(4);
+
+/// A simulated cluster that loses all its replicas.
+pub struct Disaster {
+    config: RunConfig,
+    dir: PathBuf,
+    now: SimTime,
+    rng: StdRng,
+    network: Network,
+    trace: Trace,
+    coverage: Coverage,
+    fronts: Arc<FrontNodeConfig>,
+    hosts: Vec<ReplicaHost>,
+    /// How many of the first hosts belong to the cluster. It is 0 between a disaster and the restore.
+    members: usize,
+    lnds: Vec<LndHost>,
+    chain: SimChain,
+    /// The host of the applications, the payers and the operator.
+    clients: Host,
+    port: NetEndpoint,
+    shop: Shop,
+    faults: FaultPlan,
+    backups: Vec<Backup>,
+    /// The gaps that were reported by the restores from which the cluster descends.
+    gaps: Vec<RestoreGap>,
+}
+
+/// Returns the configuration of an ordinary run, without its faults and background load, and with proxies.
+fn configuration(seed: u64) -> RunConfig {
+    // Slower heartbeats make a run much cheaper.
+    let mut config = RunConfig { faults: Vec::new(), pace: 3, ..RunConfig::draw(seed) };
+    config.network = NetConditions { delay_ms: 10..=20, ..NetConditions::default() };
+    config.load.clients = 0;
+    (config.lnds.proxies, config.lnds.standbys) = (true, false);
+    config
+}
+
+impl Disaster {
+    /// Creates the hosts. Snapshots and backups are stored under `dir`, and the last `keep` trace lines are kept.
+    #[must_use]
+    pub fn new(seed: u64, dir: &Path, keep: usize) -> Self {
+        let (config, mut rng) = (configuration(seed), random::stream(seed, "disaster"));
+        let mut columns = FIRST_MEMBERS.map(|id| format!("replica {id}")).to_vec();
+        columns.extend(front_nodes::aliases(&config).chain(["payers"]).map(str::to_owned));
+        let (clients, trace) = (HostId(columns.len()), Trace::new(columns, keep));
+        let network = Network::new(seed, front_nodes::of_lnds(&config), trace.clone());
+        let chain = SimChain::at(front_nodes::HEIGHT);
+        let mut lnds = front_nodes::nodes(&config, FIRST_MEMBERS.len() + 1, &chain, &network);
+        let faults = FaultPlan::draw(&mut lnds, &mut rng);
+        for (lnd, proxy) in lnds.iter_mut().zip(clients.0 + 1..) {
+            lnd.separate_proxy(HostId(proxy), &network, &front_nodes::of_sidecars(&config));
+        }
+        let fronts = Arc::new(FrontNodeConfig::new(&config, &lnds));
+        let cluster = SharedReplicaConfig::new(&FIRST_MEMBERS, dir, &config, Arc::clone(&fronts), None);
+        let hosts = FIRST_MEMBERS.map(|id| ReplicaHost::new(id, &cluster, &network, &config)).into();
+        let mut clients = Host::new(clients, network.clone());
+        clients.start(SimTime::ZERO, 0, |_, _| async {});
+        let port = clients.port().expect("the host was just started").clone();
+        let (replicas, coverage) =
+            (FIRST_MEMBERS.map(|id| payments::client(&port, &api_of(id))), Coverage::default());
+        let shop =
+            Shop::new(&clients, replicas.into(), &lnds, (trace.clone(), coverage.clone()), rng.random());
+        Self {
+            config,
+            dir: dir.to_owned(),
+            now: SimTime::ZERO,
+            rng,
+            network,
+            trace,
+            coverage,
+            fronts,
+            hosts,
+            members: FIRST_MEMBERS.len(),
+            lnds,
+            chain,
+            clients,
+            port,
+            shop,
+            faults,
+            backups: Vec::new(),
+            gaps: Vec::new(),
+        }
+    }
+
+    /// Loses all replicas once or twice, each time after at most `time` with payments and faults.
+    #[must_use]
+    pub fn run(mut self, time: Duration) -> (RunOutcome, Trace) {
+        let violations = self.play(time).unwrap_or_else(|problem| vec![format!("{}: {problem}", self.now)]);
+        let outcome = RunOutcome {
+            seed: self.config.seed,
+            trace_hash: hex::encode(self.trace.hash()),
+            events: self.trace.events(),
+            simulated_ms: self.now.as_ms(),
+            payments: PaymentCounts::of_ledger(self.shop.ledger()),
+            traffic: self.network.traffic(),
+            coverage: self.coverage.counts(),
+            violations,
+            ..RunOutcome::default()
+        };
+        (outcome, self.trace)
+    }
+
+    fn play(&mut self, time: Duration) -> Result<Vec<String>, String> {
+        self.log(format_args!("{:?}", self.faults));
+        self.heal()?;
+        self.call("the first payment", self.shop.clone().open())?;
+        self.take_backup()?;
+        if self.config.seed.is_multiple_of(WRONG_BACKUP_EVERY) {
+            self.restore_wrong_backup_first(time)?;
+        } else {
+            self.restore_random_backups(time)?;
+        }
+        self.audit()
+    }
+
+    /// The newest backup is later than every receipt, so the first restored cluster knows nothing of its log time.
+    fn restore_wrong_backup_first(&mut self, time: Duration) -> Result<(), String> {
+        self.run_with_faults(time / 2)?;
+        self.shop.set_closed(true);
+        self.heal()?;
+        self.run_until(4 * QUIET_PERIOD, |run| run.shop.in_flight() == 0)?;
+        self.run_for(QUIET_PERIOD)?;
+        self.take_backup()?;
+        for backup in [0, self.backups.len() - 1] {
+            self.lose_all_replicas()?;
+            self.shop.set_closed(false);
+            self.restore(backup)?;
+            self.run_with_faults(time / 2)?;
+        }
+        Ok(())
+    }
+
+    fn restore_random_backups(&mut self, time: Duration) -> Result<(), String> {
+        let mut share = self.rng.random_range(0.3..1.0);
+        for _ in 0..self.rng.random_range(1..=2) {
+            self.run_with_faults(time.mul_f64(share))?;
+            self.lose_all_replicas()?;
+            let backup = self.choose_backup();
+            self.restore(backup)?;
+            // Short times matter most, because the restored cluster is then still reconciling.
+            share = self.rng.random::<f64>().powi(2) / 2.0;
+        }
+        self.run_with_faults(time.mul_f64(share))
+    }
+
+    fn tick(&mut self) -> Result<(), String> {
+        let (now, until) = (self.now, self.now + self.config.tick());
+        self.network.tick(now, until);
+        self.lnds.iter_mut().for_each(|lnd| lnd.step(now, until));
+        self.clients.step(now, until);
+        for host in &mut self.hosts {
+            host.step(now, until);
+            host.seen();
+            if let Some(reason) = host.take_stopped() {
+                return Err(format!("replica {} stopped unexpectedly: {reason}", host.id()));
+            }
+        }
+        self.now = until;
+        if until.is_multiple_of(CHECK_INTERVAL) {
+            self.track_health();
+            self.note_gaps()?;
+        }
+        panics::take().map_or(Ok(()), Err)
+    }
+
+    /// Runs until the condition holds or the time has passed, and returns whether it holds.
+    fn run_until(&mut self, time: Duration, mut holds: impl FnMut(&Self) -> bool) -> Result<bool, String> {
+        let deadline = self.now + time;
+        while self.now < deadline {
+            if holds(self) {
+                return Ok(true);
+            }
+            self.tick()?;
+        }
+        Ok(false)
+    }
+
+    fn run_for(&mut self, time: Duration) -> Result<(), String> {
+        self.run_until(time, |_| false).map(drop)
+    }
+
+    fn wait_for(&mut self, what: &str, holds: impl FnMut(&Self) -> bool) -> Result<(), String> {
+        self.run_until(TIMEOUT, holds)?.then_some(()).ok_or_else(|| format!("timed out waiting for {what}"))
+    }
+
+    /// Runs a task on the clients' host, and waits for its result.
+    fn call<T: Send + 'static>(
+        &mut self,
+        what: &str,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, String> {
+        let task = self.clients.spawn(task).expect("the clients' host never crashes");
+        self.wait_for(what, |_| task.is_finished())?;
+        task.now_or_never().and_then(Result::ok).ok_or_else(|| format!("the task for {what} panicked"))
+    }
+
+    fn start_replica(&mut self, at: usize) {
+        self.trace.event(self.now, self.hosts[at].column(), format_args!("starts"));
+        let no_load = ProposalRecord::new(self.config.seed, self.config.load.clone());
+        self.hosts[at].start(self.now, &no_load, &self.coverage);
+    }
+
+    fn leader(&self) -> Option<&RunningReplica> {
+        self.hosts.iter().find(|host| host.leads())?.replica()
+    }
+
+    fn log(&self, text: Arguments<'_>) {
+        self.trace.event(self.now, trace::WORLD, text);
+    }
+}

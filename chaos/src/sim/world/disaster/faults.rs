@@ -1,0 +1,243 @@
+//! The faults before and after a disaster, and the record of which of them may cause a gap.
+
+use super::{CHECK_INTERVAL, Disaster};
+use crate::lndsim::core::Command;
+use crate::sim::coverage::Condition;
+use crate::sim::host::CrashKind;
+use crate::sim::lnd::LndHost;
+use crate::sim::random;
+use crate::sim::time::SimTime;
+use mux_proto::lndsim::v1::force_close_request::Commitment;
+use mux_proto::lndsim::v1::{ForceCloseRequest, OpenChannelRequest, RestartRequest, SetHeightRequest};
+use mux_raft::machine::State;
+use mux_raft::machine::model::InvoiceState;
+use mux_raft::machine::recovery::RestoreGap;
+use mux_raft::types::NodePubkey;
+use rand::Rng as _;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The time in which a healthy cluster must bring the journals up to date.
+const CATCH_UP: Duration = Duration::from_secs(3);
+
+// Probabilities per `CHECK_INTERVAL`.
+const FAULT_CHANCE: f64 = 0.012;
+const RECOVERY_CHANCE: f64 = 0.15;
+const BACKUP_CHANCE: f64 = 0.04;
+const BLOCK_CHANCE: f64 = 0.005;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    CrashReplica,
+    CrashProxy,
+    CrashLnd,
+    RestartLnd,
+    /// The payer of an accepted hold invoice closes the channel.
+    ForceClose,
+}
+
+/// Why the first front node's journal is incomplete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum JournalFault {
+    NoProxy,
+    FailingDisk,
+    /// The journal is lost together with the replicas.
+    Lost,
+    /// The proxy is down during the first restore.
+    Unreachable,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct FaultPlan {
+    enabled: Vec<Fault>,
+    journal: Option<JournalFault>,
+    /// The nodes for which a restore may report a gap.
+    damaged: BTreeSet<NodePubkey>,
+    /// The nodes whose proxy crashed, until the cluster has had the time to bring their journals up to date.
+    crashed: BTreeSet<NodePubkey>,
+    /// Whether the current cluster has had that time at least once. It can repair a journal only from its own cursor.
+    has_cursors: bool,
+    /// The last time at which a process or a link was down.
+    disturbed_at: SimTime,
+}
+
+impl FaultPlan {
+    pub(super) fn draw(lnds: &mut [LndHost], rng: &mut StdRng) -> Self {
+        use JournalFault::{FailingDisk, Lost, NoProxy, Unreachable};
+        let all =
+            [Fault::CrashReplica, Fault::CrashProxy, Fault::CrashLnd, Fault::RestartLnd, Fault::ForceClose];
+        let enabled = all.into_iter().filter(|_| rng.random_bool(0.35)).collect();
+        let journal =
+            [NoProxy, FailingDisk, Lost, Unreachable].choose(rng).copied().filter(|_| rng.random_bool(0.35));
+        if journal == Some(NoProxy) {
+            lnds[0].remove_proxy();
+        }
+        Self {
+            enabled,
+            journal,
+            damaged: journal.iter().map(|_| lnds[0].node()).collect(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn explains(&self, gap: &RestoreGap) -> bool {
+        self.damaged.iter().any(|damaged| gap.node.is_none_or(|node| node == *damaged))
+    }
+
+    fn note_proxy_crash(&mut self, node: NodePubkey) {
+        if self.has_cursors { &mut self.crashed } else { &mut self.damaged }.insert(node);
+    }
+}
+
+impl Disaster {
+    pub(super) fn run_with_faults(&mut self, time: Duration) -> Result<(), String> {
+        let end = self.now + time;
+        while self.now < end {
+            self.recover(RECOVERY_CHANCE);
+            for fault in self.faults.enabled.clone() {
+                if self.rng.random_bool(FAULT_CHANCE) {
+                    self.inject(fault);
+                }
+            }
+            if self.faults.journal == Some(JournalFault::FailingDisk) && self.rng.random_bool(RECOVERY_CHANCE)
+            {
+                let is_failing = self.rng.random();
+                self.log(format_args!("the first journal's disk fails: {is_failing}"));
+                self.lnds[0].receipts().set_failing(is_failing);
+            }
+            if self.rng.random_bool(BLOCK_CHANCE) {
+                self.mine(1);
+            }
+            if self.rng.random_bool(BACKUP_CHANCE) {
+                self.take_backup()?;
+            }
+            self.accept_gaps();
+            self.run_for(CHECK_INTERVAL)?;
+        }
+        Ok(())
+    }
+
+    fn crash_kind(&mut self) -> CrashKind {
+        if self.rng.random_bool(0.25) { CrashKind::PowerCut } else { CrashKind::Killed }
+    }
+
+    fn inject(&mut self, fault: Fault) {
+        let (how, at) = (self.crash_kind(), self.rng.random_range(0..self.lnds.len()));
+        let lnd = &mut self.lnds[at];
+        let mut column = lnd.column();
+        match fault {
+            Fault::CrashReplica => {
+                let at = self.rng.random_range(0..self.hosts.len());
+                column = self.hosts[at].column();
+                self.hosts[at].end(how);
+            }
+            // The proxy of a Core Lightning node shares the node's host.
+            Fault::CrashProxy | Fault::CrashLnd if lnd.is_cln() => {
+                self.faults.note_proxy_crash(lnd.node());
+                lnd.end(how);
+            }
+            Fault::CrashProxy => {
+                self.faults.note_proxy_crash(lnd.node());
+                lnd.end_proxy(how);
+            }
+            Fault::CrashLnd => lnd.end(how),
+            Fault::RestartLnd => lnd.command(Command::Restart(RestartRequest::default())),
+            Fault::ForceClose => return self.force_close(at),
+        }
+        self.faults.disturbed_at = self.now;
+        self.trace.event(self.now, column, format_args!("{fault:?} ({how:?})"));
+    }
+
+    fn force_close(&self, at: usize) {
+        let lnd = &self.lnds[at];
+        let mut htlcs = lnd.running().into_iter().flat_map(|node| node.ledger().htlcs);
+        let held = htlcs.find(|htlc| {
+            htlc.outcome.is_none() && htlc.closing_unix_ms == 0 && self.shop.is_paid_out(&htlc.payment_hash)
+        });
+        let Some(chan_id) = held.map(|htlc| htlc.chan_id) else { return };
+        self.trace.event(self.now, lnd.column(), format_args!("a payer force-closes {chan_id}"));
+        self.coverage.met(Condition::HoldForceClosed);
+        let commitment = Commitment::RemotePrevious.into();
+        lnd.command(Command::ForceClose(ForceCloseRequest { chan_id, commitment, wait_for_block: false }));
+        lnd.command(Command::OpenChannel(OpenChannelRequest::default()));
+    }
+
+    pub(super) fn mine(&self, blocks: u32) {
+        self.chain.grow(blocks);
+        let height = self.chain.height();
+        self.log(format_args!("block {height}"));
+        self.lnds.iter().for_each(|lnd| lnd.command(Command::SetHeight(SetHeightRequest { height })));
+    }
+
+    /// Starts each process that is down with this probability.
+    fn recover(&mut self, chance: f64) {
+        for at in 0..self.members {
+            if !self.hosts[at].is_up() && self.rng.random_bool(chance) {
+                self.start_replica(at);
+            }
+        }
+        for lnd in &mut self.lnds {
+            if (!lnd.is_up() || lnd.is_proxy_down()) && self.rng.random_bool(chance) {
+                self.trace.event(self.now, lnd.column(), format_args!("starts"));
+                if !lnd.is_up() {
+                    lnd.start(self.now);
+                }
+                lnd.start_proxy(self.now);
+            }
+        }
+    }
+
+    /// Ends all faults, and waits until the journals are up to date.
+    pub(super) fn heal(&mut self) -> Result<(), String> {
+        self.recover(1.0);
+        self.lnds[0].receipts().set_failing(false);
+        self.wait_for("all links to be live", |run| {
+            run.now.since(run.faults.disturbed_at) > CATCH_UP + CHECK_INTERVAL
+        })
+    }
+
+    pub(super) fn track_health(&mut self) {
+        let is_live = |state: &State, lnd: &LndHost| {
+            lnd.is_up() && !lnd.is_proxy_down() && state.is_link_live(&lnd.node())
+        };
+        let are_live = |state: &State| self.lnds.iter().all(|lnd| is_live(state, lnd));
+        let are_up = self.hosts[..self.members].iter().all(|host| host.replica().is_some());
+        if !are_up || !self.leader().is_some_and(|leader| leader.read(are_live)) {
+            self.faults.disturbed_at = self.now;
+        } else if self.now.since(self.faults.disturbed_at) > CATCH_UP {
+            self.faults.crashed.clear();
+            self.faults.has_cursors = true;
+        }
+    }
+
+    /// Destroys all replicas, often in the middle of a settlement, and runs until the operator begins the restore.
+    pub(super) fn lose_all_replicas(&mut self) -> Result<(), String> {
+        if self.rng.random() {
+            let is_settling =
+                |state: &State| state.decided_from(1).any(|one| one.state == InvoiceState::Settling);
+            self.run_until(CATCH_UP, |run| run.leader().is_some_and(|leader| leader.read(is_settling)))?;
+        }
+        let delay = random::time_in(&mut self.rng, &(0..=150));
+        self.run_for(delay)?;
+        self.read_books()?;
+        let how = self.crash_kind();
+        self.log(format_args!("all replicas are lost ({how:?})"));
+        for host in &mut self.hosts {
+            host.end(how);
+        }
+        (self.members, self.faults.has_cursors, self.faults.disturbed_at) = (0, false, self.now);
+        self.faults.damaged.append(&mut self.faults.crashed);
+        let outage = random::time_in(&mut self.rng, &(0..=6_000));
+        self.run_with_faults(outage)?;
+        if self.faults.journal == Some(JournalFault::Lost) {
+            self.lnds[0].lose_receipts();
+        }
+        self.recover(1.0);
+        if self.faults.journal.take_if(|fault| *fault == JournalFault::Unreachable).is_some() {
+            self.lnds[0].end_proxy(CrashKind::Killed);
+        }
+        self.run_for(CATCH_UP)
+    }
+}
