@@ -80,7 +80,7 @@ impl RecoveredBooks {
         let Installer { backup_numbers, backup_event, last_numbers, unannounced, mut report, .. } = installer;
         scratch.for_each(EVENTS, |event| append(archive, state.install_event(event)))?;
         let mark = RestoreMark { key_epoch: rng.random(), prefix: rng.random() };
-        state.begin_generation((base, mark), last_numbers, backup_event, self.latest_ms);
+        state.begin_generation((base, mark), last_numbers, backup_event, self.start_time_ms(now_ms));
         for (hash, outcome, kind) in unannounced {
             report.announced_again.insert(hash);
             append(archive, state.announce(hash, outcome, kind))?;
@@ -96,6 +96,14 @@ impl RecoveredBooks {
             report.voided = void_open(state, archive).map_err(failed)?;
         }
         Ok(report)
+    }
+
+    /// Returns the new cluster's first log time, which must follow that of every backup of the lost cluster: a restore of
+    /// such a backup ignores earlier receipts. A leader steps over a large lag, but corrects a small one only slowly.
+    fn start_time_ms(&self, now_ms: LogTimeMs) -> LogTimeMs {
+        const SMALL_LAG_MS: LogTimeMs = 60_000;
+        let is_small = now_ms.checked_sub(self.latest_ms).is_some_and(|lag_ms| lag_ms <= SMALL_LAG_MS);
+        if is_small { now_ms } else { self.latest_ms }
     }
 
     /// Returns a number above all that any earlier cluster can have used, including a restore that left no trace.
