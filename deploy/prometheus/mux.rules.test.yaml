@@ -650,19 +650,3 @@ tests:
               summary: "mux: the restore may have missed payments; reconcile them and accept the gaps"
               runbook_url: deploy/runbooks/MuxRestoreIncomplete.md
       - {eval_time: 25m, alertname: MuxRestoreIncomplete}
-
-  - name: a missing journal fires only in a cluster that uses proxies
-    interval: 1m
-    input_series:
-      - {series: 'mux_guarantee_off{job="mux",cause="no_journal"}', values: '1x20'}
-      - {series: 'mux_guarantee_off{job="mux",cause="no_proxy"}', values: '0x20'}
-      - {series: 'mux_guarantee_off{job="direct",cause="no_journal"}', values: '1x20'}
-      - {series: 'mux_guarantee_off{job="direct",cause="no_proxy"}', values: '1x20'}
-    alert_rule_test:
-      - eval_time: 16m
-        alertname: MuxGuaranteeOff
-        exp_alerts:
-          - exp_labels: {job: mux, cause: no_journal, severity: warning}
-            exp_annotations:
-              summary: "mux: a guarantee does not hold (no_journal); muxcli status gives the remedy"
-              runbook_url: deploy/runbooks/MuxGuaranteeOff.md

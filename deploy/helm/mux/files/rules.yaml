@@ -211,13 +211,8 @@ groups:
           runbook_url: deploy/runbooks/MuxChannelUnverified.md
 
       - alert: MuxGuaranteeOff
-        # A cluster without proxies is a supported set-up, so only the status and the console show that cause, and the lack of
-        # journals that follows from it.
-        expr: |
-          max by (job, namespace, cause) (
-            mux_guarantee_off{cause!~"no_proxy|no_journal"}
-            or mux_guarantee_off{cause="no_journal"} unless ignoring (cause) mux_guarantee_off{cause="no_proxy"} > 0
-          ) > 0
+        # A cluster without proxies is a supported set-up, so only the status and the console show that cause.
+        expr: max by (job, namespace, cause) (mux_guarantee_off{cause!="no_proxy"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
