@@ -4,7 +4,7 @@
 //! * `onions` builds payments in advance, for the stateless invoices of `generator` or the API's invoices of `shop`.
 //!   `drive` submits them in bulk and collects the timestamps that the simulated LND nodes record.
 //! * `compare`, `zones`, `idle`, `latency`, `throughput` (with `invoices`), `failover`, `stability`, `restart`, `clients`,
-//!   `api`, `history`, `lost_disk` (with `catch_up`), `open` and `proxy` are the measurements.
+//!   `api`, `history`, `lost_disk` (with `catch_up`), `open`, `proxy` and `receipts` are the measurements.
 //! * `firewall` and `hints` are measurements that run inside this process, without a cluster.
 //! * `console` prepares a cluster for a measurement in a browser.
 //! * `machine` describes the host, `usage` reads resource usage, and `report` prints the results.
@@ -31,6 +31,7 @@ mod onions;
 mod open;
 mod proxy;
 mod quantiles;
+mod receipts;
 mod report;
 mod restart;
 mod setup;
@@ -58,6 +59,7 @@ pub use machine::{HostInfo, commit, commit_time, machine_in_words};
 pub use open::{ExpiryResults, OpenInvoiceResults};
 pub use proxy::ProxyResults;
 pub use quantiles::Quantiles;
+pub use receipts::{JournalRun, ReceiptResults};
 pub use report::BenchReport;
 pub use restart::RollingRestartResults;
 pub use shop::LoadPoint;
@@ -79,6 +81,7 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
     // Replica and LND child processes run this executable too. Dispatch them before parsing the benchmark's arguments.
     match arguments.get(1).and_then(|first| first.to_str()) {
         Some("__muxd") => return child::muxd(arguments.split_off(2), TestOverrides::default()),
+        Some("__muxcli") => return child::muxcli(arguments.split_off(2)),
         Some("__lndsim") => return child::lndsim(arguments.split_off(2)),
         _ => {}
     }
@@ -135,6 +138,7 @@ async fn measure(command: Measurement, options: &BenchOptions) -> Result<()> {
     run_if_selected!(LostDisk, lost_disk, lost_disk);
     run_if_selected!(Open, open, open);
     run_if_selected!(Proxy, proxy, proxy);
+    run_if_selected!(Receipts, receipts, receipts);
     report.print(&progress);
     if options.json {
         let json = serde_json::to_string(&report)?;

@@ -25,10 +25,13 @@ mod tests;
 mod writer;
 
 pub use books::RecoveredBooks;
-pub use recover::RecoveryReport;
 pub use format::{BackupHeader, BackupLabel};
 pub use reader::{BackupError, BackupSummary, inspect};
-pub use restore::{RestoreError, RestorePlan, RestoreSummary, restore_new_cluster, restore_new_cluster_with, restore_to_storage};
+pub use recover::RecoveryReport;
+pub use restore::{
+    RestoreError, RestorePlan, RestoreSummary, restore_new_cluster, restore_new_cluster_with,
+    restore_to_storage,
+};
 pub(crate) use staging::is_unfinished;
 pub use writer::BackupFrames;
 

@@ -24,6 +24,7 @@
 //! * `level9` (0.7.0): competing sets, the share of a channel, and firewall rules.
 //! * `level10` (0.7.0): a part that goes on chain leaves an incomplete set.
 //! * `level11` (0.7.0): outgoing payments and budgets, and the parts of invoices with their custom records.
+//! * `level12` (0.8.0): recovery from receipts. `machine_rules/recovery.rs` reads `receipts.bin` and `recovered.bin`.
 //!
 //! For a new level, add a command of each new kind to `current_commands` (a test reports the missing ones). When the
 //! level is complete, and before it is released, write its fixtures with
@@ -71,7 +72,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The feature levels that have fixtures.
-const LEVELS: [u16; 11] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11];
+const LEVELS: [u16; 12] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12];
 /// The cluster id in the fixtures' data directories.
 const CLUSTER: [u8; 32] = [0xf1; 32];
 

@@ -108,6 +108,8 @@ pub enum Measurement {
     /// Measure the proxy's memory with many pending HTLCs, and how long LND's interceptor slot is empty when the proxy
     /// restarts.
     Proxy,
+    /// Compare throughput and latency with and without receipt journals, and restore --invoices payments from them.
+    Receipts,
     /// Measure the firewall's time per decision with 2,000 peers, and its memory under forwards to invented scids.
     Firewall,
     /// Compare rules for choosing route hints by success rate and attempts at LDK's router.

@@ -7,8 +7,8 @@ mod payments;
 use super::{
     ApiResults, BenchOptions, CatchUpResults, ClientResults, CpuUsage, ExpiryResults, FailoverResults,
     FirewallResults, HintResults, HistoryResults, HostInfo, IdleResults, LatencyResults, LostDiskResults,
-    OpenInvoiceResults, ProxyResults, Quantiles, RestartResult, RollingRestartResults, SaturationResults,
-    ServerResults, StabilityResults, ThroughputResults, UsageSample, ZoneResults, setup,
+    OpenInvoiceResults, ProxyResults, Quantiles, ReceiptResults, RestartResult, RollingRestartResults,
+    SaturationResults, ServerResults, StabilityResults, ThroughputResults, UsageSample, ZoneResults, setup,
 };
 use crate::progress::ProgressLog;
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
@@ -56,6 +56,9 @@ pub struct BenchReport {
     /// Results of `bench proxy`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy: Option<ProxyResults>,
+    /// Results of `bench receipts`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub receipts: Option<ReceiptResults>,
     /// Results of `bench firewall`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub firewall: Option<FirewallResults>,
@@ -117,6 +120,9 @@ impl BenchReport {
         }
         if let Some(proxy) = &self.proxy {
             print_proxy(progress, proxy);
+        }
+        if let Some(receipts) = &self.receipts {
+            receipts.print(progress);
         }
         if let Some(results) = &self.firewall {
             firewall::print(progress, results);

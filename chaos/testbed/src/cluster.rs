@@ -6,6 +6,7 @@
 //! and is only ever signalled by its own pid.
 
 mod client;
+mod disaster;
 mod faults;
 mod leaks;
 mod lnd;

@@ -6,6 +6,7 @@
 //! Exit codes: 0 success, 64 invalid configuration or command line, 70 fatal error at run time.
 
 mod budget_admin;
+mod journal_copy;
 mod kubernetes;
 mod proxy;
 
@@ -24,7 +25,7 @@ use muxd_replica::init::{
     API_PORT, AddReplica, ClusterPlan, METRICS_PORT, ReplicaPlan, SecretName, add_replica, next_steps,
     next_steps_of_added, write_cluster,
 };
-use muxd_replica::restore::restore_with;
+use muxd_replica::restore::{JournalCopy, restore_with_copies};
 use muxd_replica::server::RunError;
 pub use muxd_replica::server::TestOverrides;
 use muxd_replica::telemetry;
@@ -114,10 +115,14 @@ struct RestoreArgs {
     /// Confirm that the restore creates a new cluster with a new name (required). The old cluster must never run again.
     #[arg(long, required = true)]
     new_cluster: bool,
-    /// Cancel all invoices that are open in the backup, so that an invoice paid after the backup cannot be paid twice.
-    /// Customers who have not paid yet will need new invoices.
+    /// Refuse new payments of all earlier invoices, so that an invoice paid during a gap in the journals cannot be paid
+    /// twice. Customers who have not paid yet will need new invoices.
     #[arg(long)]
     void_open: bool,
+    /// Read a front node's receipt journal from a directory, because the node or its proxy is down. Repeat the flag for
+    /// more nodes.
+    #[arg(long, value_name = "ALIAS=DIR")]
+    journal: Vec<journal_copy::JournalDirectory>,
     /// The age identity file that decrypts an encrypted backup. The backup is decrypted in memory.
     #[arg(long, env = "MUXD_BACKUP_IDENTITY", value_name = "FILE", hide_env_values = true)]
     identity: Option<PathBuf>,
@@ -361,7 +366,10 @@ fn restore(args: RestoreArgs) -> Result<(), String> {
     let decrypted = is_encrypted(&args.backup).then(decrypt).transpose()?;
     let source = decrypted.as_ref().map_or_else(|| args.backup.clone(), path_of);
     let named = |why: String| why.replace(&*source.to_string_lossy(), &args.backup.to_string_lossy());
-    print!("{}", restore_with(&path, &config, &security, source.clone(), args.void_open).map_err(named)?);
+    let copies: Vec<Box<dyn JournalCopy>> =
+        args.journal.into_iter().map(|copy| Box::new(copy) as _).collect();
+    let report = restore_with_copies(&path, &config, &security, source.clone(), args.void_open, &copies);
+    print!("{}", report.map_err(named)?);
     Ok(())
 }
 

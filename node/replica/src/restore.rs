@@ -10,7 +10,9 @@ use crate::NodeWiring;
 use crate::config::{Config, Security};
 use crate::link::LinksConfig;
 use crate::server::NodeConfig;
-use mux_raft::backup::{RecoveredBooks, RestoreError, RestorePlan, RestoreSummary, inspect, restore_new_cluster_with};
+use mux_raft::backup::{
+    RecoveredBooks, RestoreError, RestorePlan, RestoreSummary, inspect, restore_new_cluster_with,
+};
 use mux_raft::machine::State;
 use mux_raft::machine::level::{RECOVERY, version_of};
 use muxd_common::time::format_ms;
@@ -140,7 +142,8 @@ fn recover(
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
             runtime.map_err(failed)?.block_on(sources.read(state, &mut books, clock.wall_ms()))
         };
-        std::thread::scope(|scope| scope.spawn(read).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        std::thread::scope(|scope| scope.spawn(read).join())
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         let mut list = PaymentList::create(dir).map_err(failed)?;
         let now = (clock.wall_ms(), &mut rand::rng());
         let report = books.apply((state, archive), now, plan.void_open, &mut |invoice| list.add(invoice))?;

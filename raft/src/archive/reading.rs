@@ -110,7 +110,8 @@ impl StateCell {
     /// # Errors
     /// Fails if the archive cannot be read.
     pub fn find_receipt(&self, hash: &PaymentHash) -> Result<Option<Receipt>, ArchiveUnreadable> {
-        let (found, origin, tip) = self.read(|state| (state.receipt(hash), state.origin(), *state.archive_tip()));
+        let (found, origin, tip) =
+            self.read(|state| (state.receipt(hash), state.origin(), *state.archive_tip()));
         if found.is_some() {
             return Ok(found);
         }

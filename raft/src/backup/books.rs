@@ -62,6 +62,15 @@ impl RecoveredBooks {
         self.backup.time_ms.saturating_sub(OVERLAP_MS)
     }
 
+    /// Returns whether a later generation wrote this cursor. Its clock may have been behind the backup's, so the whole
+    /// journal must be read.
+    #[must_use]
+    pub fn is_of_later_generation(&self, cursor: &[u8]) -> bool {
+        cursor
+            .first_chunk()
+            .is_some_and(|generation| u64::from_be_bytes(*generation) > self.backup.generation)
+    }
+
     /// Records the result of reading a front node's journals. A node that is never reported gets a gap.
     pub fn finish_node(&mut self, node: NodePubkey, cursors: Vec<Vec<u8>>, gaps: Vec<RestoreGap>) {
         self.cursors.insert(node, cursors);
@@ -77,10 +86,10 @@ impl RecoveredBooks {
         self.latest_ms = self.latest_ms.max(origin.time_ms);
         self.highest_number = self.highest_number.max(origin.generation);
         match record {
-            JournalRecord::Receipt(receipt) if origin > self.backup || !receipt.offered.is_empty() => {
+            JournalRecord::Receipt(receipt) if origin.follows(self.backup) || !receipt.offered.is_empty() => {
                 return self.add_receipt(*receipt);
             }
-            JournalRecord::Cluster(cluster) if origin > self.backup => {
+            JournalRecord::Cluster(cluster) if origin.follows(self.backup) => {
                 self.front_nodes.extend(cluster.front_nodes);
                 self.follows_gaps |= cluster.has_gaps && origin.generation != self.backup.generation;
             }

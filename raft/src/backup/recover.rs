@@ -72,7 +72,11 @@ impl RecoveredBooks {
         // The archive is pruned from its start, so it needs the invoices in the order of time.
         scratch.for_each(RECEIPTS, |Receipt { invoice, .. }| {
             let changed_ms = invoice.finalized_at_ms.max(invoice.decided_at_ms).max(invoice.created_at_ms);
-            scratch.put(ORDER, &[changed_ms.to_be_bytes().as_slice(), &invoice.hash.0].concat(), &invoice.hash)
+            scratch.put(
+                ORDER,
+                &[changed_ms.to_be_bytes().as_slice(), &invoice.hash.0].concat(),
+                &invoice.hash,
+            )
         })?;
         scratch.for_each(ORDER, |hash: PaymentHash| {
             scratch.get(RECEIPTS, &hash.0)?.map_or(Ok(()), |receipt| installer.install(receipt, list))
@@ -98,8 +102,8 @@ impl RecoveredBooks {
         Ok(report)
     }
 
-    /// Returns the new cluster's first log time, which must follow that of every backup of the lost cluster: a restore of
-    /// such a backup ignores earlier receipts. A leader steps over a large lag, but corrects a small one only slowly.
+    /// Returns the new cluster's first log time, which should follow that of every backup of the lost cluster: a restore
+    /// of such a backup ignores earlier gaps. A leader steps over a large lag, but corrects a small one only slowly.
     fn start_time_ms(&self, now_ms: LogTimeMs) -> LogTimeMs {
         const SMALL_LAG_MS: LogTimeMs = 60_000;
         let is_small = now_ms.checked_sub(self.latest_ms).is_some_and(|lag_ms| lag_ms <= SMALL_LAG_MS);
@@ -111,8 +115,11 @@ impl RecoveredBooks {
         const DAY_MS: u64 = 86_400_000;
         let known_ms = self.latest_ms.max(self.highest_number / NUMBERS_PER_MS);
         // A clock that is behind cannot separate two restores, so a random distance does.
-        let start_ms =
-            if now_ms > known_ms { now_ms } else { known_ms.saturating_add(rng.random_range(DAY_MS..30 * DAY_MS)) };
+        let start_ms = if now_ms > known_ms {
+            now_ms
+        } else {
+            known_ms.saturating_add(rng.random_range(DAY_MS..30 * DAY_MS))
+        };
         start_ms.checked_mul(NUMBERS_PER_MS).filter(|base| *base <= BASE_MAX).ok_or_else(|| {
             RestoreError::Refused("the time is centuries ahead: correct the clock, and restore again".into())
         })
@@ -169,7 +176,9 @@ impl Installer<'_> {
         }
         let former = match self.state.invoice(&hash) {
             Some(invoice) => Some(invoice.clone()),
-            None => self.archive.invoice(self.state.archive_tip(), &hash).map_err(failed)?.map(|one| one.invoice),
+            None => {
+                self.archive.invoice(self.state.archive_tip(), &hash).map_err(failed)?.map(|one| one.invoice)
+            }
         };
         if let Some(former) = former.as_ref().filter(|former| !may_replace(former, &receipt.invoice)) {
             if state.is_decided() && !is_same_payment(former, &receipt.invoice) {
@@ -178,12 +187,13 @@ impl Installer<'_> {
             return Ok(());
         }
         if state == InvoiceState::Open {
-            let is_failed = |key| receipt.parts.iter().any(|part| part.key == key && part.failed_at_ms.is_some());
+            let is_failed =
+                |key| receipt.parts.iter().any(|part| part.key == key && part.failed_at_ms.is_some());
             for (key, expiry) in receipt.offered.iter().filter(|(key, _)| !is_failed(**key)) {
                 self.state.expect_replay(hash, *key, *expiry);
             }
         }
-        if receipt.origin <= self.backup {
+        if !receipt.origin.follows(self.backup) {
             return Ok(());
         }
         if self.renumber(&mut receipt.invoice, former.as_ref())? {
@@ -191,7 +201,8 @@ impl Installer<'_> {
         }
         self.keep_events(&receipt)?;
         if let Some(set) = receipt.invoice.set.as_ref().filter(|_| state.is_decided()) {
-            let amount = if state == InvoiceState::Settling { set.sum_msat } else { receipt.invoice.received_msat };
+            let amount =
+                if state == InvoiceState::Settling { set.sum_msat } else { receipt.invoice.received_msat };
             self.report.payments += 1;
             self.report.amount_msat.0 = self.report.amount_msat.0.saturating_add(amount.0);
             list(&receipt.invoice).map_err(failed)?;
@@ -225,9 +236,11 @@ impl Installer<'_> {
         let is_outcome = |event: &Event| (event.state, event.time_ms) == (state, finalized_at_ms);
         let mut is_announced = false;
         for event in receipt.events.values().filter(|event| event.sequence > self.backup_event) {
-            let is_open = matches!(event.state, InvoiceState::Open | InvoiceState::Accepted | InvoiceState::Settling);
+            let is_open =
+                matches!(event.state, InvoiceState::Open | InvoiceState::Accepted | InvoiceState::Settling);
             if is_open || is_outcome(event) {
-                is_announced |= self.scratch.put_new(EVENTS, &event.sequence.to_be_bytes(), event)? && !is_open;
+                is_announced |=
+                    self.scratch.put_new(EVENTS, &event.sequence.to_be_bytes(), event)? && !is_open;
             }
         }
         let kind = match state {
@@ -245,7 +258,9 @@ fn may_replace(former: &Invoice, later: &Invoice) -> bool {
     match former.state {
         InvoiceState::Open | InvoiceState::Accepted => true,
         InvoiceState::Settling => later.state.is_decided() && is_same_payment(former, later),
-        InvoiceState::Settled | InvoiceState::Partial | InvoiceState::Canceled | InvoiceState::Expired => false,
+        InvoiceState::Settled | InvoiceState::Partial | InvoiceState::Canceled | InvoiceState::Expired => {
+            false
+        }
     }
 }
 

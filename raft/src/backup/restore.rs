@@ -84,7 +84,10 @@ type Conversion<'a> = dyn FnMut(&mut State, &dyn Archive, &Path) -> Result<u64, 
 ///
 /// # Errors
 /// As for [`restore_new_cluster`].
-pub fn restore_new_cluster_with(plan: &RestorePlan, convert: &mut Conversion<'_>) -> Result<RestoreSummary, RestoreError> {
+pub fn restore_new_cluster_with(
+    plan: &RestorePlan,
+    convert: &mut Conversion<'_>,
+) -> Result<RestoreSummary, RestoreError> {
     restore_to_storage(plan, (&SledEngine::opener(), &DiskArchives), convert)
 }
 

@@ -178,7 +178,11 @@ impl State {
         if !released.is_empty() {
             self.release_parts(step, offer.hash, offer.total_msat, &released);
         }
-        if completes || is_pending_hold || self.is_protected(&offer.hash) || self.make_room(step, key.node, offer) {
+        if completes
+            || is_pending_hold
+            || self.is_protected(&offer.hash)
+            || self.make_room(step, key.node, offer)
+        {
             Ok(())
         } else {
             Err(OfferRejection::NoRoom)
@@ -200,7 +204,8 @@ impl State {
         backup_height: BlockHeight,
     ) -> Result<(), OfferRejection> {
         let margin_blocks = self.core.settings.margin_blocks;
-        let deadline = offer.incoming_expiry.saturating_sub(LND_INTERCEPT_DELTA).saturating_sub(margin_blocks);
+        let deadline =
+            offer.incoming_expiry.saturating_sub(LND_INTERCEPT_DELTA).saturating_sub(margin_blocks);
         if self.current_height(key)? >= deadline || !has_enough_blocks(offer, backup_height, margin_blocks) {
             return Err(OfferRejection::Details(DetailsCause::TooSoon));
         }

@@ -217,7 +217,8 @@ impl State {
             alias: self.front_node(&node).map(|front| front.alias.clone()).unwrap_or_default(),
             from_ms: self.restored().map_or(0, |restored| restored.time_ms),
             to_ms: self.core.time_ms,
-            cause: "the journal changed after the restore read it, so all earlier invoices are refused".into(),
+            cause: "the journal changed after the restore read it, so all earlier invoices are refused"
+                .into(),
         });
         self.recovery.are_gaps_accepted = false;
         self.refuse_earlier_invoices();

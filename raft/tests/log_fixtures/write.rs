@@ -13,6 +13,7 @@ use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::{COMMAND_FORMAT, FinalOutcome, HtlcFinal, HtlcOffer};
 use mux_raft::machine::model::{Event, EventKind, FailReason, InvoiceKind, Settings, TemporaryCause};
 use mux_raft::machine::parts::CustomRecords;
+use mux_raft::machine::recovery::{PendingHtlc, RecoveryCommand};
 use mux_raft::machine::{Command, Envelope, LogPosition, RequestId, State};
 use mux_raft::replica::SnapshotConfig;
 use mux_raft::types::NodePubkey;
@@ -73,6 +74,7 @@ pub(crate) fn history() -> FixtureReplayer {
         commands_of_holds(&machine.state),
         commands_of_jamming(&machine.state),
         commands_of_sending(&machine.state),
+        commands_of_recovery(),
     ];
     for command in later.concat() {
         // Append the command twice, because `append` gives some entries an earlier request id, and those are not
@@ -83,6 +85,17 @@ pub(crate) fn history() -> FixtureReplayer {
     let end = machine.mark();
     machine.marks.push(end);
     machine
+}
+
+fn commands_of_recovery() -> Vec<Command> {
+    let node = support::node(2);
+    let htlcs = vec![PendingHtlc { chan_id: 1, htlc_id: 2, hash: support::hash(3), expiry: 4 }];
+    let commands = [
+        RecoveryCommand::NotePending { node, htlcs },
+        RecoveryCommand::FinishCheck { node, cursor: Some(vec![5]) },
+        RecoveryCommand::AcceptGaps,
+    ];
+    commands.map(Command::Recovery).into()
 }
 
 /// The hold invoices of [`commands_of_holds`].

@@ -20,6 +20,7 @@ mod pages;
 mod parts;
 mod payment;
 mod preconditions;
+mod recovery;
 mod restoring;
 mod retention;
 mod sending;

@@ -32,7 +32,8 @@ pub struct ProxyProcess {
     peer: Option<Process>,
     /// The path of the configuration file.
     pub config: PathBuf,
-    executable: Executable,
+    /// The executable that a restart uses.
+    pub executable: Executable,
     logs: PathBuf,
     enter: Vec<OsString>,
 }

@@ -27,6 +27,7 @@ mod observability;
 mod payments;
 mod proxy;
 mod readme_support;
+mod receipts;
 mod restore;
 mod rolling;
 mod security;

@@ -5,11 +5,12 @@ use mux_proto::lndsim::v1::{ChannelRef, ForceCloseRequest, OpenChannelRequest};
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, Settings};
 use mux_raft::machine::{
     command::COMMAND_FORMAT,
-    level::{ARCHIVE, CLIENTS, FIRST},
+    level::{ARCHIVE, CLIENTS, FIRST, RECOVERY},
 };
 use mux_raft::types::Preimage;
-use mux_testbed::cluster::{StartOptions, until};
+use mux_testbed::cluster::{Executable, StartOptions, until};
 use mux_testbed::payer::PaymentPlan;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Long enough for the leader to query the other replicas' versions several times.
@@ -69,6 +70,62 @@ async fn hold_invoices_accepted_at_level_6_become_commitments() {
 async fn hold_invoices_accepted_by_the_previous_release_become_commitments() {
     let binary = std::env::var_os("MUX_TEST_PREVIOUS_MUXD").expect("set MUX_TEST_PREVIOUS_MUXD");
     upgrade_with_holds(StartOptions { binary: Some(binary.into()), ..StartOptions::default() }).await;
+}
+
+/// Bob's proxy is upgraded before the replicas, and Alice's after them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a directory with the muxd and demo of version 0.7.0 in MUX_TEST_PROGRAMS_0_7"]
+async fn replicas_and_proxies_of_the_previous_release_are_upgraded_in_any_order() {
+    let old = PathBuf::from(std::env::var_os("MUX_TEST_PROGRAMS_0_7").expect("set MUX_TEST_PROGRAMS_0_7"));
+    let start_as = StartOptions { binary: Some(old.join("muxd")), ..StartOptions::default() };
+    let mut world =
+        TestCluster::start(|options| (options.start_as, options.lnd_proxies) = (start_as, true)).await;
+    let installed = world.cluster.dir().join("installed-proxy");
+    std::fs::copy(old.join("demo"), &installed).unwrap();
+    let proxy = world.cluster.lnds[ALICE].proxy.as_mut().unwrap();
+    let new = std::mem::replace(&mut proxy.executable, Executable::at(&installed));
+    proxy.restart().await.unwrap();
+    proxy.wait_for_standby(SOON).await.unwrap();
+    world.cluster.wait_ready(SOON).await.unwrap();
+    rises_to(&world, RECOVERY - 1).await;
+    let preimages = [Preimage([1; 32]), Preimage([2; 32])];
+    let first = world.accept_hold(&preimages[0]).await;
+
+    world.step("the replicas are upgraded while payments continue");
+    let load = BackgroundPayments::start(&world);
+    load.wait_for_more(SOME).await;
+    for at in 0..3 {
+        end(&mut world, at).await;
+        world.cluster.replicas[at].start_as = StartOptions::default();
+        world.cluster.restart_replica(at).unwrap();
+        follows(&mut world, &load, at).await;
+    }
+    rises_to(&world, COMMAND_FORMAT).await;
+    let second = world.accept_hold(&preimages[1]).await;
+    until("the status reports the old proxy", SOON, || async {
+        world.json(0, &["status"]).await["disabled_guarantees"]
+            .to_string()
+            .contains("no_journal")
+            .then_some(())
+    })
+    .await
+    .unwrap();
+
+    world.step("the old proxy's program is replaced, and it hands over");
+    std::fs::remove_file(&installed).unwrap();
+    std::os::unix::fs::symlink(new.path(), &installed).unwrap();
+    world.cluster.lnds[ALICE].proxy.as_mut().unwrap().hand_over(SOON).await.unwrap();
+    let backup = world.covering_backup().await;
+    load.wait_for_more(SOME).await;
+    load.stop().await;
+
+    world.step("the upgraded cluster survives the loss of all replicas");
+    world.cluster.lose_replicas().await.unwrap();
+    assert!(!world.restore_and_wait(&backup, &[]).await.contains("GAP"));
+    for (preimage, paying) in preimages.iter().zip([first, second]) {
+        world.settle_hold(preimage, paying).await;
+    }
+    world.check_ledger().await;
 }
 
 async fn upgrade_with_holds(old: StartOptions) {

@@ -6,6 +6,7 @@
 mod chain;
 mod circuitbreaker;
 mod differential;
+mod disaster;
 mod firewall;
 mod forward_script;
 mod forwards;

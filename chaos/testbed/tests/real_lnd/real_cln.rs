@@ -80,6 +80,15 @@ impl MixedNetwork {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs lnd, btcd and lightningd on the PATH"]
+async fn a_restore_recovers_the_payments_since_the_backup() {
+    let mut net = MixedNetwork::start().await;
+    net.network.recover_three_payments(net.to_carol, 2).await;
+    net.check_books().await;
+    net.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd, btcd and lightningd on the PATH"]
 async fn payments_arrive_through_both_kinds_of_node_whatever_is_killed() {
     let mut net = MixedNetwork::start().await;
 

@@ -2,7 +2,9 @@
 
 use super::{ANSWER_BYTES_MAX, LndClient, LndError};
 use mux_proto::mux::proxy::v1::journal_service_client::JournalServiceClient;
-use mux_proto::mux::proxy::v1::{JournalStatus, ReadJournalRequest, ReadJournalResponse, UpdateJournalRequest};
+use mux_proto::mux::proxy::v1::{
+    JournalStatus, ReadJournalRequest, ReadJournalResponse, UpdateJournalRequest,
+};
 use std::time::Duration;
 use tonic::{Code, Response, Status, Streaming};
 
@@ -11,7 +13,10 @@ const READ_DEADLINE: Duration = Duration::from_secs(60);
 
 impl LndClient {
     /// Writes to the journal and returns its status, or `None` if the endpoint has no journal.
-    pub async fn update_journal(&self, request: UpdateJournalRequest) -> Result<Option<JournalStatus>, LndError> {
+    pub async fn update_journal(
+        &self,
+        request: UpdateJournalRequest,
+    ) -> Result<Option<JournalStatus>, LndError> {
         if !self.is_shared() {
             return Ok(None);
         }
@@ -27,8 +32,10 @@ impl LndClient {
 
     /// Starts reading the journal's records from a log time on.
     pub async fn read_journal(&self, since_ms: u64) -> Result<JournalReader, LndError> {
-        let mut client = JournalServiceClient::new(self.authorized()).max_decoding_message_size(ANSWER_BYTES_MAX);
-        let stream = self.subscribe("ReadJournal", client.read_journal(ReadJournalRequest { since_ms })).await?;
+        let mut client =
+            JournalServiceClient::new(self.authorized()).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let stream =
+            self.subscribe("ReadJournal", client.read_journal(ReadJournalRequest { since_ms })).await?;
         Ok(JournalReader { client: self.clone(), stream })
     }
 }
@@ -44,7 +51,9 @@ impl JournalReader {
     pub async fn message(&mut self) -> Result<ReadJournalResponse, LndError> {
         let next = async {
             let message = self.stream.message().await?;
-            message.map(Response::new).ok_or_else(|| Status::unavailable("the journal ended without its status"))
+            message
+                .map(Response::new)
+                .ok_or_else(|| Status::unavailable("the journal ended without its status"))
         };
         self.client.within("ReadJournal", READ_DEADLINE, next).await
     }

@@ -21,24 +21,33 @@ pub struct JournalKey(pub(super) Zeroizing<[u8; 32]>);
 impl JournalKey {
     /// Encrypts a record for the journal of a front node.
     pub fn seal(&self, node: &NodePubkey, record: &JournalRecord, rng: &mut impl CryptoRng) -> SealedRecord {
-        let (time_ms, mut header, mut body) = (record.origin().time_ms, [VERSION; HEADER_BYTES], record.encode());
+        let (time_ms, mut header, mut body) =
+            (record.origin().time_ms, [VERSION; HEADER_BYTES], record.encode());
         rng.fill_bytes(&mut header[1..]);
         let (key, nonce) = self.record_key(&header, node, time_ms);
-        key.seal_in_place_append_tag(nonce, Aad::empty(), &mut body).expect("a record should be below 256 GiB");
+        key.seal_in_place_append_tag(nonce, Aad::empty(), &mut body)
+            .expect("a record should be below 256 GiB");
         SealedRecord { time_ms, ciphertext: [header.as_slice(), &body].concat().into() }
     }
 
     /// Decrypts a record. Returns `None` if it was changed, or is from another seed, front node or format.
     #[must_use]
     pub fn open(&self, node: &NodePubkey, sealed: &SealedRecord) -> Option<JournalRecord> {
-        let (header, body) = sealed.ciphertext.split_first_chunk().filter(|(header, _)| header[0] == VERSION)?;
+        let (header, body) =
+            sealed.ciphertext.split_first_chunk().filter(|(header, _)| header[0] == VERSION)?;
         let (key, nonce) = self.record_key(header, node, sealed.time_ms);
         JournalRecord::decode(key.open_in_place(nonce, Aad::empty(), &mut body.to_vec()).ok()?)
     }
 
-    fn record_key(&self, header: &[u8; HEADER_BYTES], node: &NodePubkey, time_ms: u64) -> (LessSafeKey, Nonce) {
+    fn record_key(
+        &self,
+        header: &[u8; HEADER_BYTES],
+        node: &NodePubkey,
+        time_ms: u64,
+    ) -> (LessSafeKey, Nonce) {
         let bytes = Zeroizing::new(hmac(self.0.as_slice(), &[header, &node.0, &time_ms.to_be_bytes()]));
-        let key = UnboundKey::new(&CHACHA20_POLY1305, bytes.as_slice()).expect("the key should have 32 bytes");
+        let key =
+            UnboundKey::new(&CHACHA20_POLY1305, bytes.as_slice()).expect("the key should have 32 bytes");
         (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12]))
     }
 }

@@ -50,9 +50,7 @@ impl WebhookService for Webhooks {
         _: Request<proto::ListWebhooksRequest>,
     ) -> RpcResult<proto::ListWebhooksResponse> {
         self.0.consensus.read_barrier().await.map_err(ApiError::from)?;
-        let webhooks = self
-            .0
-            .read(|state| state.webhooks().map(|webhook| info(webhook, state)).collect());
+        let webhooks = self.0.read(|state| state.webhooks().map(|webhook| info(webhook, state)).collect());
         Ok(Response::new(proto::ListWebhooksResponse { webhooks }))
     }
 

@@ -92,7 +92,11 @@ impl ReceiptSource {
     }
 
     /// Journals the HTLCs in this command that may join the set of a hold invoice.
-    pub(super) async fn write_ahead(&self, client: &LndClient, command: &Command) -> Result<(), JournalError> {
+    pub(super) async fn write_ahead(
+        &self,
+        client: &LndClient,
+        command: &Command,
+    ) -> Result<(), JournalError> {
         let mut invoices = BTreeMap::<_, BTreeMap<_, _>>::new();
         for offer in hold_offers(command) {
             let key = CircuitKey { node: self.node, chan_id: offer.chan_id, htlc_id: offer.htlc_id };
@@ -128,7 +132,9 @@ impl ReceiptSource {
 /// Returns the HTLCs in a command whose payment hash came from an application.
 pub(super) fn hold_offers(command: &Command) -> impl Iterator<Item = &HtlcOffer> {
     let offers = match command {
-        Command::OfferHtlcs { offers, .. } | Command::OfferHtlcsWithRecords { offers, .. } => offers.as_slice(),
+        Command::OfferHtlcs { offers, .. } | Command::OfferHtlcsWithRecords { offers, .. } => {
+            offers.as_slice()
+        }
         _ => &[],
     };
     offers.iter().filter(|offer| offer.terms.kind == InvoiceKind::Hold)

@@ -59,12 +59,7 @@ struct Connection {
 
 impl CurrentConnection {
     /// Starts following the node's reach and, behind a proxy, sending it the firewall rules and the receipts.
-    pub(super) fn connected(
-        &self,
-        client: LndClient,
-        front: &FrontNodeConfig,
-        receipts: ReceiptSource,
-    ) {
+    pub(super) fn connected(&self, client: LndClient, front: &FrontNodeConfig, receipts: ReceiptSource) {
         let ((lists, listed), reach) = (watch::channel(ChannelList::default()), SharedReach::default());
         let (lnd, published, node, alias) =
             (client.clone(), Arc::clone(&reach), front.node, front.alias.clone());
@@ -123,7 +118,10 @@ impl CurrentConnection {
             client: connection.as_ref().map(|connection| connection.client.clone()),
             reach: connection.as_ref().and_then(|connection| *connection.reach.read()),
             protection: *self.protection.read(),
-            journal: connection.as_ref().map(|connection| connection.journal.read().clone()).unwrap_or_default(),
+            journal: connection
+                .as_ref()
+                .map(|connection| connection.journal.read().clone())
+                .unwrap_or_default(),
         }
     }
 }

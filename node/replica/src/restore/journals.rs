@@ -30,7 +30,11 @@ pub trait JournalCopy: Send + Sync {
     ///
     /// # Errors
     /// The copy cannot be read, or `take` failed.
-    fn read(&self, since_ms: u64, take: &mut dyn FnMut(Vec<SealedRecord>) -> io::Result<()>) -> io::Result<JournalStatus>;
+    fn read(
+        &self,
+        since_ms: u64,
+        take: &mut dyn FnMut(Vec<SealedRecord>) -> io::Result<()>,
+    ) -> io::Result<JournalStatus>;
 }
 
 /// Where a restore finds the journals.
@@ -53,7 +57,12 @@ enum ReadError {
 
 impl JournalSources<'_> {
     /// Adds the records and gaps of every front node in the configuration or the backup to `books`.
-    pub async fn read(&self, backup: &State, books: &mut RecoveredBooks, now_ms: LogTimeMs) -> Result<(), RestoreError> {
+    pub async fn read(
+        &self,
+        backup: &State,
+        books: &mut RecoveredBooks,
+        now_ms: LogTimeMs,
+    ) -> Result<(), RestoreError> {
         let mut fronts = wanted(self.links, backup);
         let is_known = |alias: &str| fronts.values().any(|front| front.alias == alias);
         if let Some(copy) = self.copies.iter().find(|copy| !is_known(copy.alias())) {
@@ -66,7 +75,14 @@ impl JournalSources<'_> {
         }
         while let Some((_, front)) = fronts.pop_first() {
             let period = (backup.time_ms(), now_ms.max(backup.time_ms()));
-            let reader = NodeReader { sources: self, front: &front, books, period, gaps: Vec::new(), unreadable: None };
+            let reader = NodeReader {
+                sources: self,
+                front: &front,
+                books,
+                period,
+                gaps: Vec::new(),
+                unreadable: None,
+            };
             Box::pin(reader.read()).await?;
         }
         Ok(())
@@ -88,8 +104,11 @@ impl NodeReader<'_> {
     async fn read(mut self) -> Result<(), RestoreError> {
         let (front, mut journals, mut errors) = (self.front, Vec::new(), Vec::new());
         for copy in self.sources.copies.iter().filter(|copy| copy.alias() == front.alias) {
-            let status = copy.read(self.books.since_ms(), &mut |records| self.add(&records).map_err(io::Error::other));
-            journals.push(status.map_err(|error| RestoreError::Refused(format!("--journal {}: {error}", front.alias)))?);
+            let mut status = self.read_copy(copy.as_ref(), self.books.since_ms())?;
+            if self.books.is_of_later_generation(&status.cursor) {
+                status = self.read_copy(copy.as_ref(), 0)?;
+            }
+            journals.push(status);
         }
         let has_copy = !journals.is_empty();
         for endpoint in &front.endpoints {
@@ -111,10 +130,16 @@ impl NodeReader<'_> {
         let backup_ms = self.period.0;
         for status in &journals {
             for gap in status.gaps.iter().filter(|gap| gap_matters(gap, backup_ms, can_bypass)) {
-                self.add_gap((gap.from_ms, if gap.to_ms == 0 { u64::MAX } else { gap.to_ms }), gap_cause(gap));
+                self.add_gap(
+                    (gap.from_ms, if gap.to_ms == 0 { u64::MAX } else { gap.to_ms }),
+                    gap_cause(gap),
+                );
             }
             if status.attached_replicas > 0 {
-                self.add_gap(self.period, "a replica is still connected to the proxy, and can receive more payments");
+                self.add_gap(
+                    self.period,
+                    "a replica is still connected to the proxy, and can receive more payments",
+                );
             }
         }
         if let Some(period) = self.unreadable {
@@ -126,7 +151,19 @@ impl NodeReader<'_> {
         Ok(())
     }
 
-    async fn read_with_retries(&mut self, endpoint: &EndpointConfig) -> Result<Option<JournalStatus>, ReadError> {
+    fn read_copy(
+        &mut self,
+        copy: &dyn JournalCopy,
+        since_ms: LogTimeMs,
+    ) -> Result<JournalStatus, RestoreError> {
+        copy.read(since_ms, &mut |records| self.add(&records).map_err(io::Error::other))
+            .map_err(|error| RestoreError::Refused(format!("--journal {}: {error}", copy.alias())))
+    }
+
+    async fn read_with_retries(
+        &mut self,
+        endpoint: &EndpointConfig,
+    ) -> Result<Option<JournalStatus>, ReadError> {
         for _ in 1..ATTEMPTS {
             match self.read_endpoint(endpoint).await {
                 Err(ReadError::Endpoint(_)) => sleep(RETRY).await,
@@ -142,19 +179,26 @@ impl NodeReader<'_> {
         let front = FrontNodeConfig { endpoints: vec![endpoint.clone()], ..self.front.clone() };
         let dialer = Dialer::new(front, &links.network, Arc::clone(net), VerifiedNodes::default());
         let (client, started) = (dialer.attach().await?.client, Instant::now());
-        let attached = loop {
+        let first = loop {
             match client.update_journal(UpdateJournalRequest::default()).await? {
                 None => return Ok(None),
-                Some(status) if status.attached_replicas > 0 && started.elapsed() < DETACH_WAIT => sleep(RETRY).await,
-                Some(status) => break status.attached_replicas,
+                Some(status) if status.attached_replicas > 0 && started.elapsed() < DETACH_WAIT => {
+                    sleep(RETRY).await;
+                }
+                Some(status) => break status,
             }
         };
-        let mut reader = client.read_journal(self.books.since_ms()).await?;
+        let since_ms =
+            if self.books.is_of_later_generation(&first.cursor) { 0 } else { self.books.since_ms() };
+        let mut reader = client.read_journal(since_ms).await?;
         loop {
             let message = reader.message().await?;
             self.add(&message.records)?;
             if let Some(status) = message.status {
-                return Ok(Some(JournalStatus { attached_replicas: attached.max(status.attached_replicas), ..status }));
+                return Ok(Some(JournalStatus {
+                    attached_replicas: first.attached_replicas.max(status.attached_replicas),
+                    ..status
+                }));
             }
         }
     }

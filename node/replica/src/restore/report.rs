@@ -36,7 +36,11 @@ impl PaymentList {
         if self.printed.len() < PRINTED_MAX {
             self.printed.push(format!("  {hash}  {state:8}  {time}  {amount_msat} msat\n"));
         }
-        writeln!(self.file, "{hash},{state},{amount_msat},{},{add_index},{settle_index}", time.trim_end_matches('Z'))
+        writeln!(
+            self.file,
+            "{hash},{state},{amount_msat},{},{add_index},{settle_index}",
+            time.trim_end_matches('Z')
+        )
     }
 
     /// Completes the file, and returns the text about the recovered payments.
@@ -44,7 +48,11 @@ impl PaymentList {
         self.file.into_inner()?.sync_all()?;
         let mut text = format!("\nRecovered payments: {} ({} msat)\n", report.payments, report.amount_msat.0);
         if report.payments > 0 {
-            text += &format!("{}  The full list is in {}.\n", self.printed.concat(), data_dir.join(LIST_FILE).display());
+            text += &format!(
+                "{}  The full list is in {}.\n",
+                self.printed.concat(),
+                data_dir.join(LIST_FILE).display()
+            );
         }
         Ok(text)
     }
@@ -77,14 +85,19 @@ pub(super) fn findings(report: &RecoveryReport, state: &State, void_open: bool) 
 
 fn section<'a>(title: &str, advice: &str, hashes: impl Iterator<Item = &'a PaymentHash>) -> String {
     let lines: Vec<_> = hashes.map(|hash| format!("  {hash}\n")).collect();
-    if lines.is_empty() { String::new() } else { format!("\n{title}: {}. {advice}\n{}", lines.len(), lines.concat()) }
+    if lines.is_empty() {
+        String::new()
+    } else {
+        format!("\n{title}: {}. {advice}\n{}", lines.len(), lines.concat())
+    }
 }
 
 fn gaps(state: &State, void_open: bool) -> String {
     if state.restore_gaps().is_empty() {
         return "\nThe journals have no gaps: every payment since the backup is back, and cannot be paid again.\n".into();
     }
-    let lines: Vec<_> = state.restore_gaps().iter().map(|gap| format!("  GAP {}\n", crate::api::describe_gap(gap))).collect();
+    let lines: Vec<_> =
+        state.restore_gaps().iter().map(|gap| format!("  GAP {}\n", crate::api::describe_gap(gap))).collect();
     let unsafe_invoices = if void_open {
         ""
     } else {

@@ -168,8 +168,11 @@ impl Dispatcher {
                 return false;
             }
         };
-        let is_pruned = |first: &&Event| self.consensus.state().read(|state| state.are_events_pruned(after, first.sequence));
-        let lost = events.first().filter(is_pruned).and_then(|first| route.deliveries.skip_to(first.sequence));
+        let is_pruned = |first: &&Event| {
+            self.consensus.state().read(|state| state.are_events_pruned(after, first.sequence))
+        };
+        let lost =
+            events.first().filter(is_pruned).and_then(|first| route.deliveries.skip_to(first.sequence));
         if let Some((from, to)) = lost {
             tracing::error!(
                 webhook = id,

@@ -32,7 +32,8 @@ impl State {
         }
         let (hash, invoice) = (&offer.hash, self.known_invoice(&offer.hash));
         let generation = self.generation_of(offer, invoice);
-        if generation == Some(self.generation()) || invoice.is_some_and(|one| one.state != InvoiceState::Open) {
+        if generation == Some(self.generation()) || invoice.is_some_and(|one| one.state != InvoiceState::Open)
+        {
             return Admission::Regular;
         }
         if self.awaits_check(&key.node) {
@@ -98,7 +99,8 @@ impl State {
     fn is_earlier_open_hold(&self, hash: &PaymentHash) -> bool {
         !self.recovery.is_empty()
             && self.invoice(hash).is_some_and(|invoice| {
-                let is_earlier = invoice.add_index < self.generation() || self.recovery.revived.contains(hash);
+                let is_earlier =
+                    invoice.add_index < self.generation() || self.recovery.revived.contains(hash);
                 is_earlier && invoice.state == InvoiceState::Open && invoice.needs_preimage()
             })
     }
@@ -121,6 +123,7 @@ impl State {
     /// Returns whether an open hold invoice keeps its parts that are on chain, because it may be accepted again.
     pub(in crate::machine) fn keeps_on_chain_parts(&self, hash: &PaymentHash) -> bool {
         self.awaits_hold_parts(hash)
-            || (self.is_earlier_open_hold(hash) && self.sets_of(hash).any(|set| set.sum_msat >= set.total_msat))
+            || (self.is_earlier_open_hold(hash)
+                && self.sets_of(hash).any(|set| set.sum_msat >= set.total_msat))
     }
 }

@@ -70,7 +70,9 @@ impl State {
     fn install_htlc(&mut self, mut htlc: Htlc, invoice: &Invoice) {
         self.remove_htlc(&htlc.key);
         // The new cluster uses the sessions and log indexes after the backup's again.
-        htlc.session = 0;
+        if invoice.state != InvoiceState::Settled {
+            htlc.session = 0;
+        }
         htlc.decided_at_index = htlc.decided_at_index.min(self.core.applied.index);
         if let (None, Some(set)) = (htlc.verdict, &invoice.set) {
             let arrival = Arrival { total_msat: set.total_msat, at_ms: set.started_at_ms };
@@ -126,7 +128,12 @@ impl State {
     }
 
     /// Emits the final event of a recovered payment again. Returns the records to append to the archive.
-    pub(crate) fn announce(&mut self, hash: PaymentHash, state: InvoiceState, kind: EventKind) -> Vec<NewRecord> {
+    pub(crate) fn announce(
+        &mut self,
+        hash: PaymentHash,
+        state: InvoiceState,
+        kind: EventKind,
+    ) -> Vec<NewRecord> {
         let sequence = self.core.last_event.saturating_add(1);
         self.install_event(Event { sequence, time_ms: self.core.time_ms, hash, state, kind })
     }

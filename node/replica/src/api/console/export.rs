@@ -72,7 +72,9 @@ fn read_page(
     }
     for _ in 0..BATCHES_PER_CALL {
         let batch = cell.list_events(after, BATCH)?;
-        if let Some(first) = batch.first().filter(|first| cell.read(|state| state.are_events_pruned(after, first.sequence))) {
+        if let Some(first) =
+            batch.first().filter(|first| cell.read(|state| state.are_events_pruned(after, first.sequence)))
+        {
             page.warnings.push(format!(
                 "the export is incomplete: the retention setting has removed the records before {}",
                 format_ms(first.time_ms)

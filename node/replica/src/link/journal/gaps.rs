@@ -7,7 +7,8 @@ use mux_raft::types::LogTimeMs;
 /// Returns whether the gap may hide a payment that was decided at or after `since_ms`. `can_bypass` says whether the
 /// replicas have an endpoint of the node without a journal.
 pub(crate) fn gap_matters(gap: &JournalGap, since_ms: LogTimeMs, can_bypass: bool) -> bool {
-    (gap.covered_after_ms == 0 || gap.covered_after_ms >= since_ms) && (can_bypass || gap.kind() != Kind::SlotNotHeld)
+    (gap.covered_after_ms == 0 || gap.covered_after_ms >= since_ms)
+        && (can_bypass || gap.kind() != Kind::SlotNotHeld)
 }
 
 pub(crate) fn gap_cause(gap: &JournalGap) -> &'static str {

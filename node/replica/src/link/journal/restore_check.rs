@@ -31,6 +31,11 @@ fn held_htlcs(channel: &Channel) -> impl Iterator<Item = PendingHtlc> {
     let held = channel.pending_htlcs.iter().filter(|htlc| htlc.incoming && htlc.forwarding_channel == 0);
     held.filter_map(|htlc| {
         let hash = PaymentHash::try_from(&*htlc.hash_lock).ok()?;
-        Some(PendingHtlc { chan_id: channel.chan_id, htlc_id: htlc.htlc_index, hash, expiry: htlc.expiration_height })
+        Some(PendingHtlc {
+            chan_id: channel.chan_id,
+            htlc_id: htlc.htlc_index,
+            hash,
+            expiry: htlc.expiration_height,
+        })
     })
 }

@@ -99,7 +99,8 @@ impl Writer<'_> {
         let (started, mut applied) = (Instant::now(), self.source.consensus.state().watch());
         let mut due = started + STATUS_INTERVAL;
         while own_session(self.source) == session && status.gap_revision == first.gap_revision {
-            if status.gaps.iter().any(|gap| gap.covered_after_ms == 0) && started.elapsed() >= CLOSE_INTERVAL {
+            if status.gaps.iter().any(|gap| gap.covered_after_ms == 0) && started.elapsed() >= CLOSE_INTERVAL
+            {
                 break;
             }
             applied.mark_unchanged();
@@ -147,14 +148,17 @@ impl Writer<'_> {
 
     async fn next_batch(&mut self) -> Result<EventBatch, JournalError> {
         let (source, after) = (self.source, self.after);
-        let (last, cluster) = source.consensus.state().read(|state| (state.event_sequence(), state.cluster_record()));
+        let (last, cluster) =
+            source.consensus.state().read(|state| (state.event_sequence(), state.cluster_record()));
         let mut batch = EventBatch { last: after, ..EventBatch::default() };
         if last > after {
             let sealer = source.clone();
             batch = source.look_up(move |cell| EventBatch::read(cell, &sealer, after)).await?;
         }
         self.after = batch.last;
-        let is_same = |one: &ClusterRecord| (&one.front_nodes, one.has_gaps) == (&cluster.front_nodes, cluster.has_gaps);
+        let is_same = |one: &ClusterRecord| {
+            (&one.front_nodes, one.has_gaps) == (&cluster.front_nodes, cluster.has_gaps)
+        };
         if !self.cluster.as_ref().is_some_and(is_same) {
             batch.records.extend(source.seal_record(&JournalRecord::Cluster(cluster.clone())));
             self.cluster = Some(cluster);
@@ -172,12 +176,14 @@ impl Writer<'_> {
         let generation = self.source.consensus.state().read(State::generation);
         let cursor = Bytes::from([generation.to_be_bytes(), self.after.to_be_bytes()].concat());
         loop {
-            let mut request = UpdateJournalRequest { records: take_batch(&mut records), ..Default::default() };
+            let mut request =
+                UpdateJournalRequest { records: take_batch(&mut records), ..Default::default() };
             if records.is_empty() {
                 request.close_gaps = close_gaps;
                 request.cursor = if cursor == before.cursor { Bytes::new() } else { cursor.clone() };
             }
-            let status = self.call(request).await?.filter(|status| status.gap_revision == before.gap_revision);
+            let status =
+                self.call(request).await?.filter(|status| status.gap_revision == before.gap_revision);
             if records.is_empty() || status.is_none() {
                 return Ok(status.filter(|status| status.cursor == cursor));
             }
@@ -232,9 +238,14 @@ impl EventBatch {
 
 fn needs_receipt(event: &Event, state: &State) -> bool {
     match event.kind {
-        EventKind::Settled { .. } | EventKind::Partial { .. } | EventKind::Canceled | EventKind::SetFailed { .. } => true,
+        EventKind::Settled { .. }
+        | EventKind::Partial { .. }
+        | EventKind::Canceled
+        | EventKind::SetFailed { .. } => true,
         // An invoice that has left memory is finished, and its final event follows.
-        EventKind::Accepted { .. } | EventKind::Settling { .. } => state.invoice(&event.hash).is_some_and(is_hold),
+        EventKind::Accepted { .. } | EventKind::Settling { .. } => {
+            state.invoice(&event.hash).is_some_and(is_hold)
+        }
         EventKind::Added
         | EventKind::HtlcJoined { .. }
         | EventKind::HtlcFinal { .. }

@@ -112,7 +112,9 @@ impl JobSpawner {
             let proposal = async {
                 if let Some(proxy) = proxy {
                     let written = Box::pin(receipts.write_ahead(&proxy, &command)).await;
-                    written.map_err(|error| ProposeError::Unavailable(format!("cannot journal an HTLC: {error}")))?;
+                    written.map_err(|error| {
+                        ProposeError::Unavailable(format!("cannot journal an HTLC: {error}"))
+                    })?;
                 }
                 receipts.consensus.propose(command, None).await
             };

@@ -14,7 +14,10 @@ impl Supervisor {
             match output {
                 LinkOutput::Send(answer) => self.send(answer),
                 LinkOutput::Propose { id, spans, command } => {
-                    let proxy = self.client.as_ref().filter(|client| client.is_shared() && hold_offers(&command).next().is_some());
+                    let proxy = self
+                        .client
+                        .as_ref()
+                        .filter(|client| client.is_shared() && hold_offers(&command).next().is_some());
                     self.jobs.propose(id, &spans, command, proxy.cloned());
                 }
                 LinkOutput::Barrier { stream } => self.jobs.barrier(stream),

@@ -1,0 +1,129 @@
+//! Measures what the proxies' receipt journals cost, and the restore of many payments from them.
+
+use super::{
+    BenchOptions, history,
+    onions::PaymentShape,
+    quantiles::Quantiles,
+    setup,
+    shop::PAUSE,
+    throughput::LoadedCluster,
+    usage::{CpuUsage, disk_bytes, peak_resident_bytes},
+};
+use crate::cluster::{Cluster, Process};
+use crate::progress::ProgressLog;
+use anyhow::{Result, ensure};
+use serde::Serialize;
+use std::ffi::OsString;
+use std::time::{Duration, Instant};
+
+const WINDOW: usize = 64;
+
+/// More payments per second than a cluster settles, so that the prepared payments do not run out.
+const RATE_MAX: f64 = 3_000.0;
+
+/// Results of `bench receipts`.
+#[derive(Clone, Debug, Serialize)]
+pub struct ReceiptResults {
+    /// Alternating runs without and with journals.
+    pub runs: Vec<JournalRun>,
+    /// Number of restored payments. Each has two receipts.
+    pub restored: u64,
+    /// Size of the journals, in bytes.
+    pub journal_bytes: u64,
+    /// Duration of `muxd restore`, in seconds.
+    pub restore_s: f64,
+    /// Peak resident memory of `muxd restore`, in bytes.
+    pub restore_resident_bytes: u64,
+}
+
+/// Results of one new cluster behind proxies.
+#[derive(Clone, Debug, Serialize)]
+pub struct JournalRun {
+    /// Whether the proxies had journals.
+    pub has_journals: bool,
+    /// Time from interception to SETTLE with one payment in flight, through a link that the leader owns.
+    pub latency: Quantiles,
+    /// Settled payments per second at saturation.
+    pub payments_per_s: f64,
+    /// CPU usage of each process at saturation.
+    pub cpu: Vec<CpuUsage>,
+}
+
+impl ReceiptResults {
+    pub(super) fn print(&self, progress: &ProgressLog) {
+        progress.print("\n| journals | payments per second | p50 at low load, ms |\n|---|---|---|");
+        for run in &self.runs {
+            let journals = if run.has_journals { "on" } else { "off" };
+            progress
+                .print(&format!("| {journals} | {:.0} | {:.2} |", run.payments_per_s, run.latency.p50_ms));
+        }
+        let (journals, memory) = (self.journal_bytes >> 20, self.restore_resident_bytes >> 20);
+        progress.print(&format!(
+            "\nRestored {} payments from {journals} MiB of journals in {:.0} s, with at most {memory} MiB of memory.",
+            self.restored, self.restore_s
+        ));
+    }
+}
+
+pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<ReceiptResults> {
+    let mut runs = Vec::new();
+    for round in 0..if options.quick { 1 } else { options.rounds.get() } {
+        for has_journals in [false, true] {
+            progress.say(format!("receipts: round {}, journals: {has_journals}.", round + 1));
+            runs.push(Box::pin(run(options, round, has_journals)).await?);
+        }
+    }
+    let mut cluster = start(options, "receipts-restore", true).await?;
+    let backup = cluster.save_covering_backup(setup::READY).await?;
+    let mut bench = LoadedCluster::open(&cluster).await?;
+    history::fill(&mut bench, if options.quick { 200 } else { options.invoices }, 4 * WINDOW, progress)
+        .await?;
+    let restored = bench.settled;
+    setup::settled_everywhere(&cluster, restored).await?;
+    cluster.lose_replicas().await?;
+    let journal_bytes = disk_bytes(&cluster.dir().join("journals"));
+
+    progress.say(format!("receipts: restoring {restored} payments."));
+    let arguments = ["__muxd".to_owned()].into_iter().chain(cluster.restore_arguments(&backup, &[]));
+    let arguments: Vec<OsString> = arguments.map(Into::into).collect();
+    let (began, mut restore_resident_bytes, logs) = (Instant::now(), 0, cluster.dir().join("logs"));
+    let mut restore = Process::start_in(&[], "restore", &cluster.options().executable, &arguments, &logs)?;
+    while restore.is_running() {
+        restore_resident_bytes = peak_resident_bytes(restore.pid()).max(restore_resident_bytes);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let restore_s = began.elapsed().as_secs_f64();
+    ensure!(restore.ended(setup::READY).await?.success(), "{}", std::fs::read_to_string(restore.log())?);
+    cluster.restart_replica(0)?;
+    setup::settled_everywhere(&cluster, restored).await?;
+    Ok(ReceiptResults { runs, restored, journal_bytes, restore_s, restore_resident_bytes })
+}
+
+async fn run(options: &BenchOptions, round: usize, has_journals: bool) -> Result<JournalRun> {
+    let (samples, seconds) = if options.quick { (20, 1) } else { (options.samples, options.seconds) };
+    let (window, limit) = (options.window.unwrap_or(WINDOW), Duration::from_secs(seconds));
+    let mut cluster = start(options, &format!("receipts-{round}-{has_journals}"), has_journals).await?;
+    let owner = setup::owners(&mut cluster).await?[0];
+    setup::lead(&mut cluster, owner).await?;
+    let mut bench = LoadedCluster::open(&cluster).await?;
+    let mut offered_us = Vec::new();
+    for payment in bench.generator.make(samples, PaymentShape::SingleAt(0)).await? {
+        offered_us.extend(bench.driver.run([payment], 1, setup::READY).await?.offered_us);
+        tokio::time::sleep(PAUSE).await;
+    }
+    let saturated = bench.run(PaymentShape::Single, window, limit, RATE_MAX).await?;
+    let latency = Quantiles::of(offered_us);
+    Ok(JournalRun { has_journals, latency, payments_per_s: saturated.payments_per_s, cpu: saturated.cpu })
+}
+
+async fn start(options: &BenchOptions, name: &str, has_journals: bool) -> Result<Cluster> {
+    let mut cluster = setup::start(&BenchOptions { proxies: true, ..options.clone() }, name).await?;
+    for proxy in cluster.lnds.iter_mut().filter_map(|lnd| lnd.proxy.as_mut()) {
+        let section = format!("[journal]\nenabled = {has_journals}\ndir = \"journals/{}\"\n", proxy.name);
+        std::fs::write(&proxy.config, std::fs::read_to_string(&proxy.config)? + &section)?;
+        proxy.restart().await?;
+        proxy.wait_for_standby(setup::READY).await?;
+    }
+    setup::healthy(&mut cluster).await?;
+    Ok(cluster)
+}

@@ -1,0 +1,79 @@
+//! Loses every replica, and restores a backup as the manual describes.
+
+use super::{Cluster, ClusterError, until};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+impl Cluster {
+    /// Saves a backup with this file name in the cluster's directory.
+    ///
+    /// # Errors
+    /// `muxcli` fails.
+    pub async fn save_backup(&self, name: &str) -> Result<PathBuf, ClusterError> {
+        let backup = self.dir().join(name);
+        let saved = self.muxcli(0, &["backup", "save", &backup.to_string_lossy()]).await?;
+        if saved.done() { Ok(backup) } else { Err(ClusterError::Refused(saved.err)) }
+    }
+
+    /// Saves a backup that is newer than every gap of the journals.
+    ///
+    /// # Errors
+    /// A gap does not end in time.
+    pub async fn save_covering_backup(&self, within: Duration) -> Result<PathBuf, ClusterError> {
+        let saved = until("the journals cover the time since a backup", within, || async {
+            let name = (0..u32::MAX)
+                .map(|at| format!("covering-{at}.bak"))
+                .find(|name| !self.dir().join(name).exists())?;
+            let backup = self.save_backup(&name).await.ok()?;
+            let since = Duration::from_millis(mux_raft::backup::inspect(&backup).ok()?.header.log_time_ms);
+            let since = (OffsetDateTime::UNIX_EPOCH + since).format(&Rfc3339).ok()?;
+            self.muxcli(0, &["books", "check", "--from", &since]).await.ok()?.done().then_some(backup)
+        });
+        Ok(saved.await?)
+    }
+
+    /// Kills all replicas. The first one is left as the only initial member of a new cluster, without data.
+    ///
+    /// # Errors
+    /// A process cannot be killed, or a file cannot be changed.
+    pub async fn lose_replicas(&mut self) -> Result<(), ClusterError> {
+        for replica in &mut self.replicas {
+            if replica.process.is_running() {
+                replica.process.kill().await?;
+            }
+        }
+        let others: Vec<_> =
+            self.replicas.drain(1..).map(|other| format!("{} = \"{}\"\n", other.id, other.raft)).collect();
+        let dir = &self.replicas[0].dir;
+        let config =
+            std::fs::read_to_string(dir.join("muxd.toml"))?.replacen("\nname = \"mux", "\nname = \"mux-b", 1);
+        std::fs::write(
+            dir.join("muxd.toml"),
+            others.iter().fold(config, |config, other| config.replace(other, "")),
+        )?;
+        Ok(std::fs::remove_dir_all(dir.join("data"))?)
+    }
+
+    /// Returns the arguments of `muxd` that restore a backup after [`Self::lose_replicas`].
+    #[must_use]
+    pub fn restore_arguments(&self, backup: &Path, flags: &[&str]) -> Vec<String> {
+        let config = self.replicas[0].dir.join("muxd.toml");
+        let arguments =
+            ["restore", "--new-cluster", "--config", &config.to_string_lossy(), &backup.to_string_lossy()];
+        arguments.iter().chain(flags).map(ToString::to_string).collect()
+    }
+
+    /// Restores a backup after [`Self::lose_replicas`], and starts the replica. Returns the output of the restore.
+    ///
+    /// # Errors
+    /// The restore fails, or the replica cannot be started.
+    pub async fn restore(&mut self, backup: &Path, flags: &[&str]) -> Result<String, ClusterError> {
+        let restored = self.muxd(&self.restore_arguments(backup, flags)).await?;
+        if !restored.done() {
+            return Err(ClusterError::Refused(restored.err));
+        }
+        self.restart_replica(0)?;
+        Ok(restored.out)
+    }
+}

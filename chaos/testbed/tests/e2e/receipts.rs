@@ -1,0 +1,210 @@
+//! Loses every replica, and recovers the payments after the backup from the proxies' journals.
+
+use crate::support::{ALICE, BOB, SOON, TestCluster};
+use mux_proto::lndapi::lnrpc::{Invoice, InvoiceSubscription};
+use mux_proto::lndsim::v1::Stage;
+use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
+use mux_raft::types::{PaymentHash, Preimage};
+use mux_testbed::cluster::until;
+use mux_testbed::ledger::{PaymentOutcome, PaymentRecord};
+use mux_testbed::payer::{PaymentDefect, PaymentPlan};
+use mux_testbed::receiver::{DeliveryFault, Receiver};
+use std::path::{Path, PathBuf};
+use tokio::task::JoinHandle;
+use tonic::{Code, Status, Streaming};
+
+const AMOUNT_MSAT: u64 = 400_000;
+
+type Request = (String, PaymentHash);
+
+impl TestCluster {
+    async fn stateless(&self) -> Request {
+        let invoice = self.load.invoice(AMOUNT_MSAT, false, 0).await.unwrap();
+        (invoice.payment_request, PaymentHash::try_from(&*invoice.hash).unwrap())
+    }
+
+    async fn collect(&mut self, (text, hash): &Request) -> mux_proto::mux::v1::Invoice {
+        self.pay_settled(PaymentPlan::new("valid", text, 2)).await;
+        self.wait_state(*hash, InvoiceState::Settled).await
+    }
+
+    async fn assert_refused(&self, text: &str) {
+        let plan =
+            PaymentPlan { deviation: PaymentDefect::AlreadyPaid, ..PaymentPlan::new("refused", text, 1) };
+        let record = self.pay(plan).await;
+        assert_eq!(record.settled_msat(), 0, "{record:?}");
+    }
+
+    async fn hold_invoice(&self, preimage: &Preimage) -> String {
+        let payment_hash = preimage.payment_hash().0.to_vec().into();
+        let request = AddInvoiceRequest { amount_msat: AMOUNT_MSAT, payment_hash, ..Default::default() };
+        self.cluster.replicas[0].client.add_invoice(request).await.unwrap().payment_request
+    }
+
+    pub(crate) async fn accept_hold(&mut self, preimage: &Preimage) -> JoinHandle<PaymentRecord> {
+        let paying = self.begin(PaymentPlan::new("held", self.hold_invoice(preimage).await, 2));
+        self.wait_state(preimage.payment_hash(), InvoiceState::Accepted).await;
+        paying
+    }
+
+    pub(crate) async fn settle_hold(&mut self, preimage: &Preimage, paying: JoinHandle<PaymentRecord>) {
+        self.wait_state(preimage.payment_hash(), InvoiceState::Accepted).await;
+        self.cluster.replicas[0].client.settle_with(preimage).await.unwrap();
+        assert_eq!(paying.await.unwrap().ends, [PaymentOutcome::Settled]);
+        self.wait_state(preimage.payment_hash(), InvoiceState::Settled).await;
+    }
+
+    async fn resume(&self, settle_index: u64) -> Result<Streaming<Invoice>, Status> {
+        let mut client = self.cluster.replicas[0].client.lightning.clone();
+        Ok(client.subscribe_invoices(InvoiceSubscription { add_index: 0, settle_index }).await?.into_inner())
+    }
+
+    /// Saves a backup that is newer than every gap of the journals.
+    pub(crate) async fn covering_backup(&self) -> PathBuf {
+        self.cluster.save_covering_backup(SOON).await.unwrap()
+    }
+
+    pub(crate) async fn restore_and_wait(&mut self, backup: &Path, flags: &[&str]) -> String {
+        let output = self.cluster.restore(backup, flags).await.unwrap();
+        println!("{output}");
+        self.cluster.wait_ready(SOON).await.unwrap();
+        self.reload().await;
+        output
+    }
+}
+
+async fn next_hash(stream: &mut Streaming<Invoice>) -> PaymentHash {
+    let invoice = tokio::time::timeout(SOON, stream.message()).await.unwrap().unwrap().unwrap();
+    PaymentHash::try_from(&*invoice.r_hash).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn payments_after_the_backup_are_recovered_with_their_numbers_and_webhook_ids() {
+    let allow = ("webhooks.allow".to_owned(), "[\"127.0.0.1\"]".to_owned());
+    let mut world =
+        TestCluster::start(|options| (options.lnd_proxies, options.settings) = (true, vec![allow])).await;
+    let receiver =
+        Receiver::start([127, 0, 0, 1].into(), Box::new(|_, _| DeliveryFault::None)).await.unwrap();
+    let added = world.json(0, &["webhook", "add", &receiver.url("/")]).await;
+    receiver.expect("/", added["secret"].as_str().unwrap()).unwrap();
+    let (earlier, canceled) = (world.invoice(AMOUNT_MSAT).await, world.invoice(AMOUNT_MSAT).await);
+    let backup = world.covering_backup().await;
+
+    world.step("after the backup: a cancel, three payments, a hold invoice, and a payment that is not final");
+    world.cli(0, &["invoice", "cancel", &canceled.1.to_string()]).await;
+    let requests = [earlier, world.invoice(AMOUNT_MSAT).await, world.stateless().await];
+    let mut paid = Vec::new();
+    for request in &requests {
+        paid.push(world.collect(request).await);
+    }
+    let (held, unpaid) = (Preimage([1; 32]), world.stateless().await);
+    let holding = world.accept_hold(&held).await;
+    world.limit(BOB, Stage::Mailbox).await;
+    let torn = world.invoice(AMOUNT_MSAT).await;
+    let paying = world.begin(PaymentPlan::new("not final", &torn.0, 2));
+    world.wait_htlc(ALICE, torn.1, |htlc| htlc.stage() == Stage::Final).await;
+    wait_delivered(&world).await;
+    world.cluster.lose_replicas().await.unwrap();
+    world.limit(BOB, Stage::Final).await;
+    paying.await.unwrap();
+
+    let output = world.restore_and_wait(&backup, &[]).await;
+    assert!(output.contains("Recovered payments: 4 ") && !output.contains("GAP"), "{output}");
+    assert!(output.split_once("announced again: 1.").unwrap().1.contains(&torn.1.to_string()), "{output}");
+    for (request, before) in requests.iter().zip(&paid) {
+        assert_eq!(world.wait_state(request.1, InvoiceState::Settled).await, *before);
+        world.assert_refused(&request.0).await;
+    }
+    world.wait_state(canceled.1, InvoiceState::Canceled).await;
+    world.wait_state(torn.1, InvoiceState::Settled).await;
+    world.settle_hold(&held, holding).await;
+    assert!((1 << 40..1 << 53).contains(&world.collect(&unpaid).await.settle_index));
+
+    world.step("a subscriber resumes, and the webhook's receiver credits each payment once");
+    let mut stream = world.resume(paid[1].settle_index).await.unwrap();
+    for hash in [requests[2].1, torn.1, held.payment_hash(), unpaid.1] {
+        assert_eq!(next_hash(&mut stream).await, hash);
+    }
+    wait_delivered(&world).await;
+    let notes = receiver.notes();
+    assert_eq!(
+        (notes.told.iter().filter(|change| change.state == "SETTLED").count(), notes.wrong),
+        (6, vec![])
+    );
+
+    world.step("a second restore of the backup has the first one's payments, and refuses its other invoices");
+    let (paid, unpaid) = (world.stateless().await, world.stateless().await);
+    world.collect(&paid).await;
+    world.cluster.lose_replicas().await.unwrap();
+    let output = world.restore_and_wait(&backup, &[]).await;
+    assert!(output.contains("Recovered payments: 7 ") && !output.contains("GAP"), "{output}");
+    world.assert_refused(&paid.0).await;
+    world.assert_refused(&unpaid.0).await;
+    world.wait_state(paid.1, InvoiceState::Settled).await;
+    world.cli(0, &["books", "check"]).await;
+    world.check_ledger_except(|violation| violation.evidence.contains(&unpaid.1.to_string())).await;
+}
+
+async fn wait_delivered(world: &TestCluster) {
+    let is_idle = || async {
+        (world.json(0, &["webhook", "list"]).await["webhooks"][0]["pending_events"] == 0).then_some(())
+    };
+    until("all events are delivered", SOON, is_idle).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_journals_the_gaps_are_reported_and_only_pending_hold_invoices_survive() {
+    let mut world = TestCluster::start(|_| {}).await;
+    let backup = world.cluster.save_backup("backup").await.unwrap();
+    let (lost, held) = (world.stateless().await, Preimage([1; 32]));
+    let seen = world.collect(&lost).await.settle_index;
+    let (holding, unpaid_hold) =
+        (world.accept_hold(&held).await, world.hold_invoice(&Preimage([2; 32])).await);
+    world.cluster.lose_replicas().await.unwrap();
+
+    let output = world.restore_and_wait(&backup, &["--void-open"]).await;
+    assert!(output.contains("GAP alice, ") && output.contains("GAP bob, "), "{output}");
+    world.settle_hold(&held, holding).await;
+    world.assert_refused(&lost.0).await;
+    world.assert_refused(&unpaid_hold).await;
+    world.collect(&world.stateless().await).await;
+
+    world.step("a subscriber gets an error until the operator accepts the gaps");
+    assert_eq!(world.resume(seen).await.unwrap_err().code(), Code::OutOfRange);
+    assert_eq!(world.cluster.replicas[0].client.events(1).await.unwrap_err().code(), Some(Code::OutOfRange));
+    world.cli(0, &["restore", "accept", "--gaps"]).await;
+    assert_eq!(next_hash(&mut world.resume(seen).await.unwrap()).await, held.payment_hash());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_journal_recovers_all_parts_and_a_copy_of_the_other_closes_the_gap() {
+    let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
+    let backup = world.covering_backup().await;
+    let request = world.stateless().await;
+    let paid = world.collect(&request).await;
+    world.cluster.lose_replicas().await.unwrap();
+    let proxy = world.cluster.lnds[BOB].proxy.as_mut().unwrap();
+    proxy.process.terminate(SOON).await.unwrap();
+    proxy.kill_all().await.unwrap();
+    let journal = world.cluster.dir().join("proxy-bob-firewall/journal");
+
+    let restore = async |world: &TestCluster, flags: &[&str]| {
+        world.cluster.muxd(&world.cluster.restore_arguments(&backup, flags)).await.unwrap()
+    };
+    for (copy, error) in
+        [("bob", "ALIAS=DIR"), ("carol=.", "no front node \"carol\""), ("bob=/nowhere", "--journal bob")]
+    {
+        let refused = restore(&world, &["--journal", copy]).await;
+        assert!(refused.code == Some(64) && refused.err.contains(error), "{refused:?}");
+    }
+    let output = restore(&world, &[]).await.out;
+    assert!(output.contains(&format!("Recovered payments: 1 ({AMOUNT_MSAT} msat)")), "{output}");
+    assert!(output.contains("GAP bob, ") && !output.contains("GAP alice"), "{output}");
+
+    world.cluster.lose_replicas().await.unwrap();
+    let output =
+        world.cluster.restore(&backup, &["--journal", &format!("bob={}", journal.display())]).await.unwrap();
+    assert!(!output.contains("GAP"), "{output}");
+    world.cluster.restart_proxy(BOB).await.unwrap();
+    assert_eq!(world.wait_state(request.1, InvoiceState::Settled).await.htlcs, paid.htlcs);
+}

@@ -1,0 +1,90 @@
+//! Every replica is lost, and the cluster is restored from a backup that lacks its latest payments.
+
+use super::{AMOUNT_MSAT, HoldInvoice, LndAndBtcdPaths, Network, Payee, SendPayment, TIMEOUT, invoice};
+use crate::holds::assert_collected;
+use mux_proto::lndapi::lnrpc::{self, InvoiceSubscription};
+use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, InvoiceState};
+use mux_raft::types::PaymentHash;
+
+impl Network {
+    /// Receives an invoice from before a backup, a later one and a stateless one through a channel, and checks that a
+    /// restore recovers them. Returns them, and the `settle_index` that an application has stored.
+    pub(super) async fn recover_three_payments(
+        &mut self,
+        chan_id: u64,
+        front_nodes: usize,
+    ) -> (Vec<AddInvoiceResponse>, u64) {
+        let earlier = invoice(&self.clients()).await;
+        let backup = self.cluster.save_covering_backup(TIMEOUT).await.unwrap();
+        let stateless = AddInvoiceRequest { amount_msat: AMOUNT_MSAT, stateless: true, ..Default::default() };
+        let stateless = self.clients()[0].add_invoice(stateless).await.unwrap();
+        let invoices = vec![earlier, invoice(&self.clients()).await, stateless];
+        let mut paid = Vec::new();
+        for invoice in &invoices {
+            let hash = self.pay_over(chan_id, invoice).await.hash();
+            paid.push((hash, self.wait_state(hash, InvoiceState::Settled).await));
+        }
+        self.cluster.lose_replicas().await.unwrap();
+        let output = self.cluster.restore(&backup, &[]).await.unwrap();
+        assert!(output.contains("Recovered payments: 3 ") && !output.contains("GAP"), "{output}");
+        self.wait_healthy(front_nodes).await;
+        let announced_again = output.split_once("announced again").map_or("", |(_, rest)| rest);
+        for (hash, before) in &paid {
+            let after = self.wait_state(*hash, InvoiceState::Settled).await;
+            assert_eq!((after.amount_received_msat, after.add_index), (AMOUNT_MSAT, before.add_index));
+            assert!(after == *before || announced_again.contains(&hash.to_string()), "{after:?} {output}");
+        }
+        self.muxcli("books check").await;
+        (invoices, paid[2].1.settle_index)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn payments_after_the_backup_are_in_the_books_and_cannot_be_paid_again() {
+    let mut network =
+        Network::start(&LndAndBtcdPaths::find().unwrap(), &["payer", "thief"], &["alice"], true).await;
+    let channel = network.channel_to(0).await;
+    let (invoices, settle_index) = network.recover_three_payments(channel, 1).await;
+
+    network.step("another payer tries the same invoices");
+    for invoice in &invoices {
+        let payment = network.payers[1].client.pay(SendPayment::to(invoice)).await.unwrap();
+        assert!(!payment.succeeded() && !payment.attempts.is_empty(), "{payment:?}");
+    }
+
+    network.step("the application resumes, and hears of four new payments");
+    let mut unheard = Vec::new();
+    for _ in 0..4 {
+        unheard.push(network.pay_over(channel, &invoice(&network.clients()).await).await.hash());
+    }
+    let request = InvoiceSubscription { add_index: 0, settle_index };
+    let mut stream = network.clients()[0].lightning.subscribe_invoices(request).await.unwrap().into_inner();
+    while !unheard.is_empty() {
+        let heard = tokio::time::timeout(TIMEOUT, stream.message()).await.unwrap().unwrap().unwrap();
+        unheard.retain(|hash| *hash != PaymentHash::try_from(&*heard.r_hash).unwrap());
+    }
+    network.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn hold_invoices_accepted_after_the_backup_are_collected_with_and_without_a_journal() {
+    for is_proxied in [true, false] {
+        let programs = LndAndBtcdPaths::find().unwrap();
+        let mut network = Network::start(&programs, &["payer", "closer"], &["alice"], is_proxied).await;
+        let backup = network.cluster.save_backup("backup").await.unwrap();
+        let off_chain = HoldInvoice::accepted(&network, Payee::Cluster, 0, 2).await;
+        let on_chain = HoldInvoice::accepted(&network, Payee::Cluster, 1, 1).await;
+        network.cluster.lose_replicas().await.unwrap();
+        network.payers[1].force_close().await;
+        network.mine(8).await;
+        network.cluster.restore(&backup, &["--void-open"]).await.unwrap();
+        for held in [&off_chain, &on_chain] {
+            held.wait(&network, lnrpc::invoice::InvoiceState::Accepted).await;
+            held.settle(&network).await;
+        }
+        assert_collected(&network, &[(0, &off_chain), (1, &on_chain)]).await;
+        network.end().await;
+    }
+}
