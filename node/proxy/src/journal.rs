@@ -86,7 +86,7 @@ impl Journal {
         self.change(|queue| queue.set_attached_replicas(u32::try_from(count).unwrap_or(u32::MAX)));
     }
 
-    /// Writes what is queued and the idle mark, and unlocks the directory.
+    /// Writes what is queued, and unlocks the directory.
     pub(super) async fn close(&self) {
         self.change(WriteQueue::close);
         if tokio::time::timeout(CLOSE_TIMEOUT, self.exited.cancelled()).await.is_err() {

@@ -206,10 +206,27 @@ impl State {
         Reply::Done
     }
 
-    /// A cursor that has changed since the restore shows that another cluster may have received payments since then.
+    /// Returns whether an unchecked node's cursor has changed since the restore, so that another cluster may have
+    /// received payments since then.
+    #[must_use]
+    pub fn has_journal_changed(&self, node: &NodePubkey, cursor: Option<&Vec<u8>>) -> bool {
+        self.recovery
+            .unchecked
+            .get(node)
+            .zip(cursor)
+            .is_some_and(|(read, cursor)| !read.is_empty() && !read.contains(cursor))
+    }
+
+    /// Returns whether the check of a front node can still add a gap.
+    #[must_use]
+    pub fn may_find_gaps(&self) -> bool {
+        self.recovery.unchecked.values().any(|read| !read.is_empty())
+    }
+
     fn finish_check(&mut self, node: NodePubkey, cursor: Option<&Vec<u8>>) {
-        let Some(read) = self.recovery.unchecked.remove(&node) else { return };
-        if read.is_empty() || cursor.is_none_or(|cursor| read.contains(cursor)) {
+        let has_changed = self.has_journal_changed(&node, cursor);
+        self.recovery.unchecked.remove(&node);
+        if !has_changed {
             return;
         }
         self.recovery.gaps.push(RestoreGap {

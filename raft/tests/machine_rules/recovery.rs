@@ -219,6 +219,22 @@ fn a_journal_that_changed_after_the_restore_voids_the_earlier_invoices() {
 }
 
 #[test]
+fn an_on_chain_htlc_revives_a_hold_invoice_only_soon_after_a_gap() {
+    for (days, is_revived) in [(1, true), (22, false)] {
+        let (mut new, _) = Restore { read: vec![2], ..Restore::backup_of(&raised(2)) }.run();
+        new.pass(days * 86_400_000);
+        (1..=2).for_each(|number| connect(&mut new, number));
+        let session = new.state.front_node(&node(1)).unwrap().last_session;
+        new.run(Command::OfferHtlcs {
+            node: node(1),
+            session,
+            offers: vec![on_chain(hold_part(1, 1, 1000))],
+        });
+        assert_eq!(new.state.invoice(&hash(1)).is_some(), is_revived);
+    }
+}
+
+#[test]
 fn a_hold_invoice_whose_acceptance_reached_no_journal_is_accepted_again_after_its_expiry() {
     let mut old = raised(2);
     old.add(1, InvoiceKind::Hold, 1000);

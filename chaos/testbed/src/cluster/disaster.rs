@@ -26,11 +26,20 @@ impl Cluster {
                 .map(|at| format!("covering-{at}.bak"))
                 .find(|name| !self.dir().join(name).exists())?;
             let backup = self.save_backup(&name).await.ok()?;
-            let since = Duration::from_millis(mux_raft::backup::inspect(&backup).ok()?.header.log_time_ms);
-            let since = (OffsetDateTime::UNIX_EPOCH + since).format(&Rfc3339).ok()?;
-            self.muxcli(0, &["books", "check", "--from", &since]).await.ok()?.done().then_some(backup)
+            self.books_agree_since(&backup).await.then_some(backup)
         });
         Ok(saved.await?)
+    }
+
+    /// Returns whether `muxcli books check` succeeds for the time since a backup.
+    pub async fn books_agree_since(&self, backup: &Path) -> bool {
+        let since = mux_raft::backup::inspect(backup).ok().and_then(|summary| {
+            (OffsetDateTime::UNIX_EPOCH + Duration::from_millis(summary.header.log_time_ms))
+                .format(&Rfc3339)
+                .ok()
+        });
+        let Some(since) = since else { return false };
+        self.muxcli(0, &["books", "check", "--from", &since]).await.is_ok_and(|check| check.done())
     }
 
     /// Kills all replicas. The first one is left as the only initial member of a new cluster, without data.

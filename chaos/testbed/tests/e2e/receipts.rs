@@ -141,7 +141,7 @@ async fn payments_after_the_backup_are_recovered_with_their_numbers_and_webhook_
     world.assert_refused(&paid.0).await;
     world.assert_refused(&unpaid.0).await;
     world.wait_state(paid.1, InvoiceState::Settled).await;
-    world.cli(0, &["books", "check"]).await;
+    assert!(world.cluster.books_agree_since(&backup).await);
     world.check_ledger_except(|violation| violation.evidence.contains(&unpaid.1.to_string())).await;
 }
 
@@ -207,4 +207,51 @@ async fn one_journal_recovers_all_parts_and_a_copy_of_the_other_closes_the_gap()
     assert!(!output.contains("GAP"), "{output}");
     world.cluster.restart_proxy(BOB).await.unwrap();
     assert_eq!(world.wait_state(request.1, InvoiceState::Settled).await.htlcs, paid.htlcs);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_period_with_the_journal_disabled_is_a_gap() {
+    let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
+    let backup = world.covering_backup().await;
+    let proxy = world.cluster.lnds[ALICE].proxy.as_mut().unwrap();
+    let config = std::fs::read_to_string(&proxy.config).unwrap();
+    std::fs::write(&proxy.config, format!("{config}[journal]\nenabled = false\n")).unwrap();
+    proxy.process.terminate(SOON).await.unwrap();
+    proxy.restart().await.unwrap();
+    world.cluster.lose_replicas().await.unwrap();
+
+    let proxy = world.cluster.lnds[ALICE].proxy.as_mut().unwrap();
+    std::fs::write(&proxy.config, config).unwrap();
+    proxy.restart().await.unwrap();
+    proxy.wait_for_standby(SOON).await.unwrap();
+    let output = world.cluster.restore(&backup, &[]).await.unwrap();
+    assert!(output.contains("GAP alice, ") && output.contains("stopped while replicas"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_that_starts_after_another_one_has_run_keeps_its_hold_invoices_and_tells_subscribers() {
+    let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
+    let seen = world.collect(&world.stateless().await).await.settle_index;
+    let backup = world.covering_backup().await;
+    world.cluster.lose_replicas().await.unwrap();
+    assert!(world.cluster.muxd(&world.cluster.restore_arguments(&backup, &[])).await.unwrap().done());
+    let [data, unused] = ["data", "unused"].map(|name| world.cluster.replicas[0].dir.join(name));
+    std::fs::rename(&data, &unused).unwrap();
+    world.restore_and_wait(&backup, &[]).await;
+    let held = Preimage([1; 32]);
+    let holding = world.accept_hold(&held).await;
+    world.covering_backup().await;
+
+    world.step("the first restore starts, and a subscriber resumes before it has checked the journals");
+    world.cluster.replicas[0].process.kill().await.unwrap();
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&unused, &data).unwrap();
+    world.cluster.lnds.iter_mut().for_each(|lnd| lnd.process.pause().unwrap());
+    world.cluster.restart_replica(0).unwrap();
+    let mut stream =
+        until("the replica serves", SOON, || async { world.resume(seen).await.ok() }).await.unwrap();
+    world.cluster.lnds.iter_mut().for_each(|lnd| lnd.process.resume().unwrap());
+    let ended = tokio::time::timeout(SOON, stream.message()).await.unwrap();
+    assert_eq!(ended.unwrap_err().code(), Code::OutOfRange);
+    world.settle_hold(&held, holding).await;
 }

@@ -105,7 +105,7 @@ async fn replicas_and_proxies_of_the_previous_release_are_upgraded_in_any_order(
     until("the status reports the old proxy", SOON, || async {
         world.json(0, &["status"]).await["disabled_guarantees"]
             .to_string()
-            .contains("no_journal")
+            .contains("no receipt journal at alice")
             .then_some(())
     })
     .await

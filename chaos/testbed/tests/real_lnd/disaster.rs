@@ -34,7 +34,7 @@ impl Network {
             assert_eq!((after.amount_received_msat, after.add_index), (AMOUNT_MSAT, before.add_index));
             assert!(after == *before || announced_again.contains(&hash.to_string()), "{after:?} {output}");
         }
-        self.muxcli("books check").await;
+        assert!(self.cluster.books_agree_since(&backup).await);
         (invoices, paid[2].1.settle_index)
     }
 }

@@ -23,7 +23,7 @@ impl LndClient {
         let mut client = JournalServiceClient::new(self.authorized());
         let call = async {
             match client.update_journal(request).await {
-                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
+                Err(status) if is_unknown_method(&status) => Ok(Response::new(None)),
                 answer => answer.map(|response| response.map(Some)),
             }
         };
@@ -38,6 +38,13 @@ impl LndClient {
             self.subscribe("ReadJournal", client.read_journal(ReadJournalRequest { since_ms })).await?;
         Ok(JournalReader { client: self.clone(), stream })
     }
+}
+
+/// A proxy before 0.8.0 passes the call on to its node. litd has its own errors for a method that it does not know.
+fn is_unknown_method(status: &Status) -> bool {
+    let errors_of_litd = ["unknown request", "UpdateJournal: unknown permissions required for method"];
+    status.code() == Code::Unimplemented
+        || errors_of_litd.iter().any(|error| status.message().ends_with(error))
 }
 
 /// A running `ReadJournal` call.
@@ -56,5 +63,17 @@ impl JournalReader {
                 .ok_or_else(|| Status::unavailable("the journal ended without its status"))
         };
         self.client.within("ReadJournal", READ_DEADLINE, next).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unknown_method_means_that_there_is_no_journal() {
+        assert!(is_unknown_method(&Status::unimplemented("unknown service")));
+        assert!(is_unknown_method(&Status::unknown("unknown request")));
+        assert!(!is_unknown_method(&Status::unknown("wallet locked")));
     }
 }

@@ -101,7 +101,7 @@ impl Disk for Directory {
                 match error {
                     TryLockError::Error(error) => return Err(error),
                     TryLockError::WouldBlock if started.elapsed() < LOCK_TIMEOUT => {
-                        std::thread::sleep(LOCK_RETRY)
+                        std::thread::sleep(LOCK_RETRY);
                     }
                     TryLockError::WouldBlock => {
                         let why = "another proxy uses this directory: give each proxy its own journal.dir";

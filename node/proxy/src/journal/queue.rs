@@ -160,6 +160,9 @@ impl WriteQueue {
     }
 
     pub(super) const fn set_attached_replicas(&mut self, count: u32) {
+        if self.is_closed {
+            return;
+        }
         self.next.save |= (count == 0) != (self.attached_replicas == 0);
         self.attached_replicas = count;
     }
@@ -199,7 +202,8 @@ impl WriteQueue {
             save: next.save || is_retry,
             gaps: self.gaps.clone(),
             backup_time_ms: self.backup_time_ms,
-            is_idle: self.attached_replicas == 0 || self.is_closed,
+            // Replicas that outlive this process may settle through a proxy that does not use this journal.
+            is_idle: self.attached_replicas == 0,
             ..next
         };
         Some((batch, self.is_closed))

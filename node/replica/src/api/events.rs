@@ -41,7 +41,14 @@ pub(super) async fn subscribe_events(
     let (sender, receiver) = mpsc::channel(QUEUE);
     let context = Arc::clone(context);
     tokio::spawn(async move {
-        context.serve_subscription(&sender, deliver(&context, after, only, &sender)).await;
+        let delivery = async {
+            tokio::select! {
+                biased;
+                error = context.gap_found("after_sequence", after) => Err(error),
+                end = deliver(&context, after, only, &sender) => end,
+            }
+        };
+        context.serve_subscription(&sender, delivery).await;
     });
     let mut response = Response::new(ReceiverStream::new(receiver));
     response.metadata_mut().insert(AFTER_SEQUENCE, after.into());

@@ -5,8 +5,8 @@ use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::view::bytes;
 use mux_proto::mux::v1::{AcceptRestorationRequest, AcceptRestorationResponse, Alarm, ReceiptGap};
-use mux_raft::machine::Command;
 use mux_raft::machine::recovery::{RecoveryCommand, RestoreGap};
+use mux_raft::machine::{Command, State};
 use muxd_common::time::format_ms;
 use tonic::{Request, Response};
 
@@ -63,6 +63,20 @@ impl Context {
             ))),
             _ => Ok(()),
         })
+    }
+
+    /// Returns if the check of a front node finds a gap that a running subscription has resumed across.
+    pub(super) async fn gap_found(&self, name: &str, after: u64) -> ApiError {
+        let mut applied = self.consensus.state().watch();
+        loop {
+            let may_find_gaps = self.read(State::may_find_gaps);
+            if let Err(error) = self.check_resumable(name, after) {
+                return error;
+            }
+            if !may_find_gaps || applied.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
     }
 
     /// Updates the gauge of the gaps that no operator has accepted.

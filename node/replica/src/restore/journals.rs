@@ -110,10 +110,11 @@ impl NodeReader<'_> {
             }
             journals.push(status);
         }
-        let has_copy = !journals.is_empty();
+        let (has_copy, mut lacks_journal) = (!journals.is_empty(), false);
         for endpoint in &front.endpoints {
             match self.read_with_retries(endpoint).await {
-                Ok(status) => journals.extend(status),
+                Ok(Some(status)) => journals.push(status),
+                Ok(None) => lacks_journal = true,
                 Err(ReadError::Endpoint(error)) => errors.push(error),
                 Err(ReadError::Fatal(error)) => return Err(error),
             }
@@ -126,7 +127,9 @@ impl NodeReader<'_> {
             self.add_gap(self.period, &cause);
         }
         // Another endpoint can have had the interceptor slot only while these proxies did not.
-        let can_bypass = journals.len() < front.endpoints.len() || (has_copy && front.endpoints.len() > 1);
+        let can_bypass = lacks_journal
+            || journals.len() < front.endpoints.len()
+            || (has_copy && front.endpoints.len() > 1);
         let backup_ms = self.period.0;
         for status in &journals {
             for gap in status.gaps.iter().filter(|gap| gap_matters(gap, backup_ms, can_bypass)) {
@@ -145,8 +148,7 @@ impl NodeReader<'_> {
         if let Some(period) = self.unreadable {
             self.add_gap(period, "some receipts were altered, or are from another node, seed or version");
         }
-        // The new cluster may connect to a journal that was not read here, whose cursor would prove nothing.
-        let cursors = journals.iter().filter(|_| errors.is_empty()).map(|status| status.cursor.to_vec());
+        let cursors = journals.iter().map(|status| status.cursor.to_vec());
         self.books.finish_node(front.node, cursors.collect(), self.gaps);
         Ok(())
     }

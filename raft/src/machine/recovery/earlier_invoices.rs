@@ -11,7 +11,10 @@ use crate::machine::model::{DetailsCause, Invoice, InvoiceKind, InvoiceState, LN
 use crate::machine::offer::is_on_chain;
 use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
-use crate::types::{BlockHeight, CircuitKey, PaymentHash};
+use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, PaymentHash};
+
+/// More than the 2,016 blocks for which nodes let an HTLC stay pending.
+const HTLC_LIFETIME_MS: LogTimeMs = 21 * 86_400_000;
 
 /// How a restored cluster treats an HTLC that is not in its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +45,7 @@ impl State {
         let has_gap = self.has_gap_at(&key.node);
         // LND does not list the HTLCs of a closed channel.
         let is_pending = self.recovery.pending.get(hash).is_some_and(|keys| keys.contains_key(key))
-            || (has_gap && is_on_chain(offer));
+            || (is_on_chain(offer) && self.has_recent_gap_at(&key.node));
         let is_hold = invoice.map_or(offer.terms.kind == InvoiceKind::Hold, Invoice::needs_preimage);
         if is_pending && is_hold && !planted(Mutant::RestoreForgetsHolds) {
             return Admission::PendingHold(self.recovery.backup_height);
@@ -54,6 +57,14 @@ impl State {
             Some(base) if base >= self.recovery.voided_before || completes_earlier_set => Admission::Regular,
             Some(_) => Admission::Refused(DetailsCause::Canceled),
         }
+    }
+
+    /// Returns whether an HTLC from one of this node's gaps can still be pending.
+    fn has_recent_gap_at(&self, node: &NodePubkey) -> bool {
+        self.recovery.gaps.iter().any(|gap| {
+            gap.node.is_none_or(|known| known == *node)
+                && self.time_ms() < gap.to_ms.saturating_add(HTLC_LIFETIME_MS)
+        })
     }
 
     /// Returns the generation that issued an invoice, if it is known to be this one or an ancestor.

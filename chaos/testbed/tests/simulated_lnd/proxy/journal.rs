@@ -65,7 +65,7 @@ async fn receipts_survive_a_reload_a_takeover_and_a_replica_that_leaves() {
     proxy.hand_over(TIMEOUT).await.unwrap();
     let _attached = settle(&proxy, &node, 2).await;
     wait(&node, |state| state.last_outcome_seq == 2).await;
-    assert_eq!(read(&proxy, &node).await.1, [Kind::NotStarted, Kind::SlotNotHeld]);
+    assert_eq!(read(&proxy, &node).await.1, [Kind::NotStarted, Kind::Crashed, Kind::SlotNotHeld]);
 
     proxy.kill_active(TIMEOUT).await.unwrap();
     let leaving = settle(&proxy, &node, 3).await;

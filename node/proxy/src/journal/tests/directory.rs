@@ -31,6 +31,7 @@ async fn the_first_format_is_read_and_written_byte_for_byte() {
     disk.0.lock().now_ms = 101;
     proxy.write(11).await;
     proxy.journal.update(UpdateJournalRequest { backup_time_ms: 5, ..Default::default() }).await.unwrap();
+    proxy.journal.set_attached_replicas(0);
     proxy.journal.close().await;
     for name in disk.list().unwrap().keys() {
         assert_eq!(disk.read(name).unwrap(), fs::read(fixture.join(name)).unwrap(), "{name}");

@@ -30,7 +30,7 @@ async fn a_closed_journal_passes_no_settle_on() {
     let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
     proxy.journal.close().await;
     proxy.journal.settle(Some(record(10)), || panic!("the settle has no receipt"));
-    assert_eq!(proxy.after_power_cut(&disk).await.gaps().await, [(Kind::SlotNotHeld, 0)]);
+    assert_eq!(proxy.after_power_cut(&disk).await.gaps().await, [(Kind::Crashed, 0), (Kind::SlotNotHeld, 0)]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -164,6 +164,7 @@ pub(super) async fn subscribe_invoices(
     tokio::spawn(async move {
         let end = tokio::select! {
             biased;
+            error = context.gap_found(name, index) => StreamEnd::Failed(error),
             end = deliver(&context, &mut at, last, &subscriber) => end,
             error = context.quorum_lost() => StreamEnd::Failed(error),
         };

@@ -18,7 +18,9 @@ pub(crate) fn gap_cause(gap: &JournalGap) -> &'static str {
         Kind::WriteFailed => "the proxy could not write to its disk",
         Kind::NoReceipt => "a replica settled without a receipt",
         Kind::Damaged => "a file of the journal is damaged or missing",
-        Kind::Crashed => "the proxy crashed, so a failed write may have left no trace",
+        Kind::Crashed => {
+            "the proxy crashed or stopped while replicas were running, and they have not caught up"
+        }
         Kind::SlotNotHeld => "the proxy was not intercepting, and replicas may have used another endpoint",
         Kind::Unspecified => "the proxy reports a gap that this version does not know",
     }

@@ -15,14 +15,17 @@ const CURSOR_BYTES_MAX: usize = 64;
 pub(super) async fn check(source: &ReceiptSource, client: &LndClient) -> Result<(), JournalError> {
     let (node, consensus) = (source.node, &source.consensus);
     let propose = |command| consensus.propose(Command::Recovery(command), None);
-    if consensus.state().read(|state| state.has_gap_at(&node)) {
+    let status = client.update_journal(UpdateJournalRequest::default()).await?;
+    let cursor = status.map(|status| status.cursor.into_iter().take(CURSOR_BYTES_MAX).collect());
+    if consensus
+        .state()
+        .read(|state| state.has_gap_at(&node) || state.has_journal_changed(&node, cursor.as_ref()))
+    {
         let pending: Vec<_> = client.list_channels_patiently().await?.iter().flat_map(held_htlcs).collect();
         for htlcs in pending.chunks(PENDING_PER_ENTRY_MAX) {
             propose(RecoveryCommand::NotePending { node, htlcs: htlcs.to_vec() }).await?;
         }
     }
-    let status = client.update_journal(UpdateJournalRequest::default()).await?;
-    let cursor = status.map(|status| status.cursor.into_iter().take(CURSOR_BYTES_MAX).collect());
     propose(RecoveryCommand::FinishCheck { node, cursor }).await?;
     Ok(())
 }
