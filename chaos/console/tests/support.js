@@ -98,7 +98,7 @@ export function click(scope, name) {
 }
 
 export function sees(scope, text) {
-  return scope.getByText(text).first().waitFor();
+  return scope.getByText(text).filter({ visible: true }).first().waitFor();
 }
 
 /** Checks the page with axe, and that it fits the screen. With MUX_TEST_SCREENSHOTS, saves a picture in that directory. */
