@@ -77,6 +77,17 @@ pub(crate) fn timing() -> Timing {
     }
 }
 
+/// Listens on a port below the ephemeral range, so that no other socket takes it while its replica is stopped.
+fn reserve_port() -> TcpListener {
+    const FIRST: u64 = 7_500;
+    const COUNT: u64 = 1_500;
+    static TAKEN: AtomicU64 = AtomicU64::new(0);
+    // Concurrent test runs start at different ports.
+    let start = u64::from(std::process::id()) * 613;
+    let next = |_| u16::try_from(FIRST + (start + TAKEN.fetch_add(1, Ordering::Relaxed)) % COUNT).unwrap();
+    (0..COUNT).map(next).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap()
+}
+
 pub(crate) struct Cluster {
     pub(crate) dir: TempDir,
     pub(crate) authority: CertificateAuthority,
@@ -98,8 +109,7 @@ impl Cluster {
             .with_test_writer()
             .try_init();
         let (dir, authority) = (TempDir::new().unwrap(), CertificateAuthority::new());
-        let reserved: BTreeMap<ReplicaId, TcpListener> =
-            (1..=count).map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
+        let reserved: BTreeMap<ReplicaId, TcpListener> = (1..=count).map(|id| (id, reserve_port())).collect();
         let members: BTreeMap<ReplicaId, String> =
             reserved.iter().map(|(id, listener)| (*id, listener.local_addr().unwrap().to_string())).collect();
         let configs = members
@@ -225,7 +235,7 @@ impl Cluster {
 
     /// Assigns a replica a new address from its next start on, and returns that address.
     pub(crate) fn move_elsewhere(&mut self, id: ReplicaId) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = reserve_port();
         let address = listener.local_addr().unwrap();
         self.reserved.insert(id, listener);
         self.configs.get_mut(&id).unwrap().listen = address;
