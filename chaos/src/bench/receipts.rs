@@ -24,7 +24,7 @@ const RATE_MAX: f64 = 3_000.0;
 /// Results of `bench receipts`.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReceiptResults {
-    /// Alternating runs without and with journals.
+    /// Two runs for each round, one without and one with journals.
     pub runs: Vec<JournalRun>,
     /// Number of restored payments. Each has two receipts.
     pub restored: u64,
@@ -36,7 +36,7 @@ pub struct ReceiptResults {
     pub restore_resident_bytes: u64,
 }
 
-/// Results of one new cluster behind proxies.
+/// Results of one run on a cluster behind proxies.
 #[derive(Clone, Debug, Serialize)]
 pub struct JournalRun {
     /// Whether the proxies had journals.
@@ -57,22 +57,29 @@ impl ReceiptResults {
             progress
                 .print(&format!("| {journals} | {:.0} | {:.2} |", run.payments_per_s, run.latency.p50_ms));
         }
+        let rate = self.median(|off, on| 100.0 * on.payments_per_s / off.payments_per_s);
+        let added_ms = self.median(|off, on| on.latency.p50_ms - off.latency.p50_ms);
+        progress.print(&format!(
+            "\nWith journals, the median round settled {rate:.0} % as many payments, and took {added_ms:.2} ms longer at low load."
+        ));
         let (journals, memory) = (self.journal_bytes >> 20, self.restore_resident_bytes >> 20);
         progress.print(&format!(
             "\nRestored {} payments from {journals} MiB of journals in {:.0} s, with at most {memory} MiB of memory.",
             self.restored, self.restore_s
         ));
     }
+
+    /// Returns the median over the rounds of a figure that compares the run without journals to the run with them.
+    fn median(&self, compare: impl Fn(&JournalRun, &JournalRun) -> f64) -> f64 {
+        let (on, off): (Vec<_>, Vec<_>) = self.runs.iter().partition(|run| run.has_journals);
+        let mut figures: Vec<_> = off.into_iter().zip(on).map(|(off, on)| compare(off, on)).collect();
+        figures.sort_by(f64::total_cmp);
+        figures.get(figures.len() / 2).copied().unwrap_or(f64::NAN)
+    }
 }
 
 pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<ReceiptResults> {
-    let mut runs = Vec::new();
-    for round in 0..if options.quick { 1 } else { options.rounds.get() } {
-        for has_journals in [false, true] {
-            progress.say(format!("receipts: round {}, journals: {has_journals}.", round + 1));
-            runs.push(Box::pin(run(options, round, has_journals)).await?);
-        }
-    }
+    let runs = Box::pin(compare(options, progress)).await?;
     let mut cluster = start(options, "receipts-restore", true).await?;
     let backup = cluster.save_covering_backup(setup::READY).await?;
     let mut bench = LoadedCluster::open(&cluster).await?;
@@ -99,13 +106,25 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     Ok(ReceiptResults { runs, restored, journal_bytes, restore_s, restore_resident_bytes })
 }
 
-async fn run(options: &BenchOptions, round: usize, has_journals: bool) -> Result<JournalRun> {
+/// Measures two clusters in turn, in short rounds, so that changes in the machine's speed affect both alike.
+async fn compare(options: &BenchOptions, progress: &ProgressLog) -> Result<Vec<JournalRun>> {
+    let mut clusters =
+        [start(options, "receipts-off", false).await?, start(options, "receipts-on", true).await?];
+    let mut runs = Vec::new();
+    for round in 0..if options.quick { 1 } else { options.rounds.get() } {
+        progress.say(format!("receipts: round {}.", round + 1));
+        for has_journals in [round % 2 == 1, round % 2 == 0] {
+            runs.push(Box::pin(run(options, &mut clusters[usize::from(has_journals)], has_journals)).await?);
+        }
+    }
+    Ok(runs)
+}
+
+async fn run(options: &BenchOptions, cluster: &mut Cluster, has_journals: bool) -> Result<JournalRun> {
     let (samples, seconds) = if options.quick { (20, 1) } else { (options.samples, options.seconds) };
     let (window, limit) = (options.window.unwrap_or(WINDOW), Duration::from_secs(seconds));
-    let mut cluster = start(options, &format!("receipts-{round}-{has_journals}"), has_journals).await?;
-    let owner = setup::owners(&mut cluster).await?[0];
-    setup::lead(&mut cluster, owner).await?;
-    let mut bench = LoadedCluster::open(&cluster).await?;
+    setup::give_first_link_to_leader(cluster).await?;
+    let mut bench = LoadedCluster::open(cluster).await?;
     let mut offered_us = Vec::new();
     for payment in bench.generator.make(samples, PaymentShape::SingleAt(0)).await? {
         offered_us.extend(bench.driver.run([payment], 1, setup::READY).await?.offered_us);

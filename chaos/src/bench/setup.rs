@@ -103,6 +103,12 @@ pub(super) async fn give_first_link_to_leader(cluster: &mut Cluster) -> Result<(
     let deadline = tokio::time::Instant::now() + READY;
     loop {
         let before = owners(cluster).await?;
+        if before[0] == before[1] {
+            // Behind proxies, one replica can own both links for minutes. Its shutdown spreads them over the others.
+            cluster.replicas[before[0]].process.terminate(READY).await?;
+            cluster.restart_replica(before[0])?;
+            healthy(cluster).await?;
+        }
         lead(cluster, before[0]).await?;
         let now = owners(cluster).await?;
         if cluster.leader().await == Some(now[0]) && now[1] != now[0] {
