@@ -297,6 +297,13 @@ impl LndClient {
         Ok(self.remember_points(self.within("ListChannels", LIST_DEADLINE, call).await?.channels))
     }
 
+    /// Returns whether a channel waits for the confirmation of its closing transaction.
+    pub async fn has_unconfirmed_close(&self) -> Result<bool, LndError> {
+        let mut client = self.lightning.clone();
+        let call = client.pending_channels(mux_proto::lnrpc::PendingChannelsRequest::default());
+        Ok(!self.once("PendingChannels", call).await?.waiting_close_channels.is_empty())
+    }
+
     /// Lists the channels that are closed and fully resolved.
     pub async fn closed_channels(&self) -> Result<Vec<ChannelCloseSummary>, LndError> {
         let mut client = self.lightning.clone();

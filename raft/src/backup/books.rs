@@ -71,6 +71,12 @@ impl RecoveredBooks {
             .is_some_and(|generation| u64::from_be_bytes(*generation) > self.backup.generation)
     }
 
+    /// Returns whether the backup or a later record names this front node.
+    #[must_use]
+    pub fn has_front_node(&self, node: &NodePubkey) -> bool {
+        self.front_nodes.contains_key(node)
+    }
+
     /// Records the result of reading a front node's journals. A node that is never reported gets a gap.
     pub fn finish_node(&mut self, node: NodePubkey, cursors: Vec<Vec<u8>>, gaps: Vec<RestoreGap>) {
         self.cursors.insert(node, cursors);

@@ -42,6 +42,8 @@ pub(super) struct Recovery {
     backup_height: BlockHeight,
     /// The sequence number of the last event that was pruned since the first restore.
     last_pruned_event: u64,
+    /// The time until which LND may replay HTLCs of a channel that was closing at a node with a gap.
+    closes_until_ms: LogTimeMs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,6 +119,12 @@ pub enum RecoveryCommand {
     },
     /// Lets subscribers resume across the gaps, at an operator's request.
     AcceptGaps,
+    /// Records that a front node with a gap may have a channel whose close is unconfirmed. LND neither lists nor
+    /// replays its HTLCs until the close confirms.
+    NoteClosing {
+        /// The front node.
+        node: NodePubkey,
+    },
 }
 
 impl Recovery {
@@ -196,7 +204,8 @@ impl State {
                     self.expect_replay(htlc.hash, key, htlc.expiry);
                 }
             }
-            RecoveryCommand::NotePending { .. } => {}
+            RecoveryCommand::NoteClosing { node } if self.awaits_check(node) => self.await_closes(),
+            RecoveryCommand::NotePending { .. } | RecoveryCommand::NoteClosing { .. } => {}
             RecoveryCommand::FinishCheck { node, cursor } => self.finish_check(*node, cursor.as_ref()),
             RecoveryCommand::AcceptGaps if self.recovery.gaps.is_empty() => {
                 return invalid("this cluster does not come from a restore with gaps");

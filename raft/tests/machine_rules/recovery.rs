@@ -222,7 +222,7 @@ fn a_journal_that_changed_after_the_restore_voids_the_earlier_invoices() {
 fn an_on_chain_htlc_revives_a_hold_invoice_only_soon_after_a_gap() {
     for (days, is_revived) in [(1, true), (22, false)] {
         let (mut new, _) = Restore { read: vec![2], ..Restore::backup_of(&raised(2)) }.run();
-        new.pass(days * 86_400_000);
+        new.time_ms += days * 86_400_000;
         (1..=2).for_each(|number| connect(&mut new, number));
         let session = new.state.front_node(&node(1)).unwrap().last_session;
         new.run(Command::OfferHtlcs {
@@ -281,6 +281,30 @@ fn in_a_gap_only_pending_htlcs_with_enough_blocks_revive_a_hold_invoice() {
     new.blocks(EXPIRY - 28);
     assert_eq!(details(new.judge(1, hold_part(3, 3, 1000))), DetailsCause::TooSoon);
     assert_eq!(new.state_of(2), InvoiceState::Canceled);
+}
+
+#[test]
+fn in_a_gap_hold_invoices_wait_for_a_channel_whose_close_is_unconfirmed() {
+    let mut old = raised(2);
+    (1..=3).for_each(|invoice| drop(old.add(invoice, InvoiceKind::Hold, 1000)));
+    let (mut new, _) =
+        Restore { void: true, now_ms: LATE_MS, read: vec![2], ..Restore::backup_of(&old) }.start();
+    let htlcs = vec![PendingHtlc { chan_id: 7, htlc_id: 2, hash: hash(2), expiry: EXPIRY }];
+    new.run(Command::Recovery(RecoveryCommand::NotePending { node: node(1), htlcs }));
+    new.run(Command::Recovery(RecoveryCommand::NoteClosing { node: node(1) }));
+    (1..=2).for_each(|number| check(&mut new, number, 1));
+    assert_eq!(Vec::from_iter(new.state.holds_awaiting_replay()), [&hash(2)]);
+    new.hold(1, hold_part(2, 2, 500));
+    new.pass(3_600_000);
+    new.blocks(HEIGHT + 6);
+    assert_ne!(new.judge(1, hold_part(3, 9, 1000)), Verdict::Settle);
+    for (invoice, htlc) in [(1, hold_part(1, 1, 1000)), (2, hold_part(2, 3, 500))] {
+        new.hold(1, on_chain(htlc));
+        assert!(new.state.is_committed(&hash(invoice)), "{invoice}");
+    }
+    new.time_ms += 22 * 86_400_000;
+    new.pass(60_000);
+    assert_eq!(new.state_of(3), InvoiceState::Expired);
 }
 
 #[test]

@@ -1,10 +1,13 @@
 //! Every replica is lost, and the cluster is restored from a backup that lacks its latest payments.
 
-use super::{AMOUNT_MSAT, HoldInvoice, LndAndBtcdPaths, Network, Payee, SendPayment, TIMEOUT, invoice};
+use super::{
+    AMOUNT_MSAT, HoldInvoice, LndAndBtcdPaths, Network, PERMISSIONS, Payee, SendPayment, TIMEOUT, invoice,
+};
 use crate::holds::assert_collected;
 use mux_proto::lndapi::lnrpc::{self, InvoiceSubscription};
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, InvoiceState};
 use mux_raft::types::PaymentHash;
+use mux_testbed::cluster::{fetch, ports, until};
 
 impl Network {
     /// Receives an invoice from before a backup, a later one and a stateless one through a channel, and checks that a
@@ -87,4 +90,71 @@ async fn hold_invoices_accepted_after_the_backup_are_collected_with_and_without_
         assert_collected(&network, &[(0, &off_chain), (1, &on_chain)]).await;
         network.end().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn without_a_journal_void_open_refuses_paid_stateless_and_lightning_address_invoices() {
+    let mut network =
+        Network::start(&LndAndBtcdPaths::find().unwrap(), &["payer", "thief"], &["alice"], false).await;
+    let (listen, replica) = (ports::free(1).unwrap()[0], &mut network.cluster.replicas[0]);
+    let file = replica.dir.join("muxd.toml");
+    let section =
+        format!("[lnurl]\ndomain = 'pay.example'\nlisten = '{listen}'\n[[lnurl.names]]\nname = 'shop'\n");
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + &section).unwrap();
+    replica.process.terminate(TIMEOUT).await.unwrap();
+    network.cluster.restart_replica(0).unwrap();
+    network.wait_healthy(1).await;
+    let request_invoice = || async {
+        let page =
+            fetch(listen, &format!("/.well-known/lnurlp/shop/invoice?amount={AMOUNT_MSAT}")).await.ok()?;
+        let body: serde_json::Value =
+            serde_json::from_str(str::from_utf8(&page).ok()?.split_once("\r\n\r\n")?.1).ok()?;
+        Some(body["pr"].as_str()?.to_owned())
+    };
+    let of_address = || until("the address has an invoice", TIMEOUT, request_invoice);
+    let backup = network.cluster.save_backup("backup").await.unwrap();
+    let stateless = AddInvoiceRequest { amount_msat: AMOUNT_MSAT, stateless: true, ..Default::default() };
+    let stateless = network.clients()[0].add_invoice(stateless).await.unwrap().payment_request;
+    let requests = [stateless, of_address().await.unwrap()].map(SendPayment::for_request);
+    for request in &requests {
+        assert!(network.payers[0].client.pay(request.clone()).await.unwrap().succeeded());
+    }
+    network.cluster.lose_replicas().await.unwrap();
+    assert!(network.cluster.restore(&backup, &["--void-open"]).await.unwrap().contains("GAP alice, "));
+    network.wait_healthy(1).await;
+    for request in requests {
+        let payment = network.payers[1].client.pay(request).await.unwrap();
+        assert!(!payment.succeeded() && !payment.attempts.is_empty(), "{payment:?}");
+    }
+    let new = SendPayment::for_request(of_address().await.unwrap());
+    assert!(network.payers[1].client.pay(new).await.unwrap().succeeded());
+    network.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs lnd and btcd on the PATH"]
+async fn without_a_journal_an_expired_hold_invoice_is_collected_when_its_close_confirms() {
+    const EXPIRY_SECS: u32 = 30;
+    let mut network = Network::start(&LndAndBtcdPaths::find().unwrap(), &["payer"], &["alice"], false).await;
+    network.bake(&network.fronts[0], &[PERMISSIONS, &["/lnrpc.Lightning/PendingChannels"]].concat()).await;
+    let held = HoldInvoice::with_expiry(&network, Payee::Cluster, EXPIRY_SECS).await;
+    let later = AddInvoiceRequest {
+        amount_msat: AMOUNT_MSAT,
+        expiry_secs: (EXPIRY_SECS + 5).into(),
+        ..Default::default()
+    };
+    let later = PaymentHash::try_from(&*network.clients()[0].add_invoice(later).await.unwrap().hash).unwrap();
+    let backup = network.cluster.save_backup("backup").await.unwrap();
+    network.payers[0].begin_payment(SendPayment::for_request(held.payment_request.clone())).await;
+    held.wait(&network, lnrpc::invoice::InvoiceState::Accepted).await;
+    network.cluster.lose_replicas().await.unwrap();
+    network.fronts[0].force_close().await;
+    network.cluster.restore(&backup, &[]).await.unwrap();
+    network.wait_state(later, InvoiceState::Expired).await;
+    network.mine(8).await;
+    held.wait(&network, lnrpc::invoice::InvoiceState::Accepted).await;
+    held.settle(&network).await;
+    assert_collected(&network, &[(0, &held)]).await;
+    network.end().await;
 }

@@ -41,11 +41,20 @@ pub struct HoldInvoice {
 
 impl HoldInvoice {
     pub async fn add(network: &Network, payee: Payee) -> Self {
+        Self::with_expiry(network, payee, 0).await
+    }
+
+    /// Adds an invoice that expires after this many seconds, or after the default time for 0.
+    pub async fn with_expiry(network: &Network, payee: Payee, seconds: u32) -> Self {
         let preimage = Preimage(rand::random());
         let hash = preimage.payment_hash();
         let value_msat = HELD_MSAT.try_into().unwrap();
-        let request =
-            AddHoldInvoiceRequest { hash: hash.0.to_vec().into(), value_msat, ..Default::default() };
+        let request = AddHoldInvoiceRequest {
+            hash: hash.0.to_vec().into(),
+            value_msat,
+            expiry: seconds.into(),
+            ..Default::default()
+        };
         let added: AddHoldInvoiceResp = match payee {
             Payee::Cluster => {
                 network.clients()[0].holds.add_hold_invoice(request).await.unwrap().into_inner()

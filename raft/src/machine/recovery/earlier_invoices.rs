@@ -90,6 +90,16 @@ impl State {
         }
     }
 
+    /// Returns the open hold invoices with an HTLC that an earlier generation may have accepted.
+    pub fn holds_awaiting_replay(&self) -> impl Iterator<Item = &PaymentHash> {
+        self.recovery.pending.keys().filter(|hash| self.is_earlier_open_hold(hash))
+    }
+
+    /// Keeps the earlier hold invoices open for as long as an HTLC on a closing channel can be pending.
+    pub(super) fn await_closes(&mut self) {
+        self.recovery.closes_until_ms = self.time_ms().saturating_add(HTLC_LIFETIME_MS);
+    }
+
     pub(in crate::machine) fn note_revived(&mut self, hash: PaymentHash) {
         self.recovery.revived.insert(hash);
     }
@@ -128,6 +138,7 @@ impl State {
         self.may_have_been_accepted(hash)
             && (self.recovery.pending.contains_key(hash)
                 || self.awaits_replays()
+                || self.time_ms() < self.recovery.closes_until_ms
                 || self.recovery.unchecked.keys().any(is_being_checked))
     }
 
