@@ -216,10 +216,14 @@ async fn read_from_proxy(
     put: &impl Fn(StreamItem) -> Result<(), LndError>,
 ) -> Result<Infallible, LndError> {
     let messages = ReceiverStream::new(messages).map(|message| match message {
-        OutboundMessage::Answer(answer, receipt) => {
-            SitRequest { word: Some(sit_request::Word::Answer(resolution_to_lnd(answer))), receipt }
+        OutboundMessage::Answer(answer, receipt) => SitRequest {
+            word: Some(sit_request::Word::Answer(resolution_to_lnd(answer))),
+            receipt,
+            writes_receipts: false,
+        },
+        OutboundMessage::Claim(at) => {
+            SitRequest { word: Some(sit_request::Word::Claim(at)), receipt: None, writes_receipts: true }
         }
-        OutboundMessage::Claim(at) => SitRequest { word: Some(sit_request::Word::Claim(at)), receipt: None },
     });
     let mut stream = client.sit(messages).await?;
     while let Some(response) = stream.message().await.map_err(|status| client.error(SIT, &status))? {

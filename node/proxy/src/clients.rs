@@ -132,10 +132,10 @@ fn owned(offer: SharedRequest) -> ForwardHtlcInterceptRequest {
 }
 
 async fn read_replica_messages(mut requests: Streaming<SitRequest>, to: ResponseSender) {
-    while let Ok(Some(SitRequest { word, receipt })) = requests.message().await {
+    while let Ok(Some(SitRequest { word, receipt, writes_receipts })) = requests.message().await {
         match word {
             Some(sit_request::Word::Answer(answer)) => to.send(resolution_from_lnd(answer), receipt).await,
-            Some(sit_request::Word::Claim(at)) => to.claim(at).await,
+            Some(sit_request::Word::Claim(at)) => to.claim(at, writes_receipts).await,
             // Ignore message types from newer versions.
             None => {}
         }

@@ -78,6 +78,11 @@ impl Journal {
         self.change(|queue| queue.settle(receipt, Box::new(send)));
     }
 
+    /// Opens the gap that a settle without a receipt would open.
+    pub(super) fn note_missing_receipts(&self) {
+        self.settle(None, || {});
+    }
+
     pub(super) fn set_slot_held(&self, is_held: bool) {
         self.change(|queue| queue.set_slot_held(is_held));
     }

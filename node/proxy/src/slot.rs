@@ -59,7 +59,11 @@ enum SlotTaskEvent {
     },
     /// A client's response, its receipt, and the time at which it arrived.
     Answered(ClientId, Result<Resolution, Status>, Option<SealedRecord>, Instant),
-    Claimed(ClientId, LogIndex),
+    Claimed {
+        client: ClientId,
+        at: LogIndex,
+        writes_receipts: bool,
+    },
     Left(ClientId),
     Firewall(FirewallCall),
     /// A request to release LND's interceptor slot. The task replies once the slot is free.
@@ -207,8 +211,8 @@ impl ResponseSender {
     }
 
     /// Reports the Raft log index at which this replica became the link owner.
-    pub(super) async fn claim(&self, at: LogIndex) {
-        let _ = self.events.send(SlotTaskEvent::Claimed(self.id, at)).await;
+    pub(super) async fn claim(&self, at: LogIndex, writes_receipts: bool) {
+        let _ = self.events.send(SlotTaskEvent::Claimed { client: self.id, at, writes_receipts }).await;
     }
 }
 

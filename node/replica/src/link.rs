@@ -37,7 +37,7 @@ mod targets;
 mod view;
 
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
-pub(crate) use journal::{JournalView, gap_cause, gap_matters};
+pub(crate) use journal::{JournalView, LOST_CLUSTER_REMEDY, gap_cause, gap_matters, is_late_bootstrap};
 pub use links::Links;
 pub(crate) use reach::Reach;
 pub(crate) use refusals::RefusalCause;

@@ -1,6 +1,7 @@
 //! `muxd restore --new-cluster`: creates the data directory of a new cluster's first replica from a backup and the
 //! proxies' receipt journals.
 
+mod generations;
 mod journals;
 mod report;
 

@@ -354,6 +354,15 @@ impl ReplicaClient {
         Ok(call(CALL_TIMEOUT, client.wait_for_invoice_final_status(request)).await?.invoice_status())
     }
 
+    /// Lists the decided invoices from a sequence number on, using the lnmux-compatible API.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn lnmux_list_invoices(&self, sequence_start: u64) -> Result<Vec<lnmux::Invoice>, CallError> {
+        let request = lnmux::ListInvoicesRequest { sequence_start, ..Default::default() };
+        Ok(call(CALL_TIMEOUT, self.lnmux.clone().list_invoices(request)).await?.invoice)
+    }
+
     /// Transfers leadership to `target`, or to any up-to-date replica if `target` is 0.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use mux_proto::lndapi::lnrpc::{Invoice, InvoiceSubscription};
 use mux_proto::lndsim::v1::Stage;
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
 use mux_raft::types::{PaymentHash, Preimage};
-use mux_testbed::cluster::until;
+use mux_testbed::cluster::{ports, until};
 use mux_testbed::ledger::{PaymentOutcome, PaymentRecord};
 use mux_testbed::payer::{PaymentDefect, PaymentPlan};
 use mux_testbed::receiver::{DeliveryFault, Receiver};
@@ -57,6 +57,15 @@ impl TestCluster {
     async fn resume(&self, settle_index: u64) -> Result<Streaming<Invoice>, Status> {
         let mut client = self.cluster.replicas[0].client.lightning.clone();
         Ok(client.subscribe_invoices(InvoiceSubscription { add_index: 0, settle_index }).await?.into_inner())
+    }
+
+    /// Restarts every replica with an empty disk.
+    async fn bootstrap_again(&mut self) {
+        for replica in &mut self.cluster.replicas {
+            replica.process.kill().await.unwrap();
+            std::fs::remove_dir_all(replica.dir.join("data")).unwrap();
+        }
+        (0..self.cluster.replicas.len()).for_each(|at| self.cluster.restart_replica(at).unwrap());
     }
 
     /// Saves a backup that is newer than every gap of the journals.
@@ -172,12 +181,16 @@ async fn without_journals_the_gaps_are_reported_and_only_pending_hold_invoices_s
     world.step("a subscriber gets an error until the operator accepts the gaps");
     assert_eq!(world.resume(seen).await.unwrap_err().code(), Code::OutOfRange);
     assert_eq!(world.cluster.replicas[0].client.events(1).await.unwrap_err().code(), Some(Code::OutOfRange));
+    let client = &world.cluster.replicas[0].client;
+    assert_eq!(client.lnmux_list_invoices(2).await.unwrap_err().code(), Some(Code::OutOfRange));
+    assert_eq!(client.lnmux_list_invoices(0).await.unwrap().len(), 2);
     world.cli(0, &["restore", "accept", "--gaps"]).await;
+    assert_eq!(client.lnmux_list_invoices(2).await.unwrap().len(), 2);
     assert_eq!(next_hash(&mut world.resume(seen).await.unwrap()).await, held.payment_hash());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_journal_recovers_all_parts_and_a_copy_of_the_other_closes_the_gap() {
+async fn one_journal_recovers_all_parts_and_a_copy_of_the_other_covers_the_time_until_its_proxy_stopped() {
     let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
     let backup = world.covering_backup().await;
     let request = world.stateless().await;
@@ -201,12 +214,46 @@ async fn one_journal_recovers_all_parts_and_a_copy_of_the_other_closes_the_gap()
     assert!(output.contains(&format!("Recovered payments: 1 ({AMOUNT_MSAT} msat)")), "{output}");
     assert!(output.contains("GAP bob, ") && !output.contains("GAP alice"), "{output}");
 
-    world.cluster.lose_replicas().await.unwrap();
-    let output =
-        world.cluster.restore(&backup, &["--journal", &format!("bob={}", journal.display())]).await.unwrap();
-    assert!(!output.contains("GAP"), "{output}");
+    world.step("a proxy without this journal may have run since");
+    let (copy, data) = (format!("bob={}", journal.display()), world.cluster.replicas[0].dir.join("data"));
+    let output = until("the copy is older than a restart", SOON, || async {
+        std::fs::remove_dir_all(&data).unwrap();
+        Some(restore(&world, &["--journal", &copy]).await.out).filter(|output| output.contains("GAP "))
+    });
+    let output = output.await.unwrap();
+    let gaps: Vec<_> = output.lines().filter(|line| line.contains("GAP ")).collect();
+    assert!(
+        matches!(gaps[..], [gap] if gap.contains("GAP bob, ") && gap.contains("no proxy used")),
+        "{output}"
+    );
+    world.cluster.restart_replica(0).unwrap();
     world.cluster.restart_proxy(BOB).await.unwrap();
     assert_eq!(world.wait_state(request.1, InvoiceState::Settled).await.htlcs, paid.htlcs);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restart_of_the_proxy_is_a_gap_if_the_node_has_another_endpoint_that_is_down() {
+    let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
+    let backup = world.covering_backup().await;
+    world.cluster.lose_replicas().await.unwrap();
+    for lnd in &mut world.cluster.lnds {
+        lnd.proxy.as_mut().unwrap().hand_over(SOON).await.unwrap();
+    }
+    let (alice, file) = (&world.cluster.lnds[ALICE], world.cluster.replicas[0].dir.join("muxd.toml"));
+    let mut config: toml::Value = toml::from_str(&std::fs::read_to_string(&file).unwrap()).unwrap();
+    let endpoints = config["front_nodes"][ALICE]["endpoints"].as_array_mut().unwrap();
+    let mut unreachable = endpoints[0].clone();
+    assert_eq!(unreachable["address"].as_str(), Some(&*alice.reached.to_string()));
+    unreachable["address"] = ports::free(1).unwrap()[0].to_string().into();
+    endpoints.push(unreachable);
+    std::fs::write(&file, toml::to_string(&config).unwrap()).unwrap();
+
+    let output = world.cluster.restore(&backup, &[]).await.unwrap();
+    assert!(output.contains("GAP alice, ") && output.contains("another endpoint"), "{output}");
+    assert!(
+        !output.lines().any(|line| line.contains("GAP bob") && line.contains("another endpoint")),
+        "{output}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -254,4 +301,67 @@ async fn a_restore_that_starts_after_another_one_has_run_keeps_its_hold_invoices
     let ended = tokio::time::timeout(SOON, stream.message()).await.unwrap();
     assert_eq!(ended.unwrap_err().code(), Code::OutOfRange);
     world.settle_hold(&held, holding).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_that_bootstrap_again_with_empty_disks_leave_the_payments_to_a_restore() {
+    let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
+    let backup = world.covering_backup().await;
+    let (paid, held) = (world.stateless().await, Preimage([1; 32]));
+    world.collect(&paid).await;
+    let holding = world.accept_hold(&held).await;
+    world.covering_backup().await;
+    world.bootstrap_again().await;
+    let is_refused = || async {
+        let status = world.try_cli(0, &["status"]).await.out;
+        let says =
+            |alias| status.contains(&format!("journal at {alias} has invoices that this cluster lacks"));
+        (says("alice") && says("bob")).then_some(())
+    };
+    until("the cluster refuses both nodes", SOON, is_refused).await.unwrap();
+
+    world.cluster.lose_replicas().await.unwrap();
+    let output = world.restore_and_wait(&backup, &[]).await;
+    assert!(output.contains("Recovered payments: 1 ") && !output.contains("GAP"), "{output}");
+    world.settle_hold(&held, holding).await;
+    world.assert_refused(&paid.0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_cluster_does_not_hide_that_the_journals_were_lost() {
+    let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
+    let backup = world.covering_backup().await;
+    for lnd in &mut world.cluster.lnds {
+        lnd.proxy.as_mut().unwrap().kill_all().await.unwrap();
+    }
+    world.bootstrap_again().await;
+    for (at, alias) in [(ALICE, "alice"), (BOB, "bob")] {
+        std::fs::remove_dir_all(world.cluster.dir().join(format!("proxy-{alias}-firewall/journal"))).unwrap();
+        world.cluster.restart_proxy(at).await.unwrap();
+    }
+    world.cluster.wait_ready(SOON).await.unwrap();
+    world.covering_backup().await;
+
+    world.cluster.lose_replicas().await.unwrap();
+    let output = world.cluster.restore(&backup, &[]).await.unwrap();
+    assert!(output.contains("GAP alice, ") && output.contains("did not exist yet"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_journal_of_a_node_that_was_added_again_after_the_backup_is_read() {
+    let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
+    world.cli(0, &["front-node", "remove", "bob", "--force"]).await;
+    let backup = world.covering_backup().await;
+    let bob = &world.cluster.lnds[BOB];
+    let (node, address) = (bob.node.to_string(), bob.reached.to_string());
+    let [certificate, macaroon] = [&bob.tls_cert, &bob.macaroon].map(|path| path.to_str().unwrap());
+    let access = ["--endpoint", &address, "--lnd-cert", certificate, "--lnd-macaroon", macaroon];
+    world.cli(0, &[&["front-node", "add", &node, "--alias", "bob"], &access[..]].concat()).await;
+    world.cluster.wait_ready(SOON).await.unwrap();
+    world.collect(&world.stateless().await).await;
+    world.covering_backup().await;
+
+    world.cluster.lose_replicas().await.unwrap();
+    let output = world.cluster.restore(&backup, &[]).await.unwrap();
+    assert!(output.contains("Recovered payments: 1 ") && !output.contains("GAP"), "{output}");
 }

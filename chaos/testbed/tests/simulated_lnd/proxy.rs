@@ -158,7 +158,7 @@ impl ReplicaStream {
     }
 
     async fn say(&self, word: sit_request::Word) {
-        self.requests.send(SitRequest { word: Some(word), receipt: None }).await.unwrap();
+        self.requests.send(SitRequest { word: Some(word), ..Default::default() }).await.unwrap();
     }
 
     async fn hear(&mut self) -> Result<sit_response::Word, Status> {

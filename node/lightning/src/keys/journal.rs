@@ -39,6 +39,13 @@ impl JournalKey {
         JournalRecord::decode(key.open_in_place(nonce, Aad::empty(), &mut body.to_vec()).ok()?)
     }
 
+    /// Returns a public value that differs between seeds.
+    #[must_use]
+    pub fn fingerprint(&self) -> [u8; 8] {
+        let digest = hmac(self.0.as_slice(), &[b"fingerprint"]);
+        std::array::from_fn(|at| digest[at])
+    }
+
     fn record_key(
         &self,
         header: &[u8; HEADER_BYTES],

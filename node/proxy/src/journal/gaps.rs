@@ -67,7 +67,8 @@ impl Gaps {
             if (grew_at..=self.revision).contains(&request.revision) && !persists(kind) {
                 self.open.remove(&kind);
                 kinds.push(kind);
-                if !(request.is_caught_up && matches!(kind, Kind::Crashed | Kind::SlotNotHeld)) {
+                let is_repairable = matches!(kind, Kind::Crashed | Kind::Unused | Kind::SlotNotHeld);
+                if !(request.is_caught_up && is_repairable) {
                     self.add_closed(JournalGap { covered_after_ms: request.time_ms, ..gap });
                 }
             }

@@ -10,6 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+/// The interval at which an idle journal saves its manifest, so that the next start can tell when its process ended.
+pub(super) const IDLE_SAVE_INTERVAL_MS: u64 = 1_000;
+
+/// The longest time without a process that counts as a restart. Another proxy and a cluster cannot start, receive a
+/// payment and be lost in this time.
+const RESTART_MAX_MS: u64 = 3_000;
+
 #[derive(Default)]
 pub(super) struct StoredJournal {
     pub(super) index: Index,
@@ -61,6 +68,7 @@ pub(super) fn load(disk: &dyn Disk) -> io::Result<Option<StoredJournal>> {
     let causes = [
         (Kind::WriteFailed, !files.contains_key(MARKER)),
         (Kind::Crashed, !is_idle),
+        (Kind::Unused, is_idle && now_ms.abs_diff(saved_ms) > RESTART_MAX_MS),
         (Kind::SlotNotHeld, true),
     ];
     gaps.extend(

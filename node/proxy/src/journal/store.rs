@@ -5,7 +5,7 @@ use super::gaps::{Gaps, open_gap};
 use super::manifest::{Index, MANIFEST, MARKER, Manifest};
 use super::retention::Limits;
 use super::segment::{self, file_name, number_of};
-use super::startup::{self, StoredJournal, is_cut};
+use super::startup::{self, IDLE_SAVE_INTERVAL_MS, StoredJournal, is_cut};
 use bytes::Bytes;
 use mux_proto::mux::proxy::v1::JournalGap;
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
@@ -50,13 +50,24 @@ pub(super) struct Store {
     is_loaded: bool,
     /// Whether the last batch succeeded, so that the files match the index.
     is_open: bool,
+    /// The Unix time at which this process last saved the manifest.
+    saved_ms: u64,
     volatile_reason: Option<String>,
 }
 
 impl Store {
     pub(super) fn new(disk: Arc<dyn Disk>, limits: Limits) -> Self {
         let (index, synced) = Default::default();
-        Self { disk, limits, index, synced, is_loaded: false, is_open: false, volatile_reason: None }
+        Self {
+            disk,
+            limits,
+            index,
+            synced,
+            is_loaded: false,
+            is_open: false,
+            saved_ms: 0,
+            volatile_reason: None,
+        }
     }
 
     pub(super) fn write(&mut self, batch: Batch) -> BatchOutcome {
@@ -93,6 +104,7 @@ impl Store {
             self.prune_and_save(excess, &batch, outcome)?;
             batch.save &= !batch.frames.is_empty();
         }
+        batch.save |= batch.is_idle && now_ms.abs_diff(self.saved_ms) >= IDLE_SAVE_INTERVAL_MS;
         batch.sync |= batch.save;
         self.append(&mut batch)?;
         if batch.save {
@@ -167,7 +179,8 @@ impl Store {
     }
 
     /// Saves the manifest. The current segment must be synced.
-    fn save(&self, batch: &Batch, outcome: &BatchOutcome) -> io::Result<()> {
+    fn save(&mut self, batch: &Batch, outcome: &BatchOutcome) -> io::Result<()> {
+        self.saved_ms = self.disk.now_ms();
         let mut gaps = batch.gaps.clone();
         gaps.extend(outcome.gaps.iter().copied());
         let manifest = Manifest {
@@ -177,7 +190,7 @@ impl Store {
             backup_time_ms: outcome.backup_time_ms,
             // A new idle mark must follow the receipts of its batch.
             is_idle: batch.is_idle && (!batch.save || batch.frames.is_empty()),
-            saved_ms: self.disk.now_ms(),
+            saved_ms: self.saved_ms,
         };
         self.disk.replace(MANIFEST, &manifest.to_file())
     }

@@ -7,13 +7,14 @@ use mux_proto::mux::proxy::v1::{JournalGap, JournalStatus};
 use std::time::Duration;
 
 /// The values of the `kind` label.
-const KINDS: [(Kind, &str); 7] = [
+const KINDS: [(Kind, &str); 8] = [
     (Kind::NotStarted, "not_started"),
     (Kind::Pruned, "pruned"),
     (Kind::WriteFailed, "write_failed"),
     (Kind::NoReceipt, "no_receipt"),
     (Kind::Damaged, "damaged"),
     (Kind::Crashed, "crashed"),
+    (Kind::Unused, "unused"),
     (Kind::SlotNotHeld, "slot_not_held"),
 ];
 

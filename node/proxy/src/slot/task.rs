@@ -303,7 +303,13 @@ impl SlotTask {
                 }
                 ProxyMetrics::record_latency(came);
             }
-            SlotTaskEvent::Claimed(client, at) => self.router.claimed(client, at),
+            SlotTaskEvent::Claimed { client, at, writes_receipts } => {
+                self.router.claimed(client, at);
+                // Such an owner can accept a hold invoice long before its first settle would open the gap.
+                if let Some(journal) = self.journal.as_ref().filter(|_| at > 0 && !writes_receipts) {
+                    journal.note_missing_receipts();
+                }
+            }
             SlotTaskEvent::Left(client) => self.left(client),
             SlotTaskEvent::Firewall(call) => self.router.with_firewall(now, |firewall| call(firewall, now)),
             SlotTaskEvent::Resign(_) => unreachable!("`SlotTask::run` handles this case itself"),

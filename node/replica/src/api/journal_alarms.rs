@@ -1,7 +1,7 @@
 //! The alarms about the proxies' receipt journals.
 
 use super::context::Context;
-use crate::link::{JournalView, gap_cause, gap_matters};
+use crate::link::{JournalView, LOST_CLUSTER_REMEDY, gap_cause, gap_matters};
 use mux_proto::mux::proxy::v1::JournalGap;
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
 use mux_proto::mux::v1::Alarm;
@@ -38,6 +38,15 @@ fn of_journal(alias: &str, journal: &JournalView, can_bypass: bool) -> Vec<Alarm
     let status = match journal {
         JournalView::Unknown | JournalView::Absent => return Vec::new(),
         JournalView::Failing(why) => return vec![failing(why)],
+        JournalView::OfLostCluster => {
+            let summary = format!(
+                "The receipt journal at {alias} has invoices that this cluster lacks, so the node's payments wait."
+            );
+            return vec![Alarm {
+                critical: true,
+                ..alarm("MuxJournalFailing", summary, LOST_CLUSTER_REMEDY)
+            }];
+        }
         JournalView::Present(status) => status,
     };
     let mut alarms = Vec::new();
@@ -76,7 +85,8 @@ fn of_journal(alias: &str, journal: &JournalView, can_bypass: bool) -> Vec<Alarm
 
 /// Every start of a proxy opens such a gap. The link owner then removes it, or closes it if receipts may be missing.
 fn awaits_catch_up(gap: &JournalGap) -> bool {
-    gap.covered_after_ms == 0 && matches!(gap.kind(), Kind::NotStarted | Kind::Crashed | Kind::SlotNotHeld)
+    gap.covered_after_ms == 0
+        && matches!(gap.kind(), Kind::NotStarted | Kind::Crashed | Kind::Unused | Kind::SlotNotHeld)
 }
 
 #[cfg(test)]
@@ -100,6 +110,8 @@ mod tests {
             (Kind::Crashed, 0, 0, false, false),
             (Kind::Crashed, 500, 500, false, true),
             (Kind::Crashed, 500, 501, false, false),
+            (Kind::Unused, 0, 0, false, false),
+            (Kind::Unused, 500, 0, false, true),
             (Kind::SlotNotHeld, 0, 0, true, false),
             (Kind::SlotNotHeld, 500, 0, false, false),
             (Kind::SlotNotHeld, 500, 0, true, true),

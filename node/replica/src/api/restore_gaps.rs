@@ -57,7 +57,7 @@ impl Context {
             Some(gap) if (1..state.generation()).contains(&after) => Err(ApiError::OutOfRange(format!(
                 "payments after {name} {after} may be missing, because the cluster was restored with a gap ({}): \
                  reconcile the application, then run `muxcli restore accept --gaps`, or list the invoices and \
-                 subscribe with {name} {}",
+                 continue with {name} {}",
                 describe_gap(gap),
                 state.generation()
             ))),

@@ -4,12 +4,14 @@
 //! * An HTLC of a hold invoice is journalled before it is proposed, so no application sees ACCEPTED before every part
 //!   is in a journal.
 //! * `writer` adds the later changes, and `restore_check` checks the node once after a restore.
+//! * `cursor` is the writer's position, by which a cluster also notices that it has lost its data.
 
+mod cursor;
 mod gaps;
 mod restore_check;
 mod writer;
 
-pub(crate) use gaps::{gap_cause, gap_matters};
+pub(crate) use gaps::{gap_cause, gap_matters, is_late_bootstrap};
 pub(super) use writer::keep_journal;
 
 use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord, UpdateJournalRequest};
@@ -24,9 +26,13 @@ use muxd_front_node::{LndClient, LndError};
 use muxd_lightning::keys::JournalKey;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The proxy's limit for one record.
 const RECORD_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) const LOST_CLUSTER_REMEDY: &str = "Stop the replicas and restore a backup with `muxd restore`. To start \
+     without the earlier invoices instead, stop the proxy and delete its journal directory.";
 
 /// What a replica last learned about a front node's journal.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +44,8 @@ pub(crate) enum JournalView {
     Absent,
     /// The last attempt to read the status or to write receipts failed.
     Failing(String),
+    /// The journal has events that this cluster lacks, so the cluster does not use the node.
+    OfLostCluster,
     Present(JournalStatus),
 }
 
@@ -49,6 +57,10 @@ pub(super) enum JournalError {
     Consensus(#[from] ProposeError),
     #[error(transparent)]
     Archive(#[from] ArchiveUnreadable),
+    #[error(
+        "the receipt journal has invoices that this cluster lacks, so the cluster does not use this front node"
+    )]
+    ClusterLost,
 }
 
 /// Creates the receipts for one front node's journal.
@@ -59,9 +71,36 @@ pub(super) struct ReceiptSource {
     pub(super) key: Option<JournalKey>,
     pub(super) consensus: Arc<dyn Consensus>,
     pub(super) blocking: BlockingRunner,
+    /// Whether the last [`Self::check_cursor`] passed. Standbys check in advance, so that a takeover does not wait.
+    pub(super) is_checked: Arc<AtomicBool>,
 }
 
 impl ReceiptSource {
+    fn is_journal_checked(&self) -> bool {
+        self.is_checked.load(Ordering::Relaxed)
+    }
+
+    async fn check_cursor(&self, cursor: &[u8]) -> Result<(), JournalError> {
+        let is_lost = cursor::is_of_lost_cluster(self, cursor).await?;
+        self.is_checked.store(!is_lost, Ordering::Relaxed);
+        if is_lost { Err(JournalError::ClusterLost) } else { Ok(()) }
+    }
+
+    /// Does what must precede a proposal for a node with a journal.
+    pub(super) async fn prepare(&self, client: &LndClient, command: &Command) -> Result<(), JournalError> {
+        if !starts_session(command) {
+            return self.write_ahead(client, command).await;
+        }
+        // Without its invoices, a cluster would fail accepted hold invoices, and settle paid stateless ones again.
+        // A journal that does not respond has its own alarm, and must not stop payments.
+        if !self.is_journal_checked()
+            && let Ok(Some(status)) = client.update_journal(UpdateJournalRequest::default()).await
+        {
+            self.check_cursor(&status.cursor).await?;
+        }
+        Ok(())
+    }
+
     /// Encrypts a receipt. One that is too large loses the details of its parts, on which no amount depends.
     pub(super) fn seal(&self, receipt: Receipt) -> Option<SealedRecord> {
         let mut record = JournalRecord::Receipt(Box::new(receipt));
@@ -92,11 +131,7 @@ impl ReceiptSource {
     }
 
     /// Journals the HTLCs in this command that may join the set of a hold invoice.
-    pub(super) async fn write_ahead(
-        &self,
-        client: &LndClient,
-        command: &Command,
-    ) -> Result<(), JournalError> {
+    async fn write_ahead(&self, client: &LndClient, command: &Command) -> Result<(), JournalError> {
         let mut invoices = BTreeMap::<_, BTreeMap<_, _>>::new();
         for offer in hold_offers(command) {
             let key = CircuitKey { node: self.node, chan_id: offer.chan_id, htlc_id: offer.htlc_id };
@@ -129,8 +164,17 @@ impl ReceiptSource {
     }
 }
 
+/// Returns whether [`ReceiptSource::prepare`] has anything to do for a command.
+pub(super) fn needs_journal(command: &Command) -> bool {
+    starts_session(command) || hold_offers(command).next().is_some()
+}
+
+const fn starts_session(command: &Command) -> bool {
+    matches!(command, Command::LinkUp { .. } | Command::ClaimLink { .. })
+}
+
 /// Returns the HTLCs in a command whose payment hash came from an application.
-pub(super) fn hold_offers(command: &Command) -> impl Iterator<Item = &HtlcOffer> {
+fn hold_offers(command: &Command) -> impl Iterator<Item = &HtlcOffer> {
     let offers = match command {
         Command::OfferHtlcs { offers, .. } | Command::OfferHtlcsWithRecords { offers, .. } => {
             offers.as_slice()

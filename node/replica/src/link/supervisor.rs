@@ -185,6 +185,7 @@ impl Supervisor {
                 key: parts.screener.journal_key(),
                 consensus: Arc::clone(&parts.consensus),
                 blocking: parts.wiring.blocking.clone(),
+                is_checked: Arc::default(),
             },
         };
         let mut supervisor = Self {

@@ -1,7 +1,8 @@
 //! Reads the journals of all front nodes, and finds the periods that they do not cover.
 
-use crate::link::{LinksConfig, gap_cause, gap_matters, wanted};
-use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord, UpdateJournalRequest};
+use super::generations::GenerationsSeen;
+use crate::link::{LinksConfig, gap_cause, gap_matters, is_late_bootstrap, wanted};
+use mux_proto::mux::proxy::v1::{JournalGap, JournalStatus, SealedRecord, UpdateJournalRequest};
 use mux_raft::backup::{RecoveredBooks, RestoreError};
 use mux_raft::machine::State;
 use mux_raft::machine::recovery::RestoreGap;
@@ -64,7 +65,9 @@ impl JournalSources<'_> {
         now_ms: LogTimeMs,
     ) -> Result<(), RestoreError> {
         let mut fronts = wanted(self.links, backup);
-        let is_known = |alias: &str| fronts.values().any(|front| front.alias == alias);
+        let mut removed: Vec<_> =
+            self.links.front_nodes.iter().filter(|front| !fronts.contains_key(&front.node)).collect();
+        let is_known = |alias: &str| fronts.values().chain(removed.clone()).any(|front| front.alias == alias);
         if let Some(copy) = self.copies.iter().find(|copy| !is_known(copy.alias())) {
             let aliases: Vec<_> = fronts.values().map(|front| front.alias.as_str()).collect();
             return Err(RestoreError::Refused(format!(
@@ -82,8 +85,12 @@ impl JournalSources<'_> {
                 period,
                 gaps: Vec::new(),
                 unreadable: None,
+                generations: GenerationsSeen::new(backup.origin()),
             };
             Box::pin(reader.read()).await?;
+            // The backup marks these nodes as removed, but a journal shows that they were added again.
+            let added = removed.extract_if(.., |front| books.has_front_node(&front.node));
+            fronts.extend(added.map(|front| (front.node, front.clone())));
         }
         Ok(())
     }
@@ -98,6 +105,7 @@ struct NodeReader<'a> {
     gaps: Vec<RestoreGap>,
     /// The period of the records that could not be decrypted.
     unreadable: Option<(LogTimeMs, LogTimeMs)>,
+    generations: GenerationsSeen,
 }
 
 impl NodeReader<'_> {
@@ -130,9 +138,15 @@ impl NodeReader<'_> {
         let can_bypass = lacks_journal
             || journals.len() < front.endpoints.len()
             || (has_copy && front.endpoints.len() > 1);
-        let backup_ms = self.period.0;
         for status in &journals {
-            for gap in status.gaps.iter().filter(|gap| gap_matters(gap, backup_ms, can_bypass)) {
+            let (generations, is_later) =
+                (self.generations, self.books.is_of_later_generation(&status.cursor));
+            let backup_ms = self.period.0;
+            let matters = |gap: &&JournalGap| {
+                gap_matters(gap, generations.covered_until_ms(gap, is_later), can_bypass)
+                    || is_late_bootstrap(gap, backup_ms, can_bypass)
+            };
+            for gap in status.gaps.iter().filter(matters) {
                 self.add_gap(
                     (gap.from_ms, if gap.to_ms == 0 { u64::MAX } else { gap.to_ms }),
                     gap_cause(gap),
@@ -208,6 +222,7 @@ impl NodeReader<'_> {
     fn add(&mut self, records: &[SealedRecord]) -> Result<(), RestoreError> {
         for sealed in records {
             if let Some(record) = self.sources.keys.journal().open(&self.front.node, sealed) {
+                self.generations.add(record.origin());
                 self.books.add(record)?;
             } else if sealed.time_ms >= self.period.0 {
                 let (from_ms, to_ms) = self.unreadable.unwrap_or((u64::MAX, 0));

@@ -74,6 +74,12 @@ pub(super) fn findings(report: &RecoveryReport, state: &State, void_open: bool) 
             holds,
         ),
         section(
+            "Hold invoices that may be announced as ACCEPTED again",
+            "No journal has their acceptance, but their applications may have seen it. Before you start the replica, \
+             check that they will not pay out twice, and that they will settle or cancel again.",
+            state.holds_awaiting_replay(),
+        ),
+        section(
             "WARNING: invoices with a payment that is not in the books",
             "The journals have a payment that contradicts the invoice's other outcome. Record it by hand.",
             report.conflicts.iter(),
@@ -104,7 +110,8 @@ fn gaps(state: &State, void_open: bool) -> String {
         " Their invoices could be paid again, unless you restore with --void-open."
     };
     format!(
-        "\nWARNING: payments in these periods may be missing.{unsafe_invoices}\n{}\
+        "\nWARNING: payments in these periods may be missing, and hold invoices may be announced as ACCEPTED again.\
+         {unsafe_invoices}\n{}\
          If you can fix the cause, or pass a copy of the journal with --journal ALIAS=DIR, empty the data directory and \
          restore again. Otherwise, reconcile your applications and run `muxcli restore accept --gaps`. Until then, a \
          subscriber that resumes from before the restore gets an error.\n",

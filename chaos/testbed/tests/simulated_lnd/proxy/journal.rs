@@ -36,7 +36,11 @@ async fn settle(proxy: &ProxyProcess, node: &RunningNode, n: u8) -> ReplicaStrea
     replica.hear().await.unwrap();
     control(node).await.add_htlc(ours(n, 800)).await.unwrap();
     let word = Some(sit_request::Word::Answer(answer_to(&replica.offer().await, Settle, n)));
-    replica.requests.send(SitRequest { word, receipt: Some(receipt(n)) }).await.unwrap();
+    replica
+        .requests
+        .send(SitRequest { word, receipt: Some(receipt(n)), writes_receipts: false })
+        .await
+        .unwrap();
     replica
 }
 
@@ -74,6 +78,33 @@ async fn receipts_survive_a_reload_a_takeover_and_a_replica_that_leaves() {
     let (records, gaps) = read(&proxy, &node).await;
     assert_eq!(records, [1, 2, 3].map(receipt));
     assert_eq!(gaps, [Kind::NotStarted, Kind::Crashed, Kind::SlotNotHeld]);
+}
+
+#[tokio::test]
+async fn a_link_owner_that_writes_no_receipts_opens_a_gap_before_its_first_settle() {
+    let (node, proxy) = start().await;
+    let mut replica = ReplicaStream::sit(connect(&proxy, &node).await).await;
+    replica.hear().await.unwrap();
+    let claim = |at, writes_receipts| SitRequest {
+        word: Some(sit_request::Word::Claim(at)),
+        receipt: None,
+        writes_receipts,
+    };
+    for request in [claim(0, false), claim(7, true)] {
+        replica.requests.send(request).await.unwrap();
+    }
+    control(&node).await.add_htlc(ours(1, 800)).await.unwrap();
+    let word = Some(sit_request::Word::Answer(answer_to(&replica.offer().await, Settle, 1)));
+    replica
+        .requests
+        .send(SitRequest { word, receipt: Some(receipt(1)), writes_receipts: false })
+        .await
+        .unwrap();
+    wait(&node, |state| state.last_outcome_seq == 1).await;
+    let has_gap = || async { read(&proxy, &node).await.1.contains(&Kind::NoReceipt).then_some(()) };
+    assert_eq!(has_gap().await, None);
+    replica.requests.send(claim(8, false)).await.unwrap();
+    until("the gap is open", TIMEOUT, has_gap).await.unwrap();
 }
 
 #[tokio::test]

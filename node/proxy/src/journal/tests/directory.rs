@@ -22,7 +22,8 @@ fn read_copy(dir: &Path) -> std::io::Result<(Vec<SealedRecord>, JournalStatus)> 
 async fn the_first_format_is_read_and_written_byte_for_byte() {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/journal-1");
     let (records, status) = read_copy(&fixture).unwrap();
-    assert_eq!((records, gaps_of(&status)), (vec![record(10), record(11)], vec![(Kind::SlotNotHeld, 0)]));
+    assert_eq!(records, [record(10), record(11)]);
+    assert_eq!(gaps_of(&status), [(Kind::SlotNotHeld, 0), (Kind::Unused, 0)]);
     assert!(status.cursor == "11" && status.backup_time_ms == 5);
 
     let (proxy, disk) = TestJournal::in_use(Limits::default()).await;

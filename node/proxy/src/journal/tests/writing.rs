@@ -26,6 +26,26 @@ async fn a_crash_after_the_last_replica_has_left_is_no_gap() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_period_without_a_process_is_a_gap_unless_it_is_as_short_as_a_restart() {
+    const HOUR_MS: u64 = 3_600_000;
+    let (mut proxy, disk) = TestJournal::in_use(Limits::default()).await;
+    proxy.journal.set_attached_replicas(0);
+    for (downtime_ms, is_gap) in [(1_000, false), (HOUR_MS, true)] {
+        disk.0.lock().now_ms += HOUR_MS;
+        proxy.status().await;
+        let ended_ms = disk.now_ms();
+        proxy.crash().await;
+        disk.0.lock().now_ms += downtime_ms;
+        proxy = proxy.after_power_cut(&disk).await;
+        let gaps = proxy.status().await.gaps;
+        let unused = gaps.iter().find(|gap| gap.kind() == Kind::Unused).map(|gap| (gap.from_ms, gap.to_ms));
+        assert_eq!(unused, is_gap.then_some((ended_ms, ended_ms + downtime_ms)));
+    }
+    proxy.close_gaps(20).await;
+    assert_eq!(proxy.gaps().await, []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_closed_journal_passes_no_settle_on() {
     let (proxy, disk) = TestJournal::in_use(Limits::default()).await;
     proxy.journal.close().await;

@@ -63,6 +63,10 @@ pub(super) async fn list(
     request: &proto::ListInvoicesRequest,
 ) -> RpcResult<proto::ListInvoicesResponse> {
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
+    // A client that starts at the first invoice is not resuming.
+    if request.sequence_start > 1 {
+        context.check_resumable("sequence_start", request.sequence_start)?;
+    }
     let read = async |page| {
         let decided = context.look_up(move |cell| cell.list_invoices(page)).await?;
         Ok(decided.iter().filter_map(|found| render(context, &found.invoice)).collect())

@@ -4,7 +4,9 @@
 //! go to every journal, because they also happen while those nodes are down. The journal stores the writer's cursor, so
 //! the next owner continues where this one stopped.
 
-use super::{JournalError, JournalView, ReceiptSource, restore_check, take_batch};
+use super::cursor::Cursor;
+use super::gaps::BEFORE_FIRST_EVENT_MS;
+use super::{JournalError, JournalView, LOST_CLUSTER_REMEDY, ReceiptSource, restore_check, take_batch};
 use bytes::Bytes;
 use mux_proto::mux::proxy::v1::{CloseGaps, JournalStatus, SealedRecord, UpdateJournalRequest};
 use mux_raft::consensus::StateCell;
@@ -49,13 +51,19 @@ pub(in crate::link) async fn keep_journal(
                 if awaits_check {
                     restore_check::check(source, client).await?;
                 }
-                let mut writer = Writer { source, client, publish, after: 0, cluster: None };
+                let mut writer = Writer { source, client, publish, cursor: Cursor::default(), cluster: None };
                 writer.run().await
             };
             match Box::pin(round).await {
                 Ok(()) => logged_errors.forget(),
                 // The loss of the quorum has its own alarm.
                 Err(JournalError::Consensus(_)) => {}
+                Err(error @ JournalError::ClusterLost) => {
+                    if logged_errors.is_news(&error.to_string()) {
+                        tracing::error!(front_node = alias, "CRITICAL: {error}. {LOST_CLUSTER_REMEDY}");
+                    }
+                    publish(JournalView::OfLostCluster);
+                }
                 Err(error) => {
                     if logged_errors.is_news(&error.to_string()) {
                         tracing::warn!(front_node = alias, %error, "cannot use the proxy's receipt journal; retrying");
@@ -81,8 +89,7 @@ struct Writer<'a> {
     source: &'a ReceiptSource,
     client: &'a LndClient,
     publish: &'a (dyn Fn(JournalView) + Sync),
-    /// The sequence number of the last event that was read.
-    after: u64,
+    cursor: Cursor,
     /// The description of the cluster that was last written.
     cluster: Option<ClusterRecord>,
 }
@@ -90,8 +97,14 @@ struct Writer<'a> {
 impl Writer<'_> {
     /// Writes until the session ends, a write is lost or a gap opens. The next run starts from the journal's cursor.
     async fn run(&mut self) -> Result<(), JournalError> {
-        let status = self.call(UpdateJournalRequest::default()).await?;
+        let status = self.client.update_journal(UpdateJournalRequest::default()).await?;
         let session = own_session(self.source).filter(|_| self.source.key.is_some());
+        if let Some(status) =
+            status.as_ref().filter(|_| session.is_some() || !self.source.is_journal_checked())
+        {
+            self.source.check_cursor(&status.cursor).await?;
+        }
+        self.publish(status.as_ref());
         let Some(first) = status.filter(|status| session.is_some() && status.write_error.is_empty()) else {
             return Ok(());
         };
@@ -126,11 +139,13 @@ impl Writer<'_> {
             let in_flight = state.decided_from(1).chain(committed).filter(|one| belongs(one, &source.node));
             let receipts: Vec<_> = in_flight.filter_map(|invoice| state.receipt(&invoice.hash)).collect();
             let start = state.first_event_in_memory().saturating_sub(1).max(state.generation());
-            // Every backup covers the time before the cluster's first event.
-            let time_ms = if state.event_sequence() == 0 { 1 } else { state.time_ms() };
-            (position(&first.cursor, state), start, state.event_sequence(), time_ms, receipts)
+            let time_ms = if state.event_sequence() == 0 { BEFORE_FIRST_EVENT_MS } else { state.time_ms() };
+            let stored = source.key.as_ref().and_then(|key| Cursor::decode(&first.cursor, key));
+            let resumed = stored
+                .filter(|one| one.generation == state.generation() && one.after <= state.event_sequence());
+            (resumed, Cursor::at(start, state), state.event_sequence(), time_ms, receipts)
         });
-        self.after = resumed.unwrap_or(start);
+        self.cursor = resumed.unwrap_or(start);
         let (mut is_caught_up, mut status) = (resumed.is_some(), first.clone());
         let mut records: Vec<_> = in_flight.into_iter().filter_map(|receipt| source.seal(receipt)).collect();
         loop {
@@ -138,7 +153,7 @@ impl Writer<'_> {
             is_caught_up &= !batch.follows_pruning;
             records.extend(batch.records);
             let close = CloseGaps { revision: first.gap_revision, time_ms, is_caught_up };
-            let close = (self.after >= last || !batch.is_full).then_some(close);
+            let close = (self.cursor.after >= last || !batch.is_full).then_some(close);
             match self.write(std::mem::take(&mut records), &status, close).await? {
                 Some(next) if close.is_none() => status = next,
                 ended => return Ok(ended),
@@ -147,15 +162,15 @@ impl Writer<'_> {
     }
 
     async fn next_batch(&mut self) -> Result<EventBatch, JournalError> {
-        let (source, after) = (self.source, self.after);
+        let (source, after) = (self.source, self.cursor.after);
         let (last, cluster) =
             source.consensus.state().read(|state| (state.event_sequence(), state.cluster_record()));
         let mut batch = EventBatch { last: after, ..EventBatch::default() };
         if last > after {
             let sealer = source.clone();
             batch = source.look_up(move |cell| EventBatch::read(cell, &sealer, after)).await?;
+            self.cursor = source.consensus.state().read(|state| Cursor::at(batch.last, state));
         }
-        self.after = batch.last;
         let is_same = |one: &ClusterRecord| {
             (&one.front_nodes, one.has_gaps) == (&cluster.front_nodes, cluster.has_gaps)
         };
@@ -173,8 +188,7 @@ impl Writer<'_> {
         before: &JournalStatus,
         close_gaps: Option<CloseGaps>,
     ) -> Result<Option<JournalStatus>, JournalError> {
-        let generation = self.source.consensus.state().read(State::generation);
-        let cursor = Bytes::from([generation.to_be_bytes(), self.after.to_be_bytes()].concat());
+        let cursor = self.source.key.as_ref().map(|key| self.cursor.encode(key)).unwrap_or_default();
         loop {
             let mut request =
                 UpdateJournalRequest { records: take_batch(&mut records), ..Default::default() };
@@ -192,15 +206,13 @@ impl Writer<'_> {
 
     async fn call(&self, request: UpdateJournalRequest) -> Result<Option<JournalStatus>, JournalError> {
         let status = self.client.update_journal(request).await?;
-        (self.publish)(status.clone().map_or(JournalView::Absent, JournalView::Present));
+        self.publish(status.as_ref());
         Ok(status)
     }
-}
 
-/// Returns the sequence number in a cursor, unless another cluster wrote it.
-fn position(cursor: &[u8], state: &State) -> Option<u64> {
-    let sequence = cursor.strip_prefix(&state.generation().to_be_bytes())?.try_into().ok()?;
-    Some(u64::from_be_bytes(sequence)).filter(|sequence| *sequence <= state.event_sequence())
+    fn publish(&self, status: Option<&JournalStatus>) {
+        (self.publish)(status.cloned().map_or(JournalView::Absent, JournalView::Present));
+    }
 }
 
 /// The receipts for consecutive events.

@@ -103,17 +103,17 @@ pub(super) struct JobSpawner {
 }
 
 impl JobSpawner {
-    /// Proposes a command. `htlcs` contains the spans of its HTLCs if tracing is enabled. The HTLCs of hold invoices
-    /// first go to the journal behind `proxy`.
+    /// Proposes a command. `htlcs` contains the spans of its HTLCs if tracing is enabled. `proxy` is set if the command
+    /// first needs its journal.
     pub(super) fn propose(&self, id: u64, htlcs: &[Span], command: Command, proxy: Option<LndClient>) {
         let (receipts, events) = (self.receipts.clone(), self.events.clone());
         let (span, context) = spans::proposal(htlcs);
         let proposing = async move {
             let proposal = async {
                 if let Some(proxy) = proxy {
-                    let written = Box::pin(receipts.write_ahead(&proxy, &command)).await;
+                    let written = Box::pin(receipts.prepare(&proxy, &command)).await;
                     written.map_err(|error| {
-                        ProposeError::Unavailable(format!("cannot journal an HTLC: {error}"))
+                        ProposeError::Unavailable(format!("cannot use the journal: {error}"))
                     })?;
                 }
                 receipts.consensus.propose(command, None).await

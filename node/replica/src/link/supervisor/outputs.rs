@@ -4,7 +4,7 @@ use super::Supervisor;
 use super::answers;
 use super::jobs::ScreenJob;
 use crate::link::core::{HtlcResponse, LinkOutput, ResponseAction};
-use crate::link::journal::hold_offers;
+use crate::link::journal::needs_journal;
 use crate::link::spans;
 
 impl Supervisor {
@@ -14,10 +14,11 @@ impl Supervisor {
             match output {
                 LinkOutput::Send(answer) => self.send(answer),
                 LinkOutput::Propose { id, spans, command } => {
-                    let proxy = self
-                        .client
-                        .as_ref()
-                        .filter(|client| client.is_shared() && hold_offers(&command).next().is_some());
+                    let proxy = self.client.as_ref().filter(|client| {
+                        client.is_shared()
+                            && needs_journal(&command)
+                            && self.parts.connection.takes_receipts()
+                    });
                     self.jobs.propose(id, &spans, command, proxy.cloned());
                 }
                 LinkOutput::Barrier { stream } => self.jobs.barrier(stream),

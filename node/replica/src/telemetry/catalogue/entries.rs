@@ -484,7 +484,7 @@ pub const CATALOGUE: &[Metric] = &[
         "mux_proxy_journal_gaps",
         &["kind"],
         "`muxd proxy`: gaps in the receipt journal that no verified backup covers, by kind: `not_started`, `pruned`, \
-         `write_failed`, `no_receipt`, `damaged`, `crashed` or `slot_not_held`",
+         `write_failed`, `no_receipt`, `damaged`, `crashed`, `unused` or `slot_not_held`",
     ),
     gauge("mux_proxy_standbys", &[], "`muxd proxy`: standby processes that are connected to LND"),
     histogram(
