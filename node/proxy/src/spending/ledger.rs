@@ -1,6 +1,7 @@
 //! The pure accounting of the proxy's cap. A request counts with its fee limit until LND reports what it cost.
 
 use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use muxd_front_node::TAG_RECORD;
 use std::collections::BTreeMap;
@@ -42,9 +43,7 @@ impl Ledger {
             return;
         }
         match payment.status() {
-            PaymentStatus::Succeeded => {
-                charge.msat = value_msat.saturating_add(payment.fee_msat.unsigned_abs())
-            }
+            PaymentStatus::Succeeded if let Some(cost_msat) = cost_msat(payment) => charge.msat = cost_msat,
             PaymentStatus::Failed => charge.msat = 0,
             _ if charge.msat == 0 => charge.msat = self.payment_max_msat.max(value_msat),
             _ => {}
@@ -83,4 +82,14 @@ impl Ledger {
         self.charges.insert(tag.to_vec(), Charge { started_s: now_s, msat });
         Ok(())
     }
+}
+
+/// Returns what a payment that succeeded cost, if its record shows that. In a listing without hops, LND's SQL store
+/// reports every fee as 0, but it still has the amount of each HTLC.
+fn cost_msat(payment: &Payment) -> Option<u64> {
+    let settled = payment.htlcs.iter().filter(|htlc| htlc.status() == HtlcStatus::Succeeded);
+    let amounts = settled.flat_map(|htlc| &htlc.route).map(|route| route.total_amt_msat.unsigned_abs());
+    let (sent_msat, value_msat) = (amounts.fold(0, u64::saturating_add), payment.value_msat.unsigned_abs());
+    let is_known = payment.fee_msat != 0 || sent_msat >= value_msat;
+    is_known.then(|| sent_msat.max(value_msat.saturating_add(payment.fee_msat.unsigned_abs())))
 }

@@ -2,8 +2,9 @@ use super::*;
 use bitcoin::hashes::{Hash as _, sha256};
 use bitcoin::secp256k1::{Secp256k1, SecretKey};
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
-use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+use mux_proto::lndapi::lnrpc::{HtlcAttempt, Payment, Route};
 
 const NOW_S: u64 = 1_700_000_000;
 
@@ -66,6 +67,23 @@ fn the_cap_counts_fee_limits_until_lnd_reports_the_cost() {
     assert!(ledger.charge(&[2], 500, NOW_S).unwrap_err().contains("used before"));
     assert!(!ledger.has_room(501, NOW_S + DAY_S));
     assert!(ledger.has_room(1_000, NOW_S + DAY_S + 1));
+}
+
+#[test]
+fn a_fee_that_lnd_omits_is_taken_from_the_htlcs_or_else_counts_as_the_fee_limit() {
+    let htlc = |status: HtlcStatus, total_amt_msat| HtlcAttempt {
+        status: status.into(),
+        route: Some(Route { total_amt_msat, ..Route::default() }),
+        ..HtlcAttempt::default()
+    };
+    let parts =
+        vec![htlc(HtlcStatus::Succeeded, 70), htlc(HtlcStatus::Failed, 70), htlc(HtlcStatus::Succeeded, 80)];
+    for (htlcs, cost_msat) in [(parts, 150), (vec![htlc(HtlcStatus::Succeeded, 0)], 500), (vec![], 500)] {
+        let mut ledger = Ledger::new(600, 1_000);
+        ledger.charge(&[1], 500, NOW_S).unwrap();
+        ledger.observe(&Payment { htlcs, ..record(1, PaymentStatus::Succeeded, 100, 0) });
+        assert!(ledger.has_room(1_000 - cost_msat, NOW_S) && !ledger.has_room(1_001 - cost_msat, NOW_S));
+    }
 }
 
 #[test]
