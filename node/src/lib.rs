@@ -25,7 +25,8 @@ pub mod config {
 /// Parsers for user input: arguments, configuration values and mounted files.
 pub mod input {
     pub use muxd_common::input::{
-        address, amount, count, duration, encoded, identifier, payment_request, shown, switch,
+        address, amount, count, duration, encoded, foreign_invoice, identifier, payment_request, shown,
+        switch,
     };
 }
 

@@ -17,6 +17,7 @@ pub mod amount;
 pub mod count;
 pub mod duration;
 pub mod encoded;
+pub mod foreign_invoice;
 pub mod identifier;
 pub mod mask;
 pub mod mounted;

@@ -4,11 +4,14 @@ use super::failure::Failure;
 use super::output::{self, json, pairs, table, yes};
 use super::qr;
 use bitcoin::hashes::Hash as _;
-use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef, Currency, RouteHintHop};
+use lightning_invoice::{Currency, DEFAULT_EXPIRY_TIME, DEFAULT_MIN_FINAL_CLTV_EXPIRY_DELTA, RouteHintHop};
+use mux_proto::lndapi::lnrpc::BlindedPaymentPath;
 use mux_raft::clock::{Clock, SystemClock};
 use muxd_common::input::amount::format_amount;
-use muxd_common::input::payment_request::parse_payment_request;
+use muxd_common::input::foreign_invoice::ForeignInvoice;
+use muxd_common::input::payment_request::parse_foreign_invoice;
 use muxd_common::time::format_ms;
+use muxd_lightning::invoice::fallback_text;
 use serde_json::{Value, json as value};
 use std::io::{IsTerminal as _, Read as _};
 use std::time::Duration;
@@ -19,10 +22,10 @@ const INPUT_BYTES_MAX: u64 = 64 << 10;
 /// Decodes the payment request in `words`, or in standard input if `words` is empty.
 pub(super) fn run(words: &[String], with_qr: bool, as_json: bool) -> Result<(), Failure> {
     let text = if words.is_empty() { from_input()? } else { words.join(" ") };
-    let invoice = parse_payment_request(&text).map_err(|error| Failure::Usage(error.to_string()))?;
+    let invoice = parse_foreign_invoice(&text).map_err(|error| Failure::Usage(error.to_string()))?;
     let now_ms = SystemClock::new().wall_ms();
     output::print(&if as_json { json(&to_json(&invoice, now_ms)) } else { to_text(&invoice, now_ms) })?;
-    if with_qr { qr::show(&invoice.to_string(), as_json) } else { Ok(()) }
+    if with_qr { qr::show(invoice.text(), as_json) } else { Ok(()) }
 }
 
 fn from_input() -> Result<String, Failure> {
@@ -34,27 +37,31 @@ fn from_input() -> Result<String, Failure> {
     input.map(|_| text).map_err(|error| Failure::Usage(format!("cannot read standard input: {error}")))
 }
 
-fn to_text(invoice: &Bolt11Invoice, now_ms: u64) -> String {
+fn to_text(invoice: &ForeignInvoice, now_ms: u64) -> String {
     let (description, description_hash) = description(invoice);
-    let amount = invoice.amount_milli_satoshis();
+    let amount = invoice.amount_msat;
     let end = if is_over(invoice, now_ms) { " (expired)" } else { "" };
     let mut rows = vec![
         ("Network", network(invoice).to_owned()),
         ("Amount", amount.map_or_else(|| "any: the payer chooses".to_owned(), format_amount)),
         ("Description", description),
-        ("Hash", invoice.payment_hash().to_string()),
-        ("Payee", invoice.get_payee_pub_key().to_string()),
-        ("Created", format_ms(milliseconds(invoice.duration_since_epoch()))),
+        ("Hash", invoice.hash.to_string()),
+        ("Payee", invoice.payee.to_string()),
+        ("Created", format_ms(milliseconds(invoice.data.timestamp.as_duration_since_epoch()))),
         ("Expires", format!("{}{end}", format_ms(expires_at_ms(invoice)))),
-        ("Final CLTV", format!("{} blocks", invoice.min_final_cltv_expiry_delta())),
+        ("Final CLTV", format!("{} blocks", min_final_cltv(invoice))),
         ("Multi-part", yes(takes_parts(invoice))),
     ];
     if !description_hash.is_empty() {
         rows.push(("Descr. hash", description_hash));
     }
-    rows.extend(invoice.fallback_addresses().iter().map(|address| ("Fallback", address.to_string())));
+    rows.extend(fallback_addresses(invoice).into_iter().map(|address| ("Fallback", address)));
     let text = pairs(rows.into_iter().filter(|(_, text)| !text.is_empty()));
-    let hints = invoice.route_hints();
+    let hints = invoice.private_routes();
+    if !invoice.blinded_paths.is_empty() {
+        let header = ["BLINDED PATH", "INTRODUCTION NODE", "HOPS", "BASE FEE", "FEE PPM", "CLTV DELTA"];
+        return format!("{text}\n{}", table(&header, (1..).zip(&invoice.blinded_paths).map(path_row)));
+    }
     if hints.is_empty() {
         return text;
     }
@@ -76,26 +83,57 @@ fn row(hint_index: usize, hop: &RouteHintHop) -> Vec<String> {
     ]
 }
 
-fn to_json(invoice: &Bolt11Invoice, now_ms: u64) -> Value {
+fn to_json(invoice: &ForeignInvoice, now_ms: u64) -> Value {
     let (description, description_hash) = description(invoice);
-    let hints = invoice.route_hints();
-    let addresses = invoice.fallback_addresses();
+    let hints = invoice.private_routes();
     value!({
         "network": network(invoice),
-        "amount_msat": invoice.amount_milli_satoshis().unwrap_or(0),
+        "amount_msat": invoice.amount_msat.unwrap_or(0),
         "description": description,
         "description_hash": description_hash,
-        "hash": invoice.payment_hash().to_string(),
-        "payee": invoice.get_payee_pub_key().to_string(),
-        "created_at_ms": milliseconds(invoice.duration_since_epoch()),
+        "hash": invoice.hash.to_string(),
+        "payee": invoice.payee.to_string(),
+        "created_at_ms": milliseconds(invoice.data.timestamp.as_duration_since_epoch()),
         "expires_at_ms": expires_at_ms(invoice),
         "expired": is_over(invoice, now_ms),
-        "min_final_cltv": invoice.min_final_cltv_expiry_delta(),
-        "payment_secret": hex::encode(invoice.payment_secret().0),
+        "min_final_cltv": min_final_cltv(invoice),
+        "payment_secret": invoice.payment_secret().map(|secret| hex::encode(secret.0)).unwrap_or_default(),
         "metadata": invoice.payment_metadata().map(hex::encode).unwrap_or_default(),
-        "features": features(invoice),
-        "fallback_addresses": addresses.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "features": invoice.feature_bits(),
+        "fallback_addresses": fallback_addresses(invoice),
         "route_hints": hints.iter().map(|hint| hint.0.iter().map(hop).collect()).collect::<Vec<Vec<_>>>(),
+        "blinded_paths": invoice.blinded_paths.iter().map(path_json).collect::<Vec<_>>(),
+    })
+}
+
+/// Returns a blinded path's introduction node and its number of hops.
+fn path_start(path: &BlindedPaymentPath) -> (String, usize) {
+    let path = path.blinded_path.as_ref();
+    path.map(|path| (hex::encode(&path.introduction_node), path.blinded_hops.len())).unwrap_or_default()
+}
+
+fn path_row((number, path): (usize, &BlindedPaymentPath)) -> Vec<String> {
+    let (node, hops) = path_start(path);
+    vec![
+        number.to_string(),
+        node,
+        hops.to_string(),
+        format_amount(path.base_fee_msat),
+        path.proportional_fee_rate.to_string(),
+        path.total_cltv_delta.to_string(),
+    ]
+}
+
+fn path_json(path: &BlindedPaymentPath) -> Value {
+    let (node, hops) = path_start(path);
+    value!({
+        "introduction_node": node,
+        "hops": hops,
+        "fee_base_msat": path.base_fee_msat,
+        "fee_ppm": path.proportional_fee_rate,
+        "cltv_delta": path.total_cltv_delta,
+        "htlc_min_msat": path.htlc_min_msat,
+        "htlc_max_msat": path.htlc_max_msat,
     })
 }
 
@@ -110,16 +148,24 @@ fn hop(hop: &RouteHintHop) -> Value {
 }
 
 /// Returns the description and the description hash. An invoice has only one of them, and the other is empty.
-pub(super) fn description(invoice: &Bolt11Invoice) -> (String, String) {
-    match invoice.description() {
-        Bolt11InvoiceDescriptionRef::Direct(text) => (text.as_inner().0.clone(), String::new()),
-        Bolt11InvoiceDescriptionRef::Hash(hash) => (String::new(), hex::encode(hash.0.to_byte_array())),
-    }
+pub(super) fn description(invoice: &ForeignInvoice) -> (String, String) {
+    let text = invoice.description().map(|text| text.as_inner().0.clone());
+    let hash = invoice.description_hash().map(|hash| hex::encode(hash.0.to_byte_array()));
+    (text.unwrap_or_default(), hash.unwrap_or_default())
+}
+
+fn min_final_cltv(invoice: &ForeignInvoice) -> u64 {
+    invoice.min_final_cltv_expiry_delta().map_or(DEFAULT_MIN_FINAL_CLTV_EXPIRY_DELTA, |delta| delta.0)
+}
+
+fn fallback_addresses(invoice: &ForeignInvoice) -> Vec<String> {
+    let Ok(network) = network(invoice).parse() else { return Vec::new() };
+    invoice.fallbacks().into_iter().filter_map(|fallback| fallback_text(network, fallback)).collect()
 }
 
 /// Returns the network name as used in `muxd.toml`. testnet3 and testnet4 share an invoice prefix, so both are
 /// `testnet`.
-fn network(invoice: &Bolt11Invoice) -> &'static str {
+fn network(invoice: &ForeignInvoice) -> &'static str {
     match invoice.currency() {
         Currency::Bitcoin => "mainnet",
         Currency::BitcoinTestnet => "testnet",
@@ -129,26 +175,23 @@ fn network(invoice: &Bolt11Invoice) -> &'static str {
     }
 }
 
-/// Returns the numbers of the feature bits that are set (BOLT 9).
-fn features(invoice: &Bolt11Invoice) -> Vec<usize> {
-    let flags = invoice.features().map(|features| features.le_flags()).unwrap_or_default();
-    let bits = flags.iter().enumerate().flat_map(|(at, byte)| {
-        (0..8_usize).filter(move |bit| byte >> bit & 1 == 1).map(move |bit| at * 8 + bit)
-    });
-    bits.collect()
-}
-
 /// Returns whether the `basic_mpp` feature is set, either as required or as optional.
-fn takes_parts(invoice: &Bolt11Invoice) -> bool {
-    features(invoice).iter().any(|bit| matches!(bit, 16 | 17))
+fn takes_parts(invoice: &ForeignInvoice) -> bool {
+    invoice.feature_bits().iter().any(|bit| matches!(bit, 16 | 17))
 }
 
-fn is_over(invoice: &Bolt11Invoice, now_ms: u64) -> bool {
+fn is_over(invoice: &ForeignInvoice, now_ms: u64) -> bool {
     expires_at_ms(invoice) <= now_ms
 }
 
-fn expires_at_ms(invoice: &Bolt11Invoice) -> u64 {
-    milliseconds(invoice.duration_since_epoch().saturating_add(invoice.expiry_time()))
+fn expires_at_ms(invoice: &ForeignInvoice) -> u64 {
+    milliseconds(
+        invoice.data.timestamp.as_duration_since_epoch().saturating_add(
+            invoice
+                .expiry_time()
+                .map_or(Duration::from_secs(DEFAULT_EXPIRY_TIME), |expiry| *expiry.as_duration()),
+        ),
+    )
 }
 
 fn milliseconds(time: Duration) -> u64 {

@@ -1,10 +1,11 @@
 //! Parses pasted BOLT 11 payment requests, and recognizes other formats that users paste by mistake.
 
+use super::foreign_invoice::{ForeignInvoice, ForeignInvoiceError};
 use super::shown::is_invisible;
 use bitcoin::Address;
 use bitcoin::address::NetworkUnchecked;
 use lightning_invoice::{Bolt11Invoice, Bolt11ParseError, ParseOrSemanticError};
-use std::str::FromStr as _;
+use std::str::FromStr;
 
 /// The hint for text that does not look like a payment request for any network.
 const BEGINNING: &str = "a payment request begins with lnbc (on test networks with lntb, lntbs or lnbcrt)";
@@ -53,12 +54,30 @@ pub type NotPayable = PaymentRequestError;
 /// # Errors
 /// Returns [`PaymentRequestError`], which names the actual format if it is recognized.
 pub fn parse_payment_request(text: &str) -> Result<Bolt11Invoice, PaymentRequestError> {
+    parse_with(text, |wrong| match wrong {
+        ParseOrSemanticError::SemanticError(wrong) => ForeignInvoiceError::Invalid(wrong.to_string()),
+        ParseOrSemanticError::ParseError(wrong) => ForeignInvoiceError::Syntax(wrong),
+    })
+}
+
+/// Parses like [`parse_payment_request`], but by LND's rules, which also allow blinded paths.
+///
+/// # Errors
+/// As for [`parse_payment_request`].
+pub fn parse_foreign_invoice(text: &str) -> Result<ForeignInvoice, PaymentRequestError> {
+    parse_with(text, std::convert::identity)
+}
+
+fn parse_with<T: FromStr>(
+    text: &str,
+    classify: impl FnOnce(T::Err) -> ForeignInvoiceError,
+) -> Result<T, PaymentRequestError> {
     let text = bare(text);
     // Normalizing the case is safe, because the checksum detects any other change.
     let lower = text.to_lowercase();
-    let wrong = match Bolt11Invoice::from_str(&lower) {
+    let wrong = match lower.parse() {
         Ok(invoice) => return Ok(invoice),
-        Err(wrong) => wrong,
+        Err(wrong) => classify(wrong),
     };
     if text.is_empty() {
         return Err(PaymentRequestError::Empty);
@@ -68,9 +87,8 @@ pub fn parse_payment_request(text: &str) -> Result<Bolt11Invoice, PaymentRequest
     }
     Err(match wrong {
         _ if !lower.starts_with("ln") => PaymentRequestError::Nothing,
-        ParseOrSemanticError::SemanticError(wrong) => PaymentRequestError::Invalid(wrong.to_string()),
-        ParseOrSemanticError::ParseError(Bolt11ParseError::Bech32Error(_)) => PaymentRequestError::Damaged,
-        ParseOrSemanticError::ParseError(wrong) => PaymentRequestError::Invalid(wrong.to_string()),
+        ForeignInvoiceError::Syntax(Bolt11ParseError::Bech32Error(_)) => PaymentRequestError::Damaged,
+        wrong => PaymentRequestError::Invalid(wrong.to_string()),
     })
 }
 
@@ -145,6 +163,7 @@ mod tests {
             format!("bitcoin:1RustyRX2oai4EYYDpQGWvEL62BBGqN9T?amount=0.01&lightning={DONATION}&label=x"),
         ] {
             assert_eq!(parse_payment_request(&text).as_ref(), Ok(&expected), "{text}");
+            assert_eq!(parse_foreign_invoice(&text).unwrap().payee, expected.get_payee_pub_key(), "{text}");
         }
     }
 

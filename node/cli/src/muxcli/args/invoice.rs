@@ -2,14 +2,13 @@
 
 use crate::muxcli::export::ExportArgs;
 use crate::muxcli::failure::Failure;
-use bitcoin::hashes::Hash as _;
 use clap::{Args, Subcommand, ValueEnum};
 use mux_raft::types::{Msat, ParseHexError, PaymentHash, Preimage, SetId};
 use muxd_common::input::amount::parse_amount;
 use muxd_common::input::count::{blocks, count};
 use muxd_common::input::duration;
 use muxd_common::input::identifier::parse_identifier;
-use muxd_common::input::payment_request::parse_payment_request;
+use muxd_common::input::payment_request::parse_foreign_invoice;
 use muxd_common::input::switch::switch;
 use std::convert::Infallible;
 
@@ -203,8 +202,8 @@ fn nothing_more(_: &str) -> Result<String, String> {
 
 /// Parses a payment hash, or extracts it from a payment request.
 pub(in crate::muxcli) fn parse_hash(text: &str) -> Result<PaymentHash, ParseHexError> {
-    match parse_payment_request(text) {
-        Ok(invoice) => Ok(PaymentHash(invoice.payment_hash().to_byte_array())),
+    match parse_foreign_invoice(text) {
+        Ok(invoice) => Ok(invoice.hash),
         Err(_) => parse_identifier(text),
     }
 }

@@ -4,8 +4,9 @@ use super::bech32;
 use super::error::LndError;
 use crate::api::view::bytes;
 use bytes::Bytes;
-use lightning_invoice::{Bolt11ParseError, RawBolt11Invoice, SignedRawBolt11Invoice};
+use lightning_invoice::RawBolt11Invoice;
 use mux_proto::lndapi::lnrpc;
+use muxd_common::input::foreign_invoice::{ForeignInvoice, ForeignInvoiceError};
 use muxd_lightning::invoice::{fallback_text, network_of};
 use muxd_lightning::keys::Network;
 use std::collections::HashMap;
@@ -16,7 +17,6 @@ const EXPIRY_S_DEFAULT: u64 = 3_600;
 /// LND's default final CLTV delta, in blocks.
 const CLTV_DEFAULT: u64 = 24;
 
-const PICO_BTC_PER_MSAT: u64 = 10;
 const MSAT_PER_SAT: i64 = 1_000;
 
 /// LND's feature names, keyed by the odd (optional) bit of each pair. Other features are reported as unknown.
@@ -44,45 +44,30 @@ const FEATURES: &[(u32, &str)] = &[
     (263, "bolt-11-blinded-paths"),
 ];
 
-/// Implements `lnrpc.Lightning/DecodePayReq` for an invoice from any node.
-pub(super) fn decode(network: Network, text: &str) -> Result<lnrpc::PayReq, LndError> {
+/// Parses an invoice from any node of this network.
+pub(super) fn parse(network: Network, text: &str) -> Result<ForeignInvoice, LndError> {
     let text = text.trim();
     let text = text.strip_prefix("lightning:").unwrap_or(text);
-    let refused = |text: &str| LndError::Refused(text.to_owned());
-    let signed: SignedRawBolt11Invoice = text.parse().map_err(|error: Bolt11ParseError| {
+    let invoice: ForeignInvoice = text.parse().map_err(|error: ForeignInvoiceError| {
         LndError::Refused(bech32::error_text(text).unwrap_or_else(|| error.to_string()))
     })?;
-    let raw = signed.raw_invoice();
-    if network_of(raw.currency(), network) != Some(network) {
+    if network_of(invoice.currency(), network) != Some(network) {
         let name = match network {
             Network::Testnet => "testnet3",
             other => other.name(),
         };
         return Err(LndError::Refused(format!("invoice not for current active network '{name}'")));
     }
-    if !signed.check_signature() {
-        return Err(refused("invalid invoice signature"));
-    }
-    let recovered = signed.recover_payee_pub_key();
-    let destination = match raw.payee_pub_key() {
-        Some(named) => named.0,
-        None => recovered.map_err(|_| refused("invalid invoice signature"))?.0,
-    };
-    let hash = raw.payment_hash().ok_or_else(|| refused("no payment hash found"))?;
-    match (raw.description(), raw.description_hash()) {
-        (Some(_), Some(_)) => return Err(refused("both description and description hash set")),
-        (None, None) => return Err(refused("neither description nor description hash set")),
-        _ => {}
-    }
-    let amount = raw.amount_pico_btc().unwrap_or(0);
-    if !amount.is_multiple_of(PICO_BTC_PER_MSAT) {
-        return Err(LndError::Refused(format!("amount {amount} pBTC not expressible in msat")));
-    }
-    let num_msat = amount / PICO_BTC_PER_MSAT;
-    let num_msat = i64::try_from(num_msat).unwrap_or(i64::MAX);
+    Ok(invoice)
+}
+
+/// Implements `lnrpc.Lightning/DecodePayReq`.
+pub(super) fn decode(network: Network, text: &str) -> Result<lnrpc::PayReq, LndError> {
+    let invoice = parse(network, text)?;
+    let (raw, num_msat) = (&*invoice, i64::try_from(invoice.amount_msat.unwrap_or(0)).unwrap_or(i64::MAX));
     Ok(lnrpc::PayReq {
-        destination: destination.to_string(),
-        payment_hash: hash.0.to_string(),
+        destination: invoice.payee.to_string(),
+        payment_hash: invoice.hash.to_string(),
         num_satoshis: num_msat / MSAT_PER_SAT,
         timestamp: i64::try_from(raw.data.timestamp.as_unix_timestamp()).unwrap_or(i64::MAX),
         expiry: expiry_s(raw),
@@ -95,7 +80,7 @@ pub(super) fn decode(network: Network, text: &str) -> Result<lnrpc::PayReq, LndE
         payment_addr: raw.payment_secret().map_or_else(|| Bytes::from_static(&[0; 32]), |own| bytes(&own.0)),
         num_msat,
         features: features(raw),
-        blinded_paths: Vec::new(),
+        blinded_paths: invoice.blinded_paths.clone(),
     })
 }
 
@@ -148,7 +133,9 @@ pub(super) fn feature(bit: u32) -> lnrpc::Feature {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lightning_invoice::{RawTaggedField::KnownSemantics, TaggedField::Description};
+    use lightning_invoice::{
+        RawTaggedField::KnownSemantics, SignedRawBolt11Invoice, TaggedField::Description,
+    };
 
     /// The donation example from BOLT 11.
     const DONATION: &str = "lnbc1pvjluezsp5zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zygspp5qqqsyqcyq5rqwzqfqqqsyqcyq5rqwzqfqqqsyqcyq5rqwzqfqypqdpl2pkx2ctnv5sxxmmwwd5kgetjypeh2ursdae8g6twvus8g6rfwvs8qun0dfjkxaq9qrsgq357wnc5r2ueh7ck6q93dj32dlqnls087fxdwk8qakdyafkq3yap9us6v52vjjsrvywa6rt52cm9r9zqt8r2t7mlcwspyetp5h2tztugp9lfyql";
