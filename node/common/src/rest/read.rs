@@ -248,8 +248,9 @@ fn value_of(kind: &Kind, scalar: Scalar<'_>) -> Option<Value> {
         (Kind::Int64 | Kind::Sint64 | Kind::Sfixed64, _) => integer(scalar)?.try_into().ok().map(Value::I64),
         (Kind::Uint32 | Kind::Fixed32, _) => integer(scalar)?.try_into().ok().map(Value::U32),
         (Kind::Uint64 | Kind::Fixed64, _) => integer(scalar)?.try_into().ok().map(Value::U64),
-        // None of the messages served today has a float field.
         (Kind::Double, Scalar::Float(value)) => Some(Value::F64(value)),
+        (Kind::Double, Scalar::Integer(value)) => value.to_string().parse().ok().map(Value::F64),
+        (Kind::Double, Scalar::Text(text)) => text.parse().ok().map(Value::F64),
         _ => None,
     }
 }

@@ -37,6 +37,10 @@ async fn sends_fail_over_rest() {
         let response = only_line(&server, "POST", path, &body).await;
         assert!(response.pointer(field).unwrap().as_str().unwrap().contains(expected), "{response}");
     }
+    for time_pref in [json!(1), json!(0.5), json!("-0.5")] {
+        let body = json!({ "payment_request": invoice.payment_request, "time_pref": time_pref }).to_string();
+        assert_eq!(only_line(&server, "POST", "/v2/router/send", &body).await["result"]["status"], "FAILED");
+    }
     assert_eq!(only_line(&server, "GET", "/v1/payments?reversed=true", "").await["payments"], json!([]));
 }
 
@@ -126,4 +130,21 @@ async fn tracking_waits_for_a_send_that_another_replica_may_be_starting() {
     run(SendingCommand::Start { payment, follows: 0, attempt });
     let update = tracking.await.unwrap().into_inner().message().await.unwrap().unwrap();
     assert_eq!((update.payment_index, update.value_msat), (1, 5));
+}
+
+#[tokio::test]
+async fn a_replica_that_is_cut_off_while_a_lookup_waits_reports_no_failure() {
+    let server = Server::start().await;
+    let budget = SendingCommand::SetBudget { root_key: 7, name: "shop".into(), limits: Default::default() };
+    server.consensus.commit(Command::Sending(Box::new(budget)), None);
+    let mut router = RouterClient::new(server.link().await);
+    let track = routerrpc::TrackPaymentRequest { payment_hash: vec![1; 32].into(), ..Default::default() };
+    let mut tracking = Box::pin(router.track_payment_v2(track));
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut tracking).await.is_err());
+    server.consensus.set_weather(SimulatedOutcome::NoQuorum);
+    assert_eq!(
+        tracking.await.unwrap_err().code(),
+        tonic::Code::Unavailable,
+        "the others may have started it"
+    );
 }
