@@ -12,7 +12,7 @@ mod proxy_calls;
 mod relayed_calls;
 
 pub(super) use channel_points::ChannelPoints;
-pub use payment_calls::{PaymentClient, TAG_RECORD, is_refusal};
+pub use payment_calls::{HOLDS_CALL, PROXY_STOPS, PaymentClient, TAG_RECORD, is_refusal};
 
 use super::error::{LndError, Refusal};
 use super::gate;

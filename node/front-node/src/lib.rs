@@ -37,7 +37,7 @@ mod tls_net;
 mod verified_nodes;
 
 pub use client::{ALONE, InterceptorStream, LndClient, NO_CLUSTER, OTHERS, PROXY, REFUSED};
-pub use client::{PaymentClient, TAG_RECORD, is_refusal};
+pub use client::{HOLDS_CALL, PROXY_STOPS, PaymentClient, TAG_RECORD, is_refusal};
 pub use client_identity::ClientIdentity;
 pub use config::{CertificateSource, EndpointConfig, FrontNodeConfig};
 pub use endpoint_tls::EndpointTls;

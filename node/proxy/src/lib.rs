@@ -22,10 +22,12 @@
 mod access;
 mod clients;
 mod cln;
+mod closing;
 mod config;
 mod console;
 mod event_filter;
 mod firewall;
+mod held_calls;
 mod hot_restart;
 mod http_server;
 mod journal;

@@ -3,6 +3,7 @@
 use super::access;
 use super::clients::{InterceptorHandler, ReplicaStreamHandler};
 use super::event_filter::{SUBSCRIBE_HTLC_EVENTS, without_cluster_settlements};
+use super::held_calls::{self, HeldCalls};
 use super::routing::ClientRole;
 use super::service::ListenerKind;
 use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
@@ -43,6 +44,8 @@ pub(super) struct Passthrough {
     pub(super) allows_remote_unlock: bool,
     pub(super) hides_cluster_settlements: bool,
     pub(super) cap: Option<Arc<SpendingCap>>,
+    /// Set on the cluster's listener.
+    pub(super) held_calls: Option<HeldCalls>,
 }
 
 /// A weak reference to a client's connection, and the matching connection to LND.
@@ -64,6 +67,7 @@ impl Passthrough {
             allows_remote_unlock: false,
             hides_cluster_settlements: false,
             cap: None,
+            held_calls: None,
         }
     }
 
@@ -106,7 +110,23 @@ impl Passthrough {
             access::refuse_remote_unlock(request.uri().path(), connection.and_then(|info| info.address))?;
         }
         let client = connection.map(|info| info.calls.connection()).unwrap_or_default();
-        let mut upstream = self.upstream_for(&client).await?;
+        if let Some(held_calls) = self.held_calls.as_ref().filter(|_| request.uri().path() == SEND_PAYMENT)
+            && held_calls::is_of_cluster(&mut request).await?
+        {
+            let (this, upstream) = (self.clone(), self.upstream_for(&client).await?);
+            let connection = upstream.clone();
+            return held_calls
+                .hold(async move { Box::pin(this.call(request, upstream)).await }, connection)
+                .await;
+        }
+        self.call(request, self.upstream_for(&client).await?).await
+    }
+
+    async fn call(
+        &self,
+        mut request: Request<Body>,
+        mut upstream: UpstreamConnection,
+    ) -> Result<Response<Body>, Status> {
         if access::needs_macaroon(request.uri().path()) {
             upstream.require_macaroons().await?;
         }

@@ -1,12 +1,15 @@
 //! A running proxy: its listeners and the service behind them.
 
+use super::closing::until_closing;
 use super::config::{LndConfig, ProxyConfig};
 use super::firewall::FirewallSetup;
+use super::held_calls::HOLD_MAX;
 use super::hot_restart::HandoverChannel;
 use super::http_server;
 use super::journal::Journal;
 use super::listener_tls::ListenerTls;
 use super::service::{ListenerKind, Service};
+use axum::middleware::map_response;
 use metrics_exporter_prometheus::PrometheusHandle;
 use mux_raft::network::{ConnectionLimiter, ServerTls, tls_incoming_until};
 use muxd_cln::backend::ClnNet;
@@ -19,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
@@ -38,6 +42,12 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long listeners keep accepting at shutdown, so that connections waiting in the TCP backlog are served.
 const ACCEPT_GRACE: Duration = Duration::from_millis(100);
+
+/// How long a stop waits for the replicas' payments. It is short, because no process may be serving meanwhile.
+const STOP_WAIT: Duration = Duration::from_secs(2);
+
+/// How long a stop waits for clients to close their connections.
+const DISCONNECT_WAIT: Duration = Duration::from_millis(500);
 
 const BACKLOG: u32 = 1_024;
 
@@ -66,6 +76,8 @@ pub struct Proxy {
     /// The file descriptors of all listeners.
     ports: Arc<Vec<OwnedFd>>,
     stop: CancellationToken,
+    /// Cancelled shortly after `stop`, to end the remaining response streams.
+    closing: CancellationToken,
     listeners: JoinSet<()>,
 }
 
@@ -116,7 +128,15 @@ impl Proxy {
             pages.stop().await;
         });
         let listeners = JoinSet::new();
-        let mut this = Self { addresses: Vec::new(), service, http, ports, stop, listeners };
+        let mut this = Self {
+            addresses: Vec::new(),
+            service,
+            http,
+            ports,
+            stop,
+            closing: CancellationToken::new(),
+            listeners,
+        };
         for (side, listener, tls) in grpc {
             this.addresses.extend(listener.local_addr());
             let routes =
@@ -153,24 +173,48 @@ impl Proxy {
     }
 
     /// Closes all streams. LND keeps holding the HTLCs that it has delivered.
-    pub async fn stop(mut self) {
+    pub async fn stop(self) {
+        self.stop_within(STOP_WAIT).await;
+    }
+
+    /// Stops like [`Self::stop`], but waits for all of the replicas' payments, because another process now serves.
+    pub async fn stop_after_handover(self) {
+        self.stop_within(HOLD_MAX).await;
+    }
+
+    async fn stop_within(mut self, payment_wait: Duration) {
+        self.service.close_cap();
         self.service.close_journal().await;
         // Close the duplicate descriptors, so that no client can connect to a port that is no longer served.
         self.ports = Arc::default();
         self.stop.cancel();
-        while self.listeners.join_next().await.is_some() {}
+        sleep(ACCEPT_GRACE).await;
+        self.closing.cancel();
+        let _ = timeout(DISCONNECT_WAIT, async { while self.listeners.join_next().await.is_some() {} }).await;
+        let left = self.service.held_calls.wait(payment_wait).await;
+        if left > 0 {
+            tracing::warn!(
+                payments = left,
+                "stopping during outgoing payments, so LND sends no more HTLCs for them"
+            );
+        }
     }
 
     fn serve(&mut self, listener: TcpListener, tls: ServerTls, routes: Routes) {
         let stopped = self.stop.clone().cancelled_owned();
         let limiter = ConnectionLimiter::new("api", CLIENTS_MAX, SILENCE_MAX);
         let incoming = tls_incoming_until(listener, tls, limiter, HANDSHAKE_TIMEOUT, stopped, ACCEPT_GRACE);
+        let closing = self.closing.clone();
+        let routes = routes.into_axum_router().layer(map_response(move |response| {
+            std::future::ready(until_closing(response, closing.clone()))
+        }));
         let server = Server::builder()
             .http2_keepalive_interval(Some(PING_INTERVAL))
             .http2_keepalive_timeout(Some(PING_TIMEOUT))
-            .add_routes(routes);
+            .add_routes(routes.into());
         self.listeners.spawn(async move {
-            if let Err(error) = server.serve_with_incoming(incoming).await {
+            // With a signal, the server sends GOAWAY when `incoming` ends, so new calls go to the next process.
+            if let Err(error) = server.serve_with_incoming_shutdown(incoming, std::future::pending()).await {
                 tracing::error!(%error, "a gRPC listener failed");
             }
         });
@@ -180,6 +224,7 @@ impl Proxy {
 impl Drop for Proxy {
     fn drop(&mut self) {
         self.stop.cancel();
+        self.closing.cancel();
     }
 }
 

@@ -3,6 +3,7 @@
 use super::config::Interceptor;
 use super::console::with_console;
 use super::firewall::{FirewallHandle, FirewallSetup};
+use super::held_calls::HeldCalls;
 use super::journal::{self, Journal, MemoryJournalDisk};
 use super::passthrough::{self, Passthrough};
 use super::routing::WaitPolicy;
@@ -31,6 +32,7 @@ pub struct Service {
     passthrough: Passthrough,
     firewall: FirewallHandle,
     journal: Option<Arc<Journal>>,
+    pub(super) held_calls: HeldCalls,
     has_cluster: bool,
     serves_others: bool,
 }
@@ -98,7 +100,15 @@ impl Service {
         );
         let firewall = FirewallHandle::start(slot.clone(), firewall, has_cluster, stop);
         let passthrough = Passthrough::new(listener, slot.slot_status());
-        Self { slot, passthrough, firewall, journal, has_cluster, serves_others: !interceptors.is_empty() }
+        Self {
+            slot,
+            passthrough,
+            firewall,
+            journal,
+            held_calls: HeldCalls::default(),
+            has_cluster,
+            serves_others: !interceptors.is_empty(),
+        }
     }
 
     /// Sets whether other hosts may call LND's `WalletUnlocker`.
@@ -113,12 +123,18 @@ impl Service {
         self
     }
 
+    /// Lets replicas start no more payments with the proxy's macaroon.
+    pub(super) fn close_cap(&self) {
+        self.passthrough.cap.iter().for_each(|cap| cap.close());
+    }
+
     /// Returns the gRPC routes for one listener.
     #[must_use]
     pub fn routes(&self, side: ListenerKind) -> Routes {
         let mut passthrough = self.passthrough.clone();
         passthrough.hides_cluster_settlements = self.has_cluster && side != ListenerKind::Cluster;
         passthrough.cap = passthrough.cap.filter(|_| side == ListenerKind::Cluster);
+        passthrough.held_calls = (side == ListenerKind::Cluster).then(|| self.held_calls.clone());
         let routes = passthrough::router(self.slot.clone(), (side, self.serves_others), passthrough);
         let journal = self.journal.clone().filter(|_| side == ListenerKind::Cluster);
         let routes = routes.merge(journal::routes(journal, self.slot.clone()));

@@ -19,14 +19,15 @@ use mux_raft::types::PaymentHash;
 use muxd_common::config::{FileChecker, Problem};
 use muxd_common::input::encoded;
 use muxd_common::macaroon::Macaroon;
-use muxd_front_node::{PaymentClient, TAG_RECORD};
+use muxd_front_node::{PROXY_STOPS, PaymentClient, TAG_RECORD};
 use prost::Message as _;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 use subtle::ConstantTimeEq as _;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 pub(super) const SEND_PAYMENT: &str = "/routerrpc.Router/SendPaymentV2";
@@ -39,6 +40,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 /// The interval at which the ledger is read from LND, and the shorter one while the cap is reached.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 const REFRESH_INTERVAL_AT_CAP: Duration = Duration::from_secs(1);
+
+/// How long a request waits for the end of payments whose fee limit only an earlier process knew.
+const ASSUMED_WAIT: Duration = Duration::from_secs(5);
 
 const PAGE_SIZE: u64 = 5_000;
 
@@ -93,6 +97,7 @@ pub(super) struct SpendingCap {
     config: SendingConfig,
     /// The ledger, and when it was last read from LND.
     ledger: Mutex<(Ledger, Option<Instant>)>,
+    is_closed: AtomicBool,
 }
 
 impl SpendingCap {
@@ -104,7 +109,12 @@ impl SpendingCap {
         for result in ["sent", "refused"] {
             metrics::counter!("mux_proxy_payments_total", "result" => result).increment(0);
         }
-        Self { config, ledger: Mutex::new((ledger, None)) }
+        Self { config, ledger: Mutex::new((ledger, None)), is_closed: AtomicBool::new(false) }
+    }
+
+    /// Admits no more payments, because the next process does not know this one's ledger.
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
     }
 
     /// Gives a replica's request the paying macaroon if it is within the cap, and returns its tag. Leaves a request with
@@ -151,6 +161,7 @@ impl SpendingCap {
         lnd: PaymentClient,
         expiry: &str,
     ) -> Result<Vec<u8>, String> {
+        let arrived_at = Instant::now();
         let message =
             SendPaymentRequest::decode(read_message(request).await?).map_err(|error| error.to_string())?;
         let claim = claim(&message)?;
@@ -162,16 +173,22 @@ impl SpendingCap {
         let (ledger, refreshed_at) = &mut *self.ledger.lock().await;
         // LND overwrites a failed payment, after which the ledger could not learn of the failure.
         earlier.iter().for_each(|(payment, _)| ledger.observe(payment));
-        let interval = if ledger.has_room(claim.cost_msat, now_s()) {
-            REFRESH_INTERVAL
-        } else {
-            REFRESH_INTERVAL_AT_CAP
-        };
-        if refreshed_at.is_none_or(|at| at.elapsed() >= interval) {
-            refresh(ledger, &lnd)
-                .await
-                .map_err(|status| format!("cannot list the payments: {}", status.message()))?;
-            *refreshed_at = Some(Instant::now());
+        loop {
+            let has_room = ledger.has_room(claim.cost_msat, now_s());
+            let interval = if has_room { REFRESH_INTERVAL } else { REFRESH_INTERVAL_AT_CAP };
+            if refreshed_at.is_none_or(|at| at.elapsed() >= interval) {
+                refresh(ledger, &lnd)
+                    .await
+                    .map_err(|status| format!("cannot list the payments: {}", status.message()))?;
+                *refreshed_at = Some(Instant::now());
+            }
+            if arrived_at.elapsed() >= ASSUMED_WAIT || !ledger.may_get_room(claim.cost_msat, now_s()) {
+                break;
+            }
+            sleep(REFRESH_INTERVAL_AT_CAP).await;
+        }
+        if self.is_closed.load(Ordering::SeqCst) {
+            return Err(PROXY_STOPS.into());
         }
         ledger.charge(&claim.tag, claim.cost_msat, now_s())?;
         // Encode the request again, so that LND sees only the fields that were checked.

@@ -124,12 +124,25 @@ async fn serve(args: &ProxyArgs) -> Result<(), StartError> {
     }
     // A standby that has taken over runs outside any service manager (an orphan), unless systemd adopts it.
     let is_orphan = parent.is_some() && std::env::var_os("NOTIFY_SOCKET").is_none();
-    tokio::select! {
-        signal = &mut signal => tracing::info!(signal, "stopping"),
-        () = run_until_reloaded(&proxy, &metrics, &mut hangup) => {}
-        () = supervise(&proxy, args.standby, is_orphan) => tracing::info!("stopping, because the service manager started a new proxy that takes over from this one"),
+    let has_successor = tokio::select! {
+        signal = &mut signal => {
+            tracing::info!(signal, "stopping");
+            false
+        }
+        () = run_until_reloaded(&proxy, &metrics, &mut hangup) => true,
+        () = supervise(&proxy, args.standby, is_orphan) => {
+            tracing::info!("stopping, because the service manager started a new proxy that takes over from this one");
+            true
+        }
+    };
+    if has_successor {
+        tokio::select! {
+            () = proxy.stop_after_handover() => {}
+            signal = &mut signal => tracing::info!(signal, "no longer waiting for outgoing payments"),
+        }
+    } else {
+        proxy.stop().await;
     }
-    proxy.stop().await;
     Ok(())
 }
 

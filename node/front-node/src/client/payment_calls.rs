@@ -1,6 +1,7 @@
 //! LND's calls for outgoing payments. Each takes its own macaroon, because the link's macaroon cannot pay.
 
 use super::{ANSWER_BYTES_MAX, LndClient};
+use futures::stream;
 use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, ListPaymentsResponse, Payment};
 use mux_proto::lndapi::routerrpc::router_client::RouterClient;
 use mux_proto::lndapi::routerrpc::{
@@ -9,6 +10,9 @@ use mux_proto::lndapi::routerrpc::{
 use mux_raft::network::PeerChannel;
 use mux_raft::types::PaymentHash;
 use muxd_common::macaroon::Macaroon;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 use tonic::client::Grpc;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -17,6 +21,12 @@ use tonic_prost::ProstCodec;
 
 /// The custom record type under which LND stores an attempt's tag. It is odd, so the first peer ignores the record.
 pub const TAG_RECORD: u64 = 0x6d75_7801;
+
+/// The response header with which a proxy says that it keeps a `SendPaymentV2` call open without its caller.
+pub const HOLDS_CALL: &str = "mux-proxy-holds-call";
+
+/// Why a proxy that stops refuses a payment. Its successor may accept it.
+pub const PROXY_STOPS: &str = "this proxy process is stopping";
 
 /// A client for one node's outgoing payments. It never repeats a call, and has no timeouts of its own.
 #[derive(Clone)]
@@ -52,9 +62,27 @@ impl PaymentClient {
         request: SendPaymentRequest,
         deadline: Duration,
     ) -> Result<Streaming<Payment>, Status> {
-        let mut request = self.authorized(request)?;
+        let response = self.try_send(request, deadline).await?;
+        response.map(Response::into_inner).ok_or_else(|| Status::unavailable("the connection is closed"))
+    }
+
+    /// Calls `SendPaymentV2` like [`Self::send`], and also returns the headers, which may have [`HOLDS_CALL`]. Returns
+    /// `None` if the connection failed before it took the request, which then never reaches LND.
+    pub async fn try_send(
+        &self,
+        request: SendPaymentRequest,
+        deadline: Duration,
+    ) -> Result<Option<Response<Streaming<Payment>>>, Status> {
+        let unsent = Arc::new(Mutex::new(Some(request)));
+        let source = Arc::clone(&unsent);
+        let mut request = self.authorized(stream::poll_fn(move |_| Poll::Ready(source.lock().take())))?;
         request.set_timeout(deadline);
-        self.router().send_payment_v2(request).await.map(Response::into_inner)
+        let path = http::uri::PathAndQuery::from_static("/routerrpc.Router/SendPaymentV2");
+        let call = async { self.grpc().await?.streaming(request, path, ProstCodec::default()).await };
+        match call.await {
+            Err(status) if !is_refusal(&status) && unsent.lock().take().is_some() => Ok(None),
+            response => response.map(Some),
+        }
     }
 
     /// Calls `TrackPaymentV2`. Returns the current record and the later updates, or `None` if LND has no record.
@@ -75,8 +103,7 @@ impl PaymentClient {
 
     /// Calls `ListPayments`.
     pub async fn list(&self, request: ListPaymentsRequest) -> Result<ListPaymentsResponse, Status> {
-        let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
-        grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        let mut grpc = self.grpc().await?;
         let path = http::uri::PathAndQuery::from_static("/lnrpc.Lightning/ListPayments");
         grpc.unary(self.authorized(request)?, path, ProstCodec::default()).await.map(Response::into_inner)
     }
@@ -84,6 +111,12 @@ impl PaymentClient {
     /// Calls `EstimateRouteFee`.
     pub async fn estimate(&self, request: RouteFeeRequest) -> Result<RouteFeeResponse, Status> {
         self.router().estimate_route_fee(self.authorized(request)?).await.map(Response::into_inner)
+    }
+
+    async fn grpc(&self) -> Result<Grpc<PeerChannel>, Status> {
+        let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
+        grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        Ok(grpc)
     }
 
     fn router(&self) -> RouterClient<PeerChannel> {
@@ -108,4 +141,34 @@ pub fn is_refusal(status: &Status) -> bool {
     use tonic::Code::{AlreadyExists, InvalidArgument, PermissionDenied, Unknown};
     matches!(status.code(), Unknown | AlreadyExists | InvalidArgument | PermissionDenied)
         && std::error::Error::source(status).is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::BodyExt as _;
+    use mux_raft::network::ChannelError;
+    use tonic::body::Body;
+
+    /// Sends over a connection that fails, before or after it has read the request.
+    async fn send(reads: bool) -> Result<bool, Status> {
+        let fail = move |request: http::Request<Body>| async move {
+            if reads {
+                request.into_body().frame().await.unwrap().unwrap();
+            }
+            Err(ChannelError::new(Status::cancelled("the connection closed")))
+        };
+        let macaroon = Macaroon::new(&[1; 32], "lnd", Vec::new());
+        let client = PaymentClient::new(PeerChannel::new(tower::service_fn(fail)), macaroon);
+        client
+            .try_send(SendPaymentRequest::default(), Duration::from_secs(1))
+            .await
+            .map(|sent| sent.is_some())
+    }
+
+    #[tokio::test]
+    async fn a_request_is_unsent_only_if_the_connection_never_read_it() {
+        assert!(!send(false).await.unwrap());
+        assert_eq!(send(true).await.unwrap_err().code(), tonic::Code::Cancelled);
+    }
 }

@@ -14,6 +14,8 @@ const REQUESTS_MAX: usize = 500_000;
 struct Charge {
     started_s: u64,
     msat: u64,
+    /// Whether `msat` is the limit per payment, because an earlier process sent the request and it is in flight.
+    is_assumed: bool,
 }
 
 /// The cluster's payments of the last day, by tag.
@@ -34,14 +36,16 @@ impl Ledger {
         let value_msat = payment.value_msat.unsigned_abs();
         let created_s = payment.creation_time_ns.unsigned_abs().div_ceil(1_000_000_000);
         // LND does not report the fee limit of a payment in flight.
-        let charge = self
-            .charges
-            .entry(tag.to_vec())
-            .or_insert_with(|| Charge { started_s: created_s, msat: self.payment_max_msat.max(value_msat) });
+        let charge = self.charges.entry(tag.to_vec()).or_insert_with(|| Charge {
+            started_s: created_s,
+            msat: self.payment_max_msat.max(value_msat),
+            is_assumed: true,
+        });
         // A replica can reuse a tag that the ledger has forgotten. The old record must not release the new charge.
         if created_s.saturating_add(DAY_S / 2) < charge.started_s {
             return;
         }
+        charge.is_assumed &= !matches!(payment.status(), PaymentStatus::Succeeded | PaymentStatus::Failed);
         match payment.status() {
             PaymentStatus::Succeeded if let Some(cost_msat) = cost_msat(payment) => charge.msat = cost_msat,
             PaymentStatus::Failed => charge.msat = 0,
@@ -59,6 +63,14 @@ impl Ledger {
     pub(super) fn has_room(&mut self, msat: u64, now_s: u64) -> bool {
         self.charges.retain(|_, charge| charge.started_s.saturating_add(DAY_S) >= now_s);
         self.charges.values().map(|charge| charge.msat).fold(msat, u64::saturating_add) <= self.day_max_msat
+    }
+
+    /// Returns whether only assumed charges leave no room for a request.
+    pub(super) fn may_get_room(&mut self, msat: u64, now_s: u64) -> bool {
+        !self.has_room(msat, now_s) && {
+            let known = self.charges.values().filter(|charge| !charge.is_assumed);
+            known.map(|charge| charge.msat).fold(msat, u64::saturating_add) <= self.day_max_msat
+        }
     }
 
     /// Charges a request, or explains why it is not allowed.
@@ -79,7 +91,7 @@ impl Ledger {
         if self.charges.contains_key(tag) {
             return Err("its tag was used before".into());
         }
-        self.charges.insert(tag.to_vec(), Charge { started_s: now_s, msat });
+        self.charges.insert(tag.to_vec(), Charge { started_s: now_s, msat, is_assumed: false });
         Ok(())
     }
 }

@@ -123,3 +123,13 @@ fn an_old_failure_with_the_same_tag_releases_nothing() {
     ledger.observe(&record(1, PaymentStatus::Failed, 5, 0));
     assert!(!ledger.has_room(401, later_s));
 }
+
+#[test]
+fn after_a_reload_a_request_may_wait_for_the_payments_of_the_earlier_process() {
+    let mut ledger = Ledger::new(600, 1_000);
+    ledger.observe(&record(1, PaymentStatus::InFlight, 10, 0));
+    assert!(!ledger.may_get_room(400, NOW_S) && ledger.may_get_room(500, NOW_S));
+    ledger.observe(&record(1, PaymentStatus::Succeeded, 10, 1));
+    ledger.charge(&[2], 500, NOW_S).unwrap();
+    assert!(!ledger.has_room(500, NOW_S) && !ledger.may_get_room(500, NOW_S));
+}
