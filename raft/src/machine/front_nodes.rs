@@ -98,6 +98,7 @@ impl State {
             tip.synced = false;
         }
         self.extended.front_nodes.insert(node, FrontNodeExtra { mode: FrontNodeMode::Removed, access: None });
+        self.exclusive_nodes.remove(&node);
         step.nodes.insert(node);
         if self.feature_level() >= level::REMOVAL_FAILS_SETS {
             self.fail_sets_at_removed(step);

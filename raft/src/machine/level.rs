@@ -83,6 +83,9 @@ pub const PARTS: u16 = 11;
 /// The feature level from which a restore recovers payments from the journals: see [`super::recovery`].
 pub const RECOVERY: u16 = 12;
 
+/// Adds the paying nodes through which only the cluster pays.
+pub const EXCLUSIVE_NODES: u16 = 12;
+
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {
@@ -139,7 +142,7 @@ impl Command {
             Self::SetSettledAtDecision { .. } => COMMITMENTS,
             Self::VerifyChannels { .. } => VERIFIED_CHANNELS,
             Self::SetChannelSlots { .. } | Self::ChangeFirewall { .. } => JAMMING,
-            Self::Sending(_) => SENDING,
+            Self::Sending(command) => command.level(),
             Self::OfferHtlcsWithRecords { .. } => PARTS,
             Self::Recovery(_) => RECOVERY,
         }

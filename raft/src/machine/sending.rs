@@ -6,9 +6,11 @@
 //!
 //! * `model`: the records. `command`: the commands.
 //! * `payments`: the life of a payment. `budgets`: the limits. `restore`: the reconciliation after a restore.
+//! * `exclusive`: the nodes through which only the cluster pays.
 
 mod budgets;
 mod command;
+mod exclusive;
 mod model;
 mod payments;
 mod restore;
@@ -101,6 +103,8 @@ impl State {
             }
             SendingCommand::Adopt { payment, node } => self.adopt_payment(payment, *node),
             SendingCommand::Reconcile => self.reconcile_payments(),
+            SendingCommand::AdoptForeign { payment, node } => self.adopt_foreign_payment(payment, *node),
+            SendingCommand::SetExclusive { node, is_exclusive } => self.set_exclusive(*node, *is_exclusive),
         }
     }
 }

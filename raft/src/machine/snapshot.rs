@@ -97,6 +97,7 @@ impl State {
             (self.sending.is_empty(), encode(&self.sending)),
             (self.parts.is_empty(), encode(&self.parts)),
             (self.recovery.is_empty(), encode(&self.recovery)),
+            (self.exclusive_nodes.is_empty(), encode(&self.exclusive_nodes)),
         ];
         let empty = sections.iter().rev().take_while(|(is_empty, _)| *is_empty).count();
         for (_, section) in sections.iter().rev().skip(empty).rev() {
@@ -124,6 +125,7 @@ impl State {
             sending: self.sending.clone(),
             parts: self.parts.clone(),
             recovery: self.recovery.clone(),
+            exclusive_nodes: self.exclusive_nodes.clone(),
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }
@@ -192,6 +194,7 @@ impl State {
             sending: later.decode(level::SENDING)?,
             parts: later.decode(level::PARTS)?,
             recovery: later.decode(level::RECOVERY)?,
+            exclusive_nodes: later.decode(level::EXCLUSIVE_NODES)?,
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         };

@@ -73,6 +73,8 @@ pub struct State {
     pub(super) parts: BTreeMap<PaymentHash, Vec<Part>>,
     /// The restores that led to this state, from feature level 12 on.
     pub(super) recovery: Recovery,
+    /// The front nodes through which only the cluster pays, from feature level 12 on.
+    pub(super) exclusive_nodes: BTreeSet<NodePubkey>,
     pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,

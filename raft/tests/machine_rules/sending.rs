@@ -250,3 +250,32 @@ fn a_restored_cluster_neither_starts_nor_fails_a_payment_until_it_is_reconciled(
     restore(&mut world);
     assert!(world.state.needs_payment_reconciliation(), "each restore needs its own");
 }
+
+#[test]
+fn a_node_is_exclusive_from_level_12_and_adoption_replaces_only_a_failure() {
+    let declare = |is_exclusive| SendingCommand::SetExclusive { node: node(1), is_exclusive };
+    let adopt = |invoice| SendingCommand::AdoptForeign { payment: new(invoice, 9, 1_000), node: node(2) };
+    assert_eq!([declare(true), adopt(1)].map(|command| Command::Sending(Box::new(command)).level()), [12; 2]);
+    let mut world = MachineHarness::new(2).at_level(level::EXCLUSIVE_NODES);
+    world.sending(budget(SHOP, "shop"));
+    (1..=3).for_each(|invoice| world.sending(start(invoice, 1, 1_000, 0)));
+    world.sending(end(1, 1, no_route(), None));
+    world.sending(end(2, 1, paid(2), None));
+    (1..=4).for_each(|invoice| world.sending(adopt(invoice)));
+    assert_eq!(
+        [1, 2, 3, 4].map(|invoice| world.open_tag(invoice)),
+        [Some(tag(9)), None, Some(tag(1)), Some(tag(9))]
+    );
+
+    assert!(!world.try_sending(SendingCommand::SetExclusive { node: node(7), is_exclusive: true }));
+    world.sending(declare(true));
+    assert!(State::decode_snapshot(&world.state.encode_snapshot()).unwrap().is_exclusive(&node(1)));
+    world.sending(declare(false));
+    assert!(!world.state.is_exclusive(&node(1)));
+    world.sending(declare(true));
+    world.run(Command::RemoveFrontNode { node: node(1), force: true });
+    assert!(world.state.front_node(&node(1)).is_some(), "it has a payment in flight");
+    world.sending(end(3, 1, no_route(), None));
+    world.run(Command::RemoveFrontNode { node: node(1), force: true });
+    assert!(!world.state.is_exclusive(&node(1)));
+}

@@ -2,6 +2,7 @@
 
 use super::budgets::BudgetLimits;
 use super::model::{AttemptRequest, AttemptTag, Failure, Outcome, PaymentOrder};
+use crate::machine::level;
 use crate::types::{Msat, NodePubkey, PaymentHash};
 use serde::{Deserialize, Serialize};
 
@@ -93,18 +94,45 @@ pub enum SendingCommand {
     },
     /// Allows sending again after a restore, once the payments of all paying nodes are adopted.
     Reconcile,
+    /// Records a payment that another client of a front node sent, unless the hash is paid or in flight. It is in
+    /// flight until a replica has tracked it. Requires feature level 12.
+    AdoptForeign {
+        /// The payment.
+        payment: NewPayment,
+        /// The front node that has the record.
+        node: NodePubkey,
+    },
+    /// Declares whether only the cluster pays through a front node. Its earlier payments must be adopted first.
+    /// Requires feature level 12.
+    SetExclusive {
+        /// The front node.
+        node: NodePubkey,
+        /// Whether lookups may skip the node.
+        is_exclusive: bool,
+    },
 }
 
 impl SendingCommand {
     /// Returns the hash whose archived payment the command must know.
     pub(in crate::machine) fn archived_hash(&self) -> Option<&PaymentHash> {
         match self {
-            Self::Start { payment, .. } | Self::Adopt { payment, .. } => Some(&payment.hash),
+            Self::Start { payment, .. }
+            | Self::Adopt { payment, .. }
+            | Self::AdoptForeign { payment, .. } => Some(&payment.hash),
             Self::SetBudget { .. }
             | Self::NoteSeen { .. }
             | Self::EndAttempt { .. }
             | Self::Resolve { .. }
+            | Self::SetExclusive { .. }
             | Self::Reconcile => None,
+        }
+    }
+
+    /// Returns the feature level that introduced the command.
+    pub(in crate::machine) const fn level(&self) -> u16 {
+        match self {
+            Self::AdoptForeign { .. } | Self::SetExclusive { .. } => level::EXCLUSIVE_NODES,
+            _ => level::SENDING,
         }
     }
 }

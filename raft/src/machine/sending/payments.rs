@@ -19,7 +19,7 @@ pub const ATTEMPTS_MAX: usize = 16;
 /// The maximum number of payments in flight.
 pub const IN_FLIGHT_MAX: usize = 2_000;
 
-const NOT_RECONCILED: &str = "sending is off until the restored cluster is reconciled";
+pub(super) const NOT_RECONCILED: &str = "sending is off until the restored cluster is reconciled";
 
 impl State {
     /// Returns the number of open attempts at a front node.

@@ -49,6 +49,8 @@ impl State {
     pub(super) fn reconcile_payments(&mut self) -> Reply {
         if self.needs_payment_reconciliation() {
             self.sending.reconciled = self.restored().map(|restored| restored.at);
+            // An operator may have withdrawn a declaration after the backup.
+            self.exclusive_nodes.clear();
             // The original cluster may have reported these payments as failed, so none may get another attempt.
             self.sending.in_flight.values_mut().for_each(|payment| payment.make_mut().retry_until_ms = 0);
         }

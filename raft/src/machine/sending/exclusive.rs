@@ -1,0 +1,50 @@
+//! The front nodes through which only the cluster pays, from feature level 12 on.
+//!
+//! The cluster has a record of every hash that such a node has paid, so a lookup does not need the node.
+
+use super::command::NewPayment;
+use super::model::{AttemptRequest, OutgoingPayment};
+use super::payments::NOT_RECONCILED;
+use crate::machine::reply::{Reply, invalid};
+use crate::machine::state::State;
+use crate::types::NodePubkey;
+
+impl State {
+    /// Returns whether an operator has declared that only the cluster pays through this front node.
+    #[must_use]
+    pub fn is_exclusive(&self, node: &NodePubkey) -> bool {
+        self.exclusive_nodes.contains(node)
+    }
+
+    pub(super) fn set_exclusive(&mut self, node: NodePubkey, is_exclusive: bool) -> Reply {
+        if !is_exclusive {
+            self.exclusive_nodes.remove(&node);
+        } else if let Some(refusal) = self.refuse_adoption(&node) {
+            return refusal;
+        } else {
+            self.exclusive_nodes.insert(node);
+        }
+        Reply::Done
+    }
+
+    pub(super) fn adopt_foreign_payment(&mut self, new: &NewPayment, node: NodePubkey) -> Reply {
+        if let Some(refusal) = self.refuse_adoption(&node) {
+            return refusal;
+        }
+        let latest = self.payment_in_flight(&new.hash).or(self.recalled.payment.as_ref());
+        if latest.is_none_or(OutgoingPayment::has_failed) {
+            let payment = self.new_payment(new);
+            // No request is sent, so there is no fence to wait for.
+            let request = AttemptRequest { node, tag: new.id, expires_at_ms: 0, timeout_s: 0, fence_ms: 0 };
+            self.open_attempt(payment, request);
+        }
+        Reply::Done
+    }
+
+    fn refuse_adoption(&self, node: &NodePubkey) -> Option<Reply> {
+        if self.needs_payment_reconciliation() {
+            return Some(invalid(NOT_RECONCILED));
+        }
+        self.front_node(node).is_none().then(|| invalid(format!("front node {node} is not in the cluster")))
+    }
+}
