@@ -261,6 +261,7 @@ impl Core {
                 TimerEvent::NextPhase => self.next_phase(),
                 TimerEvent::CatchUp => self.catch_up(),
                 TimerEvent::HealthCheck => self.check_health(),
+                TimerEvent::LifecycleDue(hash) => self.start_lifecycle(hash),
                 TimerEvent::RouteFound(hash) => self.send_payment_htlc(hash),
                 TimerEvent::PaymentHtlcDue(hash) => self.resolve_payment_htlc(hash),
             }

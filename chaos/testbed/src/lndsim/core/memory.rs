@@ -70,6 +70,8 @@ pub(super) enum TimerEvent {
     CatchUp,
     /// The health check of the chain backend times out.
     HealthCheck,
+    /// An outgoing payment that has only its record may start.
+    LifecycleDue(PaymentHash),
     /// The search for an outgoing payment's next route ends.
     RouteFound(PaymentHash),
     /// The network settles or fails an outgoing payment's HTLC.

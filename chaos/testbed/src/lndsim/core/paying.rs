@@ -19,6 +19,10 @@ use mux_raft::types::PaymentHash;
 
 /// The timeout of a request whose `timeout_seconds` is 0.
 const DEFAULT_TIMEOUT_MS: u64 = 60_000;
+/// The time from a payment's record to the first read of its lifecycle, on the SQL store.
+const SQL_READ_MS: u64 = 10;
+/// The interval at which a payment checks whether a stalled chain backend has returned.
+const BACKEND_POLL_MS: u64 = 100;
 /// The number of blocks until an outgoing HTLC expires.
 pub(super) const ROUTE_CLTV: u32 = 123;
 
@@ -64,12 +68,26 @@ impl Core {
             until_ms: self.now_ms.saturating_add(timeout_ms).min(deadline_ms),
             is_canceled: request.cancelable && send.caller_is_gone,
         };
-        // The SQL store refuses the lifecycle's first read if the context is done, and the lifecycle exits.
-        if !(self.db.settings.paying.sql_store && self.stop_reason(&session).is_some()) {
-            self.mem.sessions.insert(hash, session);
-            self.schedule_route(hash);
+        self.mem.sessions.insert(hash, session);
+        if self.db.settings.paying.sql_store {
+            self.mem.schedule(self.now_ms.saturating_add(SQL_READ_MS), TimerEvent::LifecycleDue(hash));
+        } else {
+            self.start_lifecycle(hash);
         }
         Ok(Reply::Paying(hash, index))
+    }
+
+    /// Starts a payment once the chain backend reports the best block (routing/router.go).
+    pub(super) fn start_lifecycle(&mut self, hash: PaymentHash) {
+        let Some(session) = self.mem.sessions.get(&hash) else { return };
+        if self.db.chain.backend_stopped {
+            self.mem.schedule(self.now_ms.saturating_add(BACKEND_POLL_MS), TimerEvent::LifecycleDue(hash));
+        } else if self.db.settings.paying.sql_store && self.stop_reason(session).is_some() {
+            // The SQL store refuses the lifecycle's first read if the context is done, and the lifecycle exits.
+            self.mem.sessions.remove(&hash);
+        } else {
+            self.schedule_route(hash);
+        }
     }
 
     /// Handles the departure of the caller of a cancelable payment.

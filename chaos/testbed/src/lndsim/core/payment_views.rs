@@ -59,9 +59,12 @@ impl Core {
         let size = if size == 0 { DEFAULT_PAGE } else { size }.min(page.len());
         let page = if request.reversed { &page[page.len() - size..] } else { &page[..size] };
         let mut payments: Vec<_> = page.iter().map(|payment| self.payment_message(payment)).collect();
-        if request.omit_hops {
-            let htlcs = payments.iter_mut().flat_map(|payment| &mut payment.htlcs);
-            htlcs.flat_map(|htlc| &mut htlc.route).for_each(|route| route.hops.clear());
+        for payment in payments.iter_mut().filter(|_| request.omit_hops) {
+            payment.htlcs.iter_mut().flat_map(|htlc| &mut htlc.route).for_each(|route| route.hops.clear());
+            // The SQL store does not load the hops, from which LND computes the fee.
+            if self.db.settings.paying.sql_store {
+                (payment.fee, payment.fee_sat, payment.fee_msat) = (0, 0, 0);
+            }
         }
         Ok(lnrpc::ListPaymentsResponse {
             payments,
