@@ -546,6 +546,21 @@ tests:
               runbook_url: deploy/runbooks/MuxPaymentInDoubt.md
       - {eval_time: 9m, alertname: MuxPaymentInDoubt}
 
+  - name: a paying node without its chain backend fires after a minute, until the backend responds
+    interval: 15s
+    input_series:
+      - {series: 'mux_outgoing_stalled_nodes{job="mux",instance="mux-0"}', values: '0x4 1x1 0x12 1x12 0x8'}
+    alert_rule_test:
+      - {eval_time: 90s, alertname: MuxNodeCannotPay}
+      - eval_time: 7m
+        alertname: MuxNodeCannotPay
+        exp_alerts:
+          - exp_labels: {job: mux, severity: warning}
+            exp_annotations:
+              summary: "mux: paying nodes whose chain backend does not respond: 1"
+              runbook_url: deploy/runbooks/MuxNodeCannotPay.md
+      - {eval_time: 9m, alertname: MuxNodeCannotPay}
+
   - name: an outgoing payment fires after an hour in flight, until it ends
     interval: 1m
     input_series:

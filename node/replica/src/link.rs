@@ -39,7 +39,7 @@ mod view;
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
 pub(crate) use journal::{JournalView, LOST_CLUSTER_REMEDY, gap_cause, gap_matters, is_late_bootstrap};
 pub use links::Links;
-pub(crate) use reach::Reach;
+pub(crate) use reach::{ListedChannel, Reach};
 pub(crate) use refusals::RefusalCause;
 pub use status::{ChannelSums, LinkPhase, LinkStatus};
 pub(crate) use targets::{from_log, wanted};

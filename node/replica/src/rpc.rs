@@ -162,6 +162,7 @@ pub(crate) const RPCS: &[Rpc] = &[
     budget_admin("/mux.v1.SendingService/BakeSpendingMacaroon"),
     budget_admin("/mux.v1.SendingService/ResolvePayment"),
     budget_admin("/mux.v1.SendingService/ReconcilePayments"),
+    budget_admin("/mux.v1.PayingNodeService/SetExclusive"),
 ];
 
 /// The protobuf packages of LND's services, including those that a replica does not serve.

@@ -6,19 +6,26 @@
 //! * `core`: the pure rules. `records`: conversions from and to LND's messages.
 //! * `nodes`: the paying nodes and their macaroons. `guard`: keeps those macaroons away from other connections.
 //! * `start`: starts a payment. `attempt`: sends and tracks one attempt. `watch`: takes over attempts and reports
-//!   doubts. `reconcile`: adopts the payments that a backup lacks.
+//!   doubts. `reconcile`: adopts the payments that a backup lacks, and `exclusive` those of other clients.
+//! * `survey` and `quotes`: what the choice of a node needs. `progress`: the HTLCs in flight. `draining`: the shutdown.
 
 mod attempt;
 mod core;
+mod draining;
+mod exclusive;
 mod guard;
 mod nodes;
+mod progress;
+mod quotes;
 mod reconcile;
 pub(crate) mod records;
 mod start;
+mod survey;
 mod watch;
 
 pub(crate) use guard::GuardedNet;
-pub(crate) use nodes::{NodeRecord, PayingNodes};
+pub(crate) use nodes::{NodeRecord, PayingNodes, largest_payment_msat};
+pub(crate) use quotes::Destination;
 pub(crate) use start::{Order, START_WITHIN, Started};
 
 use crate::NodeWiring;
@@ -58,6 +65,7 @@ pub(crate) struct Sender {
     /// Unset if sending is off on this replica.
     nodes: OnceLock<PayingNodes>,
     watches: Mutex<watch::Watches>,
+    permits: draining::SendPermits,
 }
 
 impl Sender {
@@ -66,7 +74,14 @@ impl Sender {
         wiring: NodeWiring,
         stop: CancellationToken,
     ) -> Arc<Self> {
-        Arc::new(Self { consensus, wiring, stop, nodes: OnceLock::new(), watches: Mutex::default() })
+        Arc::new(Self {
+            consensus,
+            wiring,
+            stop,
+            nodes: OnceLock::new(),
+            watches: Mutex::default(),
+            permits: Default::default(),
+        })
     }
 
     /// Turns sending on. Only the first call has an effect.

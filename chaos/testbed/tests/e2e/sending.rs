@@ -7,7 +7,7 @@ use mux_proto::{
         lnrpc::{Payment, payment::PaymentStatus},
         routerrpc::{SendPaymentRequest, TrackPaymentRequest},
     },
-    lndsim::v1::SetPayingRequest,
+    lndsim::v1::{SetPayingRequest, StopChainBackendRequest},
     mux::v1::{
         BakeSpendingMacaroonRequest, BudgetLimits, GetSendingStatusRequest, ReconcilePaymentsRequest,
         SetBudgetRequest,
@@ -15,7 +15,7 @@ use mux_proto::{
 };
 use mux_testbed::{
     cluster::{ClusterOptions, ReplicaClient, until},
-    lndsim::payee::{DEFAULT_FEE_MSAT, ForeignInvoice, RouteResult},
+    lndsim::payee::{DEFAULT_FEE_MSAT, ForeignInvoice, PayeeBehavior, RouteResult},
 };
 use muxd::macaroon::Standard;
 use std::{ops::Deref, path::PathBuf};
@@ -95,8 +95,13 @@ impl SendingCluster {
 }
 
 async fn begin(mut client: ReplicaClient, invoice: &ForeignInvoice) -> Result<Streaming<Payment>, Status> {
-    let request =
-        SendPaymentRequest { payment_request: invoice.encode(), fee_limit_sat: 5, ..Default::default() };
+    // As RoboSats sets `amp`, and as applications ask for no fee limit.
+    let request = SendPaymentRequest {
+        payment_request: invoice.encode(),
+        fee_limit_sat: i64::MAX,
+        amp: true,
+        ..Default::default()
+    };
     Ok(client.router.send_payment_v2(request).await?.into_inner())
 }
 
@@ -198,6 +203,79 @@ async fn the_payments_of_a_killed_replica_end_at_another_one() {
         assert_paid(&world.wait_final(1, invoice).await, invoice);
         assert_eq!(world.payers_of(invoice).await.len(), 1);
     }
+}
+
+impl SendingCluster {
+    /// Starts a payment that needs three HTLCs, one after the other, and returns once the first one is reported.
+    async fn begin_slow_payment(&self, at: usize) -> ForeignInvoice {
+        let behavior = PayeeBehavior { failing_routes: 2, hold_ms: 600, ..PayeeBehavior::default() };
+        let invoice = ForeignInvoice { behavior, ..ForeignInvoice::fresh(AMOUNT_MSAT) };
+        let mut updates = begin(self.spender(at), &invoice).await.unwrap();
+        while updates.message().await.unwrap().unwrap().htlcs.is_empty() {}
+        invoice
+    }
+
+    async fn assert_paid_by_one_attempt(&self, at: usize, invoice: &ForeignInvoice) {
+        assert_paid(&self.wait_final(at, invoice).await, invoice);
+        let shown = self.json(at, &["payment", "show", &invoice.hash().to_string()]).await;
+        assert_eq!(shown["attempts"].as_array().unwrap().len(), 1, "{shown}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_keeps_a_payment_going_through_its_own_reload_and_the_death_of_the_sender() {
+    let mut world = SendingCluster::start(|options| (options.lnds, options.lnd_proxies) = (1, true)).await;
+    let invoice = world.begin_slow_payment(0).await;
+    world.world.cluster.lnds[ALICE].proxy.as_mut().unwrap().hand_over(SOON).await.unwrap();
+    world.assert_paid_by_one_attempt(0, &invoice).await;
+
+    let invoice = world.begin_slow_payment(0).await;
+    world.world.cluster.replicas[0].process.kill().await.unwrap();
+    world.assert_paid_by_one_attempt(1, &invoice).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_proxy_a_shutdown_waits_for_its_payments() {
+    let mut world = SendingCluster::start(|options| options.lnds = 1).await;
+    let invoice = world.begin_slow_payment(0).await;
+    assert!(world.world.cluster.replicas[0].process.terminate(SOON).await.unwrap().success());
+    world.assert_paid_by_one_attempt(1, &invoice).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_a_stalled_chain_backend_gets_no_payment_and_is_reported() {
+    let world = SendingCluster::start(|options| options.replicas = 1).await;
+    for (stalled, payer) in [(BOB, "alice"), (ALICE, "bob")] {
+        for (at, lnd) in world.cluster.lnds.iter().enumerate() {
+            let request = StopChainBackendRequest { stop: at == stalled, ..Default::default() };
+            lnd.control().stop_chain_backend(request).await.unwrap();
+        }
+        let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
+        assert_paid(&send(world.spender(0), &invoice).await.unwrap(), &invoice);
+        assert_eq!(world.payers_of(&invoice).await, [payer]);
+    }
+    let is_reported = || async {
+        let alarms = world.json(0, &["status"]).await["sending_alarms"].to_string();
+        alarms.contains("alice gets no new outgoing payments, because its chain backend").then_some(())
+    };
+    until("the status names the cause", SOON, is_reported).await.unwrap();
+    let status = world.json(0, &["payment", "status"]).await;
+    let bob = status["nodes"].as_array().unwrap().iter().find(|node| node["alias"] == "bob").unwrap();
+    assert!(status["largest_payment_msat"] == bob["sendable_msat"] && bob["sendable_msat"] != 0, "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lookups_do_not_need_a_node_through_which_only_the_cluster_pays() {
+    let mut world = SendingCluster::start(|options| options.replicas = 1).await;
+    let admin = world.cluster.budget_admin_macaroon().unwrap();
+    let declare = ["--macaroon", admin.to_str().unwrap(), "payment", "exclusive", "alice"];
+    assert!(world.try_cli(0, &declare[2..]).await.err.contains("budget admin macaroon"));
+    world.cli(0, &declare).await;
+    world.world.cluster.lnds[ALICE].process.kill().await.unwrap();
+    let invoice = ForeignInvoice::fresh(AMOUNT_MSAT);
+    assert_eq!(track(world.spender(0), &invoice).await.unwrap_err().code(), Code::NotFound);
+    world.cli(0, &[&declare[..], &["--off"]].concat()).await;
+    assert_eq!(track(world.spender(0), &invoice).await.unwrap_err().code(), Code::Unavailable);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -73,6 +73,14 @@ groups:
           summary: "{{ $labels.job }}: outgoing payments in doubt: {{ $value }}"
           runbook_url: deploy/runbooks/MuxPaymentInDoubt.md
 
+      - alert: MuxNodeCannotPay
+        expr: max by (job, namespace) (mux_outgoing_stalled_nodes) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: paying nodes whose chain backend does not respond: {{ $value }}"
+          runbook_url: deploy/runbooks/MuxNodeCannotPay.md
+
       - alert: MuxPaymentStuck
         expr: max by (job, namespace) (mux_outgoing_oldest_in_flight_seconds) > 3600
         for: 5m

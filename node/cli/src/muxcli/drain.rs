@@ -7,8 +7,8 @@ use mux_proto::mux::v1::DrainRequest;
 use serde_json::json as value;
 use std::time::Duration;
 
-/// How long the replica may take to drain if `--timeout` is not set.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the replica may take to drain if `--timeout` is not set. It covers the longest attempt of a payment.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Extra time for the RPC, so that the response to a drain that times out still arrives.
 const RESERVE: Duration = Duration::from_secs(3);

@@ -30,6 +30,9 @@ pub(super) async fn payment(
         PaymentCommand::Show { hash } => history::show(&mut client, &hash, as_json).await?,
         PaymentCommand::Status => status::run(&mut client, as_json).await?,
         PaymentCommand::Resolve(args) => admin::resolve(&mut client, args, as_json).await?,
+        PaymentCommand::Exclusive { node, off } => {
+            admin::set_exclusive(&mut client, &node, !off, as_json).await?
+        }
         PaymentCommand::Reconcile { former_replicas_stopped } => {
             admin::reconcile(&client, former_replicas_stopped, as_json).await?
         }

@@ -15,6 +15,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
+const JOURNAL_ALARMS: &[&str] = &["MuxJournal", "MuxRestoreIncomplete"];
+const SENDING_ALARMS: &[&str] = &["MuxNodeCannotPay"];
+
 /// Default time that the front nodes have to become healthy.
 const FRONT_NODES_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -53,13 +56,10 @@ impl ClusterReport {
         }
     }
 
-    /// Returns the alarms about the receipt journals and the gaps of a restore.
-    fn journal_alarms(&self) -> Option<impl Iterator<Item = &Alarm>> {
+    /// Returns the alarms whose names start with one of these prefixes.
+    fn alarms(&self, prefixes: &[&str]) -> Option<impl Iterator<Item = &Alarm>> {
         let alarms = self.0.as_ref().ok()?.alarms.iter();
-        Some(
-            alarms
-                .filter(|alarm| alarm.name.starts_with("MuxJournal") || alarm.name == "MuxRestoreIncomplete"),
-        )
+        Some(alarms.filter(|alarm| prefixes.iter().any(|prefix| alarm.name.starts_with(prefix))))
     }
 
     fn alarms_text(&self) -> String {
@@ -67,12 +67,17 @@ impl ClusterReport {
             let level = if alarm.critical { "CRITICAL" } else { "ALARM" };
             format!("\n{level} {}: {}\n    -> {}\n", alarm.name, shown::line(&alarm.summary), alarm.remedy)
         };
-        self.journal_alarms().into_iter().flatten().map(entry).collect()
+        [JOURNAL_ALARMS, SENDING_ALARMS]
+            .into_iter()
+            .filter_map(|prefixes| self.alarms(prefixes))
+            .flatten()
+            .map(entry)
+            .collect()
     }
 
-    fn alarms_json(&self) -> Option<Vec<Value>> {
+    fn alarms_json(&self, prefixes: &[&str]) -> Option<Vec<Value>> {
         let entry = |Alarm { name, critical, summary, remedy }: &Alarm| value!({ "name": name, "critical": critical, "summary": summary, "remedy": remedy });
-        Some(self.journal_alarms()?.map(entry).collect())
+        Some(self.alarms(prefixes)?.map(entry).collect())
     }
 
     fn guarantees_json(&self) -> Option<Vec<Value>> {
@@ -275,7 +280,8 @@ fn to_json(status: &GetStatusResponse, report: &ClusterReport) -> Value {
         "members": status.members.iter().map(|member| member_json(member, report)).collect::<Vec<_>>(),
         "front_nodes": status.front_nodes.iter().map(node_json).collect::<Vec<_>>(),
         "disabled_guarantees": report.guarantees_json(),
-        "journal_alarms": report.alarms_json(),
+        "journal_alarms": report.alarms_json(JOURNAL_ALARMS),
+        "sending_alarms": report.alarms_json(SENDING_ALARMS),
         "restoration": status.restoration.as_ref().map(restoration_json),
     })
 }

@@ -66,7 +66,13 @@ function summary(status) {
     h(
       "div.columns",
       { key: "resources" },
-      status.nodes.length > 0 && card("Paying nodes", null, nodes(status.nodes)),
+      status.nodes.length > 0 &&
+        card(
+          "Paying nodes",
+          null,
+          nodes(status.nodes),
+          h("p", {}, `The largest payment that can be sent is about ${sat(status.largest_payment_msat)}.`),
+        ),
       card("Budgets", null, budgets(status.budgets)),
     ),
   );
@@ -93,8 +99,8 @@ function obstacle(status) {
     return verdict("warn", "Sending is off", "This replica's configuration has no ", code("[[paying_nodes]]"), ".");
   }
   return (
-    !status.nodes.some((node) => node.connected && !node.disabled) &&
-    verdict("bad", "No paying node is available", "New payments fail until a node is connected and enabled.")
+    !status.nodes.some((node) => node.connected && !node.disabled && !node.problem) &&
+    verdict("bad", "No paying node is available", "New payments fail until a node is connected, enabled and healthy.")
   );
 }
 
@@ -129,9 +135,11 @@ function nodes(all) {
       ? badge("bad", "Offline")
       : node.disabled
         ? badge("plain", "Disabled")
-        : node.last_error
-          ? badge("warn", "Failing")
-          : badge("good", "Ready");
+        : node.problem
+          ? badge("bad", "Stalled")
+          : node.last_error
+            ? badge("warn", "Failing")
+            : badge("good", "Ready");
     return h(
       "tr",
       { key: node.pub_key },
@@ -142,8 +150,10 @@ function nodes(all) {
     );
   });
   const errors = all
-    .filter((node) => node.last_error)
-    .map((node) => h("p.bad-text", { key: node.pub_key }, foreign(node.alias), ": ", foreign(node.last_error)));
+    .filter((node) => node.problem || node.last_error)
+    .map((node) =>
+      h("p.bad-text", { key: node.pub_key }, foreign(node.alias), ": ", foreign(node.problem || node.last_error)),
+    );
   const headers = ["Node", "State", "Outbound#", h("th.number.wide", { scope: "col" }, "In flight")];
   return [table("Liquidity of the paying nodes", headers, rows), errors];
 }

@@ -26,7 +26,7 @@ use mux_proto::mux::v1::console_service_server::ConsoleService;
 use mux_proto::mux::v1::*;
 use mux_raft::types::PaymentHash;
 use muxd_common::input::identifier::parse_identifier;
-use muxd_common::input::payment_request::parse_payment_request;
+use muxd_common::input::payment_request::parse_foreign_invoice;
 use muxd_console::token::Purpose;
 use qrcode::{Color, EcLevel, QrCode};
 use std::sync::Arc;
@@ -136,9 +136,9 @@ fn qr_rows(payment_request: &str) -> Result<Vec<String>, String> {
 }
 
 fn hash_in(text: &str) -> Result<Vec<u8>, String> {
-    match (parse_identifier::<PaymentHash>(text), parse_payment_request(text)) {
+    match (parse_identifier::<PaymentHash>(text), parse_foreign_invoice(text)) {
         (Ok(hash), _) => Ok(hash.0.to_vec()),
-        (_, Ok(invoice)) => Ok(invoice.payment_hash()[..].to_vec()),
+        (_, Ok(invoice)) => Ok(invoice.hash.0.to_vec()),
         (Err(error), _) if text.len() <= HASH_TEXT_MAX => {
             Err(format!("expected a payment hash or a payment request: {error}"))
         }

@@ -10,12 +10,13 @@ use super::RpcResult;
 use super::context::Context;
 use crate::audit;
 use futures::stream::BoxStream;
+use mux_proto::mux::v1::paying_node_service_server::PayingNodeService;
 use mux_proto::mux::v1::sending_service_server::SendingService;
 use mux_proto::mux::v1::*;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// The implementation of `mux.v1.SendingService`.
+/// The implementation of `mux.v1.SendingService` and `mux.v1.PayingNodeService`.
 pub(crate) struct SendingApi(pub(crate) Arc<Context>);
 
 #[tonic::async_trait]
@@ -87,5 +88,16 @@ impl SendingService for SendingApi {
     ) -> RpcResult<ReconcilePaymentsResponse> {
         admin::require_budget_admin(&request)?;
         Ok(Response::new(admin::reconcile(&self.0, request.into_inner()).await?))
+    }
+}
+
+#[tonic::async_trait]
+impl PayingNodeService for SendingApi {
+    async fn set_exclusive(&self, request: Request<SetExclusiveRequest>) -> RpcResult<SetExclusiveResponse> {
+        audit::describe(&request, |set| {
+            format!("front node {}: {}", hex::encode(&set.pub_key), set.exclusive)
+        });
+        admin::require_budget_admin(&request)?;
+        Ok(Response::new(admin::set_exclusive(&self.0, request.into_inner()).await?))
     }
 }

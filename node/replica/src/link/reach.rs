@@ -21,6 +21,8 @@ pub(crate) const PRIVATE_FACTOR: u64 = 10;
 pub(crate) struct ListedChannel {
     pub(crate) channel: Channel,
     pub(crate) is_private: bool,
+    /// The node's own balance above its reserve, or 0 if the channel is inactive.
+    pub(crate) spendable_msat: u64,
     /// The scid under which the peer forwards to the node. An alias does not reveal the funding output.
     hint_scid: u64,
     min_htlc_msat: u64,
@@ -28,8 +30,11 @@ pub(crate) struct ListedChannel {
 
 impl ListedChannel {
     pub(crate) fn from_lnd(listed: &lnrpc::Channel) -> Option<Self> {
+        let reserve_sat = listed.local_constraints.unwrap_or_default().chan_reserve_sat;
+        let balance_sat = u64::try_from(listed.local_balance).ok().filter(|_| listed.active).unwrap_or(0);
         Some(Self {
             channel: Channel::from_lnd(listed)?,
+            spendable_msat: balance_sat.saturating_sub(reserve_sat).saturating_mul(1_000),
             is_private: listed.private,
             hint_scid: if listed.peer_scid_alias == 0 { listed.chan_id } else { listed.peer_scid_alias },
             min_htlc_msat: listed.remote_constraints.unwrap_or_default().min_htlc_msat,

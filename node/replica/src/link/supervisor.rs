@@ -377,6 +377,7 @@ impl Supervisor {
             }
             FrontNodeUpdate::Checked { block_at_s } => {
                 self.parts.status.write().block_at_s = block_at_s;
+                self.parts.connection.note_info();
                 if !std::mem::replace(&mut self.is_checked, true) {
                     self.begin();
                 }

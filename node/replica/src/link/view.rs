@@ -2,13 +2,19 @@
 
 use super::journal::{JournalView, ReceiptSource, keep_journal};
 use super::lnd_calls::{firewall, graph};
-use super::reach::{ChannelList, Reach};
+use super::reach::{ChannelList, ListedChannel, Reach};
 use mux_raft::types::NodePubkey;
 use muxd_front_node::{FrontNodeConfig, LndClient, NodeKind};
 use parking_lot::RwLock;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+
+/// The time without a response to `GetInfo` after which the chain backend counts as stalled. The call waits for that
+/// backend, and is repeated every five seconds.
+const CHAIN_STALLED_AFTER: Duration = Duration::from_secs(9);
 
 /// This replica's connection to one front node, and what it learned through it.
 #[derive(Clone, Debug)]
@@ -24,6 +30,9 @@ pub(crate) struct FrontNodeView {
     pub(crate) reach: Option<Reach>,
     pub(crate) protection: ProtectionGaps,
     pub(crate) journal: JournalView,
+    pub(crate) channels: Arc<[ListedChannel]>,
+    /// Whether the node is connected, but its chain backend does not respond.
+    pub(crate) is_chain_stalled: bool,
 }
 
 /// What this replica cannot do at a front node, because of its macaroon or its configuration.
@@ -54,6 +63,8 @@ struct Connection {
     lists: watch::Sender<ChannelList>,
     reach: SharedReach,
     journal: Arc<RwLock<JournalView>>,
+    /// The time of the last response to `GetInfo`, or of the connection.
+    info_at: Instant,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -79,8 +90,18 @@ impl CurrentConnection {
             );
         }));
         *self.kind.write() = Some(client.kind());
-        *self.connection.write() =
-            Some(Connection { client, lists, reach, journal, _task: AbortOnDropHandle::new(task) });
+        *self.connection.write() = Some(Connection {
+            client,
+            lists,
+            reach,
+            journal,
+            info_at: Instant::now(),
+            _task: AbortOnDropHandle::new(task),
+        });
+    }
+
+    pub(super) fn note_info(&self) {
+        self.connection.write().iter_mut().for_each(|connection| connection.info_at = Instant::now());
     }
 
     pub(super) fn is_proxied(&self) -> bool {
@@ -118,6 +139,13 @@ impl CurrentConnection {
             client: connection.as_ref().map(|connection| connection.client.clone()),
             reach: connection.as_ref().and_then(|connection| *connection.reach.read()),
             protection: *self.protection.read(),
+            channels: connection
+                .as_ref()
+                .map(|one| Arc::clone(&one.lists.borrow().channels))
+                .unwrap_or_default(),
+            is_chain_stalled: connection
+                .as_ref()
+                .is_some_and(|one| one.info_at.elapsed() > CHAIN_STALLED_AFTER),
             journal: connection
                 .as_ref()
                 .map(|connection| connection.journal.read().clone())

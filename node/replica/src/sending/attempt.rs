@@ -1,18 +1,21 @@
 //! Sends and tracks one attempt, commits its end, and continues with the next attempt.
 
 use super::core::{self, RequestFate, Verdict};
+use super::draining::SendPermit;
 use super::nodes::describe;
+use super::quotes::Destination;
 use super::records::{self, failure};
 use super::{RETRY_PAUSE, Sender};
 use crate::macaroon::expiry_caveat;
 use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_raft::machine::State;
 use mux_raft::machine::sending::{
     AttemptRequest, AttemptTag, FailureReason, Outcome, OutgoingPayment, SendingCommand,
 };
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{NodePubkey, PaymentHash};
-use muxd_front_node::{PaymentClient, is_refusal};
+use muxd_front_node::{HOLDS_CALL, PaymentClient, is_refusal};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
@@ -34,19 +37,34 @@ struct Tracker<'a> {
 }
 
 impl Sender {
-    /// Follows a payment from this attempt on, until it ends or another replica starts the next attempt. `is_own` says
+    /// Follows a payment from this attempt on, until it ends or another replica starts the next attempt. `permit` says
     /// that this process has just proposed the attempt and has not sent its request.
-    pub(super) async fn drive(&self, hash: PaymentHash, mut request: AttemptRequest, mut is_own: bool) {
+    pub(super) async fn drive(
+        &self,
+        hash: PaymentHash,
+        mut request: AttemptRequest,
+        mut permit: Option<SendPermit>,
+    ) {
         loop {
             let closed = self.watches.lock().track(hash, request.tag);
             let tracker = Tracker { sender: self, hash, request, fate: RequestFate::Pending };
-            let Some(outcome) = closed.run_until_cancelled(Box::pin(tracker.run(is_own))).await else {
+            let Some(outcome) = closed.run_until_cancelled(Box::pin(tracker.run(permit))).await else {
                 return;
             };
-            let next = self.plan_next(&hash, request.tag, &outcome).await;
+            // A replica that is shutting down leaves the next attempt to the others, if LND shows them the failure.
+            permit = match &outcome {
+                Outcome::Failed(failure) if failure.reason == FailureReason::Refused => {
+                    Some(self.permits.force())
+                }
+                _ => self.permits.take(),
+            };
+            if permit.is_none() && matches!(outcome, Outcome::Failed(_)) {
+                return;
+            }
+            let next = Box::pin(self.plan_next(&hash, request.tag, &outcome)).await;
             self.end_attempt(&hash, request.tag, outcome, next).await;
             let Some(next) = next.filter(|next| self.open_payment(&hash, next.tag).is_some()) else { return };
-            (request, is_own) = (next, true);
+            request = next;
         }
     }
 
@@ -71,7 +89,9 @@ impl Sender {
             return None;
         }
         payment.attempts.last_mut()?.failure = Some(failure.clone());
-        let node = core::choose(&self.candidates(&self.probe(hash).await), &payment.attempts)?;
+        let destination = Destination::of(&payment.order.payment_request.parse().ok()?, payment.amount_msat);
+        let survey = self.survey(hash, &destination, &payment.attempts).await;
+        let node = core::choose(&survey.candidates, &payment.attempts)?;
         Some(core::plan(node, AttemptTag(rand::random()), self.now_ms(), left_ms))
     }
 
@@ -114,8 +134,10 @@ pub(super) async fn has_clock_reached(client: &PaymentClient, time_ms: u64) -> b
 
 impl Tracker<'_> {
     /// Returns the attempt's outcome as soon as it is proven.
-    async fn run(mut self, is_own: bool) -> Outcome {
-        if is_own && let Some(outcome) = self.send().await {
+    async fn run(mut self, permit: Option<SendPermit>) -> Outcome {
+        if let Some(permit) = permit
+            && let Some(outcome) = self.send(permit).await
+        {
             return outcome;
         }
         loop {
@@ -123,7 +145,7 @@ impl Tracker<'_> {
                 Ok(Verdict::Ended(outcome)) => return outcome,
                 Ok(Verdict::NeedsFence) if planted(Mutant::SendRepeats) => {
                     self.request.expires_at_ms = self.sender.now_ms() + 10_000;
-                    if let Some(outcome) = self.send().await {
+                    if let Some(outcome) = self.send(self.sender.permits.force()).await {
                         return outcome;
                     }
                 }
@@ -143,8 +165,9 @@ impl Tracker<'_> {
         }
     }
 
-    /// Sends the request, and returns the outcome if the call itself proves it.
-    async fn send(&mut self) -> Option<Outcome> {
+    /// Sends the request, and returns the outcome if the call itself proves it. The permit is kept for as long as the
+    /// payment depends on this process.
+    async fn send(&mut self, permit: SendPermit) -> Option<Outcome> {
         let payment = self.sender.open_payment(&self.hash, self.request.tag)?;
         let prepare = async {
             let message =
@@ -159,12 +182,22 @@ impl Tracker<'_> {
             Err(why) => return Some(Outcome::Failed(failure(FailureReason::Refused, &why))),
         };
         let deadline = core::deadline(&self.request);
-        match timeout(deadline, client.send(message, deadline)).await.ok()? {
-            Ok(updates) => match self.follow(Verdict::NeedsFence, updates).await {
-                Verdict::Ended(outcome) => return Some(outcome),
-                _ => self.doubt("the connection to the front node broke"),
-            },
-            Err(status) if is_refusal(&status) => self.fate = RequestFate::Refused(describe(&status)),
+        match timeout(deadline, client.try_send(message, deadline)).await.ok()? {
+            Ok(None) => return Some(Outcome::Failed(failure(FailureReason::Refused, core::UNREACHABLE))),
+            Ok(Some(response)) => {
+                let _permit = Some(permit).filter(|_| !response.metadata().contains_key(HOLDS_CALL));
+                match self.follow(Verdict::NeedsFence, response.into_inner()).await {
+                    Verdict::Ended(outcome) => return Some(outcome),
+                    _ => self.doubt("the connection to the front node broke"),
+                }
+            }
+            Err(status) if is_refusal(&status) => {
+                // Only this process knows of the refusal.
+                self.fate = RequestFate::Refused(describe(&status));
+                if let Ok(Ok(Verdict::Ended(outcome))) = timeout(CALL_TIMEOUT, self.track()).await {
+                    return Some(outcome);
+                }
+            }
             Err(status) => self.doubt(&describe(&status)),
         }
         None
@@ -190,7 +223,11 @@ impl Tracker<'_> {
     }
 
     fn judge(&self, record: Option<Payment>) -> Verdict {
-        let (record, tag) = (record.map(records::record), self.request.tag);
+        let tag = self.request.tag;
+        if let Some(record) = record.as_ref().filter(|record| record.status() == PaymentStatus::InFlight) {
+            self.sender.watches.lock().note_htlcs(tag, &record.htlcs);
+        }
+        let record = record.map(records::record);
         let is_logged = self.sender.read(|state| {
             state
                 .payment_in_flight(&self.hash)

@@ -5,8 +5,11 @@ use mux_raft::machine::sending::{
 };
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{NodePubkey, PaymentHash};
+use muxd_front_node::PROXY_STOPS;
 use std::cmp::Reverse;
 use std::time::Duration;
+
+pub(super) const UNREACHABLE: &str = "the front node is unreachable";
 
 /// How long LND accepts a request's macaroon. LND's clock may be ahead of the replica's by almost this much.
 const VALID_MS: u64 = 10_000;
@@ -123,8 +126,13 @@ pub(super) fn judge(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub(super) node: NodePubkey,
-    /// The node's balance, less its payments in flight.
-    pub(super) outbound_msat: u64,
+    /// Whether its chain backend has just answered too.
+    pub(super) is_confirmed: bool,
+    /// What the node can send, less its payments in flight, and whether that covers the amount.
+    pub(super) sendable_msat: u64,
+    pub(super) has_balance: bool,
+    /// The estimated routing fee, if the node is known to have a route.
+    pub(super) fee_msat: Option<u64>,
     /// Whether the node's record of the hash is in flight or has succeeded.
     pub(super) has_payment: bool,
 }
@@ -146,7 +154,7 @@ pub(super) fn is_retryable(payment: &OutgoingPayment, reason: FailureReason) -> 
     }
 }
 
-/// Chooses the node for the attempt after `failed`: the least tried one with the highest balance.
+/// Chooses the node for the attempt after `failed`: by health, then the least tried, then by fee and balance.
 ///
 /// The balance is a few seconds old, so it excludes no node. LND refuses at once if it is too low.
 pub(super) fn choose(candidates: &[Candidate], failed: &[Attempt]) -> Option<NodePubkey> {
@@ -156,11 +164,16 @@ pub(super) fn choose(candidates: &[Candidate], failed: &[Attempt]) -> Option<Nod
     }
     let at = |node: NodePubkey| failed.iter().filter(move |attempt| attempt.request.node == node);
     let was_interrupted = |attempt: &Attempt| {
-        let reason = attempt.failure.as_ref().map(|failure| failure.reason);
-        matches!(reason, Some(FailureReason::Timeout | FailureReason::Canceled))
+        attempt.failure.as_ref().is_some_and(|Failure { reason, detail }| match reason {
+            FailureReason::Refused => detail == UNREACHABLE || detail.ends_with(PROXY_STOPS),
+            _ => matches!(reason, FailureReason::Timeout | FailureReason::Canceled),
+        })
     };
     let usable = candidates.iter().filter(|candidate| at(candidate.node).all(was_interrupted));
-    let best = usable.min_by_key(|candidate| (at(candidate.node).count(), Reverse(candidate.outbound_msat)));
+    let best = usable.min_by_key(|one| {
+        let cost = (!one.has_balance, one.fee_msat.unwrap_or(u64::MAX), Reverse(one.sendable_msat));
+        (!one.is_confirmed, at(one.node).count(), cost)
+    });
     best.map(|candidate| candidate.node)
 }
 

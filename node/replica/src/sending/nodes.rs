@@ -1,10 +1,9 @@
 //! The front nodes that may pay. Their calls use the links' connections, with the paying macaroons.
 
-use super::core::Candidate;
-use crate::link::Links;
+use super::quotes::{Destination, Quotes};
+use crate::link::{FrontNodeView, Links, ListedChannel};
 use futures::future::{join, join_all};
 use mux_proto::lndapi::lnrpc::Payment;
-use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::mux::v1::PayingNode;
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::State;
@@ -25,17 +24,21 @@ use tonic::Streaming;
 /// A node's record of a payment hash with its later updates, or why the node did not answer.
 pub(crate) type NodeRecord = Result<Option<(Payment, Streaming<Payment>)>, String>;
 
+/// Why a node that is connected cannot start payments.
+pub(super) const STALLED: &str = "its chain backend does not respond";
+
 /// The paying nodes of this replica's configuration.
 pub(crate) struct PayingNodes {
     links: Links,
     net: Arc<dyn LndNet>,
     macaroons: BTreeMap<NodePubkey, PathBuf>,
     errors: Mutex<BTreeMap<NodePubkey, String>>,
+    pub(super) quotes: Quotes,
 }
 
 impl PayingNodes {
     pub(crate) fn new(links: Links, net: Arc<dyn LndNet>, macaroons: BTreeMap<NodePubkey, PathBuf>) -> Self {
-        Self { links, net, macaroons, errors: Mutex::default() }
+        Self { links, net, macaroons, errors: Mutex::default(), quotes: Quotes::default() }
     }
 
     /// Returns the paying nodes that were not removed from the cluster.
@@ -48,7 +51,7 @@ impl PayingNodes {
         let path =
             self.macaroons.get(node).ok_or("the front node is not in this replica's [[paying_nodes]]")?;
         let view = self.links.views().into_iter().find(|view| view.node == *node);
-        let client = view.and_then(|view| view.client).ok_or("the front node is unreachable")?;
+        let client = view.and_then(|view| view.client).ok_or(super::core::UNREACHABLE)?;
         let unusable = |why: String| format!("cannot use the paying macaroon {}: {why}", path.display());
         let file = self.net.macaroon(path).await.map_err(|error| unusable(error.to_string()))?;
         let macaroon =
@@ -98,65 +101,84 @@ impl PayingNodes {
         }
     }
 
-    /// Returns the nodes that answered and may get a new attempt.
-    pub(super) fn candidates(
-        &self,
-        cell: &StateCell,
-        records: &[(NodePubkey, NodeRecord)],
-    ) -> Vec<Candidate> {
-        let outbound = self.outbound(cell);
-        let candidate = |(node, record): &(NodePubkey, NodeRecord)| {
-            let record = record.as_ref().ok()?.as_ref();
-            let has_payment = record.is_some_and(|(payment, _)| payment.status() != PaymentStatus::Failed);
-            let outbound_msat = outbound.get(node).copied().unwrap_or(0);
-            (has_payment || is_enabled(cell, node)).then_some(Candidate {
-                node: *node,
-                outbound_msat,
-                has_payment,
-            })
-        };
-        records.iter().filter_map(candidate).collect()
-    }
-
-    /// Returns each front node's balance, less its payments in flight.
-    fn outbound(&self, cell: &StateCell) -> BTreeMap<NodePubkey, u64> {
-        let links = self.links.status().into_iter();
-        let balances =
-            links.filter_map(|link| Some((link.node, link.channels?.local_sat.saturating_mul(1_000))));
-        let mut outbound: BTreeMap<_, _> = balances.collect();
-        cell.read(|state| {
-            for payment in state.payments_in_flight() {
-                if let Some(left) =
-                    payment.open_attempt().and_then(|open| outbound.get_mut(&open.request.node))
-                {
-                    *left = left.saturating_sub(payment.amount_msat.0);
-                }
+    /// Returns what this replica knows about each paying node.
+    pub(super) fn states(&self, cell: &StateCell) -> Vec<NodeState> {
+        let views = self.links.views().into_iter().filter(|view| self.macaroons.contains_key(&view.node));
+        let views: Vec<_> = views.collect();
+        let describe = |view: FrontNodeView, state: &State| {
+            let here = state
+                .payments_in_flight()
+                .filter(|one| one.open_attempt().is_some_and(|open| open.request.node == view.node));
+            let in_flight_msat = here.map(|payment| payment.amount_msat.0).fold(0, u64::saturating_add);
+            let spendable_msat =
+                view.channels.iter().map(|one| one.spendable_msat).fold(0, u64::saturating_add);
+            NodeState {
+                node: view.node,
+                is_connected: view.client.is_some(),
+                is_enabled: state.front_node_mode(&view.node) == FrontNodeMode::Active,
+                is_exclusive: state.is_exclusive(&view.node),
+                is_stalled: view.is_chain_stalled,
+                in_flight_msat,
+                sendable_msat: spendable_msat.saturating_sub(in_flight_msat),
+                channels: view.channels,
+                alias: view.alias,
             }
-        });
-        outbound
+        };
+        cell.read(|state| views.into_iter().map(|view| describe(view, state)).collect())
     }
 
     /// Describes the paying nodes for operators.
     pub(crate) fn status(&self, cell: &StateCell) -> Vec<PayingNode> {
-        let (outbound, errors) = (self.outbound(cell), self.errors.lock().clone());
-        let views = self.links.views().into_iter().filter(|view| self.macaroons.contains_key(&view.node));
-        views
-            .map(|view| PayingNode {
-                pub_key: view.node.0.to_vec().into(),
-                connected: view.client.is_some(),
-                disabled: !is_enabled(cell, &view.node),
-                outbound_msat: outbound.get(&view.node).copied().unwrap_or(0),
-                in_flight: u32::try_from(cell.read(|state| state.open_attempts_at(&view.node)))
-                    .unwrap_or(u32::MAX),
-                last_error: errors.get(&view.node).cloned().unwrap_or_default(),
-                alias: view.alias,
-            })
-            .collect()
+        let (links, errors) = (self.links.status(), self.errors.lock().clone());
+        let balance_sat = |node| {
+            links
+                .iter()
+                .find(|link| link.node == node)
+                .and_then(|link| link.channels)
+                .map_or(0, |sums| sums.local_sat)
+        };
+        let describe = |one: NodeState| PayingNode {
+            pub_key: one.node.0.to_vec().into(),
+            connected: one.is_connected,
+            disabled: !one.is_enabled,
+            outbound_msat: balance_sat(one.node).saturating_mul(1_000).saturating_sub(one.in_flight_msat),
+            in_flight: u32::try_from(cell.read(|state| state.open_attempts_at(&one.node)))
+                .unwrap_or(u32::MAX),
+            last_error: errors.get(&one.node).cloned().unwrap_or_default(),
+            problem: if one.is_stalled { STALLED.into() } else { String::new() },
+            sendable_msat: one.sendable_msat,
+            exclusive: one.is_exclusive,
+            alias: one.alias,
+        };
+        self.states(cell).into_iter().map(describe).collect()
     }
 }
 
-fn is_enabled(cell: &StateCell, node: &NodePubkey) -> bool {
-    cell.read(|state| state.front_node_mode(node) == FrontNodeMode::Active)
+/// What this replica knows about a paying node without calling it.
+pub(super) struct NodeState {
+    pub(super) node: NodePubkey,
+    alias: String,
+    pub(super) is_connected: bool,
+    pub(super) is_enabled: bool,
+    pub(super) is_exclusive: bool,
+    pub(super) is_stalled: bool,
+    in_flight_msat: u64,
+    pub(super) sendable_msat: u64,
+    channels: Arc<[ListedChannel]>,
+}
+
+impl NodeState {
+    /// Returns whether a channel to the payee can carry the payment, so that it costs no fee.
+    pub(super) fn can_pay_directly(&self, destination: &Destination) -> bool {
+        let mut direct = self.channels.iter().filter(|one| Some(one.channel.peer) == destination.payee);
+        direct.any(|one| one.spendable_msat >= destination.amount_msat)
+    }
+}
+
+/// Returns about the largest payment that a node can send now.
+pub(crate) fn largest_payment_msat(nodes: &[PayingNode]) -> u64 {
+    let usable = nodes.iter().filter(|node| node.connected && !node.disabled && node.problem.is_empty());
+    usable.map(|node| node.sendable_msat).max().unwrap_or(0)
 }
 
 /// Formats the error of a call to LND.

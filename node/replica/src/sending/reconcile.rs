@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 const PAGE_SIZE: u64 = 1_000;
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How far a front node's clock may be behind this replica's.
 const CLOCK_LAG_MAX: Duration = Duration::from_secs(120);
@@ -54,9 +54,7 @@ impl Sender {
             let used = state.nodes_used_for_sending().iter().filter(|node| state.front_node(node).is_some());
             used.copied().chain(paying.configured()).collect()
         });
-        let failed = |node, why| {
-            SendError::Refused(format!("cannot read the payments of {}: {why}", self.alias(node)))
-        };
+        let failed = |node, why: String| self.unreadable(node, &why);
         // Fail before the long wait if a node is unusable.
         for node in &nodes {
             self.list(node, 0).await.map_err(|why| failed(node, why))?;
@@ -88,7 +86,11 @@ impl Sender {
         Ok(())
     }
 
-    async fn list(&self, node: &NodePubkey, index_offset: u64) -> Result<Vec<Payment>, String> {
+    pub(super) fn unreadable(&self, node: &NodePubkey, why: &str) -> SendError {
+        SendError::Refused(format!("cannot read the payments of {}: {why}", self.alias(node)))
+    }
+
+    pub(super) async fn list(&self, node: &NodePubkey, index_offset: u64) -> Result<Vec<Payment>, String> {
         let request = ListPaymentsRequest {
             include_incomplete: true,
             index_offset,
@@ -146,7 +148,7 @@ impl Sender {
     }
 }
 
-fn new_payment(payment: &Payment, id: AttemptTag) -> Option<NewPayment> {
+pub(super) fn new_payment(payment: &Payment, id: AttemptTag) -> Option<NewPayment> {
     let payment_request = Some(&payment.payment_request).filter(|text| text.len() <= ORDER_BYTES_MAX);
     Some(NewPayment {
         hash: payment.payment_hash.parse().ok()?,

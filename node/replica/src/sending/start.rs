@@ -3,12 +3,16 @@
 //! After a call has ended with an error, its application may track the hash, get NOT_FOUND and refund its user. The
 //! first request is therefore sent only if the call is still open when the payment is committed.
 
-use super::core::{self, Candidate};
-use super::nodes::NodeRecord;
+use super::core;
+use super::draining::SendPermit;
+use super::nodes::{NodeRecord, STALLED};
+use super::quotes::Destination;
 use super::records::failure;
+use super::survey::Survey;
 use super::{SendError, Sender, not_reconciled};
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_raft::machine::model::FrontNodeMode;
 use mux_raft::machine::sending::{
     AttemptTag, FailureReason, NewPayment, Outcome, OutgoingPayment, PaymentOrder, SendingCommand,
 };
@@ -23,12 +27,6 @@ use tokio::time::{Instant, timeout_at};
 /// a partition has given up, so a call that tracks waits this long before it reports a failure.
 pub(crate) const START_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long a probe waits for the other nodes once one has answered.
-const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long a probe waits for the first answer. It leaves time for the commit.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
-
 /// A validated request to pay an invoice.
 pub(crate) struct Order {
     pub(crate) hash: PaymentHash,
@@ -39,6 +37,9 @@ pub(crate) struct Order {
     pub(crate) timeout_ms: u64,
     /// The fields of the application's request that LND gets unchanged.
     pub(crate) options: SendPaymentRequest,
+    pub(crate) destination: Destination,
+    /// Why the payment must fail without an attempt, if it must.
+    pub(crate) refusal: Option<&'static str>,
 }
 
 /// The result of a request to pay.
@@ -83,6 +84,10 @@ impl Sender {
             let why = "this replica was paused, so the request may be outdated: send it again";
             return Err(SendError::Unavailable(why.into()));
         }
+        let Some(permit) = self.permits.take() else {
+            let why = "this replica is shutting down, and has not sent the payment: use another replica";
+            return Err(SendError::Unavailable(why.into()));
+        };
         let hash = order.hash;
         let latest = async {
             let barrier = timeout_at(deadline, self.consensus.read_barrier()).await;
@@ -91,7 +96,8 @@ impl Sender {
             barrier.map_err(|error| SendError::Unavailable(error.to_string()))?;
             self.find(hash).await
         };
-        let (latest, records) = tokio::join!(latest, self.probe(&hash));
+        let (latest, Survey { records, candidates }) =
+            tokio::join!(latest, self.survey(&hash, &order.destination, &[]));
         let latest = latest?;
         if let Some(blocked) =
             latest.as_ref().and_then(Started::blocked_by).or_else(|| Started::blocked_at(&records))
@@ -102,9 +108,10 @@ impl Sender {
             return Err(not_reconciled());
         }
         let id = AttemptTag(rand::random());
-        let attempt = match core::choose(&self.candidates(&records), &[]) {
-            Some(node) => Ok(core::plan(node, id, self.now_ms(), order.timeout_ms)),
-            None => Err(failure(FailureReason::NoRoute, &self.why_no_node(&records))),
+        let attempt = match (order.refusal, core::choose(&candidates, &[])) {
+            (Some(why), _) => Err(failure(FailureReason::Refused, why)),
+            (None, Some(node)) => Ok(core::plan(node, id, self.now_ms(), order.timeout_ms)),
+            (None, None) => Err(failure(FailureReason::NoRoute, &self.why_no_node(&records))),
         };
         let Order { root_key, payment_request, amount_msat, fee_limit_msat, timeout_ms, options, .. } = order;
         let order = PaymentOrder { payment_request, options: options.encode_to_vec() };
@@ -113,7 +120,7 @@ impl Sender {
             SendingCommand::Start { payment, follows: latest.map_or(0, |latest| latest.index), attempt };
         // The task outlives a cancelled call, so that it can fail a payment that was committed anyway.
         let (reply, replied) = oneshot::channel();
-        let task = Arc::clone(self).commit_and_send(command, (hash, id), deadline, reply);
+        let task = Arc::clone(self).commit_and_send(command, (hash, id), deadline, reply, permit);
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
         replied.await.unwrap_or_else(|_| Err(SendError::Unknown("this replica is shutting down".into())))
     }
@@ -124,6 +131,7 @@ impl Sender {
         (hash, id): (PaymentHash, AttemptTag),
         deadline: Instant,
         reply: oneshot::Sender<Result<Started, SendError>>,
+        permit: SendPermit,
     ) {
         let committed = self.commit(command, deadline).await;
         let open = self.open_payment(&hash, id);
@@ -137,7 +145,7 @@ impl Sender {
         let is_open = reply.send(started).is_ok();
         let Some(request) = request else { return };
         if is_open && is_in_time {
-            return self.drive(hash, request, true).await;
+            return self.drive(hash, request, Some(permit)).await;
         }
         let failure =
             failure(FailureReason::Canceled, "the call ended or timed out before the payment was sent");
@@ -155,26 +163,14 @@ impl Sender {
         }
     }
 
-    /// Reads every paying node's record of a hash, which also shows which nodes are up.
-    pub(crate) async fn probe(&self, hash: &PaymentHash) -> Vec<(NodePubkey, NodeRecord)> {
-        let Some(nodes) = self.nodes() else { return Vec::new() };
-        nodes.records(self.read(|state| nodes.members(state)), hash, (STRAGGLER_TIMEOUT, PROBE_TIMEOUT)).await
-    }
-
-    pub(super) fn candidates(&self, records: &[(NodePubkey, NodeRecord)]) -> Vec<Candidate> {
-        self.nodes().map_or_else(Vec::new, |nodes| nodes.candidates(self.consensus.state(), records))
-    }
-
     fn why_no_node(&self, records: &[(NodePubkey, NodeRecord)]) -> String {
         if self.nodes().is_none() {
             return "sending is off on this replica: add [[paying_nodes]] to its configuration".into();
         }
         let reason = |(node, record): &(NodePubkey, NodeRecord)| {
-            format!(
-                "; {}: {}",
-                self.alias(node),
-                record.as_ref().err().map_or("it is disabled", String::as_str)
-            )
+            let is_enabled = self.read(|state| state.front_node_mode(node) == FrontNodeMode::Active);
+            let unused = if is_enabled { STALLED } else { "it is disabled" };
+            format!("; {}: {}", self.alias(node), record.as_ref().err().map_or(unused, String::as_str))
         };
         format!("no paying node is available{}", records.iter().map(reason).collect::<String>())
     }

@@ -4,6 +4,8 @@
 //! commits it.
 
 use super::Sender;
+use super::nodes::largest_payment_msat;
+use mux_proto::lndapi::lnrpc::HtlcAttempt;
 use mux_raft::machine::sending::{AttemptRequest, AttemptTag, SendingCommand};
 use mux_raft::machine::{Command, State};
 use mux_raft::types::PaymentHash;
@@ -30,6 +32,8 @@ pub(super) struct Watches {
     new: BTreeSet<AttemptTag>,
     last_tick: Option<Instant>,
     resumed_at: Option<Instant>,
+    /// The number of times that the HTLCs of any attempt have changed.
+    version: u64,
 }
 
 struct Watch {
@@ -39,6 +43,9 @@ struct Watch {
     /// Since when, and why, LND has not confirmed that an HTLC is in flight.
     unconfirmed: Option<(Instant, String)>,
     is_reported: bool,
+    /// The HTLCs in LND's record, and [`Watches::version`] at their last change.
+    htlcs: Vec<HtlcAttempt>,
+    version: u64,
 }
 
 impl Watch {
@@ -56,6 +63,8 @@ impl Watches {
             has_record: false,
             unconfirmed: Some((Instant::now(), "the front node has not answered".into())),
             is_reported: false,
+            htlcs: Vec::new(),
+            version: 0,
         });
         watch.closed.clone()
     }
@@ -67,6 +76,26 @@ impl Watches {
             watch.has_record |= has_record;
             watch.has_record
         })
+    }
+
+    pub(super) fn note_htlcs(&mut self, tag: AttemptTag, htlcs: &[HtlcAttempt]) {
+        if let Some(watch) = self.tracked.get_mut(&tag).filter(|watch| watch.htlcs != htlcs) {
+            self.version += 1;
+            (watch.htlcs, watch.version) = (htlcs.to_vec(), self.version);
+        }
+    }
+
+    pub(super) const fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub(super) fn htlcs_since(&self, tag: AttemptTag, version: u64) -> Option<(u64, Vec<HtlcAttempt>)> {
+        let watch = self.tracked.get(&tag).filter(|watch| watch.version > version)?;
+        Some((watch.version, watch.htlcs.clone()))
+    }
+
+    pub(super) fn changed_since(&self, version: u64) -> Vec<PaymentHash> {
+        self.tracked.values().filter(|watch| watch.version > version).map(|watch| watch.hash).collect()
     }
 
     pub(super) fn confirm(&mut self, tag: AttemptTag) {
@@ -105,7 +134,7 @@ impl Sender {
                 Some(watch) => self.check(watch, &request, is_seen),
                 None if earlier.contains(&tag) => {
                     let this = Arc::clone(self);
-                    let drive = Box::pin(async move { this.drive(hash, request, false).await });
+                    let drive = Box::pin(async move { this.drive(hash, request, None).await });
                     tokio::spawn(self.stop.clone().run_until_cancelled_owned(drive));
                 }
                 None => drop(watches.new.insert(tag)),
@@ -152,6 +181,10 @@ impl Sender {
         metrics::gauge!("mux_outgoing_payments_in_doubt").set(self.doubts().len() as f64);
         metrics::gauge!("mux_outgoing_needs_reconciliation")
             .set(f64::from(u8::from(self.needs_reconciliation())));
+        let nodes = self.nodes().map_or_else(Vec::new, |nodes| nodes.status(self.consensus.state()));
+        metrics::gauge!("mux_outgoing_largest_payment_msat").set(largest_payment_msat(&nodes) as f64);
+        metrics::gauge!("mux_outgoing_stalled_nodes")
+            .set(nodes.iter().filter(|node| !node.problem.is_empty()).count() as f64);
         self.read(|state| {
             let totals = state.sending_totals();
             metrics::counter!("mux_outgoing_payments_total", "result" => "succeeded")

@@ -21,6 +21,7 @@ use mux_proto::mux::v1::cluster_service_server::ClusterServiceServer;
 use mux_proto::mux::v1::console_service_server::ConsoleServiceServer;
 use mux_proto::mux::v1::firewall_service_server::FirewallServiceServer;
 use mux_proto::mux::v1::invoice_service_server::InvoiceServiceServer;
+use mux_proto::mux::v1::paying_node_service_server::PayingNodeServiceServer;
 use mux_proto::mux::v1::route_hint_service_server::RouteHintServiceServer;
 use mux_proto::mux::v1::sending_service_server::SendingServiceServer;
 use mux_proto::mux::v1::webhook_service_server::WebhookServiceServer;
@@ -87,6 +88,7 @@ fn reflection() -> Result<Routes, String> {
         .with_service_name("mux.v1.ConsoleService")
         .with_service_name("mux.v1.FirewallService")
         .with_service_name("mux.v1.InvoiceService")
+        .with_service_name("mux.v1.PayingNodeService")
         .with_service_name("mux.v1.RouteHintService")
         .with_service_name("mux.v1.SendingService")
         .with_service_name("mux.v1.WebhookService")
@@ -126,6 +128,7 @@ impl ApiRoutes {
             .add_service(WebhookServiceServer::new(Webhooks(Arc::clone(&context))))
             .add_service(FirewallServiceServer::new(FirewallApi(Arc::clone(&context))))
             .add_service(RouteHintServiceServer::new(RouteHints(Arc::clone(&context))))
+            .add_service(PayingNodeServiceServer::new(SendingApi(Arc::clone(&context))))
             .add_service(SendingServiceServer::new(SendingApi(Arc::clone(&context))))
             .add_service(InvoiceServiceServer::new(Invoices(Arc::clone(&context))))
             .add_service(LightningServer::new(LndServices(Arc::clone(&context))))

@@ -234,9 +234,10 @@ impl Node {
     }
 
     /// Hands the links and then the leadership over to other replicas, by `deadline` at the latest. The links go first,
-    /// so that the next leader knows their owners.
+    /// so that the next leader knows their owners. Then waits for the outgoing payments that depend on this process.
     pub async fn hand_over(&self, deadline: Instant) -> DrainReport {
         self.readiness.drain();
+        self.context.sender.begin_drain();
         self.api.set_ready(|_| false).await;
         let mut not_done = Vec::new();
         let left = || deadline.saturating_duration_since(Instant::now());
@@ -253,6 +254,14 @@ impl Node {
         });
         for what in &not_done {
             tracing::warn!("{what}; any remaining replicas will take over when they detect the shutdown");
+        }
+        let payments = self.context.sender.drain(deadline).await;
+        if payments > 0 {
+            let what = format!(
+                "{payments} outgoing payments have not ended, and LND sends no more HTLCs for their attempts"
+            );
+            tracing::warn!("{what}");
+            not_done.push(what);
         }
         let status = self.consensus.status().borrow().clone();
         // Report no leader if it is this stopping replica, or if this replica has lost contact with it.

@@ -256,7 +256,13 @@ async fn the_status_and_the_attempts_are_shown() {
     };
     let status = GetSendingStatusResponse {
         nodes: vec![
-            PayingNode { connected: true, outbound_msat: 70_000_000, ..node("alice") },
+            PayingNode {
+                connected: true,
+                outbound_msat: 70_000_000,
+                sendable_msat: 69_000_000,
+                exclusive: true,
+                ..node("alice")
+            },
             PayingNode { in_flight: 1, last_error: "connection refused".into(), ..node("bob") },
         ],
         budgets: vec![Budget {
@@ -273,6 +279,7 @@ async fn the_status_and_the_attempts_are_shown() {
         succeeded: 1,
         failed: 4,
         sent_msat: 1_000_000,
+        largest_payment_msat: 69_000_000,
         fees_msat: 1_000,
     };
     let hash = "ab".repeat(32);

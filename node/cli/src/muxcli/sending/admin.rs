@@ -1,4 +1,4 @@
-//! `muxcli payment resolve` and `muxcli payment reconcile`, which need the budget admin macaroon.
+//! `muxcli payment resolve`, `reconcile` and `exclusive`, which need the budget admin macaroon.
 
 use super::args::ResolveArgs;
 use super::confirm::confirm;
@@ -9,7 +9,7 @@ use crate::muxcli::failover::CallEffect;
 use crate::muxcli::failure::Failure;
 use crate::muxcli::output::{self, render};
 use mux_proto::mux::v1::resolve_payment_request::Outcome;
-use mux_proto::mux::v1::{ReconcilePaymentsRequest, ResolvePaymentRequest};
+use mux_proto::mux::v1::{PayingNode, ReconcilePaymentsRequest, ResolvePaymentRequest, SetExclusiveRequest};
 use serde_json::json as value;
 use std::time::Duration;
 use tonic::{Code, Status};
@@ -84,4 +84,31 @@ pub(super) async fn reconcile(
     let text =
         format!("the outgoing payments are reconciled; payments adopted from the front nodes: {adopted}\n");
     Ok(render(as_json, &value!({ "adopted": adopted }), &text))
+}
+
+pub(super) async fn set_exclusive(
+    client: &mut Client,
+    node: &str,
+    exclusive: bool,
+    as_json: bool,
+) -> Result<String, Failure> {
+    let nodes = super::status::get(client).await?.nodes;
+    let is_named = |one: &&PayingNode| {
+        one.alias == node.trim() || hex::encode(&one.pub_key).eq_ignore_ascii_case(node.trim())
+    };
+    let Some(PayingNode { pub_key, alias, .. }) = nodes.iter().find(is_named) else {
+        return Err(Failure::Usage(format!(
+            "{node:?} is not a paying node: `muxcli payment status` lists them"
+        )));
+    };
+    let request = SetExclusiveRequest { pub_key: pub_key.clone(), exclusive };
+    let request = client.request_within(request, client.timeout_or(RECONCILE_TIMEOUT));
+    let response = client.paying_nodes().set_exclusive(request).await;
+    let adopted = response.map_err(explain_denial).map_err(Failure::of_write)?.into_inner().adopted;
+    let text = if exclusive {
+        format!("lookups no longer need {alias}; payments adopted from it: {adopted}\n")
+    } else {
+        format!("lookups ask {alias} again\n")
+    };
+    Ok(render(as_json, &value!({ "exclusive": exclusive, "adopted": adopted }), &text))
 }

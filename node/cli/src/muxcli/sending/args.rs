@@ -55,6 +55,17 @@ pub enum PaymentCommand {
         #[arg(long)]
         former_replicas_stopped: bool,
     },
+    /// Declare that only the cluster pays through a node, so that lookups work while that node is down.
+    ///
+    /// Stop the node's other paying clients first. The cluster adopts their payments. Needs the macaroon from
+    /// `muxd bake-budget-admin`. It is safe to repeat.
+    Exclusive {
+        /// Alias or public key of the paying node.
+        node: String,
+        /// Withdraw the declaration. Do this before another client pays through the node.
+        #[arg(long)]
+        off: bool,
+    },
 }
 
 /// `muxcli payment list`

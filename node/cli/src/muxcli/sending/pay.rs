@@ -9,15 +9,14 @@ use crate::muxcli::decode;
 use crate::muxcli::failover::CallEffect;
 use crate::muxcli::failure::Failure;
 use crate::muxcli::output::{self, pairs, render};
-use bitcoin::hashes::Hash as _;
-use lightning_invoice::Bolt11Invoice;
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
 use mux_proto::mux::v1::{GetOutgoingPaymentRequest, OutgoingPaymentState};
 use mux_raft::types::{Msat, PaymentHash};
 use muxd_common::input::amount::format_amount;
-use muxd_common::input::payment_request::parse_payment_request;
+use muxd_common::input::foreign_invoice::ForeignInvoice;
+use muxd_common::input::payment_request::parse_foreign_invoice;
 use serde_json::json as value;
 use std::time::Duration;
 use tonic::Code;
@@ -36,14 +35,14 @@ pub(in crate::muxcli) async fn run(
     args: &PayArgs,
     as_json: bool,
 ) -> Result<String, Failure> {
-    let invoice = parse_payment_request(&args.invoice).map_err(|error| Failure::Usage(error.to_string()))?;
-    let hash = PaymentHash(invoice.payment_hash().to_byte_array());
-    let amount_msat = amount(invoice.amount_milli_satoshis(), args.amount)?;
+    let invoice = parse_foreign_invoice(&args.invoice).map_err(|error| Failure::Usage(error.to_string()))?;
+    let hash = invoice.hash;
+    let amount_msat = amount(invoice.amount_msat, args.amount)?;
     let fee_limit_msat = args.fee_limit.map_or_else(|| default_fee_limit(amount_msat), |limit| limit.0);
     let timeout = client.timeout_or(ROUTING_TIMEOUT);
     let request = SendPaymentRequest {
-        payment_request: invoice.to_string(),
-        amt_msat: if invoice.amount_milli_satoshis().is_some() { 0 } else { signed(amount_msat) },
+        payment_request: invoice.text().to_owned(),
+        amt_msat: if invoice.amount_msat.is_some() { 0 } else { signed(amount_msat) },
         fee_limit_msat: signed(fee_limit_msat),
         timeout_seconds: i32::try_from(timeout.as_secs().max(1)).unwrap_or(i32::MAX),
         ..SendPaymentRequest::default()
@@ -114,15 +113,22 @@ async fn earlier_failure(client: &mut Client, hash: &PaymentHash) -> Result<u64,
     }
 }
 
-fn terms(invoice: &Bolt11Invoice, amount_msat: u64, fee_limit_msat: u64) -> String {
+fn terms(invoice: &ForeignInvoice, amount_msat: u64, fee_limit_msat: u64) -> String {
     let (description, description_hash) = decode::description(invoice);
     let rows = [
         ("Amount", format_amount(amount_msat)),
         ("Fee limit", format!("{}, or less if the budget requires it", format_amount(fee_limit_msat))),
         ("Description", description),
         ("Descr. hash", description_hash),
-        ("Payee", invoice.get_payee_pub_key().to_string()),
-        ("Hash", invoice.payment_hash().to_string()),
+        (
+            "Payee",
+            if invoice.blinded_paths.is_empty() {
+                invoice.payee.to_string()
+            } else {
+                "hidden by blinded paths".into()
+            },
+        ),
+        ("Hash", invoice.hash.to_string()),
     ];
     pairs(rows.into_iter().filter(|(_, text)| !text.is_empty()))
 }

@@ -4,7 +4,7 @@ use super::view::{budget_json, budget_table, node_name, payment_json};
 use crate::muxcli::connect::{Client, SendingApi};
 use crate::muxcli::failover::CallEffect;
 use crate::muxcli::failure::Failure;
-use crate::muxcli::output::{json, pairs, table};
+use crate::muxcli::output::{json, pairs, table, yes};
 use mux_proto::mux::v1::{GetSendingStatusRequest, GetSendingStatusResponse, OutgoingPayment, PayingNode};
 use muxd_common::input::amount::format_amount;
 use serde_json::{Value, json as value};
@@ -28,6 +28,7 @@ fn to_text(status: &GetSendingStatusResponse) -> String {
     };
     let mut parts = vec![pairs([
         ("Sending", sending.to_owned()),
+        ("Can send", format!("about {} in one payment", format_amount(status.largest_payment_msat))),
         ("In flight", status.in_flight.to_string()),
         ("Succeeded", status.succeeded.to_string()),
         ("Failed", status.failed.to_string()),
@@ -35,7 +36,7 @@ fn to_text(status: &GetSendingStatusResponse) -> String {
         ("Fees", format_amount(status.fees_msat)),
     ])];
     if !status.nodes.is_empty() {
-        let header = ["PAYING NODE", "STATE", "OUTBOUND", "IN FLIGHT", "LAST ERROR"];
+        let header = ["PAYING NODE", "STATE", "OUTBOUND", "IN FLIGHT", "EXCLUSIVE", "LAST ERROR"];
         parts.push(table(&header, status.nodes.iter().map(node_row)));
     }
     parts.push(budget_table(&status.budgets));
@@ -57,10 +58,19 @@ fn node_row(node: &PayingNode) -> Vec<String> {
     let state = match (node.connected, node.disabled) {
         (false, _) => "disconnected",
         (true, true) => "disabled",
+        (true, false) if !node.problem.is_empty() => "stalled",
         (true, false) => "connected",
     };
     let outbound = format_amount(node.outbound_msat);
-    vec![node.alias.clone(), state.to_owned(), outbound, node.in_flight.to_string(), node.last_error.clone()]
+    let error = if node.problem.is_empty() { &node.last_error } else { &node.problem };
+    vec![
+        node.alias.clone(),
+        state.to_owned(),
+        outbound,
+        node.in_flight.to_string(),
+        yes(node.exclusive),
+        error.clone(),
+    ]
 }
 
 fn doubt_row(payment: &OutgoingPayment) -> Vec<String> {
@@ -78,10 +88,14 @@ fn to_json(status: &GetSendingStatusResponse) -> Value {
             "outbound_msat": node.outbound_msat,
             "in_flight": node.in_flight,
             "last_error": node.last_error,
+            "problem": node.problem,
+            "sendable_msat": node.sendable_msat,
+            "exclusive": node.exclusive,
         })
     };
     value!({
         "needs_reconciliation": status.needs_reconciliation,
+        "largest_payment_msat": status.largest_payment_msat,
         "in_flight": status.in_flight,
         "succeeded": status.succeeded,
         "failed": status.failed,

@@ -65,6 +65,7 @@ impl RelayHandler for Context {
                 response.alarms = alarms::of_replica(id, &now, &earlier, self.wiring.clock.wall_ms());
                 response.alarms.extend(self.guarantee_alarms());
                 response.alarms.extend(self.journal_alarms());
+                response.alarms.extend(self.paying_node_alarms());
                 response.links = link_reports(self);
             }
             Call::RefusalsOf(hash) => response.refusals = timeline::refusals(self, &payment_hash(&hash)?),

@@ -4,13 +4,14 @@
 //! unknown" and keep their user's funds locked. They refund on FAILED, so that answer needs a linearizable read.
 //!
 //! * `send`: starts payments. `order`: validates requests. `legacy`: the calls of LND 0.20 and earlier.
-//! * `track`: follows payments. `list`: lists them.
+//! * `unpayable`: the requests that the cluster fails without sending them. `track`: follows payments. `list`: lists them.
 
 mod legacy;
 mod list;
 mod order;
 mod send;
 mod track;
+mod unpayable;
 
 use crate::api::context::{Context, deadline};
 use crate::macaroon::PaymentCaller;

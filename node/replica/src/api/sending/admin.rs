@@ -7,7 +7,7 @@ use crate::macaroon::{Bakery, PaymentCaller, Standard};
 use crate::sending::records::failure;
 use mux_proto::mux::v1::{self, resolve_payment_request::Outcome as Requested};
 use mux_raft::machine::sending::{BudgetLimits, FailureReason, Outcome, SendingCommand, Success};
-use mux_raft::machine::{Command, State};
+use mux_raft::machine::{Command, State, level};
 use mux_raft::types::{Msat, Preimage};
 use tonic::{Request, Status};
 
@@ -125,4 +125,21 @@ pub(super) async fn reconcile(
     let adopted = context.stop.run_until_cancelled(Box::pin(context.sender.reconcile())).await;
     let adopted = adopted.ok_or_else(|| ApiError::Unavailable("this replica is shutting down".into()))??;
     Ok(v1::ReconcilePaymentsResponse { adopted })
+}
+
+pub(super) async fn set_exclusive(
+    context: &Context,
+    request: v1::SetExclusiveRequest,
+) -> Result<v1::SetExclusiveResponse, ApiError> {
+    let node = request.pub_key.as_ref().try_into();
+    let node = node.map_err(|_| ApiError::Invalid("pub_key must have 33 bytes".into()))?;
+    context.consensus.read_barrier().await?;
+    if context.read(State::feature_level) < level::EXCLUSIVE_NODES {
+        let version = level::version_of(level::EXCLUSIVE_NODES);
+        return Err(ApiError::Precondition(format!("upgrade every replica to {version} or later first")));
+    }
+    let set = Box::pin(context.sender.set_exclusive(node, request.exclusive));
+    let adopted = context.stop.run_until_cancelled(set).await;
+    let adopted = adopted.ok_or_else(|| ApiError::Unavailable("this replica is shutting down".into()))??;
+    Ok(v1::SetExclusiveResponse { adopted })
 }

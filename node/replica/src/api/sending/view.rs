@@ -2,6 +2,7 @@
 
 use crate::api::context::Context;
 use crate::api::view::bytes;
+use crate::sending::largest_payment_msat;
 use lightning_invoice::SignedRawBolt11Invoice;
 use mux_proto::mux::v1::{self, OutgoingPaymentState};
 use mux_raft::machine::State;
@@ -23,6 +24,7 @@ pub(super) fn status(context: &Context) -> v1::GetSendingStatusResponse {
     context.read(|state| {
         let totals = state.sending_totals();
         v1::GetSendingStatusResponse {
+            largest_payment_msat: largest_payment_msat(&nodes),
             nodes,
             budgets: state.budgets().keys().filter_map(|id| budget(state, *id)).collect(),
             needs_reconciliation,
@@ -34,6 +36,20 @@ pub(super) fn status(context: &Context) -> v1::GetSendingStatusResponse {
             fees_msat: totals.fees_msat,
         }
     })
+}
+
+impl Context {
+    pub(in crate::api) fn paying_node_alarms(&self) -> Vec<v1::Alarm> {
+        let nodes = self.sender.nodes().map_or_else(Vec::new, |nodes| nodes.status(self.consensus.state()));
+        let alarm = |node: &v1::PayingNode| v1::Alarm {
+            name: "MuxNodeCannotPay".into(),
+            critical: false,
+            summary: format!("{} gets no new outgoing payments, because {}.", node.alias, node.problem),
+            remedy: "Check the node's bitcoind or btcd. The node is used again as soon as it responds."
+                .into(),
+        };
+        nodes.iter().filter(|node| !node.problem.is_empty()).map(alarm).collect()
+    }
 }
 
 pub(super) fn budget(state: &State, root_key: u64) -> Option<v1::Budget> {

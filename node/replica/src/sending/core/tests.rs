@@ -85,13 +85,34 @@ fn the_fence_follows_the_latest_deadline_that_lnd_can_compute() {
     }
 }
 
+fn poor_and_rich() -> [Candidate; 2] {
+    [(2, 10), (3, 20)].map(|(byte, sendable_msat)| Candidate {
+        node: NodePubkey([byte; 33]),
+        is_confirmed: true,
+        sendable_msat,
+        has_balance: true,
+        fee_msat: Some(5),
+        has_payment: false,
+    })
+}
+
+#[test]
+fn the_choice_follows_health_and_then_cost() {
+    let [poor, rich] = poor_and_rich();
+    let cheap = Candidate { fee_msat: Some(0), ..poor };
+    for (one, other, expected) in [
+        (cheap, rich, poor),
+        (poor, Candidate { fee_msat: None, ..rich }, poor),
+        (Candidate { is_confirmed: false, ..cheap }, rich, rich),
+        (Candidate { has_balance: false, ..cheap }, rich, rich),
+    ] {
+        assert_eq!(choose(&[one, other], &[]), Some(expected.node), "{one:?} {other:?}");
+    }
+}
+
 #[test]
 fn a_node_is_tried_again_only_after_an_interruption() {
-    let [poor, rich] = [(2, 10), (3, 20)].map(|(byte, outbound_msat)| Candidate {
-        node: NodePubkey([byte; 33]),
-        outbound_msat,
-        has_payment: false,
-    });
+    let [poor, rich] = poor_and_rich();
     let failed = |at: Candidate, reason| Attempt {
         request: plan(at.node, OWN, 0, 0),
         is_seen: true,
@@ -104,5 +125,11 @@ fn a_node_is_tried_again_only_after_an_interruption() {
     assert_eq!(choose(&both, &history), Some(rich.node));
     let history = [failed(rich, FailureReason::Fenced), failed(poor, FailureReason::NoRoute)];
     assert_eq!(choose(&both, &history), None);
+    let stops = format!("the proxy refused the payment: {PROXY_STOPS}");
+    for (why, next) in [(UNREACHABLE, Some(rich.node)), (&stops, Some(rich.node)), ("invalid request", None)]
+    {
+        let failure = Some(failure(FailureReason::Refused, why));
+        assert_eq!(choose(&[rich], &[Attempt { failure, ..failed(rich, FailureReason::Refused) }]), next);
+    }
     assert_eq!(choose(&[Candidate { has_payment: true, ..poor }, rich], &[]), Some(poor.node));
 }

@@ -304,6 +304,16 @@ pub const CATALOGUE: &[Metric] = &[
         &[],
         "Outgoing payments in flight that this replica has been unable to confirm with LND for two minutes",
     ),
+    gauge(
+        "mux_outgoing_stalled_nodes",
+        &[],
+        "Paying nodes that get no new payments, because their chain backend does not respond",
+    ),
+    gauge(
+        "mux_outgoing_largest_payment_msat",
+        &[],
+        "About the largest payment that a healthy paying node can send, with its fee",
+    ),
     gauge("mux_outgoing_needs_reconciliation", &[], "1 while sending is off because of a restore"),
     gauge("mux_budget_used_msat", &["root_key"], "A budget's charges of the last day, and its reservations"),
     gauge("mux_budget_day_max_msat", &["root_key"], "A budget's limit per day; 0 if its root key is revoked"),

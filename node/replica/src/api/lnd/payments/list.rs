@@ -33,9 +33,14 @@ pub(super) async fn list_payments(
     if total > 0 && !call.caller.may_read {
         return Err(permission_denied());
     }
-    let payments = call.context.look_up(move |cell| page(cell, &request)).await?;
+    let mut payments = call.context.look_up(move |cell| page(cell, &request)).await?;
     if payments.len() > PAGE_MAX {
         return Err(Status::resource_exhausted(format!("more than {PAGE_MAX} payments: lower max_payments")));
+    }
+    call.context.sender.add_htlcs(&mut payments);
+    if request.omit_hops {
+        let htlcs = payments.iter_mut().flat_map(|payment| &mut payment.htlcs);
+        htlcs.filter_map(|htlc| htlc.route.as_mut()).for_each(|route| route.hops.clear());
     }
     Ok(ListPaymentsResponse {
         first_index_offset: payments.first().map_or(0, |payment| payment.payment_index),
@@ -70,10 +75,6 @@ fn page(cell: &StateCell, request: &ListPaymentsRequest) -> Result<Vec<Payment>,
                 payments.push(lnd_payment(&payment));
             }
         }
-    }
-    if request.omit_hops {
-        let htlcs = payments.iter_mut().flat_map(|payment| &mut payment.htlcs);
-        htlcs.filter_map(|htlc| htlc.route.as_mut()).for_each(|route| route.hops.clear());
     }
     if request.reversed {
         payments.reverse();

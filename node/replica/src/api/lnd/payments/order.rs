@@ -1,8 +1,9 @@
 //! Validates a request to pay. The errors are LND's.
 
+use super::unpayable::why_unpayable;
 use crate::api::context::Context;
-use crate::api::lnd::decode::decode;
-use crate::sending::Order;
+use crate::api::lnd::decode::{expiry_s, parse};
+use crate::sending::{Destination, Order};
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::ORDER_BYTES_MAX;
 use mux_raft::types::{Msat, PaymentHash};
@@ -15,18 +16,19 @@ const TIMEOUT_S_DEFAULT: u64 = 60;
 
 /// Returns the payment hash of a request, if it has a valid one.
 pub(super) fn hash_of(context: &Context, payment_request: &str, hash: &[u8]) -> Option<PaymentHash> {
-    let invoice = decode(context.config.network, payment_request).ok();
-    invoice.and_then(|invoice| invoice.payment_hash.parse().ok()).or_else(|| hash.try_into().ok())
+    parse(context.config.network, payment_request)
+        .ok()
+        .map(|invoice| invoice.hash)
+        .or_else(|| hash.try_into().ok())
 }
 
-/// Converts an amount that is given in either unit.
+/// Converts an amount that is given in either unit. Applications pass the highest number to mean "no limit".
 pub(super) fn amount(sat: i64, msat: i64) -> Result<Msat, Status> {
     if sat != 0 && msat != 0 {
         return Err(Status::unknown("sat and msat arguments are mutually exclusive"));
     }
-    let msat =
-        sat.checked_mul(1_000).map(|converted| converted + msat).and_then(|msat| u64::try_from(msat).ok());
-    msat.map(Msat).ok_or_else(|| Status::unknown("amount cannot be negative or exceed 2^63 msat"))
+    let msat = u64::try_from(sat.saturating_mul(1_000) + msat);
+    msat.map(Msat).map_err(|_| Status::unknown("amount cannot be negative"))
 }
 
 /// Validates a request that has a payment request.
@@ -37,20 +39,21 @@ pub(super) fn order(context: &Context, root_key: u64, request: SendPaymentReques
     if !request.payment_hash.is_empty() {
         return refuse("payment_hash and payment_request cannot appear together");
     }
-    let invoice = decode(context.config.network, &request.payment_request)?;
-    let valid_until_s = invoice.timestamp.saturating_add(invoice.expiry);
+    let invoice = parse(context.config.network, &request.payment_request)?;
+    let valid_until_s =
+        invoice.data.timestamp.as_unix_timestamp().cast_signed().saturating_add(expiry_s(&invoice));
     if u64::try_from(valid_until_s).is_ok_and(|until_s| until_s < context.wiring.clock.wall_ms() / 1_000) {
         let until = time::OffsetDateTime::from_unix_timestamp(valid_until_s).map(|until| until.to_string());
         return refuse(&format!("invoice expired. Valid until {}", until.unwrap_or_default()));
     }
-    let amount_msat = match (amount(0, invoice.num_msat)?, given) {
+    let amount_msat = match (Msat(invoice.amount_msat.unwrap_or(0)), given) {
         (Msat::ZERO, Msat::ZERO) => {
             return refuse("amount must be specified when paying a zero amount invoice");
         }
         (amount, Msat::ZERO) | (Msat::ZERO, amount) => amount,
         _ => return refuse("amount must not be specified when paying a non-zero amount invoice"),
     };
-    if !request.allow_self_payment && invoice.destination == context.keys.node_pubkey().to_string() {
+    if !request.allow_self_payment && invoice.payee == *context.keys.node_public() {
         return refuse("self-payments not allowed");
     }
     let Ok(timeout_s) = u64::try_from(request.timeout_seconds) else {
@@ -83,7 +86,18 @@ pub(super) fn order(context: &Context, root_key: u64, request: SendPaymentReques
             format!("the payment request, route hints and custom records exceed {ORDER_BYTES_MAX} bytes");
         return Err(Status::invalid_argument(why));
     }
-    let hash = invoice.payment_hash.parse().map_err(|_| Status::unknown("no payment hash found"))?;
+    let (hash, destination) = (invoice.hash, Destination::of(&invoice, amount_msat));
+    let refusal = why_unpayable(&invoice, &options);
     let timeout_ms = if timeout_s == 0 { TIMEOUT_S_DEFAULT } else { timeout_s } * 1_000;
-    Ok(Order { hash, root_key, payment_request, amount_msat, fee_limit_msat, timeout_ms, options })
+    Ok(Order {
+        hash,
+        root_key,
+        payment_request,
+        amount_msat,
+        fee_limit_msat,
+        timeout_ms,
+        options,
+        destination,
+        refusal,
+    })
 }

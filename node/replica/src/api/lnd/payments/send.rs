@@ -14,7 +14,7 @@ use mux_raft::types::{NodePubkey, PaymentHash};
 use tonic::Status;
 
 const NO_BUDGET: &str = "this macaroon has no budget for outgoing payments: see `muxcli budget add`";
-const NO_INVOICE: &str = "the cluster pays only BOLT 11 invoices, without AMP";
+const NO_INVOICE: &str = "the cluster pays only BOLT 11 invoices";
 
 /// The result of a request to pay.
 pub(super) enum Sent {
@@ -34,8 +34,7 @@ pub(super) async fn send_payment(
 }
 
 pub(super) async fn send(call: &Call, request: SendPaymentRequest) -> Result<Sent, Status> {
-    let is_supported = !request.payment_request.is_empty() && !request.amp;
-    let Some(root_key) = call.caller.spending_key.filter(|_| is_supported) else {
+    let Some(root_key) = call.caller.spending_key.filter(|_| !request.payment_request.is_empty()) else {
         require_unpaid(call, hash_of(&call.context, &request.payment_request, &request.payment_hash)).await?;
         let why = if call.caller.spending_key.is_some() { NO_INVOICE } else { NO_BUDGET };
         // Log the reason, because LND's `Payment` message has no field for it.
@@ -61,7 +60,7 @@ fn recorded(started: Started) -> Result<Box<OutgoingPayment>, Status> {
 /// Checks that a failure may be reported for this hash.
 pub(super) async fn require_unpaid(call: &Call, hash: Option<PaymentHash>) -> Result<(), Status> {
     let Some(hash) = hash else { return Ok(()) };
-    let records = call.context.sender.probe(&hash).await;
+    let records = call.context.sender.look_up_foreign(&hash).await;
     let latest = track::latest(call, hash).await?;
     if let Some(blocked) =
         latest.as_ref().and_then(Started::blocked_by).or_else(|| Started::blocked_at(&records))
@@ -87,7 +86,7 @@ fn declined(call: &Call, request: SendPaymentRequest) -> Payment {
     }
 }
 
-/// Asks the paying nodes in the order in which a payment would try them, until one finds a route.
+/// Asks the healthy paying nodes in the order of their balances, until one finds a route.
 pub(super) async fn estimate_route_fee(
     call: Call,
     request: RouteFeeRequest,
@@ -96,7 +95,7 @@ pub(super) async fn estimate_route_fee(
         return Err(Status::failed_precondition("sending is off: add [[paying_nodes]] to the configuration"));
     };
     let mut usable = nodes.status(call.context.consensus.state());
-    usable.retain(|node| node.connected && !node.disabled);
+    usable.retain(|node| node.connected && !node.disabled && node.problem.is_empty());
     usable.sort_by_key(|node| std::cmp::Reverse(node.outbound_msat));
     let mut result = Err(Status::unavailable("no paying node is available"));
     for node in usable.iter().filter_map(|node| NodePubkey::try_from(node.pub_key.as_ref()).ok()) {

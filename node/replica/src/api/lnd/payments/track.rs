@@ -8,7 +8,7 @@ use crate::api::lnd::view::seconds;
 use crate::api::sending::events;
 use crate::sending::records::{lnd_payment, tag_of};
 use crate::sending::{NodeRecord, START_WITHIN, not_reconciled};
-use futures::{StreamExt as _, TryStreamExt as _, future, stream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream};
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::lnrpc::{Payment, PaymentFailureReason};
 use mux_proto::lndapi::routerrpc::{TrackPaymentRequest, TrackPaymentsRequest};
@@ -90,7 +90,7 @@ async fn confirm_unpaid(
     }
     // A replica may still be starting a payment for a call that its client has given up.
     sleep_until(call.caller.arrived + START_WITHIN).await;
-    let mut records = context.sender.probe(&hash).await;
+    let mut records = context.sender.look_up_foreign(&hash).await;
     let Some(payment) = latest(call, hash).await? else {
         return at_front_nodes(context, records, only_final);
     };
@@ -146,9 +146,10 @@ fn at_front_nodes(
 
 /// Returns the stream of a payment's states, which ends with its final state.
 pub(super) fn updates(context: Arc<Context>, payment: OutgoingPayment, only_final: bool) -> Updates<Payment> {
-    let first = (payment.end.is_none() && !only_final).then(|| Ok(lnd_payment(&payment)));
-    let last = async move { Ok(lnd_payment(&final_state(&context, payment, true).await?)) };
-    Updates::new(stream::iter(first).chain(stream::once(last)))
+    let progress = (payment.end.is_none() && !only_final).then(|| context.sender.progress_of(&payment));
+    let last = async move { Ok(lnd_payment(&final_state(&context, payment, true).await?)) }.boxed().shared();
+    let progress = stream::iter(progress).flatten().map(Ok).take_until(last.clone());
+    Updates::new(progress.chain(stream::once(last)))
 }
 
 /// Waits until a payment has ended. With `needs_quorum`, gives up if this replica loses its quorum.
@@ -193,15 +194,23 @@ pub(super) async fn track_payments(
 ) -> Result<Updates<Payment>, Status> {
     require_complete(&call).await?;
     let Call { context, caller, .. } = call;
-    let (sequence, in_flight) = context.read(|state| {
-        let in_flight: Vec<_> = state.payments_in_flight().map(|payment| Ok(lnd_payment(payment))).collect();
-        (state.payment_sequence(), in_flight)
-    });
-    let later = events(context, sequence).map_ok(|(_, payment)| lnd_payment(&payment));
+    let progress = (!request.no_inflight_updates).then(|| context.sender.progress_of_all());
+    let (sequence, mut in_flight): (_, Vec<_>) = context
+        .read(|state| (state.payment_sequence(), state.payments_in_flight().map(lnd_payment).collect()));
+    context.sender.add_htlcs(&mut in_flight);
+    // `None` marks the end of the events, and so of the whole stream.
+    let events = events(context, sequence)
+        .map_ok(|(_, payment)| lnd_payment(&payment))
+        .map(Some)
+        .chain(stream::iter([None]));
+    let progress = stream::iter(progress).flatten().map(|payment| Some(Ok(payment)));
+    let later = stream::select(events, progress).scan((), |(), update| future::ready(update));
     let is_wanted =
         move |payment: &Payment| !request.no_inflight_updates || payment.status() != PaymentStatus::InFlight;
-    let all =
-        stream::iter(in_flight).chain(later).try_filter(move |payment| future::ready(is_wanted(payment)));
+    let all = stream::iter(in_flight)
+        .map(Ok)
+        .chain(later)
+        .try_filter(move |payment| future::ready(is_wanted(payment)));
     Ok(Updates::new(all.map(move |update| {
         update.and_then(|payment| caller.may_read.then_some(payment).ok_or_else(permission_denied))
     })))

@@ -1,0 +1,45 @@
+//! Lets a graceful shutdown wait for the requests that depend on this process.
+//!
+//! A request that is committed and not sent keeps its payment in flight until the fence. One whose call ends is aborted
+//! by LND, unless a proxy holds the call.
+
+use super::Sender;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+/// The right to propose an attempt and to send its request.
+pub(super) struct SendPermit(#[expect(dead_code, reason = "it is only dropped")] TaskTrackerToken);
+
+#[derive(Default)]
+pub(super) struct SendPermits(TaskTracker);
+
+impl SendPermits {
+    /// Returns `None` once the replica is shutting down.
+    pub(super) fn take(&self) -> Option<SendPermit> {
+        Some(self.force()).filter(|_| !self.0.is_closed())
+    }
+
+    /// Returns a permit for work that no other replica can do.
+    pub(super) fn force(&self) -> SendPermit {
+        SendPermit(self.0.token())
+    }
+}
+
+impl Sender {
+    /// Starts no more payments.
+    pub(crate) fn begin_drain(&self) {
+        self.permits.0.close();
+    }
+
+    /// Waits for this process's requests, after [`Self::begin_drain`]. Returns how many are left at the deadline.
+    pub(crate) async fn drain(&self, deadline: Instant) -> usize {
+        let permits = &self.permits.0;
+        // A task can release one permit just before it takes the next.
+        while !permits.is_empty() && timeout_at(deadline, permits.wait()).await.is_ok() {
+            sleep(Duration::from_millis(10)).await;
+        }
+        permits.len()
+    }
+}

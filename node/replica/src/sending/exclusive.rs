@@ -1,0 +1,85 @@
+//! Declares that only the cluster pays through a node, after adopting what other clients have paid there.
+
+use super::core::RecordStatus;
+use super::reconcile::{CALL_TIMEOUT, new_payment};
+use super::{SendError, Sender, not_reconciled, records};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use mux_proto::lndapi::lnrpc::Payment;
+use mux_raft::machine::State;
+use mux_raft::machine::sending::{AttemptTag, Outcome, SendingCommand, Success};
+use mux_raft::types::NodePubkey;
+use muxd_common::input::foreign_invoice::ForeignInvoice;
+use tokio::time::Instant;
+
+/// The number of payments that are adopted at the same time.
+const CONCURRENT_MAX: usize = 64;
+
+impl Sender {
+    /// Returns the number of adopted payments. The call is safe to repeat.
+    pub(crate) async fn set_exclusive(&self, node: NodePubkey, is_exclusive: bool) -> Result<u64, SendError> {
+        let adopted = if is_exclusive { self.adopt_all_foreign(node).await? } else { 0 };
+        self.commit(SendingCommand::SetExclusive { node, is_exclusive }, Instant::now() + CALL_TIMEOUT)
+            .await?;
+        Ok(adopted)
+    }
+
+    async fn adopt_all_foreign(&self, node: NodePubkey) -> Result<u64, SendError> {
+        if self.read(State::needs_payment_reconciliation) {
+            return Err(not_reconciled());
+        }
+        let (mut offset, mut adopted) = (0, 0);
+        loop {
+            let page = self.list(&node, offset).await.map_err(|why| self.unreadable(&node, &why))?;
+            let Some(last) = page.iter().map(|payment| payment.payment_index).max() else {
+                return Ok(adopted);
+            };
+            offset = last;
+            let adoptions = stream::iter(page).map(|payment| Box::pin(self.adopt_foreign(node, payment)));
+            let results: Vec<_> = adoptions.buffer_unordered(CONCURRENT_MAX).try_collect().await?;
+            adopted += results.into_iter().map(u64::from).sum::<u64>();
+        }
+    }
+
+    /// Records a payment that has not failed, unless the cluster knows it. Returns whether it did.
+    async fn adopt_foreign(&self, node: NodePubkey, listed: Payment) -> Result<bool, SendError> {
+        let (own_tag, tag) = (records::tag_of(&listed), AttemptTag(rand::random()));
+        let invalid = || self.unreadable(&node, "it listed an invalid payment");
+        let payment = new_payment(&listed, tag).ok_or_else(invalid)?;
+        let hash = payment.hash;
+        let has_invoice = listed.payment_request.parse().is_ok_and(|one: ForeignInvoice| one.hash == hash);
+        let status = records::record(listed).status;
+        // LND lists an AMP payment under its set id, to which no preimage fits. Nobody can pay that id again.
+        match &status {
+            RecordStatus::Failed(_) => return Ok(false),
+            RecordStatus::Succeeded(success) if success.preimage.payment_hash() != hash => return Ok(false),
+            RecordStatus::InFlight { .. } if !has_invoice => {
+                let why = format!("payment {hash} may use AMP and is in flight: try again when it has ended");
+                return Err(SendError::Refused(why));
+            }
+            RecordStatus::Invalid => return Err(invalid()),
+            RecordStatus::Succeeded(_) | RecordStatus::InFlight { .. } => {}
+        }
+        // An operator may have resolved an attempt as failed that LND completed later.
+        let own_tag = own_tag.filter(|_| !matches!(status, RecordStatus::Succeeded(_)));
+        let is_covered = async || {
+            Ok::<_, SendError>(self.find(hash).await?.is_some_and(|known| {
+                let is_attempt = known.attempts.iter().any(|attempt| Some(attempt.request.tag) == own_tag);
+                let is_tracked = known.open_attempt().is_some_and(|open| open.request.node == node);
+                known.success().is_some() || is_attempt || is_tracked
+            }))
+        };
+        if is_covered().await? {
+            return Ok(false);
+        }
+        self.commit(SendingCommand::AdoptForeign { payment, node }, Instant::now() + CALL_TIMEOUT).await?;
+        if !is_covered().await? {
+            return Err(SendError::Refused(format!("payment {hash} changed during its adoption: try again")));
+        }
+        if let RecordStatus::Succeeded(success) = status {
+            let outcome = Outcome::Succeeded(Success { is_foreign: true, ..success });
+            let end = SendingCommand::EndAttempt { hash, tag, outcome, next: None };
+            self.commit(end, Instant::now() + CALL_TIMEOUT).await?;
+        }
+        Ok(true)
+    }
+}

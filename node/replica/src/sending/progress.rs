@@ -1,0 +1,72 @@
+//! Shows the HTLCs of the payments in flight. They are not in the Raft log: each replica has them from its own tracking.
+
+use super::Sender;
+use super::records::lnd_payment;
+use futures::stream::{self, BoxStream, StreamExt as _};
+use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+use mux_raft::machine::sending::OutgoingPayment;
+use mux_raft::types::PaymentHash;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The first and the longest interval between checks for new HTLCs.
+const INTERVAL_MIN: Duration = Duration::from_millis(25);
+const INTERVAL_MAX: Duration = Duration::from_millis(200);
+
+impl Sender {
+    /// Adds the known HTLCs to those of these payments that are still in flight.
+    pub(crate) fn add_htlcs(&self, payments: &mut [Payment]) {
+        for shown in payments.iter_mut().filter(|shown| shown.status() == PaymentStatus::InFlight) {
+            let current = shown.payment_hash.parse().ok().and_then(|hash| self.changed_since(&hash, 0));
+            if let Some((_, current)) = current.filter(|(_, one)| one.payment_index == shown.payment_index) {
+                shown.htlcs = current.htlcs;
+            }
+        }
+    }
+
+    /// Streams a payment that is in flight: at once, and whenever its HTLCs change. The stream does not end.
+    pub(crate) fn progress_of(self: &Arc<Self>, payment: &OutgoingPayment) -> BoxStream<'static, Payment> {
+        let (this, hash, index) = (Arc::clone(self), payment.hash, payment.index);
+        let changed =
+            move |version| this.changed_since(&hash, version).filter(|(_, one)| one.payment_index == index);
+        let (version, first) = changed(0).unwrap_or_else(|| (0, lnd_payment(payment)));
+        let later = stream::unfold((changed, version), |(changed, version)| async move {
+            let mut interval = INTERVAL_MIN;
+            loop {
+                sleep(interval).await;
+                if let Some((version, payment)) = changed(version) {
+                    return Some((payment, (changed, version)));
+                }
+                interval = INTERVAL_MAX.min(2 * interval);
+            }
+        });
+        stream::iter([first]).chain(later).boxed()
+    }
+
+    /// Streams each payment in flight whenever its HTLCs change. The stream does not end.
+    pub(crate) fn progress_of_all(self: &Arc<Self>) -> BoxStream<'static, Payment> {
+        let (this, version) = (Arc::clone(self), self.watches.lock().version());
+        let changes = stream::unfold((Arc::clone(self), version), |(this, version)| async move {
+            sleep(2 * INTERVAL_MIN).await;
+            let watches = this.watches.lock();
+            let (hashes, version) = (watches.changed_since(version), watches.version());
+            drop(watches);
+            Some((stream::iter(hashes), (this, version)))
+        });
+        // Each payment is read just before it is sent, so that it never follows its own final state.
+        changes
+            .flatten()
+            .filter_map(move |hash| ready(this.changed_since(&hash, 0).map(|(_, one)| one)))
+            .boxed()
+    }
+
+    /// Returns a payment in flight and the version of its HTLCs, if that is higher than `version`.
+    fn changed_since(&self, hash: &PaymentHash, version: u64) -> Option<(u64, Payment)> {
+        let tag = self.read(|state| Some(state.payment_in_flight(hash)?.open_attempt()?.request.tag))?;
+        let (version, htlcs) = self.watches.lock().htlcs_since(tag, version)?;
+        Some((version, Payment { htlcs, ..lnd_payment(&self.open_payment(hash, tag)?) }))
+    }
+}
