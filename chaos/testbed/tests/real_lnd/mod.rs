@@ -19,11 +19,15 @@ mod jamming;
 mod jamming_figures;
 mod node;
 mod payments;
+mod payout_choice;
+mod payout_differential;
+mod payout_restarts;
 pub mod payouts;
 mod proxy;
 mod real_cln;
 mod relayed_calls;
 mod rpc;
+mod store;
 
 pub use hold_invoice::{HELD_MSAT, HoldInvoice, Payee};
 pub use node::Lnd;
@@ -252,11 +256,12 @@ impl Network {
     }
 
     async fn fund(&self) {
-        // The wallet can spend block rewards only after further blocks.
-        self.mine(2).await;
+        self.mine(1).await;
         for lnd in self.fronts.iter().chain(&self.payers) {
             lnd.wait_state(WalletState::ServerActive).await;
         }
+        // The wallet can spend block rewards only after a block that follows its rescan.
+        self.mine(1).await;
         let [first, others @ ..] = &*self.payers else { panic!("the network needs a payer") };
         let mut sat_by_address = HashMap::new();
         for front in &self.fronts {

@@ -37,7 +37,8 @@ pub struct Lnd {
 }
 
 impl Lnd {
-    /// Starts LND with a new wallet. Returns once RPC is active, which may be before LND has synced.
+    /// Starts LND with a new wallet. Returns once RPC is active, which may be before LND has synced. `{name}` in a
+    /// flag stands for the node's name.
     pub async fn start(
         programs: &LndAndBtcdPaths,
         dir: &Path,
@@ -60,7 +61,12 @@ impl Lnd {
             "--bitcoin.defaultchanconfs=1",
             "--maxbackoff=1s",
         ];
-        let arguments = always.iter().chain(flags).map(ToString::to_string).chain(own).chain(chain.for_lnd());
+        let arguments = always
+            .iter()
+            .chain(flags)
+            .map(|flag| flag.replace("{name}", name))
+            .chain(own)
+            .chain(chain.for_lnd());
         let arguments: Vec<OsString> = arguments.map(Into::into).collect();
         let executable = Executable::at(&programs.lnd);
         let process = Process::start(name, &executable, &arguments, &dir).unwrap();
@@ -137,6 +143,12 @@ impl Lnd {
     /// Restarts LND without one of its flags.
     pub async fn restart_without(&mut self, flag: &str) {
         self.arguments.retain(|argument| argument != flag);
+        self.restart().await;
+    }
+
+    /// Restarts LND with more flags, which override the earlier ones.
+    pub async fn restart_with(&mut self, flags: Vec<String>) {
+        self.arguments.extend(flags.into_iter().map(Into::into));
         self.restart().await;
     }
 

@@ -1,13 +1,17 @@
 //! A network in which the cluster pays: alice and bob each have a channel to a hub, which has one to a shop.
 
+use super::store::{Postgres, Store};
 use super::{CAPACITY, Lnd, LndAndBtcdPaths, Network, PERMISSIONS, proxy, rpc};
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::lnrpc::{self, ListPaymentsRequest, ListPaymentsResponse, Payment};
 use mux_proto::lndapi::routerrpc::{SendPaymentRequest, TrackPaymentRequest};
 use mux_proto::mux::v1::{Budget, BudgetLimits, SetBudgetRequest};
+use mux_testbed::cluster::{CommandOutput, until};
 use muxd::config::Config;
+use muxd::input::payment_request::parse_foreign_invoice;
 use muxd::keys::{ClusterKeys, ClusterSeed};
 use muxd::macaroon::{Bakery, Macaroon};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use tonic::Status;
 
@@ -19,6 +23,8 @@ pub const TRACK: &str = "/routerrpc.Router/TrackPaymentV2";
 const LIST: &str = "/lnrpc.Lightning/ListPayments";
 const TRACKING: [&str; 3] = [TRACK, LIST, "/routerrpc.Router/EstimateRouteFee"];
 
+const FAST_GOSSIP: &str = "--trickledelay=50";
+
 const ROOT_KEY: u64 = 4_711;
 
 /// A cluster with a budget and two paying nodes. Alice has the higher balance.
@@ -26,32 +32,63 @@ pub struct Payouts {
     pub network: Network,
     /// A client with a spending macaroon for each replica.
     pub clients: Vec<rpc::Client>,
+    _database: Option<Postgres>,
+}
+
+/// How the paying nodes are set up.
+#[derive(Clone, Copy, Default)]
+pub(super) struct PayingSetup {
+    pub(super) store: Store,
+    /// Alice's proxy holds her paying macaroon, and has these limits per payment and per day.
+    pub(super) cap_sat: Option<(u64, u64)>,
+    /// Whether bob has a proxy, and a chain backend other than alice's.
+    pub(super) is_bob_proxied: bool,
+}
+
+async fn open_channels(network: &Network) {
+    let (hub, shop) = (&network.payers[0], &network.payers[1]);
+    for (to, push_sat) in
+        [(&network.fronts[0], CAPACITY / 2), (&network.fronts[1], CAPACITY / 2 - 100_000), (shop, 0)]
+    {
+        network
+            .open_channel(
+                hub,
+                to,
+                rpc::OpenChannel { push_sat, ..rpc::OpenChannel::to(&to.pubkey, CAPACITY) },
+            )
+            .await;
+    }
+    network.mine(6).await;
 }
 
 impl Payouts {
     /// With `cap_sat`, alice's proxy holds her paying macaroon and has these limits per payment and per day.
     pub async fn start(cap_sat: Option<(u64, u64)>) -> Self {
-        let flags = std::env::var(FLAGS).unwrap_or_default();
-        let flags: Vec<_> = flags.split_whitespace().collect();
+        Box::pin(Self::start_with(PayingSetup { cap_sat, ..PayingSetup::default() })).await
+    }
+
+    pub(super) async fn start_with(PayingSetup { store, cap_sat, is_bob_proxied }: PayingSetup) -> Self {
+        let (flags, (of_store, _database)) =
+            (std::env::var(FLAGS).unwrap_or_default(), store.start(&["alice", "bob"]).await);
+        let flags: Vec<_> = flags
+            .split_whitespace()
+            .chain(of_store.iter().map(String::as_str))
+            .chain([FAST_GOSSIP])
+            .collect();
         let programs = LndAndBtcdPaths::find().unwrap();
-        let mut network =
-            Network::without_channels(&programs, (&["hub", "shop"], &[]), (&["alice", "bob"], &flags)).await;
-        let (hub, shop) = (&network.payers[0], &network.payers[1]);
-        for (to, push_sat) in
-            [(&network.fronts[0], CAPACITY / 2), (&network.fronts[1], CAPACITY / 2 - 100_000), (shop, 0)]
-        {
-            network
-                .open_channel(
-                    hub,
-                    to,
-                    rpc::OpenChannel { push_sat, ..rpc::OpenChannel::to(&to.pubkey, CAPACITY) },
-                )
-                .await;
+        let mut network = Network::without_channels(
+            &programs,
+            (&["hub", "shop"], &[FAST_GOSSIP]),
+            (&["alice", "bob"], &flags),
+        )
+        .await;
+        if is_bob_proxied {
+            network.fronts[1].restart_with(network.chain.for_lnd()).await;
         }
-        network.mine(6).await;
+        open_channels(&network).await;
         let mut blocks = String::new();
         for (at, front) in network.fronts.iter().enumerate() {
-            front.wait_in_graph(front, hub).await;
+            front.wait_in_graph(front, &network.payers[0]).await;
             let mut paying =
                 network.bake_to("paying.macaroon", front, &[&TRACKING[..], &[SEND]].concat()).await;
             let mut address = front.grpc;
@@ -66,6 +103,11 @@ impl Payouts {
                 proxy.restart().await.unwrap();
                 proxy::wait_attached(&proxy).await;
                 (paying, address) = (tracking, proxy.address);
+                network.proxies.push(proxy);
+            } else if is_bob_proxied && at == 1 {
+                let proxy =
+                    proxy::start(&network.cluster.options().executable, network.dir.0.path(), front).await;
+                address = proxy.address;
                 network.proxies.push(proxy);
             }
             let (Lnd { name, pubkey, tls_cert, .. }, link) = (front, network.bake(front, PERMISSIONS).await);
@@ -85,7 +127,7 @@ impl Payouts {
         }
         network.wait_ready().await;
         let clients = grant_budget(&network).await;
-        Self { network, clients }
+        Self { network, clients, _database }
     }
 
     /// Returns the file from which a replica reads alice's paying macaroon.
@@ -97,14 +139,56 @@ impl Payouts {
     pub async fn order(&self, amount_sat: i64) -> Order {
         let payment_request =
             self.network.payers[1].invoice_by(&self.network.payers[0], amount_sat).await.payment_request;
-        let invoice: lightning_invoice::Bolt11Invoice = payment_request.parse().unwrap();
-        let request = SendPaymentRequest {
-            payment_request,
-            fee_limit_sat: 10,
-            no_inflight_updates: true,
-            ..Default::default()
+        Order::of(payment_request)
+    }
+
+    /// Runs `muxcli --json` with the macaroon that pays, or else with the budget admin macaroon.
+    pub(super) async fn muxcli(&self, pays: bool, arguments: &[&str]) -> CommandOutput {
+        let cluster = &self.network.cluster;
+        let file = if pays {
+            cluster.dir().join("spending.macaroon")
+        } else {
+            cluster.budget_admin_macaroon().unwrap()
         };
-        Order { hash: invoice.payment_hash().to_string(), request }
+        cluster
+            .muxcli(0, &[&["--json", "--macaroon", file.to_str().unwrap()], arguments].concat())
+            .await
+            .unwrap()
+    }
+
+    /// Checks that the front nodes, the replicas, the shop and the channel balances all show exactly these payments.
+    pub async fn assert_books(&self, reported: &PaidAmounts, stuck: &BTreeSet<String>, before_msat: u64) {
+        let mut at_nodes = Vec::new();
+        for front in &self.network.fronts {
+            let records = payments(&front.client).await;
+            assert!(records.iter().any(succeeded), "{} paid nothing", front.name);
+            let is_idle = || async {
+                front.channels().await.iter().all(|one| one.pending_htlcs.is_empty()).then_some(())
+            };
+            until("no HTLC is pending", super::TIMEOUT, is_idle).await.unwrap();
+            at_nodes.extend(records);
+        }
+        assert_eq!(in_flight(&at_nodes), *stuck);
+        assert_eq!(paid(at_nodes), *reported, "the front nodes paid what the applications were told");
+        for client in &self.clients {
+            let records = payments(client).await;
+            assert_eq!((&in_flight(&records), &paid(records)), (stuck, reported));
+        }
+        let (amounts, fees): (i64, i64) =
+            (reported.values().map(|one| one.0).sum(), reported.values().map(|one| one.1).sum());
+        let request = lnrpc::ListInvoiceRequest { num_max_invoices: 10_000, ..Default::default() };
+        let invoices = self.network.payers[1].client.call("/lnrpc.Lightning/ListInvoices", request).await;
+        let lnrpc::ListInvoiceResponse { invoices, .. } = invoices.unwrap();
+        assert_eq!(invoices.iter().map(|invoice| invoice.amt_paid_msat).sum::<i64>(), amounts);
+        let left_msat = before_msat - (amounts + fees).unsigned_abs();
+        let matches = || async { (self.balance_msat().await == left_msat).then_some(()) };
+        until("the channel balances match", super::TIMEOUT, matches).await.unwrap();
+        println!(
+            "{} paid, {} stuck in LND; {amounts} msat and {fees} msat of fees",
+            reported.len(),
+            stuck.len()
+        );
+        assert!(fees > 0);
     }
 
     /// Returns the sum of the front nodes' channel balances.
@@ -133,13 +217,22 @@ async fn grant_budget(network: &Network) -> Vec<rpc::Client> {
         client.macaroon = Some(hex::encode(macaroon.to_bytes()).parse().unwrap());
         client
     };
-    let limits =
-        BudgetLimits { payment_max_msat: 1 << 32, day_max_msat: 1 << 40, fee_base_msat: 100_000, fee_ppm: 0 };
+    let limits = BudgetLimits {
+        payment_max_msat: 1 << 34,
+        day_max_msat: 1 << 40,
+        fee_base_msat: 50_000_000,
+        fee_ppm: 0,
+    };
     let request = SetBudgetRequest { root_key_id: ROOT_KEY, name: "payouts".into(), limits: Some(limits) };
     let admin = client(0, bakery.bake_budget_admin(1, &[0; 16]));
     let granted =
         || async { admin.call::<_, Budget>("/mux.v1.SendingService/SetBudget", request.clone()).await.ok() };
-    mux_testbed::cluster::until("the budget is granted", super::TIMEOUT, granted).await.unwrap();
+    until("the budget is granted", super::TIMEOUT, granted).await.unwrap();
+    std::fs::write(
+        cluster.dir().join("spending.macaroon"),
+        bakery.bake_spending(ROOT_KEY, &[0; 16]).to_bytes(),
+    )
+    .unwrap();
     (0..cluster.replicas.len()).map(|at| client(at, bakery.bake_spending(ROOT_KEY, &[0; 16]))).collect()
 }
 
@@ -151,6 +244,17 @@ pub struct Order {
 }
 
 impl Order {
+    pub fn of(payment_request: String) -> Self {
+        let hash = parse_foreign_invoice(&payment_request).unwrap().hash.to_string();
+        let request = SendPaymentRequest {
+            payment_request,
+            fee_limit_sat: 10,
+            no_inflight_updates: true,
+            ..Default::default()
+        };
+        Self { hash, request }
+    }
+
     /// Pays through a replica or an LND, and returns the final state.
     pub async fn send(&self, client: &rpc::Client) -> Result<Payment, Status> {
         client.last_update(SEND, self.request.clone()).await
@@ -172,4 +276,22 @@ pub async fn payments(client: &rpc::Client) -> Vec<Payment> {
     let request =
         ListPaymentsRequest { include_incomplete: true, max_payments: 10_000, ..Default::default() };
     client.call::<_, ListPaymentsResponse>(LIST, request).await.unwrap().payments
+}
+
+/// The amount and the fee of each payment hash.
+pub type PaidAmounts = BTreeMap<String, (i64, i64)>;
+
+/// Returns the amount and fee of each payment that succeeded, and asserts that no hash appears twice.
+pub fn paid(payments: impl IntoIterator<Item = Payment>) -> PaidAmounts {
+    let mut paid = BTreeMap::new();
+    for payment in payments.into_iter().filter(succeeded) {
+        let earlier = paid.insert(payment.payment_hash.clone(), (payment.value_msat, payment.fee_msat));
+        assert_eq!(earlier, None, "paid twice: {payment:?}");
+    }
+    paid
+}
+
+fn in_flight(records: &[Payment]) -> BTreeSet<String> {
+    let open = records.iter().filter(|record| record.status() == PaymentStatus::InFlight);
+    open.map(|record| record.payment_hash.clone()).collect()
 }

@@ -1,13 +1,13 @@
 //! Outgoing payments: the books under faults, the proxy's cap, and the time that the cluster adds.
 
-use crate::network::payouts::{Order, Payouts, payments, succeeded};
+use crate::network::payouts::{Order, Payouts, paid, succeeded};
 use crate::network::{Network, RpcClient, TIMEOUT};
 use futures::{StreamExt as _, stream};
 use mux_proto::lndapi::lnrpc::{self, Payment, PaymentFailureReason};
 use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse};
 use mux_testbed::cluster::until;
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::time::{sleep, timeout};
 use tonic::Code;
@@ -43,11 +43,6 @@ async fn pay_out(clients: &[RpcClient], first: usize, order: &Order) -> Option<P
     unreachable!("the cycle does not end")
 }
 
-fn in_flight(records: &[Payment]) -> BTreeSet<String> {
-    let open = records.iter().filter(|record| record.status() == lnrpc::payment::PaymentStatus::InFlight);
-    open.map(|record| record.payment_hash.clone()).collect()
-}
-
 /// Kills or pauses a process whenever enough payouts have started.
 async fn inject_faults(network: &mut Network, started: &Cell<usize>) {
     for fault in 1..PAYOUTS / BETWEEN_FAULTS {
@@ -72,16 +67,6 @@ async fn inject_faults(network: &mut Network, started: &Cell<usize>) {
             }
         }
     }
-}
-
-/// Returns the amount and fee of each payment that succeeded, and asserts that no hash appears twice.
-fn paid(payments: impl IntoIterator<Item = Payment>) -> BTreeMap<String, (i64, i64)> {
-    let mut paid = BTreeMap::new();
-    for payment in payments.into_iter().filter(succeeded) {
-        let earlier = paid.insert(payment.payment_hash.clone(), (payment.value_msat, payment.fee_msat));
-        assert_eq!(earlier, None, "paid twice: {payment:?}");
-    }
-    paid
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -115,36 +100,10 @@ async fn a_thousand_payouts_under_faults_match_the_books() {
     let (reported, stuck) =
         (paid(reported), BTreeSet::from_iter(stuck.into_iter().map(|one| one.payment_hash)));
     setup.network.wait_ready().await;
-    let mut at_nodes = Vec::new();
-    for front in &setup.network.fronts {
-        let records = payments(&front.client).await;
-        assert!(records.iter().any(succeeded), "{} paid nothing", front.name);
-        assert!(front.channels().await.iter().all(|channel| channel.pending_htlcs.is_empty()));
-        at_nodes.extend(records);
-    }
     // An LND that is killed between its switch and the channel keeps that HTLC attempt in flight for good.
-    assert_eq!(in_flight(&at_nodes), stuck, "only payments that LND itself never ends are left");
-    assert_eq!(paid(at_nodes), reported, "the front nodes paid what the applications were told");
-    for client in &setup.clients {
-        let records = payments(client).await;
-        assert_eq!((in_flight(&records), paid(records)), (stuck.clone(), reported.clone()));
-    }
-    let (amounts, fees): (i64, i64) =
-        (reported.values().map(|one| one.0).sum(), reported.values().map(|one| one.1).sum());
-    let request = lnrpc::ListInvoiceRequest { num_max_invoices: 10_000, ..Default::default() };
-    let invoices = setup.network.payers[1].client.call("/lnrpc.Lightning/ListInvoices", request).await;
-    let lnrpc::ListInvoiceResponse { invoices, .. } = invoices.unwrap();
-    assert_eq!(invoices.iter().map(|invoice| invoice.amt_paid_msat).sum::<i64>(), amounts);
-    let left_msat = before_msat - (amounts + fees).unsigned_abs();
-    let matches = || async { (setup.balance_msat().await == left_msat).then_some(()) };
-    until("the channel balances match", TIMEOUT, matches).await.unwrap();
-    println!(
-        "{} paid, {} refunded at the first try, {} stuck in LND; {amounts} msat and {fees} msat of fees",
-        reported.len(),
-        refunds.get(),
-        stuck.len()
-    );
-    assert!(reported.len() > PAYOUTS / 2 && fees > 0);
+    setup.assert_books(&reported, &stuck, before_msat).await;
+    println!("{} were refunded at the first try", refunds.get());
+    assert!(reported.len() > PAYOUTS / 2);
     setup.network.end().await;
 }
 
