@@ -86,10 +86,15 @@ async fn lnd_sends_no_htlc_after_the_expiry_and_the_deadline() {
         tokio::join!(request(true, 2 * SHORT).send(alice, address, &order), sleep(3 * SHORT));
         assert_eq!(order.track(&alice.client).await.unwrap_err().code(), Code::NotFound);
 
-        setup.network.step("without the deadline, such a body is paid after the expiry");
-        request(false, 2 * SHORT).send(alice, address, &order).await;
-        assert!(succeeded(&order.track(&alice.client).await.unwrap()));
-        controls.push(order.hash);
+        setup.network.step("without the deadline, LND pays such a body after the expiry");
+        let refusal = request(false, 2 * SHORT).send(alice, address, &order).await;
+        if address == alice.grpc {
+            assert!(succeeded(&order.track(&alice.client).await.unwrap()));
+            controls.push(order.hash);
+        } else {
+            // The proxy passes a payment on only with its body.
+            assert!(refusal.unwrap().contains("not satisfied: macaroon has expired"));
+        }
 
         setup.network.step("a payment that waits for the chain backend past the deadline sends no HTLC");
         let order = setup.order(100).await;
@@ -120,7 +125,9 @@ async fn a_sender_that_wakes_after_the_takeover_pays_nothing() {
     let mut setup = Payouts::start(None).await;
     let mut order = setup.order(100).await;
     order.request.timeout_seconds = 1;
-    // The replica reads the macaroon once before the commit and once after it. A pipe blocks the second read.
+    assert!(setup.network.cluster.muxcli(0, &["front-node", "disable", "bob"]).await.unwrap().done());
+    // With one node to choose from, the replica reads the macaroon once before the commit and once after it. A pipe
+    // blocks the second read.
     let path = setup.paying_macaroon(0);
     let macaroon = std::fs::read(&path).unwrap();
     std::fs::remove_file(&path).unwrap();
@@ -147,8 +154,10 @@ async fn a_sender_that_wakes_after_the_takeover_pays_nothing() {
     let failed =
         until("the payment ends", TIMEOUT, || async { order.track(&setup.clients[1]).await.ok() }).await;
     assert_eq!(failed.unwrap().status(), PaymentStatus::Failed);
-    let disabled = setup.network.cluster.muxcli(1, &["front-node", "disable", "alice"]).await.unwrap();
-    assert!(disabled.done(), "{disabled:?}");
+    for change in [["front-node", "enable", "bob"], ["front-node", "disable", "alice"]] {
+        let changed = setup.network.cluster.muxcli(1, &change).await.unwrap();
+        assert!(changed.done(), "{changed:?}");
+    }
     order.request.timeout_seconds = 60;
     assert!(succeeded(&order.send(&setup.clients[1]).await.unwrap()));
 
