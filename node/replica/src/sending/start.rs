@@ -9,7 +9,7 @@ use super::nodes::{NodeRecord, STALLED};
 use super::quotes::Destination;
 use super::records::failure;
 use super::survey::Survey;
-use super::{SendError, Sender, not_reconciled};
+use super::{RETRY_PAUSE, SendError, Sender, not_reconciled};
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
 use mux_raft::machine::model::FrontNodeMode;
@@ -21,11 +21,14 @@ use prost::Message as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// The time from a call's arrival in which its payment must be committed. A replica cannot notice that a client behind
 /// a partition has given up, so a call that tracks waits this long before it reports a failure.
 pub(crate) const START_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long after its deadline a payment's commit is still expected.
+const LATE_COMMIT_WAIT: Duration = Duration::from_secs(3);
 
 /// A validated request to pay an invoice.
 pub(crate) struct Order {
@@ -142,10 +145,14 @@ impl Sender {
             (Err(error), None) => Err(error),
             (Ok(()), None) => self.own_or_blocking(hash, id).await,
         };
+        let is_unknown = matches!(started, Err(SendError::Unknown(_)));
         let is_open = reply.send(started).is_ok();
-        let Some(request) = request else { return };
-        if is_open && is_in_time {
+        if let Some(request) = request.filter(|_| is_open && is_in_time) {
             return self.drive(hash, request, Some(permit)).await;
+        }
+        // Only this process knows that a late payment was never sent. Any other must wait for the fence.
+        while is_unknown && self.open_payment(&hash, id).is_none() && deadline.elapsed() < LATE_COMMIT_WAIT {
+            sleep(RETRY_PAUSE).await;
         }
         let failure =
             failure(FailureReason::Canceled, "the call ended or timed out before the payment was sent");
