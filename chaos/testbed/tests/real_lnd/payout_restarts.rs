@@ -122,11 +122,14 @@ async fn pay_through_a_stall(setup: &mut Payouts, count: usize) -> Vec<Payment> 
         setup.network.step("alice's chain backend stalls");
         setup.network.fronts_chain.process.pause().unwrap();
         let stalled_at = UNIX_EPOCH.elapsed().unwrap();
-        let is_reported = || async {
-            let status = setup.network.cluster.muxcli(0, &["status"]).await.ok()?.out;
-            status.contains("alice gets no new outgoing payments, because its chain backend").then_some(())
-        };
-        until("the status names the cause", TIMEOUT, is_reported).await.unwrap();
+        // Each replica notices the stall by itself.
+        for at in 0..clients.len() {
+            let is_reported = || async {
+                let status = setup.network.cluster.muxcli(at, &["status"]).await.ok()?.out;
+                status.contains("alice gets no new outgoing payments, because its chain").then_some(())
+            };
+            until("the status names the cause", TIMEOUT, is_reported).await.unwrap();
+        }
         let paid = pay_all(&clients, &late, started).await;
         let records = payments(&setup.network.fronts[0].client).await;
         let last =
