@@ -34,11 +34,8 @@ impl Disaster {
         self.call("a new payment", self.shop.clone().sell_one())?;
         self.clients.spawn(self.shop.clone().pay_all_again());
         self.finish_payments()?;
-        let records = FinalRecords {
-            received: self.read_ledgers(),
-            books: self.read_books()?,
-            gaps: self.gaps.clone(),
-        };
+        let books = self.read_books()?;
+        let records = FinalRecords { received: self.read_ledgers(&books), books, gaps: self.gaps.clone() };
         let is_missing = |hash| !records.books.contains_key(hash);
         self.coverage.met_if(Condition::PaymentLostInGap, records.received.keys().any(is_missing));
         let deadline = self.now + DELIVERY;
@@ -84,10 +81,17 @@ impl Disaster {
     }
 
     /// Returns the amounts that the front nodes received, and adds the history of each HTLC to the trace.
-    fn read_ledgers(&self) -> BTreeMap<PaymentHash, BTreeMap<CircuitKey, u64>> {
+    ///
+    /// After a force-close, LND claims an HTLC by itself if it knows the preimage. No interceptor can prevent that, so
+    /// such a claim of a repeated payment is left out.
+    fn read_ledgers(
+        &self,
+        books: &BTreeMap<PaymentHash, FoundInvoice>,
+    ) -> BTreeMap<PaymentHash, BTreeMap<CircuitKey, u64>> {
         let mut received = BTreeMap::<_, BTreeMap<_, _>>::new();
         for lnd in &self.lnds {
-            for htlc in lnd.running().into_iter().flat_map(|node| node.ledger().htlcs) {
+            let htlcs: Vec<_> = lnd.running().into_iter().flat_map(|node| node.ledger().htlcs).collect();
+            for htlc in &htlcs {
                 let Ok(hash) = PaymentHash::try_from(&*htlc.payment_hash) else { continue };
                 let key = CircuitKey { node: lnd.node(), chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
                 self.log(format_args!(
@@ -99,7 +103,15 @@ impl Disaster {
                     htlc.r#final,
                     htlc.answers
                 ));
-                if htlc.node_paid {
+                let is_repeated = || {
+                    let paid =
+                        htlcs.iter().filter(|one| one.node_paid && one.payment_hash == htlc.payment_hash);
+                    paid.flat_map(|one| &one.r#final).any(|end| end.unix_ms < htlc.added_unix_ms)
+                };
+                let is_own_claim = htlc.r#final.as_ref().is_some_and(|end| !end.offchain)
+                    && htlc.answers.iter().all(|answer| answer.action != "SETTLE")
+                    && !books.get(&hash).is_some_and(|found| found.htlcs.iter().any(|one| one.key == key));
+                if htlc.node_paid && !(is_own_claim && is_repeated()) {
                     received.entry(hash).or_default().insert(key, htlc.outgoing_amount_msat);
                 }
             }
