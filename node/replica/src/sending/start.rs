@@ -186,3 +186,60 @@ impl Sender {
         self.read(|state| state.front_node(node).map_or_else(|| node.short(), |front| front.alias.clone()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mux_raft::local::{LocalConsensus, SimulatedOutcome};
+    use mux_raft::machine::Command;
+    use mux_raft::machine::model::FrontNodePolicy;
+    use mux_raft::machine::sending::BudgetLimits;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_payment_that_is_committed_after_its_call_has_failed_ends_without_a_fence() {
+        let (log, node) = (Arc::new(LocalConsensus::new(1, 1_000)), NodePubkey([2; 33]));
+        let (hash, id, msat) = (PaymentHash([1; 32]), AttemptTag([1; 16]), Msat(1_000));
+        let commit = |command| log.commit(Command::Sending(Box::new(command)), None);
+        let policy = FrontNodePolicy { scid: 9_000_000 << 40, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
+        log.commit(Command::raise_feature_level(), None);
+        log.commit(Command::PutFrontNode { node, alias: "alice".into(), policy }, None);
+        let limits =
+            BudgetLimits { payment_max_msat: msat, day_max_msat: msat, fee_base_msat: Msat(0), fee_ppm: 0 };
+        let budget = SendingCommand::SetBudget { root_key: 77, name: "shop".into(), limits };
+
+        // The log applies each proposal at once, so another command stands in for the one that is delayed.
+        log.set_weather(SimulatedOutcome::AnswerLate);
+        let sender = Sender::new(Arc::clone(&log) as _, Default::default(), Default::default());
+        let ((reply, replied), permit) = (oneshot::channel(), sender.permits.take().unwrap());
+        let call = Arc::clone(&sender).commit_and_send(
+            budget,
+            (hash, id),
+            Instant::now() + START_WITHIN,
+            reply,
+            permit,
+        );
+        let call = tokio::spawn(Box::pin(call));
+        assert!(matches!(replied.await.unwrap(), Err(SendError::Unknown(_))));
+
+        sleep(LATE_COMMIT_WAIT / 2).await;
+        log.set_weather(SimulatedOutcome::Fair);
+        let order = PaymentOrder { payment_request: "lnbcrt1".into(), options: Vec::new() };
+        let payment = NewPayment {
+            hash,
+            id,
+            root_key: 77,
+            order,
+            amount_msat: msat,
+            fee_limit_msat: Msat(0),
+            timeout_ms: 60_000,
+        };
+        commit(SendingCommand::Start {
+            payment,
+            follows: 0,
+            attempt: Ok(core::plan(node, id, 1_000, 60_000)),
+        });
+        assert!(sender.open_payment(&hash, id).is_some());
+        call.await.unwrap();
+        assert!(matches!(sender.find(hash).await.unwrap().unwrap().outcome(), Some(Outcome::Failed(_))));
+    }
+}

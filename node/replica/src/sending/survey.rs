@@ -4,14 +4,16 @@ use super::Sender;
 use super::core::{self, Candidate};
 use super::nodes::{NodeRecord, NodeState, PayingNodes};
 use super::quotes::Destination;
+use futures::StreamExt as _;
 use futures::future::{join, join_all};
+use futures::stream::FuturesUnordered;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::routerrpc::RouteFeeRequest;
 use mux_raft::machine::sending::Attempt;
 use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_front_node::PaymentClient;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// How long a probe waits for the other nodes once one has answered.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -25,6 +27,9 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a payment waits for a node's chain backend before it prefers another node.
 const CHAIN_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// How long a payment waits until any node's chain backend has responded. A slow node must not lose to a stalled one.
+const FIRST_CHAIN_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// How long a payment waits for fee estimates after the other answers.
 const QUOTE_TIMEOUT: Duration = Duration::from_millis(15);
@@ -76,16 +81,16 @@ impl Sender {
         let healthy: Vec<_> = usable.iter().copied().filter(|one| !one.is_stalled).collect();
         let is_direct = |one: &NodeState| one.can_pay_directly(destination);
         // A node that seems stalled gets a chance only if there is no other. With one healthy node, there is no choice.
-        let (checked, wait) = match healthy.len() {
-            0 => (usable, STRAGGLER_TIMEOUT),
-            1 => (Vec::new(), Duration::ZERO),
-            _ => (healthy, CHAIN_TIMEOUT),
+        let checked = match healthy.len() {
+            0 => usable,
+            1 => Vec::new(),
+            _ => healthy,
         };
         let needs_quotes = checked.len() > 1 && !checked.iter().any(|one| is_direct(one));
         let check = |node: NodePubkey| async move {
             let client = nodes.client(&node).await.ok()?;
             let quotes = needs_quotes.then(|| nodes.quotes.refresh(node, &client, destination));
-            timeout(wait, has_chain_backend(&client)).await.unwrap_or(false).then_some((node, quotes))
+            has_chain_backend(&client).await.then_some((node, quotes))
         };
         let mut asked = self.read(|state| nodes.members(state));
         asked.retain(|node| {
@@ -93,10 +98,10 @@ impl Sender {
         });
         let (records, confirmed) = join(
             nodes.records(asked, hash, (STRAGGLER_TIMEOUT, within)),
-            join_all(checked.iter().map(|one| check(one.node))),
+            confirmations(checked.iter().map(|one| check(one.node)).collect(), within),
         )
         .await;
-        let (confirmed, quotes): (Vec<_>, Vec<_>) = confirmed.into_iter().flatten().unzip();
+        let (confirmed, quotes): (Vec<_>, Vec<_>) = confirmed.into_iter().unzip();
         let _ = timeout(QUOTE_TIMEOUT, join_all(quotes.into_iter().flatten())).await;
 
         // The balances are read last, because concurrent payments may have started meanwhile.
@@ -119,6 +124,19 @@ impl Sender {
     }
 }
 
+/// Returns the checks that succeed within [`CHAIN_TIMEOUT`], or else the first one that succeeds later.
+async fn confirmations<T>(
+    mut checks: FuturesUnordered<impl Future<Output = Option<T>>>,
+    within: Duration,
+) -> Vec<T> {
+    let (started, mut confirmed) = (Instant::now(), Vec::new());
+    loop {
+        let wait = if confirmed.is_empty() { FIRST_CHAIN_TIMEOUT.min(within) } else { CHAIN_TIMEOUT };
+        let Ok(Some(check)) = timeout_at(started + wait, checks.next()).await else { return confirmed };
+        confirmed.extend(check);
+    }
+}
+
 /// Returns whether LND can get the best block, which a payment waits for first. So does a search for a route, and one
 /// to an unknown node then ends at once.
 async fn has_chain_backend(client: &PaymentClient) -> bool {
@@ -129,4 +147,28 @@ async fn has_chain_backend(client: &PaymentClient) -> bool {
         .await
         .err()
         .is_none_or(|status| ends.iter().any(|end| status.message().contains(end)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_node_is_awaited_only_while_no_other_has_responded() {
+        const STALLED: u64 = 60_000;
+        for (delays_ms, expected, took_ms) in [
+            ([5, 100], vec![5, 100], 100),
+            ([5, STALLED], vec![5], 250),
+            ([STALLED, 600], vec![600], 600),
+            ([STALLED, STALLED], vec![], 1_500),
+        ] {
+            let check = async |delay_ms| {
+                sleep(Duration::from_millis(delay_ms)).await;
+                Some(delay_ms)
+            };
+            let started = Instant::now();
+            let confirmed = confirmations(delays_ms.into_iter().map(check).collect(), PROBE_TIMEOUT).await;
+            assert_eq!((confirmed, started.elapsed().as_millis()), (expected, took_ms));
+        }
+    }
 }
