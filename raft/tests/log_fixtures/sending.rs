@@ -64,6 +64,8 @@ pub(crate) fn commands_of_sending(state: &State) -> Vec<Command> {
         },
         SendingCommand::Adopt { payment: payment(6, 1), node },
         SendingCommand::Reconcile,
+        SendingCommand::AdoptForeign { payment: payment(7, 1), node },
+        SendingCommand::SetExclusive { node, is_exclusive: true },
     ];
     commands.into_iter().map(|command| Command::Sending(Box::new(command))).collect()
 }

@@ -92,6 +92,7 @@ fn commands_of_recovery() -> Vec<Command> {
     let htlcs = vec![PendingHtlc { chan_id: 1, htlc_id: 2, hash: support::hash(3), expiry: 4 }];
     let commands = [
         RecoveryCommand::NotePending { node, htlcs },
+        RecoveryCommand::NoteClosing { node },
         RecoveryCommand::FinishCheck { node, cursor: Some(vec![5]) },
         RecoveryCommand::AcceptGaps,
     ];
