@@ -2,6 +2,7 @@
 //!
 //! * `limits` checks a forward against the rules, and tracks what each scope and channel uses.
 //! * `queues` releases and expires queued forwards.
+//! * `unlisted` holds forwards over channels that the last channel list lacks.
 //! * `tracking` follows HTLCs to their resolution, and reconciles them with LND's channel list.
 //! * `acceptance` decides on new channels.
 //! * `report` builds the status for the API.
@@ -16,6 +17,7 @@ mod report;
 #[cfg(test)]
 mod tests;
 mod tracking;
+mod unlisted;
 
 pub use acceptance::ChannelRefusal;
 pub use limits::Cause;
@@ -156,6 +158,8 @@ pub struct Firewall {
     limiters: BTreeMap<Scope, Limiter>,
     /// The scopes whose queues may have forwards.
     queueing: BTreeSet<Scope>,
+    /// The forwards that wait for a channel list, and when each arrived.
+    unlisted: BTreeMap<HtlcId, (ForwardRequest, Duration)>,
     rule_counts: BTreeMap<(Option<Scope>, Cause), RecentCounts>,
     totals: Totals,
     /// When LND last listed its channels. `None` if a new list is needed at once.
@@ -225,12 +229,17 @@ impl Firewall {
     /// Decides on a forward. Never call this for an HTLC that LND may have forwarded before, because failing it is
     /// unsafe.
     pub fn decide(&mut self, now: Duration, request: ForwardRequest) -> Decision {
+        self.decide_with(now, request, false)
+    }
+
+    /// `is_list_newer` is whether the last channel list was requested after the forward arrived.
+    fn decide_with(&mut self, now: Duration, request: ForwardRequest, is_list_newer: bool) -> Decision {
         let id = request.id;
         self.untrack(id);
         let Some(channel) = self.channels.get(&id.chan_id) else {
             // The channel has just opened. The next list shows its peer, and this forward.
             self.request_list();
-            return Decision::Forward;
+            return if self.is_enforcing() { self.await_list(now, request) } else { Decision::Forward };
         };
         let is_peer = |node: &NodePubkey| self.peers.get(node).is_some_and(|peer| peer.channels.channels > 0);
         let mut htlc = TrackedHtlc {
@@ -252,6 +261,14 @@ impl Firewall {
             !self.lacks_events
                 || matches!(one.cause, Cause::Block | Cause::MaxHtlcAmount | Cause::MaxHourlyRate)
         });
+        let may_pass = violations.iter().all(|one| one.queue.is_some());
+        if may_pass && htlc.outgoing_peer.is_none() && self.has_outgoing_limits() {
+            if self.is_enforcing() && !is_list_newer {
+                return self.await_list(now, request);
+            }
+            // A peer could make the channel usable before the node gets the resume.
+            violations.push(Violation::of_setting(Cause::UnknownChannel));
+        }
         if violations.is_empty() {
             self.forward(now, id, htlc);
             return Decision::Forward;

@@ -34,11 +34,13 @@ pub enum Cause {
     QueueFull,
     /// The forward was queued for too long.
     QueueTimeout,
+    /// The node does not list one of the channels, so the limits of its peer are unknown.
+    UnknownChannel,
 }
 
 impl Cause {
     /// Every cause.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Block,
         Self::MaxHtlcAmount,
         Self::MaxPending,
@@ -48,6 +50,7 @@ impl Cause {
         Self::ReservedLiquidity,
         Self::QueueFull,
         Self::QueueTimeout,
+        Self::UnknownChannel,
     ];
 
     /// Returns the name that the API and the metrics use.
@@ -63,6 +66,7 @@ impl Cause {
             Self::ReservedLiquidity => "reserved_liquidity",
             Self::QueueFull => "queue_full",
             Self::QueueTimeout => "queue_timeout",
+            Self::UnknownChannel => "unknown_channel",
         }
     }
 }
@@ -90,7 +94,7 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    fn change(&mut self, msat: u64, is_added: bool) {
+    pub(super) fn change(&mut self, msat: u64, is_added: bool) {
         let apply = if is_added { u64::saturating_add } else { u64::saturating_sub };
         (self.htlcs, self.msat) = (apply(self.htlcs, 1), apply(self.msat, msat));
     }
@@ -165,7 +169,7 @@ impl Firewall {
             let invades = |used: u64, all: u64, percent: u32| {
                 percent > 0 && u128::from(used) * 100 > u128::from(all) * u128::from(100 - percent.min(100))
             };
-            let (usage, rules) = (channel.usage, &self.rules);
+            let (usage, rules) = (self.with_unlisted(id.chan_id, channel.usage), &self.rules);
             if invades(usage.htlcs + 1, channel.listed.slots.into(), rules.reserved_slots_percent) {
                 violations.push(Violation::of_setting(Cause::ReservedSlots));
             }

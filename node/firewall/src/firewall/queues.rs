@@ -10,6 +10,7 @@ impl Firewall {
     /// Refuses the forwards that were queued for too long, and releases those that a new token allows.
     pub fn tick(&mut self, now: Duration) {
         let limit = Duration::from_secs(self.rules.queue_max_secs.into());
+        self.expire_unlisted(now, limit);
         for scope in self.queueing.clone() {
             let queue = self.limiters.get(&scope).into_iter().flat_map(|limiter| &limiter.queue);
             let is_expired = |id: &HtlcId| self.htlcs.get(id).is_some_and(|htlc| now >= htlc.since + limit);
@@ -30,6 +31,7 @@ impl Firewall {
 
     /// Forgets a queued forward that no longer waits for a response.
     pub fn withdraw(&mut self, id: HtlcId) {
+        self.unlisted.remove(&id);
         if self.htlcs.get(&id).is_some_and(|htlc| matches!(htlc.state, HtlcState::Queued(_))) {
             self.untrack(id);
         }

@@ -350,7 +350,7 @@ fn the_channel_policy_checks_lists_size_and_score() {
 #[test]
 fn memory_is_bounded_with_2000_peers_and_invented_scids() {
     let limit = Limit { max_hourly_rate: NonZeroU64::new(3_600), ..pending(5, Mode::Fail) };
-    let mut node = Node::new(only([(Scope::Incoming(None), limit), (Scope::Outgoing(None), limit)]));
+    let mut node = Node::new(only([(Scope::Incoming(None), limit)]));
     for round in 0..20 {
         node.pass(SECOND * 15);
         node.firewall.listed(node.now, node.now, (1..=2_000).map(channel).collect());
@@ -373,6 +373,51 @@ fn memory_is_bounded_with_2000_peers_and_invented_scids() {
         (node.firewall.peers.len(), node.firewall.limiters.len(), node.firewall.resolved.len()),
         (4, 0, 0)
     );
+}
+
+#[test]
+fn a_new_channel_does_not_get_a_forward_past_its_peers_limits() {
+    let block = pending(0, Mode::Block);
+    let mut node =
+        Node::new(only([(Scope::Incoming(Some(peer(5))), block), (Scope::Outgoing(Some(peer(6))), block)]));
+    let earlier = node.now;
+    node.pass(SECOND);
+    assert_eq!([(5, 2), (1, 6), (7, 2), (8, 2), (1, 9)].map(|(from, to)| node.send(from, to)), [[Queue]; 5]);
+    node.firewall.listed(node.now, earlier, (1..=4).map(channel).collect());
+    assert!(node.released().is_empty() && node.firewall.needs_list(node.now));
+    node.pass(SECOND);
+    node.firewall.listed(node.now, node.now, (1..=7).map(channel).collect());
+    assert_eq!(node.released(), [(1, false), (4, false), (0, false), (2, true)]);
+    node.pass(SECOND * 29);
+    assert_eq!(node.released(), [(3, false)]);
+}
+
+#[test]
+fn forwards_that_wait_for_a_list_respect_the_reserve_and_leave_when_enforcing_ends() {
+    let mut node = Node::new(Rules {
+        reserved_slots_percent: 90,
+        ..only([(Scope::Outgoing(None), pending(9, Mode::Fail))])
+    });
+    assert_eq!(node.send(1, 99), [Queue, Queue, Queue, Refuse]);
+    node.firewall.withdraw(node.htlcs[1]);
+    node.firewall.set_rules(node.now, Rules::default());
+    assert_eq!((node.released(), node.send(9, 99)), (vec![(0, true), (2, true)], [Forward]));
+}
+
+#[test]
+fn closing_the_incoming_channel_fails_its_queued_forwards_and_frees_no_outgoing_limit() {
+    let mut node = Node::new(only([(Scope::Outgoing(None), pending(1, Mode::Queue))]));
+    assert_eq!(node.send(1, 2), [Forward, Queue]);
+    for (carries, released) in [(vec![node.htlcs[0]], (1, false)), (vec![], (2, true))] {
+        node.pass(SECOND);
+        let incoming = vec![IncomingHtlc { htlc_id: 2, amount_msat: 1_000, forwarded_to: 0 }];
+        node.firewall.listed(
+            node.now,
+            node.now,
+            vec![Channel { carries, ..channel(2) }, Channel { incoming, ..channel(3) }],
+        );
+        assert_eq!((node.released(), node.send(3, 2)), (vec![released], [Queue]));
+    }
 }
 
 proptest! {

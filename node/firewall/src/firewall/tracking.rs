@@ -1,7 +1,7 @@
 //! Follows HTLCs to their resolution, and reconciles them with LND's channel list so that the counts cannot drift.
 
 use super::limits::Usage;
-use super::{Firewall, HtlcState, OpenChannel, TrackedHtlc};
+use super::{Firewall, HtlcState, OpenChannel, Release, TrackedHtlc};
 use crate::Channel;
 use crate::counts::Counter;
 use crate::score::ChannelTotals;
@@ -69,6 +69,7 @@ impl Firewall {
 
     /// Handles a resolution. LND reports most HTLCs twice, and the first report counts.
     pub fn resolve(&mut self, now: Duration, event: Resolved) {
+        self.unlisted.remove(&event.id);
         if !self.channels.contains_key(&event.id.chan_id) {
             // LND's own payment creates inbound liquidity, but the event does not have the amount.
             if event.outcome == Outcome::Settled
@@ -192,10 +193,14 @@ impl Firewall {
             );
         }
         self.resolved.retain(|id, at| *at >= asked_at || pending.contains(id));
+        // A forward whose incoming channel is closing still occupies its outgoing channel.
+        pending.extend(channels.iter().flat_map(|channel| &channel.carries));
         let gone = self.htlcs.iter().filter(|(id, htlc)| htlc.since < asked_at && !pending.contains(id));
         for id in gone.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.totals.reconciled += 1;
-            self.untrack(id);
+            if self.untrack(id).is_some_and(|htlc| matches!(htlc.state, HtlcState::Queued(_))) {
+                self.releases.push(Release { id, is_allowed: false });
+            }
         }
         self.channels.clear();
         for mut listed in channels {
@@ -210,6 +215,7 @@ impl Firewall {
             peer.channels.channels > 0 || !(is_crowded || is_idle && peer.record.aged(now).is_negligible())
         });
         self.recount(now);
+        self.decide_unlisted(now, asked_at);
     }
 
     /// Finds the forwards from offline peers that no longer have an outgoing HTLC.
