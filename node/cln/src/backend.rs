@@ -4,6 +4,7 @@
 //! * `session` lasts as long as the proxy's interceptor stream. `interceptor` passes its HTLCs and answers.
 //! * `ledger` derives each HTLC's final resolution, which CLN does not record. `books` feeds and saves it.
 //! * `channel_ids` gives each channel an id that never changes. `channels` and `graph` convert CLN's lists.
+//! * `polling` reports the changes for which CLN sends no notification.
 //! * `store` keeps the ledger and the ids in CLN's datastore, so the proxy needs no state of its own.
 
 mod books;
@@ -13,6 +14,7 @@ mod client;
 mod graph;
 mod interceptor;
 mod ledger;
+mod polling;
 mod service;
 mod session;
 mod store;

@@ -34,6 +34,8 @@ pub(crate) enum ToPlugin {
     Ping,
     /// Asks for the hook calls and notifications, which only one proxy receives.
     Intercept,
+    /// Asks for [`Event::PeerChanged`], which the proxies of 0.7.0 do not know.
+    NamePeers,
     /// Calls one of the RPC methods that the plugin permits.
     Request {
         id: u64,
@@ -96,8 +98,10 @@ pub(crate) enum Event {
         funding_msat: u64,
     },
     Block(Block),
-    /// A channel changed its state, or a peer connected or disconnected.
+    /// A channel changed its state, or an unnamed peer connected or disconnected.
     ChannelsChanged,
+    /// This peer connected or disconnected.
+    PeerChanged(NodePubkey),
     /// CLN recorded a coin movement.
     CoinsMoved,
     Forward(Forward),

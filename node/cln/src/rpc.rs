@@ -191,6 +191,11 @@ impl PeerChannel {
         matches!(&*self.state, "CHANNELD_NORMAL" | "CHANNELD_AWAITING_SPLICE")
     }
 
+    /// Returns whether the peer has connected, but has not sent `channel_reestablish` yet.
+    pub(crate) fn is_reconnecting(&self) -> bool {
+        self.is_normal() && self.peer_connected && self.reestablished == Some(false)
+    }
+
     /// Returns whether LND would list such a channel as open.
     pub(crate) fn is_open(&self) -> bool {
         self.is_normal() || self.state == "CHANNELD_SHUTTING_DOWN"
@@ -252,6 +257,21 @@ pub(crate) mod hex_bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl PeerChannel {
+        /// Returns a channel with HTLCs of one hash in these states, numbered from 0.
+        pub(crate) fn with_htlcs(direction: &str, states: &[&str]) -> Self {
+            let htlc = |(id, state): (u64, &&str)| ListedHtlc {
+                direction: direction.into(),
+                id,
+                amount_msat: 1,
+                expiry: 1,
+                payment_hash: PaymentHash([1; 32]),
+                state: (*state).into(),
+            };
+            Self { htlcs: (0..).zip(states).map(htlc).collect(), ..Self::default() }
+        }
+    }
 
     #[test]
     fn scids_keep_their_value_and_parts_out_of_range_are_refused() {

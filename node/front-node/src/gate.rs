@@ -68,6 +68,21 @@ impl NodeVersion {
     }
 }
 
+/// Returns whether a peer can stop the interceptor of an LND with this version. An HTLC whose auto-fail height overflows
+/// 32 signed bits ends the event loop in htlcswitch/interceptable_switch.go, which no client can prevent. Such a node
+/// only causes a warning, because earlier releases of the cluster accepted it.
+#[doc(hidden)]
+#[must_use]
+pub fn can_peer_stop_interceptor(version: &str) -> bool {
+    let is_affected =
+        |NodeVersion { major, minor, patch }| matches!((major, minor, patch), (0, 20, ..=2) | (0, 21, ..=1));
+    version.parse().is_ok_and(is_affected)
+}
+
+/// The warning for [`can_peer_stop_interceptor`].
+#[doc(hidden)]
+pub const STOPPABLE_INTERCEPTOR: &str = "a peer can stop all forwards and settlements on this version of LND with one HTLC: upgrade LND to 0.21.2";
+
 /// Checks a node's public key, network, version and flags.
 ///
 /// # Errors
@@ -161,6 +176,12 @@ mod tests {
         let reported = format!("{CLN_PREFIX}v26.06.6");
         assert!(reported.parse::<NodeVersion>().is_err(), "0.6.0 would accept the node");
         assert_eq!(refusal(|i| i.version = reported), None);
+    }
+
+    #[test]
+    fn releases_without_the_range_check_cause_a_warning() {
+        let versions = ["0.20.2-beta", "0.21.1-beta", "0.20.3-beta", "0.21.2-beta", "Core Lightning v26.06"];
+        assert_eq!(versions.map(can_peer_stop_interceptor), [true, true, false, false, false]);
     }
 
     #[test]

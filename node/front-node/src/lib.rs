@@ -5,6 +5,7 @@
 //! * [`VerifiedNodes`] caches the results of those checks, so that a reconnect does not wait for `GetInfo`.
 //! * [`LocalLnd`] is the proxy's dialer. It has one endpoint and accepts any node identity.
 //! * [`NodeKind`] tells an LND from a Core Lightning node, whose proxy serves the same calls.
+//!   [`BackendProperties`] states how they differ.
 //! * [`LndNet`] abstracts the transport. [`TlsNet`] implements it with TCP, TLS and a pinned certificate.
 //! * [`LndClient`] makes the calls. Each call has a timeout, but open streams have none.
 //! * [`PaymentClient`] makes the calls for outgoing payments.
@@ -44,7 +45,7 @@ pub use endpoint_tls::EndpointTls;
 pub use endpoints::{Dialer, EndpointConnection};
 pub use error::{LndError, NO_RECORDS, Refusal};
 pub use gate::NodeVersion;
-pub use kind::{FRONT_NODE_KIND, NodeKind};
+pub use kind::{BackendProperties, DeliveryOrder, FRONT_NODE_KIND, ForwardRefusal, NodeKind, ReplayScope};
 pub use listing::{commitment, listing};
 pub use local_lnd::LocalLnd;
 pub use logged_errors::LoggedErrors;

@@ -11,6 +11,8 @@
 //! HTLCs before they are delivered. Older versions need one `ListChannels` call for each channel, which is expensive
 //! with thousands of channels.
 
+use crate::DeliveryOrder;
+use mux_raft::machine::CHANNEL_SLOTS_MAX;
 use mux_raft::types::PaymentHash;
 use muxd_lightning::htlc::HtlcId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,8 +55,9 @@ pub struct NewHtlcTracker {
     /// `baseline` as it was when the current `ListChannels` query started. Only a list that had arrived by then is
     /// certainly older than the query's result, because LND can answer concurrent queries in any order.
     before: Option<Arc<ChannelSnapshot>>,
-    /// The highest HTLC index that LND has delivered, by channel id.
-    offered: BTreeMap<u64, u64>,
+    order: DeliveryOrder,
+    /// The highest HTLC indexes that the node has delivered, by channel id: as many as can arrive out of order.
+    offered: BTreeMap<u64, BTreeSet<u64>>,
     /// The lowest HTLC index that is known to have been added during this stream, by channel id.
     lowest_new: BTreeMap<u64, u64>,
     /// The first commitment that LND listed on this stream, by channel id.
@@ -62,15 +65,21 @@ pub struct NewHtlcTracker {
 }
 
 impl NewHtlcTracker {
-    /// Records that LND delivered an HTLC, and returns whether its index is the highest so far for its channel on this
-    /// stream. If so, and if the HTLC was added while the stream was open, the delivery is not a replay.
+    /// Creates a tracker for a node that delivers HTLCs in this order.
+    #[must_use]
+    pub fn new(order: DeliveryOrder) -> Self {
+        Self { order, ..Self::default() }
+    }
+
+    /// Records that the node delivered an HTLC, and returns whether that is certainly its first delivery on this stream.
+    /// If so, and if the HTLC was added while the stream was open, the delivery is not a replay.
     pub fn is_first(&mut self, htlc: HtlcId) -> bool {
-        let before = self.offered.get(&htlc.chan_id).copied();
-        if before.is_some_and(|before| before >= htlc.htlc_id) {
-            return false;
-        }
-        self.offered.insert(htlc.chan_id, htlc.htlc_id);
-        true
+        let window = match self.order {
+            DeliveryOrder::ById => 1,
+            DeliveryOrder::ByCommitment => usize::from(CHANNEL_SLOTS_MAX),
+        };
+        let highest = self.offered.entry(htlc.chan_id).or_default();
+        highest.insert(htlc.htlc_id) && (highest.len() <= window || highest.pop_first() != Some(htlc.htlc_id))
     }
 
     /// Returns whether the HTLC is known to have been added while this stream was open. It may have been delivered
@@ -165,6 +174,15 @@ mod tests {
         assert!(tracker.is_new(htlc(7)) && tracker.is_new(htlc(9)));
         assert!(!tracker.is_new(htlc(8)), "an HTLC that is delivered out of order may be a replay");
         assert!(!tracker.is_new(HtlcId { chan_id: 8, htlc_id: 100 }), "each channel is tracked separately");
+    }
+
+    #[test]
+    fn a_shuffled_commitment_has_first_deliveries_and_no_repetition_is_one() {
+        let mut tracker = NewHtlcTracker::new(DeliveryOrder::ByCommitment);
+        let shuffled = || (0..483).rev().chain((483..966).rev());
+        assert!(shuffled().all(|id| tracker.is_first(htlc(id))));
+        assert!(!shuffled().any(|id| tracker.is_first(htlc(id))));
+        assert_eq!(tracker.offered[&7].len(), 483);
     }
 
     #[test]

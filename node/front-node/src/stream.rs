@@ -30,6 +30,8 @@ const REQUESTS_PER_TURN: usize = 64;
 /// An event from an interceptor stream. `Held` (LND granted its interceptor slot) occurs once, `Request` can occur
 /// before or after it, and `Ended` is always last.
 pub enum StreamItem {
+    /// A proxy has accepted the stream, although it may deliver its HTLCs to another replica.
+    Attached,
     /// This process holds the interceptor slot. Behind a proxy, the proxy now delivers HTLCs to this replica.
     Held,
     /// LND delivered an HTLC.
@@ -226,6 +228,7 @@ async fn read_from_proxy(
         }
     });
     let mut stream = client.sit(messages).await?;
+    put(StreamItem::Attached)?;
     while let Some(response) = stream.message().await.map_err(|status| client.error(SIT, &status))? {
         match response.word {
             Some(sit_response::Word::IsServed(true)) => put(StreamItem::Held)?,

@@ -131,6 +131,23 @@ mod tests {
     }
 
     #[test]
+    fn channel_settings_without_an_effect_cause_warnings() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, peer) = (dir.path().join("proxy.toml"), "02".repeat(33));
+        for (more, expected) in [
+            ("", &["firewall.channel_deny"][..]),
+            ("channel_policy = true", &[]),
+            ("channel_policy = true\nchannel_min_htlc = '1sat'", &["firewall.channel_min_htlc"]),
+        ] {
+            let text = format!("[cln]\nsocket = 'mux.sock'\n[firewall]\nchannel_deny = ['{peer}']\n{more}");
+            std::fs::write(&file, text).unwrap();
+            let (_, warnings) = ProxyConfig::load(&file, &[]).unwrap();
+            let keys = warnings.iter().map(|warning| &*warning.key).filter(|key| key.starts_with("firewall"));
+            assert_eq!(keys.collect::<Vec<_>>(), expected);
+        }
+    }
+
+    #[test]
     fn what_only_lnd_supports_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         for (more, expected) in [

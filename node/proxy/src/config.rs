@@ -251,6 +251,7 @@ impl ProxyConfig {
             problems.push(Problem::new("log.filter", format!("invalid log filter: {why}"), remedy));
         }
         problems.append(&mut files.problems);
+        files.warnings.extend(self.lnd.firewall.warnings(self.lnd.cln.is_some()));
         (problems, files.warnings)
     }
 

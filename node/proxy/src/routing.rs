@@ -22,7 +22,7 @@ mod validation;
 use failure_guard::HarmfulFailDetector;
 use mux_raft::mutant::{Mutant, planted};
 use muxd_firewall::Firewall;
-use muxd_front_node::{NewHtlcTracker, guarded_resume};
+use muxd_front_node::{BackendProperties, ForwardRefusal, NewHtlcTracker, NodeKind, guarded_resume};
 use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, HtlcId, HtlcRequest, Resolution};
 use muxd_lightning::keys::is_virtual_scid;
 use muxd_lightning::screen::is_on_chain;
@@ -94,7 +94,7 @@ pub(super) enum RouterOutput {
 struct HeldHtlc {
     offer: SharedRequest,
     is_on_chain: bool,
-    /// Whether the HTLC had the highest index so far for its channel on this stream when LND delivered it.
+    /// Whether this is certainly the HTLC's first delivery on this stream.
     is_first: bool,
     since: Duration,
     stage: HtlcStage,
@@ -128,6 +128,7 @@ struct InterceptorChainProgress {
 /// The routing state for one LND's interceptor stream. All times are Unix times that never decrease.
 #[derive(Debug)]
 pub(super) struct HtlcRouter {
+    backend: BackendProperties,
     interceptors: Vec<WaitPolicy>,
     /// Whether HTLCs with virtual scids go to a cluster first. Otherwise they are ordinary forwards.
     has_cluster: bool,
@@ -146,6 +147,7 @@ pub(super) struct HtlcRouter {
 impl HtlcRouter {
     pub(super) fn new(interceptors: Vec<WaitPolicy>, has_cluster: bool) -> Self {
         Self {
+            backend: NodeKind::default().properties(),
             interceptors,
             has_cluster,
             clients: BTreeMap::new(),
@@ -158,6 +160,11 @@ impl HtlcRouter {
             height: 0,
             outputs: Vec::new(),
         }
+    }
+
+    /// Sets the node's behaviour. Call this before a stream opens.
+    pub(super) fn set_backend(&mut self, backend: BackendProperties) {
+        (self.backend, self.tracker) = (backend, NewHtlcTracker::new(backend.order));
     }
 
     pub(super) const fn has_cluster(&self) -> bool {
@@ -179,7 +186,8 @@ impl HtlcRouter {
         }
         std::mem::take(&mut self.htlcs).into_keys().for_each(|key| self.firewall.withdraw(key));
         self.revoked.clear();
-        (self.tracker, self.list_query) = (NewHtlcTracker::default(), ChannelListQueryState::default());
+        (self.tracker, self.list_query) =
+            (NewHtlcTracker::new(self.backend.order), ChannelListQueryState::default());
     }
 
     pub(super) fn block(&mut self, height: u32) {
@@ -477,7 +485,9 @@ impl HtlcRouter {
     /// Fails an HTLC back, unless that response is known to end LND's stream. LND then holds the HTLC until it
     /// auto-fails or goes on chain.
     fn refuse(&mut self, now: Duration, key: HtlcId, answer: Resolution) {
-        if !matches!(answer.action, HtlcAction::Fail(Some(Failure::Message(_)))) {
+        if self.backend.refusal == ForwardRefusal::FailWhileActive
+            && !matches!(answer.action, HtlcAction::Fail(Some(Failure::Message(_))))
+        {
             if self.failure_guard.is_harmful(&key) {
                 return;
             }

@@ -217,5 +217,5 @@ impl ResponseSender {
 }
 
 fn lnd_unavailable() -> Status {
-    Status::unavailable("the proxy cannot reach its LND, or LND is still starting")
+    Status::unavailable("the proxy cannot reach its Lightning node, or the node is still starting")
 }

@@ -54,5 +54,5 @@ impl UpstreamConnection {
 }
 
 fn unreachable(error: impl std::fmt::Display) -> Status {
-    Status::unavailable(format!("the proxy cannot reach its LND: {error}"))
+    Status::unavailable(format!("the proxy cannot reach its Lightning node: {error}"))
 }

@@ -12,6 +12,7 @@ use mux_testbed::lndsim::core::{Command, Reply};
 use mux_testbed::lndsim::{Config, RunningNode, Server};
 use muxd::cln::backend::ClnNet;
 use muxd_front_node::stream::{Stream, StreamItem};
+use muxd_front_node::{DeliveryOrder, guarded_resume};
 use muxd_front_node::{EndpointConfig, LndClient, LndError, LndNet, LocalLnd, Refusal, TlsNet, listing};
 use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, HtlcId, HtlcRequest, Resolution};
 use std::collections::BTreeSet;
@@ -44,6 +45,9 @@ for_both!(
     an_unanswered_htlc_is_failed_19_blocks_before_its_expiry,
     an_htlc_on_chain_is_offered_again_and_claimed,
     a_resumed_forward_is_forwarded,
+    a_guarded_resume_fails_a_new_forward,
+    a_commitment_is_delivered_in_the_stated_order,
+    an_event_follows_the_reestablishment_of_a_channel,
     outcomes_are_kept_for_good,
     there_is_one_interceptor_and_it_needs_the_macaroon,
 );
@@ -94,8 +98,8 @@ impl Node {
         self.add_on(chan_id, outgoing_requested_chan_id)
     }
 
-    fn add_on(&self, chan_id: u64, outgoing_requested_chan_id: u64) -> HtlcId {
-        let request = AddHtlcRequest {
+    fn request(chan_id: u64, outgoing_requested_chan_id: u64) -> AddHtlcRequest {
+        AddHtlcRequest {
             chan_id,
             payment_hash: PREIMAGE.payment_hash().0.to_vec().into(),
             incoming_amount_msat: AMOUNT_MSAT,
@@ -106,7 +110,11 @@ impl Node {
             onion_blob: vec![3; 1_366].into(),
             downstream_preimage: PREIMAGE.0.to_vec().into(),
             ..AddHtlcRequest::default()
-        };
+        }
+    }
+
+    fn add_on(&self, chan_id: u64, outgoing_requested_chan_id: u64) -> HtlcId {
+        let request = Self::request(chan_id, outgoing_requested_chan_id);
         let Reply::Added(key) = self.run(Command::AddHtlc(request)) else { panic!("no HTLC was added") };
         HtlcId { chan_id: key.chan_id, htlc_id: key.htlc_id }
     }
@@ -154,7 +162,7 @@ impl Client {
     async fn offer(&mut self) -> Arc<HtlcRequest> {
         match timeout(SOON, self.stream.items.recv()).await.unwrap().unwrap() {
             StreamItem::Request(request) => request,
-            StreamItem::Held => panic!("the slot was granted twice"),
+            StreamItem::Attached | StreamItem::Held => panic!("the slot was granted twice"),
             StreamItem::Ended(error) => panic!("{error}"),
         }
     }
@@ -297,16 +305,61 @@ async fn an_htlc_on_chain_is_offered_again_and_claimed(node: Node) {
     assert_eq!(client.outcome(id).await, (true, false));
 }
 
-async fn a_resumed_forward_is_forwarded(node: Node) {
+fn open_outgoing(node: &Node) -> u64 {
     let open = ctl::OpenChannelRequest { capacity_sat: 100_000, local_sat: 100_000, ..Default::default() };
     let Reply::Opened(outgoing, _) = node.run(Command::OpenChannel(open)) else {
         panic!("no channel was opened")
     };
+    outgoing
+}
+
+async fn a_resumed_forward_is_forwarded(node: Node) {
+    let outgoing = open_outgoing(&node);
     let mut client = node.intercept().await;
     let id = node.add(outgoing);
     assert_eq!(client.offer().await.outgoing_requested_chan_id, outgoing);
     client.answer(id, HtlcAction::Resume(HtlcChanges::default()));
     node.wait(id, |htlc| htlc.forwarded_chan_id == outgoing && htlc.node_paid).await;
+}
+
+async fn a_guarded_resume_fails_a_new_forward(node: Node) {
+    let outgoing = open_outgoing(&node);
+    let mut client = node.intercept().await;
+    let (id, offer) = (node.add(outgoing), client.offer().await);
+    client.answer(id, guarded_resume(&offer));
+    node.wait(id, |htlc| htlc.outcome.is_some() && htlc.forwarded_chan_id == 0).await;
+}
+
+async fn a_commitment_is_delivered_in_the_stated_order(node: Node) {
+    let mut client = node.intercept().await;
+    node.run(Command::AddHtlcs(ctl::AddHtlcsRequest { htlcs: vec![Node::request(0, VIRTUAL_SCID); 20] }));
+    let mut ids = Vec::new();
+    for _ in 0..20 {
+        ids.push(client.offer().await.id.unwrap());
+    }
+    assert_eq!(ids.is_sorted(), client.calls.kind().properties().order == DeliveryOrder::ById, "{ids:?}");
+}
+
+async fn an_event_follows_the_reestablishment_of_a_channel(node: Node) {
+    let client = node.intercept().await;
+    let channel = ctl::ChannelRef { chan_id: node.sim.state().channels[0].chan_id };
+    // LND confirms a subscription only with its first event.
+    let flap = until("the subscription has an event", SOON, || async {
+        node.run(Command::PeerFlap(channel));
+        None::<()>
+    });
+    let mut events = tokio::select! {
+        events = client.calls.channel_events() => events.unwrap(),
+        error = flap => panic!("{error:?}"),
+    };
+    for (change, is_active) in
+        [(Command::PeerDisconnect(channel), false), (Command::PeerReconnect(channel), true)]
+    {
+        node.run(change);
+        while client.calls.list_channels().await.unwrap()[0].active != is_active {
+            timeout(SOON, events.message()).await.unwrap().unwrap().unwrap();
+        }
+    }
 }
 
 async fn outcomes_are_kept_for_good(node: Node) {

@@ -1,7 +1,7 @@
 //! A cluster with a simulated LND and a simulated Core Lightning node.
 
 use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments};
-use mux_proto::lndsim::v1::{RestartRequest, SetFlagsRequest};
+use mux_proto::lndsim::v1::{CutStreamsRequest, RestartRequest, SetFlagsRequest};
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
 use mux_raft::types::Preimage;
 use mux_testbed::cluster::{fetch, until};
@@ -38,6 +38,20 @@ async fn no_htlc_at_cln_fails_when_its_proxy_or_a_replica_is_lost() {
     }
     load.wait_for_more(3).await;
     load.stop().await;
+    world.step("no replica keeps the error of an earlier stream");
+    let (invoice, _) = world.invoice(50_000).await;
+    world.cluster.lnds[CLN].control().cut_streams(CutStreamsRequest::default()).await.unwrap();
+    world
+        .pay_settled(PaymentPlan::new("afterwards", invoice, 1).only_through(world.cluster.lnds[CLN].node))
+        .await;
+    for at in 0..3 {
+        let is_clear = || async { (!world.cli(at, &["status"]).await.contains("the proxy")).then_some(()) };
+        assert!(
+            until("the error is gone", SOON, is_clear).await.is_ok(),
+            "{}",
+            world.cli(at, &["status"]).await
+        );
+    }
     let htlcs = world.cluster.lnds[CLN].books().await.unwrap().htlcs;
     assert!(
         htlcs.len() > 3 && htlcs.iter().all(|htlc| htlc.outcome.is_none() || htlc.node_paid),

@@ -2,13 +2,11 @@
 
 use super::ledger::{Credit, Cursors, Outcome};
 use super::session::Session;
-use crate::rpc::PeerChannel;
 use mux_proto::routerrpc::{FinalHtlcEvent, htlc_event::Event};
 use mux_raft::types::PaymentHash;
 use muxd_lightning::htlc::HtlcId;
 use serde::Deserialize;
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -19,9 +17,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after a check, as a multiple of its duration. CLN handles calls and HTLCs in one thread.
 const PAUSE: u32 = 2;
-
-/// With open HTLCs from more peers than this, one list of all channels is cheaper than one for each peer.
-const PEERS_MAX: usize = 8;
 
 const MOVES_PER_CALL: usize = 1_000;
 
@@ -108,7 +103,7 @@ impl Session {
             (ledger.open().map(|(id, _)| id).collect::<Vec<_>>(), ledger.cursors)
         };
         // List the channels first: the movement of an HTLC that they no longer have is then among those that follow.
-        let channels = self.channels_of(&open).await?;
+        let channels = self.list_peers_of(&open.iter().map(|htlc| htlc.chan_id).collect()).await?;
         let mut credits = self.credits(false, &mut cursors.channel_moves).await?;
         credits.extend(self.credits(true, &mut cursors.chain_moves).await?);
         let (ended, revision) = {
@@ -128,19 +123,6 @@ impl Session {
             self.ledger.lock().forget(ended.iter().map(|(htlc, _)| *htlc));
         }
         Ok(())
-    }
-
-    async fn channels_of(&self, htlcs: &[HtlcId]) -> Result<BTreeMap<u64, PeerChannel>, Status> {
-        let peers: BTreeSet<_> =
-            htlcs.iter().map(|htlc| self.ids.lock().peers().get(&htlc.chan_id).copied()).collect();
-        if peers.len() > PEERS_MAX {
-            return self.list_channels(None).await;
-        }
-        let mut channels = BTreeMap::new();
-        for peer in peers {
-            channels.append(&mut self.list_channels(peer).await?);
-        }
-        Ok(channels)
     }
 
     /// Returns the movements after `cursor` that settle an incoming HTLC, and advances it.

@@ -25,9 +25,10 @@ impl Session {
         let listed = self
             .list_channels(peer.map_err(|error| Status::invalid_argument(format!("peer: {error}")))?)
             .await?;
+        self.watch_reconnects(&listed);
         // Read this after the list. A commitment event with a higher number must be about a later HTLC.
         let num_updates = self.offers.load(Ordering::Relaxed);
-        let forwards = pair_forwards(&listed);
+        let forwards = pair_forwards(&listed, |htlc| self.held.lock().contains_key(htlc));
         let open = listed.iter().filter(|(_, channel)| channel.is_open());
         let mut channels: BTreeMap<u64, Channel> = open
             .map(|(id, channel)| (*id, Channel { num_updates, ..convert(*id, channel, &forwards) }))
@@ -73,13 +74,16 @@ impl Session {
 /// The other half of each forward, by the direction (incoming or not) and id of an HTLC.
 type Forwards = BTreeMap<(bool, HtlcId), HtlcId>;
 
-/// Pairs incoming and outgoing HTLCs by their hash, because CLN does not list which belong together.
-fn pair_forwards(channels: &BTreeMap<u64, PeerChannel>) -> Forwards {
+/// Pairs incoming and outgoing HTLCs by their hash, because CLN does not list which belong together. An HTLC that
+/// is held or answered has no outgoing one, and must not take the place of a forward with its hash.
+fn pair_forwards(channels: &BTreeMap<u64, PeerChannel>, is_held: impl Fn(&HtlcId) -> bool) -> Forwards {
     let mut by_hash: BTreeMap<PaymentHash, [Vec<HtlcId>; 2]> = BTreeMap::new();
     for (chan_id, channel) in channels {
         for htlc in &channel.htlcs {
-            let sides = by_hash.entry(htlc.payment_hash).or_default();
-            sides[usize::from(htlc.is_incoming())].push(HtlcId { chan_id: *chan_id, htlc_id: htlc.id });
+            let id = HtlcId { chan_id: *chan_id, htlc_id: htlc.id };
+            if !htlc.is_incoming() || (htlc.is_unanswered() && !is_held(&id)) {
+                by_hash.entry(htlc.payment_hash).or_default()[usize::from(htlc.is_incoming())].push(id);
+            }
         }
     }
     let pairs = by_hash.into_values().flat_map(|[outgoing, incoming]| incoming.into_iter().zip(outgoing));
@@ -114,7 +118,7 @@ fn convert(chan_id: u64, channel: &PeerChannel, forwards: &Forwards) -> Channel 
     // CLN's balances still contain the pending HTLCs, and LND's do not.
     let their_msat = channel.total_msat.saturating_sub(channel.to_us_msat).saturating_sub(pending(true));
     Channel {
-        active: channel.is_normal() && channel.peer_connected && channel.reestablished != Some(false),
+        active: channel.is_normal() && channel.peer_connected && !channel.is_reconnecting(),
         remote_pubkey: channel.peer_id.map(|peer| peer.to_string()).unwrap_or_default(),
         channel_point: channel.point(),
         chan_id,
@@ -147,5 +151,22 @@ fn convert(chan_id: u64, channel: &PeerChannel, forwards: &Forwards) -> Channel 
 impl PeerChannel {
     pub(super) fn point(&self) -> String {
         format!("{}:{}", self.funding_txid, self.funding_outnum)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_and_held_htlcs_are_not_paired_in_the_place_of_a_forward() {
+        let incoming = PeerChannel::with_htlcs(
+            "in",
+            &["SENT_REMOVE_COMMIT", "RCVD_ADD_ACK_REVOCATION", "RCVD_ADD_ACK_REVOCATION"],
+        );
+        let channels =
+            [(1, incoming), (2, PeerChannel::with_htlcs("out", &["SENT_ADD_ACK_REVOCATION"]))].into();
+        let forwards = pair_forwards(&channels, |htlc| htlc.htlc_id == 1);
+        assert_eq!(forwards[&(false, HtlcId { chan_id: 2, htlc_id: 0 })], HtlcId { chan_id: 1, htlc_id: 2 });
     }
 }

@@ -76,6 +76,7 @@ impl PluginClient {
     /// Asks for the plugin's hook calls. The error for a second proxy is LND's, which the proxy knows.
     pub(super) async fn intercept(&self, inbox: &mut Inbox) -> Result<(), Status> {
         self.send(&ToPlugin::Intercept);
+        self.send(&ToPlugin::NamePeers);
         match inbox.handshake().await? {
             FromPlugin::Intercepting(true) => Ok(()),
             _ => Err(Status::unknown("interceptor already exists")),

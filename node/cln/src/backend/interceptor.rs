@@ -15,7 +15,7 @@ use mux_proto::routerrpc::{
     SettleEvent,
 };
 use muxd_front_node::adapter::{request_to_lnd, resolution_from_lnd};
-use muxd_lightning::htlc::{Failure, FrontNodeCode, HtlcAction, HtlcId, HtlcRequest};
+use muxd_lightning::htlc::{Failure, FrontNodeCode, HtlcAction, HtlcChanges, HtlcId, HtlcRequest};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
@@ -56,12 +56,12 @@ fn request(id: HtlcId, held: &HeldHtlc, outgoing: Option<u64>) -> ForwardHtlcInt
     })
 }
 
-/// Drops the changes of a resume. They only guard against LND's replays of forwarded HTLCs, which CLN never makes.
+/// CLN cannot apply the changes of a resume. Such an HTLC is failed, because a guarded resume must never forward it.
 fn answer_for(action: HtlcAction) -> Answer {
     match action {
         HtlcAction::Settle(preimage) => Answer::Settle(preimage.0),
-        HtlcAction::Resume(_) => Answer::Continue,
-        HtlcAction::Fail(None) => Answer::Fail,
+        HtlcAction::Resume(changes) if changes == HtlcChanges::default() => Answer::Continue,
+        HtlcAction::Resume(_) | HtlcAction::Fail(None) => Answer::Fail,
         HtlcAction::Fail(Some(Failure::Message(packet))) => Answer::FailOnion(*packet),
         HtlcAction::Fail(Some(Failure::Code(code))) => Answer::FailBadOnion(match code {
             FrontNodeCode::InvalidOnionVersion => 0xc004,
@@ -98,16 +98,21 @@ impl Session {
                         self.ids.lock().forget_scids();
                     }
                 }
-                Event::ChannelsChanged => {
-                    let event =
-                        ChannelEventUpdate { r#type: UpdateType::ActiveChannel.into(), channel: None };
-                    let _ = self.channel_events.send(event);
-                    self.check_if_open();
+                // Anyone can connect, and each event makes the clients list all channels.
+                Event::PeerChanged(peer) if !self.ids.lock().peers().values().any(|known| *known == peer) => {
                 }
+                Event::ChannelsChanged | Event::PeerChanged(_) => self.channels_changed(),
                 Event::CoinsMoved => self.check_if_open(),
                 Event::Forward(forward) => self.forwarded(&forward),
             }
         }
+    }
+
+    /// Makes the clients list the channels again.
+    pub(super) fn channels_changed(&self) {
+        let event = ChannelEventUpdate { r#type: UpdateType::ActiveChannel.into(), channel: None };
+        let _ = self.channel_events.send(event);
+        self.check_if_open();
     }
 
     fn check_if_open(&self) {
@@ -119,9 +124,9 @@ impl Session {
     async fn offer(&self, call: CallId, hook: Box<HookCall>) -> Result<(), Status> {
         let Some(chan_id) = self.incoming_channel(&hook.htlc).await? else {
             tracing::warn!(scid = %hook.htlc.short_channel_id, htlc_id = hook.htlc.id, "cannot find the channel of an HTLC");
-            // An HTLC with a virtual scid waits for the next session or its deadline.
+            // An HTLC with a virtual scid waits for the next session or its deadline. A forward must not skip the firewall.
             if !hook.is_virtual() {
-                self.plugin.answer(call, Answer::Continue);
+                self.plugin.answer(call, Answer::Fail);
             }
             return Ok(());
         };
@@ -187,16 +192,17 @@ impl Session {
 
     /// Reports the end of a forward to the firewall.
     fn forwarded(&self, forward: &Forward) {
-        let event = match &*forward.status {
-            "settled" => HtlcEventKind::SettleEvent(SettleEvent::default()),
-            "failed" => HtlcEventKind::ForwardFailEvent(ForwardFailEvent {}),
-            "local_failed" => HtlcEventKind::LinkFailEvent(LinkFailEvent::default()),
-            _ => return,
-        };
         let [incoming, outgoing] =
             [Some(forward.in_channel), forward.out_channel].map(|scid| self.ids.lock().of_scid(scid?));
-        if let Some(chan_id) = incoming {
-            self.publish(HtlcId { chan_id, htlc_id: forward.in_htlc_id }, outgoing.unwrap_or(0), event);
+        let Some(chan_id) = incoming else { return };
+        let (htlc, outgoing) = (HtlcId { chan_id, htlc_id: forward.in_htlc_id }, outgoing.unwrap_or(0));
+        match &*forward.status {
+            "settled" => self.publish(htlc, outgoing, HtlcEventKind::SettleEvent(SettleEvent::default())),
+            "failed" => self.watch_failure(htlc, outgoing),
+            "local_failed" => {
+                self.publish(htlc, outgoing, HtlcEventKind::LinkFailEvent(LinkFailEvent::default()))
+            }
+            _ => {}
         }
     }
 

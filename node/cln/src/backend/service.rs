@@ -142,6 +142,7 @@ impl Backend {
                 ended = session.follow_proxy(responses) => ended,
                 ended = session.follow_plugin(inbox) => ended,
                 ended = session.keep_checking() => ended,
+                ended = session.keep_polling() => ended,
                 ended = session.keep_saving() => ended,
             };
             session.plugin.closed.cancel();

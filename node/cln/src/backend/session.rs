@@ -4,6 +4,7 @@ use super::channel_ids::ChannelIds;
 use super::client::{PluginClient, lost};
 use super::interceptor::{HeldHtlcs, RequestSender};
 use super::ledger::{Ledger, Revision};
+use super::polling::AwaitedChanges;
 use super::store::Store;
 use crate::rpc::{Block, PeerChannel, PeerChannels, Scid};
 use mux_proto::lnrpc::{Chain, ChannelAcceptRequest, ChannelEventUpdate, GetInfoResponse};
@@ -13,13 +14,16 @@ use muxd_front_node::gate::{CLN_PREFIX, check_cln_version};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tonic::Status;
 
 /// The number of events that a subscriber may fall behind. Its stream then ends, and it reconciles by lists.
 const EVENTS_QUEUED_MAX: usize = 4_096;
+
+/// For more peers than this, one list of all channels is cheaper than one for each peer.
+const PEERS_MAX: usize = 8;
 
 /// The result of `getinfo`.
 #[derive(Debug, Deserialize)]
@@ -57,6 +61,8 @@ pub(super) struct Session {
     pub(super) saved: watch::Sender<Revision>,
     pub(super) needs_save: Notify,
     pub(super) needs_check: Notify,
+    pub(super) awaited: Mutex<AwaitedChanges>,
+    pub(super) needs_polling: Notify,
     /// The last block. Its hash is empty if the plugin has not seen the block arrive.
     pub(super) block: watch::Sender<Block>,
     /// The number of HTLCs offered so far. It stands in for the commitment numbers, which CLN does not list.
@@ -88,6 +94,8 @@ impl Session {
             saved: watch::Sender::default(),
             needs_save: Notify::new(),
             needs_check: Notify::new(),
+            awaited: Mutex::default(),
+            needs_polling: Notify::new(),
             block: watch::Sender::new(Block { height: info.blockheight, hash: String::new() }),
             offers: AtomicU64::new(0),
             htlc_events: broadcast::Sender::new(EVENTS_QUEUED_MAX),
@@ -138,6 +146,22 @@ impl Session {
         }
         let mut ids = self.ids.lock();
         Ok(channels.into_iter().filter_map(|channel| Some((ids.note(&channel)?, channel))).collect())
+    }
+
+    /// Lists at least these channels, unless CLN has forgotten them.
+    pub(super) async fn list_peers_of(
+        &self,
+        ids: &BTreeSet<u64>,
+    ) -> Result<BTreeMap<u64, PeerChannel>, Status> {
+        let peers: BTreeSet<_> = ids.iter().map(|id| self.ids.lock().peers().get(id).copied()).collect();
+        if peers.len() > PEERS_MAX {
+            return self.list_channels(None).await;
+        }
+        let mut channels = BTreeMap::new();
+        for peer in peers {
+            channels.append(&mut self.list_channels(peer).await?);
+        }
+        Ok(channels)
     }
 
     async fn save_names(&self, channel: &PeerChannel) -> Result<(), Status> {

@@ -131,6 +131,8 @@ pub(super) struct Plugin {
     calls: BTreeMap<CallId, OpenCall>,
     requests: BTreeMap<u64, Requester>,
     interceptor: Option<ClientId>,
+    /// Whether the interceptor has sent [`ToPlugin::NamePeers`].
+    names_peers: bool,
     block: Option<Block>,
     /// Whether another check of the deadlines must follow the one in flight.
     is_check_due: bool,
@@ -199,6 +201,9 @@ impl Plugin {
             "block_added" => Block::deserialize(payload).ok().map(Event::Block),
             "coin_movement" => Some(Event::CoinsMoved),
             "forward_event" => Deserialize::deserialize(payload).ok().map(Event::Forward),
+            "connect" | "disconnect" if self.names_peers => Some(
+                Deserialize::deserialize(&payload["id"]).map_or(Event::ChannelsChanged, Event::PeerChanged),
+            ),
             _ => Some(Event::ChannelsChanged),
         };
         if let Some(Event::Block(block)) = &event {
@@ -211,6 +216,7 @@ impl Plugin {
     pub(super) fn handle_proxy(&mut self, client: ClientId, message: &str) {
         match serde_json::from_str(message) {
             Ok(ToPlugin::Intercept) => self.intercept(client),
+            Ok(ToPlugin::NamePeers) => self.names_peers |= self.interceptor == Some(client),
             Ok(ToPlugin::Request { id, method, params }) if is_permitted(&method, &params) => {
                 self.request(Requester::Proxy(client, id), &method, &params);
             }
@@ -232,7 +238,7 @@ impl Plugin {
         if self.interceptor.is_some() {
             return;
         }
-        self.interceptor = Some(client);
+        (self.interceptor, self.names_peers) = (Some(client), false);
         let held = self.calls.iter().filter_map(|(id, call)| Some(Event::Htlc(*id, call.htlc.clone()?)));
         let events: Vec<_> = self.block.clone().map(Event::Block).into_iter().chain(held).collect();
         events.into_iter().for_each(|event| self.publish(event));

@@ -115,6 +115,30 @@ impl FirewallConfig {
             file.with_file_name("").join(section.state_dir.unwrap_or_else(|| default_state_dir(file)));
         (Self { listen: value(section.listen), state_dir, history_max, rules }, problems)
     }
+
+    /// Returns a warning for each channel setting that has no effect.
+    pub(crate) fn warnings(&self, is_cln: bool) -> Vec<Problem> {
+        let rules = &self.rules;
+        let settings = [
+            ("channel_deny", rules.listed_peers.values().any(|is_allowed| !is_allowed)),
+            ("channel_allow", rules.listed_peers.values().any(|is_allowed| *is_allowed)),
+            ("channel_allow_list_only", rules.channel_allow_list_only),
+            ("channel_min_size", rules.channel_min_size_sat > 0),
+            ("channel_min_score", rules.channel_min_score > 0),
+            ("channel_min_htlc", rules.channel_min_htlc_msat > 0),
+        ];
+        let warning = |(key, _)| {
+            let (why, remedy) = match key {
+                "channel_min_htlc" if is_cln => ("on Core Lightning", "remove it"),
+                _ if !rules.channel_policy => {
+                    ("while the channel policy is off", "set firewall.channel_policy = true")
+                }
+                _ => return None,
+            };
+            Some(Problem::new(format!("firewall.{key}"), format!("this setting has no effect {why}"), remedy))
+        };
+        settings.into_iter().filter(|(_, is_set)| *is_set).filter_map(warning).collect()
+    }
 }
 
 /// Returns the directory that systemd's `StateDirectory=` names, or else one next to the configuration file. Its name

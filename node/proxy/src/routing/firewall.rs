@@ -3,6 +3,7 @@
 use super::{HtlcId, HtlcRouter, HtlcStage};
 use mux_raft::types::NodePubkey;
 use muxd_firewall::{Decision, Firewall, ForwardRequest, Release};
+use muxd_front_node::ForwardRefusal;
 use muxd_lightning::htlc::{HtlcAction, HtlcChanges, Resolution};
 use std::time::Duration;
 
@@ -56,11 +57,17 @@ impl HtlcRouter {
         }
     }
 
-    /// Fails a forward back. A FAIL ends the stream for all clients if the channel is not in LND's graph, as happens
+    /// Fails a forward back. On LND, a FAIL ends the stream for all clients if the channel is not in LND's graph, as happens
     /// while it opens or closes. If that is likely, a guarded resume makes LND fail the HTLC instead.
     fn reject(&mut self, now: Duration, key: HtlcId) {
-        if self.firewall.is_active(key.chan_id) && !self.failure_guard.is_channel_suspected(now, key.chan_id)
-        {
+        let can_fail = match self.backend.refusal {
+            ForwardRefusal::Fail => true,
+            ForwardRefusal::FailWhileActive => {
+                self.firewall.is_active(key.chan_id)
+                    && !self.failure_guard.is_channel_suspected(now, key.chan_id)
+            }
+        };
+        if can_fail {
             self.refuse(now, key, Resolution::new(key, HtlcAction::Fail(None)));
         } else {
             self.resume_replay(key);

@@ -12,7 +12,7 @@ use super::{
 };
 use mux_raft::mutant::{Mutant, planted};
 use muxd_firewall::Channel;
-use muxd_front_node::{ChannelSnapshot, Commitment};
+use muxd_front_node::{ChannelSnapshot, Commitment, ReplayScope};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -35,9 +35,14 @@ pub(super) struct ChannelListQueryState {
 }
 
 impl HtlcRouter {
-    /// Returns whether LND certainly never delivered this HTLC before, to the proxy or to any other client.
+    /// Returns whether the node certainly has neither forwarded nor resolved this HTLC.
     pub(super) fn is_new(&self, key: HtlcId) -> bool {
-        self.htlcs.get(&key).is_some_and(|htlc| htlc.is_first) && self.came_meanwhile(key)
+        match self.backend.replays {
+            ReplayScope::Unanswered => true,
+            ReplayScope::AnyHtlc => {
+                self.htlcs.get(&key).is_some_and(|htlc| htlc.is_first) && self.came_meanwhile(key)
+            }
+        }
     }
 
     /// Returns whether the HTLC is known to have been added during this stream.
@@ -69,8 +74,9 @@ impl HtlcRouter {
     /// Like [`Self::asks_for_list`], but for the firewall's reconciliation, which gives way to a slow LND.
     pub(in super::super) fn asks_for_list_to_reconcile(&mut self, now: Duration) -> bool {
         let query = &self.list_query;
-        let is_due =
-            query.since.is_none() && now >= query.reconcile_not_before && self.firewall.needs_list(now);
+        let not_before =
+            if self.firewall.awaits_list() { query.not_before } else { query.reconcile_not_before };
+        let is_due = query.since.is_none() && now >= not_before && self.firewall.needs_list(now);
         if is_due {
             self.begin_list_query(now);
         }

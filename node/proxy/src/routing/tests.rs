@@ -520,3 +520,16 @@ fn a_wrong_answer_ends_its_own_stream_in_lnds_words() {
     assert_eq!(wrong(Ok(resume(2))), "forward does not exist: (Chan ID=0:0:7, HTLC ID=2)");
     assert_eq!(wrong(Ok(Resolution { id: key(1), ..settle(2) })), "preimage does not match hash");
 }
+
+#[test]
+fn on_cln_a_shuffled_burst_is_failed_back_without_replicas_unless_it_predates_the_stream() {
+    let mut rig = RouterFixture::new();
+    rig.router.set_backend(NodeKind::Cln.properties());
+    rig.list(&[1], &[]);
+    for id in [4, 1, 2, 3] {
+        rig.offer(ours(id));
+    }
+    rig.pass(FAIL_BACK_AFTER / 2);
+    rig.list(&[1, 2, 3, 4], &[]);
+    assert_eq!(rig.pass(FAIL_BACK_AFTER / 2), [2, 3, 4].map(|id| Lnd(id, ActionKind::Fail)));
+}

@@ -6,7 +6,8 @@ use mux_proto::routerrpc::HtlcEvent;
 use mux_proto::routerrpc::htlc_event::Event;
 use muxd_firewall::{Outcome, Resolved};
 use muxd_front_node::{
-    ChannelSnapshot, Commitment, LndClient, LndError, LocalLnd, LoggedErrors, Refusal, commitment, listing,
+    ChannelSnapshot, Commitment, LndClient, LndError, LocalLnd, LoggedErrors, Refusal, commitment, gate,
+    listing,
 };
 use muxd_lightning::htlc::HtlcId;
 use std::collections::BTreeSet;
@@ -169,6 +170,9 @@ async fn report_missing_flags(client: &LndClient, notifications: &mpsc::Sender<L
             Err(_) => sleep(RETRY).await,
         }
     };
+    if gate::can_peer_stop_interceptor(&info.version) {
+        tracing::warn!(version = info.version, "{}", gate::STOPPABLE_INTERCEPTOR);
+    }
     let missing = match (info.require_htlc_interceptor, info.store_final_htlc_resolutions) {
         (false, _) => LndNotification::NotRequired,
         (true, false) => LndNotification::NoRecords,

@@ -102,6 +102,7 @@ impl SlotTask {
                     }
                 },
                 Some(input) = next_input(&mut up) => match input {
+                    LndInput::Stream(StreamItem::Attached) => {}
                     LndInput::Stream(StreamItem::Held) => {
                         self.held(&mut up);
                         self.ask_for_list(up.as_ref());
@@ -152,7 +153,8 @@ impl SlotTask {
     }
 
     /// Requests the interceptor slot on a new connection. The subscriptions start only after the slot is held.
-    fn request_slot(&self, client: LndClient, lnd: LocalLnd) -> LndConnection {
+    fn request_slot(&mut self, client: LndClient, lnd: LocalLnd) -> LndConnection {
+        self.router.set_backend(client.kind().properties());
         let (sender, notifications) = mpsc::channel(EVENTS_MAX);
         let ask = Arc::new(Notify::new());
         let follower = Box::pin(follow(client.clone(), lnd, sender, Arc::clone(&ask)));

@@ -1,4 +1,4 @@
-//! The guarantees that do not hold because of the feature level, the configuration or a macaroon.
+//! The guarantees that do not hold because of the feature level, the configuration, a macaroon or a node's version.
 //!
 //! Each replica checks its own links. The console and `muxcli status` collect the results of all replicas as alarms.
 
@@ -16,15 +16,17 @@ enum Cause {
     ForceCloseOff,
     NoProxy,
     NoJournal,
+    NodeVersion,
 }
 
 /// Each cause with its metric label.
-const CAUSES: [(Cause, &str); 5] = [
+const CAUSES: [(Cause, &str); 6] = [
     (Cause::FeatureLevel, "feature_level"),
     (Cause::Permission, "permission"),
     (Cause::ForceCloseOff, "force_close_off"),
     (Cause::NoProxy, "no_proxy"),
     (Cause::NoJournal, "no_journal"),
+    (Cause::NodeVersion, "node_version"),
 ];
 
 /// A guarantee that does not hold.
@@ -57,7 +59,15 @@ struct NodeRule {
     remedy: &'static str,
 }
 
-const NODE_RULES: [NodeRule; 6] = [
+const NODE_RULES: [NodeRule; 7] = [
+    NodeRule {
+        cause: Cause::NodeVersion,
+        affects_hold_invoices: true,
+        is_off: |node| node.protection.is_stoppable,
+        summary: "A peer can stop the interceptor at {nodes} with one HTLC, because of a bug in LND 0.20.2 and 0.21.1. \
+                  Settled parts and accepted hold invoices can then be lost there.",
+        remedy: "Upgrade LND to 0.21.2.",
+    },
     NodeRule {
         cause: Cause::Permission,
         affects_hold_invoices: true,

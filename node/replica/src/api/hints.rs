@@ -110,7 +110,7 @@ pub(super) fn choose_for_hold(
     turn: usize,
 ) -> Result<HintSelection, ApiError> {
     let carries_holds = |front: &&FrontNode| {
-        facts.get(&front.node).and_then(|known| known.kind).is_none_or(NodeKind::carries_holds)
+        facts.get(&front.node).and_then(|known| known.kind).is_none_or(|kind| kind.properties().carries_holds)
     };
     let (usable, others): (Vec<_>, Vec<_>) = state.active_front_nodes().partition(carries_holds);
     if usable.is_empty() && !others.is_empty() {

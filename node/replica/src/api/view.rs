@@ -89,7 +89,7 @@ pub(super) fn htlc(htlc: &Htlc) -> proto::HtlcInfo {
 fn note(htlc: &Htlc) -> &'static str {
     let claimed = htlc.on_chain && htlc.verdict == Some(Verdict::Settle) && !htlc.final_state.is_final();
     if claimed {
-        "LND is claiming this HTLC on chain; it is final once the claim has 6 confirmations, if the macaroon permits reading blocks \
+        "the front node is claiming this HTLC on chain; on LND, it is final once the claim has 6 confirmations, if the macaroon permits reading blocks \
          (`lncli pendingchannels` shows a confirmed claim at stage 2)"
     } else {
         ""

@@ -37,7 +37,7 @@ use mux_raft::consensus::{Committed, ProposeError};
 use mux_raft::machine::command::ChainTip;
 use mux_raft::machine::{Command, RequestId, State};
 use mux_raft::types::{BlockHeight, CircuitKey, NodePubkey, ReplicaId, SessionId};
-use muxd_front_node::NodeKind;
+use muxd_front_node::{BackendProperties, NodeKind};
 pub(crate) use muxd_lightning::htlc::HtlcId;
 use muxd_lightning::screen::HtlcScreener;
 pub(crate) use offers::ScreenResult;
@@ -76,7 +76,7 @@ pub(crate) struct CoreConfig {
 pub(crate) struct LinkCore {
     config: CoreConfig,
     /// The implementation of the node on the latest connection.
-    pub(crate) kind: NodeKind,
+    pub(crate) backend: BackendProperties,
     screener: Arc<dyn HtlcScreener>,
     stream: Option<StreamState>,
     quorum: bool,
@@ -121,7 +121,7 @@ impl LinkCore {
     pub(crate) fn new(config: CoreConfig, screener: Arc<dyn HtlcScreener>) -> Self {
         Self {
             config,
-            kind: NodeKind::default(),
+            backend: NodeKind::default().properties(),
             screener,
             stream: None,
             quorum: false,
@@ -151,7 +151,7 @@ impl LinkCore {
         let number = self.fresh_id();
         self.stall.stream_changed();
         let unchecked = self.stream.take().filter(|stream| stream.unchecked);
-        let mut stream = unchecked.unwrap_or_else(|| StreamState::new(number, id, now));
+        let mut stream = unchecked.unwrap_or_else(|| StreamState::new(number, id, self.backend.order, now));
         (stream.degraded, stream.unchecked) = (how == StreamMode::Degraded, how == StreamMode::Unchecked);
         let front = state.front_node(&self.config.node);
         stream.claims = front.filter(|_| how == StreamMode::Takeover).map(|front| front.last_session);

@@ -43,6 +43,7 @@ use mux_raft::machine::RequestId;
 use mux_raft::machine::command::ChainTip;
 use mux_raft::types::ReplicaId;
 use muxd_front_node::LoggedErrors;
+use muxd_front_node::gate::STOPPABLE_INTERCEPTOR;
 use muxd_front_node::stream::{Stream, StreamItem, next_items};
 use muxd_front_node::{Dialer, FrontNodeConfig, LndClient, LndError};
 use muxd_lightning::htlc::HtlcRequest;
@@ -364,7 +365,7 @@ impl Supervisor {
                     &self.parts.front,
                     self.jobs.receipts.clone(),
                 );
-                self.core.kind = client.kind();
+                self.core.backend = client.kind().properties();
                 self.metrics.kind(client.kind());
                 self.client = Some(*client);
                 self.is_checked = is_checked;
@@ -375,7 +376,12 @@ impl Supervisor {
                 tracing::info!(front_node = %self.parts.front.alias, "switched to a new macaroon");
                 self.admitted();
             }
-            FrontNodeUpdate::Checked { block_at_s } => {
+            FrontNodeUpdate::Checked { block_at_s, is_stoppable } => {
+                self.parts.connection.update_protection(|gaps| {
+                    if !std::mem::replace(&mut gaps.is_stoppable, is_stoppable) && is_stoppable {
+                        tracing::warn!(front_node = %self.parts.front.alias, "{STOPPABLE_INTERCEPTOR}");
+                    }
+                });
                 self.parts.status.write().block_at_s = block_at_s;
                 self.parts.connection.note_info();
                 if !std::mem::replace(&mut self.is_checked, true) {
@@ -481,6 +487,9 @@ impl Supervisor {
         match finding {
             HtlcUpdate::Event(event) => {
                 self.with_core(|core, state, now| core.htlc_event(&event, state, now));
+            }
+            HtlcUpdate::OnChain(htlc) => {
+                self.with_core(|core, state, now| core.went_on_chain(htlc, state, now));
             }
             HtlcUpdate::Final(htlc, outcome) => {
                 self.with_core(|core, state, now| core.final_known(htlc, outcome, state, now));

@@ -35,13 +35,15 @@ pub(crate) struct FrontNodeView {
     pub(crate) is_chain_stalled: bool,
 }
 
-/// What this replica cannot do at a front node, because of its macaroon or its configuration.
+/// What this replica cannot do at a front node, because of its macaroon, its configuration or the node's version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProtectionGaps {
     pub(crate) force_close_is_off: bool,
     pub(crate) cannot_close: bool,
     pub(crate) cannot_store_preimages: bool,
     pub(crate) cannot_read_blocks: bool,
+    /// Whether a peer can stop the node's interceptor.
+    pub(crate) is_stoppable: bool,
 }
 
 /// The latest [`Reach`] of a connection.

@@ -117,7 +117,7 @@ impl FakeLnd {
             block_height: height,
             block_hash: "ab".repeat(32),
             synced_to_chain: true,
-            version: "0.21.1-beta commit=v0.21.1-beta".into(),
+            version: "0.21.2-beta commit=v0.21.2-beta".into(),
             chains: vec![lnrpc::Chain { chain: "bitcoin".into(), network: "regtest".into() }],
             require_htlc_interceptor: true,
             store_final_htlc_resolutions: true,

@@ -2,6 +2,7 @@
 //!
 //! The interceptor slot stands for the plugin's hook, which `server::cln` calls.
 //!
+//! * The hook gets the HTLCs of one commitment in any order.
 //! * An answer is stored at once. The node settles on chain with it, and force-closes by itself before the expiry.
 //! * The node never fails a held HTLC, and does not offer it again when its channel goes on chain.
 //! * HTLCs are replayed only at the node's start. On a closing channel, they are failed without a hook call.
@@ -17,7 +18,9 @@ use super::{
     package::PackageRef,
     record::Record,
 };
+use mux_proto::lndsim::lnrpc::ChannelPoint;
 use mux_raft::types::{PaymentHash, Preimage};
+use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 
 /// The number of blocks after its resolution at which CLN forgets a channel. Real CLN waits for 100.
@@ -65,10 +68,22 @@ impl Core {
         is_resolved && self.db.chain.height() >= channel.resolved_height.saturating_add(FORGET_AFTER)
     }
 
+    /// Returns whether the next hook call waits for more HTLCs that arrived at the same time.
+    pub(super) fn is_collecting_hook_calls(&self) -> bool {
+        self.is_cln() && matches!(self.mem.queue.front(), Some(EventLoopInput::Intercept { .. }))
+    }
+
+    /// Returns the peer of an open channel.
+    #[must_use]
+    pub fn peer_at(&self, point: &ChannelPoint) -> Option<String> {
+        let mut open = self.db.channels.values().filter(|channel| channel.status == ChannelStatus::Open);
+        open.find(|channel| channel.point_message() == *point).map(|channel| channel.remote_pubkey.clone())
+    }
+
     pub(super) fn call_hook(&mut self, key: HtlcKey, place: PackageRef) {
         self.mem.held.insert(key, HeldHtlc { on_chain: false, place });
         if self.mem.slot.is_some_and(|slot| slot.registered) {
-            self.mem.to_send.push_back(key);
+            self.mem.to_send.insert(self.rng.random_range(0..=self.mem.to_send.len()), key);
         }
     }
 

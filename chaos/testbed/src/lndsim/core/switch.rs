@@ -71,7 +71,9 @@ impl Core {
     /// Runs the event loop until it is idle or blocked on the client.
     pub(super) fn run_loop(&mut self) {
         while self.mem.power == Power::ServerActive && !self.mem.sending {
-            if let Some(key) = self.mem.to_send.pop_front() {
+            if !self.is_collecting_hook_calls()
+                && let Some(key) = self.mem.to_send.pop_front()
+            {
                 self.send_offer(key);
             } else if let Some(input) = self.mem.queue.pop_front() {
                 self.process(input);

@@ -9,7 +9,11 @@ use super::{
 use futures::{StreamExt as _, stream::unfold};
 use mux_proto::lndsim::{
     chainrpc::BlockEpoch,
-    lnrpc::{channel_event_update::UpdateType, failure::FailureCode},
+    lnrpc::{
+        ChannelEventUpdate,
+        channel_event_update::{Channel as Changed, UpdateType},
+        failure::FailureCode,
+    },
     routerrpc::{
         CircuitKey, ForwardHtlcInterceptResponse, HtlcEvent, ResolveHoldForwardAction, htlc_event::Event,
     },
@@ -24,6 +28,7 @@ use tokio::{
     net::UnixListener,
     sync::mpsc,
     task::JoinSet,
+    time::Instant,
 };
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -32,6 +37,12 @@ const QUEUED_MAX: usize = 1 << 16;
 
 /// The time for which an RPC request waits, so that HTLCs and crashes can come between two requests.
 const RPC_DELAY: Duration = Duration::from_millis(1);
+
+/// The time from `connect` until the peer has re-established its channels. CLN sends no notification then.
+const REESTABLISH_DELAY: Duration = Duration::from_millis(100);
+
+/// When each peer last connected.
+type ConnectTimes = BTreeMap<String, Instant>;
 
 /// Opens a proxy's connection to the plugin.
 pub(super) fn connect(node: &NodeRuntime) -> io::Result<Socket> {
@@ -124,6 +135,7 @@ async fn lightningd(node: &NodeRuntime) -> Option<String> {
     hooks.notify("block_added", &block(&tip));
     let (mut stream, mut calls) = (node.open_stream(None).ok()?, BTreeMap::new());
     let (responses, mut requests) = (rpc.sender.clone(), pin!(unfold(rpc, delayed_request)));
+    let mut connected = ConnectTimes::new();
     loop {
         tokio::select! {
             biased;
@@ -143,10 +155,8 @@ async fn lightningd(node: &NodeRuntime) -> Option<String> {
                 calls.insert(key.to_string(), key);
                 drop(node.apply(Input::StreamSent(stream.id)));
             }
-            Some(request) = requests.next() => drop(responses.try_send(frame(&respond(node, &request)))),
-            Ok(event) = channels.recv() => if event.r#type() != UpdateType::ChannelUpdate {
-                hooks.notify("channel_state_changed", &json!({}));
-            },
+            Some(request) = requests.next() => drop(responses.try_send(frame(&respond(node, &request, &connected)))),
+            Ok(event) = channels.recv() => notify_change(node, &hooks, &event, &mut connected),
             Ok(event) = htlcs.recv() => forward_event(node, &event).iter().for_each(|event| hooks.notify("forward_event", event)),
             Ok(()) = changed.changed() => if std::mem::replace(&mut moves, node.read(Core::coin_moves)) != moves {
                 hooks.notify("coin_movement", &json!({}));
@@ -167,14 +177,38 @@ async fn delayed_request(mut rpc: Pipe) -> Option<(Value, Pipe)> {
     Some((request, rpc))
 }
 
-fn respond(node: &NodeRuntime, request: &Value) -> Value {
+fn notify_change(node: &NodeRuntime, hooks: &Pipe, event: &ChannelEventUpdate, connected: &mut ConnectTimes) {
+    let peer = match &event.channel {
+        Some(Changed::ActiveChannel(point) | Changed::InactiveChannel(point)) => {
+            node.read(|core| core.peer_at(point))
+        }
+        _ => None,
+    };
+    match (event.r#type(), peer) {
+        (UpdateType::ChannelUpdate, _) => {}
+        (UpdateType::ActiveChannel, Some(peer)) => {
+            hooks.notify("connect", &json!({ "id": peer }));
+            connected.insert(peer, Instant::now());
+        }
+        (_, Some(peer)) => hooks.notify("disconnect", &json!({ "id": peer })),
+        (_, None) => hooks.notify("channel_state_changed", &json!({})),
+    }
+}
+
+fn respond(node: &NodeRuntime, request: &Value, connected: &ConnectTimes) -> Value {
     let (method, params) = (request["method"].as_str().unwrap_or_default(), &request["params"]);
-    let result = if method == "datastore" {
+    let mut result = if method == "datastore" {
         let entry = serde_json::from_value(json!([params["key"], params["hex"]])).ok();
         entry.and_then(|(key, hex)| node.apply(Input::Store(key, hex)).ok()).map(|_| json!({}))
     } else {
         node.read(|core| core.cln_result(method, params))
     };
+    let channels = result.iter_mut().filter_map(|result| result.get_mut("channels")?.as_array_mut());
+    for channel in channels.flatten() {
+        if let Some(since) = channel["peer_id"].as_str().and_then(|peer| connected.get(peer)) {
+            channel["reestablished"] = json!(since.elapsed() >= REESTABLISH_DELAY);
+        }
+    }
     match result {
         Some(result) => json!({ "id": request["id"], "result": result }),
         None => json!({ "id": request["id"], "error": { "code": -32_601, "message": "Unknown command" } }),

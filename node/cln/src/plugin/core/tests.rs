@@ -149,3 +149,19 @@ fn a_proxy_can_neither_spend_nor_touch_other_plugins_data() {
         assert_eq!(outputs(&mut plugin).1.len(), usize::from(is_relayed), "{method}");
     }
 }
+
+#[test]
+fn only_a_proxy_that_asks_gets_the_peer_of_a_connection() {
+    let (mut plugin, peer) = (Plugin::default(), mux_raft::types::NodePubkey([2; 33]));
+    for (request, expected) in
+        [(ToPlugin::NamePeers, Event::PeerChanged(peer)), (ToPlugin::Ping, Event::ChannelsChanged)]
+    {
+        let proxy = intercept(&mut plugin);
+        plugin.handle_proxy(proxy, &frame(&request));
+        plugin.handle_lightningd(
+            &json!({ "method": "connect", "params": { "connect": { "id": peer } } }).to_string(),
+        );
+        assert_eq!(outputs(&mut plugin).2, [expected]);
+        plugin.disconnect(proxy);
+    }
+}

@@ -115,3 +115,18 @@ fn a_rejection_that_ended_the_stream_is_not_repeated_on_its_channel() {
     rig.pass(Duration::from_secs(600));
     assert_eq!(send(&mut rig, opener, 3), [Lnd(3, ActionKind::Fail)]);
 }
+
+#[test]
+fn on_cln_a_blocked_forward_is_failed_in_any_order_on_an_inactive_channel_and_on_each_stream() {
+    let (mut rig, _) = limited(Mode::Block);
+    rig.router.set_backend(NodeKind::Cln.properties());
+    list_channel(&mut rig, false);
+    for _ in 0..3 {
+        rig.router.stream_ended(rig.now, &Status::unavailable(""));
+        rig.sent();
+        let opener = rig.connect(OPENER);
+        for id in [7, 2, 5] {
+            assert_eq!(send(&mut rig, opener, id), [Lnd(id, ActionKind::Fail)]);
+        }
+    }
+}

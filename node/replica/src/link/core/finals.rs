@@ -1,10 +1,11 @@
 //! Proposes the final resolutions of HTLCs, from LND's events and lookups, to the Raft log.
 
+use super::offers::recorded_offer;
 use super::{HtlcId, LinkCore, MonotonicMs, PendingProposal, RETRY_MS};
 use mux_raft::machine::command::{FINALS_PER_ENTRY_MAX, FinalOutcome, HtlcFinal};
-use mux_raft::machine::model::{FinalState, Htlc};
+use mux_raft::machine::model::{FinalState, Htlc, Verdict};
 use mux_raft::machine::{Command, Reply, State};
-use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind};
+use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind, HtlcRequest};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Delay before proposing a resolution again if the replicated state lacks the HTLC's circuit key so far.
@@ -140,6 +141,23 @@ impl LinkCore {
         self.pump(state, now);
     }
 
+    /// Records in the Raft log that a settled HTLC went on chain at a node that does not deliver it again.
+    pub(crate) fn went_on_chain(&mut self, htlc: HtlcId, state: &State, now: MonotonicMs) {
+        let is_unreported = |known: &&Htlc| !known.on_chain && known.verdict == Some(Verdict::Settle);
+        if let Some(known) = state.htlc(&self.key(htlc)).filter(is_unreported) {
+            let request = HtlcRequest {
+                incoming_amount_msat: known.incoming_amount_msat.0,
+                outgoing_amount_msat: known.outgoing_amount_msat.0,
+                incoming_expiry: known.incoming_expiry,
+                auto_fail_height: i32::try_from(known.incoming_expiry).unwrap_or(i32::MAX),
+                ..HtlcRequest::default()
+            };
+            if let Some(offer) = recorded_offer(known, &request, state) {
+                self.settled_on_chain(known.key, offer, state, now);
+            }
+        }
+    }
+
     /// Queues the resolution of an already resolved HTLC that LND replayed. Skips `Unconfirmed`, which stands for an
     /// on-chain result that `lnd_calls::claims` has yet to verify and report.
     pub(super) fn ended_before(&mut self, htlc: HtlcId, outcome: FinalOutcome, state: &State) {
@@ -210,6 +228,7 @@ impl LinkCore {
             .iter()
             .filter(|(htlc, due)| now >= due.not_before && !self.is_being_offered(**htlc))
             .map(|(htlc, _)| *htlc)
+            .filter(|htlc| !self.is_reporting_on_chain(&self.key(*htlc)))
             .take(FINALS_PER_ENTRY_MAX)
             .collect();
         let mut finals = Vec::with_capacity(due.len());

@@ -564,7 +564,7 @@ impl LinkCore {
 }
 
 /// Builds the `OfferHtlcs` item for a replayed HTLC from its record in the state, without validating it again.
-fn recorded_offer(known: &Htlc, request: &HtlcRequest, state: &State) -> Option<HtlcOffer> {
+pub(super) fn recorded_offer(known: &Htlc, request: &HtlcRequest, state: &State) -> Option<HtlcOffer> {
     let invoice = state.invoice(&known.hash)?;
     let set = state.sets_of(&known.hash).find(|set| set.parts.contains(&known.key))?;
     Some(HtlcOffer {

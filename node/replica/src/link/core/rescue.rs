@@ -10,7 +10,6 @@ use mux_raft::machine::model::{FinalState, Htlc, LND_INTERCEPT_DELTA, Verdict};
 use mux_raft::machine::{Command, State};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{BlockHeight, CircuitKey, LogTimeMs, Msat, PaymentHash, PaymentSecret, Preimage};
-use muxd_front_node::NodeKind;
 use muxd_front_node::deltas::{LND_BROADCAST_DELTA, RESCUE_MARGIN_MIN};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -187,7 +186,7 @@ impl LinkCore {
 
     fn remedy_for(&self, htlc: &Htlc) -> RescueRemedy {
         let is_owner = self.stream.as_ref().is_some_and(|stream| stream.up.is_some() || stream.degraded);
-        if self.kind == NodeKind::Cln {
+        if self.backend.closes_for_settled {
             RescueRemedy::Node
         } else if htlc.on_chain {
             RescueRemedy::Claim
@@ -217,6 +216,11 @@ impl LinkCore {
     ) {
         self.rescue.unreported.insert(key, offer);
         self.report_on_chain(state, now);
+    }
+
+    /// Returns whether this stream has yet to record in the Raft log that the HTLC is on chain.
+    pub(super) fn is_reporting_on_chain(&self, key: &CircuitKey) -> bool {
+        self.stream.is_some() && self.rescue.unreported.contains_key(key)
     }
 
     fn report_on_chain(&mut self, state: &State, now: MonotonicMs) {

@@ -5,7 +5,7 @@ use mux_raft::machine::command::HtlcOffer;
 use mux_raft::machine::parts::CustomRecords;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{LogIndex, PaymentHash, SessionId};
-use muxd_front_node::NewHtlcTracker;
+use muxd_front_node::{DeliveryOrder, NewHtlcTracker};
 use muxd_lightning::htlc::{Failure, HtlcRequest};
 use muxd_lightning::screen::RejectCause;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -110,7 +110,7 @@ pub(super) enum OfferStage {
 }
 
 impl StreamState {
-    pub(super) fn new(number: u64, id: RequestId, since: MonotonicMs) -> Self {
+    pub(super) fn new(number: u64, id: RequestId, order: DeliveryOrder, since: MonotonicMs) -> Self {
         Self {
             number,
             id,
@@ -126,7 +126,7 @@ impl StreamState {
             offers: BTreeMap::new(),
             unverified: UnverifiedHtlcs::new(),
             stale_forwards: StaleForwards::new(),
-            numbers: NewHtlcTracker::default(),
+            numbers: NewHtlcTracker::new(order),
             lookup: None,
             listing: None,
             list_due: true,

@@ -48,7 +48,7 @@ const DEADLINE_SLACK_BLOCKS: u32 = 3;
 #[derive(Debug)]
 pub(super) struct UnverifiedHtlc {
     hash: PaymentHash,
-    /// Whether this HTLC has the highest index that the stream has delivered for its channel. If so, a commitment event
+    /// Whether this is certainly the HTLC's first delivery on the stream. If so, a commitment event
     /// that arrives shortly afterwards can prove that the HTLC is new.
     is_first: bool,
     since: MonotonicMs,

@@ -20,7 +20,7 @@ use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::model::{FinalState, Htlc};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::BlockHeight;
-use muxd_front_node::{LndClient, LndError, NodeKind, Refusal};
+use muxd_front_node::{LndClient, LndError, Refusal};
 use scan::{BlockReader, ChannelScan};
 use spends::SpendProof;
 use std::collections::{BTreeMap, btree_map::Entry};
@@ -109,8 +109,7 @@ impl ClaimVerifier<'_> {
     }
 
     async fn prove(&mut self, claim: &OnChainClaim) -> Result<Option<FinalOutcome>, LndError> {
-        // CLN's proxy records a settlement only for a confirmed claim.
-        if self.blocks.client.kind() == NodeKind::Cln {
+        if self.blocks.client.kind().properties().proves_claims {
             return Ok(claim.is_recorded.then_some(FinalOutcome::Settled));
         }
         // Read the chain tip after LND's resolution record, so that the spend in that record is at this height or

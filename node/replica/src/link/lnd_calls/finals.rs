@@ -13,7 +13,7 @@ use mux_raft::consensus::Consensus;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::model::{Htlc, UNCONFIRMED_AFTER_BLOCKS, Verdict};
 use mux_raft::types::{BlockHeight, NodePubkey};
-use muxd_front_node::{LndClient, LndError, adapter};
+use muxd_front_node::{LndClient, LndError, ReplayScope, adapter};
 use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,6 +29,8 @@ pub(crate) enum HtlcUpdate {
     Event(HtlcEvent),
     /// A final resolution from a lookup.
     Final(HtlcId, FinalOutcome),
+    /// The HTLC went on chain after the node had stored its preimage.
+    OnChain(HtlcId),
 }
 
 /// Sends HTLC events and resolutions to `findings` until its receiver is dropped.
@@ -42,8 +44,15 @@ pub(crate) async fn follow(
 ) {
     let (client, consensus, findings) = (&client, &*consensus, &findings);
     let (claims, published) = watch::channel(Vec::new());
-    let mut follower =
-        ResolutionTracker { client, consensus, node, findings, claims, funding: BTreeMap::new() };
+    let mut follower = ResolutionTracker {
+        client,
+        consensus,
+        node,
+        findings,
+        claims,
+        funding: BTreeMap::new(),
+        unlisted: BTreeSet::new(),
+    };
     let following = async move {
         while !findings.is_closed() {
             if let Err(error) = follower.follow_once(interval).await {
@@ -64,6 +73,8 @@ struct ResolutionTracker<'a> {
     claims: watch::Sender<Vec<OnChainClaim>>,
     /// Funding outputs of the channels that have unresolved HTLCs. LND does not list a channel while it closes.
     funding: BTreeMap<u64, OutPoint>,
+    /// The HTLCs that had neither a listed channel nor a resolution in the last round of lookups.
+    unlisted: BTreeSet<HtlcId>,
 }
 
 impl ResolutionTracker<'_> {
@@ -119,6 +130,7 @@ impl ResolutionTracker<'_> {
             .collect();
         let listed: BTreeSet<u64> = channels.iter().map(|channel| channel.chan_id).collect();
         let (mut resolved_channels, mut claims) = (None, Vec::new());
+        let was_unlisted = std::mem::take(&mut self.unlisted);
         for htlc in open.into_iter().filter(|htlc| !pending.contains(&HtlcId::from(htlc.key))) {
             let id = HtlcId::from(htlc.key);
             let record = match client.lookup_htlc(id.chan_id, id.htlc_id).await {
@@ -148,6 +160,13 @@ impl ResolutionTracker<'_> {
                 record => record,
             };
             let is_recorded = record.is_some_and(|record| record.settled && !record.offchain);
+            let is_unlisted = record.is_none() && !listed.contains(&id.chan_id);
+            self.unlisted.extend(is_unlisted.then_some(id));
+            // One round is not enough: a cooperative close can begin just before the node records the last resolution.
+            let is_on_chain = is_recorded || (is_unlisted && was_unlisted.contains(&id));
+            if is_on_chain && client.kind().properties().replays == ReplayScope::Unanswered {
+                let _ = findings.send(HtlcUpdate::OnChain(id)).await;
+            }
             if is_recorded || (record.is_none() && htlc.on_chain && htlc.verdict == Some(Verdict::Settle)) {
                 claims.push(OnChainClaim {
                     htlc,

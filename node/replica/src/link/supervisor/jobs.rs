@@ -15,8 +15,8 @@ use mux_raft::machine::Command;
 use mux_raft::machine::model::InvoiceKind;
 use mux_raft::trace;
 use mux_raft::types::{CircuitKey, NodePubkey, PaymentHash, ReplicaId};
+use muxd_front_node::BackendProperties;
 use muxd_front_node::LndClient;
-use muxd_front_node::NodeKind;
 use muxd_front_node::stream::AnswerSender;
 use muxd_lightning::htlc::{HtlcRequest, Resolution};
 use muxd_lightning::screen::Screened;
@@ -224,7 +224,7 @@ impl JobSpawner {
     }
 
     /// Validates HTLCs on a blocking thread. It checks the archive first, because a recorded decision takes precedence.
-    pub(super) fn screen(&self, node: (NodePubkey, NodeKind), jobs: Vec<ScreenJob>) {
+    pub(super) fn screen(&self, node: (NodePubkey, BackendProperties), jobs: Vec<ScreenJob>) {
         let (screener, consensus) = (Arc::clone(&self.screener), Arc::clone(&self.consensus));
         let (blocking, events) = (self.blocking.clone(), self.events.clone());
         tokio::spawn(async move {
@@ -299,7 +299,7 @@ impl JobSpawner {
 }
 
 fn screen_all(
-    (node, kind): (NodePubkey, NodeKind),
+    (node, backend): (NodePubkey, BackendProperties),
     jobs: Vec<ScreenJob>,
     screener: &dyn HtlcScreener,
     consensus: &dyn Consensus,
@@ -318,7 +318,7 @@ fn screen_all(
             // An invoice whose preimage the application supplied has the same terms as a hold invoice.
             if let Screened::Offer(offer) = &screened
                 && offer.terms.kind == InvoiceKind::Hold
-                && !kind.carries_holds()
+                && !backend.carries_holds
                 && cell.find_invoice(&offer.hash)?.is_none_or(|found| found.invoice.needs_preimage())
             {
                 return Ok(ScreenResult::Barred);

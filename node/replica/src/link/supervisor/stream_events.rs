@@ -6,6 +6,7 @@ impl Supervisor {
     pub(super) fn stream_items(&mut self, items: Vec<StreamItem>) {
         for item in items {
             match item {
+                StreamItem::Attached => self.parts.status.write().last_error = None,
                 StreamItem::Held => self.stream_held(),
                 StreamItem::Request(request) => {
                     self.metrics.intercepted();

@@ -370,7 +370,7 @@ pub const CATALOGUE: &[Metric] = &[
         "mux_guarantee_off",
         &["cause"],
         "1 while a guarantee does not hold on this replica, by cause: `feature_level`, `permission`, `force_close_off`, \
-         `no_proxy` or `no_journal`. `muxcli status` gives the remedy",
+         `no_proxy`, `no_journal` or `node_version`. `muxcli status` gives the remedy",
     ),
     gauge("mux_ready", &[], "1 if /readyz reports ready"),
     gauge(

@@ -179,3 +179,21 @@ fn the_channel_of_an_unconfirmed_htlc_is_closed_unless_the_htlc_has_expired() {
         assert_eq!(rig.closed_channels, expected);
     }
 }
+
+#[test]
+fn a_claim_without_a_second_delivery_is_recorded_as_on_chain_before_it_is_final() {
+    let mut rig = stranded();
+    let outcome = mux_raft::machine::command::FinalOutcome::Settled;
+    rig.keep_proposals = true;
+    rig.tell(|core, state, now| core.went_on_chain(htlc(0), state, now));
+    rig.fail_kept(&unavailable());
+    rig.keep_proposals = false;
+    rig.tell(|core, state, now| core.final_known(htlc(0), outcome, state, now));
+    for expected in [&[false][..], &[true], &[]] {
+        rig.tell(|core, state, _| {
+            let unresolved = state.unresolved_htlcs(&core.config.node);
+            assert_eq!(unresolved.map(|htlc| htlc.on_chain).collect::<Vec<_>>(), expected);
+        });
+        rig.pass(1_000);
+    }
+}
