@@ -28,7 +28,7 @@ jobs:
       - run: .ci/run
       - run: .ci/run docs
 
-  # Three stages are not here: real-lnd and real-cln need Lightning nodes, and kubernetes needs cgroups v1.
+  # Two stages are not here: real-nodes needs Lightning nodes, and kubernetes needs cgroups v1.
   long:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
     runs-on: ubuntu-24.04

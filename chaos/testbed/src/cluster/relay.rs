@@ -1,17 +1,22 @@
-//! A TCP relay on loopback between one replica and one LND node, which tests can cut or stall.
+//! A TCP relay on loopback between two processes, which tests can cut, stall or delay.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{
         TcpListener, TcpStream,
         tcp::{OwnedReadHalf, OwnedWriteHalf},
     },
-    sync::watch,
+    sync::{mpsc, watch},
+    time::{Instant, sleep_until},
 };
 use tokio_util::task::AbortOnDropHandle;
 
 const CHUNK: usize = 16 * 1024;
+
+/// The number of chunks that a delayed connection has in flight in one direction.
+const IN_FLIGHT_MAX: usize = 1_024;
 
 /// The state of a relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +29,7 @@ pub enum RelayState {
     Cut,
 }
 
-/// A TCP relay between one replica and one LND. Stops accepting connections when dropped.
+/// A TCP relay between two processes. Stops accepting connections when dropped.
 pub struct TcpRelay {
     address: SocketAddr,
     state: watch::Sender<RelayState>,
@@ -37,10 +42,18 @@ impl TcpRelay {
     /// # Errors
     /// No port can be bound.
     pub async fn start(target: SocketAddr) -> std::io::Result<Self> {
+        Self::delayed(target, Duration::ZERO).await
+    }
+
+    /// Starts a relay that adds `delay` in each direction.
+    ///
+    /// # Errors
+    /// No port can be bound.
+    pub async fn delayed(target: SocketAddr, delay: Duration) -> std::io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
         let (state, watched) = watch::channel(RelayState::Open);
-        let relay = AbortOnDropHandle::new(tokio::spawn(accept(listener, target, watched)));
+        let relay = AbortOnDropHandle::new(tokio::spawn(accept(listener, target, delay, watched)));
         Ok(Self { address, state, _relay: relay })
     }
 
@@ -56,25 +69,37 @@ impl TcpRelay {
     }
 }
 
-async fn accept(listener: TcpListener, target: SocketAddr, state: watch::Receiver<RelayState>) {
+async fn accept(
+    listener: TcpListener,
+    target: SocketAddr,
+    delay: Duration,
+    state: watch::Receiver<RelayState>,
+) {
     loop {
         let Ok((client, _)) = listener.accept().await else { continue };
         if *state.borrow() == RelayState::Cut {
             continue;
         }
-        tokio::spawn(relay(client, target, state.clone()));
+        tokio::spawn(relay(client, target, delay, state.clone()));
     }
 }
 
 /// Relays one connection until either side closes it or the relay is cut.
-async fn relay(client: TcpStream, target: SocketAddr, mut state: watch::Receiver<RelayState>) {
+async fn relay(
+    client: TcpStream,
+    target: SocketAddr,
+    delay: Duration,
+    mut state: watch::Receiver<RelayState>,
+) {
     let Ok(server) = TcpStream::connect(target).await else { return };
     // Disable Nagle's algorithm, because tests measure latency through the relay.
     let _ = client.set_nodelay(true).and_then(|()| server.set_nodelay(true));
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
-    let (forth, back) =
-        (pump(from_client, to_server, state.clone()), pump(from_server, to_client, state.clone()));
+    let (forth, back) = (
+        pump(from_client, to_server, delay, state.clone()),
+        pump(from_server, to_client, delay, state.clone()),
+    );
     tokio::select! {
         () = forth => {}
         () = back => {}
@@ -82,15 +107,29 @@ async fn relay(client: TcpStream, target: SocketAddr, mut state: watch::Receiver
     }
 }
 
-async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut state: watch::Receiver<RelayState>) {
-    let mut chunk = vec![0; CHUNK];
+async fn pump(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    delay: Duration,
+    mut state: watch::Receiver<RelayState>,
+) {
+    let (sender, mut in_flight) = mpsc::channel(if delay.is_zero() { 1 } else { IN_FLIGHT_MAX });
+    let _reader = AbortOnDropHandle::new(tokio::spawn(async move {
+        let mut chunk = vec![0; CHUNK];
+        while let Ok(length @ 1..) = from.read(&mut chunk).await {
+            let _ = sender.send((Instant::now() + delay, chunk[..length].to_vec())).await;
+        }
+    }));
     loop {
-        let read = from.read(&mut chunk).await;
+        let read = in_flight.recv().await;
         if state.wait_for(|state| *state == RelayState::Open).await.is_err() {
             return;
         }
-        let Ok(length @ 1..) = read else { return };
-        if to.write_all(&chunk[..length]).await.is_err() {
+        let Some((due, chunk)) = read else { return };
+        if !delay.is_zero() {
+            sleep_until(due).await;
+        }
+        if to.write_all(&chunk).await.is_err() {
             return;
         }
     }
@@ -99,7 +138,6 @@ async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut state: watch:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     async fn echo() -> SocketAddr {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();

@@ -1,0 +1,115 @@
+//! The matrix of backends on which the scenarios run.
+
+use super::store::Store;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Defines one test of a scenario for each backend: `all`, `lnd`, `cln`, or those in a list.
+macro_rules! scenario {
+    (all: $name:ident) => {
+        scenario!([lnd_0_21_bbolt, lnd_0_21_sqlite, lnd_0_21_postgres, lnd_0_20_bbolt, cln_26_06, cln_25_09]: $name);
+    };
+    (lnd: $name:ident) => {
+        scenario!([lnd_0_21_bbolt, lnd_0_21_sqlite, lnd_0_21_postgres, lnd_0_20_bbolt]: $name);
+    };
+    (cln: $name:ident) => {
+        scenario!([cln_26_06, cln_25_09]: $name);
+    };
+    ([$($backend:ident),+]: $name:ident) => {
+        mod $name {$(
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "needs real nodes: see docs/testing.md"]
+            async fn $backend() {
+                Box::pin(super::$name($crate::network::Backend::named(stringify!($backend)))).await;
+            }
+        )+}
+    };
+}
+
+/// A release of LND or CLN.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Release {
+    /// The environment variable with the program's path.
+    variable: &'static str,
+    /// The program's name on the PATH, which applies without that variable.
+    command: &'static str,
+    /// The start of the version that the node must report.
+    version: &'static str,
+}
+
+/// The release of all LND nodes other than the front nodes.
+pub const LND_0_21: Release = Release { variable: "MUX_TEST_LND_0_21", command: "lnd", version: "0.21." };
+pub const LND_0_20: Release = Release { variable: "MUX_TEST_LND_0_20", command: "lnd", version: "0.20." };
+const CLN_26_06: Release =
+    Release { variable: "MUX_TEST_CLN_26_06", command: "lightningd", version: "26.06" };
+const CLN_25_09: Release =
+    Release { variable: "MUX_TEST_CLN_25_09", command: "lightningd", version: "25.09" };
+
+impl Release {
+    pub fn program(self) -> PathBuf {
+        let given = std::env::var_os(self.variable).map(PathBuf::from);
+        given.or_else(|| on_path(self.command)).unwrap_or_else(|| panic!("{}", self.remedy()))
+    }
+
+    /// Checks the version that a node reports, so that a test's name says what ran.
+    pub fn check(self, version: &str) {
+        assert!(
+            version.trim_start_matches('v').starts_with(self.version),
+            "found {version}: {}",
+            self.remedy()
+        );
+    }
+
+    fn remedy(self) -> String {
+        format!("set {} to the path of {} {}", self.variable, self.command, self.version)
+    }
+}
+
+/// What a scenario's front nodes run, and how far away their peers are.
+#[derive(Clone, Copy, Debug)]
+pub struct Backend {
+    pub release: Release,
+    pub store: Store,
+    /// `simnet`, or `regtest` if Core Lightning takes part.
+    pub network: &'static str,
+    pub round_trip: Duration,
+}
+
+impl Backend {
+    pub fn named(name: &str) -> Self {
+        let (release, store, network) = match name {
+            "lnd_0_21_bbolt" => (LND_0_21, Store::Bbolt, "simnet"),
+            "lnd_0_21_sqlite" => (LND_0_21, Store::Sqlite, "simnet"),
+            "lnd_0_21_postgres" => (LND_0_21, Store::Postgres, "simnet"),
+            "lnd_0_20_bbolt" => (LND_0_20, Store::Bbolt, "simnet"),
+            "cln_26_06" => (CLN_26_06, Store::Sqlite, "regtest"),
+            "cln_25_09" => (CLN_25_09, Store::Sqlite, "regtest"),
+            _ => panic!("unknown backend {name}"),
+        };
+        Self { release, store, network, round_trip: Duration::from_millis(100) }
+    }
+
+    pub fn is_cln(self) -> bool {
+        self.release.command == "lightningd"
+    }
+
+    /// Returns the number of blocks to mine on top of new channels. A restarted CLN scans the last 30 blocks again, and
+    /// aborts if a peer reconnects while an announced channel seems too young (lightningd/channel_gossip.c).
+    pub fn confirmations(self) -> u32 {
+        if self.network == "regtest" { 36 } else { 6 }
+    }
+
+    pub fn without_delay(self) -> Self {
+        Self { round_trip: Duration::ZERO, ..self }
+    }
+
+    /// Returns the backend of the LND nodes that share a chain with this one's front nodes.
+    pub fn of_peers(self) -> Self {
+        Self { release: LND_0_21, store: Store::Bbolt, ..self.without_delay() }
+    }
+}
+
+pub fn on_path(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file())
+}

@@ -1,0 +1,147 @@
+//! Every replica is lost, and the cluster is restored from a backup that lacks its latest payments.
+
+use super::{AMOUNT_MSAT, Backend, HoldInvoice, Network, PERMISSIONS, Payee, SendPayment, TIMEOUT, invoice};
+use crate::holds::assert_collected;
+use mux_proto::lndapi::lnrpc::{self, InvoiceSubscription};
+use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, InvoiceState};
+use mux_raft::types::PaymentHash;
+use mux_testbed::cluster::{fetch, ports, until};
+
+impl Network {
+    /// Receives an invoice from before a backup, a later one and a stateless one through a channel, and checks that a
+    /// restore recovers them. Returns them, and the `settle_index` that an application has stored.
+    async fn recover_three_payments(&mut self, chan_id: u64) -> (Vec<AddInvoiceResponse>, u64) {
+        let earlier = invoice(&self.clients()).await;
+        let backup = self.cluster.save_covering_backup(TIMEOUT).await.unwrap();
+        let stateless = AddInvoiceRequest { amount_msat: AMOUNT_MSAT, stateless: true, ..Default::default() };
+        let stateless = self.clients()[0].add_invoice(stateless).await.unwrap();
+        let invoices = vec![earlier, invoice(&self.clients()).await, stateless];
+        let mut paid = Vec::new();
+        for invoice in &invoices {
+            let hash = self.pay_over(chan_id, invoice).await.hash();
+            paid.push((hash, self.wait_state(hash, InvoiceState::Settled).await));
+        }
+        self.cluster.lose_replicas().await.unwrap();
+        let output = self.cluster.restore(&backup, &[]).await.unwrap();
+        assert!(output.contains("Recovered payments: 3 ") && !output.contains("GAP"), "{output}");
+        self.wait_ready().await;
+        let announced_again = output.split_once("announced again").map_or("", |(_, rest)| rest);
+        for (hash, before) in &paid {
+            let after = self.wait_state(*hash, InvoiceState::Settled).await;
+            assert_eq!((after.amount_received_msat, after.add_index), (AMOUNT_MSAT, before.add_index));
+            assert!(after == *before || announced_again.contains(&hash.to_string()), "{after:?} {output}");
+        }
+        assert!(self.cluster.books_agree_since(&backup).await);
+        (invoices, paid[2].1.settle_index)
+    }
+}
+
+scenario!(all: payments_after_the_backup_are_in_the_books_and_cannot_be_paid_again);
+async fn payments_after_the_backup_are_in_the_books_and_cannot_be_paid_again(backend: Backend) {
+    let mut network = Network::start(backend, &["payer", "thief"], &["alice"], true).await;
+    let channel = network.channel_to(0).await;
+    let (invoices, settle_index) = network.recover_three_payments(channel).await;
+
+    network.step("another payer tries the same invoices");
+    for invoice in &invoices {
+        let payment = network.payers[1].client.pay(SendPayment::to(invoice)).await.unwrap();
+        assert!(!payment.succeeded() && !payment.attempts.is_empty(), "{payment:?}");
+    }
+
+    network.step("the application resumes, and hears of four new payments");
+    let mut unheard = Vec::new();
+    for _ in 0..4 {
+        unheard.push(network.pay_over(channel, &invoice(&network.clients()).await).await.hash());
+    }
+    let request = InvoiceSubscription { add_index: 0, settle_index };
+    let mut stream = network.clients()[0].lightning.subscribe_invoices(request).await.unwrap().into_inner();
+    while !unheard.is_empty() {
+        let heard = tokio::time::timeout(TIMEOUT, stream.message()).await.unwrap().unwrap().unwrap();
+        unheard.retain(|hash| *hash != PaymentHash::try_from(&*heard.r_hash).unwrap());
+    }
+    network.end().await;
+}
+
+scenario!(lnd: hold_invoices_accepted_after_the_backup_are_collected_with_and_without_a_journal);
+async fn hold_invoices_accepted_after_the_backup_are_collected_with_and_without_a_journal(backend: Backend) {
+    for is_proxied in [true, false] {
+        let mut network = Network::start(backend, &["payer", "closer"], &["alice"], is_proxied).await;
+        let backup = network.cluster.save_backup("backup").await.unwrap();
+        let off_chain = HoldInvoice::accepted(&network, Payee::Cluster, 0, 2).await;
+        let on_chain = HoldInvoice::accepted(&network, Payee::Cluster, 1, 1).await;
+        network.cluster.lose_replicas().await.unwrap();
+        network.payers[1].force_close().await;
+        network.mine(8).await;
+        network.cluster.restore(&backup, &["--void-open"]).await.unwrap();
+        for held in [&off_chain, &on_chain] {
+            held.wait(&network, lnrpc::invoice::InvoiceState::Accepted).await;
+            held.settle(&network).await;
+        }
+        assert_collected(&network, &[(0, &off_chain), (1, &on_chain)]).await;
+        network.end().await;
+    }
+}
+
+scenario!(lnd: without_a_journal_void_open_refuses_paid_stateless_and_lightning_address_invoices);
+async fn without_a_journal_void_open_refuses_paid_stateless_and_lightning_address_invoices(backend: Backend) {
+    let mut network = Network::start(backend, &["payer", "thief"], &["alice"], false).await;
+    let (listen, replica) = (ports::free(1).unwrap()[0], &mut network.cluster.replicas[0]);
+    let file = replica.dir.join("muxd.toml");
+    let section =
+        format!("[lnurl]\ndomain = 'pay.example'\nlisten = '{listen}'\n[[lnurl.names]]\nname = 'shop'\n");
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + &section).unwrap();
+    replica.process.terminate(TIMEOUT).await.unwrap();
+    network.cluster.restart_replica(0).unwrap();
+    network.wait_healthy(1).await;
+    let request_invoice = || async {
+        let page =
+            fetch(listen, &format!("/.well-known/lnurlp/shop/invoice?amount={AMOUNT_MSAT}")).await.ok()?;
+        let body: serde_json::Value =
+            serde_json::from_str(str::from_utf8(&page).ok()?.split_once("\r\n\r\n")?.1).ok()?;
+        Some(body["pr"].as_str()?.to_owned())
+    };
+    let of_address = || until("the address has an invoice", TIMEOUT, request_invoice);
+    let backup = network.cluster.save_backup("backup").await.unwrap();
+    let stateless = AddInvoiceRequest { amount_msat: AMOUNT_MSAT, stateless: true, ..Default::default() };
+    let stateless = network.clients()[0].add_invoice(stateless).await.unwrap().payment_request;
+    let requests = [stateless, of_address().await.unwrap()].map(SendPayment::for_request);
+    for request in &requests {
+        assert!(network.payers[0].client.pay(request.clone()).await.unwrap().succeeded());
+    }
+    network.cluster.lose_replicas().await.unwrap();
+    assert!(network.cluster.restore(&backup, &["--void-open"]).await.unwrap().contains("GAP alice, "));
+    network.wait_healthy(1).await;
+    for request in requests {
+        let payment = network.payers[1].client.pay(request).await.unwrap();
+        assert!(!payment.succeeded() && !payment.attempts.is_empty(), "{payment:?}");
+    }
+    let new = SendPayment::for_request(of_address().await.unwrap());
+    assert!(network.payers[1].client.pay(new).await.unwrap().succeeded());
+    network.end().await;
+}
+
+scenario!(lnd: without_a_journal_an_expired_hold_invoice_is_collected_when_its_close_confirms);
+async fn without_a_journal_an_expired_hold_invoice_is_collected_when_its_close_confirms(backend: Backend) {
+    const EXPIRY_SECS: u32 = 30;
+    let mut network = Network::start(backend, &["payer"], &["alice"], false).await;
+    network.bake(&network.fronts[0], &[PERMISSIONS, &["/lnrpc.Lightning/PendingChannels"]].concat()).await;
+    let held = HoldInvoice::with_expiry(&network, Payee::Cluster, EXPIRY_SECS).await;
+    let later = AddInvoiceRequest {
+        amount_msat: AMOUNT_MSAT,
+        expiry_secs: (EXPIRY_SECS + 5).into(),
+        ..Default::default()
+    };
+    let later = PaymentHash::try_from(&*network.clients()[0].add_invoice(later).await.unwrap().hash).unwrap();
+    let backup = network.cluster.save_backup("backup").await.unwrap();
+    network.payers[0].begin_payment(SendPayment::for_request(held.payment_request.clone())).await;
+    held.wait(&network, lnrpc::invoice::InvoiceState::Accepted).await;
+    network.cluster.lose_replicas().await.unwrap();
+    network.fronts[0].force_close().await;
+    network.cluster.restore(&backup, &[]).await.unwrap();
+    network.wait_state(later, InvoiceState::Expired).await;
+    network.mine(8).await;
+    held.wait(&network, lnrpc::invoice::InvoiceState::Accepted).await;
+    held.settle(&network).await;
+    assert_collected(&network, &[(0, &held)]).await;
+    network.end().await;
+}

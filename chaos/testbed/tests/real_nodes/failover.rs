@@ -1,0 +1,98 @@
+//! Payments through two front nodes while replicas and proxies are killed.
+
+use super::payments::{front_nodes_of, hash_of};
+use super::{Backend, BackgroundPayments, CAPACITY, Network, Payment, SendPayment, TIMEOUT, invoice};
+use crate::MEANWHILE;
+use futures::future::join_all;
+use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
+use mux_testbed::cluster::until;
+
+scenario!(all: no_payment_fails_when_a_replica_or_a_proxy_is_killed);
+async fn no_payment_fails_when_a_replica_or_a_proxy_is_killed(backend: Backend) {
+    let mut network = Network::start(backend, &["payer"], &["alice", "bob"], true).await;
+
+    network.step("each replica is killed under load and during a burst, and no HTLC fails");
+    let (payments, mut ended) = (BackgroundPayments::start(&network), Vec::new());
+    for at in 0..network.cluster.replicas.len() {
+        payments.wait_for_more(MEANWHILE).await;
+        let (clients, payer) = (network.clients(), &network.payers[0].client);
+        // The replica that is killed has acknowledged these invoices.
+        let invoices = join_all((0..10).map(|_| invoice(&clients[at..=at]))).await;
+        let burst = join_all(invoices.iter().map(async |one| payer.pay(SendPayment::to(one)).await.unwrap()));
+        let kill = async {
+            payments.wait_for_more(2).await;
+            network.cluster.replicas[at].process.kill().await.unwrap();
+        };
+        ended.extend(tokio::join!(burst, kill).0);
+        payments.wait_for_more(MEANWHILE).await;
+        network.cluster.restart_replica(at).unwrap();
+        network.wait_ready().await;
+    }
+    ended.extend(payments.stop().await);
+    assert!(ended.iter().all(|payment| payment.attempts.len() == 1), "{ended:?}");
+
+    network.step("proxies are killed and reloaded under load");
+    ended.extend(replace_proxies(&mut network).await);
+    assert!(ended.iter().all(Payment::succeeded), "{ended:?}");
+    network.wait_ready().await;
+    network.agree(&ended).await;
+
+    network.step("the parts at both front nodes get the same decision");
+    decide_across_nodes(&network).await;
+    network.check_books(None).await;
+
+    network.step("no replica keeps reporting an error after a front node's restart");
+    network.restart_front().await;
+    for at in 0..network.cluster.replicas.len() {
+        let is_clear = || async {
+            network.cluster.muxcli(at, &["status"]).await.ok().filter(|said| !said.out.contains("the proxy"))
+        };
+        until("the status shows no error", TIMEOUT, is_clear).await.unwrap();
+    }
+    network.end().await;
+}
+
+async fn replace_proxies(network: &mut Network) -> Vec<Payment> {
+    let payments = BackgroundPayments::start(network);
+    payments.wait_for_more(MEANWHILE).await;
+    network.proxies[0].kill_active(TIMEOUT).await.unwrap();
+    payments.wait_for_more(MEANWHILE).await;
+    // LND fails the HTLCs that arrive during a takeover, and their payer then needs the other node. CLN holds them.
+    let is_cln = network.backend.is_cln();
+    network.proxies[0].hand_over(TIMEOUT).await.unwrap();
+    for proxy in network.proxies.iter_mut().filter(|_| is_cln) {
+        proxy.restart().await.unwrap();
+    }
+    payments.wait_for_more(MEANWHILE).await;
+    let ended = payments.stop().await;
+    assert!(!is_cln || ended.iter().all(|payment| payment.attempts.len() == 1), "{ended:?}");
+    network.payers[0].client.call::<_, ()>("/routerrpc.Router/ResetMissionControl", ()).await.unwrap();
+    ended
+}
+
+async fn decide_across_nodes(network: &Network) {
+    network.set_auto_settle(false).await;
+    let (client, payer) = (network.clients().remove(0), &network.payers[0]);
+    for is_settled in [false, true] {
+        let is_idle =
+            || async { payer.channels().await.iter().all(|one| one.pending_htlcs.is_empty()).then_some(()) };
+        until("earlier HTLCs are resolved", TIMEOUT, is_idle).await.unwrap();
+        network
+            .wait_output("hints", |hints| hints["receivable_msat"].as_i64() > Some(CAPACITY * 1_500))
+            .await;
+        let request =
+            AddInvoiceRequest { amount_msat: CAPACITY.unsigned_abs() * 1_125, ..Default::default() };
+        let invoice = client.add_invoice(request).await.unwrap();
+        let hash = hash_of(&invoice);
+        let decide = async {
+            network.wait_state(hash, InvoiceState::Accepted).await;
+            if is_settled {
+                client.settle(hash).await.unwrap();
+                assert_eq!(front_nodes_of(&network.wait_state(hash, InvoiceState::Settled).await), 2);
+            }
+            assert_eq!(client.cancel(hash, &invoice.payment_request).await.is_err(), is_settled);
+        };
+        let (payment, ()) = tokio::join!(payer.client.pay(SendPayment::to(&invoice)), decide);
+        assert_eq!(payment.unwrap().succeeded(), is_settled);
+    }
+}

@@ -1,0 +1,140 @@
+//! Which front node pays: fees, direct channels, the proxy's cap on the SQL store, and a node that is down.
+
+use super::payouts::{Order, PayingSetup, Payouts, payments, succeeded};
+use super::{Backend, CAPACITY, Lnd, TIMEOUT, rpc};
+use mux_proto::lndapi::lnrpc;
+use mux_testbed::cluster::until;
+use prost::Message;
+use tonic::Code;
+
+#[derive(Clone, PartialEq, Message)]
+struct PolicyUpdate {
+    #[prost(bool, optional, tag = "1")]
+    global: Option<bool>,
+    #[prost(int64, tag = "3")]
+    base_fee_msat: i64,
+    #[prost(uint32, tag = "5")]
+    time_lock_delta: u32,
+}
+
+async fn set_base_fee(lnd: &Lnd, base_fee_msat: i64) {
+    let update = PolicyUpdate { global: Some(true), base_fee_msat, time_lock_delta: 80 };
+    let _: rpc::EmptyMessage = lnd.client.call("/lnrpc.Lightning/UpdateChannelPolicy", update).await.unwrap();
+}
+
+/// Returns an order for an invoice without route hints.
+async fn invoice_of(payee: &Lnd, value: i64) -> Order {
+    let request = rpc::Invoice { value, route_hints: Vec::new() };
+    let rpc::CreatedInvoice { payment_request } =
+        payee.client.call("/lnrpc.Lightning/AddInvoice", request).await.unwrap();
+    Order::of(payment_request)
+}
+
+/// Waits until a front node's estimate of the fee to the shop fits.
+async fn wait_fee(setup: &Payouts, at: usize, fits: impl Fn(i64) -> bool) {
+    use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse};
+    let dest = hex::decode(&setup.network.payers[1].pubkey).unwrap().into();
+    let request = RouteFeeRequest { dest, amt_sat: 1_000, ..Default::default() };
+    let estimate = || async {
+        let found =
+            setup.network.fronts[at].client.call("/routerrpc.Router/EstimateRouteFee", request.clone()).await;
+        found.ok().filter(|found: &RouteFeeResponse| fits(found.routing_fee_msat))
+    };
+    until("the node knows the fee", TIMEOUT, estimate).await.unwrap();
+}
+
+scenario!(lnd: the_cap_counts_fees);
+async fn the_cap_counts_fees(backend: Backend) {
+    let paying = PayingSetup { cap_sat: Some((50_000, 100_000)), ..Default::default() };
+    let mut setup = Box::pin(Payouts::start_with(backend, paying)).await;
+    set_base_fee(&setup.network.payers[0], 40_000_000).await;
+    wait_fee(&setup, 0, |fee_msat| fee_msat == 40_000_000).await;
+    assert!(setup.network.cluster.muxcli(0, &["front-node", "disable", "bob"]).await.unwrap().done());
+    for number in 0..20 {
+        if number == 10 {
+            setup.network.proxies[0].hand_over(TIMEOUT).await.unwrap();
+        }
+        let mut order = invoice_of(&setup.network.payers[1], 1_000).await;
+        order.request.fee_limit_sat = 41_000;
+        assert_eq!(succeeded(&order.send(&setup.clients[0]).await.unwrap()), number < 2, "{number}");
+    }
+
+    setup.network.step("the cap counts the fees that were paid, not their limits");
+    let mut order = invoice_of(&setup.network.payers[0], 18_000).await;
+    order.request.fee_limit_sat = 0;
+    assert!(succeeded(&order.send(&setup.clients[0]).await.unwrap()));
+    setup.network.end().await;
+}
+
+scenario!(lnd: the_cheapest_node_pays_and_a_direct_channel_pools_liquidity);
+async fn the_cheapest_node_pays_and_a_direct_channel_pools_liquidity(backend: Backend) {
+    let setup = Box::pin(Payouts::start(backend, None)).await;
+    let network = &setup.network;
+    let ([alice, bob], [hub, shop]) = (&network.fronts[..], &network.payers[..]) else { unreachable!() };
+    // The shop funds a channel to bob, who stays the poorer node.
+    let push_sat = CAPACITY / 100 + 50_000;
+    network
+        .open_channel(shop, bob, rpc::OpenChannel { push_sat, ..rpc::OpenChannel::to(&bob.pubkey, CAPACITY) })
+        .await;
+    network.mine(6).await;
+    wait_fee(&setup, 1, |fee_msat| fee_msat == 0).await;
+    let is_free = || async {
+        let payment = invoice_of(shop, 10).await.send(&setup.clients[0]).await.unwrap();
+        (succeeded(&payment) && payment.fee_msat == 0).then_some(())
+    };
+    until("the payee's direct peer pays", TIMEOUT, is_free).await.unwrap();
+    let status: serde_json::Value =
+        serde_json::from_str(&setup.muxcli(true, &["payment", "status"]).await.out).unwrap();
+    let largest_sat = status["largest_payment_msat"].as_i64().unwrap() / 1_000;
+    assert_eq!(largest_sat, CAPACITY / 2 - CAPACITY / 100, "{status}");
+
+    network.step("neither node can pay 10,000,000 sat to the hub alone");
+    let mut order = invoice_of(hub, 10_000_000).await;
+    order.request.fee_limit_sat = 1_000;
+    assert!(!succeeded(&order.send(&setup.clients[0]).await.unwrap()));
+    assert!(!succeeded(&order.track(&alice.client).await.unwrap()));
+    network.step("with a direct channel, alice sends parts through bob");
+    network.open_channel(alice, bob, rpc::OpenChannel::to(&bob.pubkey, CAPACITY / 2)).await;
+    network.mine(6).await;
+    alice.wait_in_graph(bob, hub).await;
+    alice.wait_in_graph(alice, bob).await;
+    let mut order = invoice_of(hub, 10_000_000).await;
+    order.request.fee_limit_sat = 1_000;
+    let payment = order.send(&setup.clients[0]).await.unwrap();
+    let first_hops: Vec<_> =
+        payment.htlcs.iter().map(|htlc| &htlc.route.as_ref().unwrap().hops[0].pub_key).collect();
+    assert!(succeeded(&payment) && first_hops.contains(&&bob.pubkey), "{payment:?}");
+    assert_eq!(
+        payments(&alice.client)
+            .await
+            .iter()
+            .filter(|one| one.payment_hash == order.hash && succeeded(one))
+            .count(),
+        1
+    );
+    setup.network.end().await;
+}
+
+scenario!(lnd: lookups_work_without_an_exclusive_node_and_know_its_earlier_payments);
+async fn lookups_work_without_an_exclusive_node_and_know_its_earlier_payments(backend: Backend) {
+    let mut setup = Box::pin(Payouts::start(backend, None)).await;
+    let (earlier, new) = (setup.order(1_000).await, setup.order(1_000).await);
+    let direct = earlier.send(&setup.network.fronts[0].client).await.unwrap();
+    // LND lists this payment under an id that is not the hash of its preimage.
+    let request = lnrpc::Invoice { value: 1_000, is_amp: true, ..Default::default() };
+    let added = setup.network.payers[0].client.call("/lnrpc.Lightning/AddInvoice", request).await;
+    let lnrpc::AddInvoiceResponse { payment_request, .. } = added.unwrap();
+    let mut amp = Order::of(payment_request);
+    amp.request.amp = true;
+    assert!(succeeded(&amp.send(&setup.network.fronts[0].client).await.unwrap()));
+    let declared = setup.muxcli(false, &["payment", "exclusive", "alice"]).await;
+    assert!(declared.out.contains("\"adopted\": 1"), "{declared:?}");
+    setup.network.fronts[0].stop().await;
+    let adopted = earlier.track(&setup.clients[1]).await.unwrap();
+    assert_eq!((adopted.payment_preimage, adopted.fee_msat), (direct.payment_preimage, direct.fee_msat));
+    assert_eq!(earlier.send(&setup.clients[1]).await.unwrap_err().code(), Code::AlreadyExists);
+    assert_eq!(new.track(&setup.clients[1]).await.unwrap_err().code(), Code::NotFound);
+    assert!(succeeded(&new.send(&setup.clients[1]).await.unwrap()));
+    setup.network.fronts[0].restart().await;
+    setup.network.end().await;
+}

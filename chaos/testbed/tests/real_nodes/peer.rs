@@ -1,0 +1,29 @@
+//! A node of either implementation, as other nodes see it.
+
+use mux_testbed::cluster::TcpRelay;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+pub struct Peer {
+    pub name: &'static str,
+    pub pubkey: String,
+    /// The address that other nodes connect to.
+    pub peers: SocketAddr,
+    _relay: Option<TcpRelay>,
+}
+
+impl Peer {
+    /// Puts a node's listener behind a network with this round trip. The caller sets the key once the node runs.
+    pub async fn at(name: &'static str, listener: SocketAddr, round_trip: Duration) -> Self {
+        let relay = match round_trip {
+            Duration::ZERO => None,
+            _ => Some(TcpRelay::delayed(listener, round_trip / 2).await.unwrap()),
+        };
+        Self {
+            name,
+            pubkey: String::new(),
+            peers: relay.as_ref().map_or(listener, TcpRelay::address),
+            _relay: relay,
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Proxies next to real nodes, and a second interceptor that shares a proxy with the cluster.
+
+use super::{Cln, Lnd, TIMEOUT};
+use mux_proto::routerrpc::{ForwardHtlcInterceptResponse, ResolveHoldForwardAction};
+use mux_testbed::cluster::{Executable, LndEndpoint, ProcessPlacement, ProxyProcess, fetch, until};
+use std::{
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+use tokio::{sync::mpsc, task::JoinHandle};
+use tokio_stream::wrappers::ReceiverStream;
+
+/// Starts a proxy and waits until it holds LND's interceptor slot.
+pub async fn start(executable: &Executable, dir: &Path, lnd: &Lnd) -> ProxyProcess {
+    let macaroon = lnd.macaroon_file();
+    let own = LndEndpoint { alias: lnd.name, grpc: lnd.grpc, tls_cert: &lnd.tls_cert, macaroon: &macaroon };
+    // The firewall's state directory is next to the configuration file, so each proxy needs its own directory.
+    let dir = dir.join(lnd.name);
+    let proxy = ProxyProcess::start(executable, (&ProcessPlacement::here(), &dir), &own, 1).unwrap();
+    wait_attached(&proxy).await;
+    proxy
+}
+
+/// Starts a proxy and waits until it has reached CLN's plugin.
+pub async fn start_for_cln(executable: &Executable, dir: &Path, cln: &Cln) -> ProxyProcess {
+    let (place, dir, socket) = (ProcessPlacement::here(), dir.join(cln.name), cln.dir.join("mux.sock"));
+    let proxy = ProxyProcess::start_for_cln(executable, (&place, &dir), cln.name, &socket).await.unwrap();
+    wait_attached(&proxy).await;
+    proxy
+}
+
+pub async fn wait_attached(proxy: &ProxyProcess) {
+    until("the proxy is attached to LND", TIMEOUT, || async {
+        fetch(proxy.metrics, "/readyz").await.ok()?.starts_with(b"HTTP/1.1 200").then_some(())
+    })
+    .await
+    .unwrap();
+}
+
+/// An interceptor that fails forwarded HTLCs above an amount limit.
+pub struct Firewall {
+    passed: Arc<AtomicUsize>,
+    refused: Arc<AtomicUsize>,
+    task: JoinHandle<()>,
+}
+
+impl Firewall {
+    /// Connects to the proxy as if it were LND.
+    pub async fn start(proxy: &ProxyProcess, lnd: &Lnd, most_msat: u64) -> Self {
+        let client = lnd.client_at(proxy.interceptors[0]);
+        let (answers, queued) = mpsc::channel(64);
+        let mut offers = client.intercept(ReceiverStream::new(queued)).await.unwrap();
+        let (passed, refused) = (Arc::<AtomicUsize>::default(), Arc::<AtomicUsize>::default());
+        let (passes, refuses) = (Arc::clone(&passed), Arc::clone(&refused));
+        let task = tokio::spawn(async move {
+            while let Ok(Some(offer)) = offers.message().await {
+                let (action, count) = if offer.outgoing_amount_msat > most_msat {
+                    (ResolveHoldForwardAction::Fail, &refuses)
+                } else {
+                    (ResolveHoldForwardAction::Resume, &passes)
+                };
+                count.fetch_add(1, Ordering::Relaxed);
+                let answer = ForwardHtlcInterceptResponse {
+                    incoming_circuit_key: offer.incoming_circuit_key,
+                    action: action.into(),
+                    ..ForwardHtlcInterceptResponse::default()
+                };
+                answers.send(answer).await.unwrap();
+            }
+        });
+        Self { passed, refused, task }
+    }
+
+    /// Returns the numbers of resumed and of failed HTLCs.
+    pub fn counts(&self) -> (usize, usize) {
+        (self.passed.load(Ordering::Relaxed), self.refused.load(Ordering::Relaxed))
+    }
+}
+
+impl Drop for Firewall {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
