@@ -45,7 +45,7 @@ async fn no_htlc_at_cln_fails_when_its_proxy_or_a_replica_is_lost() {
         .pay_settled(PaymentPlan::new("afterwards", invoice, 1).only_through(world.cluster.lnds[CLN].node))
         .await;
     for at in 0..3 {
-        let is_clear = || async { (!world.cli(at, &["status"]).await.contains("the proxy")).then_some(()) };
+        let is_clear = || async { (!world.cli(at, &["status"]).await.contains("Unavailable")).then_some(()) };
         assert!(
             until("the error is gone", SOON, is_clear).await.is_ok(),
             "{}",

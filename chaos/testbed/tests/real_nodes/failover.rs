@@ -45,7 +45,12 @@ async fn no_payment_fails_when_a_replica_or_a_proxy_is_killed(backend: Backend) 
     network.restart_front().await;
     for at in 0..network.cluster.replicas.len() {
         let is_clear = || async {
-            network.cluster.muxcli(at, &["status"]).await.ok().filter(|said| !said.out.contains("the proxy"))
+            network
+                .cluster
+                .muxcli(at, &["status"])
+                .await
+                .ok()
+                .filter(|said| !said.out.contains("Unavailable"))
         };
         until("the status shows no error", TIMEOUT, is_clear).await.unwrap();
     }

@@ -170,9 +170,15 @@ impl Network {
         let began = Instant::now();
         let dir = NetworkDir(tempfile::Builder::new().prefix("mux-real-").tempdir().unwrap());
         let mut chain = Chain::start(backend, dir.0.path(), "btcd", None).await;
-        let payers = start_all(backend.of_peers(), dir.0.path(), payers, &chain, payer_flags).await;
-        chain.restart_for(&payers[0].address().await).await;
+        let (first, others) = payers.split_at(1);
+        let mut payers = start_all(backend.of_peers(), dir.0.path(), first, &chain, payer_flags).await;
+        let address = payers[0].address().await;
+        // LND's first rescan never ends if btcd restarts during it.
+        payers[0].stop().await;
+        chain.restart_for(&address).await;
         chain.mine(BLOCKS_FIRST).await;
+        payers[0].restart().await;
+        payers.extend(start_all(backend.of_peers(), dir.0.path(), others, &chain, payer_flags).await);
         let fronts_chain = Chain::start(backend, dir.0.path(), "btcd-of-front-nodes", Some(&chain)).await;
         until("the front nodes' btcd has the blocks", TIMEOUT, || async {
             (fronts_chain.height().await.ok()? >= u64::from(BLOCKS_FIRST)).then_some(())
