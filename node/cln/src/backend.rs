@@ -5,8 +5,10 @@
 //! * `ledger` derives each HTLC's final resolution, which CLN does not record. `books` feeds and saves it.
 //! * `channel_ids` gives each channel an id that never changes. `channels` and `graph` convert CLN's lists.
 //! * `polling` reports the changes for which CLN sends no notification.
+//! * `block_age` notices when CLN gets no more blocks.
 //! * `store` keeps the ledger and the ids in CLN's datastore, so the proxy needs no state of its own.
 
+mod block_age;
 mod books;
 mod channel_ids;
 mod channels;
@@ -26,6 +28,7 @@ use muxd_front_node::{EndpointConfig, LndError, LndListener, LndNet};
 use service::Backend;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 use std::{fmt, io};
 use tokio::net::UnixStream;
 
@@ -40,6 +43,12 @@ impl ClnNet {
     /// Creates a backend for the plugin at `socket`. It accepts only calls with this macaroon.
     #[must_use]
     pub fn at(socket: PathBuf, macaroon: Vec<u8>) -> Self {
+        Self::with_clock(socket, macaroon, || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs())
+    }
+
+    /// Like [`Self::at`], with a function that returns the Unix time in seconds.
+    #[must_use]
+    pub fn with_clock(socket: PathBuf, macaroon: Vec<u8>, clock: fn() -> u64) -> Self {
         let connect = move || {
             let socket = socket.clone();
             async move {
@@ -48,15 +57,15 @@ impl ClnNet {
                 Ok(Box::new(UnixStream::connect(&socket).await.map_err(explain)?) as Socket)
             }
         };
-        Self::new(connect, macaroon)
+        Self(Arc::new(Backend::new(Box::new(move || Box::pin(connect())), macaroon, clock)))
     }
 
-    /// Creates a backend that reaches the plugin through `connect`.
+    /// Creates a backend that reaches the plugin through `connect`, for a simulated chain whose blocks do not age.
     pub fn new<F>(connect: impl Fn() -> F + Send + Sync + 'static, macaroon: Vec<u8>) -> Self
     where
         F: Future<Output = io::Result<Socket>> + Send + 'static,
     {
-        Self(Arc::new(Backend::new(Box::new(move || Box::pin(connect())), macaroon)))
+        Self(Arc::new(Backend::new(Box::new(move || Box::pin(connect())), macaroon, || 0)))
     }
 }
 

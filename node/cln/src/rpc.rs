@@ -97,6 +97,16 @@ pub(crate) struct Forward {
     pub(crate) in_htlc_id: u64,
     pub(crate) out_channel: Option<Scid>,
     pub(crate) status: String,
+    /// The plugin of 0.7.0 omits this.
+    pub(crate) failcode: Option<u32>,
+}
+
+impl Forward {
+    /// Returns whether the outgoing peer failed the forward or held it until its timeout on chain. CLN reports the latter
+    /// as its own `permanent_channel_failure` (`onchain_failed_our_htlc` in lightningd/peer_htlcs.c).
+    pub(crate) fn has_failed_downstream(&self) -> bool {
+        matches!((&*self.status, self.failcode), ("failed", _) | ("local_failed", Some(0x4008)))
+    }
 }
 
 /// The result of `listpeerchannels`.
@@ -271,6 +281,18 @@ mod tests {
             };
             Self { htlcs: (0..).zip(states).map(htlc).collect(), ..Self::default() }
         }
+    }
+
+    #[test]
+    fn a_timeout_on_chain_is_the_outgoing_peers_failure() {
+        let is_downstream = |more| {
+            let text = format!(r#"{{"in_channel":"1x1x1","in_htlc_id":0,"status":"local_failed"{more}}}"#);
+            serde_json::from_str::<Forward>(&text).unwrap().has_failed_downstream()
+        };
+        assert_eq!(
+            ["", r#","failcode":4103"#, r#","failcode":16392"#].map(is_downstream),
+            [false, false, true]
+        );
     }
 
     #[test]

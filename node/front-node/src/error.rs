@@ -72,9 +72,7 @@ pub enum Refusal {
         actual: String,
     },
     /// This LND version can lose funds in a force-close, because it drops intercepted on-chain HTLCs after one block.
-    #[error(
-        "LND {actual} cannot be used safely: upgrade it to 0.20.2 or a later 0.20.x release, or to 0.21.1 or later"
-    )]
+    #[error("LND {actual} cannot be used safely: upgrade it to 0.21.2 or later")]
     Version {
         /// The version that the node reported.
         actual: String,

@@ -17,6 +17,7 @@ use muxd_front_node::{EndpointConfig, LndClient, LndError, LndNet, LocalLnd, Ref
 use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, HtlcId, HtlcRequest, Resolution};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::timeout;
 
 const PREIMAGE: Preimage = Preimage([7; 32]);
@@ -416,4 +417,26 @@ async fn an_htlc_that_cln_fails_at_its_start_on_a_closing_channel_is_never_repor
     let client = node.intercept().await;
     node.mine(EXPIRY + 10 - HEIGHT);
     assert_eq!(client.outcome(id).await, (false, false));
+}
+
+#[tokio::test]
+async fn cln_without_new_blocks_reports_their_age_across_restarts() {
+    static NOW_S: AtomicU64 = AtomicU64::new(0);
+    let mut node = Node::start(true).await;
+    let macaroon = std::fs::read(&node.sim.ready().macaroon).unwrap();
+    node.net = Arc::new(ClnNet::with_clock(node.sim.dir().join("mux.sock"), macaroon, || {
+        NOW_S.load(Ordering::Relaxed)
+    }));
+    for (now_s, has_block, expected) in
+        [(1_000, true, (true, 1_000)), (9_000, false, (false, 1_000)), (9_500, true, (true, 9_500))]
+    {
+        NOW_S.store(now_s, Ordering::Relaxed);
+        if has_block {
+            node.mine(1);
+        }
+        let client = node.intercept().await;
+        let info = client.calls.checked_info().await.unwrap();
+        assert_eq!((info.synced_to_chain, info.best_header_timestamp), expected);
+        node.run(Command::Restart(RestartRequest::default()));
+    }
 }

@@ -89,6 +89,14 @@ async fn apply_each_limit(net: &HubNetwork, forwards: &mut ScriptedForwards) {
         net.change_rules(&format!("clear {scope}")).await;
         clear(net, forwards).await;
     }
+
+    net.network.step("with an outgoing limit, a forward to an unknown channel is refused");
+    net.change_rules("set --to default --max-pending 99").await;
+    let mut path = net.network.path(&[net.mallory(), net.hub(), net.alice(), net.carol()]).await;
+    path[2].1 += 7;
+    let outcome = net.send_forward(&path, net.carol()).await.htlc.wait().await;
+    assert_eq!(outcome, HtlcOutcome::Failed { code: TEMPORARY_CHANNEL_FAILURE, hops_left: 1 });
+    net.wait_status(|status| status["rules"].to_string().contains("unknown_channel")).await;
 }
 
 async fn clear(net: &HubNetwork, forwards: &mut ScriptedForwards) {

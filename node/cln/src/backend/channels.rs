@@ -8,7 +8,7 @@ use mux_proto::lnrpc::{
 };
 use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_lightning::htlc::HtlcId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use tonic::Status;
 
@@ -22,6 +22,7 @@ impl Session {
         request: ListChannelsRequest,
     ) -> Result<ListChannelsResponse, Status> {
         let peer = (!request.peer.is_empty()).then(|| NodePubkey::try_from(&*request.peer)).transpose();
+        let mut failing = self.failing_forwards();
         let listed = self
             .list_channels(peer.map_err(|error| Status::invalid_argument(format!("peer: {error}")))?)
             .await?;
@@ -34,21 +35,26 @@ impl Session {
             .map(|(id, channel)| (*id, Channel { num_updates, ..convert(*id, channel, &forwards) }))
             .collect();
         // Replicas rely on finding the outcome of an HTLC that is no longer listed, so list it until the ledger has one.
-        for (id, htlc) in self.ledger.lock().open() {
+        let mut keep_listed = |id: HtlcId, htlc: Htlc| {
             if let Some(channel) =
                 channels.get_mut(&id.chan_id).filter(|_| listed[&id.chan_id].incoming(id.htlc_id).is_none())
             {
-                let hash_lock = htlc.hash.0.to_vec().into();
-                let amount = satoshis(htlc.amount_msat);
-                channel.pending_htlcs.push(Htlc {
-                    incoming: true,
-                    amount,
-                    hash_lock,
-                    htlc_index: id.htlc_id,
-                    ..Htlc::default()
-                });
+                channel.pending_htlcs.push(Htlc { incoming: true, htlc_index: id.htlc_id, ..htlc });
             }
+        };
+        for (id, htlc) in self.ledger.lock().open() {
+            keep_listed(
+                id,
+                Htlc {
+                    amount: satoshis(htlc.amount_msat),
+                    hash_lock: htlc.hash.0.to_vec().into(),
+                    ..Htlc::default()
+                },
+            );
         }
+        // The firewall would forget a forward that disappears before its failure is reported.
+        failing.extend(self.failing_forwards());
+        failing.into_iter().for_each(|id| keep_listed(id, Htlc::default()));
         let is_wanted = |channel: &Channel| {
             !(if channel.active { request.inactive_only } else { request.active_only })
                 && !(if channel.private { request.public_only } else { request.private_only })
@@ -74,21 +80,27 @@ impl Session {
 /// The other half of each forward, by the direction (incoming or not) and id of an HTLC.
 type Forwards = BTreeMap<(bool, HtlcId), HtlcId>;
 
-/// Pairs incoming and outgoing HTLCs by their hash, because CLN does not list which belong together. An HTLC that
+/// Pairs incoming and outgoing HTLCs by hash and then by size, because CLN does not list which belong together. An HTLC that
 /// is held or answered has no outgoing one, and must not take the place of a forward with its hash.
 fn pair_forwards(channels: &BTreeMap<u64, PeerChannel>, is_held: impl Fn(&HtlcId) -> bool) -> Forwards {
-    let mut by_hash: BTreeMap<PaymentHash, [Vec<HtlcId>; 2]> = BTreeMap::new();
+    let mut by_hash: BTreeMap<PaymentHash, [BTreeSet<_>; 2]> = BTreeMap::new();
     for (chan_id, channel) in channels {
         for htlc in &channel.htlcs {
             let id = HtlcId { chan_id: *chan_id, htlc_id: htlc.id };
             if !htlc.is_incoming() || (htlc.is_unanswered() && !is_held(&id)) {
-                by_hash.entry(htlc.payment_hash).or_default()[usize::from(htlc.is_incoming())].push(id);
+                by_hash.entry(htlc.payment_hash).or_default()[usize::from(htlc.is_incoming())].insert((
+                    htlc.amount_msat,
+                    htlc.expiry,
+                    id,
+                ));
             }
         }
     }
     let pairs = by_hash.into_values().flat_map(|[outgoing, incoming]| incoming.into_iter().zip(outgoing));
     pairs
-        .flat_map(|(incoming, outgoing)| [((true, incoming), outgoing), ((false, outgoing), incoming)])
+        .flat_map(|((.., incoming), (.., outgoing))| {
+            [((true, incoming), outgoing), ((false, outgoing), incoming)]
+        })
         .collect()
 }
 

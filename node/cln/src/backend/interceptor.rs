@@ -198,7 +198,7 @@ impl Session {
         let (htlc, outgoing) = (HtlcId { chan_id, htlc_id: forward.in_htlc_id }, outgoing.unwrap_or(0));
         match &*forward.status {
             "settled" => self.publish(htlc, outgoing, HtlcEventKind::SettleEvent(SettleEvent::default())),
-            "failed" => self.watch_failure(htlc, outgoing),
+            _ if forward.has_failed_downstream() => self.watch_failure(htlc, outgoing),
             "local_failed" => {
                 self.publish(htlc, outgoing, HtlcEventKind::LinkFailEvent(LinkFailEvent::default()))
             }

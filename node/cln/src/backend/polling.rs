@@ -49,6 +49,11 @@ impl Session {
         self.needs_polling.notify_one();
     }
 
+    /// Returns the forwards whose failure is not reported yet.
+    pub(super) fn failing_forwards(&self) -> BTreeSet<HtlcId> {
+        self.awaited.lock().failures.keys().copied().collect()
+    }
+
     /// Starts polling the channels of this list that are about to become active.
     pub(super) fn watch_reconnects(&self, channels: &BTreeMap<u64, PeerChannel>) {
         for (id, _) in channels.iter().filter(|(_, channel)| channel.is_reconnecting()) {

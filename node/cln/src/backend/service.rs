@@ -1,6 +1,7 @@
 //! Authenticates LND's gRPC calls, and routes them to the current session.
 
 use super::Connect;
+use super::block_age::UnixClock;
 use super::client::{Inbox, PluginClient, lost};
 use super::session::{Info, Session};
 use crate::protocol::{Answer, CallId};
@@ -44,14 +45,15 @@ type Messages<T> = BoxStream<'static, Result<T, Status>>;
 pub(super) struct Backend {
     connect: Connect,
     macaroon: Vec<u8>,
+    clock: UnixClock,
     session: Mutex<Weak<Session>>,
     /// Held while a session starts. The proxy takes the response to a later call as proof that it intercepts.
     starting: tokio::sync::Mutex<()>,
 }
 
 impl Backend {
-    pub(super) fn new(connect: Connect, macaroon: Vec<u8>) -> Self {
-        Self { connect, macaroon, session: Mutex::default(), starting: tokio::sync::Mutex::default() }
+    pub(super) fn new(connect: Connect, macaroon: Vec<u8>, clock: UnixClock) -> Self {
+        Self { connect, macaroon, clock, session: Mutex::default(), starting: tokio::sync::Mutex::default() }
     }
 
     pub(super) fn macaroon(&self) -> &[u8] {
@@ -132,7 +134,7 @@ impl Backend {
         let (plugin, mut inbox, info) = self.open().await?;
         plugin.intercept(&mut inbox).await?;
         let (requests, unread) = mpsc::channel(REQUESTS_QUEUED_MAX);
-        let session = Arc::new(Session::load(plugin, &info, requests).await?);
+        let session = Arc::new(Session::load(plugin, &info, requests, self.clock).await?);
         *self.session.lock() = Arc::downgrade(&session);
         tokio::spawn(Box::pin(async move {
             let Err(error) = tokio::select! {

@@ -1,5 +1,6 @@
 //! The backend's state while the proxy intercepts on one connection to the plugin.
 
+use super::block_age::{HighestBlock, UnixClock};
 use super::channel_ids::ChannelIds;
 use super::client::{PluginClient, lost};
 use super::interceptor::{HeldHtlcs, RequestSender};
@@ -65,6 +66,8 @@ pub(super) struct Session {
     pub(super) needs_polling: Notify,
     /// The last block. Its hash is empty if the plugin has not seen the block arrive.
     pub(super) block: watch::Sender<Block>,
+    pub(super) highest_block: tokio::sync::Mutex<HighestBlock>,
+    clock: UnixClock,
     /// The number of HTLCs offered so far. It stands in for the commitment numbers, which CLN does not list.
     pub(super) offers: AtomicU64,
     pub(super) htlc_events: broadcast::Sender<HtlcEvent>,
@@ -79,12 +82,15 @@ impl Session {
         plugin: PluginClient,
         info: &Info,
         requests: RequestSender,
+        clock: UnixClock,
     ) -> Result<Self, Status> {
         let mut ids = ChannelIds::default();
         Store(&plugin).channels().await?.into_iter().for_each(|(name, channel)| ids.insert(name, channel));
         Store(&plugin).scids().await?.into_iter().for_each(|(scid, history)| ids.set_history(scid, history));
         let session = Self {
             ledger: Mutex::new(Store(&plugin).ledger().await?),
+            highest_block: Store(&plugin).highest_block().await?.into(),
+            clock,
             plugin,
             node: info.id,
             ids: Mutex::new(ids),
@@ -190,6 +196,10 @@ impl Session {
 
     pub(super) async fn info(&self) -> Result<GetInfoResponse, Status> {
         let info = Info::checked(&self.plugin).await?;
+        let is_syncing = info.warning_bitcoind_sync.or(info.warning_lightningd_sync).is_some();
+        let now_s = (self.clock)();
+        // A block that CLN reads during its first sync can have any age.
+        let highest = if is_syncing { None } else { Some(self.note_height(info.blockheight, now_s).await?) };
         let block = self.block.borrow().clone();
         let network = if info.network == "bitcoin" { "mainnet".to_owned() } else { info.network };
         Ok(GetInfoResponse {
@@ -197,7 +207,8 @@ impl Session {
             alias: info.alias,
             block_height: info.blockheight,
             block_hash: hex::encode(block.hash_at(info.blockheight)),
-            synced_to_chain: info.warning_bitcoind_sync.or(info.warning_lightningd_sync).is_none(),
+            synced_to_chain: highest.is_some_and(|block| block.is_recent(now_s)),
+            best_header_timestamp: highest.map_or(0, |block| block.seen_at_s.cast_signed()),
             version: format!("{CLN_PREFIX}{}", info.version),
             chains: vec![Chain { chain: "bitcoin".into(), network }],
             require_htlc_interceptor: true,

@@ -408,16 +408,15 @@ fn forwards_that_wait_for_a_list_respect_the_reserve_and_leave_when_enforcing_en
 fn closing_the_incoming_channel_fails_its_queued_forwards_and_frees_no_outgoing_limit() {
     let mut node = Node::new(only([(Scope::Outgoing(None), pending(1, Mode::Queue))]));
     assert_eq!(node.send(1, 2), [Forward, Queue]);
-    for (carries, released) in [(vec![node.htlcs[0]], (1, false)), (vec![], (2, true))] {
-        node.pass(SECOND);
-        let incoming = vec![IncomingHtlc { htlc_id: 2, amount_msat: 1_000, forwarded_to: 0 }];
-        node.firewall.listed(
-            node.now,
-            node.now,
-            vec![Channel { carries, ..channel(2) }, Channel { incoming, ..channel(3) }],
-        );
-        assert_eq!((node.released(), node.send(3, 2)), (vec![released], [Queue]));
-    }
+    node.pass(SECOND);
+    node.firewall.listed(
+        node.now,
+        node.now,
+        vec![Channel { carries: vec![node.htlcs[0]], ..channel(2) }, channel(3)],
+    );
+    assert_eq!((node.released(), node.send(3, 2)), (vec![(1, false)], [Queue]));
+    node.resolve(0, Outcome::Failed);
+    assert_eq!((node.released(), node.firewall.take_history().len()), (vec![(2, true)], 1));
 }
 
 proptest! {

@@ -70,7 +70,7 @@ impl Firewall {
     /// Handles a resolution. LND reports most HTLCs twice, and the first report counts.
     pub fn resolve(&mut self, now: Duration, event: Resolved) {
         self.unlisted.remove(&event.id);
-        if !self.channels.contains_key(&event.id.chan_id) {
+        if !self.channels.contains_key(&event.id.chan_id) && !self.htlcs.contains_key(&event.id) {
             // LND's own payment creates inbound liquidity, but the event does not have the amount.
             if event.outcome == Outcome::Settled
                 && self.rules.reserved_liquidity_percent > 0
