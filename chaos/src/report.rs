@@ -102,7 +102,11 @@ mod tests {
         let lines: Vec<&str> = source.lines().map(str::trim_start).collect();
         let at = lines.iter().position(|line| line.trim_start_matches("async ").starts_with(&head));
         let before = lines.iter().take(at.unwrap_or_default()).rev();
-        before.take_while(|line| line.starts_with("#[")).any(|line| line.contains("test"))
+        let mut attributes =
+            before.take_while(|line| ["#[", "///", "scenario!("].iter().any(|start| line.starts_with(start)));
+        attributes.any(|line| {
+            line.ends_with(&format!(": {name});")) || (line.starts_with("#[") && line.contains("test"))
+        })
     }
 
     #[test]
@@ -115,6 +119,7 @@ mod tests {
     fn only_functions_with_a_test_attribute_are_tests() {
         let source = "#[test]\nfn a() {}\n    #[tokio::test]\n    async fn b() {}\nfn c() {}\n// fn d() {}\n";
         assert_eq!(["a", "b", "c", "d"].map(|name| has_test(source, name)), [true, true, false, false]);
+        assert!(has_test("scenario!(lnd: e);\n/// Text.\nasync fn e() {}", "e"));
     }
 
     #[test]
