@@ -5,7 +5,7 @@
 //! * `ledger` derives each HTLC's final resolution, which CLN does not record. `books` feeds and saves it.
 //! * `channel_ids` gives each channel an id that never changes. `channels` and `graph` convert CLN's lists.
 //! * `polling` reports the changes for which CLN sends no notification.
-//! * `block_age` notices when CLN gets no more blocks.
+//! * `block_age` reads the time of CLN's last block.
 //! * `store` keeps the ledger and the ids in CLN's datastore, so the proxy needs no state of its own.
 
 mod block_age;
@@ -43,12 +43,7 @@ impl ClnNet {
     /// Creates a backend for the plugin at `socket`. It accepts only calls with this macaroon.
     #[must_use]
     pub fn at(socket: PathBuf, macaroon: Vec<u8>) -> Self {
-        Self::with_clock(socket, macaroon, || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs())
-    }
-
-    /// Like [`Self::at`], with a function that returns the Unix time in seconds.
-    #[must_use]
-    pub fn with_clock(socket: PathBuf, macaroon: Vec<u8>, clock: fn() -> u64) -> Self {
+        let clock = || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let connect = move || {
             let socket = socket.clone();
             async move {

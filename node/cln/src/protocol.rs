@@ -23,6 +23,12 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The first element of every key that a proxy may use in CLN's datastore.
 pub(crate) const DATASTORE_PREFIX: &str = "mux";
 
+/// The method of CLN's chain backend that returns a block.
+pub(crate) const BLOCK_METHOD: &str = "getrawblockbyheight";
+
+/// The start of the error for a method that the plugin does not relay.
+pub(crate) const NOT_PERMITTED: &str = "the plugin does not permit";
+
 /// The plugin's number for a hook call that waits for an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct CallId(pub(crate) u64);

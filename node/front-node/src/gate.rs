@@ -18,6 +18,10 @@ const EXCLUDED: NodeVersion = NodeVersion { major: 0, minor: 21, patch: 0 };
 #[doc(hidden)]
 pub const CLN_PREFIX: &str = "Core Lightning ";
 
+/// The text after the version of a Core Lightning node whose plugin cannot read the time of a block.
+#[doc(hidden)]
+pub const OLD_PLUGIN_SUFFIX: &str = " with mux-cln-plugin 0.7.0";
+
 /// The year and month of the first CLN release that lists its coin movements.
 const CLN_MINIMUM: (u32, u32) = (25, 9);
 

@@ -17,7 +17,6 @@ use muxd_front_node::{EndpointConfig, LndClient, LndError, LndNet, LocalLnd, Ref
 use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, HtlcId, HtlcRequest, Resolution};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::timeout;
 
 const PREIMAGE: Preimage = Preimage([7; 32]);
@@ -49,6 +48,7 @@ for_both!(
     a_guarded_resume_fails_a_new_forward,
     a_commitment_is_delivered_in_the_stated_order,
     an_event_follows_the_reestablishment_of_a_channel,
+    an_old_block_is_not_current_when_it_is_first_seen,
     outcomes_are_kept_for_good,
     there_is_one_interceptor_and_it_needs_the_macaroon,
 );
@@ -419,24 +419,15 @@ async fn an_htlc_that_cln_fails_at_its_start_on_a_closing_channel_is_never_repor
     assert_eq!(client.outcome(id).await, (false, false));
 }
 
-#[tokio::test]
-async fn cln_without_new_blocks_reports_their_age_across_restarts() {
-    static NOW_S: AtomicU64 = AtomicU64::new(0);
-    let mut node = Node::start(true).await;
-    let macaroon = std::fs::read(&node.sim.ready().macaroon).unwrap();
-    node.net = Arc::new(ClnNet::with_clock(node.sim.dir().join("mux.sock"), macaroon, || {
-        NOW_S.load(Ordering::Relaxed)
-    }));
-    for (now_s, has_block, expected) in
-        [(1_000, true, (true, 1_000)), (9_000, false, (false, 1_000)), (9_500, true, (true, 9_500))]
-    {
-        NOW_S.store(now_s, Ordering::Relaxed);
-        if has_block {
-            node.mine(1);
-        }
-        let client = node.intercept().await;
+async fn an_old_block_is_not_current_when_it_is_first_seen(node: Node) {
+    let client = node.intercept().await;
+    for age_s in [5 * 3_600, 0, 3 * 3_600] {
+        node.mine(1);
+        let tip_age_ms = Some(age_s * 1_000);
+        node.run(Command::SetChainView(ctl::SetChainViewRequest { tip_age_ms, ..Default::default() }));
         let info = client.calls.checked_info().await.unwrap();
-        assert_eq!((info.synced_to_chain, info.best_header_timestamp), expected);
-        node.run(Command::Restart(RestartRequest::default()));
+        let expected_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() - age_s;
+        assert_eq!(info.synced_to_chain, age_s == 0);
+        assert!(info.best_header_timestamp.unsigned_abs().abs_diff(expected_s) < 600, "{info:?}");
     }
 }

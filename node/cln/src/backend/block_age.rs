@@ -1,41 +1,108 @@
-//! Estimates the age of CLN's last block.
+//! Reads the time of CLN's last block from its header.
 //!
-//! CLN reports no block time, and warns only during its first sync (lightningd/chaintopology.c). A node whose chain
-//! backend gets no more blocks would therefore seem current, and the cluster could settle HTLCs that have expired.
+//! `getinfo` has no block time, and warns only during the first sync (lightningd/chaintopology.c). A node whose chain
+//! backend is behind would therefore seem current, and the cluster could settle HTLCs that have expired.
 
 use super::session::Session;
+use crate::protocol::{BLOCK_METHOD, NOT_PERMITTED};
 use mux_raft::types::BlockHeight;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use serde_json::json;
+use std::convert::Infallible;
+use std::ops::Range;
+use std::time::Duration;
+use tokio::time::timeout;
 use tonic::Status;
 
 /// LND reports itself as not synced once its last block is this many seconds old.
 const SYNCED_FOR_S: u64 = 2 * 3_600;
 
+/// How long a caller waits for the chain backend. It then gets the time of the block that was read before.
+const READ_WAIT: Duration = Duration::from_secs(2);
+
+/// The position of the timestamp in a block, in hex digits.
+const TIME_DIGITS: Range<usize> = 136..144;
+
 /// A function that returns the Unix time in seconds.
 pub(super) type UnixClock = fn() -> u64;
 
-/// The highest block so far, and when a proxy first saw it. It is stored, so that no restart makes the block younger.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct HighestBlock {
-    height: BlockHeight,
-    pub(super) seen_at_s: u64,
+/// The result of [`BLOCK_METHOD`].
+#[derive(Deserialize)]
+struct RawBlock {
+    block: Option<String>,
 }
 
-impl HighestBlock {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct BlockTime {
+    height: Option<BlockHeight>,
+    pub(super) unix_s: u64,
+    /// Whether this is only the time at which the proxy saw the block, because the plugin of 0.7.0 reads no blocks.
+    pub(super) is_estimated: bool,
+}
+
+impl BlockTime {
+    fn from_result(
+        height: BlockHeight,
+        result: Result<RawBlock, Status>,
+        now_s: u64,
+    ) -> Result<Self, Status> {
+        let height = Some(height);
+        if result.as_ref().is_err_and(|error| error.message().contains(NOT_PERMITTED)) {
+            return Ok(Self { height, unix_s: now_s, is_estimated: true });
+        }
+        let time = result?.block.and_then(|block| u32::from_str_radix(block.get(TIME_DIGITS)?, 16).ok());
+        let time = time.ok_or_else(|| Status::not_found("the chain backend does not have the block"))?;
+        Ok(Self { height, unix_s: time.swap_bytes().into(), is_estimated: false })
+    }
+
     pub(super) const fn is_recent(self, now_s: u64) -> bool {
-        now_s.saturating_sub(self.seen_at_s) <= SYNCED_FOR_S
+        now_s.saturating_sub(self.unix_s) <= SYNCED_FOR_S
     }
 }
 
 impl Session {
-    /// Records CLN's current height.
-    pub(super) async fn note_height(&self, height: BlockHeight, now_s: u64) -> Result<HighestBlock, Status> {
-        let mut highest = self.highest_block.lock().await;
-        if height > highest.height {
-            let new = HighestBlock { height, seen_at_s: now_s };
-            self.store().put_highest_block(new).await?;
-            *highest = new;
+    /// Returns the time of the block at `height`, or that of an earlier one if the chain backend does not respond.
+    pub(super) async fn time_of_block(&self, height: BlockHeight) -> BlockTime {
+        self.wanted_block.send_replace(Some(height));
+        let mut known = self.block_time.subscribe();
+        let _ = timeout(READ_WAIT, known.wait_for(|known| known.height >= Some(height))).await;
+        *self.block_time.borrow()
+    }
+
+    /// Reads one block at a time, so that a slow chain backend gets no additional calls.
+    pub(super) async fn keep_reading_blocks(&self) -> Result<Infallible, Status> {
+        let mut wanted = self.wanted_block.subscribe();
+        loop {
+            let height = *wanted.borrow_and_update();
+            if let Some(height) = height.filter(|_| self.block_time.borrow().height != height) {
+                let result = self.plugin.call(BLOCK_METHOD, json!({ "height": height })).await;
+                match BlockTime::from_result(height, result, (self.clock)()) {
+                    Ok(time) => drop(self.block_time.send_replace(time)),
+                    Err(error) => {
+                        tracing::warn!(height, error = error.message(), "failed to read a block's time")
+                    }
+                }
+            }
+            let _ = wanted.changed().await;
         }
-        Ok(*highest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_old_plugin_makes_an_unread_block_count_as_new() {
+        let time =
+            |result| BlockTime::from_result(0, result, 9).ok().map(|time| (time.unix_s, time.is_estimated));
+        let block = |block| time(Ok(RawBlock { block }));
+        assert_eq!(block(Some(format!("{}29ab5f49ffff001d", "00".repeat(68)))), Some((1_231_006_505, false)));
+        assert_eq!(
+            [block(None), block(Some("00".into())), time(Err(Status::unavailable("timeout")))],
+            [None; 3]
+        );
+        let refusal = Status::unavailable("the plugin does not permit getrawblockbyheight");
+        assert_eq!(time(Err(refusal)), Some((9, true)));
     }
 }

@@ -171,6 +171,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn forwards_with_one_hash_are_paired_by_size() {
+        let [mut incoming, mut outgoing] = ["in", "out"]
+            .map(|direction| PeerChannel::with_htlcs(direction, &["RCVD_ADD_ACK_REVOCATION"; 2]));
+        (incoming.htlcs[0].amount_msat, outgoing.htlcs[1].amount_msat) = (9, 8);
+        let forwards = pair_forwards(&[(1, incoming), (2, outgoing)].into(), |_| false);
+        assert_eq!(forwards[&(true, HtlcId { chan_id: 1, htlc_id: 0 })], HtlcId { chan_id: 2, htlc_id: 1 });
+    }
+
+    #[test]
     fn refused_and_held_htlcs_are_not_paired_in_the_place_of_a_forward() {
         let incoming = PeerChannel::with_htlcs(
             "in",

@@ -145,6 +145,7 @@ impl Backend {
                 ended = session.follow_plugin(inbox) => ended,
                 ended = session.keep_checking() => ended,
                 ended = session.keep_polling() => ended,
+                ended = session.keep_reading_blocks() => ended,
                 ended = session.keep_saving() => ended,
             };
             session.plugin.closed.cancel();

@@ -1,6 +1,6 @@
 //! The backend's state while the proxy intercepts on one connection to the plugin.
 
-use super::block_age::{HighestBlock, UnixClock};
+use super::block_age::{BlockTime, UnixClock};
 use super::channel_ids::ChannelIds;
 use super::client::{PluginClient, lost};
 use super::interceptor::{HeldHtlcs, RequestSender};
@@ -11,7 +11,7 @@ use crate::rpc::{Block, PeerChannel, PeerChannels, Scid};
 use mux_proto::lnrpc::{Chain, ChannelAcceptRequest, ChannelEventUpdate, GetInfoResponse};
 use mux_proto::routerrpc::HtlcEvent;
 use mux_raft::types::{BlockHeight, NodePubkey};
-use muxd_front_node::gate::{CLN_PREFIX, check_cln_version};
+use muxd_front_node::gate::{CLN_PREFIX, OLD_PLUGIN_SUFFIX, check_cln_version};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
@@ -66,8 +66,10 @@ pub(super) struct Session {
     pub(super) needs_polling: Notify,
     /// The last block. Its hash is empty if the plugin has not seen the block arrive.
     pub(super) block: watch::Sender<Block>,
-    pub(super) highest_block: tokio::sync::Mutex<HighestBlock>,
-    clock: UnixClock,
+    /// The block whose time a client waits for.
+    pub(super) wanted_block: watch::Sender<Option<BlockHeight>>,
+    pub(super) block_time: watch::Sender<BlockTime>,
+    pub(super) clock: UnixClock,
     /// The number of HTLCs offered so far. It stands in for the commitment numbers, which CLN does not list.
     pub(super) offers: AtomicU64,
     pub(super) htlc_events: broadcast::Sender<HtlcEvent>,
@@ -89,7 +91,8 @@ impl Session {
         Store(&plugin).scids().await?.into_iter().for_each(|(scid, history)| ids.set_history(scid, history));
         let session = Self {
             ledger: Mutex::new(Store(&plugin).ledger().await?),
-            highest_block: Store(&plugin).highest_block().await?.into(),
+            wanted_block: watch::Sender::default(),
+            block_time: watch::Sender::default(),
             clock,
             plugin,
             node: info.id,
@@ -197,9 +200,8 @@ impl Session {
     pub(super) async fn info(&self) -> Result<GetInfoResponse, Status> {
         let info = Info::checked(&self.plugin).await?;
         let is_syncing = info.warning_bitcoind_sync.or(info.warning_lightningd_sync).is_some();
-        let now_s = (self.clock)();
-        // A block that CLN reads during its first sync can have any age.
-        let highest = if is_syncing { None } else { Some(self.note_height(info.blockheight, now_s).await?) };
+        let time = if is_syncing { BlockTime::default() } else { self.time_of_block(info.blockheight).await };
+        let suffix = if time.is_estimated { OLD_PLUGIN_SUFFIX } else { "" };
         let block = self.block.borrow().clone();
         let network = if info.network == "bitcoin" { "mainnet".to_owned() } else { info.network };
         Ok(GetInfoResponse {
@@ -207,9 +209,9 @@ impl Session {
             alias: info.alias,
             block_height: info.blockheight,
             block_hash: hex::encode(block.hash_at(info.blockheight)),
-            synced_to_chain: highest.is_some_and(|block| block.is_recent(now_s)),
-            best_header_timestamp: highest.map_or(0, |block| block.seen_at_s.cast_signed()),
-            version: format!("{CLN_PREFIX}{}", info.version),
+            synced_to_chain: !is_syncing && time.is_recent((self.clock)()),
+            best_header_timestamp: time.unix_s.cast_signed(),
+            version: format!("{CLN_PREFIX}{}{suffix}", info.version),
             chains: vec![Chain { chain: "bitcoin".into(), network }],
             require_htlc_interceptor: true,
             store_final_htlc_resolutions: true,

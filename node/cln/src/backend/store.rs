@@ -3,12 +3,10 @@
 //! | key below `mux` | value |
 //! |---|---|
 //! | `ledger` | the encoded [`Ledger`] |
-//! | `block` | the [`HighestBlock`] in JSON |
 //! | `channels`, CLN's `channel_id` | a [`KnownChannel`] in JSON |
 //! | `scids`, an scid | the ids of the channels that have had it, in JSON |
 //! | `outcomes`, the channel id, a page number | one byte for each of [`PAGE_HTLCS`] HTLCs |
 
-use super::block_age::HighestBlock;
 use super::channel_ids::KnownChannel;
 use super::client::PluginClient;
 use super::ledger::{Ledger, Outcome};
@@ -55,15 +53,6 @@ impl Store<'_> {
 
     pub(super) async fn put_ledger(self, encoded: &[u8]) -> Result<(), Status> {
         self.put(&["ledger"], encoded).await
-    }
-
-    pub(super) async fn highest_block(self) -> Result<HighestBlock, Status> {
-        let Some(entry) = self.list(&["block"]).await?.pop() else { return Ok(HighestBlock::default()) };
-        serde_json::from_slice(&entry.hex).map_err(|_| unreadable())
-    }
-
-    pub(super) async fn put_highest_block(self, block: HighestBlock) -> Result<(), Status> {
-        self.put(&["block"], json!(block).to_string().as_bytes()).await
     }
 
     pub(super) async fn channels(self) -> Result<BTreeMap<String, KnownChannel>, Status> {

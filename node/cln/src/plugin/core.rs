@@ -7,7 +7,9 @@
 //! The plugin never responds with an error or a malformed result, because either aborts `lightningd`.
 
 use crate::frames::frame;
-use crate::protocol::{Answer, CallId, DATASTORE_PREFIX, Event, FromPlugin, ToPlugin, VERSION};
+use crate::protocol::{
+    Answer, BLOCK_METHOD, CallId, DATASTORE_PREFIX, Event, FromPlugin, NOT_PERMITTED, ToPlugin, VERSION,
+};
 use crate::rpc::{Block, HookCall, PeerChannel, PeerChannels};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -38,6 +40,9 @@ const FORWARD_BLOCKS_MIN: u32 = 4;
 
 /// CLN forgets a channel 100 blocks after it has gone on chain, at the earliest. The margin covers a list that is late.
 const REMEMBERED_BLOCKS: u32 = 80;
+
+/// A pruned chain backend keeps at least this many blocks.
+const UNPRUNED_BLOCKS: u32 = 288;
 
 /// `temporary_channel_failure` with an empty channel update.
 const TEMPORARY_CHANNEL_FAILURE: &str = "10070000";
@@ -114,6 +119,8 @@ impl OpenCall {
 #[derive(Debug)]
 enum Requester {
     Proxy(ClientId, u64),
+    /// A proxy's request for a block.
+    Block(ClientId, u64),
     /// The check of the deadlines of all calls up to this one, which existed when CLN was asked.
     Deadlines(CallId),
 }
@@ -220,16 +227,28 @@ impl Plugin {
             Ok(ToPlugin::Request { id, method, params }) if is_permitted(&method, &params) => {
                 self.request(Requester::Proxy(client, id), &method, &params);
             }
+            Ok(ToPlugin::Request { id, method, params }) if method == BLOCK_METHOD => {
+                self.request_block(client, id, &params["height"]);
+            }
             Ok(ToPlugin::Request { id, method, .. }) => {
-                self.send(
-                    client,
-                    &FromPlugin::Response(id, Err(format!("the plugin does not permit {method}"))),
-                );
+                self.send(client, &FromPlugin::Response(id, Err(format!("{NOT_PERMITTED} {method}"))));
             }
             Ok(ToPlugin::Answer(call, answer)) if self.interceptor == Some(client) => {
                 self.answer(call, &answer)
             }
             Ok(ToPlugin::Answer(..) | ToPlugin::Ping) | Err(_) => {}
+        }
+    }
+
+    /// Relays one request at a time, for a recent block. Otherwise, a proxy could keep CLN's chain backend too busy to
+    /// follow the chain.
+    fn request_block(&mut self, client: ClientId, id: u64, height: &Value) {
+        let is_recent = height.as_u64() >= Some(self.height().saturating_sub(UNPRUNED_BLOCKS).into());
+        if is_recent && !self.requests.values().any(|request| matches!(request, Requester::Block(..))) {
+            self.request(Requester::Block(client, id), BLOCK_METHOD, &json!({ "height": height }));
+        } else {
+            let why = "the block is old, or an earlier request is pending";
+            self.send(client, &FromPlugin::Response(id, Err(why.to_owned())));
         }
     }
 
@@ -248,7 +267,7 @@ impl Plugin {
     pub(super) fn handle_response(&mut self, response: &str) {
         let Ok(RpcResponse { id, result, error }) = serde_json::from_str(response) else { return };
         match self.requests.remove(&id) {
-            Some(Requester::Proxy(client, id)) => {
+            Some(Requester::Proxy(client, id) | Requester::Block(client, id)) => {
                 let result = result.ok_or_else(|| error["message"].as_str().unwrap_or_default().to_owned());
                 self.send(client, &FromPlugin::Response(id, result));
             }

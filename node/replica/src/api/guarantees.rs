@@ -59,7 +59,15 @@ struct NodeRule {
     remedy: &'static str,
 }
 
-const NODE_RULES: [NodeRule; 7] = [
+const NODE_RULES: [NodeRule; 8] = [
+    NodeRule {
+        cause: Cause::NodeVersion,
+        affects_hold_invoices: false,
+        is_off: |node| node.protection.has_old_plugin,
+        summary: "The plugin at {nodes} cannot read the time of a block. If the node's chain backend is behind, the \
+                  cluster can reveal the preimage for an expired HTLC.",
+        remedy: "Install mux-cln-plugin 0.8.0 or later, and restart lightningd.",
+    },
     NodeRule {
         cause: Cause::NodeVersion,
         affects_hold_invoices: true,
@@ -163,7 +171,9 @@ impl Context {
             let is_cln = view.kind? == NodeKind::Cln;
             // Core Lightning always has a proxy, and closes channels by itself.
             let lacks_proxy = !is_cln && view.client.is_some_and(|client| !client.is_shared());
-            let protection = if is_cln { ProtectionGaps::default() } else { view.protection };
+            let of_cln =
+                ProtectionGaps { has_old_plugin: view.protection.has_old_plugin, ..Default::default() };
+            let protection = if is_cln { of_cln } else { view.protection };
             let lacks_journal = !lacks_proxy && matches!(view.journal, JournalView::Absent);
             Some(NodeSetup { alias: view.alias, lacks_proxy, lacks_journal, is_cln, protection })
         });

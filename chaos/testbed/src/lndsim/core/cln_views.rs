@@ -29,8 +29,14 @@ impl Core {
                 "version": settings.version,
                 "network": if settings.network == "mainnet" { "bitcoin" } else { &settings.network },
                 "blockheight": chain.height(),
-                "warning_lightningd_sync": (!chain.is_synced(self.now_ms)).then_some("Still loading latest blocks"),
+                // Unlike LND, CLN ignores the age of its last block.
+                "warning_lightningd_sync": (!chain.is_synced(chain.found_unix_ms)).then_some("Still loading latest blocks"),
             }),
+            // Only the header's time, and always that of the last block.
+            "getrawblockbyheight" => {
+                let time = u32::try_from(chain.found_unix_ms / 1_000).ok()?.to_le_bytes();
+                json!({ "block": hex::encode([&[0; 68][..], &time, &[0; 8]].concat()) })
+            }
             "listpeerchannels" => {
                 let channels = listed()
                     .filter(|channel| params["id"].is_null() || params["id"] == channel.remote_pubkey);

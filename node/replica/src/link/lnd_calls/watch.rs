@@ -60,7 +60,7 @@ pub(crate) enum FrontNodeUpdate {
     /// The node passed the preflight checks. `block_at_s` is the timestamp of its last block, in Unix seconds.
     Checked {
         block_at_s: u64,
-        is_stoppable: bool,
+        version: String,
     },
     /// The client switched to a new macaroon, which may permit calls that LND rejected before.
     Admitted,
@@ -203,8 +203,9 @@ async fn examine(
         match answer {
             Ok(info) => {
                 let block_at_s = u64::try_from(info.best_header_timestamp).unwrap_or(0);
-                let is_stoppable = muxd_front_node::gate::can_peer_stop_interceptor(&info.version);
-                let _ = updates.send(FrontNodeUpdate::Checked { block_at_s, is_stoppable }).await;
+                let _ = updates
+                    .send(FrontNodeUpdate::Checked { block_at_s, version: info.version.clone() })
+                    .await;
                 let unix = Duration::from_millis(chain.clock.wall_ms());
                 let tip = chain.tips.lock().info(&info, chain.began.elapsed(), unix);
                 if let Some(tip) = tip {
