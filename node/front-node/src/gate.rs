@@ -22,6 +22,15 @@ pub const CLN_PREFIX: &str = "Core Lightning ";
 #[doc(hidden)]
 pub const OLD_PLUGIN_SUFFIX: &str = " with mux-cln-plugin 0.7.0";
 
+/// Returns whether a Core Lightning node's plugin or proxy is too old to report the time of its last block.
+#[doc(hidden)]
+#[must_use]
+pub fn lacks_block_time(info: &GetInfoResponse) -> bool {
+    let has_old_proxy =
+        info.version.starts_with(CLN_PREFIX) && info.synced_to_chain && info.best_header_timestamp == 0;
+    has_old_proxy || info.version.ends_with(OLD_PLUGIN_SUFFIX)
+}
+
 /// The year and month of the first CLN release that lists its coin movements.
 const CLN_MINIMUM: (u32, u32) = (25, 9);
 

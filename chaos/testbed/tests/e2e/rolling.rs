@@ -130,33 +130,38 @@ async fn replicas_and_proxies_of_the_previous_release_are_upgraded_in_any_order(
 
 /// The simulated CLN contains the plugin, so it keeps the old one until it restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a directory with the demo of version 0.7.0 in MUX_TEST_PROGRAMS_0_7"]
+#[ignore = "needs a directory with the muxd and demo of version 0.7.0 in MUX_TEST_PROGRAMS_0_7"]
 async fn the_cln_plugin_of_the_previous_release_works_and_is_reported() {
     let old = PathBuf::from(std::env::var_os("MUX_TEST_PROGRAMS_0_7").expect("set MUX_TEST_PROGRAMS_0_7"));
     let dir = tempfile::tempdir().unwrap();
     let installed = dir.path().join("demo");
     std::os::unix::fs::symlink(old.join("demo"), &installed).unwrap();
-    let mut world =
-        TestCluster::start(|options| (options.executable, options.cln) = (Executable::at(&installed), true))
-            .await;
+    let mut world = TestCluster::start(|options| {
+        (options.executable, options.cln) = (Executable::at(&installed), true);
+        options.start_as.binary = Some(old.join("muxd"));
+    })
+    .await;
     let load = BackgroundPayments::start(&world);
     std::fs::remove_file(&installed).unwrap();
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_demo"), &installed).unwrap();
     for at in 0..3 {
         end(&mut world, at).await;
+        world.cluster.replicas[at].start_as = StartOptions::default();
         world.cluster.restart_replica(at).unwrap();
         follows(&mut world, &load, at).await;
     }
     let wait_reported = async |world: &TestCluster, expected: bool| {
         let is_expected = || async {
             let off = world.json(0, &["status"]).await["disabled_guarantees"].to_string();
-            (off.contains("The plugin at bob cannot read the time of a block") == expected).then_some(())
+            (off.contains("at bob cannot read the time of a block") == expected).then_some(())
         };
         until(&format!("the old plugin is reported: {expected}"), SOON, is_expected).await.unwrap();
     };
-    world.cluster.restart_proxy(BOB).await.unwrap();
     wait_reported(&world, true).await;
+    world.cluster.restart_proxy(BOB).await.unwrap();
+    world.cluster.wait_ready(SOON).await.unwrap();
     load.wait_for_more(SOME).await;
+    wait_reported(&world, true).await;
     load.stop().await;
 
     world.cluster.restart_lnd(BOB).await.unwrap();

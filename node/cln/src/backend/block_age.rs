@@ -6,7 +6,7 @@
 use super::session::Session;
 use crate::protocol::{BLOCK_METHOD, NOT_PERMITTED};
 use mux_raft::types::BlockHeight;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::convert::Infallible;
 use std::ops::Range;
@@ -32,7 +32,8 @@ struct RawBlock {
     block: Option<String>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The last block that was read. It is stored, so that a new session knows it while the chain backend is down.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct BlockTime {
     height: Option<BlockHeight>,
     pub(super) unix_s: u64,
@@ -41,18 +42,25 @@ pub(super) struct BlockTime {
 }
 
 impl BlockTime {
-    fn from_result(
+    fn after_reading(
+        self,
         height: BlockHeight,
         result: Result<RawBlock, Status>,
         now_s: u64,
     ) -> Result<Self, Status> {
         let height = Some(height);
         if result.as_ref().is_err_and(|error| error.message().contains(NOT_PERMITTED)) {
-            return Ok(Self { height, unix_s: now_s, is_estimated: true });
+            let latest = if height > self.height { Self { height, unix_s: now_s, ..self } } else { self };
+            return Ok(Self { is_estimated: true, ..latest });
         }
         let time = result?.block.and_then(|block| u32::from_str_radix(block.get(TIME_DIGITS)?, 16).ok());
         let time = time.ok_or_else(|| Status::not_found("the chain backend does not have the block"))?;
         Ok(Self { height, unix_s: time.swap_bytes().into(), is_estimated: false })
+    }
+
+    /// Forgets the time of a block above `tip`. An estimate stays, because a new one would be later still.
+    pub(super) fn up_to(self, tip: BlockHeight) -> Self {
+        if self.height <= Some(tip) || self.is_estimated { self } else { Self::default() }
     }
 
     pub(super) const fn is_recent(self, now_s: u64) -> bool {
@@ -73,11 +81,15 @@ impl Session {
     pub(super) async fn keep_reading_blocks(&self) -> Result<Infallible, Status> {
         let mut wanted = self.wanted_block.subscribe();
         loop {
-            let height = *wanted.borrow_and_update();
-            if let Some(height) = height.filter(|_| self.block_time.borrow().height != height) {
+            let (height, known) = (*wanted.borrow_and_update(), *self.block_time.borrow());
+            if let Some(height) = height.filter(|_| known.height != height || known.is_estimated) {
                 let result = self.plugin.call(BLOCK_METHOD, json!({ "height": height })).await;
-                match BlockTime::from_result(height, result, (self.clock)()) {
-                    Ok(time) => drop(self.block_time.send_replace(time)),
+                match known.after_reading(height, result, (self.clock)()) {
+                    Ok(time) if time == known => {}
+                    Ok(time) => {
+                        self.block_time.send_replace(time);
+                        self.store().put_block_time(time).await?;
+                    }
                     Err(error) => {
                         tracing::warn!(height, error = error.message(), "failed to read a block's time")
                     }
@@ -94,8 +106,9 @@ mod tests {
 
     #[test]
     fn only_an_old_plugin_makes_an_unread_block_count_as_new() {
-        let time =
-            |result| BlockTime::from_result(0, result, 9).ok().map(|time| (time.unix_s, time.is_estimated));
+        let time = |result| {
+            BlockTime::default().after_reading(0, result, 9).ok().map(|time| (time.unix_s, time.is_estimated))
+        };
         let block = |block| time(Ok(RawBlock { block }));
         assert_eq!(block(Some(format!("{}29ab5f49ffff001d", "00".repeat(68)))), Some((1_231_006_505, false)));
         assert_eq!(
@@ -103,6 +116,8 @@ mod tests {
             [None; 3]
         );
         let refusal = Status::unavailable("the plugin does not permit getrawblockbyheight");
-        assert_eq!(time(Err(refusal)), Some((9, true)));
+        assert_eq!(time(Err(refusal.clone())), Some((9, true)));
+        let seen = BlockTime { height: Some(0), unix_s: 1, is_estimated: true };
+        assert_eq!(seen.after_reading(0, Err(refusal), 9).unwrap(), seen);
     }
 }

@@ -92,7 +92,8 @@ impl Session {
         let session = Self {
             ledger: Mutex::new(Store(&plugin).ledger().await?),
             wanted_block: watch::Sender::default(),
-            block_time: watch::Sender::default(),
+            // After a rescan or a reorganization, the stored block can be above the tip.
+            block_time: watch::Sender::new(Store(&plugin).block_time().await?.up_to(info.blockheight)),
             clock,
             plugin,
             node: info.id,
@@ -199,7 +200,9 @@ impl Session {
 
     pub(super) async fn info(&self) -> Result<GetInfoResponse, Status> {
         let info = Info::checked(&self.plugin).await?;
-        let is_syncing = info.warning_bitcoind_sync.or(info.warning_lightningd_sync).is_some();
+        // The height is 0 until gossipd has started.
+        let is_syncing =
+            info.blockheight == 0 || info.warning_bitcoind_sync.or(info.warning_lightningd_sync).is_some();
         let time = if is_syncing { BlockTime::default() } else { self.time_of_block(info.blockheight).await };
         let suffix = if time.is_estimated { OLD_PLUGIN_SUFFIX } else { "" };
         let block = self.block.borrow().clone();

@@ -3,10 +3,12 @@
 //! | key below `mux` | value |
 //! |---|---|
 //! | `ledger` | the encoded [`Ledger`] |
+//! | `block` | the [`BlockTime`] in JSON |
 //! | `channels`, CLN's `channel_id` | a [`KnownChannel`] in JSON |
 //! | `scids`, an scid | the ids of the channels that have had it, in JSON |
 //! | `outcomes`, the channel id, a page number | one byte for each of [`PAGE_HTLCS`] HTLCs |
 
+use super::block_age::BlockTime;
 use super::channel_ids::KnownChannel;
 use super::client::PluginClient;
 use super::ledger::{Ledger, Outcome};
@@ -53,6 +55,15 @@ impl Store<'_> {
 
     pub(super) async fn put_ledger(self, encoded: &[u8]) -> Result<(), Status> {
         self.put(&["ledger"], encoded).await
+    }
+
+    pub(super) async fn block_time(self) -> Result<BlockTime, Status> {
+        let Some(entry) = self.list(&["block"]).await?.pop() else { return Ok(BlockTime::default()) };
+        serde_json::from_slice(&entry.hex).map_err(|_| unreadable())
+    }
+
+    pub(super) async fn put_block_time(self, block: BlockTime) -> Result<(), Status> {
+        self.put(&["block"], json!(block).to_string().as_bytes()).await
     }
 
     pub(super) async fn channels(self) -> Result<BTreeMap<String, KnownChannel>, Status> {

@@ -42,7 +42,7 @@ const FORWARD_BLOCKS_MIN: u32 = 4;
 const REMEMBERED_BLOCKS: u32 = 80;
 
 /// A pruned chain backend keeps at least this many blocks.
-const UNPRUNED_BLOCKS: u32 = 288;
+const UNPRUNED_BLOCKS: u64 = 288;
 
 /// `temporary_channel_failure` with an empty channel update.
 const TEMPORARY_CHANNEL_FAILURE: &str = "10070000";
@@ -119,6 +119,8 @@ impl OpenCall {
 #[derive(Debug)]
 enum Requester {
     Proxy(ClientId, u64),
+    /// A proxy's `getinfo`.
+    Info(ClientId, u64),
     /// A proxy's request for a block.
     Block(ClientId, u64),
     /// The check of the deadlines of all calls up to this one, which existed when CLN was asked.
@@ -141,6 +143,8 @@ pub(super) struct Plugin {
     /// Whether the interceptor has sent [`ToPlugin::NamePeers`].
     names_peers: bool,
     block: Option<Block>,
+    /// The height in the last result of `getinfo`. CLN may start without announcing a block.
+    reported_height: u64,
     /// Whether another check of the deadlines must follow the one in flight.
     is_check_due: bool,
     last_number: u64,
@@ -225,7 +229,8 @@ impl Plugin {
             Ok(ToPlugin::Intercept) => self.intercept(client),
             Ok(ToPlugin::NamePeers) => self.names_peers |= self.interceptor == Some(client),
             Ok(ToPlugin::Request { id, method, params }) if is_permitted(&method, &params) => {
-                self.request(Requester::Proxy(client, id), &method, &params);
+                let requester = if method == "getinfo" { Requester::Info } else { Requester::Proxy };
+                self.request(requester(client, id), &method, &params);
             }
             Ok(ToPlugin::Request { id, method, params }) if method == BLOCK_METHOD => {
                 self.request_block(client, id, &params["height"]);
@@ -241,9 +246,10 @@ impl Plugin {
     }
 
     /// Relays one request at a time, for a recent block. Otherwise, a proxy could keep CLN's chain backend too busy to
-    /// follow the chain.
+    /// follow the chain, or make it exit over a pruned block (plugins/bcli.c).
     fn request_block(&mut self, client: ClientId, id: u64, height: &Value) {
-        let is_recent = height.as_u64() >= Some(self.height().saturating_sub(UNPRUNED_BLOCKS).into());
+        let tip = self.reported_height.max(self.height().into());
+        let is_recent = tip > 0 && height.as_u64() > Some(tip.saturating_sub(UNPRUNED_BLOCKS));
         if is_recent && !self.requests.values().any(|request| matches!(request, Requester::Block(..))) {
             self.request(Requester::Block(client, id), BLOCK_METHOD, &json!({ "height": height }));
         } else {
@@ -266,8 +272,14 @@ impl Plugin {
     /// Handles a message on the RPC connection.
     pub(super) fn handle_response(&mut self, response: &str) {
         let Ok(RpcResponse { id, result, error }) = serde_json::from_str(response) else { return };
+        if let (Some(Requester::Info(..)), Some(info)) = (self.requests.get(&id), &result) {
+            let info: Value = serde_json::from_str(info.get()).unwrap_or_default();
+            self.reported_height = info["blockheight"].as_u64().unwrap_or(0);
+        }
         match self.requests.remove(&id) {
-            Some(Requester::Proxy(client, id) | Requester::Block(client, id)) => {
+            Some(
+                Requester::Proxy(client, id) | Requester::Info(client, id) | Requester::Block(client, id),
+            ) => {
                 let result = result.ok_or_else(|| error["message"].as_str().unwrap_or_default().to_owned());
                 self.send(client, &FromPlugin::Response(id, result));
             }

@@ -63,10 +63,10 @@ const NODE_RULES: [NodeRule; 8] = [
     NodeRule {
         cause: Cause::NodeVersion,
         affects_hold_invoices: false,
-        is_off: |node| node.protection.has_old_plugin,
-        summary: "The plugin at {nodes} cannot read the time of a block. If the node's chain backend is behind, the \
+        is_off: |node| node.protection.lacks_block_time,
+        summary: "The plugin or proxy at {nodes} cannot read the time of a block. If the node's chain backend is behind, the \
                   cluster can reveal the preimage for an expired HTLC.",
-        remedy: "Install mux-cln-plugin 0.8.0 or later, and restart lightningd.",
+        remedy: "Upgrade the proxy and mux-cln-plugin to 0.8.0 or later, and restart lightningd.",
     },
     NodeRule {
         cause: Cause::NodeVersion,
@@ -172,7 +172,7 @@ impl Context {
             // Core Lightning always has a proxy, and closes channels by itself.
             let lacks_proxy = !is_cln && view.client.is_some_and(|client| !client.is_shared());
             let of_cln =
-                ProtectionGaps { has_old_plugin: view.protection.has_old_plugin, ..Default::default() };
+                ProtectionGaps { lacks_block_time: view.protection.lacks_block_time, ..Default::default() };
             let protection = if is_cln { of_cln } else { view.protection };
             let lacks_journal = !lacks_proxy && matches!(view.journal, JournalView::Absent);
             Some(NodeSetup { alias: view.alias, lacks_proxy, lacks_journal, is_cln, protection })

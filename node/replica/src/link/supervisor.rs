@@ -43,7 +43,7 @@ use mux_raft::machine::RequestId;
 use mux_raft::machine::command::ChainTip;
 use mux_raft::types::ReplicaId;
 use muxd_front_node::LoggedErrors;
-use muxd_front_node::gate::{OLD_PLUGIN_SUFFIX, STOPPABLE_INTERCEPTOR, can_peer_stop_interceptor};
+use muxd_front_node::gate::{STOPPABLE_INTERCEPTOR, can_peer_stop_interceptor, lacks_block_time};
 use muxd_front_node::stream::{Stream, StreamItem, next_items};
 use muxd_front_node::{Dialer, FrontNodeConfig, LndClient, LndError};
 use muxd_lightning::htlc::HtlcRequest;
@@ -376,15 +376,15 @@ impl Supervisor {
                 tracing::info!(front_node = %self.parts.front.alias, "switched to a new macaroon");
                 self.admitted();
             }
-            FrontNodeUpdate::Checked { block_at_s, version } => {
-                let is_stoppable = can_peer_stop_interceptor(&version);
+            FrontNodeUpdate::Checked(info) => {
+                let is_stoppable = can_peer_stop_interceptor(&info.version);
                 self.parts.connection.update_protection(|gaps| {
-                    gaps.has_old_plugin = version.ends_with(OLD_PLUGIN_SUFFIX);
+                    gaps.lacks_block_time = lacks_block_time(&info);
                     if !std::mem::replace(&mut gaps.is_stoppable, is_stoppable) && is_stoppable {
                         tracing::warn!(front_node = %self.parts.front.alias, "{STOPPABLE_INTERCEPTOR}");
                     }
                 });
-                self.parts.status.write().block_at_s = block_at_s;
+                self.parts.status.write().block_at_s = u64::try_from(info.best_header_timestamp).unwrap_or(0);
                 self.parts.connection.note_info();
                 if !std::mem::replace(&mut self.is_checked, true) {
                     self.begin();

@@ -44,8 +44,8 @@ pub(crate) struct ProtectionGaps {
     pub(crate) cannot_read_blocks: bool,
     /// Whether a peer can stop the node's interceptor.
     pub(crate) is_stoppable: bool,
-    /// Whether the node is a Core Lightning whose plugin cannot read the time of a block.
-    pub(crate) has_old_plugin: bool,
+    /// Whether the node is a Core Lightning whose plugin or proxy cannot read the time of a block.
+    pub(crate) lacks_block_time: bool,
 }
 
 /// The latest [`Reach`] of a connection.

@@ -168,14 +168,20 @@ fn only_a_proxy_that_asks_gets_the_peer_of_a_connection() {
 
 #[test]
 fn a_proxy_reads_one_recent_block_at_a_time() {
-    let mut plugin =
-        Plugin { block: Some(Block { height: 1_000, hash: String::new() }), ..Plugin::default() };
+    let mut plugin = Plugin::default();
     let client = plugin.connect();
     let ask = |plugin: &mut Plugin, height: u32| {
         let (method, params) = (BLOCK_METHOD.into(), json!({ "height": height }));
         plugin.handle_proxy(client, &frame(&ToPlugin::Request { id: 1, method, params }));
         outputs(plugin).1.pop()
     };
+    assert_eq!(ask(&mut plugin, 700), None);
+    plugin.handle_proxy(
+        client,
+        &frame(&ToPlugin::Request { id: 1, method: "getinfo".into(), params: json!({}) }),
+    );
+    let id = outputs(&mut plugin).1[0]["id"].clone();
+    plugin.handle_response(&json!({ "id": id, "result": { "blockheight": 1_000 } }).to_string());
     assert_eq!(ask(&mut plugin, 700), None);
     let relayed = ask(&mut plugin, 999).unwrap();
     assert_eq!(ask(&mut plugin, 1_000), None);

@@ -39,6 +39,8 @@ pub(super) struct TipTracker {
     tip: Option<ChainTip>,
     is_synced: bool,
     is_old: bool,
+    /// The time at which the block of the last `GetInfo` response becomes old. Notifications do not give a block's age.
+    recent_until: Duration,
     /// Arrival times of the most recent blocks.
     blocks: VecDeque<Duration>,
     /// Number of blocks since `is_synced` was last updated.
@@ -57,6 +59,7 @@ impl TipTracker {
             tip: None,
             is_synced: true,
             is_old: false,
+            recent_until: Duration::ZERO,
             blocks: VecDeque::new(),
             blocks_since_info: 0,
         }
@@ -65,7 +68,13 @@ impl TipTracker {
     /// Handles a block notification. The first notification of a subscription is the current tip.
     pub(super) fn epoch(&mut self, epoch: &BlockEpoch, now: Duration) -> Option<ChainTip> {
         let hash = <[u8; 32]>::try_from(&*epoch.hash).ok()?;
-        self.seen(epoch.height, hash, now)
+        let is_new = self.tip.is_some_and(|tip| tip.height < epoch.height);
+        let tip = self.seen(epoch.height, hash, now)?;
+        if self.old_after.is_none() || now < self.recent_until {
+            return Some(tip);
+        }
+        // The block can have any age. The protective force-close still needs the heights of new ones.
+        is_new.then_some(ChainTip { synced: false, ..tip })
     }
 
     /// Handles a `GetInfo` response. `unix` is the current Unix time.
@@ -76,8 +85,14 @@ impl TipTracker {
         hash.reverse();
         let block_at = Duration::from_secs(u64::try_from(info.best_header_timestamp).unwrap_or(0));
         (self.is_synced, self.blocks_since_info) = (info.synced_to_chain, 0);
-        let age = unix.saturating_sub(block_at);
+        // The CLN proxy of 0.7.0 reports no time.
+        let age = if info.synced_to_chain && block_at.is_zero() {
+            Duration::ZERO
+        } else {
+            unix.saturating_sub(block_at)
+        };
         self.is_old = !info.synced_to_chain && self.old_after.is_some_and(|old_after| age > old_after);
+        self.recent_until = now.saturating_add(self.old_after.unwrap_or_default().saturating_sub(age));
         self.seen(info.block_height, hash, now)
     }
 
@@ -120,6 +135,16 @@ mod tests {
 
     fn seconds(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn a_notification_is_current_only_after_a_block_that_is_known_to_be_recent() {
+        let mut tips = TipTracker::new("mainnet");
+        assert_eq!(tips.epoch(&epoch(100), seconds(0)), None);
+        assert!(!tips.epoch(&epoch(101), seconds(1)).unwrap().synced);
+        assert!(tips.info(&info(101, true, 1), seconds(2), NOW).unwrap().synced);
+        assert!(tips.epoch(&epoch(102), seconds(3 * 3_600)).unwrap().synced);
+        assert_eq!(tips.epoch(&epoch(102), seconds(4 * 3_600)), None);
     }
 
     #[test]

@@ -57,11 +57,8 @@ pub(crate) enum FrontNodeUpdate {
         client: Box<LndClient>,
         is_checked: bool,
     },
-    /// The node passed the preflight checks. `block_at_s` is the timestamp of its last block, in Unix seconds.
-    Checked {
-        block_at_s: u64,
-        version: String,
-    },
+    /// The node passed the preflight checks.
+    Checked(Box<mux_proto::lnrpc::GetInfoResponse>),
     /// The client switched to a new macaroon, which may permit calls that LND rejected before.
     Admitted,
     /// The node is unreachable or must not be used.
@@ -202,10 +199,7 @@ async fn examine(
         }
         match answer {
             Ok(info) => {
-                let block_at_s = u64::try_from(info.best_header_timestamp).unwrap_or(0);
-                let _ = updates
-                    .send(FrontNodeUpdate::Checked { block_at_s, version: info.version.clone() })
-                    .await;
+                let _ = updates.send(FrontNodeUpdate::Checked(Box::new(info.clone()))).await;
                 let unix = Duration::from_millis(chain.clock.wall_ms());
                 let tip = chain.tips.lock().info(&info, chain.began.elapsed(), unix);
                 if let Some(tip) = tip {
