@@ -63,6 +63,12 @@ impl Chain {
         self.call("getblockcount", json!([])).await?.as_u64().ok_or_else(|| io::Error::other("no height"))
     }
 
+    /// Returns the time in the last block's header.
+    pub async fn block_time(&self) -> i64 {
+        let hash = self.call("getbestblockhash", json!([])).await.unwrap();
+        self.call("getblockheader", json!([hash, true])).await.unwrap()["time"].as_i64().unwrap()
+    }
+
     pub async fn mine(&self, blocks: u32) {
         self.call("generate", json!([blocks])).await.unwrap();
     }

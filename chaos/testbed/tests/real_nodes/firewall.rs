@@ -59,7 +59,18 @@ async fn the_firewall_observes_enforces_and_keeps_count(backend: Backend) {
         .await;
     net.change_rules("settings --queue-max-secs 1").await;
     forwards.run(&net, &[(Wait, "FPPR")]).await;
+
+    net.network.step("LND fails a queued forward at a reconnect or a restart of the proxy; CLN keeps it, and then passes it");
+    net.change_rules("settings --queue-max-secs 300").await;
+    forwards.run(&net, &[(FromHub(1), "FPPRQ")]).await;
+    net.network.disconnect(net.hub()).await;
+    let is_active = || async { net.hub().channel_with(net.alice()).await.active.then_some(()) };
+    until("the hub has reconnected", TIMEOUT, is_active).await.unwrap();
+    forwards.run(&net, &[(FromHub(1), if backend.is_cln() { "FPPRQQ" } else { "FPPRRQ" })]).await;
+    net.reconfigure_proxy(|config| config).await;
+    forwards.run(&net, &[(Wait, if backend.is_cln() { "FPPRPP" } else { "FPPRRR" })]).await;
     forwards.clear().await;
+    net.wait_status(|status| status["forwards"]["pending"] == 0).await;
 
     net.network.step("the reserve leaves forwards 6 of the channel's 30 slots");
     net.change_rules("clear --from default").await;
@@ -121,6 +132,12 @@ async fn observe(net: &HubNetwork, forwards: &mut ScriptedForwards) {
         [net.hub(), net.carol()].map(|lnd| peers.iter().find(|peer| peer["pubkey"] == lnd.pubkey).unwrap());
     assert_eq!([&hub["incoming"], &carol["outgoing"]].map(counts), [[2, 1, 0, 1]; 2]);
     assert_eq!([&hub["outgoing"], &carol["incoming"]].map(counts), [[0; 4]; 2]);
+    for factor in ["forward_success", "hold_time"] {
+        assert!(
+            hub["score"][factor] == 50 && carol["score"][factor].as_u64() > Some(50),
+            "{hub:#} {carol:#}"
+        );
+    }
     // Each of the three times is rounded to milliseconds.
     assert!(carol["outgoing"]["last_hour"]["hold_ms"].as_u64().unwrap().abs_diff(held_ms) <= 3, "{carol:#}");
     assert_eq!((&hub["incoming"]["last_hour"]["hold_ms"], &hub["alias"]), (&json!(0), &json!("hub")));
@@ -177,7 +194,7 @@ async fn upgrade_macaroon(net: &mut HubNetwork, forwards: &mut ScriptedForwards)
 
 scenario!(all: the_channel_policy_decides_which_channels_open);
 async fn the_channel_policy_decides_which_channels_open(backend: Backend) {
-    let network = Network::start(backend, &["payer"], &["alice"], true).await;
+    let mut network = Network::start(backend, &["payer"], &["alice"], true).await;
     let (peer, alice) = (&network.payers[0], network.front(0));
     // CLN's hook cannot set a channel's minimum HTLC.
     let own_minimum = peer.channel_with(alice).await.local_constraints.unwrap().min_htlc_msat;
@@ -211,9 +228,19 @@ async fn the_channel_policy_decides_which_channels_open(backend: Backend) {
     wait_refusal(peer, alice, 500_000, REFUSED_BY_OPENER).await;
     assert_eq!(open(&network, 500_000).await, minimum);
 
-    network.step("without the policy, the node's own terms apply again");
+    network.step("the deny list replaces the allow list");
     network.muxcli(&format!("firewall deny {}", peer.pubkey)).await;
     wait_refusal(peer, alice, 400_000, "this node does not accept the channel").await;
+
+    network.step("while the proxy is paused, LND refuses every channel and CLN accepts it");
+    network.proxies[0].process.pause().unwrap();
+    let text = if backend.is_cln() { REFUSED_BY_OPENER } else { "channel rejected" };
+    wait_refusal(&network.payers[0], network.front(0), 400_000, text).await;
+    network.proxies[0].process.resume().unwrap();
+    let (peer, alice) = (&network.payers[0], network.front(0));
+    wait_refusal(peer, alice, 400_000, "this node does not accept the channel").await;
+
+    network.step("without the policy, the node's own terms apply again");
     network.muxcli("firewall settings --channel-policy false").await;
     wait_refusal(peer, alice, 400_000, REFUSED_BY_OPENER).await;
     assert_eq!(open(&network, 400_000).await, own_minimum);

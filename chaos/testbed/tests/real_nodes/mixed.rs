@@ -5,8 +5,9 @@ mod setup;
 
 use super::payments::{front_nodes_of, hash_of};
 use super::{Backend, CAPACITY, SendPayment, TIMEOUT, rpc};
-use mux_proto::lnrpc::{ChannelEventUpdate, channel_event_update::UpdateType};
-use mux_proto::mux::v1::{AddInvoiceResponse, Invoice, InvoiceState};
+use mux_proto::lnrpc::{ChannelEventUpdate, GetInfoResponse, channel_event_update::UpdateType};
+use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, Invoice, InvoiceState};
+use mux_raft::types::PaymentHash;
 use mux_testbed::cluster::until;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -22,6 +23,21 @@ impl MixedNetwork {
         let settled = self.network.wait_state(hash_of(invoice), InvoiceState::Settled).await;
         assert_eq!(settled.amount_received_msat, settled.amount_msat);
         settled
+    }
+
+    /// Gives CLN the preimage for 70,000 sat from a payer that has stopped. Returns the HTLC's hash and expiry.
+    async fn settle_without_the_payer(&mut self) -> (PaymentHash, u32) {
+        let invoice = self.invoice(70_000).await;
+        let (hash, paying) = (hash_of(&invoice), self.begin_over_carol(&invoice));
+        let expiry = self.network.wait_state(hash, InvoiceState::Accepted).await.htlcs[0].incoming_expiry;
+        paying.abort();
+        self.network.payers[0].stop().await;
+        self.network.clients()[0].settle(hash).await.unwrap();
+        let is_answered = || async {
+            json!(self.carol.client.channels().await).to_string().contains("SENT_REMOVE_HTLC").then_some(())
+        };
+        until("CLN has the preimage", TIMEOUT, is_answered).await.unwrap();
+        (hash, expiry)
     }
 
     /// Asserts that connections of a node without a channel cause no event. Each would make the clients list all channels.
@@ -60,6 +76,21 @@ async fn payments_arrive_through_both_kinds_of_node(backend: Backend) {
     let status = net.network.clients()[1].status().await.unwrap();
     let kinds: BTreeSet<_> = status.front_nodes.iter().map(|front| (&*front.alias, &*front.kind)).collect();
     assert_eq!(kinds, [("alice", "lnd"), ("carol", "cln")].into());
+
+    net.network.step("the proxy reports the time in the header of CLN's last block");
+    let is_reported = || async {
+        let info: GetInfoResponse = net.proxy_client().call("/lnrpc.Lightning/GetInfo", ()).await.ok()?;
+        (info.best_header_timestamp == net.network.chain.block_time().await).then_some(())
+    };
+    until("the block's time is reported", TIMEOUT, is_reported).await.unwrap();
+
+    net.network.step("a hold invoice names only the LND front node");
+    let request =
+        AddInvoiceRequest { amount_msat: 1_000, payment_hash: vec![7; 32].into(), ..Default::default() };
+    let hold = net.network.clients()[0].add_invoice(request).await.unwrap().payment_request;
+    let hints = hold.parse::<lightning_invoice::Bolt11Invoice>().unwrap().route_hints();
+    let named: Vec<_> = hints.iter().map(|hint| hint.0.last().unwrap().src_node_id.to_string()).collect();
+    assert_eq!(named, [&*net.network.fronts[0].pubkey]);
 
     net.network.step("an LND payer and a CLN payer each pay in parts across both front nodes");
     let (by_lnd, by_cln) = (net.invoice(CAPACITY * 9 / 8).await, net.invoice(CAPACITY * 9 / 8).await);
@@ -135,32 +166,55 @@ async fn held_htlcs_survive_crashes_and_a_force_close_is_claimed_on_chain(backen
 
     net.network
         .step("the payer vanishes after the decision, and CLN force-closes and claims the HTLC by itself");
-    let claimed = net.invoice(70_000).await;
-    let paying = net.begin_over_carol(&claimed);
-    let expiry =
-        net.network.wait_state(hash_of(&claimed), InvoiceState::Accepted).await.htlcs[0].incoming_expiry;
-    paying.abort();
-    net.network.payers[0].stop().await;
-    client.settle(hash_of(&claimed)).await.unwrap();
-    let is_answered = || async {
-        json!(net.carol.client.channels().await).to_string().contains("SENT_REMOVE_HTLC").then_some(())
-    };
-    until("CLN has the preimage", TIMEOUT, is_answered).await.unwrap();
+    let (claimed, expiry) = net.settle_without_the_payer().await;
     net.proxy.restart().await.unwrap();
     net.mine(expiry - 17 - u32::try_from(net.network.chain.height().await.unwrap()).unwrap()).await;
     for _ in 0..2 {
         let is_broadcast = || async { net.network.chain.has_transactions().await.then_some(()) };
         until("CLN has broadcast the commitment, and then its claim", TIMEOUT, is_broadcast).await.unwrap();
-        net.network.wait_state(hash_of(&claimed), InvoiceState::Settling).await;
+        net.network.wait_state(claimed, InvoiceState::Settling).await;
         // A planned restart need not wait for the claim.
         net.network.muxcli("front-node disable carol --wait --timeout=90").await;
         net.mine(1).await;
     }
-    assert!(net.wait_settled(&claimed).await.htlcs[0].on_chain);
+    assert!(net.network.wait_state(claimed, InvoiceState::Settled).await.htlcs[0].on_chain);
     let moves = net.carol.client.call("listchainmoves", json!({})).await;
     let claims =
         moves["chainmoves"].as_array().unwrap().iter().filter(|one| one["primary_tag"] == "htlc_fulfill");
     assert_eq!(claims.map(|one| one["credit_msat"].as_u64().unwrap()).sum::<u64>(), 70_000_000);
+    net.end().await;
+}
+
+scenario!(cln: the_payers_timeout_spend_is_not_a_payment);
+async fn the_payers_timeout_spend_is_not_a_payment(backend: Backend) {
+    let mut net = MixedNetwork::start(backend).await;
+    net.network.set_auto_settle(false).await;
+    let (hash, expiry) = net.settle_without_the_payer().await;
+
+    net.network.step("CLN is down until the payer has its refund");
+    net.carol.process.kill().await.unwrap();
+    net.network.payers[0].restart().await;
+    net.network.payers[0].force_close_channel(net.to_carol).await;
+    net.network.mine(6).await;
+    net.network.mine_to(expiry).await;
+    assert!(!net.network.mine_until_resolved(0, hash).await);
+    net.carol.restart().await;
+
+    net.network.step("the settlement was being signed, so only the operator can tell the outcome");
+    let has_result = || async {
+        net.mine(10).await;
+        let htlc = net.network.clients()[0].invoice(hash).await.ok()??.htlcs.pop()?;
+        (htlc.r#final != "open").then_some(htlc)
+    };
+    let htlc = until("the HTLC has a result", 2 * TIMEOUT, has_result).await.unwrap();
+    assert_eq!(htlc.r#final, "unconfirmed");
+    net.network
+        .muxcli(&format!(
+            "htlc resolve lost --node carol --chan-id {} --htlc-id {}",
+            htlc.chan_id, htlc.htlc_id
+        ))
+        .await;
+    assert_eq!(net.network.wait_state(hash, InvoiceState::Partial).await.amount_received_msat, 0);
     net.end().await;
 }
 
