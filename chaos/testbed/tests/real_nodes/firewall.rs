@@ -60,15 +60,16 @@ async fn the_firewall_observes_enforces_and_keeps_count(backend: Backend) {
     net.change_rules("settings --queue-max-secs 1").await;
     forwards.run(&net, &[(Wait, "FPPR")]).await;
 
-    net.network.step("LND fails a queued forward at a reconnect or a restart of the proxy; CLN keeps it, and then passes it");
+    net.network
+        .step("a queue survives a reconnect; when the proxy restarts, LND fails it and CLN forwards it");
     net.change_rules("settings --queue-max-secs 300").await;
     forwards.run(&net, &[(FromHub(1), "FPPRQ")]).await;
     net.network.disconnect(net.hub()).await;
     let is_active = || async { net.hub().channel_with(net.alice()).await.active.then_some(()) };
     until("the hub has reconnected", TIMEOUT, is_active).await.unwrap();
-    forwards.run(&net, &[(FromHub(1), if backend.is_cln() { "FPPRQQ" } else { "FPPRRQ" })]).await;
+    forwards.run(&net, &[(FromHub(1), "FPPRQQ"), (Cancel(1), "FFPRPQ")]).await;
     net.reconfigure_proxy(|config| config).await;
-    forwards.run(&net, &[(Wait, if backend.is_cln() { "FPPRPP" } else { "FPPRRR" })]).await;
+    forwards.run(&net, &[(Wait, if backend.is_cln() { "FFPRPP" } else { "FFPRPR" })]).await;
     forwards.clear().await;
     net.wait_status(|status| status["forwards"]["pending"] == 0).await;
 
