@@ -288,7 +288,8 @@ async fn an_unanswered_htlc_is_failed_19_blocks_before_its_expiry(node: Node) {
     assert_eq!(client.outcome(early).await, (true, true));
     drop(client);
     node.mine(1);
-    node.wait(late, |htlc| htlc.outcome.is_some()).await;
+    node.wait(late, |htlc| htlc.outcome.is_some() && htlc.answers.iter().all(|answer| !answer.in_nodes_name))
+        .await;
     assert_eq!(node.intercept().await.outcome(late).await, (false, true));
 }
 

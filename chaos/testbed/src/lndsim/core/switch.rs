@@ -225,13 +225,17 @@ impl Core {
         let on_chain = answer::key(response).is_some_and(|key| self.is_held_on_chain(key));
         let over = |key| self.db.htlcs.get(&key).is_some_and(|htlc| htlc.progress.stage.is_over());
         let ghost = answer::key(response).is_some_and(over);
+        // CLN has no auto-fail height of its own, so its plugin does what LND does by itself.
+        let htlc = answer::key(response).and_then(|key| self.db.htlcs.get(&key)).filter(|_| self.is_cln());
+        let is_auto_fail = htlc
+            .is_some_and(|htlc| self.db.chain.height() >= htlc.auto_fail_height(self.db.settings.rules()));
         let result = answer::parse(response).and_then(|(key, action)| {
             self.check_contradiction(key, &action);
             self.resolve(key, action)
         });
         let action = answer::action_name(response);
         let entry = InterceptResponseRecord {
-            in_nodes_name: action == "FAIL" && response.failure_message.is_empty(),
+            in_nodes_name: action == "FAIL" && response.failure_message.is_empty() && !is_auto_fail,
             action,
             unix_ms: self.now_ms,
             error: result.as_ref().err().map(|error| error.text.clone()).unwrap_or_default(),
