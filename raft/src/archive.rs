@@ -7,6 +7,7 @@
 //!
 //! * `disk`: the on-disk archive for replicas. `memory`: the in-memory archive for tests.
 //! * `keys`: the index keys of records. `reading`, `payments`: queries that combine the state and the archive.
+//! * `state_cell`: holds both. `recent_hashes`: the state's last hashes.
 
 mod bounds;
 mod disk;
@@ -14,7 +15,9 @@ mod keys;
 mod memory;
 mod payments;
 mod reading;
+pub(crate) mod recent_hashes;
 mod records;
+pub(crate) mod state_cell;
 #[cfg(test)]
 mod tests;
 

@@ -32,7 +32,6 @@ pub use restore::{
     RestoreError, RestorePlan, RestoreSummary, restore_new_cluster, restore_new_cluster_with,
     restore_to_storage,
 };
-pub(crate) use staging::is_unfinished;
 pub use writer::BackupFrames;
 
 // Aliases for the old names of renamed types, so that code written against earlier releases still compiles.

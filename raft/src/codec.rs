@@ -5,39 +5,15 @@
 //! start and on every receipt. Entries carry no leader id: there is one leader per term (textbook Raft,
 //! `leader_id_std`), so the term identifies the leader.
 //!
-//! * `command`: the command in a log entry, which stays encoded until it is applied.
 //! * `entry`: Raft log entries.
 //! * `marks`: votes and log ids.
 //! * `wire`: protobuf messages.
 
-pub(crate) mod command;
 pub(crate) mod entry;
 pub(crate) mod marks;
 pub(crate) mod wire;
 
-pub(crate) use command::LoggedCommand;
-
-/// The reason why bytes cannot be decoded.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CodecError {
-    /// The data is shorter than its format requires.
-    #[error("the data is truncated: it has only {0} bytes")]
-    Truncated(usize),
-    /// The data has changed since it was written.
-    #[error("checksum mismatch: written {written:08x}, found {found:08x}")]
-    Checksum {
-        /// The stored checksum.
-        written: u32,
-        /// The checksum computed from the data.
-        found: u32,
-    },
-    /// The data was written by a later version of this program, or by another program.
-    #[error("unknown format {0}; a later version may have written it")]
-    Format(u16),
-    /// The framing is valid, but the content is not. The string names the invalid part.
-    #[error("malformed {0}")]
-    Malformed(&'static str),
-}
+pub(crate) use crate::codec_error::CodecError;
 
 /// Appends the CRC-32C of `bytes` to it.
 pub(crate) fn seal(bytes: &mut Vec<u8>) {

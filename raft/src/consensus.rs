@@ -3,18 +3,16 @@
 //! Links and APIs propose commands, wait for read barriers, and read the *applied* state of their own replica. They
 //! never see uncommitted entries. This guarantees that a decision is durable before a preimage is revealed.
 
-mod recent_hashes;
+pub use crate::archive::state_cell::StateCell;
+pub use crate::propose_error::ProposeError;
 
-use crate::archive::{Archive, MemoryArchive};
 use crate::beat::Ticker;
-use crate::machine::{Command, LogPosition, Reply, RequestId, State};
+use crate::machine::{Command, LogPosition, Reply, RequestId};
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberView, Refusal, RefusalKind};
 use crate::types::{LogIndex, NodePubkey, ReplicaId};
 use mux_proto::mux::raft::v1::{RelayResponse, relay_request::Call};
-use parking_lot::RwLock;
-pub(crate) use recent_hashes::{RecentHashes, StateHash};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
@@ -144,21 +142,6 @@ pub struct Committed {
     pub reply: Reply,
 }
 
-/// The reason why a proposal has no reply. The variants differ in what the caller should do next.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeError {
-    /// The command is definitely not in the Raft log. Retry later or on another replica.
-    #[error("unavailable: {0}")]
-    Unavailable(String),
-    /// The command may have been committed, or may still be. To find out, propose it again with the same request id (or
-    /// simply again, if it is idempotent).
-    #[error("outcome unknown: {0}")]
-    Unknown(String),
-    /// This replica has stopped.
-    #[error("replica stopped: {0}")]
-    Fatal(String),
-}
-
 /// A replica's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftStatus {
@@ -241,65 +224,6 @@ impl std::fmt::Display for SoftwareVersion {
             "" => f.write_str("muxd older than 0.2.0"),
             version => write!(f, "muxd {version}"),
         }
-    }
-}
-
-/// The applied state behind a lock, with its archive and change notifications.
-#[derive(Debug)]
-pub struct StateCell {
-    state: RwLock<State>,
-    archive: Arc<dyn Archive>,
-    applied: watch::Sender<LogIndex>,
-    hashes: RecentHashes,
-}
-
-impl Default for StateCell {
-    fn default() -> Self {
-        Self::new(State::default(), Arc::new(MemoryArchive::default()))
-    }
-}
-
-impl StateCell {
-    /// Wraps a state, e.g. one recovered from a snapshot, and its matching archive.
-    #[must_use]
-    pub fn new(state: State, archive: Arc<dyn Archive>) -> Self {
-        let (applied, _) = watch::channel(state.applied().index);
-        Self { state: RwLock::new(state), archive, applied, hashes: RecentHashes::default() }
-    }
-
-    /// Reads the applied state. Keep `reader` short, because it blocks the application of entries.
-    pub fn read<T>(&self, reader: impl FnOnce(&State) -> T) -> T {
-        reader(&self.state.read())
-    }
-
-    /// Returns the archive of records that were moved out of the state. To get a consistent view, pass it the
-    /// [`ArchiveTip`](crate::machine::ArchiveTip) (the end of the archive) of the state that you read.
-    #[must_use]
-    pub fn archive(&self) -> &Arc<dyn Archive> {
-        &self.archive
-    }
-
-    /// Returns the state hashes after recent entries, for comparison with other replicas.
-    pub(crate) fn hashes(&self) -> &RecentHashes {
-        &self.hashes
-    }
-
-    /// Subscribes to a notification after each applied batch or installed snapshot. The value is only a hint: read the
-    /// state.
-    #[must_use]
-    pub fn watch(&self) -> watch::Receiver<LogIndex> {
-        self.applied.subscribe()
-    }
-
-    /// Modifies the state and notifies the watchers. Only the owner of the state machine may call this.
-    pub fn write<T>(&self, writer: impl FnOnce(&mut State) -> T) -> T {
-        let (result, index) = {
-            let mut state = self.state.write();
-            let result = writer(&mut state);
-            (result, state.applied().index)
-        };
-        self.applied.send_replace(index);
-        result
     }
 }
 

@@ -21,6 +21,7 @@ pub mod beat;
 pub mod blocking;
 pub mod clock;
 mod codec;
+mod codec_error;
 pub mod consensus;
 mod damage;
 pub mod fault;
@@ -28,14 +29,14 @@ mod latch;
 #[cfg(feature = "faults")]
 pub mod local;
 mod log;
-pub mod machine;
 pub mod members;
-pub mod mutant;
 pub mod network;
+mod propose_error;
 mod raft_types;
 pub mod replica;
 mod snapshot;
 pub mod store;
-pub mod text_file;
 pub mod trace;
-pub mod types;
+
+pub use mux_machine::{machine, mutant, types};
+pub use mux_raft_io::text_file;

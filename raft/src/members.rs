@@ -7,7 +7,7 @@
 mod desired;
 mod rules;
 
-use crate::consensus::ProposeError;
+use crate::propose_error::ProposeError;
 use crate::types::{LogIndex, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,6 @@
 //! sender's certificate, before it does anything else. A replica keeps two connections open to each peer: one for
 //! snapshots and one for everything else. This module sets all deadlines, because openraft sets none.
 //!
-//! * `inbound`: connection limits and idle timeouts. `tls_listener`: accepts TLS connections.
 //! * `net`: the transport abstraction, which a simulation can replace. `tls_net`: its implementation over TCP and TLS.
 //! * `tls`: certificates and name checks.
 //! * `peers`: outbound connections.
@@ -23,7 +22,6 @@ mod archive_source;
 mod guard;
 mod heartbeat_stream;
 mod identity;
-mod inbound;
 mod incoming_snapshot;
 mod net;
 mod participation;
@@ -31,7 +29,6 @@ mod partitions;
 mod peer_client;
 mod peers;
 mod tls;
-mod tls_listener;
 mod tls_net;
 mod transport;
 
@@ -39,15 +36,15 @@ pub(crate) use archive_fetch::ArchiveFetcher;
 pub(crate) use archive_source::ArchiveTransferService;
 pub(crate) use guard::{CallerAuth, PeerAuthorizer};
 pub(crate) use identity::StoreIdRegistry;
-pub use inbound::{
-    ConnectionLimiter, InFlightCallGuard, InFlightCalls, InboundConnection, InboundConnectionInfo,
+pub use mux_raft_io::{
+    ChannelError, ConnectionLimiter, InFlightCallGuard, InFlightCalls, InboundConnection,
+    InboundConnectionInfo, PeerChannel, ServerTls, tls_incoming, tls_incoming_until,
 };
-pub use net::{CallerId, ChannelError, PeerChannel, PeerNetwork, TrafficClass};
+pub use net::{CallerId, PeerNetwork, TrafficClass};
 pub(crate) use participation::{ParticipationGate, ParticipationLevel};
 pub use partitions::Partitions;
 pub(crate) use peers::PeerConnections;
 pub(crate) use tls::{HANDSHAKE_TIMEOUT, TlsMaterial};
-pub use tls_listener::{ServerTls, tls_incoming, tls_incoming_until};
 pub(crate) use tls_net::TlsNet;
 pub(crate) use transport::{LeaderContact, RaftService};
 

@@ -3,9 +3,11 @@
 //! Leader ids follow standard Raft (`leader_id_std`, one leader per term). The state machine detects a new leader by a
 //! new term, which would not work with openraft's default of several leaders per term.
 
-use crate::codec::LoggedCommand;
+mod command;
+
+pub(crate) use command::LoggedCommand;
+
 use crate::machine::{LogPosition, Reply};
-use crate::snapshot::{SnapshotFile, StateMachineAdapter};
 use openraft::BasicNode;
 use openraft::impls::leader_id_std;
 
@@ -19,13 +21,11 @@ openraft::declare_raft_types!(
         LeaderId = leader_id_std::LeaderId<u64, u64>,
 );
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachineAdapter>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
-pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(openraft::vote::leader_id_std::CommittedLeaderId::new(term), index)

@@ -21,6 +21,8 @@ mod config;
 mod core;
 pub(crate) mod directory;
 mod divergence;
+#[cfg(feature = "mutants")]
+mod early_answer;
 mod failure_detector;
 mod gateway;
 mod group_commit;

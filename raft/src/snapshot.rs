@@ -15,10 +15,17 @@ mod directory;
 mod file;
 mod journal;
 mod machine;
+#[cfg(feature = "mutants")]
+mod mutants;
 
 pub(crate) use directory::SnapshotDirectory;
 pub(crate) use file::{SnapshotError, SnapshotFile};
 pub(crate) use machine::StateMachineAdapter;
+
+use crate::raft_types::TypeConfig;
+
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachineAdapter>;
+pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
 #[cfg(test)]
 mod tests;

@@ -23,7 +23,7 @@ mod store;
 
 use crate::frames::Socket;
 use futures::future::BoxFuture;
-use mux_raft::network::{ChannelError, PeerChannel};
+use mux_raft_io::{ChannelError, PeerChannel};
 use muxd_front_node::{EndpointConfig, LndError, LndListener, LndNet};
 use service::Backend;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@
 //! messages that it cannot parse.
 
 use crate::rpc::{Block, Forward, HookCall, hex_bytes};
-use mux_raft::types::NodePubkey;
+use mux_machine::types::NodePubkey;
 use muxd_lightning::onion::FAILURE_PACKET_BYTES;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

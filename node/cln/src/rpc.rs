@@ -1,6 +1,6 @@
 //! The parts of CLN's hooks, notifications and RPC results that the plugin and the backend read.
 
-use mux_raft::types::{BlockHeight, NodePubkey, PaymentHash};
+use mux_machine::types::{BlockHeight, NodePubkey, PaymentHash};
 use muxd_lightning::keys::is_virtual_scid;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;

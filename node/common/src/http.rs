@@ -6,7 +6,7 @@ use axum::middleware::map_response;
 use axum::response::{IntoResponse, Response};
 use axum::serve::Listener;
 use metrics_exporter_prometheus::PrometheusHandle;
-use mux_raft::network::{ConnectionLimiter, InboundConnection};
+use mux_raft_io::{ConnectionLimiter, InboundConnection};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpListener;

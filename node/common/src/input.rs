@@ -8,7 +8,7 @@
 //!   other text that is often copied with a value.
 //! * [`payment_request`] parses BOLT 11, and recognizes formats that are mistaken for it.
 //! * [`encoded`] decodes bytes that were saved as hexadecimal or Base64 text. For text files, see
-//!   [`mux_raft::text_file`].
+//!   [`mux_raft_io::text_file`].
 //! * `mounted` checks the permissions of secret files. `mask` redacts a secret that was given in place of its path.
 //! * [`shown`] escapes untrusted text for output to a terminal.
 

@@ -1,6 +1,6 @@
 //! A server's TLS identity, and the CA of its clients.
 
-use mux_raft::text_file::read_pem;
+use mux_raft_io::text_file::read_pem;
 use std::path::Path;
 
 /// A TLS certificate and its private key.

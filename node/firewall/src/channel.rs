@@ -1,8 +1,8 @@
 //! What the firewall and the route hints need from an entry of LND's channel list.
 
+use mux_machine::machine::CHANNEL_SLOTS_MAX;
+use mux_machine::types::{BlockHeight, NodePubkey};
 use mux_proto::lnrpc;
-use mux_raft::machine::CHANNEL_SLOTS_MAX;
-use mux_raft::types::{BlockHeight, NodePubkey};
 use muxd_lightning::htlc::HtlcId;
 
 /// An open channel.

@@ -4,11 +4,11 @@
 //! overwrite each other. A value is a `FirewallRules` message with only that rule, and protobuf merges the messages.
 
 use crate::rules::{RuleError, Rules, Scope, peer};
+use mux_machine::machine::{FirewallChange, State};
+use mux_machine::types::NodePubkey;
 use mux_proto::mux::v1::{
     FirewallRules, FirewallScope, FirewallSettings, ListedPeer, UpdateFirewallRulesRequest,
 };
-use mux_raft::machine::{FirewallChange, State};
-use mux_raft::types::NodePubkey;
 use prost::Message as _;
 
 /// The first byte of a name. It is followed by the setting's field number, the encoded scope, or the peer.
@@ -93,9 +93,7 @@ fn each_setting(all: FirewallSettings) -> [FirewallSettings; 10] {
 mod tests {
     use super::*;
     use crate::rules::{Limit, Mode};
-    use mux_raft::consensus::Consensus as _;
-    use mux_raft::local::LocalConsensus;
-    use mux_raft::machine::Command;
+    use mux_machine::machine::{Command, Envelope, LogPosition, archive::EmptyArchive};
 
     const PEER: NodePubkey = NodePubkey([2; 33]);
 
@@ -106,12 +104,15 @@ mod tests {
 
     #[test]
     fn an_update_changes_only_the_rules_that_it_names() {
-        let consensus = LocalConsensus::new(1, 1_700_000_000_000);
-        consensus.commit(Command::raise_feature_level(), None);
-        let update = |request| {
-            consensus.commit(Command::ChangeFirewall { changes: changes(&request).unwrap() }, None);
-            Rules::try_from(&consensus.state().read(rules_in)).unwrap()
+        let mut state = State::default();
+        let mut commit = |command: Command| {
+            let at = LogPosition { term: 1, index: state.applied().index + 1 };
+            let entry = Envelope { format: command.level(), time_ms: 1, request_id: None, command };
+            state.apply(at, Some(&entry), &EmptyArchive).unwrap();
+            Rules::try_from(&rules_in(&state)).unwrap()
         };
+        commit(Command::raise_feature_level());
+        let mut update = |request| commit(Command::ChangeFirewall { changes: changes(&request).unwrap() });
         let block = Limit { mode: Mode::Block, ..Limit::default() };
         let mut expected = Rules {
             enforce: true,

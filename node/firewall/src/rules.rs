@@ -1,8 +1,8 @@
 //! The firewall's rules, and their validation.
 
+use mux_machine::types::NodePubkey;
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::firewall_scope::Direction;
-use mux_raft::types::NodePubkey;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::ops::RangeInclusive;

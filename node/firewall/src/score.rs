@@ -1,8 +1,8 @@
 //! The peer score: a weighted mean of five factors, each from 0 to 100. docs/firewall.md explains them.
 
 use crate::Channel;
+use mux_machine::types::BlockHeight;
 use mux_proto::mux::v1::PeerScore;
-use mux_raft::types::BlockHeight;
 use std::time::Duration;
 
 /// The time after which a forward counts half as much.

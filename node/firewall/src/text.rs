@@ -1,8 +1,8 @@
 //! Limits as operators write them, on the command line and in `proxy.toml`.
 
 use crate::rules::{Mode, Scope};
+use mux_machine::types::NodePubkey;
 use mux_proto::mux::v1::FirewallSettings;
-use mux_raft::types::NodePubkey;
 use muxd_common::input::amount::{format_amount, parse_amount};
 use muxd_common::input::count::count;
 use muxd_common::input::identifier::parse_identifier;

@@ -6,12 +6,12 @@ pub mod compat;
 #[cfg(test)]
 mod tests;
 
+use mux_machine::types::Preimage;
 use mux_proto::lnrpc::failure::FailureCode;
 use mux_proto::routerrpc::{
     self, CircuitKey, ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse, ResolveHoldForwardAction,
     htlc_event::Event,
 };
-use mux_raft::types::Preimage;
 use muxd_lightning::htlc::{
     Failure, FrontNodeCode, HtlcAction, HtlcChanges, HtlcEvent, HtlcEventKind, HtlcId, HtlcRequest,
     Resolution,

@@ -18,6 +18,7 @@ use super::error::{LndError, Refusal};
 use super::gate;
 use super::kind::{FRONT_NODE_KIND, NodeKind};
 use super::net::LndNet;
+use mux_machine::types::NodePubkey;
 use mux_proto::chainrpc::{BlockEpoch, chain_notifier_client::ChainNotifierClient};
 use mux_proto::lnrpc::lightning_client::LightningClient;
 use mux_proto::lnrpc::state_client::StateClient;
@@ -33,8 +34,7 @@ use mux_proto::routerrpc::router_client::RouterClient;
 use mux_proto::routerrpc::{
     ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse, HtlcEvent, SubscribeHtlcEventsRequest,
 };
-use mux_raft::network::PeerChannel;
-use mux_raft::types::NodePubkey;
+use mux_raft_io::PeerChannel;
 use muxd_common::input::encoded;
 use parking_lot::RwLock;
 use std::fmt;

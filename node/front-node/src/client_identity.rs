@@ -1,6 +1,6 @@
 //! The certificate that a client presents to a server that asks for one.
 
-use mux_raft::text_file;
+use mux_raft_io::text_file;
 use parking_lot::Mutex;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;

@@ -1,6 +1,6 @@
-use mux_raft::machine::model::FrontNodePolicy;
-use mux_raft::text_file::read_pem;
-use mux_raft::types::NodePubkey;
+use mux_machine::machine::model::FrontNodePolicy;
+use mux_machine::types::NodePubkey;
+use mux_raft_io::text_file::read_pem;
 use std::fmt;
 use std::path::PathBuf;
 

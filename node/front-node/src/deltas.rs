@@ -1,7 +1,7 @@
 //! Margins in blocks for the protective force-close, derived from LND's deadlines for an HTLC.
 
-use mux_raft::machine::model::LND_INTERCEPT_DELTA;
-use mux_raft::types::BlockHeight;
+use mux_machine::machine::model::LND_INTERCEPT_DELTA;
+use mux_machine::types::BlockHeight;
 
 /// How many blocks before an HTLC's expiry LND 0.21 force-closes for its own invoices
 /// (`lncfg.DefaultIncomingBroadcastDelta`). The cluster force-closes earlier, by the configured margin.

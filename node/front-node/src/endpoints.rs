@@ -4,8 +4,8 @@ use super::error::LndError;
 use super::net::{LndListener, LndNet};
 use super::verified_nodes::{VerifiedEndpoint, VerifiedNodes};
 use futures::future::join_all;
+use mux_machine::mutant::{Mutant, planted};
 use mux_proto::lnrpc::GetInfoResponse;
-use mux_raft::mutant::{Mutant, planted};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -179,8 +179,8 @@ pub struct EndpointConnection {
 mod tests {
     use super::*;
     use crate::{EndpointConfig, TlsNet};
-    use mux_raft::machine::model::FrontNodePolicy;
-    use mux_raft::types::NodePubkey;
+    use mux_machine::machine::model::FrontNodePolicy;
+    use mux_machine::types::NodePubkey;
     use std::path::PathBuf;
 
     #[test]

@@ -1,4 +1,4 @@
-use mux_raft::types::NodePubkey;
+use mux_machine::types::NodePubkey;
 use std::path::PathBuf;
 use tonic::{Code, Status};
 

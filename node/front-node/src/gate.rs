@@ -4,8 +4,8 @@
 //! every new stream, and each error says what the operator must change.
 
 use super::error::Refusal;
+use mux_machine::types::NodePubkey;
 use mux_proto::lnrpc::GetInfoResponse;
-use mux_raft::types::NodePubkey;
 use std::str::FromStr;
 
 /// The first 0.20.x release that keeps holding intercepted on-chain HTLCs.

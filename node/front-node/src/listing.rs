@@ -1,8 +1,8 @@
 //! Extracts the pending HTLCs from LND's channel list.
 
 use crate::{ChannelSnapshot, Commitment};
+use mux_machine::types::PaymentHash;
 use mux_proto::lnrpc::Channel;
-use mux_raft::types::PaymentHash;
 
 /// Extracts the pending HTLCs, commitments and active channel ids from a channel list.
 pub fn listing(channels: &[Channel]) -> ChannelSnapshot {

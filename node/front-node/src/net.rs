@@ -1,6 +1,6 @@
 use super::config::EndpointConfig;
 use super::error::LndError;
-use mux_raft::network::PeerChannel;
+use mux_raft_io::PeerChannel;
 use std::fmt;
 use std::io;
 use std::path::Path;

@@ -12,8 +12,8 @@
 //! with thousands of channels.
 
 use crate::DeliveryOrder;
-use mux_raft::machine::CHANNEL_SLOTS_MAX;
-use mux_raft::types::PaymentHash;
+use mux_machine::machine::CHANNEL_SLOTS_MAX;
+use mux_machine::types::PaymentHash;
 use muxd_lightning::htlc::HtlcId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -5,8 +5,8 @@
 
 use crate::adapter::{request_from_lnd, resolution_to_lnd};
 use crate::{LndClient, LndError};
+use mux_machine::types::LogIndex;
 use mux_proto::mux::proxy::v1::{SealedRecord, SitRequest, sit_request, sit_response};
-use mux_raft::types::LogIndex;
 use muxd_lightning::htlc::{HtlcRequest, Resolution};
 use std::convert::Infallible;
 use std::sync::Arc;

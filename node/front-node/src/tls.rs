@@ -9,7 +9,7 @@
 //! its self-signed one. A file that contains a server certificate is used only for pinning: a chain that ends at a
 //! public CA must not admit that CA's other customers.
 
-use mux_raft::text_file;
+use mux_raft_io::text_file;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};

@@ -5,7 +5,7 @@ use super::error::{LndError, Refusal};
 use super::net::{LndListener, LndNet};
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use mux_raft::network::{ChannelError, PeerChannel};
+use mux_raft_io::{ChannelError, PeerChannel};
 use std::error::Error;
 use std::io;
 use std::path::Path;

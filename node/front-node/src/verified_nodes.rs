@@ -4,7 +4,7 @@
 //! address that has the key of the same certificate is the same node, so a restarted replica can accept its payments
 //! without waiting.
 
-use mux_raft::types::NodePubkey;
+use mux_machine::types::NodePubkey;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;

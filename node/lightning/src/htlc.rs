@@ -6,7 +6,7 @@ mod failure;
 
 use bytes::Bytes;
 pub use failure::{Failure, FrontNodeCode};
-use mux_raft::types::{BlockHeight, CircuitKey, Preimage};
+use mux_machine::types::{BlockHeight, CircuitKey, Preimage};
 use std::collections::HashMap;
 use std::sync::Arc;
 

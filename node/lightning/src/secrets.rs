@@ -1,6 +1,6 @@
 //! Payment secrets that carry their invoice's terms, and the preimages that the cluster derives from them.
 //!
-//! A payment secret is a 16-byte IV followed by 16 bytes of encrypted [terms](mux_raft::machine::model::InvoiceTerms).
+//! A payment secret is a 16-byte IV followed by 16 bytes of encrypted [terms](mux_machine::machine::model::InvoiceTerms).
 //! Decrypting it needs only the cluster seed and no state, so every replica can validate an HTLC on its own:
 //!
 //! * **Cluster-derived hash** (stored and stateless invoices): the IV is random, the preimage is an HMAC of the secret,

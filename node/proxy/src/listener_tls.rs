@@ -2,7 +2,7 @@
 
 use super::config::LndConfig;
 use super::service::ListenerKind;
-use mux_raft::network::ServerTls;
+use mux_raft_io::ServerTls;
 use muxd_common::tls::{ApiTls, read_client_ca};
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -17,7 +17,7 @@ use axum::routing::post;
 use http::{HeaderValue, Request, Response};
 use mux_proto::mux::proxy::v1::{SitRequest, SitResponse};
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
-use mux_raft::network::{ChannelError, InboundConnectionInfo};
+use mux_raft_io::{ChannelError, InboundConnectionInfo};
 use muxd_front_node::{ALONE, LndError, LndListener, NO_CLUSTER, OTHERS, PROXY, REFUSED, Refusal};
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicUsize;

@@ -20,7 +20,7 @@ mod tests;
 mod validation;
 
 use failure_guard::HarmfulFailDetector;
-use mux_raft::mutant::{Mutant, planted};
+use mux_machine::mutant::{Mutant, planted};
 use muxd_firewall::Firewall;
 use muxd_front_node::{BackendProperties, ForwardRefusal, NewHtlcTracker, NodeKind, guarded_resume};
 use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, HtlcId, HtlcRequest, Resolution};

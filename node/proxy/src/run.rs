@@ -11,7 +11,7 @@ use super::listener_tls::ListenerTls;
 use super::service::{ListenerKind, Service};
 use axum::middleware::map_response;
 use metrics_exporter_prometheus::PrometheusHandle;
-use mux_raft::network::{ConnectionLimiter, ServerTls, tls_incoming_until};
+use mux_raft_io::{ConnectionLimiter, ServerTls, tls_incoming_until};
 use muxd_cln::backend::ClnNet;
 use muxd_front_node::{EndpointConfig, LndClient, LndError, LocalLnd};
 use rustix::net::sockopt::set_socket_reuseport;

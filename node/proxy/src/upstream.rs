@@ -2,7 +2,7 @@
 
 use mux_proto::lnrpc::ListMacaroonIDsRequest;
 use mux_proto::lnrpc::lightning_client::LightningClient;
-use mux_raft::network::PeerChannel;
+use mux_raft_io::PeerChannel;
 use muxd_front_node::{LndError, LndListener, PROXY, Refusal};
 use std::error::Error as _;
 use std::sync::Arc;

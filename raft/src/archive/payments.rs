@@ -1,6 +1,6 @@
 //! Queries for outgoing payments, which are in memory while they are in flight and in the archive afterwards.
 
-use crate::consensus::StateCell;
+use super::state_cell::StateCell;
 use crate::machine::archive::ArchiveUnreadable;
 use crate::machine::sending::OutgoingPayment;
 use crate::types::PaymentHash;

@@ -1,7 +1,7 @@
 //! Queries that combine the in-memory state and the archive, so that results do not depend on where a record is stored.
 
 use super::InvoiceOrder;
-use crate::consensus::StateCell;
+use super::state_cell::StateCell;
 use crate::machine::State;
 use crate::machine::archive::{ArchiveTip, ArchiveUnreadable, ArchivedInvoice};
 use crate::machine::model::{Event, Htlc, Invoice, InvoiceState};

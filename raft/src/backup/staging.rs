@@ -7,24 +7,14 @@
 //! touched.
 
 use super::restore::{RestoreError, storage};
+use crate::replica::directory::{BUILDING, MOVING};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The name of the subdirectory in which the restored files are built.
-const BUILDING: &str = ".restoring";
-
-/// The name of the staging subdirectory once it is complete and its files are being moved into the data directory.
-const MOVING: &str = ".restored";
-
 /// The directory that `mkfs` creates in a new file system.
 const LOST_FOUND: &str = "lost+found";
-
-/// Returns whether a restore into this data directory was interrupted.
-pub(crate) fn is_unfinished(data_dir: &Path) -> bool {
-    [BUILDING, MOVING].iter().any(|name| data_dir.join(name).exists())
-}
 
 /// A data directory that is being built by a restore.
 pub(super) struct StagingDirectory {
@@ -123,6 +113,7 @@ fn beside(dir: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::directory::is_unfinished;
 
     fn make(staging: &StagingDirectory) {
         fs::create_dir_all(staging.path().join("log")).unwrap();

@@ -1,5 +1,5 @@
-use super::{CodecError, LoggedCommand, open, seal};
-use crate::raft_types::{Entry, LogId, log_id};
+use super::{CodecError, open, seal};
+use crate::raft_types::{Entry, LogId, LoggedCommand, log_id};
 use bytes::Bytes;
 use openraft::{BasicNode, EntryPayload, Membership};
 use serde::{Deserialize, Serialize};

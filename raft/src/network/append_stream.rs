@@ -1,4 +1,3 @@
-use super::net::PeerChannel;
 use super::peers::PeerConnections;
 use crate::codec::wire;
 use crate::raft_types::TypeConfig;
@@ -6,6 +5,7 @@ use crate::types::ReplicaId;
 use futures::{Stream, StreamExt as _};
 use mux_proto::mux::raft::v1 as pb;
 use mux_proto::mux::raft::v1::raft_transport_client::RaftTransportClient;
+use mux_raft_io::PeerChannel;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 use super::identity::StoreIdRegistry;
-use super::inbound::InboundConnectionInfo;
 use super::net::CallerId;
 use super::partitions::Partitions;
 use super::tls::TlsMaterial;
 use crate::types::{ReplicaId, StoreId, differ_in_name_only};
 use mux_proto::mux::raft::v1 as pb;
+use mux_raft_io::InboundConnectionInfo;
 use std::sync::Arc;
 use tonic::transport::server::TlsConnectInfo;
 use tonic::{Request, Status};

@@ -2,12 +2,12 @@
 //! traffic in an idle cluster.
 
 use super::append_stream::AppendStream;
-use super::net::PeerChannel;
 use crate::raft_types::TypeConfig;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use mux_proto::mux::raft::v1 as pb;
 use mux_proto::mux::raft::v1::raft_transport_client::RaftTransportClient;
+use mux_raft_io::PeerChannel;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use std::fmt;

@@ -1,11 +1,12 @@
 use super::MESSAGE_BYTES_MAX;
 use super::append_stream::{AppendStream, STALL};
 use super::heartbeat_stream::HeartbeatStream;
-use super::net::{PeerChannel, TrafficClass};
+use super::net::TrafficClass;
 use super::peers::PeerConnections;
 use crate::blocking::BlockingWork;
 use crate::codec::{CodecError, wire};
-use crate::raft_types::{Snapshot, TypeConfig, Vote};
+use crate::raft_types::{TypeConfig, Vote};
+use crate::snapshot::Snapshot;
 use crate::snapshot::SnapshotFile;
 use crate::types::ReplicaId;
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
 use mux_proto::mux::raft::v1 as pb;
 use mux_proto::mux::raft::v1::raft_transport_client::RaftTransportClient;
+use mux_raft_io::PeerChannel;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{

@@ -1,11 +1,12 @@
 use super::identity::StoreIdRegistry;
-use super::net::{PeerChannel, PeerNetwork, TrafficClass};
+use super::net::{PeerNetwork, TrafficClass};
 use super::partitions::Partitions;
 use super::peer_client::PeerClient;
 use crate::blocking::BlockingRunner;
 use crate::raft_types::TypeConfig;
 use crate::types::ReplicaId;
 use mux_proto::mux::raft::v1 as pb;
+use mux_raft_io::PeerChannel;
 use openraft::{BasicNode, RaftNetworkFactory};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

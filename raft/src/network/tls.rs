@@ -1,7 +1,7 @@
-use super::tls_listener::ServerTls;
-use crate::replica::TlsPaths;
 use crate::text_file::read_pem;
 use crate::types::ReplicaId;
+use mux_raft_io::ServerTls;
+use mux_raft_io::TlsPaths;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -147,7 +147,7 @@ fn check_name(paths: &TlsPaths, der: &[u8], id: ReplicaId) -> Result<(), String>
 
 #[cfg(test)]
 pub(super) mod test_files {
-    use crate::replica::TlsPaths;
+    use mux_raft_io::TlsPaths;
     use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
     use std::path::Path;
 

@@ -1,6 +1,7 @@
-use super::net::{ChannelError, PeerChannel, PeerNetwork, TrafficClass};
+use super::net::{PeerNetwork, TrafficClass};
 use super::tls::TlsMaterial;
 use crate::types::ReplicaId;
+use mux_raft_io::{ChannelError, PeerChannel};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;

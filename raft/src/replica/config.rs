@@ -10,6 +10,7 @@ use crate::machine::command::COMMAND_FORMAT;
 use crate::network::{Partitions, PeerNetwork};
 use crate::store::{OpenEngine, SledEngine};
 use crate::types::ReplicaId;
+pub use mux_raft_io::TlsPaths;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -69,33 +70,6 @@ pub struct BootstrapMarker {
     pub id: [u8; 16],
     /// The expiry time, in milliseconds since the Unix epoch.
     pub valid_until_ms: u64,
-}
-
-/// PEM files for mutual TLS between replicas.
-///
-/// The certificate must be issued by the CA, be valid for both server and client authentication, and have the DNS name
-/// `replica-<id>.<domain>`. Replicas authenticate each other by that name only.
-#[derive(Clone, Debug)]
-pub struct TlsPaths {
-    /// The cluster's CA.
-    pub ca: PathBuf,
-    /// This replica's certificate chain.
-    pub cert: PathBuf,
-    /// This replica's private key.
-    pub key: PathBuf,
-    /// The part of the DNS names after `replica-<id>.`.
-    pub domain: String,
-}
-
-impl TlsPaths {
-    /// The domain that is used unless another is configured.
-    pub const DEFAULT_DOMAIN: &'static str = "mux";
-
-    /// Returns the DNS name that the certificate of replica `id` must have.
-    #[must_use]
-    pub fn name_of(&self, id: ReplicaId) -> String {
-        format!("replica-{id}.{}", self.domain)
-    }
 }
 
 /// Timers and deadlines. An unresponsive leader is replaced after about `election_min`. If no majority confirms its

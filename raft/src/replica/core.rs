@@ -12,7 +12,8 @@ use crate::consensus::{ProposeError, RaftStatus, RelayHandler, StateCell, Takeov
 use crate::latch::FatalErrorLatch;
 use crate::log::LogStore;
 use crate::network::{LeaderContact, ParticipationGate, PeerConnections};
-use crate::raft_types::{Raft, TypeConfig};
+use crate::raft_types::TypeConfig;
+use crate::snapshot::Raft;
 use crate::types::{LogIndex, ReplicaId};
 use openraft::RaftMetrics;
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,7 +81,7 @@ pub(crate) struct ReplicaCore {
     /// after the lock is released, so a join first waits for all earlier entries to be applied.
     pub(crate) joining: tokio::sync::Mutex<()>,
     #[cfg(feature = "mutants")]
-    pub(crate) early_answer: crate::mutant::ReplyPredictor,
+    pub(crate) early_answer: super::early_answer::ReplyPredictor,
     handing_over: AtomicBool,
     /// See [`crate::consensus::Consensus::last_read_index`].
     pub(crate) last_read_index: AtomicU64,

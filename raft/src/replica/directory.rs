@@ -1,6 +1,5 @@
 use super::config::StartError;
 use super::quarantine::set_aside;
-use crate::backup::is_unfinished;
 use crate::damage::CHECK_DISK;
 use crate::types::ReplicaId;
 use std::fs::{self, File, TryLockError};
@@ -9,6 +8,17 @@ use std::path::{Path, PathBuf};
 
 /// The file that holds the id assigned by the cluster, if that differs from the configured id.
 const GIVEN_ID: &str = "replica-id";
+
+/// The name of the subdirectory in which a restore builds its files.
+pub(crate) const BUILDING: &str = ".restoring";
+
+/// The name of the staging subdirectory once it is complete and its files are being moved into the data directory.
+pub(crate) const MOVING: &str = ".restored";
+
+/// Returns whether a restore into this data directory was interrupted.
+pub(crate) fn is_unfinished(data_dir: &Path) -> bool {
+    [BUILDING, MOVING].iter().any(|name| data_dir.join(name).exists())
+}
 
 /// Durably stores the id that the replica in this directory uses from its next start. Blocks.
 pub(crate) fn give_id(path: &Path, id: ReplicaId) -> std::io::Result<()> {

@@ -4,7 +4,7 @@
 //! installed a snapshot since) or if its version is too old for the request. It is queried again in the next round.
 
 use super::core::ReplicaCore;
-use crate::consensus::StateHash;
+use crate::archive::recent_hashes::StateHash;
 use crate::types::{LogIndex, ReplicaId};
 use futures::future::join_all;
 use mux_proto::mux::raft::v1 as pb;

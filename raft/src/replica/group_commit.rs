@@ -6,9 +6,9 @@
 
 use super::core::ReplicaCore;
 use super::propose::ProposalOutcome;
-use crate::codec::LoggedCommand;
 use crate::consensus::Committed;
 use crate::machine::Reply;
+use crate::raft_types::LoggedCommand;
 use crate::raft_types::{TypeConfig, position};
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};

@@ -1,10 +1,10 @@
 use super::core::ReplicaCore;
-use crate::codec::LoggedCommand;
 use crate::consensus::{Committed, ProposeError};
 use crate::machine::command::COMMAND_FORMAT;
 use crate::machine::{Command, Envelope, LogPosition, RequestId};
 use crate::mutant::{Mutant, planted};
 use crate::network::{MESSAGE_BYTES_MAX, PeerChannel, TrafficClass};
+use crate::raft_types::LoggedCommand;
 use crate::trace;
 use crate::trace_step;
 use crate::types::ReplicaId;

@@ -16,7 +16,7 @@ use crate::network::{
     MESSAGE_BYTES_MAX, ParticipationGate, ParticipationLevel, PeerAuthorizer, PeerConnections, PeerNetwork,
     RaftService, StoreIdRegistry, TlsMaterial, TlsNet, tls_incoming,
 };
-use crate::raft_types::Raft;
+use crate::snapshot::Raft;
 use crate::snapshot::{SnapshotDirectory, SnapshotError, StateMachineAdapter};
 use crate::store::{EngineError, StoreOwner};
 use crate::types::ReplicaId;

@@ -8,7 +8,8 @@ use crate::fault;
 use crate::latch::FatalErrorLatch;
 use crate::machine::{ApplyOutcome, ArchiveTip, ArchiveUnreadable, Envelope, FatalApply, State};
 use crate::mutant::{Mutant, planted};
-use crate::raft_types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, position};
+use crate::raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, position};
+use crate::snapshot::Snapshot;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
@@ -30,7 +31,7 @@ pub(crate) struct StateMachineAdapter {
     applied: Option<LogId>,
     membership: StoredMembership,
     #[cfg(feature = "mutants")]
-    mutants: crate::mutant::ApplyMutantState,
+    mutants: super::mutants::ApplyMutantState,
 }
 
 /// A frozen copy of the state, from which a snapshot is built while new entries are applied.
@@ -72,7 +73,7 @@ impl StateMachineAdapter {
 
     #[cfg(feature = "mutants")]
     pub(crate) fn with_mutants(self, clock: Arc<dyn crate::clock::Clock>) -> Self {
-        Self { mutants: crate::mutant::ApplyMutantState::new(clock), ..self }
+        Self { mutants: super::mutants::ApplyMutantState::new(clock), ..self }
     }
 
     /// Decodes an entry. A command that this version does not know stops the replica, because skipping it would make

@@ -1,9 +1,9 @@
 //! Decodes stored entries and marks, for a simulation that inspects the disks of its replicas.
 
 use super::{EngineError, Mark, Record};
-use crate::codec::{CodecError, LoggedCommand, entry, marks};
+use crate::codec::{CodecError, entry, marks};
 use crate::machine::{Envelope, LogPosition};
-use crate::raft_types::{Entry, log_id, position};
+use crate::raft_types::{Entry, LoggedCommand, log_id, position};
 use crate::types::{LogIndex, ReplicaId};
 use bytes::Bytes;
 use openraft::EntryPayload;

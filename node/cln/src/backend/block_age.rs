@@ -5,7 +5,7 @@
 
 use super::session::Session;
 use crate::protocol::{BLOCK_METHOD, NOT_PERMITTED};
-use mux_raft::types::BlockHeight;
+use mux_machine::types::BlockHeight;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::convert::Infallible;

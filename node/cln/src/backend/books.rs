@@ -2,8 +2,8 @@
 
 use super::ledger::{Credit, Cursors, Outcome};
 use super::session::Session;
+use mux_machine::types::PaymentHash;
 use mux_proto::routerrpc::{FinalHtlcEvent, htlc_event::Event};
-use mux_raft::types::PaymentHash;
 use muxd_lightning::htlc::HtlcId;
 use serde::Deserialize;
 use serde_json::json;

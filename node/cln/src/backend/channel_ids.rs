@@ -4,7 +4,7 @@
 //! id is the scid under which the backend first saw the channel, or an alias if it had none.
 
 use crate::rpc::{HookHtlc, PeerChannel, PeerChannels, Scid};
-use mux_raft::types::NodePubkey;
+use mux_machine::types::NodePubkey;
 use muxd_lightning::keys::SCID_BLOCK_MAX;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

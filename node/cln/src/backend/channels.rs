@@ -2,11 +2,11 @@
 
 use super::session::Session;
 use crate::rpc::{ListedHtlc, PeerChannel};
+use mux_machine::types::{NodePubkey, PaymentHash};
 use mux_proto::lndapi::lnrpc::ListChannelsRequest;
 use mux_proto::lnrpc::{
     Channel, ChannelCloseSummary, ChannelConstraints, ClosedChannelsResponse, Htlc, ListChannelsResponse,
 };
-use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_lightning::htlc::HtlcId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;

@@ -3,10 +3,10 @@
 use super::channels::satoshis;
 use super::session::Session;
 use crate::rpc::{ChannelUpdate, Scid};
+use mux_machine::types::NodePubkey;
 use mux_proto::lnrpc::{
     ChanInfoRequest, ChannelEdge, LightningNode, NodeInfo, NodeInfoRequest, RoutingPolicy,
 };
-use mux_raft::types::NodePubkey;
 use serde::Deserialize;
 use serde_json::json;
 use tonic::Status;

@@ -9,7 +9,7 @@
 //!   first for those that the proxy settled, and for a refused one only on chain.
 
 use crate::rpc::{ListedHtlc, PeerChannel};
-use mux_raft::types::PaymentHash;
+use mux_machine::types::PaymentHash;
 use muxd_lightning::htlc::HtlcId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

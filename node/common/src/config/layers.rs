@@ -5,7 +5,7 @@ use super::toml_format::Toml;
 use figment::providers::{Env, Format as _, Serialized};
 use figment::value::Dict;
 use figment::{Figment, Profile, Provider as _};
-use mux_raft::text_file;
+use mux_raft_io::text_file;
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

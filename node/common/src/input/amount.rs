@@ -2,7 +2,7 @@
 
 use super::normalize::plain;
 use super::number::{DecimalNumber, SeparatorMeaning, SeparatorRules};
-use mux_raft::types::Msat;
+use mux_machine::types::Msat;
 
 const MSAT_PER_SAT: u64 = 1_000;
 const MSAT_PER_BTC: u64 = 100_000_000_000;

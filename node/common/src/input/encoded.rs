@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::alphabet::{Alphabet, STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use mux_raft::text_file;
+use mux_raft_io::text_file;
 use std::borrow::Cow;
 use zeroize::Zeroizing;
 

@@ -2,7 +2,7 @@
 
 use super::encoded::decode;
 use super::normalize::plain;
-use mux_raft::types::ParseHexError;
+use mux_machine::types::ParseHexError;
 use serde::de::{Deserialize as _, Deserializer, Error as _};
 use std::str::FromStr;
 
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
     use base64::Engine as _;
     use base64::prelude::BASE64_STANDARD;
-    use mux_raft::types::{NodePubkey, PaymentHash};
+    use mux_machine::types::{NodePubkey, PaymentHash};
 
     #[test]
     fn identifiers_are_taken_as_they_are_copied() {

@@ -13,8 +13,9 @@ const NEVER_BELOW_INFO: [&str; 4] = ["h2=info", "hyper=info", "hyper_util=info",
 const OWN: [&str; 2] = ["muxd", "mux_raft"];
 
 /// The other crate names that are recognized in a filter, rather than treated as typos.
-const OTHERS: [&str; 19] = [
+const OTHERS: &[&str] = &[
     AUDIT,
+    "mux_raft_io",
     "muxd_cli",
     "muxd_common",
     "muxd_front_node",
@@ -106,7 +107,7 @@ impl<'a> ParsedFilter<'a> {
         let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
         let is_module = |part: &str| {
             let root = target(part).split("::").next().unwrap_or_default();
-            OWN.iter().chain(&OTHERS).any(|module| module.starts_with(root))
+            OWN.iter().chain(OTHERS).any(|module| module.starts_with(root))
         };
         let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
         let (known, unknown): (Vec<&str>, Vec<&str>) =

@@ -1,8 +1,10 @@
-//! Maps the module paths of version 0.6.0 to the current ones, so that existing log filters keep working.
+//! Maps the module paths of earlier versions to the current ones, so that existing log filters keep working.
 
 /// The former and the current path of each renamed module that writes log lines.
 const MOVED: &[(&str, &str)] = &[
-    ("mux_raft::network::guests", "mux_raft::network::inbound"),
+    ("mux_raft::network::guests", "mux_raft_io::inbound"),
+    ("mux_raft::network::inbound", "mux_raft_io::inbound"),
+    ("mux_raft::network::tls_listener", "mux_raft_io::tls_listener"),
     ("mux_raft::replica::admission::founding", "mux_raft::replica::admission::new_cluster"),
     ("mux_raft::replica::awaited", "mux_raft::replica::stream_takeover"),
     ("mux_raft::replica::leadership::duties", "mux_raft::replica::leadership::periodic"),
@@ -32,7 +34,7 @@ const MOVED: &[(&str, &str)] = &[
     ("muxd::webhook::courier", "muxd_replica::webhook::dispatcher"),
 ];
 
-/// Translates a log target from version 0.6.0 into the equivalent current targets. Targets match by prefix.
+/// Translates a log target of an earlier version into the equivalent current targets. Targets match by prefix.
 pub(super) fn current_targets(target: &str) -> Vec<String> {
     let containing = MOVED.iter().filter_map(|(old, new)| Some((target.strip_prefix(old)?, new)));
     let closest = containing.min_by_key(|(rest, _)| rest.len()).map(|(rest, new)| format!("{new}{rest}"));

@@ -2,7 +2,7 @@
 
 use super::Firewall;
 use crate::score::score;
-use mux_raft::types::NodePubkey;
+use mux_machine::types::NodePubkey;
 use std::time::Duration;
 
 /// The reason why a channel is refused. The peer receives the message, so it does not reveal lists or scores.

@@ -4,10 +4,10 @@ use super::{Firewall, HtlcState, TrackedHtlc};
 use crate::Channel;
 use crate::counts::RecentCounts;
 use crate::score::{ForwardRecord, score};
+use mux_machine::types::NodePubkey;
 use mux_proto::mux::v1::{
     ChannelSlots, FirewallPeer, FirewallStatus, HtlcTraffic, ListChannelSlotsResponse, RuleCounts, SlotHolder,
 };
-use mux_raft::types::NodePubkey;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;

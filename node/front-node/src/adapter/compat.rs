@@ -2,9 +2,9 @@
 //! Links use [`HtlcScreener`] instead.
 
 use super::{request_from_lnd, request_to_lnd};
+use mux_machine::machine::model::FailReason;
+use mux_machine::types::{PaymentHash, PaymentSecret, Preimage};
 use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
-use mux_raft::machine::model::FailReason;
-use mux_raft::types::{PaymentHash, PaymentSecret, Preimage};
 use muxd_lightning::htlc::{Failure, HtlcRequest};
 use muxd_lightning::screen::{ClusterScreener, HtlcScreener, ScreenContext, Screened};
 use std::sync::Arc;

@@ -3,9 +3,9 @@
 use super::permissions::is_permitted;
 use super::{ANSWER_BYTES_MAX, LndClient, LndError, Macaroon};
 use bytes::Bytes;
+use mux_machine::types::BlockHeight;
 use mux_proto::chainrpc::{GetBlockHashRequest, GetBlockRequest, chain_kit_client::ChainKitClient};
-use mux_raft::network::PeerChannel;
-use mux_raft::types::BlockHeight;
+use mux_raft_io::PeerChannel;
 use std::time::Duration;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Response, Status};

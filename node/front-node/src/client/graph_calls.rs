@@ -2,9 +2,9 @@
 
 use super::{ANSWER_BYTES_MAX, LndClient, LndError, Macaroon};
 use http::uri::PathAndQuery;
+use mux_machine::types::NodePubkey;
 use mux_proto::lnrpc::{ChanInfoRequest, ChannelEdge, NodeInfo, NodeInfoRequest};
-use mux_raft::network::PeerChannel;
-use mux_raft::types::NodePubkey;
+use mux_raft_io::PeerChannel;
 use tonic::client::Grpc;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};

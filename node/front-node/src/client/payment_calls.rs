@@ -2,13 +2,13 @@
 
 use super::{ANSWER_BYTES_MAX, LndClient};
 use futures::stream;
+use mux_machine::types::PaymentHash;
 use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, ListPaymentsResponse, Payment};
 use mux_proto::lndapi::routerrpc::router_client::RouterClient;
 use mux_proto::lndapi::routerrpc::{
     RouteFeeRequest, RouteFeeResponse, SendPaymentRequest, TrackPaymentRequest,
 };
-use mux_raft::network::PeerChannel;
-use mux_raft::types::PaymentHash;
+use mux_raft_io::PeerChannel;
 use muxd_common::macaroon::Macaroon;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -147,7 +147,7 @@ pub fn is_refusal(status: &Status) -> bool {
 mod tests {
     use super::*;
     use http_body_util::BodyExt as _;
-    use mux_raft::network::ChannelError;
+    use mux_raft_io::ChannelError;
     use tonic::body::Body;
 
     /// Sends over a connection that fails, before or after it has read the request.

@@ -6,9 +6,9 @@ use lightning_invoice::{
     Bolt11Invoice, Bolt11InvoiceDescription, CreationError, Description, InvoiceBuilder,
     PaymentSecret as WireSecret, RouteHint, RouteHintHop, RoutingFees, Sha256,
 };
-use mux_raft::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms};
-use mux_raft::machine::recovery::RestoreMark;
-use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};
+use mux_machine::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms};
+use mux_machine::machine::recovery::RestoreMark;
+use mux_machine::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};
 use rand::CryptoRng;
 use secp256k1::{PublicKey, SECP256K1};
 use std::collections::{BTreeMap, BTreeSet};

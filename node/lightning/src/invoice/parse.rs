@@ -4,8 +4,8 @@ use bitcoin::hashes::Hash as _;
 use lightning_invoice::{
     Bolt11Invoice, Bolt11InvoiceDescriptionRef, ParseOrSemanticError, SignedRawBolt11Invoice,
 };
-use mux_raft::machine::model::InvoiceTerms;
-use mux_raft::types::{PaymentHash, PaymentSecret};
+use mux_machine::machine::model::InvoiceTerms;
+use mux_machine::types::{PaymentHash, PaymentSecret};
 
 /// A decoded invoice that this cluster issued.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,8 +5,8 @@
 //! cluster.
 
 use super::{Hint, InvoiceSpec, MIN_FINAL_CLTV_RANGE, PAYABLE_BLOCKS_MAX};
-use mux_raft::machine::model::{ACCEPT_SLACK_BLOCKS, LND_INTERCEPT_DELTA, MIN_FINAL_SLACK_BLOCKS};
-use mux_raft::types::Msat;
+use mux_machine::machine::model::{ACCEPT_SLACK_BLOCKS, LND_INTERCEPT_DELTA, MIN_FINAL_SLACK_BLOCKS};
+use mux_machine::types::Msat;
 use muxd_common::input::amount::format_amount;
 
 /// Shortest expiry without a warning, in seconds. The payer needs time to read the invoice, confirm it and find a
@@ -122,8 +122,8 @@ pub fn make_payable(spec: &mut InvoiceSpec, margin_blocks: u32) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::invoice::{InvoiceDescription, InvoiceHash};
-    use mux_raft::machine::model::FrontNodePolicy;
-    use mux_raft::types::NodePubkey;
+    use mux_machine::machine::model::FrontNodePolicy;
+    use mux_machine::types::NodePubkey;
 
     fn spec(amount_msat: u64, expiry_s: u64, min_final_cltv: u16, deltas: &[u16]) -> InvoiceSpec {
         let hint = |(number, cltv_delta): (u8, &u16)| Hint {

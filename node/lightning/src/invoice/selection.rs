@@ -5,7 +5,7 @@
 //! node that carries most of the amount alone, then to a new implementation, a new zone, a new peer, and the higher
 //! peer score. Nodes that are equal in all of these take turns.
 
-use mux_raft::types::{Msat, NodePubkey};
+use mux_machine::types::{Msat, NodePubkey};
 use std::cmp::Reverse;
 
 /// Scores are compared in steps of this size, so that a small difference does not stop the rotation.

@@ -2,7 +2,7 @@ use super::{ClusterSeed, JournalKey, Network, scid};
 use crate::secrets::SecretCodec;
 use hkdf::Hkdf;
 use hmac::{Hmac, Mac as _};
-use mux_raft::types::NodePubkey;
+use mux_machine::types::NodePubkey;
 use secp256k1::{Keypair, PublicKey, SECP256K1, SecretKey};
 use sha2::{Digest as _, Sha256};
 use std::fmt;

@@ -4,9 +4,9 @@
 //! derived from the version, the salt, the front node and the record's time.
 
 use super::hmac;
+use mux_machine::machine::receipt::JournalRecord;
+use mux_machine::types::NodePubkey;
 use mux_proto::mux::proxy::v1::SealedRecord;
-use mux_raft::machine::receipt::JournalRecord;
-use mux_raft::types::NodePubkey;
 use rand::CryptoRng;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use zeroize::Zeroizing;
@@ -63,7 +63,7 @@ impl JournalKey {
 mod tests {
     use super::*;
     use crate::keys::{ClusterKeys, ClusterSeed};
-    use mux_raft::machine::State;
+    use mux_machine::machine::State;
 
     const NODE: NodePubkey = NodePubkey([2; 33]);
 

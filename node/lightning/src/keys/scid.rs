@@ -5,7 +5,7 @@
 //! LND's alias range (16,000,000 and up).
 
 use super::cluster::hmac;
-use mux_raft::types::NodePubkey;
+use mux_machine::types::NodePubkey;
 use sha2::Digest as _;
 
 /// Lowest block height of a virtual scid.

@@ -1,5 +1,5 @@
 use hkdf::Hkdf;
-use mux_raft::text_file;
+use mux_raft_io::text_file;
 use muxd_common::input::mounted::{NO_FILE_REMEDY, closing, is_open_to_all};
 use muxd_common::input::{encoded, mask};
 use rand::CryptoRng;

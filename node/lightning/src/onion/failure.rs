@@ -1,5 +1,5 @@
 use super::tlv::write_bigsize;
-use mux_raft::types::{BlockHeight, Msat};
+use mux_machine::types::{BlockHeight, Msat};
 
 const PERM: u16 = 0x4000;
 const NODE: u16 = 0x2000;

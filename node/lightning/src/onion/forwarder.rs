@@ -5,7 +5,7 @@ use super::failure_key::FailureKey;
 use super::packet::{ONION_PACKET_BYTES, OnionLayer, PeelError};
 use super::payload::{PayloadError, PayloadFault, block_height};
 use super::tlv::TlvReader;
-use mux_raft::types::{BlockHeight, Msat, PaymentHash};
+use mux_machine::types::{BlockHeight, Msat, PaymentHash};
 use secp256k1::SecretKey;
 
 /// The result of decrypting one onion layer.

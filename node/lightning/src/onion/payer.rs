@@ -5,7 +5,7 @@ use super::cipher::{self, KeyType};
 use super::failure_key::FailureKey;
 use super::packet::{HMAC_BYTES, HOP_PAYLOADS_BYTES, ONION_PACKET_BYTES, assemble};
 use super::tlv::{truncated_bytes, write_bigsize, write_record};
-use mux_raft::types::{BlockHeight, Msat, PaymentHash, PaymentSecret};
+use mux_machine::types::{BlockHeight, Msat, PaymentHash, PaymentSecret};
 use secp256k1::{PublicKey, SECP256K1, Scalar, SecretKey};
 use zeroize::Zeroizing;
 

@@ -1,7 +1,7 @@
 //! The onion payload for the final hop.
 
 use super::tlv::{TlvReader, TlvRecord, truncated};
-use mux_raft::types::{BlockHeight, Msat, PaymentSecret};
+use mux_machine::types::{BlockHeight, Msat, PaymentSecret};
 
 const AMT_TO_FORWARD: u64 = 2;
 const OUTGOING_CLTV: u64 = 4;

@@ -1,7 +1,7 @@
 use super::failure_key::FailureKey;
 use super::packet::{OnionLayer, PeelError};
 use super::payload::{FinalPayload, PayloadError};
-use mux_raft::types::PaymentHash;
+use mux_machine::types::PaymentHash;
 use secp256k1::SecretKey;
 
 /// A decrypted onion that is addressed to the virtual node.

@@ -2,10 +2,10 @@ use super::htlc::InterceptedHtlc;
 use crate::htlc::{Failure, FrontNodeCode};
 use crate::keys::ClusterKeys;
 use crate::onion::{FailureKey, FailureMessage, FinalPayload, PeelError, peel};
-use mux_raft::machine::command::HtlcOffer;
-use mux_raft::machine::model::FrontNodePolicy;
-use mux_raft::machine::parts::CustomRecords;
-use mux_raft::types::{BlockHeight, Msat};
+use mux_machine::machine::command::HtlcOffer;
+use mux_machine::machine::model::FrontNodePolicy;
+use mux_machine::machine::parts::CustomRecords;
+use mux_machine::types::{BlockHeight, Msat};
 
 /// The result of the stateless validation of an HTLC.
 #[derive(Debug)]

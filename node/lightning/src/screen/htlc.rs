@@ -1,5 +1,5 @@
 use crate::htlc::HtlcRequest;
-use mux_raft::types::{BlockHeight, Msat, PaymentHash};
+use mux_machine::types::{BlockHeight, Msat, PaymentHash};
 
 /// The `update_add_htlc` record that marks a no-op HTLC, whatever its value. On a Taproot Assets channel, settling such an HTLC
 /// credits the sender (`evaluateNoOpHtlc` in LND's lnwallet/channel.go). It has no use on other channels.

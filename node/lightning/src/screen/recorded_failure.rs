@@ -2,9 +2,9 @@ use super::InterceptedHtlc;
 use crate::htlc::Failure;
 use crate::keys::ClusterKeys;
 use crate::onion::{FailureKey, FailureMessage, peel};
-use mux_raft::machine::model::FailReason;
-use mux_raft::mutant::{Mutant, planted};
-use mux_raft::types::Msat;
+use mux_machine::machine::model::FailReason;
+use mux_machine::mutant::{Mutant, planted};
+use mux_machine::types::Msat;
 
 /// Builds the failure for a reason that is recorded in the Raft log. The result depends only on the reason and the
 /// HTLC, so it is the same on every replica and for every replay. `outgoing_amount_msat` is the HTLC's amount as the

@@ -3,9 +3,9 @@ use super::htlc::InterceptedHtlc;
 use super::recorded_failure::answer_recorded;
 use crate::htlc::{Failure, FrontNodeCode, HtlcRequest};
 use crate::keys::{ClusterKeys, JournalKey, is_virtual_scid};
-use mux_raft::machine::model::{FailReason, FrontNodePolicy};
-use mux_raft::machine::parts::CustomRecords;
-use mux_raft::types::{BlockHeight, PaymentHash, PaymentSecret, Preimage};
+use mux_machine::machine::model::{FailReason, FrontNodePolicy};
+use mux_machine::machine::parts::CustomRecords;
+use mux_machine::types::{BlockHeight, PaymentHash, PaymentSecret, Preimage};
 use std::sync::Arc;
 
 /// The operations on intercepted HTLCs that need the cluster's keys. Link tests replace the implementation to avoid

@@ -1,8 +1,8 @@
 use super::terms::{TermsError, pack, unpack};
 use crate::keys::hmac;
-use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
-use mux_raft::machine::recovery::RestoreMark;
-use mux_raft::types::{PaymentHash, PaymentSecret, Preimage};
+use mux_machine::machine::model::{InvoiceKind, InvoiceTerms};
+use mux_machine::machine::recovery::RestoreMark;
+use mux_machine::types::{PaymentHash, PaymentSecret, Preimage};
 use rand::CryptoRng;
 use std::fmt;
 use subtle::{Choice, ConstantTimeEq as _};
@@ -237,7 +237,7 @@ fn mac(key: &CodecKey, parts: &[&[u8]]) -> CodecKey {
 mod tests {
     use super::super::KEY_EPOCH;
     use super::*;
-    use mux_raft::types::Msat;
+    use mux_machine::types::Msat;
 
     #[test]
     fn a_callers_preimage_is_kept_sealed_and_opened_again() {

@@ -1,7 +1,7 @@
 //! The 16-byte encoding of invoice terms.
 
-use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
-use mux_raft::types::Msat;
+use mux_machine::machine::model::{InvoiceKind, InvoiceTerms};
+use mux_machine::types::Msat;
 use zeroize::Zeroizing;
 
 /// Maximum amount that a payment secret can encode, in msat (61 bits).

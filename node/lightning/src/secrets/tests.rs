@@ -1,7 +1,7 @@
 use super::*;
 use crate::keys::{ClusterKeys, ClusterSeed};
-use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
-use mux_raft::types::{Msat, PaymentHash, PaymentSecret, Preimage};
+use mux_machine::machine::model::{InvoiceKind, InvoiceTerms};
+use mux_machine::types::{Msat, PaymentHash, PaymentSecret, Preimage};
 use proptest::prelude::*;
 use std::collections::HashSet;
 

@@ -3,8 +3,8 @@
 use super::{Component, Shared};
 use crate::slot::PERMISSION_RETRY;
 use metrics::counter;
+use mux_machine::types::NodePubkey;
 use mux_proto::lnrpc::{ChannelAcceptRequest, ChannelAcceptResponse};
-use mux_raft::types::NodePubkey;
 use muxd_front_node::{LndClient, LndError, Refusal};
 use std::time::Duration;
 use tokio::sync::mpsc;

@@ -1,6 +1,6 @@
 //! The aliases of peers, looked up in LND's graph when an operator lists the peers.
 
-use mux_raft::types::NodePubkey;
+use mux_machine::types::NodePubkey;
 use muxd_front_node::{LndClient, LndError};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

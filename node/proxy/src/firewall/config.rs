@@ -1,7 +1,7 @@
 //! The firewall's sections of `proxy.toml`: `[firewall]` and `[[firewall_limits]]`.
 
+use mux_machine::types::NodePubkey;
 use mux_proto::mux::v1::{FirewallRules, FirewallSettings, ListedPeer};
-use mux_raft::types::NodePubkey;
 use muxd_common::config::{ConfigReader, Dict, Problem};
 use muxd_common::input::address::listener;
 use muxd_common::input::amount::parse_amount;

@@ -1,7 +1,7 @@
 //! Selects the active replica, which receives the cluster's HTLCs.
 
 use super::{ClientId, ClientRole, HtlcId, HtlcRouter, HtlcStage, RouterOutput};
-use mux_raft::mutant::{Mutant, planted};
+use mux_machine::mutant::{Mutant, planted};
 use std::cmp::Reverse;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Applies the firewall to new forwards, after the interceptors: an HTLC that one of them settles is not a forward.
 
 use super::{HtlcId, HtlcRouter, HtlcStage};
-use mux_raft::types::NodePubkey;
+use mux_machine::types::NodePubkey;
 use muxd_firewall::{Decision, Firewall, ForwardRequest, Release};
 use muxd_front_node::ForwardRefusal;
 use muxd_lightning::htlc::{HtlcAction, HtlcChanges, Resolution};

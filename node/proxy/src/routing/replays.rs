@@ -10,7 +10,7 @@ use super::{
     FAIL_BACK_AFTER, HeldHtlc, HtlcId, HtlcRouter, HtlcStage, InterceptorChainProgress, UNVERIFIED_TIMEOUT,
     auto_fail_height,
 };
-use mux_raft::mutant::{Mutant, planted};
+use mux_machine::mutant::{Mutant, planted};
 use muxd_firewall::Channel;
 use muxd_front_node::{ChannelSnapshot, Commitment, ReplayScope};
 use std::collections::BTreeSet;

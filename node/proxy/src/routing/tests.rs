@@ -2,7 +2,7 @@ mod counterparties;
 mod firewall;
 
 use super::*;
-use mux_raft::types::{PaymentHash, Preimage};
+use mux_machine::types::{PaymentHash, Preimage};
 use muxd_front_node::{ChannelSnapshot, Commitment};
 use sha2::{Digest as _, Sha256};
 

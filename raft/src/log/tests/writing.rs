@@ -1,6 +1,6 @@
 use super::fake_engine::{EngineCall, FailureMode, FakeEngine, append, append_entries};
-use crate::codec::{LoggedCommand, marks};
-use crate::raft_types::{Entry, log_id, vote};
+use crate::codec::marks;
+use crate::raft_types::{Entry, LoggedCommand, log_id, vote};
 use crate::store::{Change, Mark};
 use openraft::EntryPayload;
 use openraft::RaftLogReader as _;

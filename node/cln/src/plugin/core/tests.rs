@@ -152,7 +152,7 @@ fn a_proxy_can_neither_spend_nor_touch_other_plugins_data() {
 
 #[test]
 fn only_a_proxy_that_asks_gets_the_peer_of_a_connection() {
-    let (mut plugin, peer) = (Plugin::default(), mux_raft::types::NodePubkey([2; 33]));
+    let (mut plugin, peer) = (Plugin::default(), mux_machine::types::NodePubkey([2; 33]));
     for (request, expected) in
         [(ToPlugin::NamePeers, Event::PeerChanged(peer)), (ToPlugin::Ping, Event::ChannelsChanged)]
     {

@@ -56,7 +56,8 @@ pub struct RecordOrigin {
 
 impl RecordOrigin {
     /// Returns whether a backup lacks this point. It lacks all of a later generation, even one whose clock was behind.
-    pub(crate) fn follows(self, backup: Self) -> bool {
+    #[doc(hidden)]
+    pub fn follows(self, backup: Self) -> bool {
         self > backup || self.generation > backup.generation
     }
 }
@@ -114,12 +115,8 @@ impl State {
     }
 
     /// Returns the receipt of an invoice that was read at `origin`, with those of its events that are still in memory.
-    pub(crate) fn receipt_of(
-        &self,
-        origin: RecordOrigin,
-        found: ArchivedInvoice,
-        parts: Vec<Part>,
-    ) -> Receipt {
+    #[doc(hidden)]
+    pub fn receipt_of(&self, origin: RecordOrigin, found: ArchivedInvoice, parts: Vec<Part>) -> Receipt {
         let ArchivedInvoice { invoice, htlcs } = found;
         let accepted_at_ms = invoice.set.as_ref().map_or(0, |set| set.accepted_at_ms);
         let times = [invoice.created_at_ms, accepted_at_ms, invoice.decided_at_ms, invoice.finalized_at_ms];

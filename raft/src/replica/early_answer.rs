@@ -1,6 +1,6 @@
-use super::{Mutant, planted};
 use crate::consensus::{Committed, StateCell};
 use crate::machine::{Envelope, LogPosition, Reply, State};
+use crate::mutant::{Mutant, planted};
 use crate::types::LogIndex;
 use parking_lot::Mutex;
 

@@ -4,18 +4,7 @@
 //! read on first use, is active. Without the feature, [`planted`] is a constant `false` and the compiler removes the
 //! mutants. Only the `mutants` program in `chaos` enables the feature; production builds never do.
 //!
-//! The code at each mutation site contains only the wrong behaviour. Extra state that some mutants need is kept in this
-//! module.
-
-#[cfg(feature = "mutants")]
-mod apply;
-#[cfg(feature = "mutants")]
-mod early_answer;
-
-#[cfg(feature = "mutants")]
-pub(crate) use apply::ApplyMutantState;
-#[cfg(feature = "mutants")]
-pub(crate) use early_answer::ReplyPredictor;
+//! The code at each mutation site contains only the wrong behaviour.
 
 /// The environment variable that selects the active mutant.
 pub const VARIABLE: &str = "MUX_MUTANT";

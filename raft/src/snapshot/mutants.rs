@@ -1,6 +1,6 @@
-use super::{Mutant, planted};
 use crate::clock::Clock;
 use crate::machine::{Envelope, State};
+use crate::mutant::{Mutant, planted};
 use std::sync::Arc;
 
 /// Extra state that the state machine mutants need.

@@ -1,4 +1,4 @@
-//! Puts the invoices and events from the journals into a backup's state. [`crate::backup::RecoveredBooks`] calls these
+//! Puts the invoices and events from the journals into a backup's state. `mux_raft::backup::RecoveredBooks` calls these
 //! steps in their order here, before the state belongs to a cluster.
 
 use super::{Generation, RestoreGap, RestoreMark};
@@ -16,16 +16,19 @@ use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 
 /// An `add_index`, a `decision_index` and a `settle_index`.
-pub(crate) type InvoiceNumbers = [u64; 3];
+#[doc(hidden)]
+pub type InvoiceNumbers = [u64; 3];
 
 impl State {
-    pub(crate) fn last_numbers(&self) -> InvoiceNumbers {
+    #[doc(hidden)]
+    pub fn last_numbers(&self) -> InvoiceNumbers {
         [self.core.last_add_index, self.core.last_decision_index, self.core.last_settle_index]
     }
 
     /// Replaces the backup's version of an unfinished invoice, if any, with that of a later receipt. Returns the records
     /// to append to the archive.
-    pub(crate) fn install_receipt(&mut self, receipt: Receipt, former: Option<Invoice>) -> Vec<NewRecord> {
+    #[doc(hidden)]
+    pub fn install_receipt(&mut self, receipt: Receipt, former: Option<Invoice>) -> Vec<NewRecord> {
         let Receipt { mut invoice, mut htlcs, mut parts, settle_mode, .. } = receipt;
         let (hash, mut step) = (invoice.hash, ApplyEffects::default());
         if invoice.state == InvoiceState::Open {
@@ -85,7 +88,8 @@ impl State {
     }
 
     /// Appends an event whose sequence number is the highest so far. Returns the records to append to the archive.
-    pub(crate) fn install_event(&mut self, event: Event) -> Vec<NewRecord> {
+    #[doc(hidden)]
+    pub fn install_event(&mut self, event: Event) -> Vec<NewRecord> {
         let mut step = ApplyEffects::default();
         self.core.last_event = event.sequence;
         self.core.events.push_back(event);
@@ -94,7 +98,8 @@ impl State {
     }
 
     /// Turns the state into that of a new cluster, whose invoices continue after `numbers`, and its events after `base`.
-    pub(crate) fn begin_generation(
+    #[doc(hidden)]
+    pub fn begin_generation(
         &mut self,
         (base, mark): (u64, RestoreMark),
         numbers: InvoiceNumbers,
@@ -120,7 +125,8 @@ impl State {
     }
 
     /// Records the gaps, in addition to the unaccepted ones of an earlier restore, and the front nodes to check.
-    pub(crate) fn set_gaps(&mut self, gaps: Vec<RestoreGap>, cursors: BTreeMap<NodePubkey, Vec<Vec<u8>>>) {
+    #[doc(hidden)]
+    pub fn set_gaps(&mut self, gaps: Vec<RestoreGap>, cursors: BTreeMap<NodePubkey, Vec<Vec<u8>>>) {
         self.recovery.gaps = [self.unaccepted_gaps().to_vec(), gaps].concat();
         self.recovery.are_gaps_accepted = false;
         let unread = self.recovery.gaps.iter().filter_map(|gap| Some((gap.node?, Vec::new())));
@@ -128,12 +134,8 @@ impl State {
     }
 
     /// Emits the final event of a recovered payment again. Returns the records to append to the archive.
-    pub(crate) fn announce(
-        &mut self,
-        hash: PaymentHash,
-        state: InvoiceState,
-        kind: EventKind,
-    ) -> Vec<NewRecord> {
+    #[doc(hidden)]
+    pub fn announce(&mut self, hash: PaymentHash, state: InvoiceState, kind: EventKind) -> Vec<NewRecord> {
         let sequence = self.core.last_event.saturating_add(1);
         self.install_event(Event { sequence, time_ms: self.core.time_ms, hash, state, kind })
     }

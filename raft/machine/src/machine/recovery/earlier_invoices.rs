@@ -79,12 +79,14 @@ impl State {
     }
 
     /// Makes every invoice of an earlier generation refuse new payments.
-    pub(crate) fn refuse_earlier_invoices(&mut self) {
+    #[doc(hidden)]
+    pub fn refuse_earlier_invoices(&mut self) {
         self.recovery.voided_before = self.generation();
     }
 
     /// Records that an earlier generation may have accepted this HTLC.
-    pub(crate) fn expect_replay(&mut self, hash: PaymentHash, key: CircuitKey, expiry: BlockHeight) {
+    #[doc(hidden)]
+    pub fn expect_replay(&mut self, hash: PaymentHash, key: CircuitKey, expiry: BlockHeight) {
         if self.htlc(&key).is_none() {
             self.recovery.pending.entry(hash).or_default().insert(key, expiry);
         }

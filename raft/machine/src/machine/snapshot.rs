@@ -77,7 +77,7 @@ impl State {
             let bytes = postcard::to_extend(&(version, &self.core, &self.extended), bytes).expect(plain);
             self.extend_with_later(bytes)
         };
-        crate::codec::seal(&mut bytes);
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         bytes
     }
 

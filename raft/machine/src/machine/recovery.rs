@@ -10,7 +10,8 @@ mod earlier_invoices;
 mod install;
 
 pub(super) use earlier_invoices::Admission;
-pub(crate) use install::InvoiceNumbers;
+#[doc(hidden)]
+pub use install::InvoiceNumbers;
 
 use super::model::InvoiceTerms;
 use super::reply::{Reply, invalid};

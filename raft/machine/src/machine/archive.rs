@@ -107,7 +107,8 @@ pub fn roll(previous: &[u8; 32], bytes: &[u8]) -> [u8; 32] {
 pub struct ArchiveUnreadable(pub String);
 
 impl ArchiveUnreadable {
-    pub(crate) fn no_payments() -> Self {
+    #[doc(hidden)]
+    pub fn no_payments() -> Self {
         Self("this implementation cannot look up outgoing payments".into())
     }
 }

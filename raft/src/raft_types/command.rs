@@ -1,4 +1,4 @@
-use super::CodecError;
+use crate::codec_error::CodecError;
 use crate::machine::Envelope;
 use crate::machine::command::COMMAND_FORMAT;
 use bytes::Bytes;

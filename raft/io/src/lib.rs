@@ -1,0 +1,21 @@
+//! The I/O that replicas and proxies share, without consensus or storage.
+//!
+//! * `inbound`: connection limits and idle timeouts. `tls_listener`: accepts TLS connections.
+//! * `channel`: a gRPC connection that a simulation can replace. `tls_paths`: a replica's certificate files.
+//! * [`text_file`]: decoding of UTF-8 and UTF-16 text files.
+//!
+//! This crate is internal. `mux_raft` re-exports its items under their stable paths, and a log filter for `mux_raft`
+//! includes it.
+
+mod channel;
+mod inbound;
+pub mod text_file;
+mod tls_listener;
+mod tls_paths;
+
+pub use channel::{ChannelError, PeerChannel};
+pub use inbound::{
+    ConnectionLimiter, InFlightCallGuard, InFlightCalls, InboundConnection, InboundConnectionInfo,
+};
+pub use tls_listener::{ServerTls, tls_incoming, tls_incoming_until};
+pub use tls_paths::TlsPaths;

@@ -1,0 +1,68 @@
+//! The applied state together with its archive.
+
+use super::recent_hashes::RecentHashes;
+use super::{Archive, MemoryArchive};
+use crate::machine::State;
+use crate::types::LogIndex;
+use parking_lot::RwLock;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The applied state behind a lock, with its archive and change notifications.
+#[derive(Debug)]
+pub struct StateCell {
+    state: RwLock<State>,
+    archive: Arc<dyn Archive>,
+    applied: watch::Sender<LogIndex>,
+    hashes: RecentHashes,
+}
+
+impl Default for StateCell {
+    fn default() -> Self {
+        Self::new(State::default(), Arc::new(MemoryArchive::default()))
+    }
+}
+
+impl StateCell {
+    /// Wraps a state, e.g. one recovered from a snapshot, and its matching archive.
+    #[must_use]
+    pub fn new(state: State, archive: Arc<dyn Archive>) -> Self {
+        let (applied, _) = watch::channel(state.applied().index);
+        Self { state: RwLock::new(state), archive, applied, hashes: RecentHashes::default() }
+    }
+
+    /// Reads the applied state. Keep `reader` short, because it blocks the application of entries.
+    pub fn read<T>(&self, reader: impl FnOnce(&State) -> T) -> T {
+        reader(&self.state.read())
+    }
+
+    /// Returns the archive of records that were moved out of the state. To get a consistent view, pass it the
+    /// [`ArchiveTip`](crate::machine::ArchiveTip) (the end of the archive) of the state that you read.
+    #[must_use]
+    pub fn archive(&self) -> &Arc<dyn Archive> {
+        &self.archive
+    }
+
+    /// Returns the state hashes after recent entries, for comparison with other replicas.
+    pub(crate) fn hashes(&self) -> &RecentHashes {
+        &self.hashes
+    }
+
+    /// Subscribes to a notification after each applied batch or installed snapshot. The value is only a hint: read the
+    /// state.
+    #[must_use]
+    pub fn watch(&self) -> watch::Receiver<LogIndex> {
+        self.applied.subscribe()
+    }
+
+    /// Modifies the state and notifies the watchers. Only the owner of the state machine may call this.
+    pub fn write<T>(&self, writer: impl FnOnce(&mut State) -> T) -> T {
+        let (result, index) = {
+            let mut state = self.state.write();
+            let result = writer(&mut state);
+            (result, state.applied().index)
+        };
+        self.applied.send_replace(index);
+        result
+    }
+}
