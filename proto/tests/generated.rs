@@ -1,0 +1,126 @@
+//! Checks that `src/generated` matches the .proto files, and rewrites it if `MUX_WRITE_PROTO` is set. The code is checked
+//! in so that a build needs no generator.
+
+use prost::Message as _;
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::fs;
+use std::path::{Path, PathBuf};
+use tonic_prost_build::Builder;
+
+const FILES: &[&str] = &[
+    "lnd/lightning.proto",
+    "lnd/stateservice.proto",
+    "lnd/router.proto",
+    "lnd/chainnotifier.proto",
+    "lnd/chainkit.proto",
+    "lnmux/lnmux.proto",
+    "mux/v1/mux.proto",
+    "mux/v1/webhook.proto",
+    "mux/v1/firewall.proto",
+    "mux/v1/hints.proto",
+    "mux/v1/console.proto",
+    "mux/v1/sending.proto",
+    "mux/v1/books.proto",
+    "mux/raft/v1/raft.proto",
+    "mux/raft/v1/relay.proto",
+    "mux/proxy/v1/proxy.proto",
+    "lndsim/v1/control.proto",
+];
+
+/// LND's API as the simulated node serves it. These are separate files for the same packages, so that the simulator
+/// shares no definitions with the client.
+const SIMULATED: &[&str] = &[
+    "lndsim/lnd/lightning.proto",
+    "lndsim/lnd/payments.proto",
+    "lndsim/lnd/state.proto",
+    "lndsim/lnd/router.proto",
+    "lndsim/lnd/chain.proto",
+    // The only shared file: the tests against a real LND check its four fields.
+    "lnd/chainkit.proto",
+];
+
+/// LND's API as replicas serve it to applications. These files declare the same packages as the client's, so they are
+/// compiled separately.
+const SERVED: &[&str] = &[
+    "lndapi/lightning.proto",
+    "lndapi/stateservice.proto",
+    "lndapi/invoices.proto",
+    "lndapi/version.proto",
+    "lndapi/nodes.proto",
+    "lndapi/chainnotifier.proto",
+    "lndapi/payments.proto",
+    "lndapi/router.proto",
+];
+
+/// The methods of the released trait for `lnrpc.Lightning`. Another one would break its implementations.
+const RELEASED_METHODS: &[&str] = &[
+    "GetInfo",
+    "ChannelBalance",
+    "WalletBalance",
+    "AddInvoice",
+    "ListInvoices",
+    "LookupInvoice",
+    "SubscribeInvoices",
+    "DeleteCanceledInvoice",
+    "DecodePayReq",
+    "BakeMacaroon",
+    "ListMacaroonIDs",
+    "DeleteMacaroonID",
+    "ListPermissions",
+    "CheckMacaroonPermissions",
+];
+
+fn generator(out: &Path) -> std::io::Result<Builder> {
+    fs::create_dir_all(out)?;
+    Ok(tonic_prost_build::configure().bytes(".").out_dir(out))
+}
+
+fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
+    let own = protox::compile(FILES, ["."])?;
+    generator(out)?.compile_fds(own.clone())?;
+    fs::write(out.join("descriptors.bin"), own.encode_to_vec())?;
+    generator(&out.join("lndsim"))?.build_client(false).compile_fds(protox::compile(SIMULATED, ["."])?)?;
+
+    let served = protox::compile(SERVED, ["."])?;
+    let (mut released, mut complete) = (served.clone(), served.clone());
+    let services = released.file.iter_mut().flat_map(|file| &mut file.service);
+    for service in services.filter(|service| service.name() == "Lightning") {
+        service.method.retain(|method| RELEASED_METHODS.contains(&method.name()));
+    }
+    generator(&out.join("lndapi"))?.compile_fds(released)?;
+    fs::write(out.join("lndapi/descriptors.bin"), served.encode_to_vec())?;
+
+    complete.file.retain(|file| file.name() == "lndapi/lightning.proto");
+    let server = generator(&out.join("lndapi/complete"))?.build_client(false);
+    Ok(server.extern_path(".lnrpc", "crate::lndapi::lnrpc").compile_fds(complete)?)
+}
+
+fn files_in(root: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>, Box<dyn Error>> {
+    let (mut files, mut paths) = (BTreeMap::new(), vec![root.to_owned()]);
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            for entry in fs::read_dir(path)? {
+                paths.push(entry?.path());
+            }
+        } else {
+            files.insert(path.strip_prefix(root)?.to_owned(), fs::read(&path)?);
+        }
+    }
+    Ok(files)
+}
+
+#[test]
+fn the_generated_code_is_current() {
+    let (checked_in, fresh) = (Path::new("src/generated"), tempfile::tempdir().unwrap());
+    // This comes first, so that an invalid .proto file does not delete the code that this test needs to compile.
+    generate(fresh.path()).unwrap();
+    if std::env::var_os("MUX_WRITE_PROTO").is_some() {
+        fs::remove_dir_all(checked_in).unwrap();
+        generate(checked_in).unwrap();
+    }
+    assert!(
+        files_in(checked_in).unwrap() == files_in(fresh.path()).unwrap(),
+        "proto/src/generated is outdated; run: MUX_WRITE_PROTO=1 cargo test -p mux-proto --test generated"
+    );
+}
