@@ -50,7 +50,7 @@ pub use events::AFTER_SEQUENCE;
 pub(crate) use firewall::FirewallApi;
 pub(crate) use hints::RouteHints;
 pub use lnd::LndServices;
-pub(crate) use lnd::{answer_elsewhere, serve_by_path, serve_payments};
+pub(crate) use lnd::{add_lnd_services, answer_elsewhere};
 pub use lnmux::LnmuxService;
 pub(crate) use restore_gaps::describe_gap;
 pub(crate) use sending::SendingApi;

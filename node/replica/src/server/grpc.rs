@@ -3,18 +3,13 @@
 use super::handled::InstrumentLayer;
 use super::readiness::CallClass;
 use crate::api::{
-    BooksApi, Cluster, ConsoleApi, Context, FirewallApi, Invoices, LndServices, LnmuxService, RouteHints,
-    SendingApi, Webhooks, answer_elsewhere, serve_by_path, serve_payments,
+    BooksApi, Cluster, ConsoleApi, Context, FirewallApi, Invoices, LnmuxService, RouteHints, SendingApi,
+    Webhooks, add_lnd_services, answer_elsewhere,
 };
 use crate::audit;
 use crate::macaroon::{Admission, Revocations, check_revocation};
 use crate::rest::connection::Http1;
 use crate::rest::{Origins, Rest};
-use mux_proto::lndapi::chainrpc::chain_notifier_server::ChainNotifierServer;
-use mux_proto::lndapi::invoicesrpc::invoices_server::InvoicesServer as LndInvoicesServer;
-use mux_proto::lndapi::lnrpc::lightning_server::LightningServer;
-use mux_proto::lndapi::lnrpc::state_server::StateServer;
-use mux_proto::lndapi::verrpc::versioner_server::VersionerServer;
 use mux_proto::lnmux::service_server::ServiceServer;
 use mux_proto::mux::v1::books_service_server::BooksServiceServer;
 use mux_proto::mux::v1::cluster_service_server::ClusterServiceServer;
@@ -130,16 +125,9 @@ impl ApiRoutes {
             .add_service(RouteHintServiceServer::new(RouteHints(Arc::clone(&context))))
             .add_service(PayingNodeServiceServer::new(SendingApi(Arc::clone(&context))))
             .add_service(SendingServiceServer::new(SendingApi(Arc::clone(&context))))
-            .add_service(InvoiceServiceServer::new(Invoices(Arc::clone(&context))))
-            .add_service(LightningServer::new(LndServices(Arc::clone(&context))))
-            .add_service(StateServer::new(LndServices(Arc::clone(&context))))
-            .add_service(ChainNotifierServer::new(LndServices(Arc::clone(&context))))
-            .add_service(VersionerServer::new(LndServices(Arc::clone(&context))))
-            .add_service(LndInvoicesServer::new(LndServices(Arc::clone(&context))));
+            .add_service(InvoiceServiceServer::new(Invoices(Arc::clone(&context))));
         let revocations = Arc::new(Revocations::new(context.consensus()));
-        let routes = services.into_axum_router();
-        let routes = routes.layer(axum::middleware::from_fn_with_state(Arc::clone(&context), serve_by_path));
-        let routes = routes.layer(axum::middleware::from_fn_with_state(Arc::clone(&context), serve_payments));
+        let routes = add_lnd_services(services, &context).into_axum_router();
         let routes = routes.layer(axum::middleware::from_fn_with_state(context, answer_elsewhere));
         let routes = routes.layer(axum::middleware::from_fn(audit::log_action));
         let routes = routes.layer(axum::middleware::from_fn_with_state(revocations, check_revocation));

@@ -28,12 +28,13 @@ const QUEUE: usize = 1_024;
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 type Event = Result<ChannelEventUpdate, Status>;
+pub(super) type ChannelEventStream = ReceiverStream<Event>;
 
 /// The sender of the shared events. It exists while there are subscribers.
 #[derive(Default)]
 pub(super) struct ChannelEvents(Mutex<Option<broadcast::Sender<Event>>>);
 
-pub(super) fn subscribe(context: &Arc<Context>) -> RpcResult<ReceiverStream<Event>> {
+pub(super) fn subscribe(context: &Arc<Context>) -> RpcResult<ChannelEventStream> {
     let mut shared = context.relay.channel_events.0.lock();
     let start = || {
         let events = broadcast::Sender::new(QUEUE);

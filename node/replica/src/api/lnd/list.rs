@@ -6,10 +6,7 @@ use super::view;
 use crate::api::RpcResult;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
-use axum::body::Body;
-use axum::extract::Request;
 use bytes::Bytes;
-use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
 use http_body_util::StreamBody;
@@ -18,9 +15,8 @@ use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::machine::model::InvoiceState;
 use prost::Message as _;
 use std::convert::Infallible;
-use tonic::codec::Codec as _;
-use tonic::{Response, Status, Streaming};
-use tonic_prost::ProstCodec;
+use tonic::body::Body;
+use tonic::{Response, Status};
 
 /// The page size if the request has none.
 const COUNT_DEFAULT: u64 = 100;
@@ -37,6 +33,7 @@ const BATCH: usize = 1_000;
 
 /// An encoded `ListInvoiceResponse`, in one piece per batch. Protobuf merges concatenated messages. A large page takes
 /// much less memory in this form than as one message and its encoding.
+#[derive(Clone)]
 pub(super) struct EncodedPage(Vec<Bytes>);
 
 impl EncodedPage {
@@ -44,25 +41,25 @@ impl EncodedPage {
         let page = lnrpc::ListInvoiceResponse::decode(self.0.concat().as_slice());
         page.map(Response::new).map_err(|error| Status::internal(error.to_string()))
     }
+
+    /// Returns an empty response, whose body [`send_attached_page`] replaces with this page. tonic would copy the page.
+    pub(super) fn attached(self) -> Response<lnrpc::ListInvoiceResponse> {
+        let mut response = Response::new(lnrpc::ListInvoiceResponse::default());
+        response.extensions_mut().insert(self);
+        response
+    }
 }
 
-/// Serves `lnrpc.Lightning/ListInvoices` without decoding the page again.
-pub(super) async fn serve(context: &Context, request: Request) -> Result<http::Response<Body>, Status> {
-    let decoder = ProstCodec::<(), lnrpc::ListInvoiceRequest>::default().decoder();
-    let request = Streaming::new_request(decoder, request.into_body(), None, None).message().await?;
-    let request = request.ok_or_else(|| Status::internal("the request has no message"))?;
-    let EncodedPage(pieces) = list_invoices(context, &request).await?;
-    let length = u32::try_from(pieces.iter().map(Bytes::len).sum::<usize>())
-        .map_err(|_| Status::resource_exhausted("the page is too large: request fewer invoices"))?;
+pub(super) fn send_attached_page(mut response: http::Response<Body>) -> http::Response<Body> {
+    let Some(EncodedPage(pieces)) = response.extensions_mut().remove() else { return response };
+    let Ok(length) = u32::try_from(pieces.iter().map(Bytes::len).sum::<usize>()) else {
+        return Status::resource_exhausted("the page is too large: request fewer invoices").into_http();
+    };
     // A gRPC message starts with the compression flag and its length.
     let header = Bytes::from([&[0], length.to_be_bytes().as_slice()].concat());
-    let mut trailers = HeaderMap::new();
-    Status::ok("").add_header(&mut trailers)?;
+    let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
     let frames = std::iter::once(header).chain(pieces).map(Frame::data).chain([Frame::trailers(trailers)]);
-    let body = StreamBody::new(futures::stream::iter(frames.map(Ok::<_, Infallible>)));
-    let mut response = http::Response::new(Body::new(body));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    Ok(response)
+    response.map(|_| Body::new(StreamBody::new(futures::stream::iter(frames.map(Ok::<_, Infallible>)))))
 }
 
 pub(super) async fn list_invoices(

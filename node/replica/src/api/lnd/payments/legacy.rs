@@ -19,7 +19,7 @@ const FULL_FEE_MSAT_MAX: i64 = 1_000_000;
 
 const NO_PATH: &str = "unable to find a path to destination";
 
-pub(super) async fn send_payment_sync(
+pub(in crate::api::lnd) async fn send_payment_sync(
     call: Call,
     request: lnrpc::SendRequest,
 ) -> Result<SendResponse, Status> {
@@ -99,14 +99,14 @@ fn hash_bytes(hash: Bytes, hash_hex: &str) -> Bytes {
     if hash_hex.is_empty() { hash } else { hex::decode(hash_hex).unwrap_or_default().into() }
 }
 
-pub(super) async fn send_payment(
+pub(in crate::api::lnd) async fn send_payment(
     call: Call,
     request: routerrpc::SendPaymentRequest,
 ) -> Result<Updates<routerrpc::PaymentStatus>, Status> {
     Ok(Updates::new(send::send_payment(call, request).await?.map_ok(status)))
 }
 
-pub(super) async fn track_payment(
+pub(in crate::api::lnd) async fn track_payment(
     call: Call,
     request: routerrpc::TrackPaymentRequest,
 ) -> Result<Updates<routerrpc::PaymentStatus>, Status> {
@@ -132,7 +132,7 @@ fn status(payment: Payment) -> routerrpc::PaymentStatus {
 }
 
 /// Returns the failed HTLC attempt that LND reports when it has no channel to the first hop.
-pub(super) async fn send_to_route_v2(
+pub(in crate::api::lnd) async fn send_to_route_v2(
     call: Call,
     request: routerrpc::SendToRouteRequest,
 ) -> Result<lnrpc::HtlcAttempt, Status> {
@@ -145,14 +145,14 @@ pub(super) async fn send_to_route_v2(
     })
 }
 
-pub(super) async fn send_to_route(
+pub(in crate::api::lnd) async fn send_to_route(
     call: Call,
     request: routerrpc::SendToRouteRequest,
 ) -> Result<routerrpc::SendToRouteResponse, Status> {
     Ok(routerrpc::SendToRouteResponse { failure: send_to_route_v2(call, request).await?.failure })
 }
 
-pub(super) async fn send_to_route_sync(
+pub(in crate::api::lnd) async fn send_to_route_sync(
     call: Call,
     request: lnrpc::SendToRouteRequest,
 ) -> Result<SendResponse, Status> {

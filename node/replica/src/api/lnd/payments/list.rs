@@ -18,7 +18,7 @@ const PAGE_MAX: usize = 50_000;
 /// The number of events that one archive read returns.
 const BATCH: usize = 512;
 
-pub(super) async fn list_payments(
+pub(in crate::api::lnd) async fn list_payments(
     call: Call,
     request: ListPaymentsRequest,
 ) -> Result<ListPaymentsResponse, Status> {

@@ -23,7 +23,7 @@ pub(super) enum Sent {
     Declined(&'static str),
 }
 
-pub(super) async fn send_payment(
+pub(in crate::api::lnd) async fn send_payment(
     call: Call,
     request: SendPaymentRequest,
 ) -> Result<Updates<Payment>, Status> {
@@ -87,7 +87,7 @@ fn declined(call: &Call, request: SendPaymentRequest) -> Payment {
 }
 
 /// Asks the healthy paying nodes in the order of their balances, until one finds a route.
-pub(super) async fn estimate_route_fee(
+pub(in crate::api::lnd) async fn estimate_route_fee(
     call: Call,
     request: RouteFeeRequest,
 ) -> Result<RouteFeeResponse, Status> {

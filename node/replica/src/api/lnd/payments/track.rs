@@ -59,7 +59,7 @@ pub(super) async fn latest(call: &Call, hash: PaymentHash) -> Result<Option<Outg
     Ok(latest)
 }
 
-pub(super) async fn track_payment(
+pub(in crate::api::lnd) async fn track_payment(
     call: Call,
     request: TrackPaymentRequest,
 ) -> Result<Updates<Payment>, Status> {
@@ -188,7 +188,7 @@ pub(super) async fn final_state(
         .ok_or_else(|| interrupted("this replica was far behind"))
 }
 
-pub(super) async fn track_payments(
+pub(in crate::api::lnd) async fn track_payments(
     call: Call,
     request: TrackPaymentsRequest,
 ) -> Result<Updates<Payment>, Status> {
