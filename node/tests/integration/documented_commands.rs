@@ -18,14 +18,15 @@ const LINES_MIN: usize = 35;
 const MENTIONS_MIN: usize = 60;
 
 /// Pages on which a bare flag such as `--seeds N` belongs to the demo, the benchmark or the tests.
-const OF_OTHER_PROGRAMS: [&str; 4] = ["README.md", "benchmarks.md", "development.md", "testing.md"];
+const OF_OTHER_PROGRAMS: [&str; 4] = ["README.md", "benchmarks.md", "CONTRIBUTING.md", "testing.md"];
 
 /// Reads every page of the manual.
 fn pages() -> BTreeMap<PathBuf, String> {
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap();
     let pages = fs::read_dir(top.join("docs")).unwrap().map(|entry| entry.unwrap().path());
     let pages = pages.filter(|path| path.extension().is_some_and(|ending| ending == "md"));
-    let all = ["README.md", "ARCHITECTURE.md"].map(|name| top.join(name)).into_iter().chain(pages);
+    let names = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"];
+    let all = names.map(|name| top.join(name)).into_iter().chain(pages);
     all.map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 
