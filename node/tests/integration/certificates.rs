@@ -142,7 +142,7 @@ fn muxcli_says_what_to_do_when_a_replica_shows_another_certificate() {
 
 /// Returns the manual's shell commands for renewing a replica's certificates.
 fn commands() -> Vec<String> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/certificates.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations.md");
     let page = std::fs::read_to_string(page).unwrap();
     let section =
         page.split("## Renew a replica's certificates\n").nth(1).unwrap().split("\n## ").next().unwrap();

@@ -16,7 +16,7 @@ const DEMO: &str = env!("CARGO_BIN_EXE_demo");
 
 /// The pages to run, in order, each with its sections that contain instructions. The last section destroys the original
 /// cluster.
-const PAGES: [(&str, &[&str]); 5] = [
+const PAGES: [(&str, &[&str]); 4] = [
     (
         "getting-started.md",
         &[
@@ -44,9 +44,9 @@ const PAGES: [(&str, &[&str]); 5] = [
             "Add a front node",
             "Restart an LND",
             "Remove a front node",
+            "Renew a replica's certificates",
         ],
     ),
-    ("certificates.md", &["Renew a replica's certificates"]),
     ("backup-and-restore.md", &["Back up", "Restore"]),
 ];
 
