@@ -19,14 +19,21 @@ jobs:
   default:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        # The default stages of .ci/run, and docs.
+        stage: [format, book, dependencies, lint, demo, chart, clients, console, tests, faults, docs]
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - run: .ci/run
-      - run: .ci/run docs
+      # Without micromamba, the stage would compile its tools.
+      - uses: mamba-org/setup-micromamba@v2
+        if: matrix.stage == 'book'
+      - run: .ci/run ${{ matrix.stage }}
 
   # Two stages are not here: real-nodes needs Lightning nodes, and kubernetes needs cgroups v1.
   long:
