@@ -1,13 +1,12 @@
 //! The programs `muxd` and `muxcli`, and the stable Rust API of the crates that implement them.
 //!
-//! Import from this crate. The following crates are internal, and each depends only on those listed before it:
-//! `muxd_common`, `muxd_lightning`, `muxd_front_node`, `muxd_cln`, `muxd_proxy`, `muxd_replica`, `muxd_cli`.
+//! Import from this crate. The `muxd_*` crates are internal; docs/architecture.md lists them.
 
+pub use muxd_api::{handlers as api, rest};
 pub use muxd_cli::{cli, muxcli};
 pub use muxd_lightning::{onion, secrets};
-pub use muxd_replica::{
-    NodeWiring, api, fault, init, link, lnurl, macaroon, rest, restore, shutdown, telemetry, webhook,
-};
+pub use muxd_replica::{NodeWiring, fault, init, link, lnurl, macaroon, shutdown, telemetry, webhook};
+pub use muxd_server::restore;
 
 /// Core Lightning as a front node. Public only for this project's programs and tests.
 #[doc(hidden)]
@@ -90,7 +89,7 @@ pub mod screen {
 
 /// Starts, runs and stops a replica.
 pub mod server {
-    pub use muxd_replica::server::{
+    pub use muxd_server::server::{
         ApiRoutes, ApiServer, ApiTls, CallClass, CallClass as Work, Check, HttpServer, Node, NodeConfig,
         NodeEnd, Readiness, RunError, replica_config, router, run, run_with,
     };

@@ -25,10 +25,10 @@ use muxd_replica::init::{
     API_PORT, AddReplica, ClusterPlan, METRICS_PORT, ReplicaPlan, SecretName, add_replica, next_steps,
     next_steps_of_added, write_cluster,
 };
-use muxd_replica::restore::{JournalCopy, restore_with_copies};
-use muxd_replica::server::RunError;
-pub use muxd_replica::server::TestOverrides;
 use muxd_replica::telemetry;
+use muxd_server::restore::{JournalCopy, restore_with_copies};
+use muxd_server::server::RunError;
+pub use muxd_server::server::TestOverrides;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
@@ -300,7 +300,7 @@ fn run(args: &ConfigArgs, disguise: TestOverrides) -> ExitCode {
         tracing::warn!(place, config_key = key, remedy, "{wrong}");
     }
     // Boxing the future reduces compile time: `block_on` compiles a future of a concrete type three times.
-    let outcome = runtime.block_on(muxd_replica::server::run_with(config, security, disguise).boxed_local());
+    let outcome = runtime.block_on(muxd_server::server::run_with(config, security, disguise).boxed_local());
     telemetry.end();
     // Tasks that are still running must not delay the exit.
     runtime.shutdown_background();

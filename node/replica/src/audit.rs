@@ -105,7 +105,7 @@ fn shortened(text: &str) -> &str {
 }
 
 /// Formats a path that a caller chose. Padding is removed first, so that it cannot push the file's name out of the line.
-pub(crate) fn path(given: &str) -> String {
+pub fn path(given: &str) -> String {
     let plain: std::path::PathBuf = std::path::Path::new(given).components().collect();
     let shown = mask::given(&plain.to_string_lossy());
     shown.chars().skip(shown.chars().count().saturating_sub(PATH_MAX)).collect()
@@ -116,7 +116,7 @@ pub(crate) fn path(given: &str) -> String {
 struct Detail(Arc<OnceLock<String>>);
 
 /// Adds the arguments of an action to its audit line. The text must contain no secret, and so no webhook URL.
-pub(crate) fn describe<T>(request: &tonic::Request<T>, text: impl FnOnce(&T) -> String) {
+pub fn describe<T>(request: &tonic::Request<T>, text: impl FnOnce(&T) -> String) {
     if let Some(Detail(detail)) = request.extensions().get() {
         detail.get_or_init(|| text(request.get_ref()));
     }
@@ -137,7 +137,7 @@ impl Drop for Action {
 }
 
 /// Logs each admitted call of an audited RPC with its result.
-pub(crate) async fn log_action(mut request: Request, next: Next) -> Response {
+pub async fn log_action(mut request: Request, next: Next) -> Response {
     let is_from_console = request.extensions().get::<FromConsole>().is_some();
     if !rpc::find(request.uri().path()).is_some_and(|rpc| rpc.is_audited(is_from_console)) {
         return next.run(request).await;

@@ -21,9 +21,9 @@ mod security;
 mod seed_command;
 
 pub use check::{FEW_OR_EVEN_REMEDY, few_or_even};
-pub(crate) use host::DataDirOwner;
+pub use host::DataDirOwner;
 pub use load::CheckedConfig;
-pub(crate) use muxd_common::config::{ALIAS_LEN_MAX, wrong_alias};
+pub use muxd_common::config::{ALIAS_LEN_MAX, wrong_alias};
 pub use muxd_common::config::{ConfigError, Problem};
 pub use muxd_common::logs::{Log, LogFormat};
 pub use names::{cluster_name, first_id, id_of_key};

@@ -36,7 +36,7 @@ pub(crate) fn new_order(id: [u8; 16], now: SystemTime) -> String {
 ///
 /// # Errors
 /// The file exists but cannot be read or is not a valid marker.
-pub(crate) fn founding(configured: Option<&Path>, seed_file: &Path) -> Result<BootstrapPolicy, String> {
+pub fn founding(configured: Option<&Path>, seed_file: &Path) -> Result<BootstrapPolicy, String> {
     let path = configured.map_or_else(|| seed_file.with_file_name(FILE), PathBuf::from);
     let bytes = match std::fs::read(&path) {
         Ok(bytes) => bytes,
@@ -53,7 +53,7 @@ pub(crate) fn founding(configured: Option<&Path>, seed_file: &Path) -> Result<Bo
 }
 
 /// The policy of an expired bootstrap marker.
-pub(crate) const ENDED: BootstrapPolicy =
+pub const ENDED: BootstrapPolicy =
     BootstrapPolicy::Ordered(BootstrapMarker { id: [0; 16], valid_until_ms: 0 });
 
 fn parse(text: &str) -> Option<BootstrapMarker> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Parses a header value, which has at most eight digits and a unit.
-pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
+pub fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 {
         return None;

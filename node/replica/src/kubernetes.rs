@@ -7,8 +7,8 @@ mod bootstrap_record;
 mod client;
 mod spare;
 
-pub(crate) use bootstrap_record::BootstrapRecord;
-pub(crate) use spare::await_spare;
+pub use bootstrap_record::BootstrapRecord;
+pub use spare::await_spare;
 
 use crate::zones::Zones;
 use client::ApiClient;
@@ -42,7 +42,8 @@ fn hosts_of(pod: &str, statefulset: &str) -> [String; 2] {
 }
 
 /// Starts the calls to the Kubernetes API, if the chart has enabled them. Dropping the handle stops them.
-pub(crate) fn spawn(
+#[doc(hidden)]
+pub fn spawn(
     zones: Zones,
     record: Option<BootstrapRecord>,
     raft: watch::Receiver<RaftStatus>,

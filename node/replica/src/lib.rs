@@ -1,28 +1,25 @@
-//! The replica: links to the front nodes, the client API and the process around the replicated state machine of `mux_raft`.
+//! The components of a replica around consensus: the links to the front nodes, the sender, webhooks, macaroons and the
+//! configuration. `muxd_api` serves them to clients, and `muxd_server` assembles them.
 //!
-//! Start reading at [`server::Node`].
+//! Start reading at [`link`].
 
-pub mod api;
-mod audit;
+pub mod audit;
 pub mod config;
 pub mod fault;
-mod founding_order;
-mod grpc_timeout;
+pub mod founding_order;
+pub mod grpc_timeout;
 pub mod init;
 mod ip_network;
 pub mod kubernetes;
 pub mod link;
 pub mod lnurl;
 pub mod macaroon;
-pub mod rest;
-pub mod restore;
-mod rpc;
-mod sending;
-pub mod server;
+pub mod rpc;
+pub mod sending;
 pub mod shutdown;
 pub mod telemetry;
 pub mod webhook;
 mod wiring;
-mod zones;
+pub mod zones;
 
 pub use wiring::NodeWiring;

@@ -37,10 +37,10 @@ mod targets;
 mod view;
 
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
-pub(crate) use journal::{JournalView, LOST_CLUSTER_REMEDY, gap_cause, gap_matters, is_late_bootstrap};
+pub use journal::{JournalView, LOST_CLUSTER_REMEDY, gap_cause, gap_matters, is_late_bootstrap};
 pub use links::Links;
-pub(crate) use reach::{ListedChannel, Reach};
-pub(crate) use refusals::RefusalCause;
+pub use reach::{ListedChannel, Reach};
+pub use refusals::RefusalCause;
 pub use status::{ChannelSums, LinkPhase, LinkStatus};
-pub(crate) use targets::{from_log, wanted};
-pub(crate) use view::{FrontNodeView, ProtectionGaps};
+pub use targets::{from_log, wanted};
+pub use view::{FrontNodeView, ProtectionGaps};

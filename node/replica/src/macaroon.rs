@@ -27,7 +27,7 @@ mod revoked;
 
 pub use admin_token::{AdminToken, METADATA_KEY};
 pub use admission::{Admission, CallerAddress};
-pub(crate) use admission::{AdmissionKeys, AdmittedCaller, PaymentCaller};
+pub use admission::{AdmissionKeys, AdmittedCaller, PaymentCaller};
 pub use bakery::{Bakery, Nonce, RootKeys};
 pub use caveat::{Caller, expiry_caveat, ip_caveat};
 pub(crate) use identifier::permissions_of;
@@ -35,8 +35,8 @@ use muxd_common::macaroon as format;
 pub use muxd_common::macaroon::{Macaroon, Malformed};
 pub use permission::{Permission, Standard};
 pub use refusal::Refusal;
-pub(crate) use revocations::{REVOCATION_LEASE, Revocations, check_revocation};
-pub(crate) use revoked::RevokedCredentials;
+pub use revocations::{REVOCATION_LEASE, Revocations, check_revocation};
+pub use revoked::RevokedCredentials;
 
 #[cfg(test)]
 mod tests;

@@ -28,7 +28,7 @@ pub(crate) const LOGIN: &str = "/mux.v1.ConsoleService/Login";
 pub(crate) const GET_SESSION: &str = "/mux.v1.ConsoleService/GetSession";
 
 /// Every RPC that a replica serves, except gRPC health checks and reflection.
-pub(crate) const RPCS: &[Rpc] = &[
+pub const RPCS: &[Rpc] = &[
     // LND's methods require the same permissions as in LND.
     rpc("/lnrpc.Lightning/GetInfo", INFO).get("/v1/getinfo").without_quorum(),
     rpc("/lnrpc.Lightning/ChannelBalance", OFFCHAIN).get("/v1/balance/channels").without_quorum(),
@@ -166,7 +166,7 @@ pub(crate) const RPCS: &[Rpc] = &[
 ];
 
 /// The protobuf packages of LND's services, including those that a replica does not serve.
-pub(crate) const LND_PACKAGES: [&str; 13] = [
+pub const LND_PACKAGES: [&str; 13] = [
     "lnrpc",
     "invoicesrpc",
     "routerrpc",
@@ -182,12 +182,13 @@ pub(crate) const LND_PACKAGES: [&str; 13] = [
     "devrpc",
 ];
 
+/// One RPC of the client API, with its access rules.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rpc {
+pub struct Rpc {
     /// The gRPC path: `/package.Service/Method`.
     pub(crate) path: &'static str,
     /// The permissions that the caller's macaroon must grant, or `None` if no macaroon is required.
-    pub(crate) permissions: Option<&'static [RequiredPermission]>,
+    pub permissions: Option<&'static [RequiredPermission]>,
     /// False if the RPC can succeed without a quorum, at least with some arguments.
     pub(crate) needs_quorum: bool,
     /// True if a call can stay open indefinitely, so that a revocation must end it.
@@ -195,7 +196,7 @@ pub(crate) struct Rpc {
     /// True if the handler needs the caller's rights over outgoing payments.
     pub(crate) is_about_sending: bool,
     /// The HTTP method and path template of the REST route, if there is one. `{field}` stands for a request field.
-    pub(crate) rest: Option<(Verb, &'static str)>,
+    pub rest: Option<(Verb, &'static str)>,
 }
 
 /// Declares an RPC that requires a macaroon with all of `permissions`.
@@ -266,24 +267,24 @@ impl Rpc {
     }
 
     /// Returns whether a session token is valid for this RPC. A session can neither bake a macaroon nor renew itself.
-    pub(crate) fn is_for_console(&self) -> bool {
+    pub fn is_for_console(&self) -> bool {
         self.rest.is_some() && self.path.starts_with("/mux.v1.") && self.path != LOGIN
     }
 
     /// Returns the path without its leading slash: `package.Service/Method`.
-    pub(crate) fn name(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         self.path.trim_start_matches('/')
     }
 }
 
 /// Returns the RPC with exactly this gRPC path, if a replica serves it.
-pub(crate) fn find(path: &str) -> Option<&'static Rpc> {
+pub fn find(path: &str) -> Option<&'static Rpc> {
     RPCS.iter().find(|rpc| rpc.path == path)
 }
 
 /// The HTTP method of a REST route, which determines where the request's fields are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verb {
+pub enum Verb {
     /// The fields are in the path and the query.
     Get,
     /// The fields are in the body.
@@ -293,7 +294,8 @@ pub(crate) enum Verb {
 }
 
 impl Verb {
-    pub(crate) const fn name(self) -> &'static str {
+    /// Returns the name of the HTTP method.
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Get => "GET",
             Self::Post => "POST",

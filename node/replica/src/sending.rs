@@ -18,15 +18,15 @@ mod nodes;
 mod progress;
 mod quotes;
 mod reconcile;
-pub(crate) mod records;
+pub mod records;
 mod start;
 mod survey;
 mod watch;
 
-pub(crate) use guard::GuardedNet;
-pub(crate) use nodes::{NodeRecord, PayingNodes, largest_payment_msat};
-pub(crate) use quotes::Destination;
-pub(crate) use start::{Order, START_WITHIN, Started};
+pub use guard::GuardedNet;
+pub use nodes::{NodeRecord, PayingNodes, largest_payment_msat};
+pub use quotes::Destination;
+pub use start::{Order, START_WITHIN, Started};
 
 use crate::NodeWiring;
 use mux_raft::blocking::BlockingWork;
@@ -45,7 +45,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The reason why the sender could not carry out a call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum SendError {
+pub enum SendError {
     /// The call had no effect.
     #[error("{0}")]
     Unavailable(String),
@@ -58,7 +58,7 @@ pub(crate) enum SendError {
 }
 
 /// One replica's part in outgoing payments.
-pub(crate) struct Sender {
+pub struct Sender {
     consensus: Arc<dyn Consensus>,
     wiring: NodeWiring,
     stop: CancellationToken,
@@ -69,11 +69,8 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    pub(crate) fn new(
-        consensus: Arc<dyn Consensus>,
-        wiring: NodeWiring,
-        stop: CancellationToken,
-    ) -> Arc<Self> {
+    /// Creates the sender.
+    pub fn new(consensus: Arc<dyn Consensus>, wiring: NodeWiring, stop: CancellationToken) -> Arc<Self> {
         Arc::new(Self {
             consensus,
             wiring,
@@ -85,27 +82,27 @@ impl Sender {
     }
 
     /// Turns sending on. Only the first call has an effect.
-    pub(crate) fn enable(&self, nodes: PayingNodes) {
+    pub fn enable(&self, nodes: PayingNodes) {
         self.nodes.get_or_init(|| nodes);
     }
 
     /// Returns the paying nodes, or `None` if sending is off on this replica.
-    pub(crate) fn nodes(&self) -> Option<&PayingNodes> {
+    pub fn nodes(&self) -> Option<&PayingNodes> {
         self.nodes.get()
     }
 
     /// Returns whether the configuration or the state shows that the cluster may send.
-    pub(crate) fn is_in_use(&self) -> bool {
+    pub fn is_in_use(&self) -> bool {
         self.nodes().is_some() || self.read(State::has_used_sending)
     }
 
     /// Returns whether a restore may have lost payments that the original cluster sent.
-    pub(crate) fn needs_reconciliation(&self) -> bool {
+    pub fn needs_reconciliation(&self) -> bool {
         self.read(State::needs_payment_reconciliation) && self.is_in_use()
     }
 
     /// Returns the latest payment with this hash in the applied state.
-    pub(crate) async fn find(&self, hash: PaymentHash) -> Result<Option<OutgoingPayment>, SendError> {
+    pub async fn find(&self, hash: PaymentHash) -> Result<Option<OutgoingPayment>, SendError> {
         let consensus = Arc::clone(&self.consensus);
         let found =
             self.wiring.blocking.run(BlockingWork::Archive, move || consensus.state().find_payment(&hash));
@@ -114,7 +111,7 @@ impl Sender {
     }
 
     /// Commits a command, and proposes it again until the deadline if its outcome is unknown.
-    pub(crate) async fn commit(&self, command: SendingCommand, deadline: Instant) -> Result<(), SendError> {
+    pub async fn commit(&self, command: SendingCommand, deadline: Instant) -> Result<(), SendError> {
         let command = Command::Sending(Box::new(command));
         let mut is_unknown = false;
         loop {
@@ -149,7 +146,7 @@ impl Sender {
 }
 
 /// The error for every answer that a restore makes uncertain.
-pub(crate) fn not_reconciled() -> SendError {
+pub fn not_reconciled() -> SendError {
     SendError::Unavailable(
         "the cluster was restored from a backup, which may lack payments: run `muxcli payment reconcile`"
             .into(),

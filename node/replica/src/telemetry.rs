@@ -13,7 +13,8 @@ mod certificates;
 mod otlp;
 mod panic;
 mod process;
-pub(crate) mod recent;
+#[doc(hidden)]
+pub mod recent;
 mod sampler;
 mod subscriber;
 
@@ -23,7 +24,7 @@ pub use muxd_common::logs::{ending, init_lines};
 pub use panic::exit_on_panic;
 pub use process::{record_disk, record_process};
 pub use sampler::Sampler;
-pub(crate) use sampler::invoices_by_state;
+pub use sampler::invoices_by_state;
 pub use subscriber::{Telemetry, init_logs};
 
 /// Exit code after a fatal error (`EX_SOFTWARE` in sysexits.h).

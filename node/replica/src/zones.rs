@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Zone names by replica id.
-pub(crate) type ZonesById = BTreeMap<ReplicaId, String>;
+pub type ZonesById = BTreeMap<ReplicaId, String>;
 
 /// A shared handle to the known zones.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Zones {
+pub struct Zones {
     configured: Arc<ZonesById>,
     /// The zones that the platform reported, by the host name in a member's Raft address.
     by_host: Arc<RwLock<BTreeMap<String, String>>>,
@@ -37,7 +37,7 @@ impl Zones {
     }
 
     /// Returns the members' zones. A reported zone takes precedence over a configured one.
-    pub(crate) fn of_members(&self, raft: &RaftStatus, state: &State) -> ZonesById {
+    pub fn of_members(&self, raft: &RaftStatus, state: &State) -> ZonesById {
         // A replica inherits the configured zone of the replica that it replaced.
         let replaced = state.successors();
         let configured = |id: &ReplicaId| self.configured.get(replaced.get(id).unwrap_or(id)).cloned();
@@ -48,13 +48,14 @@ impl Zones {
 
 /// The gauge `mux_zone_voters`.
 #[derive(Debug, Default)]
-pub(crate) struct ZoneGauge {
+pub struct ZoneGauge {
     /// Zones stay in this map, so that a zone without voters is reported as 0.
     voters: BTreeMap<String, u32>,
 }
 
 impl ZoneGauge {
-    pub(crate) fn record(&mut self, raft: &RaftStatus, zones: ZonesById) {
+    /// Records the zones that the platform reports.
+    pub fn record(&mut self, raft: &RaftStatus, zones: ZonesById) {
         self.voters.values_mut().for_each(|count| *count = 0);
         for (id, zone) in zones {
             let votes = raft.members.get(&id).is_some_and(|member| member.voter);

@@ -270,10 +270,10 @@ mod tests {
     use crate::latch::FatalErrorLatch;
     use crate::network::ConnectionLimiter;
     use crate::network::tls::{TlsMaterial, test_files};
-    use crate::network::tls_listener::tls_incoming;
     use crate::network::tls_net::TlsNet;
     use crate::types::StoreId;
     use mux_proto::mux::raft::v1::raft_transport_client::RaftTransportClient;
+    use mux_raft_io::tls_incoming;
     use rustls::HandshakeKind;
     use std::time::Duration;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -2,7 +2,7 @@
 
 use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord};
 use muxd_common::config::{TILDE_REMEDY, is_in_tilde};
-use muxd_replica::restore::JournalCopy;
+use muxd_server::restore::JournalCopy;
 use std::io;
 use std::path::PathBuf;
 use std::str::FromStr;

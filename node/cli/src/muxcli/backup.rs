@@ -14,8 +14,8 @@ use mux_proto::mux::v1::{
 };
 use mux_raft::backup::{self, BackupSummary};
 use mux_raft::machine::model::InvoiceState;
+use muxd_api::handlers::UNCONFIRMED_BACKUP;
 use muxd_common::time::format_ms;
-use muxd_replica::api::UNCONFIRMED_BACKUP;
 use receipt::Receipt;
 use serde_json::{Value, json as value};
 use std::fs::File;

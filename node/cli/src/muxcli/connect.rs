@@ -17,11 +17,12 @@ use mux_proto::mux::v1::route_hint_service_client::RouteHintServiceClient;
 use mux_proto::mux::v1::sending_service_client::SendingServiceClient;
 use mux_proto::mux::v1::webhook_service_client::WebhookServiceClient;
 use mux_raft::text_file;
+use muxd_api::handlers::{AdminToken, METADATA_KEY};
 use muxd_common::config::FileChecker;
+use muxd_common::error_chain::chain;
 use muxd_common::input::address::{Address, AddressError, GRPC_PORT};
 use muxd_common::input::{encoded, mask};
 use muxd_lightning::keys::ClusterKeys;
-use muxd_replica::api::{AdminToken, METADATA_KEY};
 use muxd_replica::config::{ApiAuth, Config, Security};
 use muxd_replica::macaroon::{Bakery, Standard};
 use std::collections::BTreeMap;
@@ -466,19 +467,6 @@ fn explained(error: &dyn std::error::Error) -> String {
         );
     } else {
         text.push_str(client_certificate_remedy(error));
-    }
-    text
-}
-
-pub(super) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text = format!("{text}: {cause_text}");
-        }
-        source = cause.source();
     }
     text
 }

@@ -47,8 +47,9 @@ impl ReplicaEndpoint {
         trust: &CertificateTrust,
         own: Option<&ClientCertificate>,
     ) -> Result<Self, Failure> {
-        let wrong =
-            |error: Error| Failure::Usage(format!("--rpc {address}: {}", super::connect::chain(&error)));
+        let wrong = |error: Error| {
+            Failure::Usage(format!("--rpc {address}: {}", muxd_common::error_chain::chain(&error)))
+        };
         let uri = format!("https://{address}");
         let (endpoint, pinned) = match trust {
             CertificateTrust::Issuers(pem) => {

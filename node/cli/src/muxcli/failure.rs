@@ -86,7 +86,7 @@ pub(super) fn client_certificate_remedy(error: &dyn std::error::Error) -> &'stat
     // These fragments come from the error messages of rustls, hyper and the operating system.
     const CLOSED: [&str; 4] =
         ["connection closed", "connection reset", "broken pipe", "operation was canceled"];
-    let causes = super::connect::chain(error).to_lowercase();
+    let causes = muxd_common::error_chain::chain(error).to_lowercase();
     if causes.contains("certificaterequired") {
         " (the replica requires a client certificate: pass --tls-client-cert and --tls-client-key)"
     } else if causes.contains("received fatal alert") {

@@ -3,7 +3,7 @@
 use super::connect::Client;
 use super::failure::Failure;
 use super::output;
-use muxd_replica::api::AFTER_SEQUENCE;
+use muxd_api::handlers::AFTER_SEQUENCE;
 use std::time::{Duration, Instant};
 use tonic::Code;
 

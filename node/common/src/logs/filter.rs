@@ -16,12 +16,14 @@ const OWN: [&str; 2] = ["muxd", "mux_raft"];
 const OTHERS: &[&str] = &[
     AUDIT,
     "mux_raft_io",
+    "muxd_api",
     "muxd_cli",
     "muxd_common",
     "muxd_front_node",
     "muxd_lightning",
     "muxd_proxy",
     "muxd_replica",
+    "muxd_server",
     "openraft",
     "h2",
     "hyper",
@@ -171,7 +173,14 @@ mod tests {
         assert!(is_enabled!("warn,muxd::proxy=debug", "muxd_proxy::run", Level::DEBUG));
         assert!(is_enabled!("warn,muxd::link::core=debug", "muxd_replica::link::core", Level::DEBUG));
         assert!(is_enabled!("warn,muxd::l=debug", "muxd_front_node::endpoints", Level::DEBUG));
-        assert!(!is_enabled!("warn,muxd::link=debug", "muxd_replica::api", Level::INFO));
+        assert!(!is_enabled!("warn,muxd::link=debug", "muxd_api::handlers", Level::INFO));
+        assert!(is_enabled!("warn,muxd_replica=debug", "muxd_server::server::run", Level::DEBUG));
+        assert!(!is_enabled!(
+            "muxd_replica=debug,muxd_replica::api=warn",
+            "muxd_api::handlers::lnd",
+            Level::INFO
+        ));
+        assert!(is_enabled!("warn,mux_raft::network=debug", "mux_raft_io::inbound", Level::DEBUG));
         assert!(!is_enabled!("debug,muxd::link=warn", "muxd_replica::link::core", Level::INFO));
         assert!(!is_enabled!("muxd::link=warn,muxd::l=debug", "muxd_replica::link", Level::INFO));
     }

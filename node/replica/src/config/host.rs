@@ -97,14 +97,15 @@ impl Config {
 /// The cluster and replica that a data directory was created for. The Raft log is authoritative, but this copy can be
 /// read without opening the log.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DataDirOwner {
+#[doc(hidden)]
+pub struct DataDirOwner {
     cluster: String,
     network: String,
     replica_id: u64,
 }
 
 impl DataDirOwner {
-    pub(crate) fn of(config: &Config) -> Self {
+    pub fn of(config: &Config) -> Self {
         let Cluster { name, network, replica_id, .. } = &config.cluster;
         Self { cluster: name.clone(), network: network.name().into(), replica_id: *replica_id }
     }
@@ -115,7 +116,7 @@ impl DataDirOwner {
     }
 
     /// Writes the owner file unless it exists. Blocks on disk I/O.
-    pub(crate) fn note(&self, dir: &Path) -> std::io::Result<()> {
+    pub fn note(&self, dir: &Path) -> std::io::Result<()> {
         let path = dir.join(OWNER);
         if path.exists() {
             return Ok(());

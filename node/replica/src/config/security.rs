@@ -63,7 +63,8 @@ impl Security {
     }
 
     /// Describes where the seed comes from, for messages.
-    pub(crate) fn seed_source(&self, config: &Config) -> String {
+    #[doc(hidden)]
+    pub fn seed_source(&self, config: &Config) -> String {
         match self.seed_command.is_empty() {
             true => config.cluster.seed_file.display().to_string(),
             false => "from security.seed_command".to_owned(),

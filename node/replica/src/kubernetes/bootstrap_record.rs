@@ -21,7 +21,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 
 /// One cluster's key in the ConfigMap.
 #[derive(Clone, Debug)]
-pub(crate) struct BootstrapRecord {
+#[doc(hidden)]
+pub struct BootstrapRecord {
     directory: PathBuf,
     /// The cluster id in hex, so that a cluster with another seed or name can still be bootstrapped.
     key: String,
@@ -30,13 +31,13 @@ pub(crate) struct BootstrapRecord {
 
 impl BootstrapRecord {
     /// Returns the record's location, or `None` if the chart does not run this replica.
-    pub(crate) fn of(cluster_id: &[u8; 32], cluster_name: &str) -> Option<Self> {
+    pub fn of(cluster_id: &[u8; 32], cluster_name: &str) -> Option<Self> {
         let directory = std::env::var_os(DIRECTORY)?.into();
         Some(Self { directory, key: hex::encode(cluster_id), cluster_name: cluster_name.to_owned() })
     }
 
     /// Returns whether the cluster has been bootstrapped. An unreadable directory counts as yes, which is the safe answer.
-    pub(crate) fn exists(&self) -> bool {
+    pub fn exists(&self) -> bool {
         self.directory.join(&self.key).try_exists().unwrap_or(true)
     }
 

@@ -11,7 +11,7 @@ mod gaps;
 mod restore_check;
 mod writer;
 
-pub(crate) use gaps::{gap_cause, gap_matters, is_late_bootstrap};
+pub use gaps::{gap_cause, gap_matters, is_late_bootstrap};
 pub(super) use writer::keep_journal;
 
 use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord, UpdateJournalRequest};
@@ -31,12 +31,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// The proxy's limit for one record.
 const RECORD_BYTES_MAX: usize = 1 << 20;
 
-pub(crate) const LOST_CLUSTER_REMEDY: &str = "Stop the replicas and restore a backup with `muxd restore`. To start \
+#[doc(hidden)]
+pub const LOST_CLUSTER_REMEDY: &str = "Stop the replicas and restore a backup with `muxd restore`. To start \
      without the earlier invoices instead, stop the proxy and delete its journal directory.";
 
 /// What a replica last learned about a front node's journal.
 #[derive(Clone, Debug, Default)]
-pub(crate) enum JournalView {
+#[doc(hidden)]
+pub enum JournalView {
     /// The replica is not connected, or the proxy has not responded yet.
     #[default]
     Unknown,

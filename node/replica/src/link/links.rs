@@ -80,7 +80,8 @@ impl Links {
     }
 
     /// Starts the links with an HTLC validator that does not depend on LND's message types.
-    pub(crate) fn spawn(
+    #[doc(hidden)]
+    pub fn spawn(
         config: LinksConfig,
         consensus: Arc<dyn Consensus>,
         screener: Arc<dyn HtlcScreener>,
@@ -111,7 +112,8 @@ impl Links {
     }
 
     /// Returns the replicas' zones, which the link assignment takes into account.
-    pub(crate) fn zones(&self) -> Zones {
+    #[doc(hidden)]
+    pub fn zones(&self) -> Zones {
         self.zones.clone()
     }
 
@@ -190,12 +192,14 @@ impl Links {
         self.running.read().values().map(|link| link.status.read().clone()).collect()
     }
 
-    pub(crate) fn views(&self) -> Vec<FrontNodeView> {
+    #[doc(hidden)]
+    pub fn views(&self) -> Vec<FrontNodeView> {
         self.running.read().values().map(|link| link.connection.view(&link.front)).collect()
     }
 
     /// Returns the HTLCs with this hash that the links recently failed back, each with its front node's alias.
-    pub(crate) fn refusals(&self, hash: &PaymentHash) -> Vec<(String, RefusedHtlc)> {
+    #[doc(hidden)]
+    pub fn refusals(&self, hash: &PaymentHash) -> Vec<(String, RefusedHtlc)> {
         let running = self.running.read();
         let of_link = |link: &RunningLink| -> Vec<_> {
             link.refusals.of(hash).into_iter().map(|refused| (link.front.alias.clone(), refused)).collect()

@@ -18,7 +18,8 @@ pub(crate) const PRIVATE_FACTOR: u64 = 10;
 
 /// A channel in LND's list.
 #[derive(Clone, Debug)]
-pub(crate) struct ListedChannel {
+#[doc(hidden)]
+pub struct ListedChannel {
     pub(crate) channel: Channel,
     pub(crate) is_private: bool,
     /// The node's own balance above its reserve, or 0 if the channel is inactive.
@@ -75,16 +76,17 @@ impl GraphFacts {
 
 /// How strangers can pay through a front node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Reach {
-    pub(crate) liquidity_msat: u64,
+#[doc(hidden)]
+pub struct Reach {
+    pub liquidity_msat: u64,
     /// The smallest HTLC that one of the channels accepts.
-    pub(crate) min_htlc_msat: u64,
+    pub min_htlc_msat: u64,
     /// The peer that provides most of the liquidity, and its score.
-    pub(crate) main_peer: Option<(NodePubkey, u32)>,
+    pub main_peer: Option<(NodePubkey, u32)>,
     /// The first hop of the node's route hint, if only a private channel leads to the node.
-    pub(crate) entry_hop: Option<Hint>,
+    pub entry_hop: Option<Hint>,
     /// Why the node has no reachable liquidity.
-    pub(crate) obstacle: Option<&'static str>,
+    pub obstacle: Option<&'static str>,
 }
 
 impl Reach {

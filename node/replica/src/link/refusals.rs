@@ -12,17 +12,19 @@ use std::sync::Arc;
 const KEPT_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum RefusalCause {
+#[doc(hidden)]
+pub enum RefusalCause {
     Decided(FailReason),
     Invalid(RejectCause),
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RefusedHtlc {
+#[doc(hidden)]
+pub struct RefusedHtlc {
     hash: PaymentHash,
-    pub(crate) time_ms: u64,
-    pub(crate) amount_msat: u64,
-    pub(crate) cause: RefusalCause,
+    pub time_ms: u64,
+    pub amount_msat: u64,
+    pub cause: RefusalCause,
 }
 
 /// One link's latest refusals. Clones refer to the same list.

@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Returns the configured front nodes that were not removed, and those whose connection settings are in the Raft log.
-pub(crate) fn wanted(config: &LinksConfig, state: &State) -> BTreeMap<NodePubkey, FrontNodeConfig> {
+#[doc(hidden)]
+pub fn wanted(config: &LinksConfig, state: &State) -> BTreeMap<NodePubkey, FrontNodeConfig> {
     let here = |front: &&FrontNode| !config.front_nodes.iter().any(|known| known.node == front.node);
     let logged = state.front_nodes().filter(here).filter_map(|front| {
         let access = state.front_node_access(&front.node)?;
@@ -29,7 +30,8 @@ pub(crate) fn is_removed(state: &State, node: &NodePubkey) -> bool {
 }
 
 /// Converts a front node's record in the Raft log to its configuration.
-pub(crate) fn from_log(front: &FrontNode, access: &FrontNodeAccess, dir: &Path) -> FrontNodeConfig {
+#[doc(hidden)]
+pub fn from_log(front: &FrontNode, access: &FrontNodeAccess, dir: &Path) -> FrontNodeConfig {
     let endpoints = access.endpoints.iter().map(|endpoint| EndpointConfig {
         address: endpoint.address.clone(),
         tls_cert: CertificateSource::Log(endpoint.tls_cert.clone()),

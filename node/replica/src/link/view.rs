@@ -18,18 +18,19 @@ const CHAIN_STALLED_AFTER: Duration = Duration::from_secs(9);
 
 /// This replica's connection to one front node, and what it learned through it.
 #[derive(Clone, Debug)]
-pub(crate) struct FrontNodeView {
-    pub(crate) node: NodePubkey,
-    pub(crate) alias: String,
-    pub(crate) zone: String,
+#[doc(hidden)]
+pub struct FrontNodeView {
+    pub node: NodePubkey,
+    pub alias: String,
+    pub zone: String,
     /// `None` until this replica has connected to the node.
-    pub(crate) kind: Option<NodeKind>,
+    pub kind: Option<NodeKind>,
     /// `None` while the node is unreachable.
-    pub(crate) client: Option<LndClient>,
+    pub client: Option<LndClient>,
     /// `None` until LND has listed its channels on this connection.
-    pub(crate) reach: Option<Reach>,
-    pub(crate) protection: ProtectionGaps,
-    pub(crate) journal: JournalView,
+    pub reach: Option<Reach>,
+    pub protection: ProtectionGaps,
+    pub journal: JournalView,
     pub(crate) channels: Arc<[ListedChannel]>,
     /// Whether the node is connected, but its chain backend does not respond.
     pub(crate) is_chain_stalled: bool,
@@ -37,15 +38,16 @@ pub(crate) struct FrontNodeView {
 
 /// What this replica cannot do at a front node, because of its macaroon, its configuration or the node's version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ProtectionGaps {
-    pub(crate) force_close_is_off: bool,
-    pub(crate) cannot_close: bool,
-    pub(crate) cannot_store_preimages: bool,
-    pub(crate) cannot_read_blocks: bool,
+#[doc(hidden)]
+pub struct ProtectionGaps {
+    pub force_close_is_off: bool,
+    pub cannot_close: bool,
+    pub cannot_store_preimages: bool,
+    pub cannot_read_blocks: bool,
     /// Whether a peer can stop the node's interceptor.
-    pub(crate) is_stoppable: bool,
+    pub is_stoppable: bool,
     /// Whether the node is a Core Lightning whose plugin or proxy cannot read the time of a block.
-    pub(crate) lacks_block_time: bool,
+    pub lacks_block_time: bool,
 }
 
 /// The latest [`Reach`] of a connection.

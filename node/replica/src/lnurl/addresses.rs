@@ -78,7 +78,8 @@ impl Addresses {
 
     /// Maps the events' payment hashes to Lightning addresses. Omits invoices that were not created for a Lightning
     /// address.
-    pub(crate) async fn of_events(
+    #[doc(hidden)]
+    pub async fn of_events(
         self: &Arc<Self>,
         events: impl Iterator<Item = &Event>,
         consensus: &Arc<dyn Consensus>,

@@ -30,37 +30,40 @@ pub struct CallerAddress(pub IpAddr);
 
 /// A request extension with the revocations against which the call was admitted, for the macaroon RPCs.
 #[derive(Clone)]
-pub(crate) struct AdmissionKeys(pub(crate) Arc<dyn RootKeys>);
+#[doc(hidden)]
+pub struct AdmissionKeys(pub Arc<dyn RootKeys>);
 
 /// A request extension with the caller's verified macaroon, for the console's login RPCs.
 #[derive(Clone)]
-pub(crate) struct AdmittedCaller(Arc<(Zeroizing<Vec<u8>>, Grant)>);
+#[doc(hidden)]
+pub struct AdmittedCaller(Arc<(Zeroizing<Vec<u8>>, Grant)>);
 
 impl AdmittedCaller {
-    pub(crate) fn macaroon(&self) -> &[u8] {
+    pub fn macaroon(&self) -> &[u8] {
         &self.0.0
     }
 
-    pub(crate) fn may(&self, rpc: &Rpc) -> bool {
+    pub fn may(&self, rpc: &Rpc) -> bool {
         self.0.1.check(rpc.permissions.unwrap_or_default().iter().copied(), rpc.path).is_ok()
     }
 }
 
 /// A request extension with the caller's rights over outgoing payments.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PaymentCaller {
+#[doc(hidden)]
+pub struct PaymentCaller {
     /// Whether the caller may read payments, which includes their preimages.
-    pub(crate) may_read: bool,
+    pub may_read: bool,
     /// The root key of a spending macaroon.
-    pub(crate) spending_key: Option<u64>,
-    pub(crate) is_budget_admin: bool,
+    pub spending_key: Option<u64>,
+    pub is_budget_admin: bool,
     /// When the call arrived, before it waited for anything.
-    pub(crate) arrived: Instant,
+    pub arrived: Instant,
 }
 
 impl PaymentCaller {
     /// Returns the caller's rights. Without authentication, every caller may read and none may pay.
-    pub(crate) fn of<T>(request: &tonic::Request<T>) -> Self {
+    pub fn of<T>(request: &tonic::Request<T>) -> Self {
         let unauthenticated =
             Self { may_read: true, spending_key: None, is_budget_admin: false, arrived: Instant::now() };
         request.extensions().get().copied().unwrap_or(unauthenticated)

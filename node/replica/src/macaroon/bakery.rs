@@ -102,7 +102,8 @@ impl Bakery {
         self.bake(which.root_key_id(), &which.permissions(), nonce)
     }
 
-    pub(crate) fn token_key(&self) -> TokenKey {
+    #[doc(hidden)]
+    pub fn token_key(&self) -> TokenKey {
         TokenKey::derive(self.root.as_slice())
     }
 

@@ -28,7 +28,8 @@ use tonic::Status;
 
 /// How long a successful read barrier is reused, measured from its start. `DeleteMacaroonID` waits this long after its
 /// commit before it responds.
-pub(crate) const REVOCATION_LEASE: Duration = Duration::from_millis(250);
+#[doc(hidden)]
+pub const REVOCATION_LEASE: Duration = Duration::from_millis(250);
 
 /// How long a call that needs no quorum waits for a read barrier.
 const OPTIONAL_WAIT: Duration = Duration::from_millis(500);
@@ -46,7 +47,8 @@ pub(super) struct RevocableKey {
 }
 
 /// The state of [`check_revocation`].
-pub(crate) struct Revocations {
+#[doc(hidden)]
+pub struct Revocations {
     consensus: Arc<dyn Consensus>,
     started: Instant,
     /// The time at which the latest successful read barrier started.
@@ -56,7 +58,7 @@ pub(crate) struct Revocations {
 }
 
 impl Revocations {
-    pub(crate) fn new(consensus: Arc<dyn Consensus>) -> Self {
+    pub fn new(consensus: Arc<dyn Consensus>) -> Self {
         Self {
             consensus,
             started: Instant::now(),
@@ -113,7 +115,8 @@ impl Revocations {
 
 /// Refuses a call whose root key is revoked, after waiting for the applied state to catch up. Runs after
 /// [`super::Admission`].
-pub(crate) async fn check_revocation(
+#[doc(hidden)]
+pub async fn check_revocation(
     State(this): State<Arc<Revocations>>,
     mut request: Request,
     next: Next,

@@ -5,9 +5,10 @@ use crate::config::Security;
 use mux_raft::consensus::Consensus;
 use std::sync::Arc;
 
-pub(crate) struct RevokedCredentials {
-    pub(crate) consensus: Arc<dyn Consensus>,
-    pub(crate) security: Security,
+#[doc(hidden)]
+pub struct RevokedCredentials {
+    pub consensus: Arc<dyn Consensus>,
+    pub security: Security,
 }
 
 impl RootKeys for RevokedCredentials {

@@ -29,12 +29,12 @@ impl SendPermits {
 
 impl Sender {
     /// Starts no more payments.
-    pub(crate) fn begin_drain(&self) {
+    pub fn begin_drain(&self) {
         self.permits.0.close();
     }
 
     /// Waits for this process's requests, after [`Self::begin_drain`]. Returns how many are left at the deadline.
-    pub(crate) async fn drain(&self, deadline: Instant) -> usize {
+    pub async fn drain(&self, deadline: Instant) -> usize {
         let permits = &self.permits.0;
         // A task can release one permit just before it takes the next.
         while !permits.is_empty() && timeout_at(deadline, permits.wait()).await.is_ok() {

@@ -16,7 +16,7 @@ const CONCURRENT_MAX: usize = 64;
 
 impl Sender {
     /// Returns the number of adopted payments. The call is safe to repeat.
-    pub(crate) async fn set_exclusive(&self, node: NodePubkey, is_exclusive: bool) -> Result<u64, SendError> {
+    pub async fn set_exclusive(&self, node: NodePubkey, is_exclusive: bool) -> Result<u64, SendError> {
         let adopted = if is_exclusive { self.adopt_all_foreign(node).await? } else { 0 };
         self.commit(SendingCommand::SetExclusive { node, is_exclusive }, Instant::now() + CALL_TIMEOUT)
             .await?;

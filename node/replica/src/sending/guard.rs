@@ -13,10 +13,13 @@ use zeroize::Zeroizing;
 
 /// A transport that refuses to read a paying macaroon, a spending macaroon or a budget admin macaroon.
 #[derive(Debug)]
-pub(crate) struct GuardedNet {
-    pub(crate) net: Arc<dyn LndNet>,
-    pub(crate) paying: Vec<PathBuf>,
-    pub(crate) bakery: Bakery,
+pub struct GuardedNet {
+    /// The transport that is guarded.
+    pub net: Arc<dyn LndNet>,
+    /// The macaroon files of the paying nodes.
+    pub paying: Vec<PathBuf>,
+    /// The cluster's own bakery.
+    pub bakery: Bakery,
 }
 
 impl GuardedNet {

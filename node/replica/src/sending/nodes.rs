@@ -22,13 +22,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
 /// A node's record of a payment hash with its later updates, or why the node did not answer.
-pub(crate) type NodeRecord = Result<Option<(Payment, Streaming<Payment>)>, String>;
+pub type NodeRecord = Result<Option<(Payment, Streaming<Payment>)>, String>;
 
 /// Why a node that is connected cannot start payments.
 pub(super) const STALLED: &str = "its chain backend does not respond";
 
 /// The paying nodes of this replica's configuration.
-pub(crate) struct PayingNodes {
+pub struct PayingNodes {
     links: Links,
     net: Arc<dyn LndNet>,
     macaroons: BTreeMap<NodePubkey, PathBuf>,
@@ -37,7 +37,8 @@ pub(crate) struct PayingNodes {
 }
 
 impl PayingNodes {
-    pub(crate) fn new(links: Links, net: Arc<dyn LndNet>, macaroons: BTreeMap<NodePubkey, PathBuf>) -> Self {
+    /// `macaroons` has the file of each paying node.
+    pub fn new(links: Links, net: Arc<dyn LndNet>, macaroons: BTreeMap<NodePubkey, PathBuf>) -> Self {
         Self { links, net, macaroons, errors: Mutex::default(), quotes: Quotes::default() }
     }
 
@@ -47,7 +48,7 @@ impl PayingNodes {
     }
 
     /// Returns a client for a node. The macaroon file is read every time, so rotating it needs no restart.
-    pub(crate) async fn client(&self, node: &NodePubkey) -> Result<PaymentClient, String> {
+    pub async fn client(&self, node: &NodePubkey) -> Result<PaymentClient, String> {
         let path =
             self.macaroons.get(node).ok_or("the front node is not in this replica's [[paying_nodes]]")?;
         let view = self.links.views().into_iter().find(|view| view.node == *node);
@@ -128,7 +129,7 @@ impl PayingNodes {
     }
 
     /// Describes the paying nodes for operators.
-    pub(crate) fn status(&self, cell: &StateCell) -> Vec<PayingNode> {
+    pub fn status(&self, cell: &StateCell) -> Vec<PayingNode> {
         let (links, errors) = (self.links.status(), self.errors.lock().clone());
         let balance_sat = |node| {
             links
@@ -176,7 +177,7 @@ impl NodeState {
 }
 
 /// Returns about the largest payment that a node can send now.
-pub(crate) fn largest_payment_msat(nodes: &[PayingNode]) -> u64 {
+pub fn largest_payment_msat(nodes: &[PayingNode]) -> u64 {
     let usable = nodes.iter().filter(|node| node.connected && !node.disabled && node.problem.is_empty());
     usable.map(|node| node.sendable_msat).max().unwrap_or(0)
 }

@@ -18,7 +18,7 @@ const INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 impl Sender {
     /// Adds the known HTLCs to those of these payments that are still in flight.
-    pub(crate) fn add_htlcs(&self, payments: &mut [Payment]) {
+    pub fn add_htlcs(&self, payments: &mut [Payment]) {
         for shown in payments.iter_mut().filter(|shown| shown.status() == PaymentStatus::InFlight) {
             let current = shown.payment_hash.parse().ok().and_then(|hash| self.changed_since(&hash, 0));
             if let Some((_, current)) = current.filter(|(_, one)| one.payment_index == shown.payment_index) {
@@ -28,7 +28,7 @@ impl Sender {
     }
 
     /// Streams a payment that is in flight: at once, and whenever its HTLCs change. The stream does not end.
-    pub(crate) fn progress_of(self: &Arc<Self>, payment: &OutgoingPayment) -> BoxStream<'static, Payment> {
+    pub fn progress_of(self: &Arc<Self>, payment: &OutgoingPayment) -> BoxStream<'static, Payment> {
         let (this, hash, index) = (Arc::clone(self), payment.hash, payment.index);
         let changed =
             move |version| this.changed_since(&hash, version).filter(|(_, one)| one.payment_index == index);
@@ -47,7 +47,7 @@ impl Sender {
     }
 
     /// Streams each payment in flight whenever its HTLCs change. The stream does not end.
-    pub(crate) fn progress_of_all(self: &Arc<Self>) -> BoxStream<'static, Payment> {
+    pub fn progress_of_all(self: &Arc<Self>) -> BoxStream<'static, Payment> {
         let (this, version) = (Arc::clone(self), self.watches.lock().version());
         let changes = stream::unfold((Arc::clone(self), version), |(this, version)| async move {
             sleep(2 * INTERVAL_MIN).await;

@@ -29,7 +29,7 @@ const ESTIMATES_MAX: usize = 4_096;
 const TARGETS_MAX: usize = 3;
 
 /// Where a payment goes.
-pub(crate) struct Destination {
+pub struct Destination {
     pub(super) amount_msat: u64,
     /// `None` if blinded paths hide the payee.
     pub(super) payee: Option<NodePubkey>,
@@ -38,7 +38,8 @@ pub(crate) struct Destination {
 }
 
 impl Destination {
-    pub(crate) fn of(invoice: &ForeignInvoice, Msat(amount_msat): Msat) -> Self {
+    /// Describes a payment of this amount to an invoice.
+    pub fn of(invoice: &ForeignInvoice, Msat(amount_msat): Msat) -> Self {
         let fee = |base_msat: u64, ppm: u32| {
             base_msat.saturating_add(amount_msat.saturating_mul(ppm.into()) / 1_000_000)
         };

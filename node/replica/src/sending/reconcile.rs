@@ -42,7 +42,7 @@ impl Found {
 impl Sender {
     /// Adopts the missing payments, allows sending again, and returns their number. The replicas of the original
     /// cluster must be stopped. The call is safe to repeat.
-    pub(crate) async fn reconcile(&self) -> Result<u64, SendError> {
+    pub async fn reconcile(&self) -> Result<u64, SendError> {
         if !self.read(State::needs_payment_reconciliation) {
             return Ok(0);
         }

@@ -16,7 +16,7 @@ use muxd_front_node::TAG_RECORD;
 use prost::Message as _;
 
 /// Creates a failure whose explanation fits into the Raft log.
-pub(crate) fn failure(reason: FailureReason, detail: &str) -> Failure {
+pub fn failure(reason: FailureReason, detail: &str) -> Failure {
     Failure { reason, detail: detail[..detail.floor_char_boundary(DETAIL_BYTES_MAX)].to_owned() }
 }
 
@@ -36,7 +36,7 @@ pub(super) fn send_request(
 }
 
 /// Returns the tag of the attempt that created LND's record, if the cluster did.
-pub(crate) fn tag_of(payment: &Payment) -> Option<AttemptTag> {
+pub fn tag_of(payment: &Payment) -> Option<AttemptTag> {
     payment.first_hop_custom_records.get(&TAG_RECORD)?.as_ref().try_into().ok().map(AttemptTag)
 }
 
@@ -113,7 +113,7 @@ fn lnd_reason(reason: FailureReason) -> LndReason {
 }
 
 /// Returns a payment as LND's API shows it.
-pub(crate) fn lnd_payment(payment: &OutgoingPayment) -> Payment {
+pub fn lnd_payment(payment: &OutgoingPayment) -> Payment {
     let (value_msat, created_ms) = (signed(payment.amount_msat), signed(Msat(payment.created_at_ms)));
     let shown = Payment {
         payment_hash: payment.hash.to_string(),

@@ -25,28 +25,35 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// The time from a call's arrival in which its payment must be committed. A replica cannot notice that a client behind
 /// a partition has given up, so a call that tracks waits this long before it reports a failure.
-pub(crate) const START_WITHIN: Duration = Duration::from_secs(3);
+pub const START_WITHIN: Duration = Duration::from_secs(3);
 
 /// How long after its deadline a payment's commit is still expected.
 const LATE_COMMIT_WAIT: Duration = Duration::from_secs(3);
 
 /// A validated request to pay an invoice.
-pub(crate) struct Order {
-    pub(crate) hash: PaymentHash,
-    pub(crate) root_key: u64,
-    pub(crate) payment_request: String,
-    pub(crate) amount_msat: Msat,
-    pub(crate) fee_limit_msat: Msat,
-    pub(crate) timeout_ms: u64,
+pub struct Order {
+    /// The invoice's payment hash.
+    pub hash: PaymentHash,
+    /// The root key whose budget pays.
+    pub root_key: u64,
+    /// The invoice.
+    pub payment_request: String,
+    /// The amount without fees.
+    pub amount_msat: Msat,
+    /// The highest routing fee.
+    pub fee_limit_msat: Msat,
+    /// The time in which to try routes.
+    pub timeout_ms: u64,
     /// The fields of the application's request that LND gets unchanged.
-    pub(crate) options: SendPaymentRequest,
-    pub(crate) destination: Destination,
+    pub options: SendPaymentRequest,
+    /// What the paying nodes quote a fee for.
+    pub destination: Destination,
     /// Why the payment must fail without an attempt, if it must.
-    pub(crate) refusal: Option<&'static str>,
+    pub refusal: Option<&'static str>,
 }
 
 /// The result of a request to pay.
-pub(crate) enum Started {
+pub enum Started {
     /// The call's payment, which has already failed if the cluster refused it.
     Payment(Box<OutgoingPayment>),
     /// An earlier payment of the hash is in flight.
@@ -57,7 +64,7 @@ pub(crate) enum Started {
 
 impl Started {
     /// Returns what prevents a new payment after this one, if anything does.
-    pub(crate) fn blocked_by(latest: &OutgoingPayment) -> Option<Self> {
+    pub fn blocked_by(latest: &OutgoingPayment) -> Option<Self> {
         match latest.outcome() {
             None => Some(Self::InFlight),
             Some(Outcome::Succeeded(_)) => Some(Self::Paid),
@@ -66,7 +73,7 @@ impl Started {
     }
 
     /// Returns what prevents a new payment, if another client of a front node has sent one.
-    pub(crate) fn blocked_at(records: &[(NodePubkey, NodeRecord)]) -> Option<Self> {
+    pub fn blocked_at(records: &[(NodePubkey, NodeRecord)]) -> Option<Self> {
         let statuses =
             || records.iter().filter_map(|(_, record)| Some(record.as_ref().ok()?.as_ref()?.0.status()));
         if statuses().any(|status| status == PaymentStatus::Succeeded) {
@@ -78,11 +85,7 @@ impl Started {
 
 impl Sender {
     /// Commits a payment by the deadline, and sends its first request.
-    pub(crate) async fn start(
-        self: &Arc<Self>,
-        order: Order,
-        deadline: Instant,
-    ) -> Result<Started, SendError> {
+    pub async fn start(self: &Arc<Self>, order: Order, deadline: Instant) -> Result<Started, SendError> {
         if self.was_just_paused() {
             let why = "this replica was paused, so the request may be outdated: send it again";
             return Err(SendError::Unavailable(why.into()));
@@ -182,7 +185,8 @@ impl Sender {
         format!("no paying node is available{}", records.iter().map(reason).collect::<String>())
     }
 
-    pub(crate) fn alias(&self, node: &NodePubkey) -> String {
+    /// Returns a front node's name for messages.
+    pub fn alias(&self, node: &NodePubkey) -> String {
         self.read(|state| state.front_node(node).map_or_else(|| node.short(), |front| front.alias.clone()))
     }
 }

@@ -43,7 +43,7 @@ pub(super) struct Survey {
 
 impl Sender {
     /// Reads the record of a hash from the nodes at which another client may have paid it.
-    pub(crate) async fn look_up_foreign(&self, hash: &PaymentHash) -> Vec<(NodePubkey, NodeRecord)> {
+    pub async fn look_up_foreign(&self, hash: &PaymentHash) -> Vec<(NodePubkey, NodeRecord)> {
         let Some(nodes) = self.nodes() else { return Vec::new() };
         let mut shared = self.read(|state| nodes.members(state));
         shared.retain(|node| !self.read(|state| state.is_exclusive(node)));

@@ -114,7 +114,7 @@ impl Watches {
 
 impl Sender {
     /// Does the periodic work. Call it once per second.
-    pub(crate) fn tick(self: &Arc<Self>) {
+    pub fn tick(self: &Arc<Self>) {
         let now = Instant::now();
         let mut watches = self.watches.lock();
         if watches.last_tick.replace(now).is_some_and(|last| now - last > PAUSE_MIN) {
@@ -164,7 +164,7 @@ impl Sender {
     }
 
     /// Returns the payments in doubt, each with the reason.
-    pub(crate) fn doubts(&self) -> BTreeMap<PaymentHash, String> {
+    pub fn doubts(&self) -> BTreeMap<PaymentHash, String> {
         let watches = self.watches.lock();
         watches.tracked.values().filter_map(|watch| Some((watch.hash, watch.doubt()?.clone()))).collect()
     }

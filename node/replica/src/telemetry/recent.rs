@@ -11,18 +11,20 @@ const SNAPSHOTS_MAX: usize = 10;
 
 /// A counter that also counts old entries while a restarted replica applies them again. It counts from the first
 /// snapshot instead of from the start.
-pub(crate) const REPLAYED: &str = "mux_alarms_total";
+#[doc(hidden)]
+pub const REPLAYED: &str = "mux_alarms_total";
 
 /// The recorder is global, so its history is too.
 static RECORDER: OnceLock<(PrometheusHandle, Mutex<VecDeque<MetricValues>>)> = OnceLock::new();
 
 /// The values of the metrics with at most one label, by name and label value.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct MetricValues(BTreeMap<(String, String), f64>);
+#[doc(hidden)]
+pub struct MetricValues(BTreeMap<(String, String), f64>);
 
 impl MetricValues {
     /// Reads the Prometheus text format.
-    pub(crate) fn parse(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         let sample = |line: &str| {
             let (series, value) = line.rsplit_once(' ')?;
             let (name, label) = match series.split_once('{') {
@@ -35,13 +37,13 @@ impl MetricValues {
     }
 
     /// Returns each label value of a metric with its value.
-    pub(crate) fn series<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
+    pub fn series<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
         let all = self.0.range((name.to_owned(), String::new())..);
         all.take_while(move |((known, _), _)| known == name)
             .map(|((_, label), value)| (label.as_str(), *value))
     }
 
-    pub(crate) fn get(&self, name: &str, label: &str) -> Option<f64> {
+    pub fn get(&self, name: &str, label: &str) -> Option<f64> {
         self.0.get(&(name.to_owned(), label.to_owned())).copied()
     }
 }
@@ -52,7 +54,8 @@ pub(super) fn follow(handle: PrometheusHandle) {
 }
 
 /// Takes a snapshot. Call this once per minute, first when the replica has had time to catch up.
-pub(crate) fn take_snapshot() {
+#[doc(hidden)]
+pub fn take_snapshot() {
     let Some((handle, snapshots)) = RECORDER.get() else { return };
     let values = MetricValues::parse(&handle.render());
     let mut snapshots = snapshots.lock();
@@ -72,7 +75,8 @@ pub(crate) fn take_snapshot() {
 }
 
 /// Returns the current values and the oldest snapshot. Both are empty if no recorder is installed.
-pub(crate) fn now_and_earlier() -> (MetricValues, MetricValues) {
+#[doc(hidden)]
+pub fn now_and_earlier() -> (MetricValues, MetricValues) {
     let Some((handle, snapshots)) = RECORDER.get() else { return Default::default() };
     (MetricValues::parse(&handle.render()), snapshots.lock().front().cloned().unwrap_or_default())
 }

@@ -176,7 +176,8 @@ fn blocks_left(state: &State, invoice: &mux_raft::machine::model::Invoice) -> Op
 }
 
 /// Counts invoices by lower-case state name. Includes states with a count of zero.
-pub(crate) fn invoices_by_state(state: &State) -> HashMap<String, u64> {
+#[doc(hidden)]
+pub fn invoices_by_state(state: &State) -> HashMap<String, u64> {
     use InvoiceState as S;
     let all = [S::Open, S::Accepted, S::Settling, S::Settled, S::Partial, S::Canceled, S::Expired];
     let counts = state.invoice_counts();

@@ -41,18 +41,20 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for proposing a checkpoint. After a timeout, the progress is proposed again.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) struct Dispatcher {
-    pub(crate) setup: WebhookConfig,
-    pub(crate) keys: Arc<ClusterKeys>,
-    pub(crate) addresses: Arc<Addresses>,
-    pub(crate) consensus: Arc<dyn Consensus>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) blocking: BlockingRunner,
-    pub(crate) failures: LatestFailures,
+#[doc(hidden)]
+pub struct Dispatcher {
+    pub setup: WebhookConfig,
+    pub keys: Arc<ClusterKeys>,
+    pub addresses: Arc<Addresses>,
+    pub consensus: Arc<dyn Consensus>,
+    pub clock: Arc<dyn Clock>,
+    pub blocking: BlockingRunner,
+    pub failures: LatestFailures,
 }
 
 /// Runs the dispatcher until `stop` is cancelled. It is idle unless this replica is the leader.
-pub(crate) async fn run(dispatcher: Dispatcher, stop: CancellationToken) {
+#[doc(hidden)]
+pub async fn run(dispatcher: Dispatcher, stop: CancellationToken) {
     let mut status = dispatcher.consensus.status();
     loop {
         tokio::select! {

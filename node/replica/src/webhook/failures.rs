@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 /// Clones refer to the same failures.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LatestFailures(Arc<Mutex<BTreeMap<u64, WebhookFailure>>>);
+#[doc(hidden)]
+pub struct LatestFailures(Arc<Mutex<BTreeMap<u64, WebhookFailure>>>);
 
 impl LatestFailures {
     pub(super) fn failed(&self, failure: WebhookFailure) {
@@ -23,7 +24,7 @@ impl LatestFailures {
         self.0.lock().clear();
     }
 
-    pub(crate) fn all(&self) -> Vec<WebhookFailure> {
+    pub fn all(&self) -> Vec<WebhookFailure> {
         self.0.lock().values().cloned().collect()
     }
 }

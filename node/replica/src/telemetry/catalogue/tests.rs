@@ -11,10 +11,19 @@ const CRATE: &str = "mux_raft";
 /// Returns the source files of all crates that emit metrics, except the catalogue and the readers of metrics.
 fn sources() -> Vec<PathBuf> {
     let own = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut folders =
-        ["../common", "../front-node", "../proxy", "../replica", "../cli", "../../raft", "../../raft/io"]
-            .map(|name| own.join(name).join("src"))
-            .to_vec();
+    let mut folders = [
+        "../common",
+        "../front-node",
+        "../proxy",
+        "../replica",
+        "../api",
+        "../server",
+        "../cli",
+        "../../raft",
+        "../../raft/io",
+    ]
+    .map(|name| own.join(name).join("src"))
+    .to_vec();
     let mut files = Vec::new();
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).unwrap() {

@@ -1,0 +1,60 @@
+//! The client API over gRPC with TLS: the native `mux.v1`, the LND-compatible services (`lnd`) and `lnmux.Service`.
+//!
+//! Any replica serves any call. Writes go through Raft, and reads wait for a read barrier unless the client requests a
+//! stale read. Each file implements one call or a few related calls.
+//!
+//! A response contains a preimage only if the invoice is decided in this replica's applied state. `view` enforces this
+//! guarantee. The only exception is `lnmux.return_preimage`, which an operator must enable.
+
+mod add_invoice;
+mod backup;
+mod books;
+mod cancel_invoice;
+mod console;
+mod context;
+mod drain;
+mod error;
+mod events;
+mod firewall;
+mod front_nodes;
+mod guarantees;
+mod hints;
+mod htlcs;
+mod invoices;
+mod journal_alarms;
+mod lnd;
+mod lnmux;
+mod lnurl;
+mod members;
+mod restore_gaps;
+mod sending;
+mod services;
+mod settings;
+mod settle_invoice;
+mod shared_lookup;
+mod status;
+mod subscription;
+mod verified_backup;
+mod view;
+mod want_members;
+mod webhooks;
+
+pub use backup::UNCONFIRMED_BACKUP;
+pub(crate) use books::BooksApi;
+pub(crate) use console::ConsoleApi;
+pub use context::{ApiConfig, Context, LinkView};
+pub use drain::{DrainOrder, DrainReport};
+pub use error::ApiError;
+pub use events::AFTER_SEQUENCE;
+pub(crate) use firewall::FirewallApi;
+pub(crate) use hints::RouteHints;
+pub use lnd::LndServices;
+pub(crate) use lnd::{add_lnd_services, answer_elsewhere};
+pub use lnmux::LnmuxService;
+pub use muxd_replica::macaroon::{AdminToken, METADATA_KEY};
+pub use restore_gaps::describe_gap;
+pub(crate) use sending::SendingApi;
+pub use services::{Cluster, Invoices};
+pub use webhooks::Webhooks;
+
+type RpcResult<T> = Result<tonic::Response<T>, tonic::Status>;

@@ -1,0 +1,129 @@
+//! Reads the journals and the cluster's payments for one check.
+
+use super::comparison::Comparison;
+use crate::handlers::context::Context;
+use crate::handlers::error::ApiError;
+use mux_proto::mux::proxy::v1::{JournalStatus, UpdateJournalRequest};
+use mux_proto::mux::v1::BooksReport;
+use mux_raft::consensus::StateCell;
+use mux_raft::machine::{ArchiveUnreadable, State};
+use mux_raft::types::LogTimeMs;
+use muxd_front_node::{Dialer, FrontNodeConfig, LndError, VerifiedNodes};
+use muxd_replica::link::Links;
+use parking_lot::Mutex;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::OwnedMutexGuard;
+
+/// A running check.
+pub(super) struct Check<'a> {
+    context: &'a Context,
+    since_ms: LogTimeMs,
+    /// Each blocking job shares the guard, so a caller that disconnects does not let the next check start early.
+    work: Arc<(Mutex<Comparison>, OwnedMutexGuard<()>)>,
+    records_read: AtomicU64,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    /// The check continues without this endpoint.
+    #[error(transparent)]
+    Endpoint(#[from] LndError),
+    #[error(transparent)]
+    Fatal(#[from] ApiError),
+}
+
+impl<'a> Check<'a> {
+    pub(super) fn new(
+        context: &'a Context,
+        period: Range<LogTimeMs>,
+        now_ms: LogTimeMs,
+        turn: OwnedMutexGuard<()>,
+    ) -> Self {
+        let since_ms = period.start;
+        let comparison = Comparison::new(context.keys.journal().clone(), period, now_ms);
+        Self {
+            context,
+            since_ms,
+            work: Arc::new((Mutex::new(comparison), turn)),
+            records_read: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn records_read(&self) -> u64 {
+        self.records_read.load(Ordering::Relaxed)
+    }
+
+    pub(super) async fn run(&self) -> Result<BooksReport, ApiError> {
+        for front in self.context.running_links.get().map(Links::front_nodes).unwrap_or_default() {
+            self.read_node(&front).await?;
+        }
+        while self.compare(Comparison::add_payments).await? > 0 {}
+        let mut comparison = self.work.0.lock();
+        Ok(self.context.read(|state| comparison.finish(state)))
+    }
+
+    /// Reads every endpoint, as a restore does, because each proxy of a node has its own journal.
+    async fn read_node(&self, front: &FrontNodeConfig) -> Result<(), ApiError> {
+        let (mut journals, mut cause) = (Vec::new(), None);
+        for endpoint in &front.endpoints {
+            match self
+                .read_endpoint(FrontNodeConfig { endpoints: vec![endpoint.clone()], ..front.clone() })
+                .await
+            {
+                Ok(status) => journals.extend(status),
+                Err(ReadError::Endpoint(error)) => {
+                    cause.get_or_insert_with(|| format!("the journal could not be read: {error}"));
+                }
+                Err(ReadError::Fatal(error)) => return Err(error),
+            }
+        }
+        let mut comparison = self.work.0.lock();
+        let coverage = comparison.coverage(front.node);
+        if journals.is_empty() {
+            coverage.set_unread(cause.as_deref().unwrap_or("the node has no proxy with a journal"));
+        }
+        for status in &journals {
+            coverage.add_gaps(status, self.since_ms, journals.len() < front.endpoints.len());
+        }
+        Ok(())
+    }
+
+    /// Uses its own connection, so that the records do not delay HTLCs. Returns `None` if there is no journal.
+    async fn read_endpoint(&self, front: FrontNodeConfig) -> Result<Option<JournalStatus>, ReadError> {
+        let (context, node) = (self.context, front.node);
+        let (network, net) = (context.config.network.name(), Arc::clone(&context.wiring.lnd));
+        let client = Dialer::new(front, network, net, VerifiedNodes::default()).attach().await?.client;
+        if client.update_journal(UpdateJournalRequest::default()).await?.is_none() {
+            return Ok(None);
+        }
+        let mut reader = client.read_journal(self.since_ms).await?;
+        loop {
+            let message = reader.message().await?;
+            let (records, applied_ms) = (message.records, context.read(State::time_ms));
+            // The link owner may be ahead of this replica.
+            if records.iter().any(|record| record.time_ms >= applied_ms) {
+                context.consensus.read_barrier().await.map_err(ApiError::from)?;
+            }
+            self.compare(move |comparison, cell| {
+                comparison.add_records(cell, node, &records).map(|()| records.len())
+            })
+            .await?;
+            if message.status.is_some() {
+                return Ok(message.status);
+            }
+        }
+    }
+
+    /// Runs a step on a blocking thread. The step returns the number of records that it read.
+    async fn compare(
+        &self,
+        step: impl FnOnce(&mut Comparison, &StateCell) -> Result<usize, ArchiveUnreadable> + Send + 'static,
+    ) -> Result<usize, ApiError> {
+        let work = Arc::clone(&self.work);
+        let count = self.context.look_up(move |cell| step(&mut work.0.lock(), cell)).await?;
+        self.records_read.fetch_add(count as u64, Ordering::Relaxed);
+        Ok(count)
+    }
+}

@@ -1,0 +1,160 @@
+//! Combines the replicas' reports into one picture of the cluster.
+
+use super::alarms;
+use super::replicas::{RESPONSE_TIMEOUT, call_all};
+use crate::handlers::context::Context;
+use crate::handlers::view::bytes;
+use mux_proto::mux::raft::v1::relay_request::Call;
+use mux_proto::mux::raft::v1::{RelayResponse, ReportRequest};
+use mux_proto::mux::v1::{FrontNodeOverview, GetOverviewResponse, ReplicaOverview};
+use mux_raft::machine::State;
+use mux_raft::machine::model::{FrontNode, FrontNodeMode};
+use mux_raft::members::MemberView;
+use mux_raft::types::ReplicaId;
+use muxd_replica::link::{FrontNodeView, Links};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::timeout;
+
+/// The number of entries by which a replica may lag and still count as ready, as for its readiness probe.
+const LAG_MAX: u64 = 1_000;
+
+pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
+    let (reports, leaders_view) = tokio::join!(
+        call_all(context, Call::Report(ReportRequest {})),
+        timeout(RESPONSE_TIMEOUT, context.consensus.members())
+    );
+    let leaders_view = leaders_view.ok().and_then(Result::ok).unwrap_or_default();
+    let raft = context.consensus.status().borrow().clone();
+    let zones = context.zones.get().map(|zones| context.read(|state| zones.of_members(&raft, state)));
+    let zones = zones.unwrap_or_default();
+    let replicas = raft.members.iter().map(|(id, member)| ReplicaOverview {
+        id: *id,
+        zone: zones.get(id).cloned().unwrap_or_default(),
+        voter: member.voter,
+        leader: raft.quorum && raft.leader == Some(*id),
+        reachable: reports.contains_key(id)
+            || leaders_view.iter().any(|view| view.id == *id && view.reachable),
+        ready: leaders_view
+            .iter()
+            .find(|view| view.id == *id)
+            .map_or_else(|| reports.contains_key(id), is_ready),
+        version: member.program.as_ref().map(|program| program.version.clone()).unwrap_or_default(),
+    });
+    let replicas: Vec<_> = replicas.collect();
+    let views = context.running_links.get().map(Links::views).unwrap_or_default();
+    let (mut front_nodes, in_doubt): (Vec<_>, _) = context.read(|state| {
+        let nodes = state.front_nodes().map(|front| front_node(state, front, &views, &reports, raft.quorum));
+        (nodes.collect(), state.restored().map_or(0, |restored| restored.in_doubt.len()))
+    });
+    front_nodes.sort_by(|one, other| one.alias.cmp(&other.alias));
+    let mut overview = GetOverviewResponse {
+        quorum: raft.quorum,
+        spare_replicas: spare_without(&replicas, None).filter(|_| raft.quorum).unwrap_or(0),
+        critical_zones: critical_zones(&replicas),
+        replicas,
+        front_nodes,
+        alarms: Vec::new(),
+    };
+    let mut all = alarms::of_cluster(&overview, in_doubt);
+    all.extend(context.restore_alarm());
+    for alarm in reports.into_values().flat_map(|report| report.alarms) {
+        if !all.contains(&alarm) {
+            all.push(alarm);
+        }
+    }
+    all.sort_by_key(|alarm| !alarm.critical);
+    overview.alarms = all;
+    overview
+}
+
+fn is_ready(view: &MemberView) -> bool {
+    view.reachable && !view.leaving && view.lag.is_some_and(|lag| lag <= LAG_MAX)
+}
+
+/// Returns how many ready voters exceed a majority after the loss of a zone, or `None` if too few remain.
+fn spare_without(replicas: &[ReplicaOverview], zone: Option<&str>) -> Option<u32> {
+    let voters = replicas.iter().filter(|replica| replica.voter);
+    let majority = voters.clone().count() / 2 + 1;
+    let remaining = voters.filter(|replica| replica.ready && Some(replica.zone.as_str()) != zone).count();
+    u32::try_from(remaining.checked_sub(majority)?).ok()
+}
+
+fn critical_zones(replicas: &[ReplicaOverview]) -> Vec<String> {
+    let voters = replicas.iter().filter(|replica| replica.voter && replica.ready && !replica.zone.is_empty());
+    let zones: BTreeSet<_> = voters.map(|replica| replica.zone.clone()).collect();
+    zones.into_iter().filter(|zone| spare_without(replicas, Some(zone)).is_none()).collect()
+}
+
+fn front_node(
+    state: &State,
+    front: &FrontNode,
+    views: &[FrontNodeView],
+    reports: &BTreeMap<ReplicaId, RelayResponse>,
+    has_quorum: bool,
+) -> FrontNodeOverview {
+    let links = || {
+        let all = reports.iter().flat_map(|(id, report)| report.links.iter().map(move |link| (*id, link)));
+        all.filter(|(_, link)| link.front_node[..] == front.node.0)
+    };
+    // The state names the owner if that replica did not report its links.
+    let did_not_report = |id: &ReplicaId| reports.get(id).is_none_or(|report| report.links.is_empty());
+    let logged =
+        front.assigned.filter(|id| has_quorum && state.is_link_live(&front.node) && did_not_report(id));
+    let owner = links().find(|(_, link)| link.holds_stream).map(|(id, _)| id).or(logged);
+    let disabled = state.front_node_mode(&front.node) == FrontNodeMode::Disabled;
+    let healthy = owner.is_some() && state.healthy_front_nodes().any(|one| one.node == front.node);
+    let problem = match links().map(|(_, link)| &link.last_error).find(|error| !error.is_empty()) {
+        _ if healthy || (disabled && owner.is_some()) => "",
+        Some(error) if owner.is_none() => error,
+        _ if owner.is_none() => "no replica holds its interceptor stream",
+        _ if front.height_flagged => "its block height differs from that of the other front nodes",
+        _ if front.tip.is_none_or(|tip| !tip.synced) => "it is not synced to the chain",
+        _ => "its link has not been confirmed recently",
+    };
+    let view = views.iter().find(|view| view.node == front.node);
+    FrontNodeOverview {
+        pub_key: bytes(&front.node.0),
+        alias: front.alias.clone(),
+        zone: view.map(|view| view.zone.clone()).unwrap_or_default(),
+        healthy,
+        disabled,
+        link_owner: owner.unwrap_or(0),
+        standbys: links().filter(|(_, link)| link.is_standby).map(|(id, _)| id).collect(),
+        has_proxy: links().any(|(_, link)| link.has_proxy),
+        kind: view.and_then(|view| view.kind).map(|kind| kind.label().to_owned()).unwrap_or_default(),
+        problem: problem.to_owned(),
+        block_height: front.tip.map_or(0, |tip| tip.height),
+        held_htlcs: state.held_count(&front.node),
+        reachable_msat: view.and_then(|view| view.reach).map(|reach| reach.liquidity_msat),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn replicas(zones: &str, down: usize) -> Vec<ReplicaOverview> {
+        let replica = |(at, zone): (usize, char)| ReplicaOverview {
+            zone: zone.into(),
+            voter: true,
+            ready: at >= down,
+            ..Default::default()
+        };
+        zones.chars().enumerate().map(replica).collect()
+    }
+
+    #[test]
+    fn a_zone_is_critical_if_the_ready_voters_elsewhere_are_no_majority() {
+        for (zones, down, spare, critical) in [
+            ("abc", 0, Some(1), ""),
+            ("abc", 1, Some(0), "bc"),
+            ("aab", 0, Some(1), "a"),
+            ("abbcc", 1, Some(1), "bc"),
+            ("abc", 2, None, "c"),
+        ] {
+            let replicas = replicas(zones, down);
+            assert_eq!(spare_without(&replicas, None), spare, "{zones}");
+            assert_eq!(critical_zones(&replicas).concat(), critical, "{zones}");
+        }
+    }
+}

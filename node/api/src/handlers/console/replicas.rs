@@ -1,0 +1,100 @@
+//! Calls to the other replicas, for what only each replica knows or can do, and the handler of such calls.
+
+use super::{alarms, timeline};
+use crate::handlers::cancel_invoice::payment_hash;
+use crate::handlers::context::Context;
+use crate::handlers::drain;
+use crate::handlers::view::bytes;
+use futures::future::join_all;
+use mux_proto::mux::raft::v1::relay_request::Call;
+use mux_proto::mux::raft::v1::{LinkReport, RelayResponse};
+use mux_proto::mux::v1::{DrainRequest, DrainResponse};
+use mux_raft::consensus::RelayHandler;
+use mux_raft::types::ReplicaId;
+use muxd_replica::link::{LinkPhase, Links};
+use muxd_replica::telemetry::recent;
+use muxd_replica::webhook::LatestFailures;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+/// The time for one replica's response, so that a paused replica does not hide the others.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// The time for a drain: its default time limit and a margin.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(35);
+
+/// Calls every member, including this replica, and returns the responses that arrive in time. An older version does
+/// not know these calls, so its response is empty.
+pub(super) async fn call_all(context: &Context, call: Call) -> BTreeMap<ReplicaId, RelayResponse> {
+    let members: Vec<_> = context.consensus.status().borrow().members.keys().copied().collect();
+    let call_one = async |id| match timeout(RESPONSE_TIMEOUT, call_one(context, id, call.clone())).await {
+        Ok(Ok(response)) => Some((id, response)),
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Some((id, RelayResponse::default())),
+        _ => None,
+    };
+    join_all(members.into_iter().map(call_one)).await.into_iter().flatten().collect()
+}
+
+pub(super) async fn drain(context: &Context, id: ReplicaId) -> Result<DrainResponse, Status> {
+    let response = timeout(DRAIN_TIMEOUT, call_one(context, id, Call::Drain(DrainRequest::default()))).await;
+    match response {
+        Ok(Ok(response)) => Ok(response.drained.unwrap_or_default()),
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Err(Status::failed_precondition(format!(
+            "replica {id} runs an older version: use `muxcli drain` with its address"
+        ))),
+        Ok(Err(status)) => Err(Status::new(status.code(), format!("replica {id}: {}", status.message()))),
+        Err(_) => Err(Status::aborted(format!("outcome unknown: replica {id} did not respond in time"))),
+    }
+}
+
+async fn call_one(context: &Context, id: ReplicaId, call: Call) -> Result<RelayResponse, Status> {
+    let own = context.consensus.status().borrow().id;
+    if id == own { context.handle(own, call).await } else { context.consensus.relay(id, call).await }
+}
+
+#[tonic::async_trait]
+impl RelayHandler for Context {
+    async fn handle(&self, source: ReplicaId, call: Call) -> Result<RelayResponse, Status> {
+        let mut response = RelayResponse::default();
+        match call {
+            Call::Report(_) => {
+                let (now, earlier) = recent::now_and_earlier();
+                let id = self.consensus.status().borrow().id;
+                response.alarms = alarms::of_replica(id, &now, &earlier, self.wiring.clock.wall_ms());
+                response.alarms.extend(self.guarantee_alarms());
+                response.alarms.extend(self.journal_alarms());
+                response.alarms.extend(self.paying_node_alarms());
+                response.links = link_reports(self);
+            }
+            Call::RefusalsOf(hash) => response.refusals = timeline::refusals(self, &payment_hash(&hash)?),
+            Call::WebhookFailures(_) => {
+                response.webhook_failures =
+                    self.webhook_failures.get().map(LatestFailures::all).unwrap_or_default();
+            }
+            Call::Drain(request) => {
+                tracing::info!(source, "an operator requested a drain through the console");
+                response.drained = Some(drain::drain(self, request).await?.into_inner());
+            }
+        }
+        Ok(response)
+    }
+}
+
+fn link_reports(context: &Context) -> Vec<LinkReport> {
+    let views = context.running_links.get().map(Links::views).unwrap_or_default();
+    let has_proxy = |node| {
+        views
+            .iter()
+            .any(|view| view.node == node && view.client.as_ref().is_some_and(|client| client.is_shared()))
+    };
+    let reports = (context.links)().into_iter().map(|link| LinkReport {
+        front_node: bytes(&link.node.0),
+        holds_stream: matches!(link.phase, LinkPhase::Joining | LinkPhase::Up | LinkPhase::Degraded),
+        is_standby: link.phase == LinkPhase::Standby,
+        has_proxy: has_proxy(link.node),
+        last_error: link.last_error.unwrap_or_default(),
+    });
+    reports.collect()
+}

@@ -1,0 +1,127 @@
+//! One invoice's history. Events have no index by invoice, so this searches those between its creation and its end.
+
+use super::event_search::{BATCH, BATCHES_PER_CALL, sequence_before};
+use super::{reasons, replicas};
+use crate::handlers::cancel_invoice::payment_hash;
+use crate::handlers::context::Context;
+use crate::handlers::error::ApiError;
+use crate::handlers::view;
+use mux_proto::mux::raft::v1::relay_request::Call;
+use mux_proto::mux::v1::{GetInvoiceTimelineRequest, GetInvoiceTimelineResponse, TimelineEntry};
+use mux_raft::consensus::StateCell;
+use mux_raft::machine::model::{Event, EventKind, FinalState, Invoice};
+use mux_raft::machine::{ArchiveUnreadable, State};
+use mux_raft::types::PaymentHash;
+use muxd_replica::link::RefusalCause;
+
+/// The number of events after which a call returns, because junk parts can give an invoice any number of them.
+const EVENTS_PER_CALL: usize = 200;
+
+/// The number of refusals in a response. It has the latest ones.
+const REFUSALS_MAX: usize = 50;
+
+pub(super) async fn get_timeline(
+    context: &Context,
+    request: GetInvoiceTimelineRequest,
+) -> Result<GetInvoiceTimelineResponse, ApiError> {
+    let (hash, after) = (payment_hash(&request.hash)?, request.after_sequence);
+    let (found, reports) = tokio::join!(
+        context.console_work(move |cell, _| search(cell, &hash, after)),
+        replicas::call_all(context, Call::RefusalsOf(request.hash))
+    );
+    let (events, next_sequence, complete) = found?;
+    let mut refusals: Vec<_> = reports.into_values().flat_map(|report| report.refusals).collect();
+    refusals.sort_by_key(|refusal| refusal.time_ms);
+    refusals.drain(..refusals.len().saturating_sub(REFUSALS_MAX));
+    let events = context.read(|state| events.iter().map(|event| entry(state, event)).collect());
+    Ok(GetInvoiceTimelineResponse { events, next_sequence, complete, refusals })
+}
+
+/// Returns the invoice's events after a sequence number, the last one searched, and whether that ends the search.
+fn search(
+    cell: &StateCell,
+    hash: &PaymentHash,
+    mut after: u64,
+) -> Result<(Vec<Event>, u64, bool), ArchiveUnreadable> {
+    // Read before the invoice, so that the invoice reflects all events up to here.
+    let last = cell.read(State::event_sequence);
+    let Some(Invoice { created_at_ms, finalized_at_ms, attempt, .. }) =
+        cell.find_invoice(hash)?.map(|found| found.invoice)
+    else {
+        return Ok((Vec::new(), after, true));
+    };
+    if after == 0 {
+        after = sequence_before(cell, created_at_ms)?;
+    }
+    let end_ms = if finalized_at_ms == 0 { u64::MAX } else { finalized_at_ms };
+    let mut found = Vec::new();
+    for _ in 0..BATCHES_PER_CALL {
+        let batch = cell.list_events(after, BATCH)?;
+        let Some((sequence, time_ms)) = batch.last().map(|event| (event.sequence, event.time_ms)) else {
+            return Ok((found, after, true));
+        };
+        found.extend(batch.into_iter().filter(|event| event.hash == *hash));
+        after = sequence;
+        if after >= last || time_ms > end_ms {
+            return Ok((found, after, true));
+        }
+        if attempt == 0 && time_ms > created_at_ms {
+            // An invoice without a payment attempt has no event between its creation and its end.
+            after = after.max(sequence_before(cell, end_ms)?.min(last));
+        }
+        if found.len() >= EVENTS_PER_CALL {
+            break;
+        }
+    }
+    Ok((found, after, false))
+}
+
+fn entry(state: &State, event: &Event) -> TimelineEntry {
+    let (key, detail) = match event.kind {
+        EventKind::HtlcJoined { key, .. } => (Some(key), ""),
+        EventKind::HtlcFinal { key, state: FinalState::Open } => (Some(key), "The part was failed back."),
+        EventKind::HtlcFinal { key, state: FinalState::Settled } => {
+            (Some(key), "LND confirmed the settlement.")
+        }
+        EventKind::HtlcFinal { key, state: FinalState::Failed } => {
+            (Some(key), "LND reported the part as failed.")
+        }
+        EventKind::HtlcFinal { key, state: FinalState::Unconfirmed } => {
+            (Some(key), "LND has no record of it.")
+        }
+        EventKind::HtlcFinal { key, state: FinalState::OperatorSettled } => {
+            (Some(key), "An operator declared it settled.")
+        }
+        EventKind::HtlcFinal { key, state: FinalState::OperatorLost } => {
+            (Some(key), "An operator declared it lost.")
+        }
+        EventKind::SetFailed { reason, .. } => (None, reasons::of_decision(reason)),
+        EventKind::Voided => (None, "A restore canceled it, because it may have been paid after the backup."),
+        _ => (None, ""),
+    };
+    let front_node = key.and_then(|key| state.all_front_nodes().find(|front| front.node == key.node));
+    let converted = view::event(event, String::new());
+    TimelineEntry {
+        time_ms: event.time_ms,
+        kind: converted.kind,
+        amount_msat: converted.amount_msat,
+        front_node: front_node.map(|front| front.alias.clone()).unwrap_or_default(),
+        detail: detail.into(),
+    }
+}
+
+/// Returns the invoice's HTLCs that this replica's links recently failed back.
+pub(super) fn refusals(context: &Context, hash: &PaymentHash) -> Vec<TimelineEntry> {
+    let refusals = context.running_links.get().map(|links| links.refusals(hash)).unwrap_or_default();
+    let entries = refusals.into_iter().map(|(front_node, refused)| TimelineEntry {
+        time_ms: refused.time_ms,
+        amount_msat: refused.amount_msat,
+        front_node,
+        detail: match refused.cause {
+            RefusalCause::Decided(reason) => reasons::of_decision(reason).into(),
+            RefusalCause::Invalid(cause) => reasons::of_rejection(cause).into(),
+        },
+        ..TimelineEntry::default()
+    });
+    entries.collect()
+}

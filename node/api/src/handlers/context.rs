@@ -1,0 +1,314 @@
+//! The state that all API calls share, with helpers to propose commands and read the replicated state.
+
+use super::console::PaymentHistory;
+use super::drain::DrainOrder;
+use super::error::ApiError;
+use super::lnd::{InvoiceEventFeed, Relay};
+use super::shared_lookup::LookupBatchQueue;
+use mux_proto::mux::v1::Consistency;
+use mux_raft::archive::FoundInvoice;
+use mux_raft::blocking::BlockingWork;
+use mux_raft::consensus::{Committed, Consensus, ProposeError, StateCell};
+use mux_raft::machine::model::{Event, InvoiceState};
+use mux_raft::machine::{ArchiveUnreadable, Command, Reply, RequestId, State};
+use mux_raft::trace;
+use mux_raft::types::NodePubkey;
+use mux_raft::types::PaymentHash;
+use muxd_lightning::keys::{ClusterKeys, Network};
+use muxd_replica::NodeWiring;
+use muxd_replica::config::{FrontNode, Invoices};
+use muxd_replica::grpc_timeout::parse_timeout;
+use muxd_replica::link::{LinkStatus, Links};
+use muxd_replica::lnurl::{Addresses, Payees};
+use muxd_replica::sending::Sender;
+use muxd_replica::webhook::LatestFailures;
+use muxd_replica::zones::Zones;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::{Mutex, mpsc, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tonic::metadata::MetadataMap;
+
+/// The timeout for a call that has no deadline.
+const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
+
+/// The longest time that a call waits for a decision, regardless of its deadline.
+const DEADLINE_MAX: Duration = Duration::from_secs(600);
+
+/// Time subtracted from the client's deadline, so that the client receives the replica's response before it times out.
+const DEADLINE_RESERVE: Duration = Duration::from_millis(200);
+
+/// Delay before a command is proposed again after an unknown outcome.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Capacity of the drain request queue. One is enough, because the replica exits after a drain.
+const DRAINS_QUEUED_MAX: usize = 1;
+
+/// A callback that returns the status of this replica's links. The list is empty while there are no links.
+pub type LinkView = Arc<dyn Fn() -> Vec<LinkStatus> + Send + Sync>;
+
+/// The API's configuration.
+#[derive(Clone, Debug)]
+pub struct ApiConfig {
+    /// The cluster's name.
+    pub cluster_name: String,
+    /// The cluster's id.
+    pub cluster_id: [u8; 32],
+    /// The cluster's Bitcoin network.
+    pub network: Network,
+    /// Default values for new invoices.
+    pub invoices: Invoices,
+    /// The setting `lnmux.return_preimage`.
+    pub return_preimage: bool,
+    /// The configured Lightning addresses.
+    pub payees: Payees,
+    /// The front nodes in this replica's configuration file.
+    pub front_nodes: Vec<FrontNode>,
+    /// The directory of the configuration file. Relative macaroon paths are resolved against it.
+    pub dir: PathBuf,
+}
+
+/// The state that all API calls share.
+pub struct Context {
+    pub(super) config: ApiConfig,
+    pub(super) consensus: Arc<dyn Consensus>,
+    pub(super) keys: Arc<ClusterKeys>,
+    pub(super) addresses: Arc<Addresses>,
+    pub(super) links: LinkView,
+    pub(super) wiring: NodeWiring,
+    /// Cancelled when the replica shuts down, which ends streams and waiting calls.
+    pub(super) stop: CancellationToken,
+    /// Round-robin counter that selects the first front node for the next invoice's route hints.
+    pub(super) rotation: AtomicUsize,
+    /// Sends drain requests to the task that shuts this replica down. Unset if only the API runs.
+    pub(super) drains: OnceLock<mpsc::Sender<DrainOrder>>,
+    /// The replicas' zones. Unset if only the API runs.
+    #[doc(hidden)]
+    pub zones: OnceLock<Zones>,
+    /// The links themselves. Unset if only the API runs.
+    #[doc(hidden)]
+    pub running_links: OnceLock<Links>,
+    /// The failures of the webhook dispatcher. Unset if only the API runs.
+    #[doc(hidden)]
+    pub webhook_failures: OnceLock<LatestFailures>,
+    #[doc(hidden)]
+    pub sender: Arc<Sender>,
+    /// The event reader that all subscriptions of the LND-compatible API share.
+    pub(super) feed: InvoiceEventFeed,
+    /// The state of the calls that the LND-compatible API passes on to the front nodes.
+    pub(super) relay: Relay,
+    /// Notifies subscriptions of a lost quorum. The first subscription creates the channel.
+    pub(super) outages: OnceLock<watch::Sender<()>>,
+    /// Locked while this replica checks the books.
+    pub(super) books_check: Arc<Mutex<()>>,
+    /// The log time of the latest backup that a client confirmed to this process, or 0.
+    pub(super) verified_backup_ms: AtomicU64,
+    /// Its lock also keeps the console's expensive calls to one at a time.
+    payment_history: Arc<Mutex<PaymentHistory>>,
+    shared_lookup: LookupBatchQueue,
+}
+
+impl Context {
+    /// Creates the context from a replica's components. Cancelling `stop` ends all streams.
+    #[must_use]
+    pub fn new(
+        config: ApiConfig,
+        consensus: Arc<dyn Consensus>,
+        keys: Arc<ClusterKeys>,
+        links: LinkView,
+        wiring: NodeWiring,
+        stop: CancellationToken,
+    ) -> Arc<Self> {
+        super::backup::record_backup_saved(0);
+        super::backup::record_backup_stored(0);
+        let addresses = Arc::new(Addresses::new(&config.payees, Arc::clone(&keys)));
+        Arc::new(Self {
+            sender: Sender::new(Arc::clone(&consensus), wiring.clone(), stop.clone()),
+            config,
+            consensus,
+            keys,
+            addresses,
+            links,
+            wiring,
+            stop,
+            rotation: AtomicUsize::new(0),
+            drains: OnceLock::new(),
+            zones: OnceLock::new(),
+            running_links: OnceLock::new(),
+            webhook_failures: OnceLock::new(),
+            feed: InvoiceEventFeed::default(),
+            relay: Relay::default(),
+            outages: OnceLock::new(),
+            books_check: Arc::default(),
+            verified_backup_ms: AtomicU64::new(0),
+            payment_history: Arc::default(),
+            shared_lookup: LookupBatchQueue::default(),
+        })
+    }
+
+    /// Returns the receiver of drain requests, for the task that shuts this replica down. Only the first call's
+    /// receiver gets requests.
+    #[must_use]
+    pub fn drain_orders(&self) -> mpsc::Receiver<DrainOrder> {
+        let (orders_to, orders) = mpsc::channel(DRAINS_QUEUED_MAX);
+        // Keep the first sender if this is called again, so that only one task can start a shutdown.
+        let _ = self.drains.set(orders_to);
+        orders
+    }
+
+    /// Returns a token that is cancelled when the replica shuts down.
+    pub(crate) fn stop(&self) -> CancellationToken {
+        self.stop.clone()
+    }
+
+    /// Returns the consensus handle, for the middleware in front of the services.
+    #[doc(hidden)]
+    pub fn consensus(&self) -> Arc<dyn Consensus> {
+        Arc::clone(&self.consensus)
+    }
+
+    /// Returns the name of a front node's implementation, or an empty string if it is unknown.
+    pub(super) fn kind_of(&self, node: &NodePubkey) -> String {
+        let kind = self
+            .running_links
+            .get()
+            .and_then(|links| links.views().iter().find(|view| view.node == *node)?.kind);
+        kind.map(|kind| kind.label().to_owned()).unwrap_or_default()
+    }
+
+    pub(super) fn read<T>(&self, reader: impl FnOnce(&State) -> T) -> T {
+        self.consensus.state().read(reader)
+    }
+
+    /// Reads the in-memory state and the archive on a blocking thread, because the archive's disk may be slow.
+    pub(super) async fn look_up<T: Send + 'static>(
+        &self,
+        reader: impl FnOnce(&StateCell) -> Result<T, ArchiveUnreadable> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let consensus = Arc::clone(&self.consensus);
+        let read = self.wiring.blocking.run(BlockingWork::Archive, move || reader(consensus.state())).await;
+        let read =
+            read.map_err(|error| ApiError::Internal(format!("could not read the archive: {error}")))?;
+        read.map_err(|error| ApiError::Internal(error.to_string()))
+    }
+
+    /// Runs an expensive part of a console call like [`Self::look_up`], but only one at a time, so that read-only
+    /// callers cannot take the CPU or the blocking threads from Raft and the links.
+    pub(super) async fn console_work<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&StateCell, &mut PaymentHistory) -> Result<T, ArchiveUnreadable> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        // The job owns the guard, so a caller that disconnects does not let the next job start early.
+        let mut history = Arc::clone(&self.payment_history).lock_owned().await;
+        self.look_up(move |cell| work(cell, &mut history)).await
+    }
+
+    /// Finds an invoice in memory or in the archive.
+    pub(super) async fn find_invoice(&self, hash: PaymentHash) -> Result<Option<FoundInvoice>, ApiError> {
+        match self.consensus.state().invoice_in_memory(&hash) {
+            Some(found) => Ok(Some(found)),
+            None => self.shared_lookup.find(hash, &self.consensus, &self.wiring.blocking).await,
+        }
+    }
+
+    /// Maps the events' payment hashes to Lightning addresses. Omits invoices that were not created for a Lightning
+    /// address.
+    pub(super) async fn addresses_of(
+        &self,
+        events: impl Iterator<Item = &Event>,
+    ) -> Result<BTreeMap<PaymentHash, String>, ApiError> {
+        let found = self.addresses.of_events(events, &self.consensus, &self.wiring.blocking).await;
+        found.map_err(ApiError::Internal)
+    }
+
+    /// Returns an invoice's state. Uses a blocking thread only if the invoice is not in memory.
+    pub(super) async fn state_of(&self, hash: PaymentHash) -> Result<Option<InvoiceState>, ApiError> {
+        match self.read(|state| state.invoice(&hash).map(|invoice| invoice.state)) {
+            Some(state) => Ok(Some(state)),
+            None => Ok(self.find_invoice(hash).await?.map(|found| found.invoice.state)),
+        }
+    }
+
+    /// Waits for a read barrier, unless the client requested a stale read.
+    pub(super) async fn barrier(&self, consistency: i32) -> Result<(), ApiError> {
+        match Consistency::try_from(consistency) {
+            Ok(Consistency::Stale) => Ok(()),
+            Ok(Consistency::Unspecified | Consistency::Linearizable) => {
+                self.consensus.read_barrier().await?;
+                Ok(())
+            }
+            Err(_) => Err(ApiError::Invalid(format!("unknown consistency level {consistency}"))),
+        }
+    }
+
+    /// Commits a command once, retrying until the deadline.
+    ///
+    /// After an unknown outcome, the same command is proposed again. The state machine detects the duplicate by its
+    /// request id. A command without an id must be idempotent. The state machine keeps request ids for a long time, so
+    /// idempotent commands omit the id to save memory.
+    ///
+    /// # Errors
+    /// Returns [`ProposeError::Unknown`] only if the deadline passes or the replica shuts down first.
+    pub(super) async fn submit(
+        &self,
+        command: Command,
+        request: Option<RequestId>,
+        deadline: Instant,
+    ) -> Result<Committed, ApiError> {
+        if let Command::AddInvoice(invoice) | Command::AddInvoiceWithPreimage(invoice, _) = &command {
+            record_payment_hash(&invoice.hash);
+        } else if let Command::SettleInvoice { hash, .. } | Command::CancelInvoice { hash, .. } = &command {
+            record_payment_hash(hash);
+        }
+        let mut unknown = None;
+        loop {
+            let outcome = tokio::time::timeout_at(deadline, self.consensus.propose(command.clone(), request));
+            let why = match outcome.await {
+                Ok(Ok(committed)) => return accepted(committed),
+                Ok(Err(ProposeError::Unknown(why))) => why,
+                // Only a failure of the first attempt proves that the command had no effect. After an unknown outcome,
+                // the earlier attempt may still be committed.
+                Ok(Err(error)) if unknown.is_none() => return Err(error.into()),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "timed out".to_owned(),
+            };
+            let again = Instant::now() + RETRY_PAUSE;
+            if again >= deadline || self.stop.is_cancelled() {
+                return Err(ProposeError::Unknown(why).into());
+            }
+            unknown = Some(why);
+            tokio::time::sleep_until(again).await;
+        }
+    }
+}
+
+/// Records the payment hash in the current span, so that the call's trace and later log lines contain it.
+pub(super) fn record_payment_hash(hash: &PaymentHash) {
+    let span = tracing::Span::current();
+    span.record("payment_hash", tracing::field::display(hash));
+    trace::link_payment(&span, &hash.0);
+}
+
+fn accepted(committed: Committed) -> Result<Committed, ApiError> {
+    match committed.reply {
+        Reply::Rejected(rejection) => Err(rejection.into()),
+        _ => Ok(committed),
+    }
+}
+
+/// Returns a random request id, for a call that has no idempotency key.
+pub(super) fn fresh_request() -> Option<RequestId> {
+    Some(RequestId(rand::random()))
+}
+
+/// Returns the call's deadline: the client's `grpc-timeout` minus a reserve, or the default timeout.
+pub(super) fn deadline(metadata: &MetadataMap) -> Instant {
+    let requested =
+        metadata.get("grpc-timeout").and_then(|value| value.to_str().ok()).and_then(parse_timeout);
+    let wait = requested.map_or(DEADLINE_DEFAULT, |requested| requested.saturating_sub(DEADLINE_RESERVE));
+    Instant::now() + wait.min(DEADLINE_MAX)
+}

@@ -1,0 +1,252 @@
+//! Lists, adds, disables and removes front nodes at run time.
+
+use super::context::{Context, deadline, fresh_request};
+use super::error::ApiError;
+use super::{RpcResult, view};
+use mux_proto::mux::v1 as proto;
+use mux_raft::machine::model::{
+    FrontNode, FrontNodeAccess, FrontNodeEndpoint, FrontNodeMode, FrontNodePolicy, InvoiceState, Settings,
+};
+use mux_raft::machine::{Command, State};
+use mux_raft::types::NodePubkey;
+use muxd_common::input::address::{Address, GRPC_PORT};
+use muxd_common::input::mask;
+use muxd_front_node::{self as lnd, PinnedCertificates};
+use muxd_lightning::invoice::blocks_needed;
+use muxd_lightning::keys::policy_version;
+use muxd_replica::NodeWiring;
+use muxd_replica::config::{ALIAS_LEN_MAX, wrong_alias};
+use muxd_replica::link::{LinkStatus, from_log};
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Request, Response};
+
+const ENDPOINTS_MAX: usize = 8;
+
+/// The CLTV delta in a front node's route hints if the request has none, in blocks.
+const CLTV_DELTA_DEFAULT: u16 = 80;
+
+/// The timeout for the preflight checks of a new front node.
+const CHECK_DEADLINE: Duration = Duration::from_secs(8);
+
+/// `mux.v1.ClusterService/ListFrontNodes`: reads this replica's local state and needs no quorum.
+pub(super) fn list_front_nodes(context: &Context) -> Response<proto::ListFrontNodesResponse> {
+    let links = (context.links)();
+    let front_nodes =
+        context.read(|state| state.front_nodes().map(|front| info(context, state, &links, front)).collect());
+    Response::new(proto::ListFrontNodesResponse { front_nodes })
+}
+
+pub(super) async fn add_front_node(
+    context: &Context,
+    request: Request<proto::AddFrontNodeRequest>,
+) -> RpcResult<proto::AddFrontNodeResponse> {
+    let deadline = deadline(request.metadata());
+    let request = request.into_inner();
+    let node = pubkey(&request.pub_key)?;
+    let access = access(&request)?;
+    let cltv_delta = cltv_delta(context, request.cltv_delta)?;
+    context.consensus.read_barrier().await.map_err(ApiError::from)?;
+    let policy = context.read(|state| {
+        let version = policy_version(request.fee_base_msat, request.fee_ppm, cltv_delta);
+        let taken =
+            |scid| state.all_front_nodes().any(|other| other.node != node && other.policy_of(scid).is_some());
+        let scid = context.keys.virtual_scid(&node, version, &taken);
+        FrontNodePolicy { scid, fee_base_msat: request.fee_base_msat, fee_ppm: request.fee_ppm, cltv_delta }
+    });
+    let known = context.read(|state| state.front_node(&node).is_some());
+    if known && context.config.front_nodes.iter().any(|front| front.pubkey == node) {
+        let why = "this front node is defined in this replica's configuration file, which takes precedence: change \
+                   the file on every replica, then do a rolling restart";
+        return Err(ApiError::Precondition(why.into()).into());
+    }
+    if !request.no_check {
+        check(context, node, &request.alias, (policy, &access)).await?;
+    }
+    let command = Command::PutFrontNodeAccess { node, alias: request.alias.clone(), policy, access };
+    context.submit(command, fresh_request(), deadline).await?;
+    tracing::info!(front_node = request.alias, "front node added");
+    Ok(Response::new(proto::AddFrontNodeResponse { front_node: find(context, &node) }))
+}
+
+pub(super) async fn set_front_node_mode(
+    context: &Context,
+    request: Request<proto::SetFrontNodeModeRequest>,
+) -> RpcResult<proto::SetFrontNodeModeResponse> {
+    let deadline = deadline(request.metadata());
+    let request = request.into_inner();
+    let node = pubkey(&request.pub_key)?;
+    let disabled = match request.mode() {
+        proto::FrontNodeMode::Active => false,
+        proto::FrontNodeMode::Disabled => true,
+        proto::FrontNodeMode::Unspecified => return Err(ApiError::Invalid("mode is required".into()).into()),
+    };
+    context.submit(Command::SetFrontNodeDisabled { node, disabled }, fresh_request(), deadline).await?;
+    tracing::info!(front_node = %node.short(), disabled, "front node enabled or disabled");
+    Ok(Response::new(proto::SetFrontNodeModeResponse { front_node: find(context, &node) }))
+}
+
+pub(super) async fn remove_front_node(
+    context: &Context,
+    request: Request<proto::RemoveFrontNodeRequest>,
+) -> RpcResult<proto::RemoveFrontNodeResponse> {
+    let deadline = deadline(request.metadata());
+    let request = request.into_inner();
+    let node = pubkey(&request.pub_key)?;
+    context.consensus.read_barrier().await.map_err(ApiError::from)?;
+    let unresolved = context.read(|state| state.unresolved_htlcs(&node).count());
+    if unresolved > 0 && !request.force {
+        let why = format!(
+            "{unresolved} HTLCs on this front node are still unresolved: disable the node and wait until they resolve \
+             (`muxcli htlc list --unresolved`), or use --force, which writes off their amounts"
+        );
+        return Err(ApiError::Precondition(why).into());
+    }
+    let command = Command::RemoveFrontNode { node, force: request.force };
+    context.submit(command, fresh_request(), deadline).await?;
+    let open = context.read(|state| state.invoice_counts().get(&InvoiceState::Open).copied().unwrap_or(0));
+    tracing::info!(front_node = %node.short(), force = request.force, unresolved, open_invoices = open, "front node removed");
+    Ok(Response::new(proto::RemoveFrontNodeResponse { open_invoices: open }))
+}
+
+fn pubkey(bytes: &[u8]) -> Result<NodePubkey, ApiError> {
+    let node = NodePubkey::try_from(bytes).map_err(|error| ApiError::Invalid(format!("pub_key: {error}")))?;
+    secp256k1::PublicKey::from_slice(&node.0)
+        .map_err(|_| ApiError::Invalid("pub_key: not a valid secp256k1 public key".into()))?;
+    Ok(node)
+}
+
+fn access(request: &proto::AddFrontNodeRequest) -> Result<FrontNodeAccess, ApiError> {
+    let invalid = |why: String| Err(ApiError::Invalid(why));
+    if let Some(wrong) = wrong_alias(&request.alias) {
+        return invalid(format!("alias: {wrong}: use 1 to {ALIAS_LEN_MAX} bytes of printable text"));
+    }
+    if request.endpoints.is_empty() || request.endpoints.len() > ENDPOINTS_MAX {
+        return invalid(format!("endpoints: specify 1 to {ENDPOINTS_MAX} endpoints"));
+    }
+    if request.macaroon_path.is_empty() {
+        return invalid("macaroon_path is required".into());
+    }
+    // A macaroon that is passed instead of its path would stay in every replica's Raft log forever.
+    if mask::is_secret(&request.macaroon_path) {
+        let why = "macaroon_path: expected a path, got a macaroon: save it in a file on every replica, and pass the path";
+        return invalid(why.into());
+    }
+    let mut endpoints = Vec::new();
+    for endpoint in &request.endpoints {
+        let address = match Address::parse(&endpoint.address, Some(GRPC_PORT)) {
+            Ok(address) => address.to_string(),
+            Err(error) => return invalid(format!("endpoint: {error}")),
+        };
+        if let Err(error) = PinnedCertificates::from_pem(endpoint.tls_cert.as_bytes()) {
+            return invalid(format!("the certificate of {address} cannot be used: it {error}"));
+        }
+        endpoints.push(FrontNodeEndpoint { address, tls_cert: endpoint.tls_cert.clone() });
+    }
+    Ok(FrontNodeAccess { endpoints, macaroon: request.macaroon_path.clone(), zone: request.zone.clone() })
+}
+
+/// Validates the requested CLTV delta. With too small a delta, HTLCs would be rejected on arrival for having too few
+/// blocks left.
+fn cltv_delta(context: &Context, requested: u32) -> Result<u16, ApiError> {
+    let delta = if requested == 0 { Ok(CLTV_DELTA_DEFAULT) } else { u16::try_from(requested) };
+    let delta =
+        delta.map_err(|_| ApiError::Invalid(format!("cltv_delta: {requested} blocks is too large")))?;
+    let given = u32::from(delta) + u32::from(context.config.invoices.min_final_cltv);
+    if given < blocks_needed(Settings::default().margin_blocks) {
+        return Err(ApiError::Invalid(format!("cltv_delta: {delta} blocks is too small; the default is 80")));
+    }
+    Ok(delta)
+}
+
+/// Connects to the front node and runs the same preflight checks as a link.
+async fn check(
+    context: &Context,
+    node: NodePubkey,
+    alias: &str,
+    (policy, access): (FrontNodePolicy, &FrontNodeAccess),
+) -> Result<(), ApiError> {
+    let front = FrontNode {
+        node,
+        alias: alias.to_owned(),
+        policy,
+        former_policies: Vec::new(),
+        assigned: None,
+        assigned_at_ms: 0,
+        last_session: 0,
+        session: None,
+        tip: None,
+        height_flagged: false,
+    };
+    let config = from_log(&front, access, &context.config.dir);
+    let NodeWiring { lnd, met, .. } = &context.wiring;
+    let dialer = lnd::Dialer::new(config, context.config.network.name(), Arc::clone(lnd), met.clone());
+    let connected = dialer.connect();
+    let id = context.consensus.status().borrow().id;
+    let why = match tokio::time::timeout(CHECK_DEADLINE, Box::pin(connected)).await {
+        Ok(Ok(_)) => return Ok(()),
+        Ok(Err(error)) => with_address_hints(error.to_string(), access),
+        Err(_) => with_address_hints(format!("no response within {} s", CHECK_DEADLINE.as_secs()), access),
+    };
+    Err(ApiError::Precondition(format!(
+        "replica {id} cannot use this node: {why} (--no-check adds it anyway)"
+    )))
+}
+
+/// Appends a hint to the error `why` for each endpoint address that probably does not belong to LND's gRPC API.
+fn with_address_hints(why: String, access: &FrontNodeAccess) -> String {
+    let addresses =
+        access.endpoints.iter().filter_map(|endpoint| Address::parse(&endpoint.address, None).ok());
+    addresses
+        .filter_map(|address| address.doubt_as_lnd())
+        .fold(why, |why, (wrong, remedy)| format!("{why}; {wrong}: {remedy}"))
+}
+
+fn find(context: &Context, node: &NodePubkey) -> Option<proto::FrontNodeInfo> {
+    let links = (context.links)();
+    context.read(|state| state.front_node(node).map(|front| info(context, state, &links, front)))
+}
+
+fn info(context: &Context, state: &State, links: &[LinkStatus], front: &FrontNode) -> proto::FrontNodeInfo {
+    let own = context.config.front_nodes.iter().find(|own| own.pubkey == front.node);
+    let logged = state.front_node_access(&front.node);
+    let endpoint = |address: &String, tls_cert: &str| proto::FrontNodeEndpoint {
+        address: address.clone(),
+        tls_cert: tls_cert.to_owned(),
+    };
+    let (endpoints, macaroon_path, zone) = match (own, logged) {
+        (Some(own), _) => (
+            own.endpoints.iter().map(|known| endpoint(&known.address, "")).collect(),
+            own.macaroon.display().to_string(),
+            own.zone.clone(),
+        ),
+        (None, Some(access)) => (
+            access.endpoints.iter().map(|known| endpoint(&known.address, &known.tls_cert)).collect(),
+            mask::given(&access.macaroon),
+            access.zone.clone(),
+        ),
+        (None, None) => (Vec::new(), String::new(), String::new()),
+    };
+    let unresolved = state.unresolved_htlcs(&front.node).count();
+    proto::FrontNodeInfo {
+        pub_key: view::bytes(&front.node.0),
+        alias: front.alias.clone(),
+        disabled: state.front_node_mode(&front.node) == FrontNodeMode::Disabled,
+        from_configuration: own.is_some(),
+        endpoints,
+        macaroon_path,
+        zone,
+        scid: front.policy.scid,
+        fee_base_msat: front.policy.fee_base_msat,
+        fee_ppm: front.policy.fee_ppm,
+        cltv_delta: front.policy.cltv_delta.into(),
+        assigned_replica: front.assigned.unwrap_or(0),
+        unresolved_htlcs: u64::try_from(unresolved).unwrap_or(u64::MAX),
+        healthy: state.healthy_front_nodes().any(|healthy| healthy.node == front.node),
+        link_state: links
+            .iter()
+            .find(|link| link.node == front.node)
+            .map_or_else(String::new, LinkStatus::text),
+        kind: context.kind_of(&front.node),
+    }
+}

@@ -1,0 +1,248 @@
+//! The guarantees that do not hold because of the feature level, the configuration, a macaroon or a node's version.
+//!
+//! Each replica checks its own links. The console and `muxcli status` collect the results of all replicas as alarms.
+
+use super::context::Context;
+use mux_proto::mux::v1::Alarm;
+use mux_raft::machine::level;
+use mux_raft::types::ReplicaId;
+use muxd_front_node::NodeKind;
+use muxd_replica::link::{JournalView, Links, ProtectionGaps};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    FeatureLevel,
+    Permission,
+    ForceCloseOff,
+    NoProxy,
+    NoJournal,
+    NodeVersion,
+}
+
+/// Each cause with its metric label.
+const CAUSES: [(Cause, &str); 6] = [
+    (Cause::FeatureLevel, "feature_level"),
+    (Cause::Permission, "permission"),
+    (Cause::ForceCloseOff, "force_close_off"),
+    (Cause::NoProxy, "no_proxy"),
+    (Cause::NoJournal, "no_journal"),
+    (Cause::NodeVersion, "node_version"),
+];
+
+/// A guarantee that does not hold.
+#[derive(Debug)]
+struct DisabledGuarantee {
+    cause: Cause,
+    affects_hold_invoices: bool,
+    summary: String,
+    remedy: &'static str,
+}
+
+/// How this replica is connected to one front node.
+#[derive(Debug, Default)]
+struct NodeSetup {
+    alias: String,
+    lacks_proxy: bool,
+    /// Whether there is a proxy without a journal. A set-up without proxies is supported, and must not fire the alert.
+    lacks_journal: bool,
+    is_cln: bool,
+    protection: ProtectionGaps,
+}
+
+/// A guarantee that depends on how a replica is connected to a node.
+struct NodeRule {
+    cause: Cause,
+    affects_hold_invoices: bool,
+    is_off: fn(&NodeSetup) -> bool,
+    /// `{nodes}` stands for the nodes' aliases, and `{replica}` for this replica's id.
+    summary: &'static str,
+    remedy: &'static str,
+}
+
+const NODE_RULES: [NodeRule; 8] = [
+    NodeRule {
+        cause: Cause::NodeVersion,
+        affects_hold_invoices: false,
+        is_off: |node| node.protection.lacks_block_time,
+        summary: "The plugin or proxy at {nodes} cannot read the time of a block. If the node's chain backend is behind, the \
+                  cluster can reveal the preimage for an expired HTLC.",
+        remedy: "Upgrade the proxy and mux-cln-plugin to 0.8.0 or later, and restart lightningd.",
+    },
+    NodeRule {
+        cause: Cause::NodeVersion,
+        affects_hold_invoices: true,
+        is_off: |node| node.protection.is_stoppable,
+        summary: "A peer can stop the interceptor at {nodes} with one HTLC, because of a bug in LND 0.20.2 and 0.21.1. \
+                  Settled parts and accepted hold invoices can then be lost there.",
+        remedy: "Upgrade LND to 0.21.2.",
+    },
+    NodeRule {
+        cause: Cause::Permission,
+        affects_hold_invoices: true,
+        is_off: |node| node.protection.cannot_close,
+        summary: "Hold invoices are unprotected at {nodes}: the macaroon of replica {replica} cannot force-close a \
+                  channel, so a peer that stops signing gets a settled HTLC back.",
+        remedy: "Give the replica a macaroon that also permits uri:/lnrpc.Lightning/CloseChannel and \
+                 uri:/lnrpc.Lightning/AddInvoice. The proxy's macaroon does not.",
+    },
+    NodeRule {
+        cause: Cause::Permission,
+        affects_hold_invoices: true,
+        is_off: |node| node.protection.cannot_store_preimages,
+        summary: "A protective force-close at {nodes} may confirm too late: the macaroon of replica {replica} cannot \
+                  store preimages, so LND does not bump the fee.",
+        remedy: "Give the replica a macaroon that also permits uri:/lnrpc.Lightning/AddInvoice.",
+    },
+    NodeRule {
+        cause: Cause::Permission,
+        affects_hold_invoices: false,
+        is_off: |node| node.protection.cannot_read_blocks,
+        summary: "An on-chain claim at {nodes} may stay UNCONFIRMED: the macaroon of replica {replica} cannot read blocks.",
+        remedy: "Give the replica a macaroon that also permits uri:/chainrpc.ChainKit/GetBlockHash and \
+                 uri:/chainrpc.ChainKit/GetBlock.",
+    },
+    NodeRule {
+        cause: Cause::ForceCloseOff,
+        affects_hold_invoices: true,
+        is_off: |node| node.protection.force_close_is_off,
+        summary: "Hold invoices are unprotected at {nodes}: the protective force-close is off on replica {replica}, so \
+                  a peer that stops signing gets a settled HTLC back.",
+        remedy: "Set links.rescue = true, and restart the replica.",
+    },
+    NodeRule {
+        cause: Cause::NoProxy,
+        affects_hold_invoices: true,
+        is_off: |node| node.lacks_proxy,
+        summary: "The loss of a replica can fail payments at {nodes}, because a replica connects to LND without a proxy. \
+                  There is also no receipt journal, so a restore loses the payments that were received or held there \
+                  after the backup, and their invoices can be paid again.",
+        remedy: "Run `muxd proxy` next to LND, and list it first in the front node's endpoints.",
+    },
+    NodeRule {
+        cause: Cause::NoJournal,
+        affects_hold_invoices: true,
+        is_off: |node| node.lacks_journal,
+        summary: "There is no receipt journal at {nodes}, so a restore loses the payments that were received or held \
+                  there after the backup, and their invoices can be paid again.",
+        remedy: "Upgrade the proxy to 0.8.0 or later, and set journal.enabled = true in its configuration.",
+    },
+];
+
+fn of_nodes(replica: ReplicaId, nodes: &[NodeSetup]) -> impl Iterator<Item = DisabledGuarantee> {
+    NODE_RULES.iter().filter_map(move |rule| {
+        let affected = nodes.iter().filter(|node| (rule.is_off)(node));
+        let aliases: Vec<_> = affected.clone().map(|node| node.alias.as_str()).collect();
+        (!aliases.is_empty()).then(|| DisabledGuarantee {
+            cause: rule.cause,
+            // Core Lightning carries no hold invoices.
+            affects_hold_invoices: rule.affects_hold_invoices && affected.clone().any(|node| !node.is_cln),
+            summary: rule
+                .summary
+                .replace("{replica}", &replica.to_string())
+                .replace("{nodes}", &aliases.join(", ")),
+            remedy: rule.remedy,
+        })
+    })
+}
+
+/// Returns the most serious consequence of a low feature level. The later levels only add features.
+fn of_level(current: u16) -> Option<DisabledGuarantee> {
+    let consequence = if current < level::COMMITMENTS {
+        "a payer can take back the payment of an accepted hold invoice by force-closing"
+    } else if current < level::VERIFIED_CHANNELS {
+        "a hold invoice can be paid through a channel whose HTLCs LND may lose"
+    } else if current < level::ON_CHAIN_PARTS {
+        "a junk part can make a customer's payment fail"
+    } else {
+        return None;
+    };
+    Some(DisabledGuarantee {
+        cause: Cause::FeatureLevel,
+        affects_hold_invoices: current < level::VERIFIED_CHANNELS,
+        summary: format!("The cluster is at feature level {current}, so {consequence}."),
+        remedy: "Upgrade every replica, and start or remove those that are unreachable. The level then rises by itself.",
+    })
+}
+
+impl Context {
+    fn disabled_guarantees(&self) -> Vec<DisabledGuarantee> {
+        let views = self.running_links.get().map(Links::views).unwrap_or_default();
+        let setups = views.into_iter().filter_map(|view| {
+            let is_cln = view.kind? == NodeKind::Cln;
+            // Core Lightning always has a proxy, and closes channels by itself.
+            let lacks_proxy = !is_cln && view.client.is_some_and(|client| !client.is_shared());
+            let of_cln =
+                ProtectionGaps { lacks_block_time: view.protection.lacks_block_time, ..Default::default() };
+            let protection = if is_cln { of_cln } else { view.protection };
+            let lacks_journal = !lacks_proxy && matches!(view.journal, JournalView::Absent);
+            Some(NodeSetup { alias: view.alias, lacks_proxy, lacks_journal, is_cln, protection })
+        });
+        let mut nodes: Vec<_> = setups.collect();
+        nodes.sort_by(|one, other| one.alias.cmp(&other.alias));
+        // A replica that has applied nothing does not know the cluster's level.
+        let current = self.read(|state| (state.applied().index > 0).then(|| state.feature_level()));
+        let replica = self.consensus.status().borrow().id;
+        current.and_then(of_level).into_iter().chain(of_nodes(replica, &nodes)).collect()
+    }
+
+    pub(super) fn guarantee_alarms(&self) -> impl Iterator<Item = Alarm> {
+        self.disabled_guarantees().into_iter().map(|off| Alarm {
+            name: "MuxGuaranteeOff".into(),
+            critical: false,
+            summary: off.summary,
+            remedy: off.remedy.into(),
+        })
+    }
+
+    pub(super) fn hold_invoice_warnings(&self) -> impl Iterator<Item = String> {
+        let relevant = self.disabled_guarantees().into_iter().filter(|off| off.affects_hold_invoices);
+        relevant.map(|off| format!("{} {}", off.summary, off.remedy))
+    }
+
+    /// Updates the gauge of the guarantees that do not hold.
+    #[doc(hidden)]
+    pub fn record_guarantees(&self) {
+        let disabled = self.disabled_guarantees();
+        for (cause, label) in CAUSES {
+            let is_off = disabled.iter().any(|off| off.cause == cause);
+            metrics::gauge!("mux_guarantee_off", "cause" => label).set(f64::from(u8::from(is_off)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hold_invoices_need_level_8_and_the_other_guarantees_level_10() {
+        let affects = |level| of_level(level).map(|off| off.affects_hold_invoices);
+        assert_eq!([1, 6, 7].map(affects), [Some(true); 3]);
+        assert_eq!([8, 9].map(affects), [Some(false); 2]);
+        assert_eq!([10, 11].map(affects), [None; 2]);
+    }
+
+    #[test]
+    fn a_missing_journal_affects_hold_invoices_only_at_lnd() {
+        for is_cln in [false, true] {
+            let nodes = [NodeSetup { lacks_journal: true, is_cln, ..NodeSetup::default() }];
+            let found: Vec<_> =
+                of_nodes(1, &nodes).map(|off| (off.cause, off.affects_hold_invoices)).collect();
+            assert_eq!(found, [(Cause::NoJournal, !is_cln)]);
+        }
+    }
+
+    #[test]
+    fn each_gap_names_only_the_nodes_that_have_it() {
+        let node = |alias: &str, cannot_close| NodeSetup {
+            alias: alias.into(),
+            protection: ProtectionGaps { cannot_close, ..ProtectionGaps::default() },
+            ..NodeSetup::default()
+        };
+        assert_eq!(of_nodes(2, &[node("bob", false)]).count(), 0);
+        let found: Vec<_> =
+            of_nodes(2, &[node("alice", true), node("bob", false), node("carol", true)]).collect();
+        assert_eq!(found.len(), 1);
+        assert!(found[0].summary.contains("at alice, carol: the macaroon of replica 2"), "{found:?}");
+    }
+}

@@ -1,0 +1,38 @@
+//! Deletes a cancelled invoice.
+
+use super::error::{LndError, bytes_32, from_hex};
+use crate::handlers::RpcResult;
+use crate::handlers::context::{Context, deadline};
+use mux_proto::lndapi::lnrpc;
+use mux_raft::machine::Command;
+use mux_raft::types::PaymentHash;
+use tonic::{Request, Response};
+
+pub(super) async fn delete_canceled_invoice(
+    context: &Context,
+    request: Request<lnrpc::DelCanceledInvoiceReq>,
+) -> RpcResult<lnrpc::DelCanceledInvoiceResp> {
+    let deadline = deadline(request.metadata());
+    let hash = hash(&request.get_ref().invoice_hash)?;
+    if context.read(|state| state.is_deleted(&hash)) {
+        return Err(LndError::Missing.into());
+    }
+    let deleted = context.submit(Command::DeleteInvoice { hash }, None, deadline).await;
+    match deleted.map_err(LndError::from) {
+        Ok(_) => Ok(Response::new(lnrpc::DelCanceledInvoiceResp {
+            status: format!("canceled invoice deleted successfully: invoice hash {hash}"),
+        })),
+        Err(LndError::StillOpen | LndError::Settled) => Err(LndError::NotCanceled.into()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn hash(text: &str) -> Result<PaymentHash, LndError> {
+    if text.is_empty() {
+        return Err(LndError::NoHash);
+    }
+    if text.len() != 64 {
+        return Err(LndError::Refused(format!("invalid hash string length of {}, want 64", text.len())));
+    }
+    bytes_32("hash", &from_hex(text)?).map(PaymentHash)
+}

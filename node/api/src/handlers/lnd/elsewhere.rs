@@ -1,0 +1,57 @@
+//! Rejects LND's RPCs that a replica does not serve (routing, channels, wallet) with an error that lists the front
+//! nodes.
+
+use crate::handlers::context::Context;
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use muxd_replica::rpc::{self, LND_PACKAGES};
+use std::sync::Arc;
+use tonic::{Code, Status};
+
+/// The longest method name that is echoed in the error, in bytes.
+const NAME_BYTES_MAX: usize = 64;
+
+/// Responds with UNIMPLEMENTED to LND's RPCs that a replica does not serve, and passes all other calls on.
+pub(crate) async fn answer_elsewhere(
+    State(context): State<Arc<Context>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match call_of_lnd(request.uri().path()).filter(|_| rpc::find(request.uri().path()).is_none()) {
+        None => next.run(request).await,
+        Some(call) => not_served(&context, call).into_http(),
+    }
+}
+
+fn call_of_lnd(path: &str) -> Option<&str> {
+    let (service, call) = path.strip_prefix('/')?.split_once('/')?;
+    let (package, _) = service.split_once('.')?;
+    (LND_PACKAGES.contains(&package) && call.len() <= NAME_BYTES_MAX).then_some(call)
+}
+
+fn not_served(context: &Context, call: &str) -> Status {
+    let mut names: Vec<String> =
+        context.read(|state| state.front_nodes().map(|front| front.alias.clone()).collect());
+    names.sort_unstable();
+    let whom = if names.is_empty() { "none has been added yet".into() } else { names.join(", ") };
+    let text = format!(
+        "{call} is not served here: this cluster has neither channels nor a wallet of its own; call one of \
+             its front nodes ({whom})"
+    );
+    Status::new(Code::Unimplemented, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_calls_of_lnd_are_answered() {
+        assert_eq!(call_of_lnd("/routerrpc.Router/SendPaymentV2"), Some("SendPaymentV2"));
+        assert_eq!(call_of_lnd("/mux.v1.InvoiceService/AddInvoice"), None);
+        assert_eq!(call_of_lnd("/grpc.health.v1.Health/Check"), None);
+        assert_eq!(call_of_lnd("/"), None);
+        assert_eq!(call_of_lnd(&format!("/lnrpc.Lightning/{}", "x".repeat(1_000))), None);
+    }
+}

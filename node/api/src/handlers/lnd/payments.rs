@@ -1,0 +1,90 @@
+//! LND's calls about outgoing payments.
+//!
+//! A payment that the cluster will not make fails with a regular response. Applications read any gRPC error as "outcome
+//! unknown" and keep their user's funds locked. They refund on FAILED, so that answer needs a linearizable read.
+//!
+//! * `send`: starts payments. `order`: validates requests. `legacy`: the calls of LND 0.20 and earlier.
+//! * `unpayable`: the requests that the cluster fails without sending them. `track`: follows payments. `list`: lists them.
+
+pub(super) mod legacy;
+pub(super) mod list;
+mod order;
+pub(super) mod send;
+pub(super) mod track;
+mod unpayable;
+
+use crate::handlers::RpcResult;
+use crate::handlers::context::{Context, deadline};
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use muxd_replica::macaroon::PaymentCaller;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task;
+use tokio::time::Instant;
+use tonic::{Request, Response, Status, Streaming};
+
+/// The number of requests of one bidirectional stream that are processed at the same time.
+const CONCURRENT_MAX: usize = 64;
+
+/// The responses of a streaming call. With an alias, the compiler cannot prove that the handlers are `Send`.
+pub(super) struct Updates<T>(BoxStream<'static, Result<T, Status>>);
+
+impl<T> Updates<T> {
+    fn new(stream: impl Stream<Item = Result<T, Status>> + Send + 'static) -> Self {
+        Self(stream.boxed())
+    }
+}
+
+impl<T> Stream for Updates<T> {
+    type Item = Result<T, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> task::Poll<Option<Self::Item>> {
+        self.0.poll_next_unpin(cx)
+    }
+}
+
+/// One call with its caller's rights.
+#[derive(Clone)]
+pub(super) struct Call {
+    context: Arc<Context>,
+    caller: PaymentCaller,
+    deadline: Instant,
+}
+
+impl Call {
+    fn of<T>(context: &Arc<Context>, request: &Request<T>) -> Self {
+        let caller = PaymentCaller::of(request);
+        Self { context: Arc::clone(context), caller, deadline: deadline(request.metadata()) }
+    }
+}
+
+/// Serves a call with one request.
+pub(super) async fn once<In, Out, F>(
+    context: &Arc<Context>,
+    request: Request<In>,
+    respond: fn(Call, In) -> F,
+) -> RpcResult<Out>
+where
+    F: Future<Output = Result<Out, Status>>,
+{
+    Box::pin(respond(Call::of(context, &request), request.into_inner())).await.map(Response::new)
+}
+
+/// Serves a bidirectional stream with one response for each request, until the client or this replica stops.
+pub(super) fn each<In: 'static, Out, F>(
+    context: &Arc<Context>,
+    request: Request<Streaming<In>>,
+    respond: fn(Call, In) -> F,
+) -> RpcResult<Updates<Out>>
+where
+    F: Future<Output = Result<Out, Status>> + Send + 'static,
+{
+    let call = Call::of(context, &request);
+    let requests = request.into_inner().take_until(context.stop().cancelled_owned());
+    let respond = move |request| {
+        let caller = PaymentCaller { arrived: Instant::now(), ..call.caller };
+        respond(Call { caller, deadline: deadline(&Default::default()), ..call.clone() }, request)
+    };
+    Ok(Response::new(Updates::new(requests.map_ok(respond).try_buffer_unordered(CONCURRENT_MAX))))
+}

@@ -1,0 +1,231 @@
+//! `TrackPaymentV2` and `TrackPayments`.
+
+use super::{Call, Updates};
+use crate::handlers::context::Context;
+use crate::handlers::error::ApiError;
+use crate::handlers::lnd::error::bytes_32;
+use crate::handlers::lnd::view::seconds;
+use crate::handlers::sending::events;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream};
+use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+use mux_proto::lndapi::lnrpc::{Payment, PaymentFailureReason};
+use mux_proto::lndapi::routerrpc::{TrackPaymentRequest, TrackPaymentsRequest};
+use mux_raft::machine::State;
+use mux_raft::machine::sending::OutgoingPayment;
+use mux_raft::mutant::{Mutant, planted};
+use mux_raft::types::{NodePubkey, PaymentHash};
+use muxd_replica::sending::records::{lnd_payment, tag_of};
+use muxd_replica::sending::{NodeRecord, START_WITHIN, not_reconciled};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+use tonic::Status;
+
+/// After this long, a waiting call checks the state only at [`SLOW_INTERVAL`], and no longer after every entry.
+const SLOW_AFTER: Duration = Duration::from_secs(1);
+const SLOW_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) fn permission_denied() -> Status {
+    Status::unknown("permission denied")
+}
+
+/// Waits for a read barrier, and checks that the state has every payment that the cluster has sent.
+pub(super) async fn require_complete(call: &Call) -> Result<(), Status> {
+    call.context.consensus.read_barrier().await.map_err(ApiError::from)?;
+    require_reconciled(call)
+}
+
+fn require_reconciled(call: &Call) -> Result<(), Status> {
+    // A spending macaroon proves that the original cluster could send, even if the backup is older than any budget.
+    let could_send =
+        call.caller.spending_key.is_some() && call.context.read(State::needs_payment_reconciliation);
+    if could_send || call.context.sender.needs_reconciliation() {
+        return Err(ApiError::from(not_reconciled()).into());
+    }
+    Ok(())
+}
+
+/// Returns the latest payment of a hash by a linearizable read.
+pub(super) async fn latest(call: &Call, hash: PaymentHash) -> Result<Option<OutgoingPayment>, Status> {
+    if !planted(Mutant::SendTracksStale) {
+        call.context.consensus.read_barrier().await.map_err(ApiError::from)?;
+    }
+    // Check this first, because a reconciliation that ends during the lookup would vouch for an outdated result.
+    let reconciled = require_reconciled(call);
+    let latest = call.context.sender.find(hash).await.map_err(ApiError::from)?;
+    if latest.as_ref().is_none_or(OutgoingPayment::has_failed) {
+        reconciled?;
+    }
+    Ok(latest)
+}
+
+pub(in crate::handlers::lnd) async fn track_payment(
+    call: Call,
+    request: TrackPaymentRequest,
+) -> Result<Updates<Payment>, Status> {
+    let hash = PaymentHash(bytes_32("hash", &request.payment_hash)?);
+    let only_final = request.no_inflight_updates;
+    let found = match latest(&call, hash).await?.filter(|payment| !payment.has_failed()) {
+        Some(payment) => Some(updates(Arc::clone(&call.context), payment, only_final)),
+        None => Box::pin(confirm_unpaid(&call, hash, only_final)).await?,
+    };
+    match found {
+        Some(updates) if call.caller.may_read => Ok(updates),
+        Some(_) => Err(permission_denied()),
+        None if call.caller.spending_key.is_some() => Err(Status::not_found("payment isn't initiated")),
+        // The caller's payments are declined without a record, and LNbits keeps funds locked after NOT_FOUND.
+        None => Ok(Updates::new(stream::iter([Ok(failed_payment(&call.context, hash.to_string()))]))),
+    }
+}
+
+/// Looks again for a payment of a hash that is unknown or has failed, because the caller may refund on the answer.
+async fn confirm_unpaid(
+    call: &Call,
+    hash: PaymentHash,
+    only_final: bool,
+) -> Result<Option<Updates<Payment>>, Status> {
+    let context = &call.context;
+    if !context.sender.is_in_use() {
+        return Ok(None);
+    }
+    // A replica may still be starting a payment for a call that its client has given up.
+    sleep_until(call.caller.arrived + START_WITHIN).await;
+    let mut records = context.sender.look_up_foreign(&hash).await;
+    let Some(payment) = latest(call, hash).await? else {
+        return at_front_nodes(context, records, only_final);
+    };
+    // Another client of a node may have paid the hash. An open record with a tag is a fenced request.
+    records.retain(|(_, record)| {
+        matches!(record, Ok(Some((record, _))) if payment.has_failed() && match record.status() {
+            PaymentStatus::Succeeded => true,
+            PaymentStatus::Failed => false,
+            _ => tag_of(record).is_none(),
+        })
+    });
+    let elsewhere = at_front_nodes(context, records, only_final)?;
+    Ok(elsewhere.or_else(|| Some(updates(Arc::clone(context), payment, only_final))))
+}
+
+/// The error for a paying node that did not answer, if the answer would otherwise be a failure.
+pub(super) fn unknown_at(context: &Context, node: &NodePubkey, why: &str) -> Status {
+    Status::unavailable(format!(
+        "cannot tell whether {} has paid this hash: {why}",
+        context.sender.alias(node)
+    ))
+}
+
+/// Returns the updates of a payment that a paying node knows and the cluster does not, for example because the
+/// application used that node before it moved to the cluster.
+fn at_front_nodes(
+    context: &Context,
+    records: Vec<(NodePubkey, NodeRecord)>,
+    only_final: bool,
+) -> Result<Option<Updates<Payment>>, Status> {
+    let weight = |record: &NodeRecord| match record {
+        Ok(None) => 0,
+        Ok(Some((payment, _))) if payment.status() == PaymentStatus::Failed => 1,
+        Err(_) => 2,
+        Ok(Some((payment, _))) if payment.status() != PaymentStatus::Succeeded => 3,
+        Ok(Some(_)) => 4,
+    };
+    let Some((node, record)) = records.into_iter().max_by_key(|(_, record)| weight(record)) else {
+        return Ok(None);
+    };
+    let Some((first, later)) = record.map_err(|why| unknown_at(context, &node, &why))? else {
+        return Ok(None);
+    };
+    let later = later
+        .map_err(|status| Status::unavailable(status.message()))
+        .take_until(context.stop().cancelled_owned());
+    let all =
+        stream::iter([Ok(first)]).chain(later).map_ok(|payment| Payment { payment_index: 0, ..payment });
+    let is_final =
+        |payment: &Payment| matches!(payment.status(), PaymentStatus::Succeeded | PaymentStatus::Failed);
+    Ok(Some(Updates::new(all.try_filter(move |payment| future::ready(!only_final || is_final(payment))))))
+}
+
+/// Returns the stream of a payment's states, which ends with its final state.
+pub(super) fn updates(context: Arc<Context>, payment: OutgoingPayment, only_final: bool) -> Updates<Payment> {
+    let progress = (payment.end.is_none() && !only_final).then(|| context.sender.progress_of(&payment));
+    let last = async move { Ok(lnd_payment(&final_state(&context, payment, true).await?)) }.boxed().shared();
+    let progress = stream::iter(progress).flatten().map(Ok).take_until(last.clone());
+    Updates::new(progress.chain(stream::once(last)))
+}
+
+/// Waits until a payment has ended. With `needs_quorum`, gives up if this replica loses its quorum.
+pub(super) async fn final_state(
+    context: &Context,
+    payment: OutgoingPayment,
+    needs_quorum: bool,
+) -> Result<OutgoingPayment, Status> {
+    if payment.end.is_some() {
+        return Ok(payment);
+    }
+    let (hash, index, started) = (payment.hash, payment.index, Instant::now());
+    let ended = async {
+        let mut applied = context.consensus.state().watch();
+        while context.read(|state| state.payment_in_flight(&hash).is_some_and(|open| open.index == index)) {
+            if started.elapsed() > SLOW_AFTER {
+                sleep(SLOW_INTERVAL).await;
+            }
+            // The context keeps the sender alive, so this cannot fail.
+            let _ = applied.changed().await;
+        }
+    };
+    let interrupted =
+        |why| Status::unavailable(format!("{why}; the payment continues: track it at another replica"));
+    tokio::select! {
+        biased;
+        () = ended => {}
+        () = context.stop.cancelled() => return Err(interrupted("this replica is shutting down")),
+        _ = context.quorum_lost(), if needs_quorum => return Err(interrupted("this replica has no quorum or is behind")),
+    }
+    let found = context.look_up(move |cell| cell.payment_events(index..=index, false, 1)).await?;
+    found
+        .into_iter()
+        .next()
+        .map(|(_, payment)| payment)
+        .ok_or_else(|| interrupted("this replica was far behind"))
+}
+
+pub(in crate::handlers::lnd) async fn track_payments(
+    call: Call,
+    request: TrackPaymentsRequest,
+) -> Result<Updates<Payment>, Status> {
+    require_complete(&call).await?;
+    let Call { context, caller, .. } = call;
+    let progress = (!request.no_inflight_updates).then(|| context.sender.progress_of_all());
+    let (sequence, mut in_flight): (_, Vec<_>) = context
+        .read(|state| (state.payment_sequence(), state.payments_in_flight().map(lnd_payment).collect()));
+    context.sender.add_htlcs(&mut in_flight);
+    // `None` marks the end of the events, and so of the whole stream.
+    let events = events(context, sequence)
+        .map_ok(|(_, payment)| lnd_payment(&payment))
+        .map(Some)
+        .chain(stream::iter([None]));
+    let progress = stream::iter(progress).flatten().map(|payment| Some(Ok(payment)));
+    let later = stream::select(events, progress).scan((), |(), update| future::ready(update));
+    let is_wanted =
+        move |payment: &Payment| !request.no_inflight_updates || payment.status() != PaymentStatus::InFlight;
+    let all = stream::iter(in_flight)
+        .map(Ok)
+        .chain(later)
+        .try_filter(move |payment| future::ready(is_wanted(payment)));
+    Ok(Updates::new(all.map(move |update| {
+        update.and_then(|payment| caller.may_read.then_some(payment).ok_or_else(permission_denied))
+    })))
+}
+
+/// Returns the state of a payment that the cluster declined without a record.
+pub(super) fn failed_payment(context: &Context, payment_hash: String) -> Payment {
+    let now_s = seconds(context.wiring.clock.wall_ms());
+    Payment {
+        payment_hash,
+        payment_preimage: hex::encode([0; 32]),
+        creation_date: now_s,
+        creation_time_ns: now_s.saturating_mul(1_000_000_000),
+        status: PaymentStatus::Failed.into(),
+        failure_reason: PaymentFailureReason::FailureReasonNoRoute.into(),
+        ..Payment::default()
+    }
+}

@@ -1,0 +1,245 @@
+//! Passes read-only calls on to the front nodes, over the links' connections.
+
+use super::channel_events::ChannelEvents;
+use crate::handlers::RpcResult;
+use crate::handlers::context::Context;
+use futures::StreamExt as _;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use mux_raft::types::NodePubkey;
+use muxd_front_node::{LndError, NodeKind, Refusal};
+use muxd_replica::link::{FrontNodeView, Links};
+use parking_lot::Mutex;
+use prost::Message;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tonic::{Code, Response, Status};
+
+/// The response header that lists the aliases of the front nodes whose data is missing from the response.
+const MISSING: &str = "mux-missing-front-nodes";
+
+/// The maximum number of concurrent calls from this replica to one front node. Applications must not be able to slow
+/// down the calls that HTLCs wait for.
+const CALLS_PER_NODE_MAX: usize = 2;
+
+/// The calls for which a Core Lightning node's response is complete enough for applications.
+const CLN_CALLS: [&str; 2] = ["/lnrpc.Lightning/ListChannels", "/lnrpc.Lightning/GetChanInfo"];
+
+/// The time for a front node to respond, including the wait for earlier calls. It is below LNbits' timeout of 5 s.
+const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The state that all relayed calls share.
+#[derive(Default)]
+pub(in crate::handlers) struct Relay {
+    permits: Mutex<BTreeMap<NodePubkey, Arc<Semaphore>>>,
+    pub(super) channel_events: ChannelEvents,
+}
+
+/// The reason why a front node gave no response. A later variant is more relevant to the caller.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Failure {
+    Unreachable,
+    NotFound(String),
+    /// Another error from LND, with its gRPC code.
+    Lnd(i32, String),
+    /// The macaroon of the front node with this alias does not permit the call.
+    Denied(String),
+}
+
+impl Failure {
+    fn of(alias: &str, error: LndError) -> Self {
+        match error {
+            LndError::Refused(Refusal::Macaroon { .. }) => Self::Denied(alias.to_owned()),
+            LndError::Rpc { code: Code::NotFound, message, .. } => Self::NotFound(message),
+            LndError::Rpc { code: Code::Unavailable | Code::Cancelled | Code::Internal, .. } => {
+                Self::Unreachable
+            }
+            LndError::Rpc { code: Code::Unimplemented, .. } => Self::Lnd(
+                Code::Unimplemented.into(),
+                format!("front node {alias} does not implement this call"),
+            ),
+            LndError::Rpc { code, message, .. } => Self::Lnd(code.into(), message),
+            LndError::Refused(_)
+            | LndError::Unreachable { .. }
+            | LndError::NotActive { .. }
+            | LndError::Deadline { .. }
+            | LndError::Replaced => Self::Unreachable,
+        }
+    }
+
+    /// Returns the most relevant of all nodes' failures. An unreachable node may know what the others did not find.
+    fn of_all(mut failures: Vec<Self>) -> Self {
+        if failures.contains(&Self::Unreachable) {
+            failures.retain(|failure| !matches!(failure, Self::NotFound(_)));
+        }
+        failures.into_iter().max().unwrap_or(Self::Unreachable)
+    }
+
+    fn status(self, path: &str) -> Status {
+        match self {
+            Self::Unreachable => Status::unavailable(
+                "this replica cannot reach the front nodes: retry, or use another replica",
+            ),
+            Self::NotFound(message) => Status::not_found(message),
+            Self::Lnd(code, message) => Status::new(code.into(), message),
+            Self::Denied(alias) => denied(&alias, path),
+        }
+    }
+}
+
+/// Returns the error for a call that a front node's macaroon does not permit.
+pub(super) fn denied(alias: &str, path: &str) -> Status {
+    Status::failed_precondition(format!(
+        "the cluster's macaroon for front node {alias} does not permit this call: bake it again on that node with \
+         uri:{path} added, and replace the file on every replica (docs/security.md)"
+    ))
+}
+
+/// Returns this replica's view of the front nodes, sorted by alias.
+pub(super) fn front_nodes(context: &Context) -> Vec<FrontNodeView> {
+    let mut all = context.running_links.get().map(Links::views).unwrap_or_default();
+    all.sort_by(|one, other| one.alias.cmp(&other.alias));
+    all
+}
+
+/// Returns the front nodes that serve the call with this gRPC path.
+pub(super) fn serving(context: &Context, path: &str) -> Vec<FrontNodeView> {
+    let mut nodes = front_nodes(context);
+    nodes.retain(|node| node.kind != Some(NodeKind::Cln) || CLN_CALLS.contains(&path));
+    nodes
+}
+
+/// Returns the error for a call that only LND serves, if all front nodes run Core Lightning.
+fn require_server(context: &Context, serving: &[FrontNodeView], path: &str) -> Result<(), Status> {
+    if serving.is_empty() && !front_nodes(context).is_empty() {
+        return Err(Status::unimplemented(format!("{path} needs an LND front node")));
+    }
+    Ok(())
+}
+
+/// Calls every front node, and combines the responses with `merge`. Front nodes that fail are listed in a response
+/// header. A missing permission fails the whole call, because the response would otherwise stay incomplete unnoticed.
+pub(super) async fn merged<In, Out>(
+    context: &Context,
+    path: &'static str,
+    request: In,
+    merge: impl Fn(&mut Out, Out),
+) -> RpcResult<Out>
+where
+    In: Message + Clone + 'static,
+    Out: Message + Default + 'static,
+{
+    let nodes = serving(context, path);
+    require_server(context, &nodes, path)?;
+    let responses = join_all(nodes.iter().map(|node| call(context, node, path, request.clone()))).await;
+    let (mut all, mut missing, mut worst) = (Out::default(), Vec::new(), Failure::Unreachable);
+    for (node, response) in nodes.iter().zip(responses) {
+        match response {
+            Ok(response) => merge(&mut all, response),
+            Err(failure) => {
+                missing.push(node.alias.clone());
+                worst = worst.max(failure);
+            }
+        }
+    }
+    if missing.len() == nodes.len() || matches!(worst, Failure::Denied(_)) {
+        return Err(worst.status(path));
+    }
+    Ok(with_missing(all, &missing))
+}
+
+/// Calls every front node, and returns the first successful response.
+pub(super) async fn first<In, Out>(context: &Context, path: &'static str, request: In) -> Result<Out, Status>
+where
+    In: Message + Clone + 'static,
+    Out: Message + Default + 'static,
+{
+    let nodes = serving(context, path);
+    require_server(context, &nodes, path)?;
+    let mut calls = FuturesUnordered::new();
+    for node in &nodes {
+        calls.push(call(context, node, path, request.clone()));
+    }
+    let mut failures = Vec::new();
+    while let Some(response) = calls.next().await {
+        match response {
+            Ok(response) => return Ok(response),
+            Err(failure) => failures.push(failure),
+        }
+    }
+    Err(Failure::of_all(failures).status(path))
+}
+
+async fn call<In, Out>(
+    context: &Context,
+    node: &FrontNodeView,
+    path: &'static str,
+    request: In,
+) -> Result<Out, Failure>
+where
+    In: Message + 'static,
+    Out: Message + Default + 'static,
+{
+    let client = node.client.clone().ok_or(Failure::Unreachable)?;
+    let new = || Arc::new(Semaphore::new(CALLS_PER_NODE_MAX));
+    let permits = Arc::clone(context.relay.permits.lock().entry(node.node).or_insert_with(new));
+    let response = timeout(CALL_TIMEOUT, limited(permits, async move { client.relay(path, request).await }));
+    response
+        .await
+        .ok()
+        .flatten()
+        .ok_or(Failure::Unreachable)?
+        .map_err(|error| Failure::of(&node.alias, error))
+}
+
+/// Runs `call` with a permit. A call that has started keeps its permit until it ends, even if its caller leaves, because
+/// LND does not stop working on a cancelled call.
+async fn limited<T: Send + 'static>(
+    permits: Arc<Semaphore>,
+    call: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    let permit = permits.acquire_owned().await.ok()?;
+    let call = Box::pin(call);
+    let task = tokio::spawn(async move {
+        let _permit = permit;
+        call.await
+    });
+    task.await.ok()
+}
+
+/// Builds a response that lacks the data of the front nodes with these aliases.
+pub(super) fn with_missing<T>(message: T, aliases: &[String]) -> Response<T> {
+    let mut response = Response::new(message);
+    // Omit the header if an alias is not a valid header value.
+    if !aliases.is_empty()
+        && let Ok(aliases) = aliases.join(", ").parse()
+    {
+        response.metadata_mut().insert(MISSING, aliases);
+    }
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::sleep;
+
+    #[test]
+    fn not_found_needs_an_answer_from_every_node() {
+        let not_found = || Failure::NotFound("no edge".into());
+        assert_eq!(Failure::of_all(vec![not_found(), not_found()]), not_found());
+        assert_eq!(Failure::of_all(vec![not_found(), Failure::Unreachable]), Failure::Unreachable);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_abandoned_call_keeps_its_permit_until_it_ends() {
+        let permits = Arc::new(Semaphore::new(1));
+        let slow = limited(Arc::clone(&permits), sleep(2 * CALL_TIMEOUT));
+        assert!(timeout(CALL_TIMEOUT, slow).await.is_err());
+        assert_eq!(permits.available_permits(), 0);
+        assert_eq!(limited(permits, async { 7 }).await, Some(7));
+    }
+}

@@ -1,0 +1,84 @@
+//! The stream for one invoice: its current state, then every change until it is settled or cancelled.
+
+use super::error::bytes_32;
+use super::feed::{InvoiceEventFeed, InvoiceSubscriber};
+use super::invoice_stream::{InvoiceSender, InvoiceStream, StreamEnd};
+use super::{resolution, view};
+use crate::handlers::RpcResult;
+use crate::handlers::context::Context;
+use crate::handlers::error::ApiError;
+use mux_proto::lndapi::invoicesrpc;
+use mux_proto::lndapi::lnrpc::invoice::InvoiceState as LndState;
+use mux_raft::types::PaymentHash;
+use std::sync::Arc;
+use tonic::Response;
+
+/// `invoicesrpc.Invoices/SubscribeSingleInvoice`: if the invoice does not exist yet, the stream waits for it.
+pub(super) async fn subscribe_single_invoice(
+    context: &Arc<Context>,
+    request: &invoicesrpc::SubscribeSingleInvoiceRequest,
+) -> RpcResult<InvoiceStream> {
+    let hash = PaymentHash(bytes_32("hash", &request.r_hash)?);
+    context.consensus.read_barrier().await.map_err(ApiError::from)?;
+    let (subscriber, stream) = InvoiceSender::new(&context.stop);
+    let context = Arc::clone(context);
+    tokio::spawn(async move {
+        // Subscribe before reading the invoice, so that no change is missed.
+        let follower = InvoiceEventFeed::follow_one(&context, hash);
+        let delivered = tokio::select! {
+            biased;
+            delivered = deliver(&context, hash, follower, &subscriber) => delivered,
+            error = context.quorum_lost() => Err(StreamEnd::Failed(error)),
+        };
+        if let Err(end) = delivered {
+            subscriber.end(end, "subscribe again to receive the invoice's current state");
+        }
+    });
+    Ok(Response::new(stream))
+}
+
+async fn deliver(
+    context: &Context,
+    hash: PaymentHash,
+    mut follower: InvoiceSubscriber,
+    subscriber: &InvoiceSender,
+) -> Result<(), StreamEnd> {
+    let seen = context.read(mux_raft::machine::State::event_sequence);
+    let (mut sent, mut is_decided) = (None, false);
+    if let Some(one) = view::find(context, hash).await? {
+        let invoice = view::invoice(context, &one);
+        (sent, is_decided) = (Some(invoice.state()), one.found.invoice.state.is_decided());
+        subscriber.send(Arc::new(invoice)).await?;
+    }
+    while !matches!(sent, Some(LndState::Settled | LndState::Canceled)) {
+        if is_decided {
+            drop(follower);
+            return deliver_settled(context, hash, subscriber).await;
+        }
+        let change = subscriber.wait(follower.next()).await?.ok_or(StreamEnd::Slow)?;
+        is_decided = change.state.is_decided();
+        let state = view::shown(change.state);
+        if change.sequence <= seen || sent == Some(state) {
+            continue;
+        }
+        let Some(one) = view::find(context, hash).await? else { continue };
+        subscriber.send(Arc::new(view::invoice_in_state(context, &one, state))).await?;
+        sent = Some(state);
+    }
+    Ok(())
+}
+
+/// Sends the SETTLED update. Watches the state, because enabling `lnd_settled_at_decision` emits no event.
+async fn deliver_settled(
+    context: &Context,
+    hash: PaymentHash,
+    subscriber: &InvoiceSender,
+) -> Result<(), StreamEnd> {
+    subscriber.wait(resolution::until_indexed(context, hash)).await?;
+    let invoice = view::find(context, hash).await?.map(|one| view::invoice(context, &one));
+    match invoice.filter(|invoice| invoice.state() == LndState::Settled) {
+        Some(invoice) => subscriber.send(Arc::new(invoice)).await,
+        // A PARTIAL invoice stays ACCEPTED, and LND does not end the stream in that state.
+        None => subscriber.wait(std::future::pending()).await,
+    }
+}

@@ -1,0 +1,79 @@
+//! The stream of accepted HTLC sets: first the sets that are currently waiting, then each new one.
+
+use crate::handlers::RpcResult;
+use crate::handlers::context::Context;
+use crate::handlers::error::ApiError;
+use crate::handlers::events::{BATCH, next_events};
+use crate::handlers::view::bytes;
+use mux_proto::lnmux::SubscribeInvoiceAcceptedResponse;
+use mux_raft::machine::State;
+use mux_raft::machine::model::EventKind;
+use mux_raft::types::{PaymentHash, SetId};
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Response, Status};
+
+/// Number of sets that are queued for a slow subscriber. Reading pauses while the queue is full, so no set is lost.
+const QUEUE: usize = 256;
+
+type Item = Result<SubscribeInvoiceAcceptedResponse, Status>;
+pub(super) type AcceptedStream = ReceiverStream<Item>;
+
+pub(super) async fn subscribe(context: &Arc<Context>) -> RpcResult<AcceptedStream> {
+    context.consensus.read_barrier().await.map_err(ApiError::from)?;
+    // Read the waiting sets and the event sequence number together, so that no set is missed between the two.
+    let (waiting, sequence) = context.read(|state| (accepted(state), state.event_sequence()));
+    let (sender, receiver) = mpsc::channel(QUEUE);
+    let context = Arc::clone(context);
+    tokio::spawn(async move {
+        context.serve_subscription(&sender, deliver(&context, waiting, sequence, &sender)).await;
+    });
+    Ok(Response::new(ReceiverStream::new(receiver)))
+}
+
+fn accepted(state: &State) -> Vec<(PaymentHash, SetId)> {
+    let sets = state.accepted_sets();
+    sets.filter_map(|invoice| Some((invoice.hash, invoice.set.as_ref()?.id?))).collect()
+}
+
+async fn deliver(
+    context: &Context,
+    waiting: Vec<(PaymentHash, SetId)>,
+    mut after: u64,
+    sender: &mpsc::Sender<Item>,
+) -> Result<(), ApiError> {
+    for (hash, set_id) in waiting {
+        if sender.send(Ok(response(hash, set_id))).await.is_err() {
+            return Ok(());
+        }
+    }
+    let mut applied = context.consensus.state().watch();
+    loop {
+        // Mark the state as seen before reading it, so that no change is missed.
+        applied.mark_unchanged();
+        let batch = next_events(context, after).await?;
+        let first = batch.first().map(|event| event.sequence);
+        if first.is_some_and(|first| first > after.saturating_add(1)) {
+            let why =
+                "the subscriber was too slow and missed events that are no longer kept; subscribe again";
+            return Err(ApiError::OutOfRange(why.into()));
+        }
+        let full = batch.len() == BATCH;
+        for event in batch {
+            after = event.sequence;
+            if let EventKind::Accepted { set_id, .. } = event.kind
+                && sender.send(Ok(response(event.hash, set_id))).await.is_err()
+            {
+                return Ok(());
+            }
+        }
+        if !full && applied.changed().await.is_err() {
+            return Ok(());
+        }
+    }
+}
+
+fn response(hash: PaymentHash, set_id: SetId) -> SubscribeInvoiceAcceptedResponse {
+    SubscribeInvoiceAcceptedResponse { hash: bytes(&hash.0), set_id: bytes(&set_id.0) }
+}

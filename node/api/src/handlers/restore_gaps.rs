@@ -1,0 +1,88 @@
+//! Reports and accepts the periods for which a restore may lack payments.
+
+use super::RpcResult;
+use super::context::{Context, deadline, fresh_request};
+use super::error::ApiError;
+use super::view::bytes;
+use mux_proto::mux::v1::{AcceptRestorationRequest, AcceptRestorationResponse, Alarm, ReceiptGap};
+use mux_raft::machine::recovery::{RecoveryCommand, RestoreGap};
+use mux_raft::machine::{Command, State};
+use muxd_common::time::format_ms;
+use tonic::{Request, Response};
+
+/// Describes a gap in one line.
+#[doc(hidden)]
+pub fn describe_gap(gap: &RestoreGap) -> String {
+    let node = if gap.node.is_some() { gap.alias.as_str() } else { "any front node" };
+    format!("{node}, {} to {}: {}", format_ms(gap.from_ms), format_ms(gap.to_ms), gap.cause)
+}
+
+pub(super) fn gap_view(gap: &RestoreGap) -> ReceiptGap {
+    ReceiptGap {
+        front_node: gap.node.map(|node| bytes(&node.0)).unwrap_or_default(),
+        alias: gap.alias.clone(),
+        from_ms: gap.from_ms,
+        to_ms: gap.to_ms,
+        cause: gap.cause.clone(),
+    }
+}
+
+pub(super) async fn accept_gaps(
+    context: &Context,
+    request: Request<AcceptRestorationRequest>,
+) -> RpcResult<AcceptRestorationResponse> {
+    let command = Command::Recovery(RecoveryCommand::AcceptGaps);
+    context.submit(command, fresh_request(), deadline(request.metadata())).await?;
+    let gaps: Vec<_> = context.read(|state| state.restore_gaps().iter().map(gap_view).collect());
+    tracing::warn!(
+        gaps = gaps.len(),
+        "an operator accepted the restore's gaps, so subscribers can resume across them"
+    );
+    Ok(Response::new(AcceptRestorationResponse { given_up: Vec::new(), gaps }))
+}
+
+impl Context {
+    pub(super) fn restore_alarm(&self) -> Option<Alarm> {
+        let first = self.read(|state| state.unaccepted_gaps().first().map(describe_gap))?;
+        Some(Alarm {
+            name: "MuxRestoreIncomplete".into(),
+            critical: true,
+            summary: format!("The restore may lack payments, so subscribers cannot resume ({first})."),
+            remedy: "Reconcile your applications for each gap in `muxcli status`, and then run `muxcli restore accept --gaps`.".into(),
+        })
+    }
+
+    /// Refuses to resume a subscription across a gap, because the subscriber would miss payments without noticing.
+    pub(super) fn check_resumable(&self, name: &str, after: u64) -> Result<(), ApiError> {
+        self.read(|state| match state.unaccepted_gaps().first() {
+            Some(gap) if (1..state.generation()).contains(&after) => Err(ApiError::OutOfRange(format!(
+                "payments after {name} {after} may be missing, because the cluster was restored with a gap ({}): \
+                 reconcile the application, then run `muxcli restore accept --gaps`, or list the invoices and \
+                 continue with {name} {}",
+                describe_gap(gap),
+                state.generation()
+            ))),
+            _ => Ok(()),
+        })
+    }
+
+    /// Returns if the check of a front node finds a gap that a running subscription has resumed across.
+    pub(super) async fn gap_found(&self, name: &str, after: u64) -> ApiError {
+        let mut applied = self.consensus.state().watch();
+        loop {
+            let may_find_gaps = self.read(State::may_find_gaps);
+            if let Err(error) = self.check_resumable(name, after) {
+                return error;
+            }
+            if !may_find_gaps || applied.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Updates the gauge of the gaps that no operator has accepted.
+    #[doc(hidden)]
+    pub fn record_restore_gaps(&self) {
+        metrics::gauge!("mux_restore_gaps").set(self.read(|state| state.unaccepted_gaps().len()) as f64);
+    }
+}

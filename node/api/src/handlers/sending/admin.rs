@@ -1,0 +1,145 @@
+//! The calls that need the budget admin macaroon.
+
+use super::{history, view};
+use crate::handlers::context::{Context, deadline};
+use crate::handlers::error::ApiError;
+use mux_proto::mux::v1::{self, resolve_payment_request::Outcome as Requested};
+use mux_raft::machine::sending::{BudgetLimits, FailureReason, Outcome, SendingCommand, Success};
+use mux_raft::machine::{Command, State, level};
+use mux_raft::types::{Msat, Preimage};
+use muxd_replica::macaroon::{Bakery, PaymentCaller, Standard};
+use muxd_replica::sending::records::failure;
+use tonic::{Request, Status};
+
+/// Refuses every credential but the budget admin macaroon. Permissions are not enough, because an administrator can
+/// bake any permission.
+pub(super) fn require_budget_admin<T>(request: &Request<T>) -> Result<(), Status> {
+    if PaymentCaller::of(request).is_budget_admin {
+        return Ok(());
+    }
+    Err(Status::permission_denied(
+        "this call needs the budget admin macaroon: create it with `muxd bake-budget-admin` on a replica's host",
+    ))
+}
+
+pub(super) async fn set_budget(
+    context: &Context,
+    request: Request<v1::SetBudgetRequest>,
+) -> Result<v1::Budget, ApiError> {
+    let deadline = deadline(request.metadata());
+    let v1::SetBudgetRequest { root_key_id: root_key, name, limits } = request.into_inner();
+    let limits = limits.ok_or_else(|| ApiError::Invalid("limits is required".into()))?;
+    if Standard::ALL.iter().any(|standard| standard.root_key_id() == root_key) {
+        return Err(ApiError::Invalid(format!(
+            "root key {root_key} is in use: only a new root key can get a budget"
+        )));
+    }
+    if name.chars().any(char::is_control) || name.len() > mux_raft::machine::sending::BUDGET_NAME_BYTES_MAX {
+        return Err(ApiError::Invalid("a budget's name must be one line of at most 64 bytes".into()));
+    }
+    let limits = BudgetLimits {
+        payment_max_msat: Msat(limits.payment_max_msat),
+        day_max_msat: Msat(limits.day_max_msat),
+        fee_base_msat: Msat(limits.fee_base_msat),
+        fee_ppm: limits.fee_ppm,
+    };
+    let command = Command::Sending(Box::new(SendingCommand::SetBudget { root_key, name, limits }));
+    // The request id keeps a delayed duplicate from undoing a later change.
+    context.submit(command, crate::handlers::context::fresh_request(), deadline).await?;
+    context.read(|state| view::budget(state, root_key)).ok_or_else(|| no_budget(root_key))
+}
+
+fn no_budget(root_key: u64) -> ApiError {
+    ApiError::NotFound(format!("root key {root_key} has no budget, or is revoked"))
+}
+
+pub(super) async fn bake(
+    context: &Context,
+    root_key: u64,
+) -> Result<v1::BakeSpendingMacaroonResponse, ApiError> {
+    context.consensus.read_barrier().await?;
+    if context.read(|state| state.active_budget(root_key).is_none()) {
+        return Err(no_budget(root_key));
+    }
+    let macaroon = Bakery::new(&context.keys).bake_spending(root_key, &rand::random());
+    Ok(v1::BakeSpendingMacaroonResponse { macaroon: macaroon.to_bytes().to_vec().into() })
+}
+
+pub(super) async fn resolve(
+    context: &Context,
+    request: Request<v1::ResolvePaymentRequest>,
+) -> Result<v1::OutgoingPayment, ApiError> {
+    let deadline = deadline(request.metadata());
+    let request = request.into_inner();
+    let outcome = match request.outcome {
+        Some(Requested::Preimage(preimage)) => {
+            let preimage = preimage.as_ref().try_into();
+            let preimage =
+                Preimage(preimage.map_err(|_| ApiError::Invalid("the preimage must have 32 bytes".into()))?);
+            Outcome::Succeeded(Success {
+                preimage,
+                fee_msat: Msat(request.fee_msat),
+                htlcs: Vec::new(),
+                is_foreign: false,
+            })
+        }
+        Some(Requested::Failed(true)) => {
+            Outcome::Failed(failure(FailureReason::Resolved, "an operator resolved the payment as failed"))
+        }
+        Some(Requested::Failed(false)) | None => {
+            return Err(ApiError::Invalid("set preimage or failed".into()));
+        }
+    };
+    let is_failure = matches!(outcome, Outcome::Failed(_));
+    let payment = history::find(context, &request.hash).await?;
+    if let Some(attempt) = payment.open_attempt() {
+        if is_failure && !context.sender.doubts().contains_key(&payment.hash) {
+            return Err(ApiError::Precondition(
+                "the payment is not in doubt: its front node has confirmed it within the last two minutes, or this \
+                 replica has just started"
+                    .into(),
+            ));
+        }
+        let command = SendingCommand::Resolve { hash: payment.hash, tag: attempt.request.tag, outcome };
+        context.sender.commit(command, deadline).await?;
+    }
+    let payment = history::find(context, &request.hash).await?;
+    if payment.end.is_none() || payment.has_failed() != is_failure {
+        return Err(ApiError::Precondition(
+            "the payment has another outcome or a new attempt: look at it again".into(),
+        ));
+    }
+    Ok(view::payment(context, &payment, &Default::default()))
+}
+
+pub(super) async fn reconcile(
+    context: &Context,
+    request: v1::ReconcilePaymentsRequest,
+) -> Result<v1::ReconcilePaymentsResponse, ApiError> {
+    context.consensus.read_barrier().await?;
+    if !request.former_replicas_stopped && context.read(State::needs_payment_reconciliation) {
+        return Err(ApiError::Precondition(
+            "stop every replica of the original cluster, or revoke its paying macaroons in LND, and confirm that".into(),
+        ));
+    }
+    let adopted = context.stop.run_until_cancelled(Box::pin(context.sender.reconcile())).await;
+    let adopted = adopted.ok_or_else(|| ApiError::Unavailable("this replica is shutting down".into()))??;
+    Ok(v1::ReconcilePaymentsResponse { adopted })
+}
+
+pub(super) async fn set_exclusive(
+    context: &Context,
+    request: v1::SetExclusiveRequest,
+) -> Result<v1::SetExclusiveResponse, ApiError> {
+    let node = request.pub_key.as_ref().try_into();
+    let node = node.map_err(|_| ApiError::Invalid("pub_key must have 33 bytes".into()))?;
+    context.consensus.read_barrier().await?;
+    if context.read(State::feature_level) < level::EXCLUSIVE_NODES {
+        let version = level::version_of(level::EXCLUSIVE_NODES);
+        return Err(ApiError::Precondition(format!("upgrade every replica to {version} or later first")));
+    }
+    let set = Box::pin(context.sender.set_exclusive(node, request.exclusive));
+    let adopted = context.stop.run_until_cancelled(set).await;
+    let adopted = adopted.ok_or_else(|| ApiError::Unavailable("this replica is shutting down".into()))??;
+    Ok(v1::SetExclusiveResponse { adopted })
+}

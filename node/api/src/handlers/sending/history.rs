@@ -1,0 +1,137 @@
+//! Reads outgoing payments and their events.
+
+use super::view;
+use crate::handlers::context::Context;
+use crate::handlers::error::ApiError;
+use crate::handlers::{AFTER_SEQUENCE, RpcResult};
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+use mux_proto::mux::v1::{self, OutgoingPaymentState};
+use mux_raft::machine::State;
+use mux_raft::machine::sending::OutgoingPayment;
+use mux_raft::types::PaymentHash;
+use muxd_replica::sending::not_reconciled;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Response, Status};
+
+const PAGE_DEFAULT: usize = 100;
+const PAGE_MAX: usize = 1_000;
+
+/// The number of events that one page of a filtered listing examines.
+const SCAN_MAX: usize = 4_000;
+
+/// The number of events that a subscription reads and queues at once.
+const BATCH: usize = 128;
+
+/// Returns the latest payment of a hash by a linearizable read.
+pub(super) async fn find(context: &Context, hash: &[u8]) -> Result<OutgoingPayment, ApiError> {
+    let hash = PaymentHash::try_from(hash).map_err(|error| ApiError::Invalid(format!("hash: {error}")))?;
+    context.consensus.read_barrier().await?;
+    let is_incomplete = context.sender.needs_reconciliation();
+    let found = context.sender.find(hash).await?;
+    if is_incomplete && found.as_ref().is_none_or(OutgoingPayment::has_failed) {
+        return Err(not_reconciled().into());
+    }
+    found.ok_or_else(|| ApiError::NotFound(format!("the cluster has no outgoing payment with hash {hash}")))
+}
+
+async fn require_complete(context: &Context) -> Result<(), ApiError> {
+    context.consensus.read_barrier().await?;
+    if context.sender.needs_reconciliation() { Err(not_reconciled().into()) } else { Ok(()) }
+}
+
+pub(super) async fn list(
+    context: &Context,
+    request: v1::ListOutgoingPaymentsRequest,
+) -> Result<v1::ListOutgoingPaymentsResponse, ApiError> {
+    require_complete(context).await?;
+    let limit = if request.limit == 0 { PAGE_DEFAULT } else { PAGE_MAX.min(request.limit as usize) };
+    let (last, wanted) = (request.before_index.wrapping_sub(1), request.state());
+    let (events, is_cut) = if wanted == OutgoingPaymentState::InFlight {
+        let mut events: Vec<_> = context.read(|state| {
+            let earlier = state.payments_in_flight().filter(|payment| payment.index <= last);
+            earlier.map(|payment| (payment.index, payment.clone())).collect()
+        });
+        events.sort_by_key(|(index, _)| std::cmp::Reverse(*index));
+        (events, false)
+    } else {
+        // A payment has two events.
+        let scan = if wanted == OutgoingPaymentState::Unspecified { 2 * limit + BATCH } else { SCAN_MAX };
+        let events = context.look_up(move |cell| cell.payment_events(1..=last, true, scan)).await?;
+        let is_cut = events.len() == scan;
+        (events, is_cut)
+    };
+    let mut next_before_index = events.last().filter(|_| is_cut).map_or(0, |(sequence, _)| *sequence);
+    let starts = events.into_iter().filter(|(sequence, payment)| *sequence == payment.index);
+    let mut found: Vec<_> = starts
+        .map(|(_, payment)| payment)
+        .filter(|payment| wanted == OutgoingPaymentState::Unspecified || view::state(payment) == wanted)
+        .collect();
+    if found.len() > limit {
+        found.truncate(limit);
+        next_before_index = found.last().map_or(0, |payment| payment.index);
+    }
+    let doubts = context.sender.doubts();
+    let payments = found.iter().map(|payment| view::payment(context, payment, &doubts)).collect();
+    Ok(v1::ListOutgoingPaymentsResponse { payments, next_before_index })
+}
+
+pub(super) async fn subscribe(
+    context: &Arc<Context>,
+    request: v1::SubscribePaymentEventsRequest,
+) -> RpcResult<BoxStream<'static, Result<v1::PaymentEvent, Status>>> {
+    require_complete(context).await?;
+    let latest = context.read(State::payment_sequence);
+    let after = if request.from_now { latest } else { request.after_sequence };
+    if after > latest {
+        let why = format!(
+            "the latest payment event is {latest}: {after} is from another cluster or from before a restore"
+        );
+        return Err(ApiError::OutOfRange(why).into());
+    }
+    let shown = Arc::clone(context);
+    let events = events(Arc::clone(context), after).map_ok(move |(sequence, payment)| v1::PaymentEvent {
+        sequence,
+        payment: Some(view::payment(&shown, &payment, &Default::default())),
+    });
+    let mut response = Response::new(events.boxed());
+    response.metadata_mut().insert(AFTER_SEQUENCE, after.into());
+    Ok(response)
+}
+
+/// Streams the events after a sequence number, each with its payment as it was then.
+pub(in crate::handlers) fn events(
+    context: Arc<Context>,
+    mut after: u64,
+) -> ReceiverStream<Result<(u64, OutgoingPayment), Status>> {
+    let (sender, receiver) = mpsc::channel(BATCH);
+    tokio::spawn(async move {
+        let deliver = async {
+            let mut applied = context.consensus.state().watch();
+            loop {
+                let latest = context.read(State::payment_sequence);
+                if latest <= after {
+                    // The context keeps the sender alive, so this cannot fail.
+                    let _ = applied.changed().await;
+                    continue;
+                }
+                let range = after + 1..=latest;
+                let events = context.look_up(move |cell| cell.payment_events(range, false, BATCH)).await?;
+                after = events.last().map_or(latest, |(sequence, _)| *sequence);
+                for (sequence, mut payment) in events {
+                    if sequence == payment.index {
+                        payment.end = None;
+                        payment.attempts.clear();
+                    }
+                    if sender.send(Ok((sequence, payment))).await.is_err() {
+                        return Ok(());
+                    }
+                }
+            }
+        };
+        context.serve_subscription(&sender, deliver).await;
+    });
+    ReceiverStream::new(receiver)
+}

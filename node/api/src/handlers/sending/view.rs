@@ -1,0 +1,117 @@
+//! Converts outgoing payments and budgets to the messages of `mux.v1`.
+
+use crate::handlers::context::Context;
+use crate::handlers::view::bytes;
+use lightning_invoice::SignedRawBolt11Invoice;
+use mux_proto::mux::v1::{self, OutgoingPaymentState};
+use mux_raft::machine::State;
+use mux_raft::machine::sending::{Outcome, OutgoingPayment};
+use mux_raft::types::PaymentHash;
+use muxd_replica::sending::largest_payment_msat;
+use std::collections::BTreeMap;
+
+/// The most payments in doubt that the status lists.
+const IN_DOUBT_MAX: usize = 100;
+
+pub(super) fn status(context: &Context) -> v1::GetSendingStatusResponse {
+    let doubts = context.sender.doubts();
+    let in_doubt: Vec<_> = context.read(|state| {
+        doubts.keys().filter_map(|hash| state.payment_in_flight(hash)).take(IN_DOUBT_MAX).cloned().collect()
+    });
+    let in_doubt = in_doubt.iter().map(|one| payment(context, one, &doubts)).collect();
+    let nodes = context.sender.nodes().map_or_else(Vec::new, |nodes| nodes.status(context.consensus.state()));
+    let needs_reconciliation = context.sender.needs_reconciliation();
+    context.read(|state| {
+        let totals = state.sending_totals();
+        v1::GetSendingStatusResponse {
+            largest_payment_msat: largest_payment_msat(&nodes),
+            nodes,
+            budgets: state.budgets().keys().filter_map(|id| budget(state, *id)).collect(),
+            needs_reconciliation,
+            in_flight: state.payments_in_flight().len() as u64,
+            in_doubt,
+            succeeded: totals.succeeded,
+            failed: totals.failed,
+            sent_msat: totals.sent_msat,
+            fees_msat: totals.fees_msat,
+        }
+    })
+}
+
+impl Context {
+    pub(in crate::handlers) fn paying_node_alarms(&self) -> Vec<v1::Alarm> {
+        let nodes = self.sender.nodes().map_or_else(Vec::new, |nodes| nodes.status(self.consensus.state()));
+        let alarm = |node: &v1::PayingNode| v1::Alarm {
+            name: "MuxNodeCannotPay".into(),
+            critical: false,
+            summary: format!("{} gets no new outgoing payments, because {}.", node.alias, node.problem),
+            remedy: "Check the node's bitcoind or btcd. The node is used again as soon as it responds."
+                .into(),
+        };
+        nodes.iter().filter(|node| !node.problem.is_empty()).map(alarm).collect()
+    }
+}
+
+pub(super) fn budget(state: &State, root_key: u64) -> Option<v1::Budget> {
+    let budget = state.budgets().get(&root_key)?;
+    let limits = v1::BudgetLimits {
+        payment_max_msat: budget.limits.payment_max_msat.0,
+        day_max_msat: budget.limits.day_max_msat.0,
+        fee_base_msat: budget.limits.fee_base_msat.0,
+        fee_ppm: budget.limits.fee_ppm,
+    };
+    Some(v1::Budget {
+        root_key_id: root_key,
+        name: budget.name.clone(),
+        limits: Some(limits),
+        spent_msat: budget.spent_msat(state.time_ms()),
+        reserved_msat: state.reserved_msat(root_key),
+        revoked: state.active_budget(root_key).is_none(),
+    })
+}
+
+pub(super) fn state(payment: &OutgoingPayment) -> OutgoingPaymentState {
+    match payment.outcome() {
+        None => OutgoingPaymentState::InFlight,
+        Some(Outcome::Succeeded(_)) => OutgoingPaymentState::Succeeded,
+        Some(Outcome::Failed(_)) => OutgoingPaymentState::Failed,
+    }
+}
+
+pub(super) fn payment(
+    context: &Context,
+    payment: &OutgoingPayment,
+    doubts: &BTreeMap<PaymentHash, String>,
+) -> v1::OutgoingPayment {
+    let attempts = payment.attempts.iter().map(|attempt| v1::PaymentAttempt {
+        front_node: bytes(&attempt.request.node.0),
+        front_node_alias: context.sender.alias(&attempt.request.node),
+        failure: attempt.failure.as_ref().map(|failure| failure.detail.clone()).unwrap_or_default(),
+    });
+    let invoice = payment.order.payment_request.parse::<SignedRawBolt11Invoice>().ok();
+    let description =
+        invoice.and_then(|invoice| Some(invoice.raw_invoice().description()?.as_inner().0.clone()));
+    let budget_name =
+        context.read(|state| state.budgets().get(&payment.root_key).map(|budget| budget.name.clone()));
+    v1::OutgoingPayment {
+        hash: bytes(&payment.hash.0),
+        index: payment.index,
+        state: state(payment).into(),
+        amount_msat: payment.amount_msat.0,
+        fee_msat: payment.success().map_or(0, |success| success.fee_msat.0),
+        fee_limit_msat: payment.fee_limit_msat.0,
+        preimage: payment.success().map(|success| bytes(&success.preimage.0)).unwrap_or_default(),
+        payment_request: payment.order.payment_request.clone(),
+        description: description.unwrap_or_default(),
+        root_key_id: payment.root_key,
+        budget_name: budget_name.unwrap_or_default(),
+        created_at_ms: payment.created_at_ms,
+        ended_at_ms: payment.end.as_ref().map_or(0, |end| end.time_ms),
+        failure: match payment.outcome() {
+            Some(Outcome::Failed(failure)) => failure.detail.clone(),
+            Some(Outcome::Succeeded(_)) | None => String::new(),
+        },
+        doubt: doubts.get(&payment.hash).filter(|_| payment.end.is_none()).cloned().unwrap_or_default(),
+        attempts: attempts.collect(),
+    }
+}

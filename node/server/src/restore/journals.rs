@@ -1,0 +1,240 @@
+//! Reads the journals of all front nodes, and finds the periods that they do not cover.
+
+use super::generations::GenerationsSeen;
+use mux_proto::mux::proxy::v1::{JournalGap, JournalStatus, SealedRecord, UpdateJournalRequest};
+use mux_raft::backup::{RecoveredBooks, RestoreError};
+use mux_raft::machine::State;
+use mux_raft::machine::recovery::RestoreGap;
+use mux_raft::types::LogTimeMs;
+use muxd_front_node::{Dialer, EndpointConfig, FrontNodeConfig, LndError, LndNet, VerifiedNodes};
+use muxd_lightning::keys::ClusterKeys;
+use muxd_replica::link::{LinksConfig, gap_cause, gap_matters, is_late_bootstrap, wanted};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a proxy may need to notice that a replica's host is gone.
+const DETACH_WAIT: Duration = Duration::from_secs(15);
+
+const RETRY: Duration = Duration::from_millis(500);
+
+/// The number of attempts to read one endpoint.
+const ATTEMPTS: u32 = 3;
+
+/// A copy of a front node's journal, for a proxy that cannot be reached.
+pub trait JournalCopy: Send + Sync {
+    /// Returns the front node's alias.
+    fn alias(&self) -> &str;
+
+    /// Passes the records from a log time on to `take`, and returns the journal's status.
+    ///
+    /// # Errors
+    /// The copy cannot be read, or `take` failed.
+    fn read(
+        &self,
+        since_ms: u64,
+        take: &mut dyn FnMut(Vec<SealedRecord>) -> io::Result<()>,
+    ) -> io::Result<JournalStatus>;
+}
+
+/// Where a restore finds the journals.
+#[doc(hidden)]
+pub struct JournalSources<'a> {
+    pub links: &'a LinksConfig,
+    pub net: Arc<dyn LndNet>,
+    pub keys: &'a ClusterKeys,
+    pub copies: &'a [Box<dyn JournalCopy>],
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    /// The restore continues with a gap.
+    #[error(transparent)]
+    Endpoint(#[from] LndError),
+    #[error(transparent)]
+    Fatal(#[from] RestoreError),
+}
+
+impl JournalSources<'_> {
+    /// Adds the records and gaps of every front node in the configuration or the backup to `books`.
+    pub async fn read(
+        &self,
+        backup: &State,
+        books: &mut RecoveredBooks,
+        now_ms: LogTimeMs,
+    ) -> Result<(), RestoreError> {
+        let mut fronts = wanted(self.links, backup);
+        let mut removed: Vec<_> =
+            self.links.front_nodes.iter().filter(|front| !fronts.contains_key(&front.node)).collect();
+        let is_known = |alias: &str| fronts.values().chain(removed.clone()).any(|front| front.alias == alias);
+        if let Some(copy) = self.copies.iter().find(|copy| !is_known(copy.alias())) {
+            let aliases: Vec<_> = fronts.values().map(|front| front.alias.as_str()).collect();
+            return Err(RestoreError::Refused(format!(
+                "--journal: there is no front node {:?}: use one of {}, or add the node to the configuration",
+                copy.alias(),
+                aliases.join(", ")
+            )));
+        }
+        while let Some((_, front)) = fronts.pop_first() {
+            let period = (backup.time_ms(), now_ms.max(backup.time_ms()));
+            let reader = NodeReader {
+                sources: self,
+                front: &front,
+                books,
+                period,
+                gaps: Vec::new(),
+                unreadable: None,
+                generations: GenerationsSeen::new(backup.origin()),
+            };
+            Box::pin(reader.read()).await?;
+            // The backup marks these nodes as removed, but a journal shows that they were added again.
+            let added = removed.extract_if(.., |front| books.has_front_node(&front.node));
+            fronts.extend(added.map(|front| (front.node, front.clone())));
+        }
+        Ok(())
+    }
+}
+
+struct NodeReader<'a> {
+    sources: &'a JournalSources<'a>,
+    front: &'a FrontNodeConfig,
+    books: &'a mut RecoveredBooks,
+    /// The time of the backup and of the restore.
+    period: (LogTimeMs, LogTimeMs),
+    gaps: Vec<RestoreGap>,
+    /// The period of the records that could not be decrypted.
+    unreadable: Option<(LogTimeMs, LogTimeMs)>,
+    generations: GenerationsSeen,
+}
+
+impl NodeReader<'_> {
+    async fn read(mut self) -> Result<(), RestoreError> {
+        let (front, mut journals, mut errors) = (self.front, Vec::new(), Vec::new());
+        for copy in self.sources.copies.iter().filter(|copy| copy.alias() == front.alias) {
+            let mut status = self.read_copy(copy.as_ref(), self.books.since_ms())?;
+            if self.books.is_of_later_generation(&status.cursor) {
+                status = self.read_copy(copy.as_ref(), 0)?;
+            }
+            journals.push(status);
+        }
+        let (has_copy, mut lacks_journal) = (!journals.is_empty(), false);
+        for endpoint in &front.endpoints {
+            match self.read_with_retries(endpoint).await {
+                Ok(Some(status)) => journals.push(status),
+                Ok(None) => lacks_journal = true,
+                Err(ReadError::Endpoint(error)) => errors.push(error),
+                Err(ReadError::Fatal(error)) => return Err(error),
+            }
+        }
+        if journals.is_empty() {
+            let cause = errors.first().map_or_else(
+                || "the node has no proxy with a journal".to_owned(),
+                |error| format!("the journal could not be read: {error}"),
+            );
+            self.add_gap(self.period, &cause);
+        }
+        // Another endpoint can have had the interceptor slot only while these proxies did not.
+        let can_bypass = lacks_journal
+            || journals.len() < front.endpoints.len()
+            || (has_copy && front.endpoints.len() > 1);
+        for status in &journals {
+            let (generations, is_later) =
+                (self.generations, self.books.is_of_later_generation(&status.cursor));
+            let backup_ms = self.period.0;
+            let matters = |gap: &&JournalGap| {
+                gap_matters(gap, generations.covered_until_ms(gap, is_later), can_bypass)
+                    || is_late_bootstrap(gap, backup_ms, can_bypass)
+            };
+            for gap in status.gaps.iter().filter(matters) {
+                self.add_gap(
+                    (gap.from_ms, if gap.to_ms == 0 { u64::MAX } else { gap.to_ms }),
+                    gap_cause(gap),
+                );
+            }
+            if status.attached_replicas > 0 {
+                self.add_gap(
+                    self.period,
+                    "a replica is still connected to the proxy, and can receive more payments",
+                );
+            }
+        }
+        if let Some(period) = self.unreadable {
+            self.add_gap(period, "some receipts were altered, or are from another node, seed or version");
+        }
+        let cursors = journals.iter().map(|status| status.cursor.to_vec());
+        self.books.finish_node(front.node, cursors.collect(), self.gaps);
+        Ok(())
+    }
+
+    fn read_copy(
+        &mut self,
+        copy: &dyn JournalCopy,
+        since_ms: LogTimeMs,
+    ) -> Result<JournalStatus, RestoreError> {
+        copy.read(since_ms, &mut |records| self.add(&records).map_err(io::Error::other))
+            .map_err(|error| RestoreError::Refused(format!("--journal {}: {error}", copy.alias())))
+    }
+
+    async fn read_with_retries(
+        &mut self,
+        endpoint: &EndpointConfig,
+    ) -> Result<Option<JournalStatus>, ReadError> {
+        for _ in 1..ATTEMPTS {
+            match self.read_endpoint(endpoint).await {
+                Err(ReadError::Endpoint(_)) => sleep(RETRY).await,
+                ended => return ended,
+            }
+        }
+        self.read_endpoint(endpoint).await
+    }
+
+    /// Returns `None` if the endpoint has no journal.
+    async fn read_endpoint(&mut self, endpoint: &EndpointConfig) -> Result<Option<JournalStatus>, ReadError> {
+        let JournalSources { links, net, .. } = self.sources;
+        let front = FrontNodeConfig { endpoints: vec![endpoint.clone()], ..self.front.clone() };
+        let dialer = Dialer::new(front, &links.network, Arc::clone(net), VerifiedNodes::default());
+        let (client, started) = (dialer.attach().await?.client, Instant::now());
+        let first = loop {
+            match client.update_journal(UpdateJournalRequest::default()).await? {
+                None => return Ok(None),
+                Some(status) if status.attached_replicas > 0 && started.elapsed() < DETACH_WAIT => {
+                    sleep(RETRY).await;
+                }
+                Some(status) => break status,
+            }
+        };
+        let since_ms =
+            if self.books.is_of_later_generation(&first.cursor) { 0 } else { self.books.since_ms() };
+        let mut reader = client.read_journal(since_ms).await?;
+        loop {
+            let message = reader.message().await?;
+            self.add(&message.records)?;
+            if let Some(status) = message.status {
+                return Ok(Some(JournalStatus {
+                    attached_replicas: first.attached_replicas.max(status.attached_replicas),
+                    ..status
+                }));
+            }
+        }
+    }
+
+    fn add(&mut self, records: &[SealedRecord]) -> Result<(), RestoreError> {
+        for sealed in records {
+            if let Some(record) = self.sources.keys.journal().open(&self.front.node, sealed) {
+                self.generations.add(record.origin());
+                self.books.add(record)?;
+            } else if sealed.time_ms >= self.period.0 {
+                let (from_ms, to_ms) = self.unreadable.unwrap_or((u64::MAX, 0));
+                self.unreadable = Some((from_ms.min(sealed.time_ms), to_ms.max(sealed.time_ms)));
+            }
+        }
+        Ok(())
+    }
+
+    fn add_gap(&mut self, (from_ms, to_ms): (LogTimeMs, LogTimeMs), cause: &str) {
+        let [from_ms, to_ms] = [from_ms, to_ms].map(|time_ms| time_ms.clamp(self.period.0, self.period.1));
+        let (node, alias) = (Some(self.front.node), self.front.alias.clone());
+        self.gaps.push(RestoreGap { node, alias, from_ms, to_ms, cause: cause.into() });
+    }
+}

@@ -1,0 +1,185 @@
+//! Reloads certificates and macaroons that are rotated while the replica runs.
+//!
+//! The replica reads the files every few seconds and on SIGHUP. It compares their contents, so it detects both an
+//! in-place write and a symlink swap, as Kubernetes does it. An invalid file is logged, counted and checked again
+//! later, and the previous version stays in use.
+
+use super::ApiTls;
+use super::reloading::FileCheck;
+use mux_raft::clock::{Clock as _, SystemClock};
+use mux_raft::network::ServerTls;
+use muxd_common::tls::read_client_ca;
+use muxd_front_node::{CertificateSource, FrontNodeConfig, PinnedCertificates};
+use muxd_replica::telemetry::{CertificateFile, ExpiryMonitor};
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// The interval between certificate expiry checks while no file changes.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The files that can be reloaded, and the components that use them.
+pub(super) struct ReloadTargets {
+    /// The TLS configuration of the API listener, which is loaded from `api_cert`, `api_key` and `client_ca`.
+    pub(super) api: ServerTls,
+    pub(super) api_cert: PathBuf,
+    pub(super) api_key: PathBuf,
+    pub(super) client_ca: Option<PathBuf>,
+    /// Reloads the Raft TLS files. Returns false if they are unchanged.
+    pub(super) raft: Box<dyn FnMut() -> Result<bool, String> + Send>,
+    /// Returns the front nodes, whose links read their files on every connect.
+    pub(super) front_nodes: Box<dyn Fn() -> Vec<FrontNodeConfig> + Send>,
+    /// Returns the certificates whose expiry is monitored.
+    pub(super) ending: Box<dyn Fn() -> Vec<CertificateFile> + Send>,
+}
+
+/// Checks the files and applies changes. A check blocks while it reads a few small files, or for as long as a mount
+/// hangs.
+pub(super) struct Reloader {
+    targets: ReloadTargets,
+    /// The latest digest of each set of files, valid or not.
+    seen: BTreeMap<String, [u8; 32]>,
+    expiries: ExpiryMonitor,
+    expiries_at: Option<Instant>,
+    /// The certificates whose expiry was last recorded.
+    ending: Vec<CertificateFile>,
+}
+
+impl FileCheck for Reloader {
+    fn look(&mut self) {
+        let reloaded = self.reload();
+        let ending = (self.targets.ending)();
+        // The list of monitored certificates can change without any file changing: front nodes are added and removed,
+        // and some have their certificates in the Raft log.
+        let others = ending != self.ending;
+        if reloaded || others || self.expiries_at.is_none_or(|at| at.elapsed() >= EXPIRY_INTERVAL) {
+            self.expiries_at = Some(Instant::now());
+            self.expiries.record(&ending, SystemClock::new().wall_ms());
+            self.ending = ending;
+        }
+    }
+}
+
+impl Reloader {
+    /// Creates a reloader without reading any file.
+    pub(super) fn new(targets: ReloadTargets) -> Self {
+        Self {
+            targets,
+            seen: BTreeMap::new(),
+            expiries: ExpiryMonitor::default(),
+            expiries_at: None,
+            ending: Vec::new(),
+        }
+    }
+
+    /// Reloads all changed files, and returns whether any change was applied.
+    fn reload(&mut self) -> bool {
+        // `|` does not short-circuit, so all files are checked.
+        self.reload_api() | self.reload_raft() | self.reload_lnd()
+    }
+
+    fn reload_api(&mut self) -> bool {
+        let tls = ApiTls::read(&self.targets.api_cert, &self.targets.api_key);
+        let tls = tls.and_then(|tls| Ok((tls, read_client_ca(self.targets.client_ca.as_deref())?)));
+        let first = !self.seen.contains_key("api");
+        if !self.has_changed("api", &digest_of(&tls)) {
+            return false;
+        }
+        match tls.and_then(|(tls, ca)| self.targets.api.replace(&tls.cert, &tls.key, ca.as_deref())) {
+            // The first check most likely sees the files that were loaded at startup, so do not log a reload.
+            Ok(()) if first => true,
+            outcome => report("api", outcome),
+        }
+    }
+
+    fn reload_raft(&mut self) -> bool {
+        match (self.targets.raft)() {
+            Ok(false) => {
+                self.seen.remove("raft");
+                false
+            }
+            Ok(true) => report("raft", Ok(())),
+            // Log each distinct error once, not at every check.
+            Err(why) => self.has_changed("raft", &sha256(&[why.as_bytes()])) && report("raft", Err(why)),
+        }
+    }
+
+    /// Validates the front nodes' files, so that a mistake is reported early. The links themselves read the files on
+    /// every connect.
+    fn reload_lnd(&mut self) -> bool {
+        let mut any = false;
+        for front in (self.targets.front_nodes)() {
+            for (at, endpoint) in front.endpoints.iter().enumerate() {
+                let CertificateSource::File(path) = &endpoint.tls_cert else { continue };
+                let sound = |pem: &[u8]| match PinnedCertificates::from_pem(pem) {
+                    Ok(_) => Ok(()),
+                    Err(error) => Err(format!("{}: {error}", path.display())),
+                };
+                any |= self.examine(&format!("lnd-{}-{at}", front.alias), path, &sound);
+            }
+            let path = &front.macaroon;
+            let sound = |bytes: &[u8]| match bytes.is_empty() {
+                false => Ok(()),
+                true => Err(format!("{} is empty", path.display())),
+            };
+            any |= self.examine(&format!("macaroon-{}", front.alias), path, &sound);
+        }
+        any
+    }
+
+    fn examine(&mut self, what: &str, path: &Path, sound: &dyn Fn(&[u8]) -> Result<(), String>) -> bool {
+        let read = std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
+        let read = read.and_then(|bytes| sound(&bytes).map(|()| bytes));
+        let digest = match &read {
+            Ok(bytes) => sha256(&[b"sound", bytes]),
+            Err(why) => sha256(&[why.as_bytes()]),
+        };
+        let first = !self.seen.contains_key(what);
+        // Do not report on the first check, which has no earlier digest to compare with. The link itself reports a file
+        // that is invalid at startup.
+        self.has_changed(what, &digest) && !first && report(what, read.map(drop))
+    }
+
+    fn has_changed(&mut self, what: &str, digest: &[u8; 32]) -> bool {
+        self.seen.insert(what.to_owned(), *digest).as_ref() != Some(digest)
+    }
+}
+
+fn report(what: &str, outcome: Result<(), String>) -> bool {
+    match outcome {
+        Ok(()) => {
+            tracing::info!(what, "file reloaded: new connections use it");
+            metrics::counter!("mux_reloads_total").increment(1);
+            true
+        }
+        Err(why) => {
+            tracing::error!(
+                what,
+                why,
+                "file cannot be reloaded: the previous version stays in use; correct the file"
+            );
+            metrics::counter!("mux_reload_failures_total").increment(1);
+            false
+        }
+    }
+}
+
+fn digest_of(tls: &Result<(ApiTls, Option<Vec<u8>>), String>) -> [u8; 32] {
+    match tls {
+        Ok((tls, ca)) => sha256(&[&tls.cert, &tls.key, ca.as_deref().unwrap_or_default()]),
+        Err(why) => sha256(&[why.as_bytes()]),
+    }
+}
+
+fn sha256(parts: &[&[u8]]) -> [u8; 32] {
+    let mut hasher = Sha256::new();
+    for part in parts {
+        hasher.update(u64::try_from(part.len()).unwrap_or(u64::MAX).to_be_bytes());
+        hasher.update(part);
+    }
+    hasher.finalize().into()
+}
+
+#[cfg(test)]
+mod tests;

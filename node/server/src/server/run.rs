@@ -1,0 +1,323 @@
+//! Runs a replica process, from its configuration to its shutdown.
+
+use super::ApiTls;
+use super::TestOverrides;
+use super::node::{Node, NodeConfig, NodeEnd};
+use super::open_files;
+use super::readiness::Readiness;
+use super::reload::{ReloadTargets, Reloader};
+use super::reloading::BackgroundCheck;
+use super::settings;
+use super::{HttpServer, router};
+use mux_raft::clock::{Clock, OffsetClock, SystemClock};
+use mux_raft::consensus::Consensus;
+use mux_raft::replica::{Replica, ReplicaDependencies, StartError};
+use muxd_api::handlers::DrainReport;
+use muxd_api::rest::Origins;
+use muxd_api::server::ApiServer;
+use muxd_common::tls::read_client_ca;
+use muxd_front_node::{ClientIdentity, LndNet, TlsNet, VerifiedNodes};
+use muxd_lightning::keys::ClusterKeys;
+use muxd_replica::NodeWiring;
+use muxd_replica::config::{Config, DataDirOwner, Security};
+use muxd_replica::founding_order::ENDED;
+use muxd_replica::kubernetes::{self, BootstrapRecord};
+use muxd_replica::lnurl;
+use muxd_replica::shutdown::{self, step};
+use muxd_replica::telemetry::{self, EXIT_FATAL};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::signal::unix::Signal;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+/// The interval between updates of the process gauges, which is shorter than a usual Prometheus scrape interval.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The interval between the snapshots of the metrics, from which the console derives alarms.
+const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The connection limit of the LNURL listener, which a reverse proxy forwards wallets' requests to.
+const WALLETS_MAX: usize = 128;
+
+/// The interval between checks for rotated certificates and macaroons.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The timeouts for stopping each component, after the handover has finished or timed out.
+const API_STOP_MAX: Duration = Duration::from_secs(1);
+const LINKS_STOP_MAX: Duration = Duration::from_secs(1);
+const REPLICA_STOP_MAX: Duration = Duration::from_secs(1);
+const HTTP_STOP_MAX: Duration = Duration::from_millis(300);
+
+/// The sum of the stop timeouts, plus a margin for the process to exit.
+const CLOSING_MAX: Duration = Duration::from_millis(3_900);
+
+/// How long before the end of the grace period the process force-exits, to precede SIGKILL from systemd or Kubernetes.
+const LIMIT_RESERVE: Duration = Duration::from_millis(300);
+
+/// The reason why a replica failed to start or stopped running.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// The operator must correct the configuration. The replica did not start.
+    #[error("{0}")]
+    Config(String),
+    /// The replica hit a fatal error.
+    #[error("{0}")]
+    Fatal(String),
+    /// The replica is switching to a new replica ID, which requires an immediate restart of the process.
+    #[error("{0}")]
+    Again(String),
+}
+
+/// Runs a replica until it is shut down gracefully or fails.
+///
+/// # Errors
+/// The replica failed to start, hit a fatal error or must be restarted: see [`RunError`].
+pub async fn run(config: Config, disguise: TestOverrides) -> Result<(), RunError> {
+    run_with(config, Security::default(), disguise).await
+}
+
+/// Runs a replica like [`run`], with the settings of the `[security]` section.
+///
+/// # Errors
+/// As for [`run`].
+pub async fn run_with(config: Config, security: Security, disguise: TestOverrides) -> Result<(), RunError> {
+    // Install the signal handlers first, so that from here on a signal causes a graceful shutdown.
+    let signal = shutdown::on_signal().map_err(|error| RunError::Fatal(error.to_string()))?;
+    let mut signal = Box::pin(signal);
+    let hangup = shutdown::on_hangup().map_err(|error| RunError::Fatal(error.to_string()))?;
+    let running = tokio::select! {
+        biased;
+        name = &mut signal => {
+            tracing::info!(signal = name, "received a shutdown signal during startup: exiting");
+            return Ok(());
+        }
+        running = Box::pin(start(config, security, disguise)) => running?,
+    };
+    running.until(signal, hangup).await
+}
+
+async fn start(
+    config: Config,
+    security: Security,
+    disguise: TestOverrides,
+) -> Result<RunningReplica, RunError> {
+    let metrics = telemetry::install_metrics().map_err(RunError::Fatal)?;
+    let keys = Arc::new(load_keys(&config, &security).await?);
+    let client_ca = read_client_ca(security.client_ca.as_deref()).map_err(RunError::Config)?;
+    let tls = ApiTls::read(&config.api.tls_cert, &config.api.tls_key).map_err(RunError::Config)?;
+    let api_listener = bind("api.listen", config.api.listen).await?;
+    let http_listener = bind("metrics.listen", config.metrics.listen).await?;
+    let webhooks = settings::webhooks(&config.webhooks).map_err(RunError::Config)?;
+    let payees = config.payees();
+    let lnurl_listener = match payees.is_empty() {
+        true => None,
+        false => Some(bind("lnurl.listen", config.lnurl.listen).await?),
+    };
+
+    let readiness = Arc::new(Readiness::default());
+    let http = HttpServer::start(http_listener, router(Arc::clone(&readiness), metrics.clone()))
+        .map_err(|error| RunError::Fatal(error.to_string()))?;
+    let clock: Arc<dyn Clock> =
+        Arc::new(OffsetClock::new(Arc::new(SystemClock::new()), disguise.wall_offset_ms));
+    let feature_level_max = disguise.feature_level_max;
+    let wiring = ReplicaDependencies {
+        feature_level_max,
+        clock: Arc::clone(&clock),
+        ..ReplicaDependencies::default()
+    };
+    let mut of_replica = settings::replica(&config, &keys);
+    let record = BootstrapRecord::of(&of_replica.cluster_id, &config.cluster.name);
+    if record.as_ref().is_some_and(BootstrapRecord::exists) {
+        tracing::info!(
+            "Kubernetes records that this cluster was bootstrapped, so the bootstrap marker counts as expired"
+        );
+        of_replica.founding = ENDED;
+    }
+    let replica = Replica::start_with(of_replica, wiring).await.map_err(start_error)?;
+    note_owner(&config).await;
+    let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;
+    let met = VerifiedNodes::kept_in(&config.raft.data_dir);
+    let of_node = NodeConfig::of(&config, &keys);
+    let pages_clock = Arc::clone(&clock);
+    let wiring = NodeWiring { lnd: lnd_net(&config), clock, met, webhooks, ..NodeWiring::default() };
+    let node = Node::start_with(of_node, security.clone(), Arc::clone(&keys), consensus, readiness, wiring);
+    let node = node.await.map_err(RunError::Config)?;
+    let _kubernetes = kubernetes::spawn(node.links().zones(), record, replica.status());
+    let open_files = open_files::raise_limit();
+    let clients = open_files::clients(open_files);
+    let (client_ca, origins) = (client_ca.as_deref(), Origins::of(&config.api));
+    let api = ApiServer::start_with(node.api(), api_listener, &tls, client_ca, clients, origins)
+        .map_err(RunError::Config)?;
+    let lnurl = match lnurl_listener {
+        Some(listener) => {
+            let pages = lnurl::router(payees, node.issuer(), pages_clock);
+            tracing::info!(address = %config.lnurl.listen, domain = config.lnurl.domain, "serving Lightning addresses");
+            let served = HttpServer::start_as(("lnurl", WALLETS_MAX), listener, pages);
+            Some(served.map_err(|error| RunError::Fatal(error.to_string()))?)
+        }
+        None => None,
+    };
+    tracing::info!(
+        replica = config.cluster.replica_id,
+        cluster = config.cluster.name,
+        virtual_node = %keys.node_pubkey(),
+        seed = %keys.fingerprint(),
+        api = %api.address(),
+        http = %http.address(),
+        raft = %config.raft.listen,
+        clients_max = clients,
+        open_files_max = open_files,
+        "replica started"
+    );
+    Ok(RunningReplica { config, security, replica, node, api, http, lnurl, metrics, _kubernetes })
+}
+
+/// Returns a transport that presents the Raft certificate, which a proxy may require. LND never asks for one.
+fn lnd_net(config: &Config) -> Arc<dyn LndNet> {
+    TlsNet::with_identity(ClientIdentity::new(&config.raft.tls_cert, &config.raft.tls_key))
+}
+
+async fn load_keys(config: &Config, security: &Security) -> Result<ClusterKeys, RunError> {
+    // A secret store can be down for a while, and supervisors do not restart a replica after a configuration error.
+    let failed = if security.seed_command.is_empty() { RunError::Config } else { RunError::Fatal };
+    let (config, security) = (config.clone(), security.clone());
+    let load = move || security.seed(&config).map(|seed| ClusterKeys::derive(&seed));
+    let keys = tokio::task::spawn_blocking(load).await.map_err(|error| RunError::Fatal(error.to_string()))?;
+    keys.map_err(failed)
+}
+
+/// Records in the data directory which replica owns it, for `muxd check-config`.
+async fn note_owner(config: &Config) {
+    let (owner, dir) = (DataDirOwner::of(config), config.raft.data_dir.clone());
+    let noted = tokio::task::spawn_blocking(move || owner.note(&dir)).await;
+    if let Err(error) = noted.map_err(std::io::Error::other).and_then(|noted| noted) {
+        tracing::warn!(%error, "cannot record the owner of the data directory");
+    }
+}
+
+struct RunningReplica {
+    config: Config,
+    security: Security,
+    replica: Arc<Replica>,
+    node: Node,
+    api: ApiServer,
+    http: HttpServer,
+    lnurl: Option<HttpServer>,
+    metrics: metrics_exporter_prometheus::PrometheusHandle,
+    _kubernetes: Option<AbortOnDropHandle<()>>,
+}
+
+impl RunningReplica {
+    /// Supervises the replica until a signal, a drain, its removal or a fatal error.
+    async fn until(
+        mut self,
+        signal: impl Future<Output = &'static str>,
+        mut hangup: Signal,
+    ) -> Result<(), RunError> {
+        let mut sampled = tokio::time::interval(SAMPLE_INTERVAL);
+        let mut snapshots =
+            tokio::time::interval_at(Instant::now() + SNAPSHOT_INTERVAL / 4, SNAPSHOT_INTERVAL);
+        let mut reloading = BackgroundCheck::default();
+        let mut reload = tokio::time::interval(RELOAD_INTERVAL);
+        let stopped = self.replica.clone();
+        let stopped = stopped.stopped();
+        tokio::pin!(stopped);
+        let grace = Duration::from_secs(self.config.shutdown.grace_secs);
+        let replica = Arc::clone(&self.replica);
+        let mut signal =
+            Box::pin(async move { (signal.await, kubernetes::await_spare(&*replica, grace).await) });
+        let (why, grace, report) = loop {
+            tokio::select! {
+                biased;
+                reason = &mut stopped => return Err(if self.replica.starts_anew() {
+                    RunError::Again(reason)
+                } else {
+                    RunError::Fatal(format!("consensus stopped: {reason}"))
+                }),
+                why = self.api.ended() => return Err(RunError::Fatal(why)),
+                (name, left) = &mut signal => break (name, left, None),
+                end = self.node.ended() => match end {
+                    NodeEnd::Drain(order) => break ("drain", order.timeout, Some(order.report)),
+                    NodeEnd::Removed(reason) => {
+                        tracing::error!("{reason}");
+                        break ("removed", grace, None);
+                    }
+                },
+                _ = sampled.tick() => {
+                    telemetry::record_process();
+                    telemetry::record_disk(&self.config.raft.data_dir);
+                    self.metrics.run_upkeep();
+                }
+                _ = snapshots.tick() => telemetry::recent::take_snapshot(),
+                _ = reload.tick() => reloading.begin(|| self.reloader()),
+                Some(()) = hangup.recv() => {
+                    tracing::info!("SIGHUP: reloading certificates and macaroons");
+                    reloading.begin(|| self.reloader());
+                }
+                () = reloading.ended() => {}
+            }
+        };
+        tracing::info!(signal = why, grace_ms = grace.as_millis(), "stopping");
+        self.stop(grace, report).await;
+        Ok(())
+    }
+
+    fn reloader(&self) -> Reloader {
+        let (replica, links) = (Arc::clone(&self.replica), self.node.links());
+        let own = settings::certificates(&self.config, &self.security);
+        let reached = self.node.links();
+        Reloader::new(ReloadTargets {
+            api: self.api.tls(),
+            api_cert: self.config.api.tls_cert.clone(),
+            api_key: self.config.api.tls_key.clone(),
+            client_ca: self.security.client_ca.clone(),
+            raft: Box::new(move || replica.reload_certificates()),
+            front_nodes: Box::new(move || links.front_nodes()),
+            ending: Box::new(move || {
+                let lnd = settings::lnd_certificates(reached.front_nodes());
+                own.iter().cloned().chain(lnd).collect()
+            }),
+        })
+    }
+
+    /// Shuts the replica down gracefully within `grace`.
+    async fn stop(self, grace: Duration, report: Option<oneshot::Sender<DrainReport>>) {
+        let deadline = Instant::now() + grace.saturating_sub(CLOSING_MAX);
+        shutdown::arm_hard_limit(grace.saturating_sub(LIMIT_RESERVE), EXIT_FATAL);
+        let handed_over = self.node.hand_over(deadline).await;
+        if let Some(report) = report {
+            // The client that requested the drain may have disconnected.
+            let _ = report.send(handed_over);
+        }
+        self.node.end_streams();
+        step("API", API_STOP_MAX, self.api.stop()).await;
+        if let Some(lnurl) = self.lnurl {
+            step("LNURL", HTTP_STOP_MAX, lnurl.stop()).await;
+        }
+        step("links", LINKS_STOP_MAX, self.node.stop()).await;
+        telemetry::ending();
+        step("consensus", REPLICA_STOP_MAX, self.replica.shutdown()).await;
+        step("HTTP", HTTP_STOP_MAX, self.http.stop()).await;
+        tracing::info!("stopped");
+    }
+}
+
+async fn bind(key: &str, address: SocketAddr) -> Result<TcpListener, RunError> {
+    TcpListener::bind(address)
+        .await
+        .map_err(|error| RunError::Config(format!("{key}: cannot listen on {address}: {error}")))
+}
+
+fn start_error(error: StartError) -> RunError {
+    match error {
+        StartError::Config(_)
+        | StartError::Locked(_)
+        | StartError::WrongStore { .. }
+        | StartError::Listen { .. } => RunError::Config(error.to_string()),
+        StartError::Storage(_) => RunError::Fatal(error.to_string()),
+    }
+}
