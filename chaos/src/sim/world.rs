@@ -1,6 +1,9 @@
 //! A simulated cluster of real replicas and LND nodes, with its load, its faults, and the checks that run after each
 //! tick.
 //!
+//! [`World`] owns all state and orders the steps of a run. Each fault and check borrows only what it needs: the shared
+//! `environment`, the `supervisor` to start or end a replica, or the read-only `health` view.
+//!
 //! Hosts and load (for payments see [`super::payments`]):
 //!
 //! * `replica_host`, `front_nodes`, `links`: the replicas with their disks, the LND nodes, and the link owners.
@@ -29,6 +32,21 @@
 //!
 //! `disaster` is a separate kind of run with the same hosts, which loses all replicas and restores a backup.
 
+/// Borrows a world's supervisor. Unlike a method, it leaves the other fields free to be borrowed.
+macro_rules! supervisor {
+    ($world:ident) => {
+        $crate::sim::world::supervisor::Supervisor {
+            env: &mut $world.env,
+            faults: &mut $world.faults,
+            checker: &mut $world.checker,
+            stability: &mut $world.stability,
+            takeovers: &mut $world.takeovers,
+            latecomer: &mut $world.latecomer,
+            settlements: &$world.settlements,
+        }
+    };
+}
+
 mod availability;
 mod backends;
 mod blocks;
@@ -36,6 +54,7 @@ mod bootstrap;
 mod decisions;
 mod direct_payments;
 mod disaster;
+mod environment;
 mod fault_points;
 mod faults;
 mod final_checks;
@@ -44,6 +63,7 @@ mod firewall_rules;
 mod front_nodes;
 mod ghost_htlcs;
 mod graceful_shutdown;
+mod health;
 mod hostile_peers;
 mod invariants;
 mod jamming_peers;
@@ -68,54 +88,48 @@ mod settlements;
 mod stale_replicas;
 mod stalling_peers;
 mod state_replay;
+mod supervisor;
 mod swaps;
 mod takeovers;
 mod wall_clocks;
 
-use super::coverage::{Condition, Coverage};
+use super::coverage::Condition;
 use super::day;
-use super::disk::UnsyncedWrites;
-use super::host::{CrashKind, HostClock, HostId};
-use super::lnd::{LndHost, SimChain};
-use super::net::Network;
-use super::payments::{PaymentWorkload, PaymentsHost, RECEIVER};
+use super::host::{CrashKind, HostClock};
+use super::lnd::LndHost;
 use super::random;
 use super::sending::SendingWorkload;
 use super::swarm::RunConfig;
-use super::time::SimTime;
-use super::trace::{self, Trace};
+use super::trace::Trace;
 use crate::lndsim::core::Command;
 use availability::AvailabilityTracker;
 use backends::BackendFaults;
 use blocks::BlockSchedule;
 use bootstrap::LateInitialMember;
 pub use disaster::Disaster;
+use environment::{Driver, Environment};
 use fault_points::FaultPoints;
 pub(crate) use fault_points::needed as needed_points;
 use faults::ActiveFaults;
-use front_nodes::FrontNodeConfig;
+use firewall_rules::FirewallOperator;
 use ghost_htlcs::GhostHtlcs;
 use graceful_shutdown::GracefulShutdown;
+use health::Health;
 use invariants::InvariantChecker;
 use leader_stability::LeaderStability;
 use link_balance::LinkImbalance;
 use links::LinkOwners;
-use lnd_faults::EventOutages;
-use load::ProposalRecord;
+use lnd_faults::{EventOutages, LndFaults};
 use member_replacement::ReplacementQueue;
 use mux_proto::lndsim::v1::OpenChannelRequest;
-use mux_raft::types::ReplicaId;
 pub use outcome::{PaymentCounts, ProposalCounts, RunOutcome};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use replica_host::{ReplicaHost, SharedReplicaConfig};
 use schedule::FaultSchedule;
 use settlements::SettlementChecker;
 use stale_replicas::StaleTail;
 use stalling_peers::StallingPeers;
-use std::fmt::Arguments;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 use takeovers::TakeoverChecker;
 
@@ -125,42 +139,29 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A simulated cluster.
 pub struct World {
-    swarm: RunConfig,
+    env: Environment,
     dir: String,
-    now: SimTime,
     order: StdRng,
-    network: Network,
-    trace: Trace,
-    coverage: Coverage,
-    hosts: Vec<ReplicaHost>,
-    lnds: Vec<LndHost>,
-    chain: SimChain,
     blocks: BlockSchedule,
     backends: BackendFaults,
-    silences: EventOutages,
-    stranding: StallingPeers,
-    payments: PaymentWorkload,
-    payers: PaymentsHost,
-    /// `None` in a run that sends no payments.
-    sending: Option<SendingWorkload>,
+    outages: EventOutages,
+    stalling: StallingPeers,
     settlements: SettlementChecker,
     ghosts: GhostHtlcs,
     owners: LinkOwners,
-    spread: LinkImbalance,
-    leaving: GracefulShutdown,
+    imbalance: LinkImbalance,
+    shutdown: GracefulShutdown,
     schedule: FaultSchedule,
     faults: ActiveFaults,
     points: FaultPoints,
     replacing: ReplacementQueue,
     latecomer: LateInitialMember,
     tail: StaleTail,
-    proposed: ProposalRecord,
     checker: InvariantChecker,
-    ways: AvailabilityTracker,
+    availability: AvailabilityTracker,
     stability: LeaderStability,
     takeovers: TakeoverChecker,
-    /// The Unix time of the first request to enforce the firewall rules.
-    enforced_since_ms: Option<u64>,
+    firewall: FirewallOperator,
 }
 
 impl World {
@@ -169,265 +170,192 @@ impl World {
     #[must_use]
     pub fn new(swarm: RunConfig, dir: &Path, keep: usize) -> Self {
         let seed = swarm.seed;
-        let ids: Vec<ReplicaId> =
-            (1..=swarm.replicas).filter_map(|id| ReplicaId::try_from(id).ok()).collect();
-        let replicas = ids.iter().map(|id| format!("replica {id}"));
-        let others = front_nodes::aliases(&swarm).map(str::to_owned).chain(["payers".to_owned()]);
-        let trace = Trace::new(replicas.chain(others), keep);
-        let network = Network::new(seed, swarm.network.clone(), trace.clone());
-        let (coverage, proposed) = (Coverage::default(), ProposalRecord::new(seed, swarm.load.clone()));
-        let chain = SimChain::at(front_nodes::HEIGHT);
-        let lnds = front_nodes::nodes(&swarm, ids.len() + 1, &chain, &network);
-        let fronts = Arc::new(FrontNodeConfig::new(&swarm, &lnds));
-        let sending =
-            swarm.sends().then(|| SendingWorkload::new(seed, Arc::clone(&fronts.keys), coverage.clone()));
-        let cluster = SharedReplicaConfig::new(&ids, dir, &swarm, fronts, sending.clone());
-        let hosts: Vec<ReplicaHost> =
-            ids.iter().map(|id| ReplicaHost::new(*id, &cluster, &network, &swarm)).collect();
-        let clients = HostId(hosts.len() + lnds.len() + 1);
-        let of_lnds = lnds.iter().map(|lnd| (lnd.host_id(), front_nodes::of_lnds(&swarm)));
-        for (at, conditions) in of_lnds.chain([(clients, front_nodes::of_clients(&swarm))]) {
-            for replica in hosts.iter().map(ReplicaHost::host_id) {
-                network.set_conditions(at, replica, Some(conditions.clone()));
-                network.set_conditions(replica, at, Some(conditions.clone()));
-            }
-        }
-        let payments = PaymentWorkload::new(seed, swarm.payments.clone());
-        let peers = lnds.iter().map(LndHost::peer).collect();
-        let replicas = ids.iter().map(|id| (*id, replica_host::api_of(*id))).collect();
-        network.name(&RECEIVER.to_string(), clients);
-        let payers = PaymentsHost::start((clients, &network), SimTime::ZERO, &payments, peers, replicas);
-        if let Some(sending) = sending.clone() {
-            let replicas = (0..hosts.len()).filter_map(|at| payers.replica_channel(at)).collect();
-            drop(payers.call(Box::pin(sending.run(replicas, front_nodes::aliases(&swarm).collect()))));
-        }
+        let env = Environment::new(swarm, dir, keep);
         Self {
             dir: dir.display().to_string(),
-            now: SimTime::ZERO,
             order: random::stream(seed, "order"),
-            schedule: FaultSchedule::new(&swarm),
+            schedule: FaultSchedule::new(&env.swarm),
             faults: ActiveFaults::new(seed),
             points: FaultPoints::default(),
             replacing: ReplacementQueue::default(),
             latecomer: LateInitialMember::default(),
             tail: StaleTail::default(),
-            checker: InvariantChecker::new(hosts.len(), swarm.timing().election_max),
-            blocks: BlockSchedule::new(&swarm),
+            checker: InvariantChecker::new(
+                env.hosts.len(),
+                env.swarm.timing().election_max,
+                env.violations.clone(),
+            ),
+            blocks: BlockSchedule::new(&env.swarm),
             backends: BackendFaults::default(),
-            silences: EventOutages::default(),
-            stranding: StallingPeers::default(),
-            swarm,
-            network,
-            trace,
-            coverage,
+            outages: EventOutages::default(),
+            stalling: StallingPeers::default(),
             settlements: SettlementChecker::default(),
-            ways: AvailabilityTracker::default(),
+            availability: AvailabilityTracker::default(),
             stability: LeaderStability::default(),
             takeovers: TakeoverChecker::default(),
-            enforced_since_ms: None,
+            firewall: FirewallOperator::default(),
             ghosts: GhostHtlcs::default(),
             owners: LinkOwners::default(),
-            spread: LinkImbalance::default(),
-            leaving: GracefulShutdown::default(),
-            hosts,
-            lnds,
-            chain,
-            payments,
-            payers,
-            sending,
-            proposed,
+            imbalance: LinkImbalance::default(),
+            shutdown: GracefulShutdown::default(),
+            env,
         }
     }
 
     /// Injects faults for this duration, then ends them and waits for convergence. Stops at the first violation.
     #[must_use]
     pub fn run(mut self, time: Duration) -> (RunOutcome, Trace) {
-        self.start_first_members();
-        for at in 0..self.lnds.len() {
-            self.start_lnd(at);
+        bootstrap::start_first_members(&mut supervisor!(self));
+        for at in 0..self.env.lnds.len() {
+            self.env.start_lnd(at);
         }
         self.run_for(time);
-        if self.checker.is_fine() {
+        if self.env.is_fine() {
             self.heal();
         }
-        if self.checker.is_fine() {
+        if self.env.is_fine() {
             self.run_final_checks();
         }
-        if self.checker.is_fine() {
+        if self.env.is_fine() {
             self.check_sending();
         }
-        if self.checker.is_fine() {
+        if self.env.is_fine() {
             self.run_hostile_swaps();
         }
-        if self.checker.is_fine() {
-            for text in day::pass(self.swarm.seed, &self.coverage) {
-                self.checker.violated(self.now, text);
-            }
+        if self.env.is_fine() {
+            self.env.report(day::pass(self.env.swarm.seed, &self.env.coverage));
         }
         self.finish()
     }
 
     fn tick(&mut self) {
-        let until = self.now + self.swarm.tick();
-        self.network.tick(self.now, until);
-        self.mine_due_block();
-        self.pay_nodes_if_due();
-        self.payments.set_time(HostClock::wall_at(self.now));
-        self.sending.iter().for_each(|sending| sending.set_time(self.now));
-        let (replicas, lnds) = (self.hosts.len(), self.lnds.len());
+        let until = self.env.now + self.env.swarm.tick();
+        self.env.network.tick(self.env.now, until);
+        self.lnd_faults().miner().mine_due_block();
+        direct_payments::pay_nodes_if_due(&self.env, &self.blocks);
+        self.env.payments.set_time(HostClock::wall_at(self.env.now));
+        self.env.sending.iter().for_each(|sending| sending.set_time(self.env.now));
+        let (replicas, lnds) = (self.env.hosts.len(), self.env.lnds.len());
         let mut order: Vec<usize> = (0..=replicas + lnds).collect();
         order.shuffle(&mut self.order);
         for at in order {
-            if let Some(host) = self.hosts.get_mut(at) {
-                self.points.step(at, host, self.now, until);
-            } else if let Some(lnd) = self.lnds.get_mut(at - replicas) {
-                lnd.step(self.now, until);
+            if let Some(host) = self.env.hosts.get_mut(at) {
+                self.points.step(at, host, self.env.now, until);
+            } else if let Some(lnd) = self.env.lnds.get_mut(at - replicas) {
+                lnd.step(self.env.now, until);
             } else {
-                self.payers.step(self.now, until);
+                self.env.payers.step(self.env.now, until);
             }
         }
-        self.now = until;
+        self.env.now = until;
+        // Make the replicas that started in this tick visible to the checks.
+        self.env.hosts.iter_mut().for_each(|host| _ = host.seen());
         // Run this check before removing crashed processes, because they may have acted on entries that they applied in
         // their last tick.
-        self.check_settlements();
-        self.check_sent_settles();
-        self.record_ghosts();
-        self.check_sent_fails();
-        self.check_force_closes();
-        self.check_sent_resumes();
-        self.checker.look(self.now, &mut self.hosts, &self.trace, &self.coverage);
-        self.end_crashed_processes();
-        self.kill_leader_if_decided();
-        self.stop_caught_sender();
-        if self.now.is_multiple_of(CHECK_INTERVAL) {
-            self.look_at_links();
-            self.sample_availability();
-            self.check_takeovers();
-            self.check_link_balance();
+        self.settlements.check_settlements(&self.env);
+        link_guarantees::check_sent_settles(&self.env, &mut self.settlements);
+        self.ghosts.record_ghosts(&self.env, &self.checker);
+        link_guarantees::check_sent_fails(&self.env, &mut self.ghosts);
+        stalling_peers::check_force_closes(&self.env);
+        link_guarantees::check_sent_resumes(&self.env, &self.backends);
+        self.checker.look(self.env.now, &mut self.env.hosts, &self.env.trace, &self.env.coverage);
+        self.points.end_crashed_processes(&mut supervisor!(self));
+        supervisor!(self).kill_leader_if_decided();
+        sending_faults::stop_caught_sender(&mut supervisor!(self));
+        if self.env.now.is_multiple_of(CHECK_INTERVAL) {
+            self.owners.look_at_links(&self.env);
+            let health = Health { env: &self.env, checker: &self.checker, replacing: &self.replacing };
+            let majority = health.working_majority();
+            self.stability.check_leader_stability(&self.env, &majority);
+            self.availability.sample_availability(&self.env, &majority);
+            self.takeovers.check_takeovers(&health);
+            self.imbalance.check_link_balance(&health);
         }
-        self.advance_shutdown();
+        self.shutdown.advance_shutdown(&mut supervisor!(self), &self.replacing);
         self.restart_stopped_replicas();
-        for problem in self.network.take_double_votes().into_iter().chain(self.proposed.take_problems()) {
-            self.checker.violated(self.now, problem);
-        }
-    }
-
-    fn start(&mut self, at: usize) {
-        let Some(host) = self.hosts.get_mut(at) else { return };
-        self.trace.event(self.now, host.column(), format_args!("starts"));
-        self.stability.record_disturbance(self.now);
-        host.start(self.now, &self.proposed, &self.coverage);
-        self.look_at_latecomer(at);
-    }
-
-    fn end_process(&mut self, at: usize, how: CrashKind) {
-        self.stability.record_disturbance(self.now);
-        self.expects_streams_to_move();
-        if how == CrashKind::Killed {
-            self.orphans_streams(at);
-        }
-        let leads = self.hosts.get(at).is_some_and(ReplicaHost::leads);
-        self.coverage.met_if(Condition::DiedDecided, leads && self.settlements.is_untold());
-        let Some(host) = self.hosts.get_mut(at) else { return };
-        let remains = host.end(how);
-        self.checker.process_ended(at);
-        self.log_replica(
-            at,
-            format_args!("{how:?}; unsynced batches: {} written, {} lost", remains.unsynced, remains.lost),
+        self.env.report(
+            self.env.network.take_double_votes().into_iter().chain(self.env.proposed.take_problems()),
         );
-        self.note_remains(remains);
-        if self.hosts.iter().all(|host| !host.is_up()) {
-            self.coverage.met(Condition::AllDown);
-        }
-    }
-
-    fn note_remains(&self, remains: UnsyncedWrites) {
-        self.coverage.met_if(Condition::UnsyncedLost, remains.lost > 0);
-        self.coverage.met_if(Condition::BatchTorn, remains.torn);
     }
 
     /// Ends the processes of replicas that stopped themselves, and restarts them as a supervisor would.
     fn restart_stopped_replicas(&mut self) {
-        for at in 0..self.hosts.len() {
-            let Some(host) = self.hosts.get_mut(at) else { continue };
+        for at in 0..self.env.hosts.len() {
+            let Some(host) = self.env.hosts.get_mut(at) else { continue };
             let Some(reason) = host.take_stopped() else { continue };
             // Remove the temporary directory, whose path differs between runs.
             let reason = reason.replace(&self.dir, "");
-            if self.is_refused(at, &reason) {
-                self.end_process(at, CrashKind::Killed);
-                self.take_new_id(at);
+            if self.replacing.is_refused(&self.env, at, &reason) {
+                supervisor!(self).end_process(at, CrashKind::Killed);
+                self.replacing.take_new_id(&mut self.env, &mut self.faults, at);
                 continue;
             }
-            if self.begins_anew(at, &reason) {
+            if rejoin::begins_anew(&mut supervisor!(self), &mut self.replacing, at, &reason) {
                 continue;
             }
-            let Some(host) = self.hosts.get_mut(at) else { continue };
-            let (id, blamed) = (host.id(), self.faults.blame_disk(self.now, host.host_id(), &reason));
-            self.trace.event(self.now, host.column(), format_args!("stops: {reason}"));
+            let Some(host) = self.env.hosts.get_mut(at) else { continue };
+            let (id, blamed) = (host.id(), self.faults.blame_disk(self.env.now, host.host_id(), &reason));
+            self.env.trace.event(self.env.now, host.column(), format_args!("stops: {reason}"));
             match blamed {
-                Some(condition) => self.coverage.met(condition),
-                None => {
-                    self.checker.violated(self.now, format!("replica {id} stopped unexpectedly: {reason}"))
-                }
+                Some(condition) => self.env.coverage.met(condition),
+                None => self.env.violated(format!("replica {id} stopped unexpectedly: {reason}")),
             }
-            self.end_process(at, CrashKind::Killed);
-            self.faults.starts_again(self.now, at);
+            supervisor!(self).end_process(at, CrashKind::Killed);
+            self.faults.starts_again(self.env.now, at);
         }
     }
 
     fn heal(&mut self) {
-        self.log(format_args!("all faults end"));
-        self.checker.heals(self.now);
+        self.env.log(format_args!("all faults end"));
+        self.checker.heals(self.env.now);
         self.undo_all();
-        self.proposed.stop();
-        self.payments.stop();
-        self.sending.iter().for_each(SendingWorkload::stop);
-        let deadline = self.now + HEALED_WITHIN;
+        self.env.proposed.stop();
+        self.env.payments.stop();
+        self.env.sending.iter().for_each(SendingWorkload::stop);
+        let deadline = self.env.now + HEALED_WITHIN;
         loop {
             self.run_for(CHECK_INTERVAL);
-            let unfinished = self.proposed.in_flight();
-            let state = self.replacing.finished().and_then(|()| self.checker.converged(&self.hosts));
-            let state = state.and_then(|()| self.proposed.all_ended(&self.hosts));
+            let unfinished = self.env.proposed.in_flight();
+            let state = self.replacing.finished().and_then(|()| self.checker.converged(&self.env.hosts));
+            let state = state.and_then(|()| self.env.proposed.all_ended(&self.env.hosts));
             match state {
-                _ if !self.checker.is_fine() => return,
+                _ if !self.env.is_fine() => return,
                 Ok(()) if unfinished == 0 => break,
-                _ if self.now < deadline => {}
+                _ if self.env.now < deadline => {}
                 state => {
                     let why = state.err().unwrap_or_else(|| format!("{unfinished} proposals are in flight"));
                     let text = format!(
                         "the cluster did not converge within {HEALED_WITHIN:?} of the last fault: {why}"
                     );
-                    return self.checker.violated(self.now, text);
+                    return self.env.violated(text);
                 }
             }
         }
-        self.checker.healed(self.now);
+        self.checker.healed(self.env.now);
         // Earlier payments may have used up the inbound liquidity.
-        for lnd in &self.lnds {
+        for lnd in &self.env.lnds {
             lnd.command(Command::OpenChannel(OpenChannelRequest::default()));
         }
-        self.payers.pay_after_recovery(self.lnds.iter().map(LndHost::peer).collect());
-        for problem in self.proposed.check(&self.hosts) {
-            self.checker.violated(self.now, problem);
-        }
+        self.env.payers.pay_after_recovery(self.env.lnds.iter().map(LndHost::peer).collect());
+        self.env.report(self.env.proposed.check(&self.env.hosts));
     }
 
     fn finish(self) -> (RunOutcome, Trace) {
-        let traffic = self.network.traffic();
-        self.coverage.met_times(Condition::Duplicated, traffic.duplicated);
-        self.coverage.met_times(Condition::AnswerLost, traffic.answers_lost);
-        self.coverage.met_times(Condition::Overtaken, traffic.overtaken);
-        let proposals = self.proposed.proposals();
-        self.coverage.met_times(Condition::UnknownOutcome, proposals.unknown);
-        self.coverage.met_if(Condition::TermsPassed, self.checker.terms() > 2);
-        let payments = PaymentCounts::of(&self.payments);
-        let ways = self.ways.into_counts();
-        self.coverage.met_times(Condition::Forwarded, payments.forwards);
+        let traffic = self.env.network.traffic();
+        self.env.coverage.met_times(Condition::Duplicated, traffic.duplicated);
+        self.env.coverage.met_times(Condition::AnswerLost, traffic.answers_lost);
+        self.env.coverage.met_times(Condition::Overtaken, traffic.overtaken);
+        let proposals = self.env.proposed.proposals();
+        self.env.coverage.met_times(Condition::UnknownOutcome, proposals.unknown);
+        self.env.coverage.met_if(Condition::TermsPassed, self.checker.terms() > 2);
+        let payments = PaymentCounts::of(&self.env.payments);
+        let ways = self.availability.into_counts();
+        self.env.coverage.met_times(Condition::Forwarded, payments.forwards);
         let outcome = RunOutcome {
-            seed: self.swarm.seed,
-            trace_hash: hex::encode(self.trace.hash()),
-            events: self.trace.events(),
-            simulated_ms: self.now.as_ms(),
+            seed: self.env.swarm.seed,
+            trace_hash: hex::encode(self.env.trace.hash()),
+            events: self.env.trace.events(),
+            simulated_ms: self.env.now.as_ms(),
             healed_in_ms: self.checker.healed_in_ms(),
             terms: self.checker.terms(),
             entries: self.checker.entries(),
@@ -437,35 +365,38 @@ impl World {
             traffic,
             faults: self.faults.counts,
             points: self.points.counts,
-            coverage: self.coverage.counts(),
-            violations: self.checker.into_violations(),
+            coverage: self.env.coverage.counts(),
+            violations: self.env.violations.to_vec(),
         };
-        (outcome, self.trace)
+        (outcome, self.env.trace)
     }
 
-    fn start_lnd(&mut self, at: usize) {
-        let Some(lnd) = self.lnds.get_mut(at) else { return };
-        self.trace.event(self.now, lnd.column(), format_args!("starts"));
-        lnd.start(self.now);
+    fn lnd_faults(&mut self) -> LndFaults<'_> {
+        LndFaults {
+            env: &mut self.env,
+            faults: &mut self.faults,
+            blocks: &mut self.blocks,
+            backends: &mut self.backends,
+            outages: &mut self.outages,
+            stalling: &mut self.stalling,
+            availability: &mut self.availability,
+            settlements: &self.settlements,
+            checker: &self.checker,
+            owners: &self.owners,
+        }
+    }
+}
+
+impl Driver for World {
+    fn env(&self) -> &Environment {
+        &self.env
     }
 
-    fn replica_at(&self, id: HostId) -> Option<&ReplicaHost> {
-        self.hosts.iter().find(|host| host.host_id() == id)
-    }
-
-    fn log(&self, text: Arguments<'_>) {
-        self.trace.event(self.now, trace::WORLD, text);
-    }
-
-    fn log_replica(&self, at: usize, text: Arguments<'_>) {
-        self.trace.event(self.now, self.hosts[at].column(), text);
-    }
-
-    fn log_lnd(&self, at: usize, text: Arguments<'_>) {
-        self.trace.event(self.now, self.lnds[at].column(), text);
-    }
-
-    fn host_ids(&self) -> Vec<HostId> {
-        self.hosts.iter().map(ReplicaHost::host_id).collect()
+    fn run_for(&mut self, time: Duration) {
+        let until = self.env.now + time;
+        while self.env.now < until && self.env.is_fine() {
+            self.begin_and_end_faults();
+            self.tick();
+        }
     }
 }

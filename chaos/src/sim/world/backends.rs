@@ -1,8 +1,7 @@
 //! Faults that make LND nodes wait: stalled chain backends, thousands of blocks to catch up with, and busy databases.
 
-use super::World;
-use super::ghost_htlcs::is_over;
-use super::lnd_faults::LndFaultStep;
+use super::{availability::AvailabilityTracker, blocks, environment::Environment, faults::ActiveFaults};
+use super::{ghost_htlcs::is_over, lnd_faults, lnd_faults::LndFaultStep};
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
 use crate::sim::lnd::{LndHost, RunningLnd};
@@ -50,81 +49,90 @@ impl BackendFaults {
             .get(&at)
             .is_some_and(|until| until.is_none_or(|until| now.since(until) < GOES_ON_WITHIN))
     }
-}
 
-impl World {
     /// Stalls the chain backend of this node, or of all nodes, because several nodes may share a backend.
-    pub(super) fn stop_backend(&mut self, at: usize) -> bool {
-        let all = self.faults.rng.random_bool(0.5);
-        let amid_block = self.faults.rng.random_bool(0.3);
-        let time = self.faults.time(1_000..=25_000);
-        let nodes = (0..self.lnds.len()).filter(|other| all || *other == at);
-        let nodes: Vec<usize> = nodes.filter(|at| !self.backends.stopped.contains_key(at)).collect();
+    pub(super) fn stop_backend(&mut self, env: &Environment, faults: &mut ActiveFaults, at: usize) -> bool {
+        let all = faults.rng.random_bool(0.5);
+        let amid_block = faults.rng.random_bool(0.3);
+        let time = faults.time(1_000..=25_000);
+        let nodes = (0..env.lnds.len()).filter(|other| all || *other == at);
+        let nodes: Vec<usize> = nodes.filter(|at| !self.stopped.contains_key(at)).collect();
         for at in &nodes {
-            self.backends.stopped.insert(*at, self.chain.height());
+            self.stopped.insert(*at, env.chain.height());
             let request = StopChainBackendRequest { stop: true, amid_block };
-            self.lnds[*at].command(Command::StopChainBackend(request));
-            self.faults.lnd_ends_in(self.now, time, LndFaultStep::Backend(*at));
+            env.lnds[*at].command(Command::StopChainBackend(request));
+            faults.lnd_ends_in(env.now, time, LndFaultStep::Backend(*at));
         }
-        self.coverage.met_if(Condition::BackendStopped, !nodes.is_empty());
+        env.coverage.met_if(Condition::BackendStopped, !nodes.is_empty());
         !nodes.is_empty()
     }
 
-    pub(super) fn resume_backend(&mut self, at: usize) {
-        self.lnds[at].command(Command::StopChainBackend(StopChainBackendRequest::default()));
-        self.backends.stopped.remove(&at);
+    pub(super) fn resume_backend(&mut self, env: &Environment, at: usize) {
+        env.lnds[at].command(Command::StopChainBackend(StopChainBackendRequest::default()));
+        self.stopped.remove(&at);
     }
 
     /// Makes the node replay its held HTLCs while it temporarily does not list its channels.
-    pub(super) fn replay_without_lists(&mut self, at: usize, node: &RunningLnd) -> bool {
-        if self.backends.unlisted.get(&at).is_some_and(Option::is_none) {
+    pub(super) fn replay_without_lists(
+        &mut self,
+        env: &Environment,
+        faults: &mut ActiveFaults,
+        at: usize,
+        node: &RunningLnd,
+    ) -> bool {
+        if self.unlisted.get(&at).is_some_and(Option::is_none) {
             return false;
         }
-        self.silence_lists(at);
-        if self.faults.rng.random_bool(0.3) {
-            return self.storm(at, node);
+        self.silence_lists(env, faults, at);
+        if faults.rng.random_bool(0.3) {
+            return lnd_faults::storm(env, at, node);
         }
-        self.restart_twice(at, node.state().held_htlcs > 0)
+        lnd_faults::restart_twice(env, faults, at, node.state().held_htlcs > 0)
     }
 
     /// Stops the node from listing its channels for a while, unless it is already stopped.
-    pub(super) fn silence_lists(&mut self, at: usize) {
-        if self.backends.unlisted.get(&at).is_some_and(Option::is_none) {
+    pub(super) fn silence_lists(&mut self, env: &Environment, faults: &mut ActiveFaults, at: usize) {
+        if self.unlisted.get(&at).is_some_and(Option::is_none) {
             return;
         }
-        self.backends.unlisted.insert(at, None);
-        self.lnds[at].command(lists_wait(true));
+        self.unlisted.insert(at, None);
+        env.lnds[at].command(lists_wait(true));
         // A replica gives up on the channel list after 5 s, so cover both shorter and longer stalls.
-        let is_long = self.faults.rng.random_bool(0.4);
-        let time = self.faults.time(if is_long { 6_000..=12_000 } else { 500..=6_000 });
-        self.faults.lnd_ends_in(self.now, time, LndFaultStep::Lists(at));
+        let is_long = faults.rng.random_bool(0.4);
+        let time = faults.time(if is_long { 6_000..=12_000 } else { 500..=6_000 });
+        faults.lnd_ends_in(env.now, time, LndFaultStep::Lists(at));
     }
 
-    pub(super) fn resume_lists(&mut self, at: usize) {
-        self.lnds[at].command(lists_wait(false));
-        self.backends.unlisted.insert(at, Some(self.now));
+    pub(super) fn resume_lists(&mut self, env: &Environment, at: usize) {
+        env.lnds[at].command(lists_wait(false));
+        self.unlisted.insert(at, Some(env.now));
     }
 
     /// Mines thousands of blocks at once, as happens on test networks. Each node catches up at its own pace. Does
     /// nothing while HTLCs are in flight, because they would all expire.
-    pub(super) fn leap(&mut self) -> bool {
+    pub(super) fn leap(
+        &self,
+        env: &Environment,
+        faults: &mut ActiveFaults,
+        availability: &mut AvailabilityTracker,
+    ) -> bool {
         let idle = |node: RunningLnd| node.ledger().htlcs.iter().all(is_over);
-        let all_idle = self.lnds.iter().all(|lnd| lnd.running().is_some_and(idle));
-        if !all_idle || !self.backends.all_work() || self.any_on_chain() {
+        let all_idle = env.lnds.iter().all(|lnd| lnd.running().is_some_and(idle));
+        if !all_idle || !self.all_work() || env.any_on_chain() {
             return false;
         }
-        for at in 0..self.lnds.len() {
-            let pace = self.faults.rng.random_range(200..=2_000);
+        for at in 0..env.lnds.len() {
+            let pace = faults.rng.random_range(200..=2_000);
             let view =
                 SetChainViewRequest { blocks_per_second: Some(pace), ..SetChainViewRequest::default() };
-            self.lnds[at].command(Command::SetChainView(view));
+            env.lnds[at].command(Command::SetChainView(view));
         }
-        let blocks = self.faults.rng.random_range(1_000..=5_000);
-        self.log(format_args!("{blocks} blocks are mined at once"));
-        let nodes: Vec<_> = self.lnds.iter().map(LndHost::node).collect();
-        nodes.into_iter().for_each(|node| self.ways.mark_unavailable_until(node, self.now + PAYS_WITHIN));
-        self.find_blocks(blocks);
-        self.coverage.met(Condition::CaughtUp);
+        let blocks = faults.rng.random_range(1_000..=5_000);
+        env.log(format_args!("{blocks} blocks are mined at once"));
+        let nodes: Vec<_> = env.lnds.iter().map(LndHost::node).collect();
+        nodes.into_iter().for_each(|node| availability.mark_unavailable_until(node, env.now + PAYS_WITHIN));
+        blocks::find_blocks(env, self, blocks);
+        env.coverage.met(Condition::CaughtUp);
         true
     }
 }

@@ -1,13 +1,14 @@
 //! Block production and chain reorganizations.
 
-use super::World;
+use super::{backends::BackendFaults, environment::Environment, faults::ActiveFaults};
+use super::{invariants::InvariantChecker, settlements::SettlementChecker};
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
 use crate::sim::lnd::LndHost;
 use crate::sim::random;
 use crate::sim::swarm::RunConfig;
 use crate::sim::time::SimTime;
-use mux_proto::lndsim::v1::{HtlcEntry, SetHeightRequest};
+use mux_proto::lndsim::v1::{FailHtlcRequest, HtlcEntry, SetHeightRequest, Stage};
 use mux_raft::types::LogIndex;
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -31,6 +32,10 @@ const MAYBE_DECIDED: Duration = Duration::from_secs(1);
 /// cluster fails undecided HTLCs a few blocks later, and LND auto-fails held HTLCs when 19 blocks are left.
 const LAST: u32 = 34;
 
+/// The simulation makes LND fail an HTLC when this many blocks remain before its expiry, one block before LND would
+/// auto-fail it. The cluster cannot decide to settle it by then: it stops deciding when 28 blocks remain, and its view
+/// of the chain lags by fewer than 8 blocks, even during a burst.
+const LAST_BLOCKS: u32 = 20;
 /// The number of blocks that a reorganization replaces.
 const REPLACED: RangeInclusive<u32> = 1..=6;
 
@@ -42,10 +47,10 @@ pub(super) struct BlockSchedule {
     last: SimTime,
     /// The number of blocks still to be mined in quick succession (a burst).
     fast: u32,
-    /// Whether scheduled mining is off, so that blocks come only from [`World::find_blocks`].
+    /// Whether scheduled mining is off, so that blocks come only from [`find_blocks`].
     pub(super) is_stopped: bool,
     /// Whether the `LndFails` fault is waiting for an undecided HTLC to come within one block of its auto-fail height.
-    pub(super) fails_one: bool,
+    fails_one: bool,
     /// An entry that no replica has applied, and the time at which it was first seen.
     unapplied: Option<(LogIndex, SimTime)>,
 }
@@ -79,9 +84,19 @@ impl BlockSchedule {
     }
 }
 
-impl World {
+/// Mines blocks as fast as the pending settle decisions allow.
+pub(super) struct Miner<'a> {
+    pub(super) env: &'a Environment,
+    pub(super) faults: &'a mut ActiveFaults,
+    pub(super) blocks: &'a mut BlockSchedule,
+    pub(super) backends: &'a BackendFaults,
+    pub(super) settlements: &'a SettlementChecker,
+    pub(super) checker: &'a InvariantChecker,
+}
+
+impl Miner<'_> {
     pub(super) fn mine_due_block(&mut self) {
-        let now = self.now;
+        let now = self.env.now;
         if self.blocks.is_stopped || (now < self.blocks.next && self.blocks.fast == 0) {
             return;
         }
@@ -99,7 +114,7 @@ impl World {
             return;
         }
         blocks.last = now;
-        self.find_blocks(1);
+        find_blocks(self.env, self.backends, 1);
         // Run the `LndFails` fault only if no settle decision can be pending, so that it never fails a decided HTLC.
         if !decided {
             self.fail_one_when_asked();
@@ -108,10 +123,10 @@ impl World {
 
     /// Returns whether the Raft log may contain a decision that is unapplied for lack of a quorum.
     fn may_have_decided(&mut self) -> bool {
-        let (now, applied) = (self.now, self.checker.entries());
+        let (now, applied) = (self.env.now, self.checker.entries());
         let waits = self.blocks.unapplied.filter(|(index, _)| *index > applied);
         self.blocks.unapplied = waits.or_else(|| {
-            let last = self.hosts.iter().map(|host| host.disk().last_log_index()).max()?;
+            let last = self.env.hosts.iter().map(|host| host.disk().last_log_index()).max()?;
             (last > applied).then_some((last, now))
         });
         self.blocks.unapplied.is_some_and(|(_, since)| now.since(since) > MAYBE_DECIDED)
@@ -120,21 +135,8 @@ impl World {
     /// Returns whether the Raft log may contain a decision that is unapplied for lack of a leader.
     fn waits_for_a_leader(&self) -> bool {
         let applied = self.checker.entries();
-        self.leader().is_none() && self.hosts.iter().any(|host| host.disk().last_log_index() > applied)
-    }
-
-    /// Mines blocks. Running nodes see them at once, and the others when they restart.
-    pub(super) fn find_blocks(&mut self, blocks: u32) {
-        self.chain.grow(blocks.min(self.backends.room(self.chain.height())));
-        self.show_height();
-    }
-
-    fn show_height(&self) {
-        let height = self.chain.height();
-        for lnd in &self.lnds {
-            self.trace.digest(self.now, lnd.column(), &[b"height", &height.to_be_bytes()]);
-            lnd.command(Command::SetHeight(SetHeightRequest { height }));
-        }
+        self.env.leader().is_none()
+            && self.env.hosts.iter().any(|host| host.disk().last_log_index() > applied)
     }
 
     /// Reorganizes the chain. The replacement blocks arrive at once, as when a miner publishes a competing branch, or
@@ -145,13 +147,13 @@ impl World {
         }
         let (replaced, at_once) = (self.faults.rng.random_range(REPLACED), self.faults.rng.random_bool(0.5));
         let holds = |lnd: &LndHost| lnd.running().is_some_and(|node| node.state().held_htlcs > 0);
-        self.coverage.met_if(Condition::Reorganised, self.lnds.iter().any(holds));
-        self.chain.shrink(replaced);
-        let height = self.chain.height();
-        self.log(format_args!("reorg removes {replaced} blocks; the height is now {height}"));
-        self.show_height();
+        self.env.coverage.met_if(Condition::Reorganised, self.env.lnds.iter().any(holds));
+        self.env.chain.shrink(replaced);
+        let height = self.env.chain.height();
+        self.env.log(format_args!("reorg removes {replaced} blocks; the height is now {height}"));
+        show_height(self.env);
         if at_once {
-            self.find_blocks(replaced);
+            find_blocks(self.env, self.backends, replaced);
         } else {
             self.blocks.storm(replaced);
         }
@@ -161,18 +163,75 @@ impl World {
     /// Mines blocks until undecided HTLCs are close to expiry, unless a decided HTLC is not settled yet.
     pub(super) fn mine_toward_expiry(&mut self) -> bool {
         let undecided = |htlc: &HtlcEntry| htlc.offers > 0 && htlc.answers.is_empty();
-        let nodes = self.lnds.iter().filter_map(LndHost::running);
+        let nodes = self.env.lnds.iter().filter_map(LndHost::running);
         let open = nodes.flat_map(|node| node.ledger().htlcs).filter(|htlc| htlc.r#final.is_none());
         let open: Vec<HtlcEntry> = open.collect();
         let first = open.iter().map(|htlc| htlc.incoming_expiry).min();
         let decided = self.settlements.undone().next().is_some() || self.waits_for_a_leader();
         let Some(first) = first.filter(|_| !decided && open.iter().any(undecided)) else { return false };
-        let left = first.saturating_sub(self.chain.height());
+        let left = first.saturating_sub(self.env.chain.height());
         if left > LAST {
-            self.find_blocks(left - LAST);
+            find_blocks(self.env, self.backends, left - LAST);
         }
-        self.log(format_args!("blocks are mined up to height {first}"));
+        self.env.log(format_args!("blocks are mined up to height {first}"));
         self.blocks.storm(LAST);
         true
+    }
+
+    /// Makes LND fail an undecided held HTLC in its last block before the auto-fail height. The cluster can no longer
+    /// decide such an HTLC.
+    pub(super) fn fail_one(&mut self, at: usize) -> bool {
+        let Some(node) = self.env.lnds[at].running().filter(|_| !self.env.lnds[at].is_paused()) else {
+            return false;
+        };
+        let held: Vec<_> = node
+            .ledger()
+            .htlcs
+            .into_iter()
+            .filter(|htlc| htlc.stage() == Stage::Locked && htlc.offers > 0 && htlc.answers.is_empty())
+            // With fewer blocks left, LND fails the HTLC by itself.
+            .filter(|htlc| htlc.incoming_expiry == self.env.chain.height() + LAST_BLOCKS)
+            .filter(|htlc| !self.settlements.is_decided(htlc.payment_hash.as_ref()))
+            .collect();
+        if held.is_empty() {
+            return false;
+        }
+        let htlc = &held[self.faults.rng.random_range(0..held.len())];
+        let (chan_id, htlc_id) = (htlc.chan_id, htlc.htlc_id);
+        let what = format_args!("auto-fails HTLC {htlc_id} on channel {chan_id} one block early");
+        self.env.log_lnd(at, what);
+        self.env.coverage.met(Condition::FailedEarly);
+        self.env.lnds[at].command(Command::FailHtlc(FailHtlcRequest { chan_id, htlc_id }));
+        true
+    }
+
+    /// Mines blocks toward the expiry of undecided HTLCs, and arms the `LndFails` fault for whichever HTLC first comes
+    /// within one block of its auto-fail height.
+    pub(super) fn mine_until_one_fails(&mut self) -> bool {
+        let hurries = self.mine_toward_expiry();
+        self.blocks.fails_one |= hurries;
+        hurries
+    }
+
+    /// If the `LndFails` fault is waiting, makes LND fail the first undecided HTLC that is one block from its auto-fail
+    /// height.
+    fn fail_one_when_asked(&mut self) {
+        if self.blocks.fails_one {
+            self.blocks.fails_one = !(0..self.env.lnds.len()).any(|at| self.fail_one(at));
+        }
+    }
+}
+
+/// Mines blocks. Running nodes see them at once, and the others when they restart.
+pub(super) fn find_blocks(env: &Environment, backends: &BackendFaults, blocks: u32) {
+    env.chain.grow(blocks.min(backends.room(env.chain.height())));
+    show_height(env);
+}
+
+fn show_height(env: &Environment) {
+    let height = env.chain.height();
+    for lnd in &env.lnds {
+        env.trace.digest(env.now, lnd.column(), &[b"height", &height.to_be_bytes()]);
+        lnd.command(Command::SetHeight(SetHeightRequest { height }));
     }
 }

@@ -1,7 +1,7 @@
 //! Bootstraps the cluster with a bootstrap marker while one initial member is down. That member must later join the
 //! existing cluster instead of bootstrapping a second one, which the checks on applied entries would detect.
 
-use super::World;
+use super::{environment::Environment, supervisor::Supervisor};
 use crate::sim::coverage::Condition;
 use crate::sim::random;
 use crate::sim::swarm::FaultKind;
@@ -16,25 +16,27 @@ const AWAY_MS: std::ops::RangeInclusive<u64> = 200..=15_000;
 #[derive(Debug, Default)]
 pub(super) struct LateInitialMember(Option<usize>);
 
-impl World {
-    /// Starts the initial members. In runs with a bootstrap marker, one of them starts late.
-    pub(super) fn start_first_members(&mut self) {
-        if self.swarm.has(FaultKind::FoundedShort) {
-            let mut rng = random::stream(self.swarm.seed, "founding");
-            let at = rng.random_range(0..self.hosts.len());
-            self.latecomer = LateInitialMember(Some(at));
-            self.faults.starts_in(SimTime::ZERO, random::time_in(&mut rng, &AWAY_MS), at);
-        }
-        for at in (0..self.hosts.len()).filter(|at| self.latecomer.0 != Some(*at)).collect::<Vec<_>>() {
-            self.start(at);
+impl LateInitialMember {
+    /// Records coverage if the starting replica is the late member and the others have already elected a leader.
+    pub(super) fn look_at_latecomer(&mut self, env: &Environment, at: usize) {
+        if self.0 == Some(at) {
+            self.0 = None;
+            env.coverage.met_if(Condition::FoundedShort, env.leader().is_some());
         }
     }
+}
 
-    /// Records coverage if the starting replica is the late member and the others have already elected a leader.
-    pub(super) fn look_at_latecomer(&mut self, at: usize) {
-        if self.latecomer.0 == Some(at) {
-            self.latecomer = LateInitialMember::default();
-            self.coverage.met_if(Condition::FoundedShort, self.leader().is_some());
-        }
+/// Starts the initial members. In runs with a bootstrap marker, one of them starts late.
+pub(super) fn start_first_members(supervisor: &mut Supervisor<'_>) {
+    if supervisor.env.swarm.has(FaultKind::FoundedShort) {
+        let mut rng = random::stream(supervisor.env.swarm.seed, "founding");
+        let at = rng.random_range(0..supervisor.env.hosts.len());
+        *supervisor.latecomer = LateInitialMember(Some(at));
+        supervisor.faults.starts_in(SimTime::ZERO, random::time_in(&mut rng, &AWAY_MS), at);
+    }
+    for at in
+        (0..supervisor.env.hosts.len()).filter(|at| supervisor.latecomer.0 != Some(*at)).collect::<Vec<_>>()
+    {
+        supervisor.start(at);
     }
 }

@@ -3,7 +3,7 @@
 //! LND does not send these to the interceptor. However, when they are locked in together with intercepted HTLCs, LND
 //! fails to replay some of those after a restart.
 
-use super::World;
+use super::{blocks::BlockSchedule, environment::Environment};
 use crate::lndsim::core::Command;
 use crate::sim::random;
 use mux_proto::lndsim::v1::{AddHtlcRequest, HtlcEntry};
@@ -26,27 +26,25 @@ pub(super) fn is_own(htlc: &HtlcEntry) -> bool {
     htlc.outgoing_requested_chan_id == 0
 }
 
-impl World {
-    /// Pays each node periodically, in runs in which HTLCs are locked in together.
-    pub(super) fn pay_nodes_if_due(&self) {
-        // Skip the swap phase, in which scheduled mining is off. These payments would use the hostile payers' channels
-        // and cause LND to force-close them.
-        if self.blocks.is_stopped || !self.swarm.lnds.locks_together() || !self.now.is_multiple_of(EVERY) {
-            return;
-        }
-        for lnd in &self.lnds {
-            let preimage = random::seed_of(self.swarm.seed, &format!("{} {}", lnd.alias(), self.now));
-            let expiry = self.chain.height() + BLOCKS;
-            lnd.command(Command::AddHtlc(AddHtlcRequest {
-                payment_hash: Sha256::digest(preimage).to_vec().into(),
-                own_preimage: preimage.to_vec().into(),
-                onion_blob: vec![0; ONION_BYTES].into(),
-                incoming_amount_msat: AMOUNT_MSAT,
-                outgoing_amount_msat: AMOUNT_MSAT,
-                incoming_expiry: expiry,
-                outgoing_expiry: expiry,
-                ..AddHtlcRequest::default()
-            }));
-        }
+/// Pays each node periodically, in runs in which HTLCs are locked in together.
+pub(super) fn pay_nodes_if_due(env: &Environment, blocks: &BlockSchedule) {
+    // Skip the swap phase, in which scheduled mining is off. These payments would use the hostile payers' channels
+    // and cause LND to force-close them.
+    if blocks.is_stopped || !env.swarm.lnds.locks_together() || !env.now.is_multiple_of(EVERY) {
+        return;
+    }
+    for lnd in &env.lnds {
+        let preimage = random::seed_of(env.swarm.seed, &format!("{} {}", lnd.alias(), env.now));
+        let expiry = env.chain.height() + BLOCKS;
+        lnd.command(Command::AddHtlc(AddHtlcRequest {
+            payment_hash: Sha256::digest(preimage).to_vec().into(),
+            own_preimage: preimage.to_vec().into(),
+            onion_blob: vec![0; ONION_BYTES].into(),
+            incoming_amount_msat: AMOUNT_MSAT,
+            outgoing_amount_msat: AMOUNT_MSAT,
+            incoming_expiry: expiry,
+            outgoing_expiry: expiry,
+            ..AddHtlcRequest::default()
+        }));
     }
 }

@@ -1,7 +1,6 @@
 //! Crashes at fault points: named places in the replica's code ([`mux_raft::fault`], [`muxd::fault`]).
 
-use super::World;
-use super::replica_host::ReplicaHost;
+use super::{replica_host::ReplicaHost, supervisor::Supervisor};
 use crate::sim::coverage::{Condition, CoverageLevel};
 use crate::sim::disk::UnsyncedWrites;
 use crate::sim::host::CrashKind;
@@ -151,34 +150,50 @@ impl FaultPoints {
             self.armed = None;
         }
     }
-}
 
-impl World {
     /// Cleans up the processes that crashed at a fault point in this tick.
-    pub(super) fn end_crashed_processes(&mut self) {
-        for at in 0..self.hosts.len() {
-            let Some(FaultPointCrash { name, how, remains }) = self.hosts[at].take_died() else { continue };
-            self.log_replica(
+    pub(super) fn end_crashed_processes(&mut self, supervisor: &mut Supervisor<'_>) {
+        for at in 0..supervisor.env.hosts.len() {
+            let Some(FaultPointCrash { name, how, remains }) = supervisor.env.hosts[at].take_died() else {
+                continue;
+            };
+            supervisor.env.log_replica(
                 at,
                 format_args!(
                     "crashes at {name}; unsynced batches: {} written, {} lost",
                     remains.unsynced, remains.lost
                 ),
             );
-            self.coverage.met(Condition::CrashedAtPoint);
-            self.coverage.met_if(Condition::DiedInInstall, INSTALLING.contains(&name));
-            self.note_remains(remains);
-            *self.points.counts.entry(name.to_owned()).or_default() += 1;
-            self.end_process(at, how);
-            self.faults.starts_again(self.now, at);
+            supervisor.env.coverage.met(Condition::CrashedAtPoint);
+            supervisor.env.coverage.met_if(Condition::DiedInInstall, INSTALLING.contains(&name));
+            supervisor.note_remains(remains);
+            *self.counts.entry(name.to_owned()).or_default() += 1;
+            supervisor.end_process(at, how);
+            supervisor.faults.starts_again(supervisor.env.now, at);
         }
+    }
+
+    /// Keeps a follower down until it needs a snapshot, and crashes it again during the installation.
+    pub(super) fn fall_behind_and_crash(&mut self, supervisor: &mut Supervisor<'_>) -> bool {
+        let Some(at) = supervisor.faults.any(supervisor.env).filter(|at| !supervisor.env.hosts[*at].leads())
+        else {
+            return false;
+        };
+        if !self.arm_install(supervisor.env.now, &mut supervisor.faults.rng, at) {
+            return false;
+        }
+        supervisor.env.coverage.met(Condition::Killed);
+        supervisor.end_process(at, CrashKind::Killed);
+        let down = supervisor.faults.time(3_000..=12_000);
+        supervisor.faults.starts_in(supervisor.env.now, down, at);
+        true
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::swarm::RunConfig;
+    use crate::sim::{swarm::RunConfig, world::World};
     use mux_raft::consensus::Consensus as _;
     use mux_raft::replica::Replica;
     use std::sync::Arc;
@@ -192,28 +207,28 @@ mod tests {
         let dir = TempDir::new().unwrap();
         let swarm = RunConfig { faults: Vec::new(), ..RunConfig::draw(1) };
         let mut world = World::new(swarm, dir.path(), 0);
-        (0..world.hosts.len()).for_each(|at| world.start(at));
-        (0..world.lnds.len()).for_each(|at| world.start_lnd(at));
-        let deadline = world.now + SOON;
+        (0..world.env.hosts.len()).for_each(|at| supervisor!(world).start(at));
+        (0..world.env.lnds.len()).for_each(|at| world.env.start_lnd(at));
+        let deadline = world.env.now + SOON;
         let mut dying: Option<(usize, Arc<Replica>)> = None;
         while world.points.counts.is_empty() {
             assert!(
-                world.now < deadline && world.checker.is_fine(),
+                world.env.now < deadline && world.env.is_fine(),
                 "no replica crashed: {:?}",
                 world.checker
             );
             if dying.is_none()
-                && let Some(leader) = world.leader()
-                && let Some(seen) = world.hosts[leader].replica()
+                && let Some(leader) = world.env.leader()
+                && let Some(seen) = world.env.hosts[leader].replica()
             {
                 dying = Some((leader, Arc::clone(&seen.replica)));
                 // The leader applies an entry one round trip before the followers.
-                world.points.arm_one(world.now, &mut world.faults.rng, &["apply.answered"], Some(leader));
+                world.points.arm_one(world.env.now, &mut world.faults.rng, &["apply.answered"], Some(leader));
             }
             world.tick();
         }
         let (at, replica) = dying.unwrap();
-        assert!(!world.hosts[at].is_up(), "the crashed process should have been removed");
+        assert!(!world.env.hosts[at].is_up(), "the crashed process should have been removed");
         let applied = replica.state().read(|state| state.applied().index);
         assert_eq!(
             world.checker.entries(),

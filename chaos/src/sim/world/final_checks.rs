@@ -1,19 +1,20 @@
 //! The final checks of a run: everything in flight must resolve, and the records of payers, LND nodes and replicas must
 //! agree.
 
-use super::direct_payments::is_own;
-use super::jamming_peers::with_junk_detached;
-use super::replica_host::ReplicaHost;
-use super::{CHECK_INTERVAL, HEALED_WITHIN, World};
+use super::environment::{Driver, Environment};
+use super::{CHECK_INTERVAL, HEALED_WITHIN, World, blocks, direct_payments::is_own, firewall_checks};
+use super::{invariants::InvariantChecker, jamming_peers::with_junk_detached, replica_host::ReplicaHost};
+use super::{settlements::SettlementChecker, state_replay};
 use crate::ledger::{ClusterView, HtlcView, LndView, PartOutcome, PartRecord, PaymentRecord, check};
 use crate::sim::coverage::Condition;
-use crate::sim::host::HostClock;
+use crate::sim::host::{CrashKind, HostClock};
 use crate::sim::lnd::LndHost;
 use crate::sim::payments::ReplicaViews;
-use mux_proto::lndsim::v1::{HtlcEntry, channel_entry::Status};
+use mux_proto::lndsim::v1::HtlcEntry;
 use mux_raft::machine::State;
 use mux_raft::machine::level::CLIENTS;
 use mux_raft::machine::model::InvoiceState;
+use rand::Rng as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -36,269 +37,287 @@ const EVENTS_WITHIN: Duration = Duration::from_secs(60);
 
 impl World {
     pub(super) fn run_final_checks(&mut self) {
-        let (deadline, mut mined) = (self.now + REST_WITHIN, self.now);
+        let (deadline, mut mined) = (self.env.now + REST_WITHIN, self.env.now);
         loop {
             self.run_for(CHECK_INTERVAL);
-            if !self.checker.is_fine() {
+            if !self.env.is_fine() {
                 return;
             }
-            let Err(missing) = self.check_idle() else { break };
-            if self.now > deadline {
-                let held = self.lnds.iter().flat_map(held_at).collect::<Vec<_>>();
+            let Err(missing) = check_idle(&self.env, &self.checker) else { break };
+            if self.env.now > deadline {
+                let held = self.env.lnds.iter().flat_map(held_at).collect::<Vec<_>>();
                 let text = format!(
                     "the cluster is not idle {REST_WITHIN:?} after convergence: {missing}; pending HTLCs: {held:?}"
                 );
-                return self.checker.violated(self.now, text);
+                return self.env.violated(text);
             }
             let undone = self.settlements.undone().next().is_some();
             let (blocks, every) = if undone { (1, A_BLOCK_EVERY) } else { (BLOCKS, BLOCKS_EVERY) };
             let wait = undone
-                || self.any_on_chain()
-                || self.only_forgotten_are_left()
-                || self.only_lost_holds_are_left();
-            if wait && self.now.since(mined) >= every {
-                mined = self.now;
-                self.find_blocks(blocks);
+                || self.env.any_on_chain()
+                || only_forgotten_are_left(&self.env)
+                || only_lost_holds_are_left(&self.env);
+            if wait && self.env.now.since(mined) >= every {
+                mined = self.env.now;
+                blocks::find_blocks(&self.env, &self.backends, blocks);
             }
         }
-        self.log(format_args!("the cluster is idle"));
-        let (paid, nodes) = (self.payments.paid_after_recovery(), self.lnds.len());
+        self.env.log(format_args!("the cluster is idle"));
+        let (paid, nodes) = (self.env.payments.paid_after_recovery(), self.env.lnds.len());
         if paid < nodes {
-            let why = self.payments.problems();
+            let why = self.env.payments.problems();
             let text =
                 format!("payments settled through only {paid} of {nodes} nodes after convergence: {why:?}");
-            return self.checker.violated(self.now, text);
+            return self.env.violated(text);
         }
-        self.check_firewalls();
+        firewall_checks::check_firewalls(self);
         let Some(newest) = self.compare_records() else { return };
-        self.look_at_the_last_events(newest);
+        look_at_the_last_events(self, newest);
         self.check_state_after_restart();
-        for problem in self.payments.check(newest) {
-            self.checker.violated(self.now, problem);
-        }
-    }
-
-    /// Waits until the subscribers and the webhook receiver have received every event up to `newest`, or until the time
-    /// limit.
-    fn look_at_the_last_events(&mut self, newest: u64) {
-        let deadline = self.now + EVENTS_WITHIN;
-        while self.now < deadline && self.checker.is_fine() {
-            if self.payments.events_seen() >= newest && self.payments.told(newest) {
-                break;
-            }
-            self.run_for(CHECK_INTERVAL);
-        }
-        self.coverage.met_times(Condition::ToldAgain, self.payments.told_again());
-    }
-
-    /// Advances the simulation without starting new faults.
-    pub(super) fn run_for(&mut self, time: Duration) {
-        let until = self.now + time;
-        while self.now < until && self.checker.is_fine() {
-            self.begin_and_end_faults();
-            self.tick();
-        }
-    }
-
-    fn check_idle(&self) -> Result<(), String> {
-        let payments = self.payments.in_flight();
-        if payments > 0 {
-            return Err(format!("{payments} payments are in flight"));
-        }
-        for lnd in &self.lnds {
-            let alias = lnd.alias();
-            let node = lnd.running().ok_or_else(|| format!("{alias} is not running"))?;
-            let answered = node.state().mailbox_packets;
-            // Count unresolved HTLCs in the ledger. The node's own count can be too high: an undecided on-chain HTLC
-            // gets no response, so the node counts it as held even after it is resolved.
-            let held = node.ledger().htlcs.iter().filter(|htlc| htlc.outcome.is_none()).count();
-            if held > 0 || answered > 0 {
-                return Err(format!("{alias} has {held} unresolved HTLCs and {answered} queued responses"));
-            }
-        }
-        if self.any_on_chain() {
-            return Err("a channel is still being resolved on chain".into());
-        }
-        self.checker.converged(&self.hosts)?;
-        if !self.payments.has_webhook() && self.may_have_webhooks() {
-            return Err("the webhook is not registered yet".into());
-        }
-        let newest = self.hosts.iter().filter_map(|host| host.replica()).map(|seen| {
-            seen.read(|state| {
-                let in_flight =
-                    |state: InvoiceState| matches!(state, InvoiceState::Accepted | InvoiceState::Settling);
-                let busy = state.invoices_after(0).find(|invoice| in_flight(invoice.state));
-                // LND may have resolved all parts of an incomplete HTLC set without the cluster knowing yet.
-                let busy = busy.or_else(|| state.undecided_sets().next());
-                (
-                    state.event_sequence(),
-                    busy.map(|invoice| format!("invoice {} is {:?}", invoice.hash, invoice.state)),
-                )
-            })
-        });
-        for (sequence, busy) in newest {
-            if let Some(busy) = busy {
-                return Err(busy);
-            }
-            let seen = self.payments.events_seen();
-            // Allow for a few events in flight, because unpaid invoices keep expiring.
-            if seen + EVENTS_BEHIND_MAX < sequence {
-                return Err(format!("subscribers have received only {seen} of {sequence} events"));
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns whether all replicas are at a feature level that supports webhooks.
-    fn may_have_webhooks(&self) -> bool {
-        let mut replicas = self.hosts.iter().filter_map(ReplicaHost::replica);
-        replicas.all(|seen| seen.read(State::feature_level) >= CLIENTS)
-    }
-
-    /// Returns whether there are unresolved HTLCs and only new blocks can resolve them.
-    fn only_forgotten_are_left(&self) -> bool {
-        let nodes = self.lnds.iter().filter_map(LndHost::running);
-        let open = nodes.flat_map(|node| node.ledger().htlcs).filter(|htlc| htlc.outcome.is_none());
-        let open: Vec<HtlcEntry> = open.collect();
-        let forgotten = open.iter().any(|htlc| htlc.never_offered_again);
-        self.coverage.met_if(Condition::NeverOffered, forgotten);
-        forgotten && blocks_alone_end(&open)
-    }
-
-    /// Returns whether no payment is in flight but a hold invoice is still ACCEPTED. A hold invoice that lost all its
-    /// parts stays ACCEPTED until its block deadline.
-    fn only_lost_holds_are_left(&self) -> bool {
-        let has_hold = |state: &State| state.accepted_sets().any(|invoice| state.is_committed(&invoice.hash));
-        self.payments.in_flight() == 0 && self.ahead().is_some_and(|seen| seen.read(has_hold))
-    }
-
-    /// Returns whether any closed channel is not fully resolved yet.
-    pub(super) fn any_on_chain(&self) -> bool {
-        let waits = |status| matches!(status, Status::Closing | Status::ForceClosed);
-        self.lnds
-            .iter()
-            .filter_map(LndHost::running)
-            .any(|lnd| lnd.state().channels.iter().any(|channel| waits(channel.status())))
+        self.env.report(self.env.payments.check(newest));
     }
 
     /// Compares the records of payers, LND nodes and replicas. Returns the newest event's sequence number, or `None` if
     /// the comparison could not be made.
     fn compare_records(&mut self) -> Option<u64> {
-        self.payers.request_replica_views();
-        let deadline = self.now + READ_TIMEOUT;
+        self.env.payers.request_replica_views();
+        let deadline = self.env.now + READ_TIMEOUT;
         let books = loop {
             self.run_for(CHECK_INTERVAL);
-            if !self.checker.is_fine() {
+            if !self.env.is_fine() {
                 return None;
             }
-            if let Some(books) = self.payments.take_replica_views() {
+            if let Some(books) = self.env.payments.take_replica_views() {
                 break books;
             }
-            if self.now > deadline {
-                self.checker.violated(
-                    self.now,
-                    format!("could not read the invoices from all replicas within {READ_TIMEOUT:?}"),
-                );
+            if self.env.now > deadline {
+                self.env.violated(format!(
+                    "could not read the invoices from all replicas within {READ_TIMEOUT:?}"
+                ));
                 return None;
             }
         };
-        self.log(format_args!("read the invoices from all replicas"));
+        self.env.log(format_args!("read the invoices from all replicas"));
         self.converge_again()?;
-        self.compare_states();
-        self.replay_everything();
-        let newest = self.hosts.iter().filter_map(ReplicaHost::replica);
+        state_replay::compare_states(&self.env);
+        state_replay::replay_everything(&self.env, &self.checker);
+        let newest = self.env.hosts.iter().filter_map(ReplicaHost::replica);
         let newest = newest.map(|seen| seen.read(State::event_sequence)).max();
-        let mut view = self.view(books);
-        let mut payments = self.payments.ledger().snapshot();
-        self.settlements.look_back(&payments, &view.lnds, &self.coverage);
-        self.coverage.met_times(Condition::FinalUnheard, self.silences.unheard(&view.lnds));
-        self.excuse_refused_forwards(&mut view.lnds);
-        self.check_availability(&payments, &with_junk_detached(&view.lnds));
+        let mut view = view(&self.env, &self.checker, &self.settlements, books);
+        let mut payments = self.env.payments.ledger().snapshot();
+        self.settlements.look_back(&payments, &view.lnds, &self.env.coverage);
+        self.env.coverage.met_times(Condition::FinalUnheard, self.outages.unheard(&view.lnds));
+        firewall_checks::excuse_refused_forwards(
+            &self.env,
+            &self.availability,
+            &self.firewall,
+            &mut view.lnds,
+        );
+        self.availability.check_availability(&self.env, &payments, &with_junk_detached(&view.lnds));
         let decided = |hash: &[u8]| self.settlements.is_decided(hash);
         let claimed = leave_out_claimed(&mut view, &mut payments, decided);
-        self.coverage.met_times(Condition::FailedAndClaimed, claimed);
+        self.env.coverage.met_times(Condition::FailedAndClaimed, claimed);
         let mut told = BTreeSet::new();
         for violation in check::check(&payments, &view) {
-            self.trace_invoice(&violation.evidence, (&payments, &view), &mut told);
-            self.checker.violated(self.now, format!("{}: {}", violation.rule, violation.evidence));
+            trace_invoice(&self.env, &violation.evidence, (&payments, &view), &mut told);
+            self.env.violated(format!("{}: {}", violation.rule, violation.evidence));
         }
         newest
     }
 
     /// Waits for convergence again, because the Raft log keeps growing while the invoices are read.
     fn converge_again(&mut self) -> Option<()> {
-        let deadline = self.now + HEALED_WITHIN;
+        let deadline = self.env.now + HEALED_WITHIN;
         loop {
-            let Err(why) = self.checker.converged(&self.hosts) else { return Some(()) };
-            if self.now >= deadline {
+            let Err(why) = self.checker.converged(&self.env.hosts) else { return Some(()) };
+            if self.env.now >= deadline {
                 let text = format!(
                     "the cluster did not converge within {HEALED_WITHIN:?} of the final invoice reads: {why}"
                 );
-                self.checker.violated(self.now, text);
+                self.env.violated(text);
             }
-            if !self.checker.is_fine() {
+            if !self.env.is_fine() {
                 return None;
             }
             // Check every tick, because on a slow network the applied indices are equal only briefly.
-            self.run_for(self.swarm.tick());
+            self.run_for(self.env.swarm.tick());
         }
     }
 
-    /// Writes everything known about the invoice in a violation to the trace, for debugging.
-    fn trace_invoice(
-        &self,
-        evidence: &str,
-        (payments, view): (&[PaymentRecord], &ClusterView),
-        told: &mut BTreeSet<usize>,
-    ) {
-        for (number, payment) in payments.iter().enumerate() {
-            let hash = payment.order.hash;
-            if !evidence.contains(&hash.to_string()) || !told.insert(number) {
-                continue;
+    /// Restarts a random replica and compares states as soon as another replica has the same applied index.
+    fn check_state_after_restart(&mut self) {
+        if !self.env.is_fine() {
+            return;
+        }
+        let at = self.faults.rng.random_range(0..self.env.hosts.len());
+        let before = self.env.applied_by(at).unwrap_or(0);
+        supervisor!(self).end_process(at, CrashKind::Killed);
+        supervisor!(self).start(at);
+        let deadline = self.env.now + HEALED_WITHIN;
+        while self.env.is_fine() {
+            self.run_for(CHECK_INTERVAL);
+            let now = self.env.applied_by(at).filter(|index| *index >= before);
+            let with = |index| {
+                (0..self.env.hosts.len())
+                    .any(|other| other != at && self.env.applied_by(other) == Some(index))
+            };
+            if now.is_some_and(with) {
+                return state_replay::compare_states(&self.env);
             }
-            self.log(format_args!("payment {number}: {payment:?}"));
-            let of_it = |htlc: &&HtlcEntry| htlc.payment_hash.as_ref() == hash.0;
-            for lnd in &view.lnds {
-                for htlc in lnd.htlcs.iter().filter(of_it) {
-                    // Omit the HTLC's outcome, which contains the preimage.
-                    let HtlcEntry { chan_id, htlc_id, added_unix_ms, offers, answers, r#final: end, .. } =
-                        htlc;
-                    let stage = htlc.stage();
-                    self.log(format_args!(
-                        "{} {chan_id}/{htlc_id} added at {added_unix_ms}: {stage:?}, delivered {offers} times, {answers:?}, {end:?}",
-                        lnd.alias
-                    ));
-                }
-            }
-            for replica in &view.replicas {
-                let known = replica.invoices.get(&hash);
-                self.log(format_args!("{}: {known:?}", replica.name));
+            if self.env.now >= deadline {
+                let (id, now) = (self.env.hosts[at].id(), now.unwrap_or(0));
+                let text = format!(
+                    "replica {id} restarted at entry {before} and did not catch up within {HEALED_WITHIN:?}: it is at entry {now}"
+                );
+                return self.env.violated(text);
             }
         }
     }
+}
 
-    fn view(&self, mut replicas: ReplicaViews) -> ClusterView {
-        for (books, host) in replicas.iter_mut().zip(&self.hosts) {
-            let Some(seen) = host.replica() else { continue };
-            let (index, hash) = seen.read(|state| (state.applied().index, state.chain_hash()));
-            books.state_hashes = BTreeMap::from([(index, hash.to_vec())]);
-            for (hash, invoice) in &mut books.invoices {
-                if let Some(at) = self.settlements.decided_at(hash) {
-                    invoice.seen_decided_ms = HostClock::wall_at(at);
-                    let entries = self.settlements.decided_by(hash);
-                    let proposed = entries.and_then(|entries| self.checker.first_durable(entries));
-                    invoice.proposed_ms = HostClock::wall_at(proposed.unwrap_or(at));
-                }
+/// Waits until the subscribers and the webhook receiver have received every event up to `newest`, or until the time
+/// limit.
+fn look_at_the_last_events(driver: &mut impl Driver, newest: u64) {
+    let deadline = driver.env().now + EVENTS_WITHIN;
+    while driver.env().now < deadline && driver.env().is_fine() {
+        if driver.env().payments.events_seen() >= newest && driver.env().payments.told(newest) {
+            break;
+        }
+        driver.run_for(CHECK_INTERVAL);
+    }
+    driver.env().coverage.met_times(Condition::ToldAgain, driver.env().payments.told_again());
+}
+
+fn check_idle(env: &Environment, checker: &InvariantChecker) -> Result<(), String> {
+    let payments = env.payments.in_flight();
+    if payments > 0 {
+        return Err(format!("{payments} payments are in flight"));
+    }
+    for lnd in &env.lnds {
+        let alias = lnd.alias();
+        let node = lnd.running().ok_or_else(|| format!("{alias} is not running"))?;
+        let answered = node.state().mailbox_packets;
+        // Count unresolved HTLCs in the ledger. The node's own count can be too high: an undecided on-chain HTLC
+        // gets no response, so the node counts it as held even after it is resolved.
+        let held = node.ledger().htlcs.iter().filter(|htlc| htlc.outcome.is_none()).count();
+        if held > 0 || answered > 0 {
+            return Err(format!("{alias} has {held} unresolved HTLCs and {answered} queued responses"));
+        }
+    }
+    if env.any_on_chain() {
+        return Err("a channel is still being resolved on chain".into());
+    }
+    checker.converged(&env.hosts)?;
+    if !env.payments.has_webhook() && may_have_webhooks(env) {
+        return Err("the webhook is not registered yet".into());
+    }
+    let newest = env.hosts.iter().filter_map(|host| host.replica()).map(|seen| {
+        seen.read(|state| {
+            let in_flight =
+                |state: InvoiceState| matches!(state, InvoiceState::Accepted | InvoiceState::Settling);
+            let busy = state.invoices_after(0).find(|invoice| in_flight(invoice.state));
+            // LND may have resolved all parts of an incomplete HTLC set without the cluster knowing yet.
+            let busy = busy.or_else(|| state.undecided_sets().next());
+            (
+                state.event_sequence(),
+                busy.map(|invoice| format!("invoice {} is {:?}", invoice.hash, invoice.state)),
+            )
+        })
+    });
+    for (sequence, busy) in newest {
+        if let Some(busy) = busy {
+            return Err(busy);
+        }
+        let seen = env.payments.events_seen();
+        // Allow for a few events in flight, because unpaid invoices keep expiring.
+        if seen + EVENTS_BEHIND_MAX < sequence {
+            return Err(format!("subscribers have received only {seen} of {sequence} events"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether all replicas are at a feature level that supports webhooks.
+fn may_have_webhooks(env: &Environment) -> bool {
+    let mut replicas = env.hosts.iter().filter_map(ReplicaHost::replica);
+    replicas.all(|seen| seen.read(State::feature_level) >= CLIENTS)
+}
+
+/// Returns whether there are unresolved HTLCs and only new blocks can resolve them.
+fn only_forgotten_are_left(env: &Environment) -> bool {
+    let nodes = env.lnds.iter().filter_map(LndHost::running);
+    let open = nodes.flat_map(|node| node.ledger().htlcs).filter(|htlc| htlc.outcome.is_none());
+    let open: Vec<HtlcEntry> = open.collect();
+    let forgotten = open.iter().any(|htlc| htlc.never_offered_again);
+    env.coverage.met_if(Condition::NeverOffered, forgotten);
+    forgotten && blocks_alone_end(&open)
+}
+
+/// Returns whether no payment is in flight but a hold invoice is still ACCEPTED. A hold invoice that lost all its
+/// parts stays ACCEPTED until its block deadline.
+fn only_lost_holds_are_left(env: &Environment) -> bool {
+    let has_hold = |state: &State| state.accepted_sets().any(|invoice| state.is_committed(&invoice.hash));
+    env.payments.in_flight() == 0 && env.ahead().is_some_and(|seen| seen.read(has_hold))
+}
+
+/// Writes everything known about the invoice in a violation to the trace, for debugging.
+fn trace_invoice(
+    env: &Environment,
+    evidence: &str,
+    (payments, view): (&[PaymentRecord], &ClusterView),
+    told: &mut BTreeSet<usize>,
+) {
+    for (number, payment) in payments.iter().enumerate() {
+        let hash = payment.order.hash;
+        if !evidence.contains(&hash.to_string()) || !told.insert(number) {
+            continue;
+        }
+        env.log(format_args!("payment {number}: {payment:?}"));
+        let of_it = |htlc: &&HtlcEntry| htlc.payment_hash.as_ref() == hash.0;
+        for lnd in &view.lnds {
+            for htlc in lnd.htlcs.iter().filter(of_it) {
+                // Omit the HTLC's outcome, which contains the preimage.
+                let HtlcEntry { chan_id, htlc_id, added_unix_ms, offers, answers, r#final: end, .. } = htlc;
+                let stage = htlc.stage();
+                env.log(format_args!(
+                    "{} {chan_id}/{htlc_id} added at {added_unix_ms}: {stage:?}, delivered {offers} times, {answers:?}, {end:?}",
+                    lnd.alias
+                ));
             }
         }
-        let lnds = self.lnds.iter().filter_map(|lnd| {
-            let mut ledger = lnd.running()?.ledger();
-            ledger.htlcs.retain(|htlc| !is_own(htlc));
-            let (alias, node) = (lnd.alias().to_owned(), lnd.node());
-            Some(LndView { alias, node, htlcs: ledger.htlcs, complaints: ledger.complaints })
-        });
-        ClusterView { replicas, lnds: lnds.collect() }
+        for replica in &view.replicas {
+            let known = replica.invoices.get(&hash);
+            env.log(format_args!("{}: {known:?}", replica.name));
+        }
     }
+}
+
+fn view(
+    env: &Environment,
+    checker: &InvariantChecker,
+    settlements: &SettlementChecker,
+    mut replicas: ReplicaViews,
+) -> ClusterView {
+    for (books, host) in replicas.iter_mut().zip(&env.hosts) {
+        let Some(seen) = host.replica() else { continue };
+        let (index, hash) = seen.read(|state| (state.applied().index, state.chain_hash()));
+        books.state_hashes = BTreeMap::from([(index, hash.to_vec())]);
+        for (hash, invoice) in &mut books.invoices {
+            if let Some(at) = settlements.decided_at(hash) {
+                invoice.seen_decided_ms = HostClock::wall_at(at);
+                let entries = settlements.decided_by(hash);
+                let proposed = entries.and_then(|entries| checker.first_durable(entries));
+                invoice.proposed_ms = HostClock::wall_at(proposed.unwrap_or(at));
+            }
+        }
+    }
+    let lnds = env.lnds.iter().filter_map(|lnd| {
+        let mut ledger = lnd.running()?.ledger();
+        ledger.htlcs.retain(|htlc| !is_own(htlc));
+        let (alias, node) = (lnd.alias().to_owned(), lnd.node());
+        Some(LndView { alias, node, htlcs: ledger.htlcs, complaints: ledger.complaints })
+    });
+    ClusterView { replicas, lnds: lnds.collect() }
 }
 
 /// Returns whether only new blocks can resolve these HTLCs: each belongs to a payment with a part that LND will never
@@ -369,7 +388,7 @@ fn leave_out_claimed(
     u64::try_from(claimed.len()).unwrap_or(u64::MAX)
 }
 
-/// The number of events by which subscribers may lag in [`World::check_idle`].
+/// The number of events by which subscribers may lag in [`check_idle`].
 const EVENTS_BEHIND_MAX: u64 = 3;
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Checks the proxies' firewalls: they refuse only new forwards, their counts do not drift, and they have the rules of
 //! the Raft log.
 
-use super::{CHECK_INTERVAL, World};
+use super::environment::{Driver, Environment};
+use super::{CHECK_INTERVAL, availability::AvailabilityTracker, firewall_rules::FirewallOperator};
 use crate::ledger::LndView;
 use crate::sim::coverage::Condition;
 use crate::sim::lnd::LndHost;
@@ -20,49 +21,52 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A forward that an available node resumed this many milliseconds after its only delivery was in a queue.
 const QUEUED_MIN_MS: u64 = 1_000;
 
-impl World {
-    /// Waits until each firewall counts no pending HTLC and has the cluster's rules. The cluster must be idle.
-    pub(super) fn check_firewalls(&mut self) {
-        for at in (0..self.lnds.len()).filter(|_| self.swarm.lnds.proxies).collect::<Vec<_>>() {
-            let deadline = self.now + RECONCILED_WITHIN;
-            while let Some(problem) = self.firewall_problem(at).filter(|_| self.checker.is_fine()) {
-                if self.now >= deadline {
-                    let alias = self.lnds[at].alias();
-                    let text = format!("the firewall of {alias}, idle for {RECONCILED_WITHIN:?}: {problem}");
-                    return self.checker.violated(self.now, text);
-                }
-                self.run_for(POLL_INTERVAL);
+/// Waits until each firewall counts no pending HTLC and has the cluster's rules. The cluster must be idle.
+pub(super) fn check_firewalls(driver: &mut impl Driver) {
+    for at in (0..driver.env().lnds.len()).filter(|_| driver.env().swarm.lnds.proxies).collect::<Vec<_>>() {
+        let deadline = driver.env().now + RECONCILED_WITHIN;
+        while let Some(problem) = firewall_problem(driver, at).filter(|_| driver.env().is_fine()) {
+            if driver.env().now >= deadline {
+                let alias = driver.env().lnds[at].alias();
+                let text = format!("the firewall of {alias}, idle for {RECONCILED_WITHIN:?}: {problem}");
+                return driver.env().violated(text);
             }
+            driver.run_for(POLL_INTERVAL);
         }
     }
+}
 
-    fn firewall_problem(&mut self, at: usize) -> Option<String> {
-        let lnd: &LndHost = &self.lnds[at];
-        let proxy = lnd.endpoints().first().and_then(|address| self.payers.channel(address))?;
-        let (replica, macaroon) = (self.payers.replica_channel(at)?, hex::encode(lnd.macaroon()));
-        let mut result = self.payers.call(compare(proxy, macaroon, replica));
-        let deadline = self.now + RECONCILED_WITHIN;
-        while self.now < deadline && self.checker.is_fine() {
-            self.run_for(CHECK_INTERVAL);
-            if let Ok(result) = result.try_recv() {
-                return result.unwrap_or_else(|status| Some(format!("a call failed: {status}")));
-            }
+fn firewall_problem(driver: &mut impl Driver, at: usize) -> Option<String> {
+    let lnd: &LndHost = &driver.env().lnds[at];
+    let proxy = lnd.endpoints().first().and_then(|address| driver.env().payers.channel(address))?;
+    let (replica, macaroon) = (driver.env().payers.replica_channel(at)?, hex::encode(lnd.macaroon()));
+    let mut result = driver.env().payers.call(compare(proxy, macaroon, replica));
+    let deadline = driver.env().now + RECONCILED_WITHIN;
+    while driver.env().now < deadline && driver.env().is_fine() {
+        driver.run_for(CHECK_INTERVAL);
+        if let Ok(result) = result.try_recv() {
+            return result.unwrap_or_else(|status| Some(format!("a call failed: {status}")));
         }
-        Some("a call got no response".into())
     }
+    Some("a call got no response".into())
+}
 
-    /// Removes the responses with which a firewall was allowed to refuse a forward. The later checks report every other
-    /// FAIL of a forward, and every FAIL in the front node's name, such as one for the virtual node.
-    pub(super) fn excuse_refused_forwards(&self, lnds: &mut [LndView]) {
-        let Some(since_ms) = self.enforced_since_ms else { return };
-        for lnd in lnds {
-            for htlc in &mut lnd.htlcs {
-                let queued = queued_until(htlc).filter(|until_ms| {
-                    *until_ms > since_ms && self.ways.was_available(&lnd.node, htlc.added_unix_ms, *until_ms)
-                });
-                self.coverage.met_if(Condition::ForwardQueued, queued.is_some());
-                self.coverage.met_if(Condition::ForwardRefused, remove_refusal(htlc, since_ms));
-            }
+/// Removes the responses with which a firewall was allowed to refuse a forward. The later checks report every other
+/// FAIL of a forward, and every FAIL in the front node's name, such as one for the virtual node.
+pub(super) fn excuse_refused_forwards(
+    env: &Environment,
+    availability: &AvailabilityTracker,
+    firewall: &FirewallOperator,
+    lnds: &mut [LndView],
+) {
+    let Some(since_ms) = firewall.enforced_since_ms else { return };
+    for lnd in lnds {
+        for htlc in &mut lnd.htlcs {
+            let queued = queued_until(htlc).filter(|until_ms| {
+                *until_ms > since_ms && availability.was_available(&lnd.node, htlc.added_unix_ms, *until_ms)
+            });
+            env.coverage.met_if(Condition::ForwardQueued, queued.is_some());
+            env.coverage.met_if(Condition::ForwardRefused, remove_refusal(htlc, since_ms));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! An operator who changes the firewall rules at random. The last rules stay in force after the faults have ended.
 
-use super::World;
+use super::{environment::Environment, faults::ActiveFaults};
 use crate::sim::host::HostClock;
 use mux_proto::mux::v1::firewall_scope::Direction;
 use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
@@ -21,20 +21,28 @@ const MODES: [FirewallMode; 8] = [
     FirewallMode::Block,
 ];
 
-impl World {
+#[derive(Debug, Default)]
+pub(super) struct FirewallOperator {
+    /// The Unix time of the first request to enforce the rules.
+    pub(super) enforced_since_ms: Option<u64>,
+}
+
+impl FirewallOperator {
     /// Sends a random update to a random replica, without retrying it.
-    pub(super) fn change_firewall_rules(&mut self) -> bool {
-        if !self.swarm.lnds.proxies {
+    pub(super) fn change_firewall_rules(&mut self, env: &Environment, faults: &mut ActiveFaults) -> bool {
+        if !env.swarm.lnds.proxies {
             return false;
         }
-        let Some(channel) = self.any().and_then(|at| self.payers.replica_channel(at)) else { return false };
-        let request = random_update(&mut self.faults.rng);
-        self.log(format_args!("changes the firewall rules: {request:?}"));
+        let Some(channel) = faults.any(env).and_then(|at| env.payers.replica_channel(at)) else {
+            return false;
+        };
+        let request = random_update(&mut faults.rng);
+        env.log(format_args!("changes the firewall rules: {request:?}"));
         if request.set.as_ref().is_some_and(|rules| rules.settings.unwrap_or_default().enforce()) {
-            self.enforced_since_ms.get_or_insert_with(|| HostClock::wall_at(self.now));
+            self.enforced_since_ms.get_or_insert_with(|| HostClock::wall_at(env.now));
         }
         // The result is not needed: the final check compares the proxies with the Raft log.
-        drop(self.payers.call(async move {
+        drop(env.payers.call(async move {
             FirewallServiceClient::new(channel).update_firewall_rules(request).await.is_ok()
         }));
         true

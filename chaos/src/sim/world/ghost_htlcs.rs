@@ -2,9 +2,8 @@
 //! response to a ghost for a response to another HTLC on the same channel, and may then never replay that one. A
 //! replica must therefore not respond to a ghost while another HTLC is pending on the channel.
 
-use super::World;
+use super::{environment::Environment, invariants::InvariantChecker};
 use crate::sim::host::{HostClock, HostId};
-use crate::sim::lnd::LndHost;
 use crate::sim::net::{SentFail, SentHtlc};
 use mux_proto::lndsim::v1::{ChannelEntry, HtlcEntry, Stage, channel_entry::Status};
 use mux_raft::types::CircuitKey;
@@ -22,42 +21,23 @@ type HtlcDelivery = (HostId, HostId, (u64, u64));
 #[derive(Debug, Default)]
 pub(super) struct GhostHtlcs(BTreeMap<HtlcDelivery, u64>);
 
-impl World {
+impl GhostHtlcs {
     /// Records the ghosts among the HTLCs that LND nodes have just sent, before any replica receives them.
-    pub(super) fn record_ghosts(&mut self) {
-        for sent in self.network.take_offers() {
+    pub(super) fn record_ghosts(&mut self, env: &Environment, checker: &InvariantChecker) {
+        for sent in env.network.take_offers() {
             let offer = (sent.to, sent.by, sent.htlc);
-            self.ghosts.0.remove(&offer);
-            if self.is_ghost(&sent) {
-                self.ghosts.0.insert(offer, HostClock::wall_at(self.now));
+            self.0.remove(&offer);
+            if is_ghost(env, checker, &sent) {
+                self.0.insert(offer, HostClock::wall_at(env.now));
             }
         }
     }
 
-    /// Returns whether the HTLC is a ghost. An HTLC does not count as one while the replica's state lacks its final
-    /// resolution, because the replica then repeats the recorded decision immediately.
-    fn is_ghost(&self, sent: &SentHtlc) -> bool {
-        let (chan_id, htlc_id) = sent.htlc;
-        let Some(lnd) = self.lnd_at(sent.by) else { return false };
-        let entry = lnd.running().and_then(|node| node.htlc(chan_id, htlc_id));
-        let replica = self.replica_at(sent.to);
-        let Some(seen) =
-            replica.and_then(|host| host.replica()).filter(|_| entry.is_some_and(|it| is_over(&it)))
-        else {
-            return false;
-        };
-        let key = CircuitKey { node: lnd.node(), chan_id, htlc_id };
-        seen.read(|state| match state.htlc(&key) {
-            Some(known) => known.final_state.is_final(),
-            None => state.applied().index >= self.checker.entries(),
-        })
-    }
-
     /// Returns a violation if a replica failed a ghost HTLC too early.
-    pub(super) fn ghost_failed_too_early(&mut self, sent: &SentFail) -> Option<String> {
-        let offered_ms = self.ghosts.0.remove(&(sent.by, sent.at, sent.htlc))?;
+    pub(super) fn ghost_failed_too_early(&mut self, env: &Environment, sent: &SentFail) -> Option<String> {
+        let offered_ms = self.0.remove(&(sent.by, sent.at, sent.htlc))?;
         let (chan_id, htlc_id) = sent.htlc;
-        let lnd = self.lnd_at(sent.at)?;
+        let lnd = env.lnd_at(sent.at)?;
         let node = lnd.running()?;
         let is_open = |channel: &ChannelEntry| channel.chan_id == chan_id && channel.status() == Status::Open;
         if !node.state().channels.iter().any(is_open) {
@@ -67,7 +47,7 @@ impl World {
             htlc.chan_id == chan_id && htlc.added_unix_ms < offered_ms && is_pending(htlc.stage())
         };
         let other = node.ledger().htlcs.iter().find(waits).map(|htlc| htlc.htlc_id)?;
-        let is_late = HostClock::wall_at(self.now).saturating_sub(offered_ms) >= GIVEN_BACK_AFTER_MS;
+        let is_late = HostClock::wall_at(env.now).saturating_sub(offered_ms) >= GIVEN_BACK_AFTER_MS;
         (!is_late).then(|| {
             format!(
                 "responded to the already resolved HTLC {htlc_id} on {}'s channel {chan_id} while HTLC {other} was pending there",
@@ -75,10 +55,24 @@ impl World {
             )
         })
     }
+}
 
-    pub(super) fn lnd_at(&self, host: HostId) -> Option<&LndHost> {
-        self.lnds.iter().find(|lnd| lnd.host_id() == host)
-    }
+/// Returns whether the HTLC is a ghost. An HTLC does not count as one while the replica's state lacks its final
+/// resolution, because the replica then repeats the recorded decision immediately.
+fn is_ghost(env: &Environment, checker: &InvariantChecker, sent: &SentHtlc) -> bool {
+    let (chan_id, htlc_id) = sent.htlc;
+    let Some(lnd) = env.lnd_at(sent.by) else { return false };
+    let entry = lnd.running().and_then(|node| node.htlc(chan_id, htlc_id));
+    let replica = env.replica_at(sent.to);
+    let Some(seen) = replica.and_then(|host| host.replica()).filter(|_| entry.is_some_and(|it| is_over(&it)))
+    else {
+        return false;
+    };
+    let key = CircuitKey { node: lnd.node(), chan_id, htlc_id };
+    seen.read(|state| match state.htlc(&key) {
+        Some(known) => known.final_state.is_final(),
+        None => state.applied().index >= checker.entries(),
+    })
 }
 
 /// Returns whether an HTLC is resolved, so that a response no longer affects it.

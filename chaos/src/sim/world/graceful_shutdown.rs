@@ -2,8 +2,9 @@
 //! links must move one at a time, because a payer that is rejected by a node whose stream is moving immediately tries
 //! the next node.
 
-use super::World;
-use super::replica_host::ReplicaHost;
+use super::environment::{Environment, LeaderAndTerm};
+use super::health::Health;
+use super::{member_replacement::ReplacementQueue, supervisor::Supervisor};
 use crate::sim::coverage::Condition;
 use crate::sim::host::CrashKind;
 use crate::sim::time::SimTime;
@@ -35,9 +36,6 @@ struct StoppingReplica {
     under: (LeaderAndTerm, SimTime),
 }
 
-/// The leader's ID and term, if there is a leader.
-pub(super) type LeaderAndTerm = Option<(ReplicaId, u64)>;
-
 impl StoppingReplica {
     /// Records the links that the replica still owns. Returns true on a violation: the same leader moved several links
     /// without a pause.
@@ -57,68 +55,64 @@ impl StoppingReplica {
     }
 }
 
-impl World {
+impl GracefulShutdown {
     /// Starts the graceful shutdown of the replica with the most links.
-    pub(super) fn begin_shutdown(&mut self) -> bool {
-        if self.leaving.0.is_some() || self.leader().is_none() || self.replacing.finished().is_err() {
+    pub(super) fn begin_shutdown(&mut self, env: &Environment, replacing: &ReplacementQueue) -> bool {
+        if self.0.is_some() || env.leader().is_none() || replacing.finished().is_err() {
             return false;
         }
-        let runs = |at: &usize| self.hosts[*at].replica().is_some() && !self.hosts[*at].is_paused();
-        let links = |at: usize| self.links_of(self.hosts[at].id());
-        let Some(at) = (0..self.hosts.len()).filter(runs).max_by_key(|at| links(*at).len()) else {
+        let runs = |at: &usize| env.hosts[*at].replica().is_some() && !env.hosts[*at].is_paused();
+        let links = |at: usize| links_of(env, env.hosts[at].id());
+        let Some(at) = (0..env.hosts.len()).filter(runs).max_by_key(|at| links(*at).len()) else {
             return false;
         };
-        let (id, links) = (self.hosts[at].id(), links(at));
-        self.log_replica(at, format_args!("begins graceful shutdown with {} links", links.len()));
-        self.coverage.met_if(Condition::LeftWithLinks, links.len() > 1);
-        self.hosts[at].leave();
-        self.leaving.0 = Some(StoppingReplica { at, id, links, given: None, under: (None, self.now) });
+        let (id, links) = (env.hosts[at].id(), links(at));
+        env.log_replica(at, format_args!("begins graceful shutdown with {} links", links.len()));
+        env.coverage.met_if(Condition::LeftWithLinks, links.len() > 1);
+        env.hosts[at].leave();
+        self.0 = Some(StoppingReplica { at, id, links, given: None, under: (None, env.now) });
         true
     }
 
     /// Checks the link transfers of the replica that is shutting down, and ends its process when they are done.
-    pub(super) fn advance_shutdown(&mut self) {
-        let Some(mut leaver) = self.leaving.0.take() else { return };
+    pub(super) fn advance_shutdown(&mut self, supervisor: &mut Supervisor<'_>, replacing: &ReplacementQueue) {
+        let Some(mut leaver) = self.0.take() else { return };
         // The shutdown may also transfer leadership.
-        self.stability.record_disturbance(self.now);
-        let host = &self.hosts[leaver.at];
+        supervisor.stability.record_disturbance(supervisor.env.now);
+        let host = &supervisor.env.hosts[leaver.at];
         if !host.is_up() || host.id() != leaver.id {
             return;
         }
-        let (links, leader) = (self.links_of(leaver.id), self.leading());
+        let (links, leader) = (links_of(supervisor.env, leaver.id), supervisor.env.leading());
+        let health = Health { env: supervisor.env, checker: supervisor.checker, replacing };
         // A replica that appears unreachable legitimately loses all its links at once.
-        if leaver.keeps(self.now, links, leader) && self.nobody_seems_gone() {
+        if leaver.keeps(supervisor.env.now, links, leader) && health.nobody_seems_gone() {
             let text = format!("replica {} lost several links at once during graceful shutdown", leaver.id);
-            self.checker.violated(self.now, text);
+            supervisor.env.violated(text);
         }
-        if self.hosts[leaver.at].has_left() {
-            self.coverage.met(Condition::Left);
-            self.end_process(leaver.at, CrashKind::Killed);
-            return self.faults.starts_again(self.now, leaver.at);
+        if supervisor.env.hosts[leaver.at].has_left() {
+            supervisor.env.coverage.met(Condition::Left);
+            supervisor.end_process(leaver.at, CrashKind::Killed);
+            return supervisor.faults.starts_again(supervisor.env.now, leaver.at);
         }
-        self.leaving.0 = Some(leaver);
+        self.0 = Some(leaver);
     }
 
     /// Kills the replica that is shutting down, without waiting for its transfers.
-    pub(super) fn abort_shutdown(&mut self) {
-        if let Some(leaver) = self.leaving.0.take().filter(|leaver| self.hosts[leaver.at].is_up()) {
-            self.end_process(leaver.at, CrashKind::Killed);
+    pub(super) fn abort_shutdown(&mut self, supervisor: &mut Supervisor<'_>) {
+        if let Some(leaver) = self.0.take().filter(|leaver| supervisor.env.hosts[leaver.at].is_up()) {
+            supervisor.end_process(leaver.at, CrashKind::Killed);
         }
     }
+}
 
-    /// Returns the front nodes whose links this replica owns.
-    fn links_of(&self, id: ReplicaId) -> BTreeSet<NodePubkey> {
-        let Some(ahead) = self.ahead() else { return BTreeSet::new() };
-        ahead.read(|state| {
-            let own = state.front_nodes().filter(|front| front.assigned == Some(id));
-            own.map(|front| front.node).collect()
-        })
-    }
-
-    pub(super) fn leading(&self) -> LeaderAndTerm {
-        let leader: &ReplicaHost = &self.hosts[self.leader()?];
-        Some((leader.id(), leader.replica()?.status.borrow().term))
-    }
+/// Returns the front nodes whose links this replica owns.
+fn links_of(env: &Environment, id: ReplicaId) -> BTreeSet<NodePubkey> {
+    let Some(ahead) = env.ahead() else { return BTreeSet::new() };
+    ahead.read(|state| {
+        let own = state.front_nodes().filter(|front| front.assigned == Some(id));
+        own.map(|front| front.node).collect()
+    })
 }
 
 #[cfg(test)]

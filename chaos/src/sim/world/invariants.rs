@@ -10,11 +10,31 @@ use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::machine::{LogPosition, State};
 use mux_raft::types::{LogIndex, ReplicaId};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// Checks the replicas' invariants after every tick, and collects all violations of a run.
+/// The violations of a run, in order. Clones share the same list.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Violations(Arc<Mutex<Vec<String>>>);
+
+impl Violations {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
+    pub(super) fn add(&self, at: SimTime, text: String) {
+        self.0.lock().push(format!("at {at}: {text}"));
+    }
+
+    pub(super) fn to_vec(&self) -> Vec<String> {
+        self.0.lock().clone()
+    }
+}
+
+/// Checks the replicas' invariants after every tick.
 #[derive(Debug, Default)]
 pub(super) struct InvariantChecker {
     replicas: Vec<ObservedStatus>,
@@ -26,7 +46,7 @@ pub(super) struct InvariantChecker {
     states: BTreeMap<LogIndex, ([u8; 32], ReplicaId)>,
     healing_since: Option<SimTime>,
     healed_in_ms: Option<u64>,
-    violations: Vec<String>,
+    violations: Violations,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,26 +63,15 @@ struct ObservedStatus {
 
 impl InvariantChecker {
     /// Creates the checker. `election` is the maximum election timeout; a longer sync counts as a slow disk.
-    pub(super) fn new(replicas: usize, election: Duration) -> Self {
+    pub(super) fn new(replicas: usize, election: Duration, violations: Violations) -> Self {
         Self {
             replicas: vec![ObservedStatus::default(); replicas],
             logs: LogChecker::new(replicas),
             clocks: LogTimeChecker::new(replicas),
             election,
+            violations,
             ..Self::default()
         }
-    }
-
-    pub(super) fn is_fine(&self) -> bool {
-        self.violations.is_empty()
-    }
-
-    pub(super) fn violated(&mut self, at: SimTime, text: String) {
-        self.violations.push(format!("at {at}: {text}"));
-    }
-
-    pub(super) fn into_violations(self) -> Vec<String> {
-        self.violations
     }
 
     /// Returns the number of terms that had a leader.
@@ -130,7 +139,7 @@ impl InvariantChecker {
         coverage: &Coverage,
     ) {
         if let Some(panic) = panics::take() {
-            self.violated(now, format!("a task panicked: {panic}"));
+            self.violations.add(now, format!("a task panicked: {panic}"));
         }
         for (at, host) in hosts.iter().enumerate() {
             let new_events = host.disk().take_events();
@@ -170,7 +179,7 @@ impl InvariantChecker {
         }
         self.logs.look_at_committed();
         for problem in self.logs.take_problems() {
-            self.violated(now, problem);
+            self.violations.add(now, problem);
         }
     }
 
@@ -190,12 +199,13 @@ impl InvariantChecker {
         let (committed, last) = (status.committed, status.last_log_index);
         let (snapshot, purged) = (status.snapshot, status.purged);
         if term < known.term {
-            self.violated(now, format!("replica {id} regressed from term {} to {term}", known.term));
+            self.violations.add(now, format!("replica {id} regressed from term {} to {term}", known.term));
         }
         // The last log index needs no check here. `LogChecker` verifies against the disks that committed entries are durable.
         if purged > snapshot || snapshot > committed {
             let ends = format!("purged {purged}, snapshot {snapshot}, committed {committed}");
-            self.violated(now, format!("replica {id} violates purged <= snapshot <= committed: {ends}"));
+            self.violations
+                .add(now, format!("replica {id} violates purged <= snapshot <= committed: {ends}"));
         }
         for (what, before, is) in [
             ("committed", known.committed, committed),
@@ -203,14 +213,16 @@ impl InvariantChecker {
             ("purged", known.purged, purged),
         ] {
             if is < before {
-                self.violated(now, format!("replica {id} regressed from {what} index {before} to {is}"));
+                self.violations
+                    .add(now, format!("replica {id} regressed from {what} index {before} to {is}"));
             }
         }
         if leads {
             let is_new = !self.leaders.contains_key(&term);
             let leader = *self.leaders.entry(term).or_insert(id);
             if leader != id {
-                self.violated(now, format!("replicas {leader} and {id} are both leader in term {term}"));
+                self.violations
+                    .add(now, format!("replicas {leader} and {id} are both leader in term {term}"));
             }
             if is_new {
                 self.logs.leads(at, term);
@@ -232,7 +244,7 @@ impl InvariantChecker {
         let read = |state: &State| (state.applied(), state.chain_hash(), state.time_ms());
         let (at, hash, time_ms) = seen.read(read);
         if let Some(wrong) = self.clocks.judge(now, time_ms) {
-            self.violated(now, format!("replica {id}: {wrong}"));
+            self.violations.add(now, format!("replica {id}: {wrong}"));
         }
         self.logs.applied(id, at);
         self.applies(now, id, (at.index, hash), known);
@@ -247,15 +259,14 @@ impl InvariantChecker {
         known: &mut ObservedStatus,
     ) {
         if index < known.applied {
-            self.violated(
-                now,
-                format!("replica {id} regressed from applied index {} to {index}", known.applied),
-            );
+            self.violations
+                .add(now, format!("replica {id} regressed from applied index {} to {index}", known.applied));
         }
         known.applied = index;
         let (first, who) = *self.states.entry(index).or_insert((hash, id));
         if first != hash {
-            self.violated(now, format!("the states of replicas {who} and {id} diverged after entry {index}"));
+            self.violations
+                .add(now, format!("the states of replicas {who} and {id} diverged after entry {index}"));
         }
     }
 
@@ -269,7 +280,7 @@ impl InvariantChecker {
     ) -> bool {
         let level = seen.read(State::feature_level);
         if level > knows {
-            self.violated(
+            self.violations.add(
                 now,
                 format!("replica {id} is at feature level {level} but supports only up to {knows}"),
             );

@@ -1,27 +1,24 @@
 //! Peers that flood a node with junk, or fill its channels with forwards that the next hop holds. The payments host sends
 //! their HTLCs, and `logs/replay/incomplete_sets` checks how the cluster reacts.
 
-use super::World;
-use super::lnd_faults::LndFaultStep;
+use super::{environment::Environment, faults::ActiveFaults, lnd_faults::LndFaultStep};
 use crate::ledger::LndView;
 use crate::sim::payments::{JUNK_MAX_MSAT, JammingAttack};
 use mux_proto::lndsim::v1::set_downstream_request::Behaviour;
 use mux_raft::machine::{State, level};
 
-impl World {
-    /// Starts a flood, unless the cluster is at a feature level that has no defense against it.
-    pub(super) fn flood(&self, at: usize) -> bool {
-        let resists = self.ahead().is_some_and(|seen| seen.read(State::feature_level) >= level::JAMMING);
-        resists && self.payers.attack(JammingAttack::Flood(at))
-    }
+/// Starts a flood, unless the cluster is at a feature level that has no defense against it.
+pub(super) fn flood(env: &Environment, at: usize) -> bool {
+    let resists = env.ahead().is_some_and(|seen| seen.read(State::feature_level) >= level::JAMMING);
+    resists && env.payers.attack(JammingAttack::Flood(at))
+}
 
-    /// Makes the next hop hold all forwards of this node for a long time, and sends many of them.
-    pub(super) fn hold_slowly(&mut self, at: usize) -> bool {
-        self.set_downstream(at, Behaviour::Hold);
-        let time = self.faults.time(3_000..=25_000);
-        self.faults.lnd_ends_in(self.now, time, LndFaultStep::SettleForwards(at));
-        self.payers.attack(JammingAttack::SlowForwards(at))
-    }
+/// Makes the next hop hold all forwards of this node for a long time, and sends many of them.
+pub(super) fn hold_slowly(env: &Environment, faults: &mut ActiveFaults, at: usize) -> bool {
+    env.set_downstream(at, Behaviour::Hold);
+    let time = faults.time(3_000..=25_000);
+    faults.lnd_ends_in(env.now, time, LndFaultStep::SettleForwards(at));
+    env.payers.attack(JammingAttack::SlowForwards(at))
 }
 
 /// Returns the nodes' records without the payment hashes of junk parts, so that nothing that happened to a junk part

@@ -1,6 +1,6 @@
 //! Checks that a healthy leader is not replaced. A broken connection must not be mistaken for a crashed process.
 
-use super::World;
+use super::environment::Environment;
 use crate::sim::host::HostId;
 use crate::sim::swarm::QUICK_SYNC_MS;
 use crate::sim::time::SimTime;
@@ -23,42 +23,39 @@ impl LeaderStability {
     pub(super) fn record_disturbance(&mut self, now: SimTime) {
         self.calm_since = now;
     }
-}
 
-impl World {
     /// Checks for an unjustified leader change. `majority` lists the healthy replicas that can reach each other.
-    pub(super) fn check_leader_stability(&mut self, majority: &[HostId]) {
+    pub(super) fn check_leader_stability(&mut self, env: &Environment, majority: &[HostId]) {
         // Skip runs in which random delays can cause elections.
-        let network = &self.swarm.network;
+        let network = &env.swarm.network;
         let by_chance = network.slow > 0.0 || network.lose > 0.0 || network.stray > 0.0;
-        if by_chance || *self.swarm.disk.sync_ms.end() > QUICK_SYNC_MS {
+        if by_chance || *env.swarm.disk.sync_ms.end() > QUICK_SYNC_MS {
             return;
         }
-        let leading = self.leader().map(|at| &self.hosts[at]);
+        let leading = env.leader().map(|at| &env.hosts[at]);
         let leading = leading.and_then(|host| Some((host.host_id(), host.replica()?.status.borrow().term)));
-        let before = self.stability.leader;
+        let before = self.leader;
         // A leader with a wrong clock transfers leadership, even if the clock was wrong before its election.
-        let is_right =
-            |leader: HostId| self.replica_at(leader).is_some_and(|host| host.wall_offset_ms() == 0);
+        let is_right = |leader: HostId| env.replica_at(leader).is_some_and(|host| host.wall_offset_ms() == 0);
         // A disconnected replica may start an election when it reconnects, so all must be in the majority.
         let is_well = before.is_some_and(|(leader, _)| majority.contains(&leader) && is_right(leader))
-            && majority.len() == self.hosts.len();
+            && majority.len() == env.hosts.len();
         if !is_well {
-            self.stability.record_disturbance(self.now);
+            self.record_disturbance(env.now);
         }
         let (Some((leader, term)), Some((now_leads, new_term))) = (before, leading) else {
-            self.stability.leader = leading.or(before);
+            self.leader = leading.or(before);
             return;
         };
-        if new_term > term && self.now.since(self.stability.calm_since) > CALM {
+        if new_term > term && env.now.since(self.calm_since) > CALM {
             let text = format!(
                 "{now_leads:?} became leader in term {new_term} although {leader:?}, the leader of term {term}, was healthy"
             );
-            self.checker.violated(self.now, text);
+            env.violated(text);
         }
         if new_term > term {
-            self.stability.record_disturbance(self.now);
+            self.record_disturbance(env.now);
         }
-        self.stability.leader = leading;
+        self.leader = leading;
     }
 }

@@ -1,7 +1,6 @@
 //! Checks that links stay evenly spread over the replicas, so that losing one replica affects few links.
 
-use super::World;
-use super::graceful_shutdown::LeaderAndTerm;
+use super::{environment::LeaderAndTerm, health::Health, replica_host::ReplicaHost};
 use crate::sim::time::SimTime;
 use mux_raft::machine::State;
 use mux_raft::types::{NodePubkey, ReplicaId};
@@ -14,10 +13,6 @@ pub(super) const BALANCE_AFTER: Duration = Duration::from_secs(5);
 /// The time limit for the next link move while the cluster is healthy and unbalanced. A link moves at most once in 10
 /// s, and a newly started replica gets none until it has reported which LND nodes it can reach.
 const EVENED_WITHIN: Duration = Duration::from_secs(18);
-
-/// The message delay above which a replica may be considered down and lose its links: `AssignConfig::gone_after` minus
-/// the normal delay.
-const SEEMS_GONE_AFTER: Duration = Duration::from_millis(450);
 
 /// The owner of each link, or `None` if it is unassigned.
 type LinkAssignment = BTreeMap<NodePubkey, Option<ReplicaId>>;
@@ -43,6 +38,18 @@ impl LinkImbalance {
         self.0 = Some((since, leader, owners));
         (now.since(since) > EVENED_WITHIN).then_some(since)
     }
+
+    pub(super) fn check_link_balance(&mut self, health: &Health<'_>) {
+        let leader = health.env.leading().filter(|_| health.nobody_seems_gone());
+        let owners = |state: &State| state.front_nodes().map(|front| (front.node, front.assigned)).collect();
+        let owners = health.env.ahead().map(|ahead| ahead.read(owners)).unwrap_or_default();
+        let replicas: Vec<ReplicaId> = health.env.hosts.iter().map(ReplicaHost::id).collect();
+        if let Some(since) = self.look(health.env.now, leader, &replicas, owners) {
+            let text =
+                format!("links have been unbalanced by two or more since {since} in a healthy cluster");
+            health.env.violated(text);
+        }
+    }
 }
 
 /// Returns whether one replica has at least two more links than another.
@@ -50,27 +57,6 @@ fn is_uneven(replicas: &[ReplicaId], owners: &LinkAssignment) -> bool {
     let links = |id: &ReplicaId| owners.values().filter(|owner| **owner == Some(*id)).count();
     let counts = || replicas.iter().map(links);
     counts().max().unwrap_or(0) > counts().min().unwrap_or(0) + 1
-}
-
-impl World {
-    pub(super) fn check_link_balance(&mut self) {
-        let leader = self.leading().filter(|_| self.nobody_seems_gone());
-        let owners = |state: &State| state.front_nodes().map(|front| (front.node, front.assigned)).collect();
-        let owners = self.ahead().map(|ahead| ahead.read(owners)).unwrap_or_default();
-        let replicas: Vec<ReplicaId> = self.hosts.iter().map(super::ReplicaHost::id).collect();
-        if let Some(since) = self.spread.look(self.now, leader, &replicas, owners) {
-            let text =
-                format!("links have been unbalanced by two or more since {since} in a healthy cluster");
-            self.checker.violated(self.now, text);
-        }
-    }
-
-    /// Returns whether the cluster is healthy and no random delay can make a replica appear down.
-    pub(super) fn nobody_seems_gone(&self) -> bool {
-        // A replica counts as silent if a heartbeat and a probe are each delayed in both directions.
-        let seems_gone_after = SEEMS_GONE_AFTER.min(self.swarm.timing().election_min / 2);
-        !self.network.can_take(seems_gone_after) && self.all_are_well(None)
-    }
 }
 
 #[cfg(test)]

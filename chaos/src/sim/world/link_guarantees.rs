@@ -5,9 +5,8 @@
 //!   opened the stream.
 //! * A valid HTLC is failed only after the Raft log has recorded that decision.
 
-use super::World;
-use super::ghost_htlcs::is_over;
-use super::replica_host::ReplicaHost;
+use super::ghost_htlcs::{GhostHtlcs, is_over};
+use super::{backends::BackendFaults, environment::Environment, settlements::SettlementChecker};
 use crate::sim::coverage::Condition;
 use crate::sim::lnd::FORWARD_CHANNEL;
 use crate::sim::net::SentFail;
@@ -152,114 +151,100 @@ fn may_have_decision(outgoing_scid: Option<u64>) -> bool {
     outgoing_scid.is_none_or(is_virtual_scid)
 }
 
-impl World {
-    /// Checks that every replica that sent a preimage has applied the settle decision.
-    pub(super) fn check_sent_settles(&mut self) {
-        for sent in self.network.take_settles() {
-            let by = self.hosts.iter_mut().find(|host| host.host_id() == sent.by);
-            let (id, applied) = match by.and_then(|host| Some((host.id(), host.seen()?))) {
-                Some((id, seen)) => (id.to_string(), seen.read(State::event_sequence)),
-                // The state of a replica that just crashed is unknown, so only require that some replica applied the
-                // decision.
-                None => ("(crashed)".into(), u64::MAX),
-            };
-            if let Some(wrong) = self.settlements.tells(sent.hash, applied) {
-                let text = format!("replica {id} settled HTLCs of {} {wrong}", sent.hash);
-                self.checker.violated(self.now, text);
-            }
-        }
-    }
-
-    /// Checks the HTLCs that replicas failed. A replica must first apply everything that was acknowledged before it
-    /// opened the stream, or it could miss a decision for the HTLC.
-    pub(super) fn check_sent_fails(&mut self) {
-        for sent in self.network.take_fails() {
-            let buried = self.ghost_failed_too_early(&sent);
-            let by = self.hosts.iter().find(|host| host.host_id() == sent.by);
-            // Skip a replica that has just crashed.
-            let Some((id, seen)) = by.and_then(|host| Some((host.id(), host.replica()?))) else { continue };
-            let applied = seen.read(|state| state.applied().index);
-            let known = self.proposed.reaches_before(sent.opened);
-            let (chan_id, htlc_id) = sent.htlc;
-            let entry = self.lnd_at(sent.at).and_then(|lnd| lnd.running()?.htlc(chan_id, htlc_id));
-            if applied < known && may_have_decision(entry.map(|entry| entry.outgoing_requested_chan_id)) {
-                let opened = sent.opened;
-                let text = format!(
-                    "replica {id} failed an HTLC with applied index {applied}, but entry {known} was acknowledged before \
-                     it opened the stream at {opened}"
-                );
-                self.checker.violated(self.now, text);
-            }
-            let wrong = self.failed_without_verdict(&sent, &seen.replica);
-            for text in wrong.into_iter().chain(buried) {
-                self.checker.violated(self.now, format!("replica {id} {text}"));
-            }
-        }
-    }
-
-    /// Returns a violation if a replica failed an HTLC without a fail decision in its state, or too early for a
-    /// temporary failure. An HTLC that is absent from the state counts only if it is unresolved and from a valid
-    /// payment, because invalid onions are rejected without state and final HTLCs may be forgotten.
-    fn failed_without_verdict(&self, sent: &SentFail, replica: &Replica) -> Option<String> {
-        let lnd = self.lnd_at(sent.at)?;
-        let (chan_id, htlc_id) = sent.htlc;
-        let key = CircuitKey { node: lnd.node(), chan_id, htlc_id };
-        let verdict = replica.state().read(|state| state.htlc(&key).map(|htlc| htlc.verdict));
-        // LND replays some resolved HTLCs, and a response to those has no effect.
-        let entry = || lnd.running()?.htlc(chan_id, htlc_id).filter(|entry| !is_over(entry));
-        if let (Some(Some(Verdict::Fail(FailReason::Temporary { cause }))), Some(waited)) =
-            (verdict, sent.waited)
-            && waited < TROUBLE_TOLD_AFTER
-            && entry().is_some()
-        {
-            let waited_ms = waited.as_millis();
-            return Some(format!(
-                "failed HTLC {key} for {cause:?} after only {waited_ms} ms, which lets the payer retry too quickly"
-            ));
-        }
-        let wrong = match verdict {
-            Some(Some(Verdict::Fail(_))) => false,
-            Some(_) => true,
-            None => entry().is_some_and(|entry| self.payments.ledger().expects_settle(&entry.payment_hash)),
+/// Checks that every replica that sent a preimage has applied the settle decision.
+pub(super) fn check_sent_settles(env: &Environment, settlements: &mut SettlementChecker) {
+    for sent in env.network.take_settles() {
+        let by = env.replica_at(sent.by);
+        let (id, applied) = match by.and_then(|host| Some((host.id(), host.replica()?))) {
+            Some((id, seen)) => (id.to_string(), seen.read(State::event_sequence)),
+            // The state of a replica that just crashed is unknown, so only require that some replica applied the
+            // decision.
+            None => ("(crashed)".into(), u64::MAX),
         };
-        wrong.then(|| format!("failed HTLC {key} although the decision in its state is {verdict:?}"))
-    }
-
-    /// Checks that forwarded HTLCs are resumed, with or without a leader.
-    pub(super) fn check_sent_resumes(&mut self) {
-        for (chan_id, htlc_id) in self.network.take_kept() {
-            // The simulated nodes share their channel ids, so another node may have an unrelated HTLC with this key.
-            let nodes = self.lnds.iter().enumerate();
-            let entries = nodes.filter_map(|(at, lnd)| Some((at, lnd.running()?.htlc(chan_id, htlc_id)?)));
-            let mut forwards = entries.filter(|(_, entry)| {
-                entry.outgoing_requested_chan_id == FORWARD_CHANNEL && entry.r#final.is_none()
-            });
-            // A delay is not a violation if the HTLC was replayed (it may be resolved already), if its channel is
-            // closing (`ListChannels` omits it), or if the replica may still be waiting for `ListChannels`.
-            let is_overdue = forwards.any(|(at, entry)| {
-                entry.offers == 1
-                    && entry.closing_unix_ms == 0
-                    && !self.backends.may_wait_for_list(at, self.now)
-            });
-            if !is_overdue {
-                continue;
-            }
-            let text = format!("a forwarded HTLC was not resumed in time: chan {chan_id} htlc {htlc_id}");
-            self.checker.violated(self.now, text);
-        }
-        let passed = self.network.take_resumes().len();
-        if passed > 0 && self.leader().is_none() {
-            self.coverage.met(Condition::ForwardedWithoutLeader);
+        if let Some(wrong) = settlements.tells(sent.hash, applied) {
+            let text = format!("replica {id} settled HTLCs of {} {wrong}", sent.hash);
+            env.violated(text);
         }
     }
+}
 
-    pub(super) fn clear_links_of_down_replicas(&mut self) {
-        let up = self.hosts.iter().map(ReplicaHost::is_up);
-        for (links, up) in self.settlements.links.iter_mut().zip(up) {
-            if !up {
-                *links = LinksSnapshot::default();
-            }
+/// Checks the HTLCs that replicas failed. A replica must first apply everything that was acknowledged before it
+/// opened the stream, or it could miss a decision for the HTLC.
+pub(super) fn check_sent_fails(env: &Environment, ghosts: &mut GhostHtlcs) {
+    for sent in env.network.take_fails() {
+        let buried = ghosts.ghost_failed_too_early(env, &sent);
+        let by = env.replica_at(sent.by);
+        // Skip a replica that has just crashed.
+        let Some((id, seen)) = by.and_then(|host| Some((host.id(), host.replica()?))) else { continue };
+        let applied = seen.read(|state| state.applied().index);
+        let known = env.proposed.reaches_before(sent.opened);
+        let (chan_id, htlc_id) = sent.htlc;
+        let entry = env.lnd_at(sent.at).and_then(|lnd| lnd.running()?.htlc(chan_id, htlc_id));
+        if applied < known && may_have_decision(entry.map(|entry| entry.outgoing_requested_chan_id)) {
+            let opened = sent.opened;
+            let text = format!(
+                "replica {id} failed an HTLC with applied index {applied}, but entry {known} was acknowledged before \
+                 it opened the stream at {opened}"
+            );
+            env.violated(text);
         }
+        let wrong = failed_without_verdict(env, &sent, &seen.replica);
+        for text in wrong.into_iter().chain(buried) {
+            env.violated(format!("replica {id} {text}"));
+        }
+    }
+}
+
+/// Returns a violation if a replica failed an HTLC without a fail decision in its state, or too early for a
+/// temporary failure. An HTLC that is absent from the state counts only if it is unresolved and from a valid
+/// payment, because invalid onions are rejected without state and final HTLCs may be forgotten.
+fn failed_without_verdict(env: &Environment, sent: &SentFail, replica: &Replica) -> Option<String> {
+    let lnd = env.lnd_at(sent.at)?;
+    let (chan_id, htlc_id) = sent.htlc;
+    let key = CircuitKey { node: lnd.node(), chan_id, htlc_id };
+    let verdict = replica.state().read(|state| state.htlc(&key).map(|htlc| htlc.verdict));
+    // LND replays some resolved HTLCs, and a response to those has no effect.
+    let entry = || lnd.running()?.htlc(chan_id, htlc_id).filter(|entry| !is_over(entry));
+    if let (Some(Some(Verdict::Fail(FailReason::Temporary { cause }))), Some(waited)) = (verdict, sent.waited)
+        && waited < TROUBLE_TOLD_AFTER
+        && entry().is_some()
+    {
+        let waited_ms = waited.as_millis();
+        return Some(format!(
+            "failed HTLC {key} for {cause:?} after only {waited_ms} ms, which lets the payer retry too quickly"
+        ));
+    }
+    let wrong = match verdict {
+        Some(Some(Verdict::Fail(_))) => false,
+        Some(_) => true,
+        None => entry().is_some_and(|entry| env.payments.ledger().expects_settle(&entry.payment_hash)),
+    };
+    wrong.then(|| format!("failed HTLC {key} although the decision in its state is {verdict:?}"))
+}
+
+/// Checks that forwarded HTLCs are resumed, with or without a leader.
+pub(super) fn check_sent_resumes(env: &Environment, backends: &BackendFaults) {
+    for (chan_id, htlc_id) in env.network.take_kept() {
+        // The simulated nodes share their channel ids, so another node may have an unrelated HTLC with this key.
+        let nodes = env.lnds.iter().enumerate();
+        let entries = nodes.filter_map(|(at, lnd)| Some((at, lnd.running()?.htlc(chan_id, htlc_id)?)));
+        let mut forwards = entries.filter(|(_, entry)| {
+            entry.outgoing_requested_chan_id == FORWARD_CHANNEL && entry.r#final.is_none()
+        });
+        // A delay is not a violation if the HTLC was replayed (it may be resolved already), if its channel is
+        // closing (`ListChannels` omits it), or if the replica may still be waiting for `ListChannels`.
+        let is_overdue = forwards.any(|(at, entry)| {
+            entry.offers == 1 && entry.closing_unix_ms == 0 && !backends.may_wait_for_list(at, env.now)
+        });
+        if !is_overdue {
+            continue;
+        }
+        let text = format!("a forwarded HTLC was not resumed in time: chan {chan_id} htlc {htlc_id}");
+        env.violated(text);
+    }
+    let passed = env.network.take_resumes().len();
+    if passed > 0 && env.leader().is_none() {
+        env.coverage.met(Condition::ForwardedWithoutLeader);
     }
 }
 

@@ -1,7 +1,6 @@
 //! Tracks the owners and phases of links.
 
-use super::World;
-use super::replica_host::{ReplicaHost, RunningReplica};
+use super::environment::Environment;
 use crate::sim::coverage::Condition;
 use mux_raft::types::{NodePubkey, ReplicaId};
 use muxd::link::LinkPhase;
@@ -11,38 +10,32 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(super) struct LinkOwners(BTreeMap<NodePubkey, ReplicaId>);
 
-impl World {
+impl LinkOwners {
     /// Returns the index of the last observed owner of this node's link.
-    pub(super) fn owner_of(&self, node: NodePubkey) -> Option<usize> {
-        let owner = self.owners.0.get(&node)?;
-        self.hosts.iter().position(|host| host.id() == *owner)
-    }
-
-    /// Returns the replica with the highest applied index.
-    pub(super) fn ahead(&self) -> Option<&RunningReplica> {
-        let running = self.hosts.iter().filter_map(ReplicaHost::replica);
-        running.max_by_key(|seen| seen.read(|state| state.applied().index))
+    pub(super) fn owner_of(&self, env: &Environment, node: NodePubkey) -> Option<usize> {
+        let owner = self.0.get(&node)?;
+        env.hosts.iter().position(|host| host.id() == *owner)
     }
 
     /// Updates the link owners, and records coverage for moved and degraded links.
-    pub(super) fn look_at_links(&mut self) {
-        for host in &self.hosts {
+    pub(super) fn look_at_links(&mut self, env: &Environment) {
+        for host in &env.hosts {
             let Some(seen) = host.replica() else { continue };
             let degraded = seen.links.status().iter().any(|link| link.phase == LinkPhase::Degraded);
-            self.coverage.met_if(Condition::LinkDegraded, degraded);
+            env.coverage.met_if(Condition::LinkDegraded, degraded);
         }
-        let Some(ahead) = self.ahead() else { return };
-        let owners = &self.owners.0;
+        let Some(ahead) = env.ahead() else { return };
+        let owners = &self.0;
         let moved: Vec<(NodePubkey, ReplicaId, bool)> = ahead.read(|state| {
             let assigned = state.front_nodes().filter_map(|front| Some((front.node, front.assigned?)));
             let new = assigned.filter(|(node, owner)| owners.get(node) != Some(owner));
             new.map(|(node, owner)| (node, owner, state.htlcs_of(&node).next().is_some())).collect()
         });
         for (node, owner, in_flight) in moved {
-            let before = self.owners.0.insert(node, owner);
-            self.log(format_args!("the link of {} is now owned by replica {owner}", node.short()));
+            let before = self.0.insert(node, owner);
+            env.log(format_args!("the link of {} is now owned by replica {owner}", node.short()));
             if before.is_some() && in_flight {
-                self.coverage.met(Condition::LinkMoved);
+                env.coverage.met(Condition::LinkMoved);
             }
         }
     }

@@ -1,7 +1,10 @@
 //! Faults of LND nodes and of their connections to the replicas.
 
-use super::World;
-use super::blocks::DECIDED_LONG_AGO;
+use super::blocks::{BlockSchedule, DECIDED_LONG_AGO, Miner};
+use super::{availability::AvailabilityTracker, backends::BackendFaults, environment::Environment};
+use super::{faults::ActiveFaults, hostile_peers, invariants::InvariantChecker, jamming_peers};
+use super::{links::LinkOwners, replica_host::ReplicaHost, sending_faults, settlements::SettlementChecker};
+use super::{stale_replicas, stalling_peers::StallingPeers};
 use crate::ledger::LndView;
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
@@ -9,10 +12,9 @@ use crate::sim::host::{CrashKind, HostClock};
 use crate::sim::lnd::{FORWARD_CHANNEL, RunningLnd};
 use crate::sim::swarm::FaultKind;
 use mux_proto::lndsim::v1::{
-    ChannelEntry, ChannelRef, CutStreamsRequest, DropFinalEventsRequest, FailHtlcRequest, ForceCloseRequest,
-    HtlcEntry, OpenChannelRequest, Power, RestartRequest, SetStageLimitRequest, Stage, channel_entry::Status,
-    cut_streams_request::Mode, force_close_request::Commitment, restart_request::Phase,
-    set_downstream_request::Behaviour,
+    ChannelEntry, ChannelRef, CutStreamsRequest, DropFinalEventsRequest, ForceCloseRequest, HtlcEntry,
+    OpenChannelRequest, Power, RestartRequest, Stage, channel_entry::Status, cut_streams_request::Mode,
+    force_close_request::Commitment, restart_request::Phase, set_downstream_request::Behaviour,
 };
 use mux_raft::types::PaymentHash;
 use rand::Rng as _;
@@ -28,11 +30,6 @@ const NOTICES_STALL: Duration = Duration::from_secs(15);
 
 /// The number of times that peers reconnect in a reconnect storm.
 const FLAPS: usize = 3;
-
-/// The simulation makes LND fail an HTLC when this many blocks remain before its expiry, one block before LND would
-/// auto-fail it. The cluster cannot decide to settle it by then: it stops deciding when 28 blocks remain, and its view
-/// of the chain lags by fewer than 8 blocks, even during a burst.
-const LAST_BLOCKS: u32 = 20;
 
 /// A scheduled step that continues or ends a fault of the LND node with this index.
 #[derive(Clone, Copy, Debug)]
@@ -93,71 +90,85 @@ impl EventOutages {
     }
 }
 
-impl World {
+/// Starts and ends the faults of LND nodes and of the chain.
+pub(super) struct LndFaults<'a> {
+    pub(super) env: &'a mut Environment,
+    pub(super) faults: &'a mut ActiveFaults,
+    pub(super) blocks: &'a mut BlockSchedule,
+    pub(super) backends: &'a mut BackendFaults,
+    pub(super) outages: &'a mut EventOutages,
+    pub(super) stalling: &'a mut StallingPeers,
+    pub(super) availability: &'a mut AvailabilityTracker,
+    pub(super) settlements: &'a SettlementChecker,
+    pub(super) checker: &'a InvariantChecker,
+    pub(super) owners: &'a LinkOwners,
+}
+
+impl LndFaults<'_> {
+    pub(super) fn miner(&mut self) -> Miner<'_> {
+        let Self { env, faults, blocks, backends, settlements, checker, .. } = self;
+        Miner { env, faults, blocks, backends, settlements, checker }
+    }
+
     /// Starts a fault at a random LND node. Returns false if its preconditions are not met.
     pub(super) fn begin_lnd_fault(&mut self, kind: FaultKind) -> bool {
-        let at = self.faults.rng.random_range(0..self.lnds.len());
-        let Some(node) = self.lnds[at].running().filter(|_| !self.lnds[at].is_paused()) else { return false };
-        self.log_lnd(at, format_args!("{kind:?}"));
+        let at = self.faults.rng.random_range(0..self.env.lnds.len());
+        let Some(node) = self.env.lnds[at].running().filter(|_| !self.env.lnds[at].is_paused()) else {
+            return false;
+        };
+        self.env.log_lnd(at, format_args!("{kind:?}"));
         let holds = u64::from(node.state().held_htlcs > 0);
         match kind {
             FaultKind::LndKill => {
-                self.coverage.met_times(Condition::LndDiedHolding, holds);
-                let fails_over = if self.swarm.lnds.standbys { holds } else { 0 };
-                self.coverage.met_times(Condition::LndFailedOver, fails_over);
+                self.env.coverage.met_times(Condition::LndDiedHolding, holds);
+                let fails_over = if self.env.swarm.lnds.standbys { holds } else { 0 };
+                self.env.coverage.met_times(Condition::LndFailedOver, fails_over);
                 self.kill_lnd(at)
             }
             FaultKind::LndRestart => {
-                self.coverage.met_times(Condition::LndRestartedHolding, holds);
-                self.restart_twice(at, holds > 0)
+                self.env.coverage.met_times(Condition::LndRestartedHolding, holds);
+                restart_twice(self.env, self.faults, at, holds > 0)
             }
             FaultKind::LndCut => {
-                self.coverage.met_times(Condition::CutHolding, holds);
+                self.env.coverage.met_times(Condition::CutHolding, holds);
                 self.cut(at)
             }
             FaultKind::LndStorm => {
-                self.coverage.met_times(Condition::StormHolding, holds);
-                self.storm(at, &node)
+                self.env.coverage.met_times(Condition::StormHolding, holds);
+                storm(self.env, at, &node)
             }
             FaultKind::LndDropsFinals => self.drop_finals(at),
-            FaultKind::LndStrands => self.strand(at),
-            FaultKind::Reorg => self.reorganise(),
-            FaultKind::LastBlocks => self.mine_toward_expiry(),
+            FaultKind::LndStrands => self.stalling.strand(self.env, self.faults, at),
+            FaultKind::Reorg => self.miner().reorganise(),
+            FaultKind::LastBlocks => self.miner().mine_toward_expiry(),
             FaultKind::LndLosesAnswers => self.lose_answers(at),
             FaultKind::LndForceClose => self.force_close(at, &node),
-            FaultKind::LndFails => self.fail_one(at) || self.mine_until_one_fails(),
+            FaultKind::LndFails => self.miner().fail_one(at) || self.miner().mine_until_one_fails(),
             FaultKind::LndPause => {
                 let time = self.faults.time(100..=8_000);
-                self.coverage.met_times(Condition::LndStoodStill, holds);
-                self.lnds[at].pause(true);
-                self.faults.lnd_ends_in(self.now, time, LndFaultStep::Resume(at));
+                self.env.coverage.met_times(Condition::LndStoodStill, holds);
+                self.env.lnds[at].pause(true);
+                self.faults.lnd_ends_in(self.env.now, time, LndFaultStep::Resume(at));
                 true
             }
-            FaultKind::HostilePeer => self.hold_forwards(at),
-            FaultKind::DisturbPaying => self.disturb_paying(at),
-            FaultKind::Flood => self.flood(at),
-            FaultKind::SlowHolder => self.hold_slowly(at),
+            FaultKind::HostilePeer => hostile_peers::hold_forwards(self.env, self.faults, at),
+            FaultKind::DisturbPaying => sending_faults::disturb_paying(self.env, self.faults, at),
+            FaultKind::Flood => jamming_peers::flood(self.env, at),
+            FaultKind::SlowHolder => jamming_peers::hold_slowly(self.env, self.faults, at),
             FaultKind::LndCutOff => self.cut_off(at),
-            FaultKind::BackendStops => self.stop_backend(at),
-            FaultKind::BlocksLeap => self.leap(),
-            FaultKind::ListsWait => self.replay_without_lists(at, &node),
+            FaultKind::BackendStops => self.backends.stop_backend(self.env, self.faults, at),
+            FaultKind::BlocksLeap => self.backends.leap(self.env, self.faults, self.availability),
+            FaultKind::ListsWait => self.backends.replay_without_lists(self.env, self.faults, at, &node),
             FaultKind::Blocks => {
                 let blocks = self.faults.rng.random_range(5..=200);
                 self.blocks.storm(blocks);
                 true
             }
             FaultKind::KillDecider => {
-                self.settlements.strike = true;
+                self.faults.kills_decider = true;
                 true
             }
             _ => false,
-        }
-    }
-
-    /// Kills the leader as soon as an HTLC set is decided, if that fault is armed.
-    pub(super) fn kill_leader_if_decided(&mut self) {
-        if self.settlements.strike && self.settlements.undone().next().is_some() {
-            self.settlements.strike = !self.kill_leader();
         }
     }
 
@@ -171,115 +182,97 @@ impl World {
             | LndFaultStep::Lists(at)
             | LndFaultStep::Pays(at)
             | LndFaultStep::Tell(at)
-                if self.lnds[at].running().is_none() =>
+                if self.env.lnds[at].running().is_none() =>
             {
-                self.faults.lnd_ends_in(self.now, RETRY_DELAY, *end)
+                self.faults.lnd_ends_in(self.env.now, RETRY_DELAY, *end)
             }
             LndFaultStep::Start(at) => {
-                if !self.lnds[at].is_up() {
-                    self.start_lnd(at);
+                if !self.env.lnds[at].is_up() {
+                    self.env.start_lnd(at);
                 }
             }
-            LndFaultStep::SettleForwards(at) => self.set_downstream(at, Behaviour::Settle),
-            LndFaultStep::ReplayForward(at) => self.replay_forward(at),
+            LndFaultStep::SettleForwards(at) => self.env.set_downstream(at, Behaviour::Settle),
+            LndFaultStep::ReplayForward(at) => {
+                hostile_peers::replay_forward(self.env, self.faults, self.availability, at)
+            }
             LndFaultStep::ReleaseForwards(at) => {
-                self.set_downstream(at, Behaviour::Settle);
-                self.limit(at, Stage::Final);
+                self.env.set_downstream(at, Behaviour::Settle);
+                self.env.limit(at, Stage::Final);
             }
             LndFaultStep::Resume(at) => {
-                if self.lnds[at].is_paused() {
-                    self.log_lnd(at, format_args!("resumes"));
-                    self.lnds[at].pause(false);
+                if self.env.lnds[at].is_paused() {
+                    self.env.log_lnd(at, format_args!("resumes"));
+                    self.env.lnds[at].pause(false);
                 }
             }
             LndFaultStep::Cut(at, ms) => {
-                self.look_at_lagging_owner(at);
-                self.break_stream(at, ms);
+                stale_replicas::look_at_lagging_owner(self.env, self.checker, self.owners, at);
+                break_stream(self.env, self.availability, at, ms);
             }
             LndFaultStep::Sign(at) => {
-                self.stranding.end();
-                self.limit(at, Stage::Final);
+                self.stalling.end();
+                self.env.limit(at, Stage::Final);
             }
-            LndFaultStep::Backend(at) => self.resume_backend(at),
-            LndFaultStep::Lists(at) => self.resume_lists(at),
-            LndFaultStep::Pays(at) => self.restore_paying(at),
+            LndFaultStep::Backend(at) => self.backends.resume_backend(self.env, at),
+            LndFaultStep::Lists(at) => self.backends.resume_lists(self.env, at),
+            LndFaultStep::Pays(at) => sending_faults::restore_paying(self.env, at),
             LndFaultStep::Again(at) => {
-                if self.swarm.has(FaultKind::ListsWait) {
-                    self.silence_lists(at);
+                if self.env.swarm.has(FaultKind::ListsWait) {
+                    self.backends.silence_lists(self.env, self.faults, at);
                 }
-                self.restart(at);
+                restart(self.env, self.faults, at);
             }
             LndFaultStep::Tell(at) => {
-                self.log_lnd(at, format_args!("sends final HTLC events again"));
-                self.lnds[at].command(Command::DropFinalEvents(DropFinalEventsRequest { drop: false }));
-                let now_ms = HostClock::wall_at(self.now);
-                for silence in self.silences.0.iter_mut().filter(|one| one.at == at) {
+                self.env.log_lnd(at, format_args!("sends final HTLC events again"));
+                self.env.lnds[at].command(Command::DropFinalEvents(DropFinalEventsRequest { drop: false }));
+                let now_ms = HostClock::wall_at(self.env.now);
+                for silence in self.outages.0.iter_mut().filter(|one| one.at == at) {
                     silence.until_ms.get_or_insert(now_ms);
                 }
             }
             LndFaultStep::Forget(at) => {
-                let Some(node) = self.lnds[at].running() else {
+                let Some(node) = self.env.lnds[at].running() else {
                     // Retry later, because the node would restart with the fault still active.
-                    return self.faults.lnd_ends_in(self.now, RETRY_DELAY, LndFaultStep::Forget(at));
+                    return self.faults.lnd_ends_in(self.env.now, RETRY_DELAY, LndFaultStep::Forget(at));
                 };
                 let closed = self.faults.rng.random_bool(0.4) && self.force_close(at, &node);
                 if !closed {
-                    self.lnds[at].command(Command::Restart(RestartRequest::default()));
+                    self.env.lnds[at].command(Command::Restart(RestartRequest::default()));
                 }
-                self.limit(at, Stage::Final);
+                self.env.limit(at, Stage::Final);
             }
         }
     }
 
     /// Ends the faults of all LND nodes.
     pub(super) fn restore_lnds(&mut self) {
-        for at in 0..self.lnds.len() {
+        for at in 0..self.env.lnds.len() {
             self.end_lnd_fault(&LndFaultStep::Resume(at));
-            if self.lnds[at].is_up() {
-                self.limit(at, Stage::Final);
+            if self.env.lnds[at].is_up() {
+                self.env.limit(at, Stage::Final);
             }
             self.end_lnd_fault(&LndFaultStep::Start(at));
-            if self.swarm.has(FaultKind::HostilePeer) {
+            if self.env.swarm.has(FaultKind::HostilePeer) {
                 self.end_lnd_fault(&LndFaultStep::ReleaseForwards(at));
             }
-            if self.swarm.has(FaultKind::SlowHolder) {
+            if self.env.swarm.has(FaultKind::SlowHolder) {
                 self.end_lnd_fault(&LndFaultStep::SettleForwards(at));
             }
-            for replica in self.hosts.iter().map(super::ReplicaHost::host_id) {
-                self.network.release(replica, self.lnds[at].host_id());
-                self.network.release(self.lnds[at].host_id(), replica);
+            for replica in self.env.hosts.iter().map(ReplicaHost::host_id) {
+                self.env.network.release(replica, self.env.lnds[at].host_id());
+                self.env.network.release(self.env.lnds[at].host_id(), replica);
             }
         }
         self.blocks.calm();
-        self.stranding.end();
-        self.settlements.strike = false;
+        self.stalling.end();
+        self.faults.kills_decider = false;
     }
 
     fn kill_lnd(&mut self, at: usize) -> bool {
         let how = if self.faults.rng.random_bool(0.7) { CrashKind::Killed } else { CrashKind::PowerCut };
-        self.lnds[at].end(how);
+        self.env.lnds[at].end(how);
         let down = self.faults.time(50..=5_000);
-        self.faults.lnd_ends_in(self.now, down, LndFaultStep::Start(at));
-        true
-    }
-
-    /// Restarts the node. If it holds HTLCs, restarts it again when they may be resolved, because LND replays some
-    /// resolved HTLCs.
-    pub(super) fn restart_twice(&mut self, at: usize, holds: bool) -> bool {
-        if holds {
-            let time = self.faults.time(3_000..=20_000);
-            self.faults.lnd_ends_in(self.now, time, LndFaultStep::Again(at));
-        }
-        self.restart(at)
-    }
-
-    fn restart(&mut self, at: usize) -> bool {
-        let rng = &mut self.faults.rng;
-        let down = Phase { power: Power::Down.into(), duration_ms: rng.random_range(0..3_000) };
-        let starting = Phase { power: Power::RpcActive.into(), duration_ms: rng.random_range(0..300) };
-        let graceful = rng.random_bool(0.5);
-        let request = RestartRequest { phases: vec![down, starting], graceful, peers_stay_offline: false };
-        self.lnds[at].command(Command::Restart(request));
+        self.faults.lnd_ends_in(self.env.now, down, LndFaultStep::Start(at));
         true
     }
 
@@ -293,27 +286,8 @@ impl World {
         };
         let deaf =
             if mode == Mode::Stall { NOTICES_STALL } else { Duration::from_millis(request.hold_slot_ms) };
-        self.ways.mark_unavailable_until(self.lnds[at].node(), self.now + deaf);
-        self.lnds[at].command(Command::CutStreams(request));
-        true
-    }
-
-    /// Breaks the interceptor stream and rejects new ones for a while, so that HTLCs accumulate.
-    pub(super) fn break_stream(&mut self, at: usize, hold_slot_ms: u64) {
-        self.ways
-            .mark_unavailable_until(self.lnds[at].node(), self.now + Duration::from_millis(hold_slot_ms));
-        let request =
-            CutStreamsRequest { mode: Mode::Reset.into(), hold_slot_ms, ..CutStreamsRequest::default() };
-        self.lnds[at].command(Command::CutStreams(request));
-    }
-
-    /// Makes all peers reconnect several times, so that every held HTLC is replayed repeatedly.
-    pub(super) fn storm(&self, at: usize, node: &RunningLnd) -> bool {
-        for _ in 0..FLAPS {
-            for channel in node.state().channels.iter().filter(|channel| is_open(channel) && channel.active) {
-                self.lnds[at].command(Command::PeerFlap(ChannelRef { chan_id: channel.chan_id }));
-            }
-        }
+        self.availability.mark_unavailable_until(self.env.lnds[at].node(), self.env.now + deaf);
+        self.env.lnds[at].command(Command::CutStreams(request));
         true
     }
 
@@ -321,9 +295,9 @@ impl World {
     /// peer without signing a commitment. A restart or a force-close then discards them.
     fn lose_answers(&mut self, at: usize) -> bool {
         let limit = if self.faults.rng.random_bool(0.5) { Stage::Mailbox } else { Stage::Sent };
-        self.limit(at, limit);
+        self.env.limit(at, limit);
         let time = self.faults.time(300..=5_000);
-        self.faults.lnd_ends_in(self.now, time, LndFaultStep::Forget(at));
+        self.faults.lnd_ends_in(self.env.now, time, LndFaultStep::Forget(at));
         true
     }
 
@@ -331,21 +305,16 @@ impl World {
     /// before a crash.
     fn drop_finals(&mut self, at: usize) -> bool {
         let silent = |one: &EventOutage| one.at == at && one.until_ms.is_none();
-        if self.silences.0.iter().any(silent) {
+        if self.outages.0.iter().any(silent) {
             return false;
         }
-        self.lnds[at].command(Command::DropFinalEvents(DropFinalEventsRequest { drop: true }));
+        self.env.lnds[at].command(Command::DropFinalEvents(DropFinalEventsRequest { drop: true }));
         // The command takes effect in the next step.
-        let from_ms = HostClock::wall_at(self.now + self.swarm.tick());
-        self.silences.0.push(EventOutage { at, from_ms, until_ms: None });
+        let from_ms = HostClock::wall_at(self.env.now + self.env.swarm.tick());
+        self.outages.0.push(EventOutage { at, from_ms, until_ms: None });
         let time = self.faults.time(1_000..=10_000);
-        self.faults.lnd_ends_in(self.now, time, LndFaultStep::Tell(at));
+        self.faults.lnd_ends_in(self.env.now, time, LndFaultStep::Tell(at));
         true
-    }
-
-    pub(super) fn limit(&self, at: usize, limit: Stage) {
-        let request = SetStageLimitRequest { chan_id: 0, limit: limit.into(), release_after_ms: 0 };
-        self.lnds[at].command(Command::SetStageLimit(request));
     }
 
     /// Force-closes one channel with its HTLCs, and opens a replacement.
@@ -358,15 +327,15 @@ impl World {
         // Prefer a channel with pending HTLCs.
         let busy = incoming.iter().find(|one| one.pending_htlcs > 0);
         let Some(channel) = busy.or_else(|| incoming.first()) else { return false };
-        self.coverage.met_if(Condition::ClosedWithHtlcs, channel.pending_htlcs > 0);
-        self.stranding.closes(channel.chan_id);
-        self.lnds[at].command(Command::OpenChannel(OpenChannelRequest::default()));
+        self.env.coverage.met_if(Condition::ClosedWithHtlcs, channel.pending_htlcs > 0);
+        self.stalling.closes(channel.chan_id);
+        self.env.lnds[at].command(Command::OpenChannel(OpenChannelRequest::default()));
         let request = ForceCloseRequest {
             chan_id: channel.chan_id,
             commitment: Commitment::Local.into(),
             wait_for_block: self.faults.rng.random_bool(0.5),
         };
-        self.lnds[at].command(Command::ForceClose(request));
+        self.env.lnds[at].command(Command::ForceClose(request));
         true
     }
 
@@ -377,68 +346,70 @@ impl World {
             let hash = PaymentHash::try_from(htlc.payment_hash.as_ref()).ok();
             let decided = hash.and_then(|hash| self.settlements.decided_at(&hash));
             let open = htlc.r#final.is_none();
-            open && htlc.dust && decided.is_some_and(|at| self.now.since(at) > DECIDED_LONG_AGO)
+            open && htlc.dust && decided.is_some_and(|at| self.env.now.since(at) > DECIDED_LONG_AGO)
         };
         node.ledger().htlcs.iter().filter(is_late).map(|htlc| htlc.chan_id).collect()
     }
 
-    /// Makes LND fail an undecided held HTLC in its last block before the auto-fail height. The cluster can no longer
-    /// decide such an HTLC.
-    fn fail_one(&mut self, at: usize) -> bool {
-        let Some(node) = self.lnds[at].running().filter(|_| !self.lnds[at].is_paused()) else { return false };
-        let held: Vec<_> = node
-            .ledger()
-            .htlcs
-            .into_iter()
-            .filter(|htlc| htlc.stage() == Stage::Locked && htlc.offers > 0 && htlc.answers.is_empty())
-            // With fewer blocks left, LND fails the HTLC by itself.
-            .filter(|htlc| htlc.incoming_expiry == self.chain.height() + LAST_BLOCKS)
-            .filter(|htlc| !self.settlements.is_decided(htlc.payment_hash.as_ref()))
-            .collect();
-        if held.is_empty() {
-            return false;
-        }
-        let htlc = &held[self.faults.rng.random_range(0..held.len())];
-        let (chan_id, htlc_id) = (htlc.chan_id, htlc.htlc_id);
-        let what = format_args!("auto-fails HTLC {htlc_id} on channel {chan_id} one block early");
-        self.log_lnd(at, what);
-        self.coverage.met(Condition::FailedEarly);
-        self.lnds[at].command(Command::FailHtlc(FailHtlcRequest { chan_id, htlc_id }));
-        true
-    }
-
-    /// Mines blocks toward the expiry of undecided HTLCs, and arms the `LndFails` fault for whichever HTLC first comes
-    /// within one block of its auto-fail height.
-    fn mine_until_one_fails(&mut self) -> bool {
-        let hurries = self.mine_toward_expiry();
-        self.blocks.fails_one |= hurries;
-        hurries
-    }
-
-    /// If the `LndFails` fault is waiting, makes LND fail the first undecided HTLC that is one block from its auto-fail
-    /// height.
-    pub(super) fn fail_one_when_asked(&mut self) {
-        if self.blocks.fails_one {
-            self.blocks.fails_one = !(0..self.lnds.len()).any(|at| self.fail_one(at));
-        }
-    }
-
     /// Blocks traffic between this node and one replica, in one or both directions.
     fn cut_off(&mut self, at: usize) -> bool {
-        let owner = self.owner_of(self.lnds[at].node());
+        let owner = self.owners.owner_of(self.env, self.env.lnds[at].node());
         let rng = &mut self.faults.rng;
-        let any = rng.random_range(0..self.hosts.len());
+        let any = rng.random_range(0..self.env.hosts.len());
         let replica = owner.filter(|_| rng.random_bool(0.8)).unwrap_or(any);
         let is_owner = owner == Some(replica);
-        let (lnd, replica) = (self.lnds[at].host_id(), self.hosts[replica].host_id());
+        let (lnd, replica) = (self.env.lnds[at].host_id(), self.env.hosts[replica].host_id());
         let links = match rng.random_range(0..4) {
             0 => vec![(lnd, replica)],
             1 => vec![(replica, lnd)],
             _ => vec![(lnd, replica), (replica, lnd)],
         };
-        self.coverage.met_if(Condition::OwnerCutOff, is_owner);
-        self.hold(links, "replica partitioned from LND")
+        self.env.coverage.met_if(Condition::OwnerCutOff, is_owner);
+        self.faults.hold(self.env, links, "replica partitioned from LND")
     }
+}
+
+/// Restarts the node. If it holds HTLCs, restarts it again when they may be resolved, because LND replays some
+/// resolved HTLCs.
+pub(super) fn restart_twice(env: &Environment, faults: &mut ActiveFaults, at: usize, holds: bool) -> bool {
+    if holds {
+        let time = faults.time(3_000..=20_000);
+        faults.lnd_ends_in(env.now, time, LndFaultStep::Again(at));
+    }
+    restart(env, faults, at)
+}
+
+fn restart(env: &Environment, faults: &mut ActiveFaults, at: usize) -> bool {
+    let rng = &mut faults.rng;
+    let down = Phase { power: Power::Down.into(), duration_ms: rng.random_range(0..3_000) };
+    let starting = Phase { power: Power::RpcActive.into(), duration_ms: rng.random_range(0..300) };
+    let graceful = rng.random_bool(0.5);
+    let request = RestartRequest { phases: vec![down, starting], graceful, peers_stay_offline: false };
+    env.lnds[at].command(Command::Restart(request));
+    true
+}
+
+/// Breaks the interceptor stream and rejects new ones for a while, so that HTLCs accumulate.
+pub(super) fn break_stream(
+    env: &Environment,
+    availability: &mut AvailabilityTracker,
+    at: usize,
+    hold_slot_ms: u64,
+) {
+    availability.mark_unavailable_until(env.lnds[at].node(), env.now + Duration::from_millis(hold_slot_ms));
+    let request =
+        CutStreamsRequest { mode: Mode::Reset.into(), hold_slot_ms, ..CutStreamsRequest::default() };
+    env.lnds[at].command(Command::CutStreams(request));
+}
+
+/// Makes all peers reconnect several times, so that every held HTLC is replayed repeatedly.
+pub(super) fn storm(env: &Environment, at: usize, node: &RunningLnd) -> bool {
+    for _ in 0..FLAPS {
+        for channel in node.state().channels.iter().filter(|channel| is_open(channel) && channel.active) {
+            env.lnds[at].command(Command::PeerFlap(ChannelRef { chan_id: channel.chan_id }));
+        }
+    }
+    true
 }
 
 fn is_open(channel: &ChannelEntry) -> bool {

@@ -2,8 +2,8 @@
 //! a new ID, and the old one is removed. Healthy replicas are also removed one by one, and rejoin with empty disks and
 //! new IDs.
 
-use super::World;
-use super::replica_host::ReplicaHost;
+use super::supervisor::Supervisor;
+use super::{environment::Environment, faults::ActiveFaults, rejoin, replica_host::ReplicaHost};
 use crate::sim::coverage::Condition;
 use crate::sim::host::CrashKind;
 use crate::sim::time::SimTime;
@@ -129,228 +129,223 @@ impl ReplacementQueue {
             )),
         }
     }
-}
 
-impl World {
     /// Wipes a random replica's disk and starts its replacement.
-    pub(super) fn wipe_one(&mut self) -> bool {
+    pub(super) fn wipe_one(&mut self, supervisor: &mut Supervisor<'_>) -> bool {
         // Wipe a disk only if all replicas have caught up. Otherwise committed entries could be lost.
-        if !self.replacing.queue.is_empty() || self.leader().is_none() || !self.checker.all_may_vote() {
+        if !self.queue.is_empty() || supervisor.env.leader().is_none() || !supervisor.checker.all_may_vote() {
             return false;
         }
-        let Some(at) = self.any() else { return false };
-        let named = self.hosts[at].is_named();
-        if named && !self.may_return(at) {
+        let Some(at) = supervisor.faults.any(supervisor.env) else { return false };
+        let named = supervisor.env.hosts[at].is_named();
+        if named && !rejoin::may_return(supervisor.env, at) {
             return false;
         }
-        let (old, new) = (self.hosts[at].id(), self.next_id());
-        let mut running = self.hosts.iter().filter_map(ReplicaHost::replica);
+        let (old, new) = (supervisor.env.hosts[at].id(), self.next_id(supervisor.env));
+        let mut running = supervisor.env.hosts.iter().filter_map(ReplicaHost::replica);
         let enrolled = running.any(|seen| seen.read(|state| state.store_of(old).is_some()));
-        self.lose_disk(at);
-        let (step, next_try) = (if named { ComeBack } else { BeRefused }, self.now);
+        lose_disk(supervisor, at);
+        let (step, next_try) = (if named { ComeBack } else { BeRefused }, supervisor.env.now);
         let begun = MemberReplacement::begin(at, (old, new), step, next_try);
-        self.replacing.queue.push_back(MemberReplacement { enrolled, ..begun });
+        self.queue.push_back(MemberReplacement { enrolled, ..begun });
         true
-    }
-
-    /// Kills a replica and schedules its restart with an empty disk.
-    pub(super) fn lose_disk(&mut self, at: usize) {
-        self.end_process(at, CrashKind::Killed);
-        self.log_replica(at, format_args!("loses its disk"));
-        self.hosts[at].wipe();
-        self.checker.wiped(at);
-        if self.hosts[at].is_named() {
-            self.network.silence(self.hosts[at].host_id(), self.hosts[at].id());
-        }
-        self.faults.starts_again(self.now, at);
     }
 
     /// Removes random running replicas, possibly including the leader, until three remain (two in a cluster of three).
     /// The removed replicas then rejoin.
-    pub(super) fn shrink(&mut self) -> bool {
-        let all = self.hosts.len();
-        let is_whole = (0..all).all(|at| self.hosts[at].is_up() && !self.hosts[at].is_paused());
-        if !self.replacing.queue.is_empty() || self.leader().is_none() || !is_whole {
+    pub(super) fn shrink(&mut self, env: &Environment, faults: &mut ActiveFaults) -> bool {
+        let all = env.hosts.len();
+        let is_whole = (0..all).all(|at| env.hosts[at].is_up() && !env.hosts[at].is_paused());
+        if !self.queue.is_empty() || env.leader().is_none() || !is_whole {
             return false;
         }
         let mut leaving: Vec<usize> = (0..all).collect();
-        leaving.shuffle(&mut self.faults.rng);
+        leaving.shuffle(&mut faults.rng);
         leaving.truncate(all.saturating_sub(3).max(1));
         for at in leaving {
-            let (old, new, next_try) = (self.hosts[at].id(), self.next_id(), self.now);
+            let (old, new, next_try) = (env.hosts[at].id(), self.next_id(env), env.now);
             let step = Leave;
-            self.log_replica(at, format_args!("is scheduled for removal"));
+            env.log_replica(at, format_args!("is scheduled for removal"));
             let begun = MemberReplacement::begin(at, (old, new), step, next_try);
-            self.replacing.queue.push_back(MemberReplacement { was_removed: true, ..begun });
+            self.queue.push_back(MemberReplacement { was_removed: true, ..begun });
         }
         true
     }
 
-    fn next_id(&mut self) -> ReplicaId {
-        self.replacing.given += 1;
-        u64::try_from(self.hosts.len()).unwrap_or(u64::MAX) + self.replacing.given
+    fn next_id(&mut self, env: &Environment) -> ReplicaId {
+        self.given += 1;
+        u64::try_from(env.hosts.len()).unwrap_or(u64::MAX) + self.given
     }
 
     /// Returns whether a replica's stop is justified by the loss of its disk.
-    pub(super) fn is_refused(&self, at: usize, reason: &str) -> bool {
-        let at_once = self.replacing.expects_refusal(at);
+    pub(super) fn is_refused(&self, env: &Environment, at: usize, reason: &str) -> bool {
+        let at_once = self.expects_refusal(at);
         // A wiped replica can be rejected late. It is first accepted under its old ID if the peers that remember it are
         // unreachable and the entry that binds that ID to the lost disk is not committed yet.
-        let was_taken_back = self.replacing.taken_back.contains(&self.hosts[at].id());
-        is_lost_disk_reason(reason, at_once, was_taken_back, self.hosts[at].lost())
+        let was_taken_back = self.taken_back.contains(&env.hosts[at].id());
+        is_lost_disk_reason(reason, at_once, was_taken_back, env.hosts[at].lost())
     }
 
     /// Makes a rejected replica, whose process has exited, join under a new ID.
-    pub(super) fn take_new_id(&mut self, at: usize) {
-        let old = self.hosts[at].id();
-        self.replacing.taken_back.remove(&old);
-        if !self.replacing.expects_refusal(at) {
-            let (new, step, next_try) = (self.next_id(), BeRefused, self.now);
-            self.replacing.queue.push_front(MemberReplacement::begin(at, (old, new), step, next_try));
+    pub(super) fn take_new_id(&mut self, env: &mut Environment, faults: &mut ActiveFaults, at: usize) {
+        let old = env.hosts[at].id();
+        self.taken_back.remove(&old);
+        if !self.expects_refusal(at) {
+            let (new, step, next_try) = (self.next_id(env), BeRefused, env.now);
+            self.queue.push_front(MemberReplacement::begin(at, (old, new), step, next_try));
         }
-        let Some(now) = self.replacing.queue.front_mut() else { return };
-        (now.step, now.next_try) = (Add, self.now);
+        let Some(now) = self.queue.front_mut() else { return };
+        (now.step, now.next_try) = (Add, env.now);
         let new = now.new;
-        self.coverage.met(Condition::WipedRefused);
-        self.begin_as(at, new);
-    }
-
-    fn begin_as(&mut self, at: usize, new: ReplicaId) {
-        self.log_replica(at, format_args!("will rejoin as replica {new}"));
-        self.hosts[at].become_another(new);
-        self.faults.starts_again(self.now, at);
+        env.coverage.met(Condition::WipedRefused);
+        begin_as(env, faults, at, new);
     }
 
     /// Advances the active replacement by one step, as an operator would.
-    pub(super) fn advance_replacement(&mut self) {
-        let Some(mut now) = self.replacing.queue.pop_front() else { return };
+    pub(super) fn advance_replacement(&mut self, supervisor: &mut Supervisor<'_>) {
+        let Some(mut now) = self.queue.pop_front() else { return };
         let done = match now.step {
-            BeRefused => self.was_taken_back(&now),
-            ComeBack => self.has_come_back(&mut now),
-            Linger => self.end_if_removed(&mut now),
-            Leave | Add | Promote | Remove => self.change_members(&mut now),
+            BeRefused => self.was_taken_back(supervisor.env, &now),
+            ComeBack => rejoin::has_come_back(supervisor, &mut now),
+            Linger => end_if_removed(supervisor, &mut now),
+            Leave | Add | Promote | Remove => change_members(supervisor.env, supervisor.faults, &mut now),
         };
-        let others_leave = self.replacing.queue.iter().any(|other| other.step == Leave);
+        let others_leave = self.queue.iter().any(|other| other.step == Leave);
         if now.step == Add && now.pending.is_none() && others_leave {
             // Remove all the selected replicas before any of them rejoins.
-            self.replacing.queue.push_back(now);
+            self.queue.push_back(now);
         } else if !done {
-            self.replacing.queue.push_front(now);
+            self.queue.push_front(now);
         }
     }
 
     /// Returns whether the replica with the empty disk participates under its old ID. Until the Raft log records its
     /// store (before feature level 2, or just after a cluster or member starts), a replica that no peer remembers is
     /// accepted as new. This is safe because it votes only after it has caught up with the leader.
-    fn was_taken_back(&mut self, now: &MemberReplacement) -> bool {
-        let Some(seen) = self.hosts[now.at].replica() else { return false };
+    fn was_taken_back(&mut self, env: &Environment, now: &MemberReplacement) -> bool {
+        let Some(seen) = env.hosts[now.at].replica() else { return false };
         let index = seen.read(|state| state.applied().index);
         if index > 0 {
-            self.replacing.taken_back.insert(now.old);
+            self.taken_back.insert(now.old);
         }
         if index > 0 && now.enrolled {
             let old = now.old;
             let text = format!("replica {old} applied entry {index} under its old ID after losing its disk");
-            self.checker.violated(self.now, text);
+            env.violated(text);
         }
         index > 0
     }
+}
 
-    /// Kills a removed replica once its delay has passed, and restarts it under a new ID.
-    fn end_if_removed(&mut self, now: &mut MemberReplacement) -> bool {
-        if self.now < now.next_try {
-            return false;
-        }
-        let (at, new) = (now.at, now.new);
-        self.coverage.met_if(Condition::RemovedAlive, self.hosts[at].is_up());
-        if self.hosts[at].is_up() {
-            self.end_process(at, CrashKind::Killed);
-        }
-        self.checker.wiped(at);
-        (now.step, now.next_try) = (Add, self.now);
-        self.begin_as(at, new);
-        false
+/// Kills a replica and schedules its restart with an empty disk.
+pub(super) fn lose_disk(supervisor: &mut Supervisor<'_>, at: usize) {
+    supervisor.end_process(at, CrashKind::Killed);
+    supervisor.env.log_replica(at, format_args!("loses its disk"));
+    supervisor.env.hosts[at].wipe();
+    supervisor.checker.wiped(at);
+    if supervisor.env.hosts[at].is_named() {
+        supervisor.env.network.silence(supervisor.env.hosts[at].host_id(), supervisor.env.hosts[at].id());
     }
+    supervisor.faults.starts_again(supervisor.env.now, at);
+}
 
-    fn change_members(&mut self, now: &mut MemberReplacement) -> bool {
-        let answer = now.pending.as_ref().map(|pending| (pending.lock().take(), Arc::strong_count(pending)));
-        match answer {
-            // The request is still pending.
-            Some((None, owners)) if owners > 1 => return false,
-            Some((Some(Ok(())), _)) => {
-                now.pending = None;
-                let id = now.new;
-                self.log_replica(
-                    now.at,
-                    format_args!("replica {id}: membership step {:?} completed", now.step),
-                );
-                now.step = match now.step {
-                    Leave | Linger => {
-                        now.next_try = self.now + self.faults.time(LINGERS_MS);
-                        Linger
-                    }
-                    BeRefused | ComeBack | Add => Promote,
-                    Promote if now.was_removed => {
-                        self.coverage.met(Condition::Regrown);
-                        return true;
-                    }
-                    Promote => Remove,
-                    Remove => {
-                        self.coverage.met(Condition::Replaced);
-                        return true;
-                    }
-                };
-            }
-            // The request was rejected, or the replica that handled it has crashed.
-            Some((Some(Err(_)) | None, _)) => {
-                now.pending = None;
-                now.next_try = self.now + RETRY_DELAY;
-            }
-            None => {}
-        }
-        if now.pending.is_none() && now.step != Linger && self.now >= now.next_try {
-            self.ask(now);
-        }
-        false
+fn begin_as(env: &mut Environment, faults: &mut ActiveFaults, at: usize, new: ReplicaId) {
+    env.log_replica(at, format_args!("will rejoin as replica {new}"));
+    env.hosts[at].become_another(new);
+    faults.starts_again(env.now, at);
+}
+
+/// Kills a removed replica once its delay has passed, and restarts it under a new ID.
+fn end_if_removed(supervisor: &mut Supervisor<'_>, now: &mut MemberReplacement) -> bool {
+    if supervisor.env.now < now.next_try {
+        return false;
     }
+    let (at, new) = (now.at, now.new);
+    supervisor.env.coverage.met_if(Condition::RemovedAlive, supervisor.env.hosts[at].is_up());
+    if supervisor.env.hosts[at].is_up() {
+        supervisor.end_process(at, CrashKind::Killed);
+    }
+    supervisor.checker.wiped(at);
+    (now.step, now.next_try) = (Add, supervisor.env.now);
+    begin_as(supervisor.env, supervisor.faults, at, new);
+    false
+}
 
-    /// Sends the membership change to a running replica. It prefers one that knows a leader, because any other would
-    /// wait until its timeout.
-    fn ask(&mut self, now: &mut MemberReplacement) {
-        let change = match now.step {
-            BeRefused | ComeBack | Linger => return,
-            Leave | Remove => MemberChange::Remove { id: now.old, force: true },
-            Add => {
-                let address = self.hosts[now.at].address();
-                MemberChange::AddLearner { id: now.new, address }
-            }
-            Promote => MemberChange::Promote { id: now.new },
-        };
-        let running: Vec<usize> = (0..self.hosts.len())
-            .filter(|at| *at != now.at && self.hosts[*at].replica().is_some() && !self.hosts[*at].is_paused())
-            .collect();
-        if running.is_empty() {
-            return;
+fn change_members(env: &Environment, faults: &mut ActiveFaults, now: &mut MemberReplacement) -> bool {
+    let answer = now.pending.as_ref().map(|pending| (pending.lock().take(), Arc::strong_count(pending)));
+    match answer {
+        // The request is still pending.
+        Some((None, owners)) if owners > 1 => return false,
+        Some((Some(Ok(())), _)) => {
+            now.pending = None;
+            let id = now.new;
+            env.log_replica(now.at, format_args!("replica {id}: membership step {:?} completed", now.step));
+            now.step = match now.step {
+                Leave | Linger => {
+                    now.next_try = env.now + faults.time(LINGERS_MS);
+                    Linger
+                }
+                BeRefused | ComeBack | Add => Promote,
+                Promote if now.was_removed => {
+                    env.coverage.met(Condition::Regrown);
+                    return true;
+                }
+                Promote => Remove,
+                Remove => {
+                    env.coverage.met(Condition::Replaced);
+                    return true;
+                }
+            };
         }
-        let informed =
-            |at: &usize| self.hosts[*at].replica().is_some_and(|seen| seen.status.borrow().leader.is_some());
-        let (knowing, others): (Vec<usize>, Vec<usize>) = running.into_iter().partition(informed);
-        let running = if knowing.is_empty() { others } else { knowing };
-        let host = &self.hosts[running[self.faults.rng.random_range(0..running.len())]];
-        let Some(replica) = host.replica().map(|seen| Arc::clone(&seen.replica)) else { return };
-        let answer = PendingMemberChange::default();
-        let slot = Arc::clone(&answer);
-        host.spawn(async move {
-            let removal = matches!(change, MemberChange::Remove { .. });
-            *slot.lock() = Some(match replica.change_members(change).await {
-                Ok(_) => Ok(()),
-                // An earlier call removed the replica, but its response was lost.
-                Err(MemberError::Refused(no)) if removal && no.kind == RefusalKind::NotFound => Ok(()),
-                Err(error) => Err(error.to_string()),
-            });
+        // The request was rejected, or the replica that handled it has crashed.
+        Some((Some(Err(_)) | None, _)) => {
+            now.pending = None;
+            now.next_try = env.now + RETRY_DELAY;
+        }
+        None => {}
+    }
+    if now.pending.is_none() && now.step != Linger && env.now >= now.next_try {
+        ask(env, faults, now);
+    }
+    false
+}
+
+/// Sends the membership change to a running replica. It prefers one that knows a leader, because any other would
+/// wait until its timeout.
+fn ask(env: &Environment, faults: &mut ActiveFaults, now: &mut MemberReplacement) {
+    let change = match now.step {
+        BeRefused | ComeBack | Linger => return,
+        Leave | Remove => MemberChange::Remove { id: now.old, force: true },
+        Add => {
+            let address = env.hosts[now.at].address();
+            MemberChange::AddLearner { id: now.new, address }
+        }
+        Promote => MemberChange::Promote { id: now.new },
+    };
+    let running: Vec<usize> = (0..env.hosts.len())
+        .filter(|at| *at != now.at && env.hosts[*at].replica().is_some() && !env.hosts[*at].is_paused())
+        .collect();
+    if running.is_empty() {
+        return;
+    }
+    let informed =
+        |at: &usize| env.hosts[*at].replica().is_some_and(|seen| seen.status.borrow().leader.is_some());
+    let (knowing, others): (Vec<usize>, Vec<usize>) = running.into_iter().partition(informed);
+    let running = if knowing.is_empty() { others } else { knowing };
+    let host = &env.hosts[running[faults.rng.random_range(0..running.len())]];
+    let Some(replica) = host.replica().map(|seen| Arc::clone(&seen.replica)) else { return };
+    let answer = PendingMemberChange::default();
+    let slot = Arc::clone(&answer);
+    host.spawn(async move {
+        let removal = matches!(change, MemberChange::Remove { .. });
+        *slot.lock() = Some(match replica.change_members(change).await {
+            Ok(_) => Ok(()),
+            // An earlier call removed the replica, but its response was lost.
+            Err(MemberError::Refused(no)) if removal && no.kind == RefusalKind::NotFound => Ok(()),
+            Err(error) => Err(error.to_string()),
         });
-        now.pending = Some(answer);
-    }
+    });
+    now.pending = Some(answer);
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! The final checks of outgoing payments: every payment ends, and the applications, the front nodes and the replicas
 //! agree on all of them.
 
-use super::{CHECK_INTERVAL, World};
+use super::environment::{Driver, Environment};
+use super::{CHECK_INTERVAL, World, lnd_faults, sending_faults};
 use crate::check::sending::{Payout, SendHistory};
 use crate::sim::coverage::Condition;
 use crate::sim::host::HostClock;
@@ -21,61 +22,64 @@ const RESTART_AFTER: Duration = Duration::from_secs(5);
 
 impl World {
     pub(super) fn check_sending(&mut self) {
-        let Some(sending) = self.sending.clone() else { return };
+        let Some(sending) = self.env.sending.clone() else { return };
         let unfinished = self.await_payments(&sending).err();
-        if !self.checker.is_fine() {
+        if !self.env.is_fine() {
             return;
         }
-        let (history, payouts) = (sending.history(), self.payouts());
+        let (history, payouts) = (sending.history(), payouts(&self.env));
         let mut problems = history.check(&payouts);
-        match unfinished.map_or_else(|| self.outgoing_payments(), Err) {
+        match unfinished.map_or_else(|| outgoing_payments(&self.env), Err) {
             Ok(payments) => {
                 problems.extend(compare_books(&payouts, &payments));
                 problems.extend(find_repeats(&payments, sending.trap.requests()));
-                self.note_sending_coverage(&history, &payments);
+                note_sending_coverage(&self.env, &history, &payments);
             }
             Err(problem) => problems.push(problem),
         }
-        problems.into_iter().for_each(|problem| self.checker.violated(self.now, problem));
+        self.env.report(problems);
     }
 
     fn await_payments(&mut self, sending: &SendingWorkload) -> Result<(), String> {
-        (0..self.lnds.len()).for_each(|at| self.restore_paying(at));
+        (0..self.env.lnds.len()).for_each(|at| sending_faults::restore_paying(&self.env, at));
         // LND refuses the requests of a replica whose clock is behind.
-        for host in self.hosts.iter_mut().filter(|host| host.wall_offset_ms() != 0) {
+        for host in self.env.hosts.iter_mut().filter(|host| host.wall_offset_ms() != 0) {
             host.set_wall_offset_ms(0);
-            self.stability.record_disturbance(self.now);
+            self.stability.record_disturbance(self.env.now);
         }
-        let deadline = self.now + END_WITHIN;
-        let mut last_progress = vec![self.now; self.lnds.len()];
-        while self.checker.is_fine() {
+        let deadline = self.env.now + END_WITHIN;
+        let mut last_progress = vec![self.env.now; self.env.lnds.len()];
+        while self.env.is_fine() {
             self.run_for(CHECK_INTERVAL);
-            let mut state = self.checker.converged(&self.hosts).and_then(|()| sending.check_idle());
+            let mut state = self.checker.converged(&self.env.hosts).and_then(|()| sending.check_idle());
             for (at, last_progress) in last_progress.iter_mut().enumerate() {
-                let node = self.lnds[at].running().map(|node| node.payouts()).unwrap_or_default();
+                let node = self.env.lnds[at].running().map(|node| node.payouts()).unwrap_or_default();
                 if node.open_payments + node.delayed_requests > 0 {
-                    state = Err(format!("{} has open payments or delayed requests", self.lnds[at].alias()));
+                    state =
+                        Err(format!("{} has open payments or delayed requests", self.env.lnds[at].alias()));
                 }
                 if node.open_payments == node.htlcs_in_flight {
-                    *last_progress = self.now;
-                } else if self.now.since(*last_progress) > RESTART_AFTER {
-                    *last_progress = self.now + RESTART_AFTER;
-                    self.log_lnd(at, format_args!("is restarted because a payment stays INITIATED"));
-                    self.coverage.met(Condition::SendAbandoned);
-                    self.restart_twice(at, false);
+                    *last_progress = self.env.now;
+                } else if self.env.now.since(*last_progress) > RESTART_AFTER {
+                    *last_progress = self.env.now + RESTART_AFTER;
+                    self.env.log_lnd(at, format_args!("is restarted because a payment stays INITIATED"));
+                    self.env.coverage.met(Condition::SendAbandoned);
+                    lnd_faults::restart_twice(&self.env, &mut self.faults, at, false);
                 }
             }
-            let open =
-                self.ahead().and_then(|seen| seen.read(|state| state.payments_in_flight().next().cloned()));
+            let open = self
+                .env
+                .ahead()
+                .and_then(|seen| seen.read(|state| state.payments_in_flight().next().cloned()));
             // If most clocks were far ahead when an attempt started, its fence is beyond the end of the run.
             let fence_ms =
                 open.as_ref().and_then(OutgoingPayment::open_attempt).map(|open| open.request.fence_ms);
             let waits_for_clock =
-                self.swarm.has(FaultKind::ClockJump) && fence_ms > Some(HostClock::wall_at(self.now));
+                self.env.swarm.has(FaultKind::ClockJump) && fence_ms > Some(HostClock::wall_at(self.env.now));
             match open.map_or(state, |payment| Err(format!("{payment:?} is in flight"))) {
                 Ok(()) => break,
-                Err(_) if self.now > deadline && waits_for_clock => break,
-                Err(why) if self.now > deadline => {
+                Err(_) if self.env.now > deadline && waits_for_clock => break,
+                Err(why) if self.env.now > deadline => {
                     return Err(format!(
                         "outgoing payments did not end within {END_WITHIN:?} without faults: {why}"
                     ));
@@ -85,56 +89,55 @@ impl World {
         }
         Ok(())
     }
+}
 
-    /// Returns all money that has left the front nodes.
-    fn payouts(&self) -> Vec<Payout> {
-        let mut all = Vec::new();
-        for lnd in &self.lnds {
-            let node = lnd.running().map(|node| node.payouts()).unwrap_or_default();
-            self.coverage.met_times(Condition::SendExpired, node.refused_requests.into());
-            all.extend(node.payouts.into_iter().map(|payout| Payout {
-                node: lnd.alias().to_owned(),
-                hash:
-                    PaymentHash::try_from(payout.payment_hash.as_ref()).expect("a hash should have 32 bytes"),
-                amount_msat: payout.amount_msat,
-                fee_msat: payout.fee_msat,
-                sent_ms: payout.sent_unix_ms,
-            }));
-        }
-        all
+/// Returns all money that has left the front nodes.
+fn payouts(env: &Environment) -> Vec<Payout> {
+    let mut all = Vec::new();
+    for lnd in &env.lnds {
+        let node = lnd.running().map(|node| node.payouts()).unwrap_or_default();
+        env.coverage.met_times(Condition::SendExpired, node.refused_requests.into());
+        all.extend(node.payouts.into_iter().map(|payout| Payout {
+            node: lnd.alias().to_owned(),
+            hash: PaymentHash::try_from(payout.payment_hash.as_ref()).expect("a hash should have 32 bytes"),
+            amount_msat: payout.amount_msat,
+            fee_msat: payout.fee_msat,
+            sent_ms: payout.sent_unix_ms,
+        }));
     }
+    all
+}
 
-    /// Reads every outgoing payment from a replica, including the failed ones whose hash was sent again.
-    fn outgoing_payments(&self) -> Result<Vec<OutgoingPayment>, String> {
-        let seen = self.ahead().ok_or("no replica is running")?;
-        let events = seen.replica.cell().payment_events(1..=u64::MAX, false, usize::MAX);
-        let events = events.map_err(|error| format!("cannot read the outgoing payments: {error:?}"))?;
-        Ok(events
-            .into_iter()
-            .filter(|(number, payment)| *number == payment.index)
-            .map(|(_, payment)| payment)
-            .collect())
-    }
+/// Reads every outgoing payment from a replica, including the failed ones whose hash was sent again.
+fn outgoing_payments(env: &Environment) -> Result<Vec<OutgoingPayment>, String> {
+    let seen = env.ahead().ok_or("no replica is running")?;
+    let events = seen.replica.cell().payment_events(1..=u64::MAX, false, usize::MAX);
+    let events = events.map_err(|error| format!("cannot read the outgoing payments: {error:?}"))?;
+    Ok(events
+        .into_iter()
+        .filter(|(number, payment)| *number == payment.index)
+        .map(|(_, payment)| payment)
+        .collect())
+}
 
-    fn note_sending_coverage(&self, history: &SendHistory, payments: &[OutgoingPayment]) {
-        for payment in payments {
-            let is_paid = payment.success().is_some();
-            let nodes: BTreeSet<_> = payment.attempts.iter().map(|attempt| attempt.request.node).collect();
-            let failures = payment.attempts.iter().filter_map(|attempt| attempt.failure.as_ref());
-            let had = |reason| failures.clone().any(|failure| failure.reason == reason);
-            let is_over_budget = matches!(payment.outcome(), Some(Outcome::Failed(failure)) if failure.reason == FailureReason::OverBudget);
-            let was_refunded = history.refunds_for(payment.hash).next().is_some();
-            for (condition, is_met) in [
-                (Condition::SendSucceeded, is_paid),
-                (Condition::SendThroughProxy, is_paid && self.swarm.lnds.proxies),
-                (Condition::SendRerouted, is_paid && nodes.len() > 1),
-                (Condition::SendAfterRefund, is_paid && was_refunded),
-                (Condition::SendFenced, had(FailureReason::Fenced)),
-                (Condition::SendCanceled, had(FailureReason::Canceled)),
-                (Condition::SendOverBudget, is_over_budget),
-            ] {
-                self.coverage.met_if(condition, is_met);
-            }
+fn note_sending_coverage(env: &Environment, history: &SendHistory, payments: &[OutgoingPayment]) {
+    for payment in payments {
+        let is_paid = payment.success().is_some();
+        let nodes: BTreeSet<_> = payment.attempts.iter().map(|attempt| attempt.request.node).collect();
+        let failures = payment.attempts.iter().filter_map(|attempt| attempt.failure.as_ref());
+        let had = |reason| failures.clone().any(|failure| failure.reason == reason);
+        let is_over_budget = matches!(payment.outcome(), Some(Outcome::Failed(failure)) if failure.reason == FailureReason::OverBudget);
+        let was_refunded = history.refunds_for(payment.hash).next().is_some();
+        for (condition, is_met) in [
+            (Condition::SendSucceeded, is_paid),
+            (Condition::SendThroughProxy, is_paid && env.swarm.lnds.proxies),
+            (Condition::SendRerouted, is_paid && nodes.len() > 1),
+            (Condition::SendAfterRefund, is_paid && was_refunded),
+            (Condition::SendFenced, had(FailureReason::Fenced)),
+            (Condition::SendCanceled, had(FailureReason::Canceled)),
+            (Condition::SendOverBudget, is_over_budget),
+        ] {
+            env.coverage.met_if(condition, is_met);
         }
     }
 }

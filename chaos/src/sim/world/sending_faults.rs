@@ -1,8 +1,8 @@
 //! Faults of outgoing payments: paying nodes that delay requests or find no route, and senders that stop between the
 //! commit of an attempt and its request.
 
-use super::World;
-use super::lnd_faults::LndFaultStep;
+use super::supervisor::Supervisor;
+use super::{environment::Environment, faults::ActiveFaults, lnd_faults::LndFaultStep};
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
 use crate::sim::host::CrashKind;
@@ -11,62 +11,64 @@ use mux_proto::lndsim::v1::SetPayingRequest;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
-impl World {
-    /// Disturbs the payments of this node for a while. Half of the time it disturbs all nodes, because the cluster
-    /// prefers one of them.
-    pub(super) fn disturb_paying(&mut self, at: usize) -> bool {
-        let nodes = if self.faults.rng.random_bool(0.5) { at..at + 1 } else { 0..self.lnds.len() };
-        for at in nodes {
-            let rng = &mut self.faults.rng;
-            let fault = SetPayingRequest {
-                delay_before_check_ms: Some(draw_delay_ms(rng, 0.4)),
-                delay_before_record_ms: Some(draw_delay_ms(rng, 0.3)),
-                no_route: Some(rng.random_bool(0.3)),
-                hold_htlcs: Some(rng.random_bool(0.1)),
-                ..self.usual_paying(at)
-            };
-            self.log_lnd(at, format_args!("{fault:?}"));
-            self.lnds[at].command(Command::SetPaying(fault));
-            let time = self.faults.time(500..=4_000);
-            self.faults.lnd_ends_in(self.now, time, LndFaultStep::Pays(at));
-        }
-        true
-    }
-
-    pub(super) fn restore_paying(&self, at: usize) {
-        self.lnds[at].command(Command::SetPaying(self.usual_paying(at)));
-    }
-
-    /// Returns a node's settings without a fault, which are the same throughout a run.
-    fn usual_paying(&self, at: usize) -> SetPayingRequest {
-        let rng = &mut random::stream(self.swarm.seed, &format!("paying node {at}"));
-        SetPayingRequest {
-            delay_before_check_ms: Some(0),
-            delay_before_record_ms: Some(0),
-            no_route: Some(false),
-            hold_htlcs: Some(false),
-            pathfinding_ms: Some(if rng.random_bool(0.5) { 0 } else { rng.random_range(1..=300) }),
-            use_status_initiated: Some(rng.random()),
-            sql_store: Some(rng.random_bool(0.25)),
-        }
-    }
-
-    /// Arms or disarms the trap for the next sender. Returns whether the run sends payments.
-    pub(super) fn arm_sender_trap(&self, is_armed: bool) -> bool {
-        self.sending.as_ref().inspect(|sending| sending.trap.set_armed(is_armed)).is_some()
-    }
-
-    /// Kills or pauses a replica that is about to send a request. A long pause outlasts the request's fence.
-    pub(super) fn stop_caught_sender(&mut self) {
-        let Some(host) = self.sending.as_ref().and_then(|sending| sending.trap.take_caught()) else { return };
-        let Some(at) = self.hosts.iter().position(|one| one.host_id() == host && one.is_up()) else { return };
-        self.log_replica(at, format_args!("is about to send a payment"));
-        match self.faults.rng.random_range(0..10) {
-            0..=2 => self.end_one(Some(at), CrashKind::Killed, Condition::SenderKilled),
-            3 => self.pause_for(Some(at), 10_000..=40_000, Condition::SenderPaused),
-            _ => self.pause_for(Some(at), 500..=8_000, Condition::SenderPaused),
+/// Disturbs the payments of this node for a while. Half of the time it disturbs all nodes, because the cluster
+/// prefers one of them.
+pub(super) fn disturb_paying(env: &Environment, faults: &mut ActiveFaults, at: usize) -> bool {
+    let nodes = if faults.rng.random_bool(0.5) { at..at + 1 } else { 0..env.lnds.len() };
+    for at in nodes {
+        let rng = &mut faults.rng;
+        let fault = SetPayingRequest {
+            delay_before_check_ms: Some(draw_delay_ms(rng, 0.4)),
+            delay_before_record_ms: Some(draw_delay_ms(rng, 0.3)),
+            no_route: Some(rng.random_bool(0.3)),
+            hold_htlcs: Some(rng.random_bool(0.1)),
+            ..usual_paying(env, at)
         };
+        env.log_lnd(at, format_args!("{fault:?}"));
+        env.lnds[at].command(Command::SetPaying(fault));
+        let time = faults.time(500..=4_000);
+        faults.lnd_ends_in(env.now, time, LndFaultStep::Pays(at));
     }
+    true
+}
+
+pub(super) fn restore_paying(env: &Environment, at: usize) {
+    env.lnds[at].command(Command::SetPaying(usual_paying(env, at)));
+}
+
+/// Returns a node's settings without a fault, which are the same throughout a run.
+fn usual_paying(env: &Environment, at: usize) -> SetPayingRequest {
+    let rng = &mut random::stream(env.swarm.seed, &format!("paying node {at}"));
+    SetPayingRequest {
+        delay_before_check_ms: Some(0),
+        delay_before_record_ms: Some(0),
+        no_route: Some(false),
+        hold_htlcs: Some(false),
+        pathfinding_ms: Some(if rng.random_bool(0.5) { 0 } else { rng.random_range(1..=300) }),
+        use_status_initiated: Some(rng.random()),
+        sql_store: Some(rng.random_bool(0.25)),
+    }
+}
+
+/// Arms or disarms the trap for the next sender. Returns whether the run sends payments.
+pub(super) fn arm_sender_trap(env: &Environment, is_armed: bool) -> bool {
+    env.sending.as_ref().inspect(|sending| sending.trap.set_armed(is_armed)).is_some()
+}
+
+/// Kills or pauses a replica that is about to send a request. A long pause outlasts the request's fence.
+pub(super) fn stop_caught_sender(supervisor: &mut Supervisor<'_>) {
+    let Some(host) = supervisor.env.sending.as_ref().and_then(|sending| sending.trap.take_caught()) else {
+        return;
+    };
+    let Some(at) = supervisor.env.hosts.iter().position(|one| one.host_id() == host && one.is_up()) else {
+        return;
+    };
+    supervisor.env.log_replica(at, format_args!("is about to send a payment"));
+    match supervisor.faults.rng.random_range(0..10) {
+        0..=2 => supervisor.end_one(Some(at), CrashKind::Killed, Condition::SenderKilled),
+        3 => supervisor.faults.pause_for(supervisor.env, Some(at), 10_000..=40_000, Condition::SenderPaused),
+        _ => supervisor.faults.pause_for(supervisor.env, Some(at), 500..=8_000, Condition::SenderPaused),
+    };
 }
 
 /// Draws a delay with probability `chance`. A short one is within a macaroon's lifetime, and a long one can outlast

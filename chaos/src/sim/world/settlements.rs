@@ -1,10 +1,9 @@
 //! Invariants on funds, checked after every tick against the replicas' applied states and the outcomes that payers
 //! receive.
 
-use super::direct_payments::is_own;
 use super::link_guarantees::{LinksSnapshot, SettlementCheckFindings, look_at_gates};
 use super::set_timeouts::SetTimeoutChecker;
-use super::{World, decisions};
+use super::{decisions, direct_payments::is_own, environment::Environment, replica_host::ReplicaHost};
 use crate::ledger::{LndView, PaymentOutcome, PaymentRecord};
 use crate::sim::coverage::{Condition, Coverage};
 use crate::sim::host::HostClock;
@@ -36,12 +35,10 @@ pub(super) struct SettlementChecker {
     told: BTreeSet<PaymentHash>,
     /// The invoices that were cancelled or have expired.
     over: BTreeSet<PaymentHash>,
-    /// Whether to kill the leader at the next decision.
-    pub(super) strike: bool,
     /// The number of HTLC outcomes already checked, by node.
     outcomes: Vec<usize>,
     /// The links at the previous check, by replica.
-    pub(super) links: Vec<LinksSnapshot>,
+    links: Vec<LinksSnapshot>,
     timeouts: SetTimeoutChecker,
 }
 
@@ -172,6 +169,109 @@ impl SettlementChecker {
         htlcs.flat_map(conditions_of).for_each(|condition| coverage.met(condition));
         payments.iter().filter_map(condition_of_payment).for_each(|condition| coverage.met(condition));
     }
+
+    /// Checks the newly applied events and the outcomes that payers received.
+    pub(super) fn check_settlements(&mut self, env: &Environment) {
+        let (mut wrong, mut complete, mut joined) = (Vec::new(), Vec::new(), Vec::new());
+        self.links.resize_with(env.hosts.len(), LinksSnapshot::default);
+        self.clear_links_of_down_replicas(env);
+        for (at, host) in env.hosts.iter().enumerate() {
+            let column = host.column();
+            let Some(seen) = host.replica() else { continue };
+            let known = self.sequence;
+            let SettlementChecker { links, timeouts, .. } = self;
+            let links = &mut links[at];
+            let known_up_to = links.applied();
+            let (applied, new_events, SettlementCheckFindings { wrong: unheld, met }, decided) =
+                seen.read(|state| {
+                    let new_events: Vec<Event> = if state.event_sequence() <= known {
+                        Vec::new()
+                    } else {
+                        state.events_after(known).cloned().collect()
+                    };
+                    let gates = look_at_gates(links, state, &new_events);
+                    let mut decided: Vec<String> =
+                        new_events.iter().flat_map(|event| decisions::look_at(state, event)).collect();
+                    decided.extend(timeouts.look_at(state, &new_events));
+                    if state.applied().index != known_up_to {
+                        decided.extend(decisions::overdue(state));
+                    }
+                    let by = |event: Event| (decisions::entry_of(state, &event), event);
+                    (
+                        state.applied().index,
+                        new_events.into_iter().map(by).collect::<Vec<_>>(),
+                        gates,
+                        decided,
+                    )
+                });
+            wrong.extend(unheld);
+            wrong.extend(decided);
+            met.into_iter().for_each(|condition| env.coverage.met(condition));
+            for (by, event) in new_events {
+                env.trace.digest(env.now, column, &[b"event", &event.sequence.to_be_bytes()]);
+                if matches!(event.kind, EventKind::Settling { .. } | EventKind::Partial { .. }) {
+                    let what = format_args!("{:?} of {}", event.kind, event.hash);
+                    env.trace.event(env.now, column, what);
+                }
+                let since_then = self.applied.saturating_add(1)..=applied;
+                let entries = by.map_or(since_then, |entry| entry..=entry);
+                let (met, found) = self.see(env.now, entries, &event);
+                met.into_iter().for_each(|condition| env.coverage.met(condition));
+                wrong.extend(found);
+                if let EventKind::HtlcJoined { key, .. } = &event.kind {
+                    joined.push((event.hash, event.time_ms, *key));
+                }
+                if matches!(event.kind, EventKind::Accepted { .. }) {
+                    let last = self.sets.get(&event.hash).and_then(|set| set.last);
+                    complete.extend(last);
+                }
+            }
+            self.applied = self.applied.max(applied);
+        }
+        complete.into_iter().for_each(|last| look_at_last(env, last));
+        wrong.extend(joined.into_iter().filter_map(|joined| look_at_joined(env, joined)));
+        wrong.extend(self.look_at_outcomes(env));
+        env.report(wrong);
+    }
+
+    /// Checks the HTLC outcomes since the previous call, and returns the violations.
+    fn look_at_outcomes(&mut self, env: &Environment) -> Vec<String> {
+        let mut wrong = Vec::new();
+        self.outcomes.resize(env.lnds.len(), 0);
+        for (lnd, known) in env.lnds.iter().zip(&mut self.outcomes) {
+            let Some(node) = lnd.running() else { continue };
+            let new_events = node.outcomes_since(*known);
+            *known += new_events.len();
+            for told in new_events {
+                let settled = matches!(told.result, Some(outcome::Result::SettledPreimage(_)));
+                env.trace.event(
+                    env.now,
+                    lnd.column(),
+                    format_args!("HTLC {} {}", told.htlc_id, if settled { "settled" } else { "failed" }),
+                );
+                let Ok(hash) = PaymentHash::try_from(told.payment_hash.as_ref()) else { continue };
+                let ours = node
+                    .htlc(told.chan_id, told.htlc_id)
+                    .is_none_or(|htlc| htlc.forwarded_chan_id == 0 && !is_own(&htlc));
+                if settled && ours && !self.decided.contains_key(&hash) {
+                    wrong.push(format!(
+                        "{}: the preimage of {hash} was revealed before its decision",
+                        lnd.alias()
+                    ));
+                }
+            }
+        }
+        wrong
+    }
+
+    fn clear_links_of_down_replicas(&mut self, env: &Environment) {
+        let up = env.hosts.iter().map(ReplicaHost::is_up);
+        for (links, up) in self.links.iter_mut().zip(up) {
+            if !up {
+                *links = LinksSnapshot::default();
+            }
+        }
+    }
 }
 
 fn condition_of(reason: &FailReason, accepted: bool) -> Option<Condition> {
@@ -241,122 +341,27 @@ fn conditions_of(htlc: &HtlcEntry) -> Vec<Condition> {
     met
 }
 
-impl World {
-    /// Checks the newly applied events and the outcomes that payers received.
-    pub(super) fn check_settlements(&mut self) {
-        let (mut wrong, mut complete, mut joined) = (Vec::new(), Vec::new(), Vec::new());
-        self.settlements.links.resize_with(self.hosts.len(), LinksSnapshot::default);
-        self.clear_links_of_down_replicas();
-        for (at, host) in self.hosts.iter_mut().enumerate() {
-            let column = host.column();
-            let Some(seen) = host.seen() else { continue };
-            let known = self.settlements.sequence;
-            let SettlementChecker { links, timeouts, .. } = &mut self.settlements;
-            let links = &mut links[at];
-            let known_up_to = links.applied();
-            let (applied, new_events, SettlementCheckFindings { wrong: unheld, met }, decided) =
-                seen.read(|state| {
-                    let new_events: Vec<Event> = if state.event_sequence() <= known {
-                        Vec::new()
-                    } else {
-                        state.events_after(known).cloned().collect()
-                    };
-                    let gates = look_at_gates(links, state, &new_events);
-                    let mut decided: Vec<String> =
-                        new_events.iter().flat_map(|event| decisions::look_at(state, event)).collect();
-                    decided.extend(timeouts.look_at(state, &new_events));
-                    if state.applied().index != known_up_to {
-                        decided.extend(decisions::overdue(state));
-                    }
-                    let by = |event: Event| (decisions::entry_of(state, &event), event);
-                    (
-                        state.applied().index,
-                        new_events.into_iter().map(by).collect::<Vec<_>>(),
-                        gates,
-                        decided,
-                    )
-                });
-            wrong.extend(unheld);
-            wrong.extend(decided);
-            met.into_iter().for_each(|condition| self.coverage.met(condition));
-            for (by, event) in new_events {
-                self.trace.digest(self.now, column, &[b"event", &event.sequence.to_be_bytes()]);
-                if matches!(event.kind, EventKind::Settling { .. } | EventKind::Partial { .. }) {
-                    let what = format_args!("{:?} of {}", event.kind, event.hash);
-                    self.trace.event(self.now, column, what);
-                }
-                let since_then = self.settlements.applied.saturating_add(1)..=applied;
-                let entries = by.map_or(since_then, |entry| entry..=entry);
-                let (met, found) = self.settlements.see(self.now, entries, &event);
-                met.into_iter().for_each(|condition| self.coverage.met(condition));
-                wrong.extend(found);
-                if let EventKind::HtlcJoined { key, .. } = &event.kind {
-                    joined.push((event.hash, event.time_ms, *key));
-                }
-                if matches!(event.kind, EventKind::Accepted { .. }) {
-                    let last = self.settlements.sets.get(&event.hash).and_then(|set| set.last);
-                    complete.extend(last);
-                }
-            }
-            self.settlements.applied = self.settlements.applied.max(applied);
-        }
-        complete.into_iter().for_each(|last| self.look_at_last(last));
-        wrong.extend(joined.into_iter().filter_map(|joined| self.look_at_joined(joined)));
-        wrong.extend(self.look_at_outcomes());
-        for text in wrong {
-            self.checker.violated(self.now, text);
-        }
-    }
+/// Checks that an HTLC that joined a set at log time `time_ms` was still pending at LND.
+fn look_at_joined(
+    env: &Environment,
+    (hash, time_ms, key): (PaymentHash, LogTimeMs, CircuitKey),
+) -> Option<String> {
+    let lnd = env.lnds.iter().find(|lnd| lnd.node() == key.node)?;
+    let htlc = lnd.running()?.htlc(key.chan_id, key.htlc_id).filter(|htlc| htlc.ghost_offers > 0)?;
+    let ended_ms = htlc.r#final?.unix_ms;
+    // Tolerate a short delay: an HTLC that was proposed while still pending can be applied after LND resolved it,
+    // for example when a new leader commits its predecessor's entries.
+    let ago_ms = HostClock::wall_at(env.now).min(time_ms).saturating_sub(ended_ms);
+    (ago_ms > PROPOSED_WITHIN_MS)
+        .then(|| format!("HTLC {key} joined the set of {hash} {ago_ms} ms after it was resolved"))
+}
 
-    /// Checks the HTLC outcomes since the previous call, and returns the violations.
-    fn look_at_outcomes(&mut self) -> Vec<String> {
-        let mut wrong = Vec::new();
-        self.settlements.outcomes.resize(self.lnds.len(), 0);
-        for (lnd, known) in self.lnds.iter().zip(&mut self.settlements.outcomes) {
-            let Some(node) = lnd.running() else { continue };
-            let new_events = node.outcomes_since(*known);
-            *known += new_events.len();
-            for told in new_events {
-                let settled = matches!(told.result, Some(outcome::Result::SettledPreimage(_)));
-                self.trace.event(
-                    self.now,
-                    lnd.column(),
-                    format_args!("HTLC {} {}", told.htlc_id, if settled { "settled" } else { "failed" }),
-                );
-                let Ok(hash) = PaymentHash::try_from(told.payment_hash.as_ref()) else { continue };
-                let ours = node
-                    .htlc(told.chan_id, told.htlc_id)
-                    .is_none_or(|htlc| htlc.forwarded_chan_id == 0 && !is_own(&htlc));
-                if settled && ours && !self.settlements.decided.contains_key(&hash) {
-                    wrong.push(format!(
-                        "{}: the preimage of {hash} was revealed before its decision",
-                        lnd.alias()
-                    ));
-                }
-            }
-        }
-        wrong
-    }
-
-    /// Checks that an HTLC that joined a set at log time `time_ms` was still pending at LND.
-    fn look_at_joined(&self, (hash, time_ms, key): (PaymentHash, LogTimeMs, CircuitKey)) -> Option<String> {
-        let lnd = self.lnds.iter().find(|lnd| lnd.node() == key.node)?;
-        let htlc = lnd.running()?.htlc(key.chan_id, key.htlc_id).filter(|htlc| htlc.ghost_offers > 0)?;
-        let ended_ms = htlc.r#final?.unix_ms;
-        // Tolerate a short delay: an HTLC that was proposed while still pending can be applied after LND resolved it,
-        // for example when a new leader commits its predecessor's entries.
-        let ago_ms = HostClock::wall_at(self.now).min(time_ms).saturating_sub(ended_ms);
-        (ago_ms > PROPOSED_WITHIN_MS)
-            .then(|| format!("HTLC {key} joined the set of {hash} {ago_ms} ms after it was resolved"))
-    }
-
-    /// Records coverage if the HTLC that completed a set was a replay.
-    fn look_at_last(&self, key: CircuitKey) {
-        let Some(lnd) = self.lnds.iter().find(|lnd| lnd.node() == key.node) else { return };
-        let htlc = lnd.running().and_then(|node| node.htlc(key.chan_id, key.htlc_id));
-        if htlc.is_some_and(|htlc| htlc.offers > 1) {
-            self.coverage.met(Condition::CompletedByReplay);
-        }
+/// Records coverage if the HTLC that completed a set was a replay.
+fn look_at_last(env: &Environment, key: CircuitKey) {
+    let Some(lnd) = env.lnds.iter().find(|lnd| lnd.node() == key.node) else { return };
+    let htlc = lnd.running().and_then(|node| node.htlc(key.chan_id, key.htlc_id));
+    if htlc.is_some_and(|htlc| htlc.offers > 1) {
+        env.coverage.met(Condition::CompletedByReplay);
     }
 }
 

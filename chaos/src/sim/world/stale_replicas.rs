@@ -1,8 +1,8 @@
 //! Faults that leave a replica out of date: a leader with an uncommitted log tail that is later replaced, and a link
 //! owner that lags behind the Raft log.
 
-use super::World;
-use super::lnd_faults::LndFaultStep;
+use super::{environment::Environment, faults::ActiveFaults, invariants::InvariantChecker};
+use super::{links::LinkOwners, lnd_faults::LndFaultStep, supervisor::Supervisor};
 use crate::sim::coverage::Condition;
 use crate::sim::host::{CrashKind, HostId};
 use crate::sim::time::SimTime;
@@ -51,111 +51,115 @@ fn proposal(number: u8) -> Command {
     Command::CancelInvoice { hash: PaymentHash(hash), scope: CancelScope::Invoice }
 }
 
-impl World {
+impl StaleTail {
     /// Isolates the leader and proposes many commands to it.
-    pub(super) fn begin_stale_tail(&mut self) -> bool {
-        let Some(at) = self.leader().filter(|_| self.tail.0.is_none()) else { return false };
-        let leader = &self.hosts[at];
+    pub(super) fn begin_stale_tail(&mut self, env: &Environment, faults: &mut ActiveFaults) -> bool {
+        let Some(at) = env.leader().filter(|_| self.0.is_none()) else { return false };
+        let leader = &env.hosts[at];
         let Some((replica, term)) =
             leader.replica().map(|seen| (Arc::clone(&seen.replica), seen.status.borrow().term))
         else {
             return false;
         };
-        let proposals = self.faults.rng.random_range(30..=200);
+        let proposals = faults.rng.random_range(30..=200);
         leader.spawn(async move {
             let asked = (0..proposals).map(|number| replica.propose(proposal(number), None));
             drop(futures::future::join_all(asked).await);
         });
-        let links = self.directions_around(at);
-        self.log(format_args!("the leader is isolated with {proposals} uncommitted proposals"));
-        links.iter().for_each(|(from, to)| self.network.hold(*from, *to));
-        let until = self.now + ELECTED_WITHIN;
-        self.tail.0 = Some(StaleTailProgress { at, term, links, step: StaleTailStep::CutOff, until });
+        let links = env.directions_around(at);
+        env.log(format_args!("the leader is isolated with {proposals} uncommitted proposals"));
+        links.iter().for_each(|(from, to)| env.network.hold(*from, *to));
+        let until = env.now + ELECTED_WITHIN;
+        self.0 = Some(StaleTailProgress { at, term, links, step: StaleTailStep::CutOff, until });
         true
     }
 
     /// Reconnects the isolated former leader once there is a new one, and crashes it while its uncommitted entries are
     /// being overwritten.
-    pub(super) fn advance_stale_tail(&mut self) {
-        let Some(mut tail) = self.tail.0.take() else { return };
-        let log = self.hosts[tail.at].replica().map(|seen| {
+    pub(super) fn advance_stale_tail(&mut self, supervisor: &mut Supervisor<'_>) {
+        let Some(mut tail) = self.0.take() else { return };
+        let log = supervisor.env.hosts[tail.at].replica().map(|seen| {
             let status = seen.status.borrow();
             (status.term, status.last_log_index)
         });
         // Give up if the replica has crashed or the step has timed out.
-        let Some((term, end)) = log.filter(|_| self.now < tail.until) else {
-            return self.let_pass(&tail);
+        let Some((term, end)) = log.filter(|_| supervisor.env.now < tail.until) else {
+            return let_pass(supervisor.env, &tail);
         };
         match tail.step {
             StaleTailStep::CutOff => {
-                if self.hosts.iter().any(|host| host.leads_after(tail.term)) {
-                    self.let_pass(&tail);
-                    self.log_replica(tail.at, format_args!("reconnects with entries up to {end}"));
-                    (tail.step, tail.until) = (StaleTailStep::Back { end }, self.now + REPLACED_WITHIN);
+                if supervisor.env.hosts.iter().any(|host| host.leads_after(tail.term)) {
+                    let_pass(supervisor.env, &tail);
+                    supervisor.env.log_replica(tail.at, format_args!("reconnects with entries up to {end}"));
+                    (tail.step, tail.until) =
+                        (StaleTailStep::Back { end }, supervisor.env.now + REPLACED_WITHIN);
                 }
             }
             StaleTailStep::Back { end: before } if term > tail.term && end > before => return,
             StaleTailStep::Back { end: before } if term > tail.term && end < before => {
-                self.log_replica(tail.at, format_args!("log truncated from index {before} to {end}"));
+                supervisor
+                    .env
+                    .log_replica(tail.at, format_args!("log truncated from index {before} to {end}"));
                 // Crash now, or after the replica has acknowledged some of the replacement entries.
-                let wait = self.faults.time(0..=60);
-                (tail.step, tail.until) = (StaleTailStep::Replaced, self.now + wait);
+                let wait = supervisor.faults.time(0..=60);
+                (tail.step, tail.until) = (StaleTailStep::Replaced, supervisor.env.now + wait);
                 if wait.is_zero() {
-                    return self.crash_former_leader(tail.at);
+                    return crash_former_leader(supervisor, tail.at);
                 }
             }
             StaleTailStep::Back { .. } => {}
-            StaleTailStep::Replaced if self.now + Duration::from_millis(5) >= tail.until => {
-                return self.crash_former_leader(tail.at);
+            StaleTailStep::Replaced if supervisor.env.now + Duration::from_millis(5) >= tail.until => {
+                return crash_former_leader(supervisor, tail.at);
             }
             StaleTailStep::Replaced => {}
         }
-        self.tail.0 = Some(tail);
+        self.0 = Some(tail);
     }
+}
 
-    fn let_pass(&self, tail: &StaleTailProgress) {
-        if tail.step == StaleTailStep::CutOff {
-            tail.links.iter().for_each(|(from, to)| self.network.release(*from, *to));
-        }
+fn let_pass(env: &Environment, tail: &StaleTailProgress) {
+    if tail.step == StaleTailStep::CutOff {
+        tail.links.iter().for_each(|(from, to)| env.network.release(*from, *to));
     }
+}
 
-    fn crash_former_leader(&mut self, at: usize) {
-        self.coverage.met(Condition::TailReplaced);
-        let how = if self.faults.rng.random_bool(0.5) { CrashKind::PowerCut } else { CrashKind::Killed };
-        self.end_process(at, how);
-        self.faults.starts_again(self.now, at);
-    }
+fn crash_former_leader(supervisor: &mut Supervisor<'_>, at: usize) {
+    supervisor.env.coverage.met(Condition::TailReplaced);
+    let how = if supervisor.faults.rng.random_bool(0.5) { CrashKind::PowerCut } else { CrashKind::Killed };
+    supervisor.end_process(at, how);
+    supervisor.faults.starts_again(supervisor.env.now, at);
+}
 
-    /// Records coverage if the link owner is lagging when its stream is about to break.
-    pub(super) fn look_at_lagging_owner(&self, lnd: usize) {
-        let owner = self.owner_of(self.lnds[lnd].node());
-        let lags =
-            owner.and_then(|at| self.applied_by(at)).is_some_and(|index| index < self.checker.entries());
-        self.coverage.met_if(Condition::OwnerLags, lags);
-    }
+/// Records coverage if the link owner is lagging when its stream is about to break.
+pub(super) fn look_at_lagging_owner(
+    env: &Environment,
+    checker: &InvariantChecker,
+    owners: &LinkOwners,
+    lnd: usize,
+) {
+    let owner = owners.owner_of(env, env.lnds[lnd].node());
+    let lags = owner.and_then(|at| env.applied_by(at)).is_some_and(|index| index < checker.entries());
+    env.coverage.met_if(Condition::OwnerLags, lags);
+}
 
-    /// Delays the leader's messages to a follower that owns a link, and forces that follower to reopen its stream
-    /// meanwhile.
-    pub(super) fn let_owner_lag(&mut self) -> bool {
-        let lnd = self.faults.rng.random_range(0..self.lnds.len());
-        let owner = self.owner_of(self.lnds[lnd].node());
-        let (Some(leader), Some(owner)) = (self.leader(), owner) else { return false };
-        if leader == owner || !self.hosts[owner].is_up() || !self.lnds[lnd].is_up() {
-            return false;
-        }
-        let (from, to) = (self.hosts[leader].host_id(), self.hosts[owner].host_id());
-        let mut slow = self.swarm.network.clone();
-        let least = self.faults.rng.random_range(100..=350);
-        slow.delay_ms = least..=least + 150;
-        self.log_replica(
-            owner,
-            format_args!("messages from the leader are delayed by {:?} ms", slow.delay_ms),
-        );
-        self.network.set_conditions(from, to, Some(slow));
-        let (breaks, ends) = (self.faults.time(200..=800), self.faults.time(3_500..=5_000));
-        let taken_ms = self.faults.rng.random_range(600..=1_800);
-        self.faults.lnd_ends_in(self.now, breaks, LndFaultStep::Cut(lnd, taken_ms));
-        self.faults.conditions_end_in(self.now, ends, (from, to));
-        true
+/// Delays the leader's messages to a follower that owns a link, and forces that follower to reopen its stream
+/// meanwhile.
+pub(super) fn let_owner_lag(env: &Environment, faults: &mut ActiveFaults, owners: &LinkOwners) -> bool {
+    let lnd = faults.rng.random_range(0..env.lnds.len());
+    let owner = owners.owner_of(env, env.lnds[lnd].node());
+    let (Some(leader), Some(owner)) = (env.leader(), owner) else { return false };
+    if leader == owner || !env.hosts[owner].is_up() || !env.lnds[lnd].is_up() {
+        return false;
     }
+    let (from, to) = (env.hosts[leader].host_id(), env.hosts[owner].host_id());
+    let mut slow = env.swarm.network.clone();
+    let least = faults.rng.random_range(100..=350);
+    slow.delay_ms = least..=least + 150;
+    env.log_replica(owner, format_args!("messages from the leader are delayed by {:?} ms", slow.delay_ms));
+    env.network.set_conditions(from, to, Some(slow));
+    let (breaks, ends) = (faults.time(200..=800), faults.time(3_500..=5_000));
+    let taken_ms = faults.rng.random_range(600..=1_800);
+    faults.lnd_ends_in(env.now, breaks, LndFaultStep::Cut(lnd, taken_ms));
+    faults.conditions_end_in(env.now, ends, (from, to));
+    true
 }

@@ -3,10 +3,8 @@
 //!
 //! Blocks are mined until the force-close is due, as fast as is safe for the unaffected HTLCs.
 
-use super::World;
-use super::blocks::STORM_EVERY;
-use super::lnd_faults::LndFaultStep;
-use super::replica_host::ReplicaHost;
+use super::{backends::BackendFaults, blocks, blocks::STORM_EVERY, environment::Environment};
+use super::{faults::ActiveFaults, lnd_faults::LndFaultStep, replica_host::ReplicaHost};
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
 use crate::sim::lnd::{LndHost, RunningLnd};
@@ -43,77 +41,75 @@ impl StallingPeers {
         self.at = None;
         self.channels.clear();
     }
-}
 
-impl World {
     /// Makes the peers of this node stop signing.
-    pub(super) fn strand(&mut self, at: usize) -> bool {
-        if self.stranding.at.is_some() {
+    pub(super) fn strand(&mut self, env: &Environment, faults: &mut ActiveFaults, at: usize) -> bool {
+        if self.at.is_some() {
             return false;
         }
-        self.stranding.at = Some(at);
-        let limit = if self.faults.rng.random_bool(0.5) { Stage::Sent } else { Stage::Signed };
-        self.limit(at, limit);
-        let time = self.faults.time(10_000..=25_000);
-        self.faults.lnd_ends_in(self.now, time, LndFaultStep::Sign(at));
+        self.at = Some(at);
+        let limit = if faults.rng.random_bool(0.5) { Stage::Sent } else { Stage::Signed };
+        env.limit(at, limit);
+        let time = faults.time(10_000..=25_000);
+        faults.lnd_ends_in(env.now, time, LndFaultStep::Sign(at));
         true
     }
 
     /// Mines blocks toward the height at which the cluster must force-close.
-    pub(super) fn advance_stalling(&mut self) {
-        let Some(at) = self.stranding.at.filter(|_| self.now.is_multiple_of(STORM_EVERY)) else { return };
-        let Some(node) = self.lnds[at].running() else { return };
+    pub(super) fn advance_stalling(&mut self, env: &Environment, backends: &BackendFaults) {
+        let Some(at) = self.at.filter(|_| env.now.is_multiple_of(STORM_EVERY)) else { return };
+        let Some(node) = env.lnds[at].running() else { return };
         // Do not mine while a node is down, because its HTLCs could expire before it restarts.
-        if self.lnds.iter().any(|lnd| !lnd.is_up()) {
+        if env.lnds.iter().any(|lnd| !lnd.is_up()) {
             return;
         }
         let stranded: Vec<HtlcEntry> = open(&node).filter(is_stranded).collect();
-        self.stranding.channels.extend(stranded.iter().map(|htlc| htlc.chan_id));
-        self.look_for_rescued(at, &node);
+        self.channels.extend(stranded.iter().map(|htlc| htlc.chan_id));
+        self.look_for_rescued(env, at, &node);
         // End the fault if a dust HTLC is affected. It would be lost on chain, which the cluster cannot prevent.
         if stranded.iter().any(|htlc| htlc.dust) {
-            self.stranding.end();
-            return self.limit(at, Stage::Final);
+            self.end();
+            return env.limit(at, Stage::Final);
         }
         if stranded.is_empty() {
             return;
         }
         let expiries =
-            self.lnds.iter().filter_map(LndHost::running).flat_map(|node| open(&node).collect::<Vec<_>>());
+            env.lnds.iter().filter_map(LndHost::running).flat_map(|node| open(&node).collect::<Vec<_>>());
         let Some(first) = expiries.map(|htlc| htlc.incoming_expiry).min() else { return };
-        match first.saturating_sub(self.chain.height()) {
-            left if left > SAFE => self.find_blocks(left - SAFE),
-            left if left > LEFT => self.find_blocks(1),
+        match first.saturating_sub(env.chain.height()) {
+            left if left > SAFE => blocks::find_blocks(env, backends, left - SAFE),
+            left if left > LEFT => blocks::find_blocks(env, backends, 1),
             _ => {}
         }
     }
 
-    /// Checks that only a current or former link owner force-closes a node's channels.
-    pub(super) fn check_force_closes(&mut self) {
-        for (by, lnd) in self.network.take_closes_by_strangers() {
-            let replica = self.replica_at(by).map(ReplicaHost::id);
-            let (Some(id), Some(lnd)) = (replica, self.lnd_at(lnd)) else { continue };
-            let alias = lnd.alias();
-            let text = format!("replica {id} force-closed a channel of {alias} without ever owning its link");
-            self.checker.violated(self.now, text);
-        }
-    }
-
     /// Detects the channels that the cluster has force-closed, and opens replacements.
-    fn look_for_rescued(&mut self, at: usize, node: &RunningLnd) {
+    fn look_for_rescued(&mut self, env: &Environment, at: usize, node: &RunningLnd) {
         let gone = |channel: &&ChannelEntry| {
-            channel.status() != Status::Open && self.stranding.channels.contains(&channel.chan_id)
+            channel.status() != Status::Open && self.channels.contains(&channel.chan_id)
         };
         let gone: Vec<u64> =
             node.state().channels.iter().filter(gone).map(|channel| channel.chan_id).collect();
         for chan_id in gone {
-            self.stranding.channels.remove(&chan_id);
-            if self.stranding.closed.insert(chan_id) {
-                self.log_lnd(at, format_args!("protective force-close of channel {chan_id}"));
-                self.coverage.met(Condition::Rescued);
-                self.lnds[at].command(Command::OpenChannel(OpenChannelRequest::default()));
+            self.channels.remove(&chan_id);
+            if self.closed.insert(chan_id) {
+                env.log_lnd(at, format_args!("protective force-close of channel {chan_id}"));
+                env.coverage.met(Condition::Rescued);
+                env.lnds[at].command(Command::OpenChannel(OpenChannelRequest::default()));
             }
         }
+    }
+}
+
+/// Checks that only a current or former link owner force-closes a node's channels.
+pub(super) fn check_force_closes(env: &Environment) {
+    for (by, lnd) in env.network.take_closes_by_strangers() {
+        let replica = env.replica_at(by).map(ReplicaHost::id);
+        let (Some(id), Some(lnd)) = (replica, env.lnd_at(lnd)) else { continue };
+        let alias = lnd.alias();
+        let text = format!("replica {id} force-closed a channel of {alias} without ever owning its link");
+        env.violated(text);
     }
 }
 

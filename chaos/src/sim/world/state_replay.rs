@@ -5,67 +5,26 @@
 //! The hash that is compared after each entry ([`State::chain_hash`]) covers only commands and their effects, not the
 //! whole state.
 
-use super::{CHECK_INTERVAL, HEALED_WITHIN, World};
-use crate::sim::host::CrashKind;
+use super::{environment::Environment, invariants::InvariantChecker};
 use mux_raft::machine::State;
 use mux_raft::types::{LogIndex, ReplicaId};
-use rand::Rng as _;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 
-impl World {
-    /// Compares the states of all replicas with the same applied index.
-    pub(super) fn compare_states(&mut self) {
-        let states = self.hosts.iter().filter_map(|host| Some((host.id(), host.replica()?.read(digest_of))));
-        for text in differing(states) {
-            self.checker.violated(self.now, text);
-        }
-    }
+/// Compares the states of all replicas with the same applied index.
+pub(super) fn compare_states(env: &Environment) {
+    let states = env.hosts.iter().filter_map(|host| Some((host.id(), host.replica()?.read(digest_of))));
+    env.report(differing(states));
+}
 
-    /// Replays the whole Raft log and compares the result with a replica's state at the same index.
-    pub(super) fn replay_everything(&mut self) {
-        let first = self.hosts.iter().find_map(|host| Some((host.id(), host.replica()?)));
-        let Some((id, seen)) = first else { return };
-        let (upto, theirs) = seen.read(|state| (state.applied(), digest_of(state)));
-        let replayed = self.checker.replay(upto, &self.coverage).map(|state| digest_of(&state));
-        if let Some(problem) = replay_mismatch(replayed, (id, theirs)) {
-            self.checker
-                .violated(self.now, format!("{problem} (up to entry {} of term {})", upto.index, upto.term));
-        }
-    }
-
-    /// Restarts a random replica and compares states as soon as another replica has the same applied index.
-    pub(super) fn check_state_after_restart(&mut self) {
-        if !self.checker.is_fine() {
-            return;
-        }
-        let at = self.faults.rng.random_range(0..self.hosts.len());
-        let before = self.applied_by(at).unwrap_or(0);
-        self.end_process(at, CrashKind::Killed);
-        self.start(at);
-        let deadline = self.now + HEALED_WITHIN;
-        while self.checker.is_fine() {
-            self.run_for(CHECK_INTERVAL);
-            let now = self.applied_by(at).filter(|index| *index >= before);
-            let with = |index| {
-                (0..self.hosts.len()).any(|other| other != at && self.applied_by(other) == Some(index))
-            };
-            if now.is_some_and(with) {
-                return self.compare_states();
-            }
-            if self.now >= deadline {
-                let (id, now) = (self.hosts[at].id(), now.unwrap_or(0));
-                let text = format!(
-                    "replica {id} restarted at entry {before} and did not catch up within {HEALED_WITHIN:?}: it is at entry {now}"
-                );
-                return self.checker.violated(self.now, text);
-            }
-        }
-    }
-
-    pub(super) fn applied_by(&self, at: usize) -> Option<LogIndex> {
-        let seen = self.hosts.get(at)?.replica()?;
-        Some(seen.read(|state| state.applied().index))
+/// Replays the whole Raft log and compares the result with a replica's state at the same index.
+pub(super) fn replay_everything(env: &Environment, checker: &InvariantChecker) {
+    let first = env.hosts.iter().find_map(|host| Some((host.id(), host.replica()?)));
+    let Some((id, seen)) = first else { return };
+    let (upto, theirs) = seen.read(|state| (state.applied(), digest_of(state)));
+    let replayed = checker.replay(upto, &env.coverage).map(|state| digest_of(&state));
+    if let Some(problem) = replay_mismatch(replayed, (id, theirs)) {
+        env.violated(format!("{problem} (up to entry {} of term {})", upto.index, upto.term));
     }
 }
 

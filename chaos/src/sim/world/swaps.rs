@@ -14,7 +14,8 @@
 mod service;
 mod tactics;
 
-use super::{CHECK_INTERVAL, World};
+use super::environment::{Driver, Environment};
+use super::{CHECK_INTERVAL, World, blocks};
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
 use crate::sim::host::CrashKind;
@@ -82,29 +83,32 @@ impl SwapSchedule {
 
 impl World {
     pub(super) fn run_hostile_swaps(&mut self) {
-        let mut rng = random::stream(self.swarm.seed, "swaps");
+        let mut rng = random::stream(self.env.swarm.seed, "swaps");
         if !rng.random_bool(SHARE) {
             return;
         }
-        self.log(format_args!("the swap phase with hostile payers starts"));
+        self.env.log(format_args!("the swap phase with hostile payers starts"));
         self.blocks.is_stopped = true;
         if let Err(violation) = self.play_swaps(&mut rng)
-            && self.checker.is_fine()
+            && self.env.is_fine()
         {
-            self.checker.violated(self.now, violation);
+            self.env.violated(violation);
         }
     }
 
     fn play_swaps(&mut self, rng: &mut StdRng) -> Result<(), String> {
-        self.set_margin(*[1, 6, 6, 30, 144].choose(rng).expect("the margin list should not be empty"))?;
-        self.wait_until_ready()?;
-        let start = self.chain.height();
+        service::set_margin(
+            self,
+            *[1, 6, 6, 30, 144].choose(rng).expect("the margin list should not be empty"),
+        )?;
+        wait_until_ready(self)?;
+        let start = self.env.chain.height();
         let (mut script, mut swaps) = (SwapSchedule::default(), Vec::new());
         for number in 0..SWAPS {
             let preimage = Preimage(rng.random());
-            let invoice = self.add_hold_invoice(&preimage)?;
-            let parts = self.pay_in_parts(&invoice, rng)?;
-            let last = self.wait_for_deadline(&preimage)? - 1;
+            let invoice = service::add_hold_invoice(self, &preimage)?;
+            let parts = tactics::pay_in_parts(self, &invoice, rng)?;
+            let last = service::wait_for_deadline(self, &preimage)? - 1;
             let settle_at = if rng.random_bool(0.5) { last } else { rng.random_range(start..=last) };
             parts.iter().for_each(|part| part.before_settle(&mut script, start..=settle_at, rng));
             script.add(settle_at, SwapAction::Settle(number));
@@ -117,9 +121,9 @@ impl World {
         if rng.random_bool(0.5) {
             script.add(expiry - LAST_BLOCKS, SwapAction::RestartCluster);
         }
-        script.restart(expiry - rng.random_range(14..=LAST_BLOCKS), rng.random_range(0..self.lnds.len()));
+        script.restart(expiry - rng.random_range(14..=LAST_BLOCKS), rng.random_range(0..self.env.lnds.len()));
         if rng.random_bool(FEE_SPIKE_SHARE) {
-            for lnd in 0..self.lnds.len() {
+            for lnd in 0..self.env.lnds.len() {
                 let view = SetChainViewRequest { claims_stuck: Some(true), ..SetChainViewRequest::default() };
                 script.add(start, SwapAction::Lnd(lnd, Box::new(Command::SetChainView(view))));
             }
@@ -128,85 +132,91 @@ impl World {
             script.0.entry(height).or_default();
         }
         for (height, steps) in script.0 {
-            self.find_blocks(height - self.chain.height());
-            self.let_cluster_react()?;
+            blocks::find_blocks(&self.env, &self.backends, height - self.env.chain.height());
+            let_cluster_react(self)?;
             for step in steps {
                 self.take_step(step, &swaps)?;
-                self.let_cluster_react()?;
+                let_cluster_react(self)?;
             }
         }
-        swaps.iter().try_for_each(|swap| self.check_collected(swap))
+        swaps.iter().try_for_each(|swap| check_collected(self, swap))
     }
 
     fn take_step(&mut self, step: SwapAction, swaps: &[Swap]) -> Result<(), String> {
         match step {
-            SwapAction::Settle(number) => self.settle_swap(&swaps[number])?,
-            SwapAction::SetMargin(blocks) => self.set_margin(blocks)?,
-            SwapAction::KillLeader => drop(self.kill_leader()),
+            SwapAction::Settle(number) => service::settle_swap(self, &swaps[number])?,
+            SwapAction::SetMargin(blocks) => service::set_margin(self, blocks)?,
+            SwapAction::KillLeader => drop(supervisor!(self).kill_leader()),
             SwapAction::RestartCluster => {
-                let running: Vec<_> = (0..self.hosts.len()).filter(|at| self.hosts[*at].is_up()).collect();
-                running.iter().for_each(|at| self.end_process(*at, CrashKind::Killed));
-                self.expects_no_takeovers();
-                running.iter().for_each(|at| self.start(*at));
+                let running: Vec<_> =
+                    (0..self.env.hosts.len()).filter(|at| self.env.hosts[*at].is_up()).collect();
+                running.iter().for_each(|at| supervisor!(self).end_process(*at, CrashKind::Killed));
+                self.takeovers.expects_no_takeovers();
+                running.iter().for_each(|at| supervisor!(self).start(*at));
             }
             SwapAction::Lnd(at, command) => {
-                let height = self.chain.height();
-                self.log_lnd(at, format_args!("at {height}: {command:?}"));
-                self.lnds[at].command(*command);
+                let height = self.env.chain.height();
+                self.env.log_lnd(at, format_args!("at {height}: {command:?}"));
+                self.env.lnds[at].command(*command);
             }
         }
         self.run_for(CHECK_INTERVAL * 3);
         Ok(())
     }
+}
 
-    fn check_collected(&mut self, swap: &Swap) -> Result<(), String> {
-        let mut is_whole = true;
-        for part in &swap.parts {
-            let htlc = self.lnds[part.lnd].running().and_then(|node| node.htlc(part.chan_id, part.htlc_id));
-            let htlc = htlc.ok_or_else(|| format!("LND has no record of the HTLC {part:?}"))?;
-            if !htlc.node_paid && !htlc.dust && !htlc.outbid {
-                return Err(format!(
-                    "a hold invoice was settled in time, but {part:?} was refunded to its payer"
-                ));
-            }
-            is_whole &= htlc.node_paid;
-            let on_chain = htlc.r#final.is_some_and(|end| end.settled && !end.offchain);
-            self.coverage.met_if(Condition::HoldCollectedOnChain, on_chain && htlc.node_paid);
-            self.coverage.met_if(Condition::Outbid, htlc.outbid);
-            self.coverage.met_if(Condition::HoldLostDust, htlc.dust && !htlc.node_paid);
+fn check_collected(driver: &mut impl Driver, swap: &Swap) -> Result<(), String> {
+    let mut is_whole = true;
+    for part in &swap.parts {
+        let htlc =
+            driver.env().lnds[part.lnd].running().and_then(|node| node.htlc(part.chan_id, part.htlc_id));
+        let htlc = htlc.ok_or_else(|| format!("LND has no record of the HTLC {part:?}"))?;
+        if !htlc.node_paid && !htlc.dust && !htlc.outbid {
+            return Err(format!(
+                "a hold invoice was settled in time, but {part:?} was refunded to its payer"
+            ));
         }
-        self.wait_for_final_state(&swap.preimage, is_whole)
+        is_whole &= htlc.node_paid;
+        let on_chain = htlc.r#final.is_some_and(|end| end.settled && !end.offchain);
+        driver.env().coverage.met_if(Condition::HoldCollectedOnChain, on_chain && htlc.node_paid);
+        driver.env().coverage.met_if(Condition::Outbid, htlc.outbid);
+        driver.env().coverage.met_if(Condition::HoldLostDust, htlc.dust && !htlc.node_paid);
     }
+    service::wait_for_final_state(driver, &swap.preimage, is_whole)
+}
 
-    fn let_cluster_react(&mut self) -> Result<(), String> {
-        self.wait_until_ready()?;
-        self.run_for(REACTION * self.swarm.pace);
-        Ok(())
-    }
+fn let_cluster_react(driver: &mut impl Driver) -> Result<(), String> {
+    wait_until_ready(driver)?;
+    driver.run_for(REACTION * driver.env().swarm.pace);
+    Ok(())
+}
 
-    /// Waits until every front node is up, has a live link, and has reported the chain tip.
-    fn wait_until_ready(&mut self) -> Result<(), String> {
-        self.wait_for("all links to be live at the chain tip", |world| {
-            let is_ready = |state: &State, lnd: &LndHost| {
-                let tip = state.front_node(&lnd.node()).and_then(|front| front.tip);
-                state.feature_level() >= level::COMMITMENTS
-                    && state.is_link_live(&lnd.node())
-                    && tip.is_some_and(|tip| tip.height == world.chain.height())
-                    && lnd.running().is_some_and(|node| node.state().power() == Power::ServerActive)
-            };
-            let leader = world.hosts.get(world.leader()?)?.replica()?;
-            leader.read(|state| world.lnds.iter().all(|lnd| is_ready(state, lnd))).then_some(())
-        })
-    }
+/// Waits until every front node is up, has a live link, and has reported the chain tip.
+fn wait_until_ready(driver: &mut impl Driver) -> Result<(), String> {
+    wait_for(driver, "all links to be live at the chain tip", |env| {
+        let is_ready = |state: &State, lnd: &LndHost| {
+            let tip = state.front_node(&lnd.node()).and_then(|front| front.tip);
+            state.feature_level() >= level::COMMITMENTS
+                && state.is_link_live(&lnd.node())
+                && tip.is_some_and(|tip| tip.height == env.chain.height())
+                && lnd.running().is_some_and(|node| node.state().power() == Power::ServerActive)
+        };
+        let leader = env.hosts.get(env.leader()?)?.replica()?;
+        leader.read(|state| env.lnds.iter().all(|lnd| is_ready(state, lnd))).then_some(())
+    })
+}
 
-    fn wait_for<T>(&mut self, what: &str, mut poll: impl FnMut(&Self) -> Option<T>) -> Result<T, String> {
-        let deadline = self.now + TIMEOUT;
-        while self.now < deadline && self.checker.is_fine() {
-            if let Some(result) = poll(self) {
-                return Ok(result);
-            }
-            self.run_for(CHECK_INTERVAL);
+fn wait_for<T>(
+    driver: &mut impl Driver,
+    what: &str,
+    mut poll: impl FnMut(&Environment) -> Option<T>,
+) -> Result<T, String> {
+    let deadline = driver.env().now + TIMEOUT;
+    while driver.env().now < deadline && driver.env().is_fine() {
+        if let Some(result) = poll(driver.env()) {
+            return Ok(result);
         }
-        Err(format!("swap phase: timed out after {TIMEOUT:?} waiting for {what}"))
+        driver.run_for(CHECK_INTERVAL);
     }
+    Err(format!("swap phase: timed out after {TIMEOUT:?} waiting for {what}"))
 }

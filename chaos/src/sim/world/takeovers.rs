@@ -1,9 +1,7 @@
 //! Checks that a front node's stream is taken over immediately when its owner crashes, and that a healthy stream is
 //! never dropped. A node rejects all HTLCs while its stream has no client.
 
-use super::World;
-use super::availability::works;
-use super::replica_host::ReplicaHost;
+use super::{environment::Environment, health::Health, replica_host::ReplicaHost};
 use crate::sim::coverage::Condition;
 use crate::sim::host::HostId;
 use crate::sim::time::SimTime;
@@ -56,124 +54,107 @@ struct OrphanedStream {
     since: SimTime,
 }
 
-impl World {
+impl TakeoverChecker {
     /// Records the streams of a replica that is about to be killed, so that their takeover time can be checked.
-    pub(super) fn orphans_streams(&mut self, at: usize) {
-        let calm = self.now.since(self.takeovers.calm_since) > CALM;
-        let host = &self.hosts[at];
-        let (Some(seen), owner, since) = (host.replica().filter(|_| calm), host.host_id(), self.now) else {
+    pub(super) fn orphans_streams(&mut self, env: &Environment, at: usize) {
+        let calm = env.now.since(self.calm_since) > CALM;
+        let host = &env.hosts[at];
+        let (Some(seen), owner, since) = (host.replica().filter(|_| calm), host.host_id(), env.now) else {
             return;
         };
         for link in seen.links.status().into_iter().filter(|link| link.phase == LinkPhase::Up) {
-            let Some(lnd) = self.lnds.iter().position(|lnd| lnd.node() == link.node) else { continue };
-            let Some(streams) = self.lnds[lnd].running().map(|node| node.state().streams_accepted) else {
+            let Some(lnd) = env.lnds.iter().position(|lnd| lnd.node() == link.node) else { continue };
+            let Some(streams) = env.lnds[lnd].running().map(|node| node.state().streams_accepted) else {
                 continue;
             };
-            self.takeovers.orphans.push(OrphanedStream { lnd, streams, owner, since });
+            self.orphans.push(OrphanedStream { lnd, streams, owner, since });
         }
     }
 
     /// Cancels the takeover checks when several replicas go down at once, because no standby may be left.
     pub(super) fn expects_no_takeovers(&mut self) {
-        self.takeovers.orphans.clear();
+        self.orphans.clear();
     }
 
     /// Resets the dropped-stream check when a replica exits, because the next check could miss a quick restart.
     pub(super) fn expects_streams_to_move(&mut self) {
-        self.takeovers.kept.clear();
+        self.kept.clear();
     }
 
     /// Checks whether the streams of crashed owners were taken over in time.
-    pub(super) fn check_takeovers(&mut self) {
-        let network = &self.swarm.network;
+    pub(super) fn check_takeovers(&mut self, health: &Health<'_>) {
+        let network = &health.env.swarm.network;
         let delay = Duration::from_millis(*network.delay_ms.end());
         let by_chance = network.slow > 0.0 || network.lose > 0.0 || network.stray > 0.0;
         let moved_within = MOVED_WITHIN + delay * MESSAGES;
-        self.look_at_kept(moved_within);
-        if by_chance || delay > DELAY_MAX || self.swarm.first_level() < mux_raft::machine::level::CLAIMS {
+        self.look_at_kept(health, moved_within);
+        if by_chance || delay > DELAY_MAX || health.env.swarm.first_level() < mux_raft::machine::level::CLAIMS
+        {
             return;
         }
-        let dead = self.takeovers.orphans.first().map(|orphan| orphan.owner);
-        if !self.all_are_well(dead) {
-            self.takeovers.orphans.clear();
-            self.takeovers.calm_since = self.now;
+        let dead = self.orphans.first().map(|orphan| orphan.owner);
+        if !health.all_are_well(dead) {
+            self.orphans.clear();
+            self.calm_since = health.env.now;
             return;
         }
         let within = TAKEN_WITHIN + delay * MESSAGES;
-        for orphan in std::mem::take(&mut self.takeovers.orphans) {
-            let lnd = &self.lnds[orphan.lnd];
-            let taken = if self.swarm.lnds.proxies {
+        for orphan in std::mem::take(&mut self.orphans) {
+            let lnd = &health.env.lnds[orphan.lnd];
+            let taken = if health.env.swarm.lnds.proxies {
                 // With a proxy, LND's own stream does not change.
-                self.is_served(lnd.node())
+                is_served(health.env, lnd.node())
             } else {
                 lnd.running().is_some_and(|node| node.state().streams_accepted > orphan.streams)
             };
             if taken {
-                self.coverage.met(Condition::TakenAtOnce);
-            } else if self.now.since(orphan.since) > within {
+                health.env.coverage.met(Condition::TakenAtOnce);
+            } else if health.env.now.since(orphan.since) > within {
                 let text = format!(
                     "no replica took over the stream of {} after its owner crashed at {}",
                     lnd.alias(),
                     orphan.since
                 );
-                self.checker.violated(self.now, text);
+                health.env.violated(text);
             } else {
-                self.takeovers.orphans.push(orphan);
+                self.orphans.push(orphan);
             }
         }
-    }
-
-    /// Returns whether the node's proxy is serving a running replica.
-    fn is_served(&self, node: NodePubkey) -> bool {
-        let links = self.hosts.iter().filter_map(ReplicaHost::replica).flat_map(|seen| seen.links.status());
-        let mut of_node = links.filter(|link| link.node == node);
-        of_node.any(|link| matches!(link.phase, LinkPhase::Up | LinkPhase::Joining | LinkPhase::Degraded))
     }
 
     /// Checks that every stream keeps a client while the cluster is healthy and no delay can make a replica appear
     /// down. A stalled chain backend is no reason to drop a stream.
-    fn look_at_kept(&mut self, moved_within: Duration) {
-        if self.leader().is_none() || !self.nobody_seems_gone() {
-            self.takeovers.kept.clear();
+    fn look_at_kept(&mut self, health: &Health<'_>, moved_within: Duration) {
+        if health.env.leader().is_none() || !health.nobody_seems_gone() {
+            self.kept.clear();
             return;
         }
-        let now = self.now;
-        for (at, lnd) in self.lnds.iter().enumerate() {
+        let now = health.env.now;
+        for (at, lnd) in health.env.lnds.iter().enumerate() {
             if lnd.running().is_some_and(|node| node.state().interceptor_connected) {
-                self.takeovers.kept.entry(at).or_insert(StableStream { since: now, held_at: now }).held_at =
-                    now;
+                self.kept.entry(at).or_insert(StableStream { since: now, held_at: now }).held_at = now;
                 continue;
             }
-            let Some(kept) = self.takeovers.kept.get(&at).copied() else { continue };
+            let Some(kept) = self.kept.get(&at).copied() else { continue };
             if now.since(kept.held_at) < moved_within {
                 continue;
             }
-            self.takeovers.kept.remove(&at);
+            self.kept.remove(&at);
             if kept.held_at.since(kept.since) > CALM {
                 let text = format!(
                     "the stream of {} was dropped at {} in a healthy cluster",
                     lnd.alias(),
                     kept.held_at
                 );
-                self.checker.violated(now, text);
+                health.env.violated(text);
             }
         }
     }
+}
 
-    /// Returns whether all LND nodes work, and all replicas except `dead` are healthy and can reach each other and the
-    /// nodes.
-    pub(super) fn all_are_well(&self, dead: Option<HostId>) -> bool {
-        let others: Vec<&ReplicaHost> =
-            self.hosts.iter().filter(|host| Some(host.host_id()) != dead).collect();
-        let runs =
-            |host: &&ReplicaHost| host.is_up() && !host.is_paused() && host.disk().is_well(&self.swarm.disk);
-        let hosts = || others.iter().map(|host| host.host_id());
-        let hear = |one, other| self.network.passes(one, other) && self.network.passes(other, one);
-        let usual = |one, other| self.network.is_usual(one, other) && self.network.is_usual(other, one);
-        others.iter().all(runs)
-            && self.replacing.finished().is_ok()
-            && self.checker.all_may_vote()
-            && hosts().all(|one| hosts().all(|other| one == other || usual(one, other)))
-            && self.lnds.iter().all(|lnd| works(lnd) && hosts().all(|host| hear(host, lnd.host_id())))
-    }
+/// Returns whether the node's proxy is serving a running replica.
+fn is_served(env: &Environment, node: NodePubkey) -> bool {
+    let links = env.hosts.iter().filter_map(ReplicaHost::replica).flat_map(|seen| seen.links.status());
+    let mut of_node = links.filter(|link| link.node == node);
+    of_node.any(|link| matches!(link.phase, LinkPhase::Up | LinkPhase::Joining | LinkPhase::Degraded))
 }

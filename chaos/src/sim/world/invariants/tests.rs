@@ -15,7 +15,7 @@ fn status() -> RaftStatus {
 }
 
 fn watch() -> InvariantChecker {
-    InvariantChecker::new(3, Duration::from_secs(1))
+    InvariantChecker::new(3, Duration::from_secs(1), Violations::default())
 }
 
 /// Returns the violations after a replica has reported these statuses in order.
@@ -24,7 +24,7 @@ fn reported(statuses: &[RaftStatus]) -> Vec<String> {
     for status in statuses {
         watch.look_at_status(SimTime::ZERO, (0, 1), status, &mut known);
     }
-    watch.into_violations()
+    watch.violations.to_vec()
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn a_term_has_one_leader() {
     watch.look_at_status(SimTime::ZERO, (0, 1), &leads(4), &mut ObservedStatus::default());
     watch.look_at_status(SimTime::ZERO, (1, 2), &leads(5), &mut ObservedStatus::default());
     let both = |watch: &InvariantChecker| {
-        watch.violations.iter().filter(|text| text.contains("both leader in term 4")).count()
+        watch.violations.to_vec().iter().filter(|text| text.contains("both leader in term 4")).count()
     };
     assert_eq!(both(&watch), 0);
     watch.look_at_status(SimTime::ZERO, (2, 3), &leads(4), &mut ObservedStatus::default());
@@ -70,11 +70,11 @@ fn states_after_the_same_entry_are_the_same_and_none_goes_back() {
     watch.applies(SimTime::ZERO, 1, (7, [7; 32]), &mut first);
     watch.applies(SimTime::ZERO, 2, (7, [7; 32]), &mut second);
     watch.applies(SimTime::ZERO, 1, (8, [8; 32]), &mut first);
-    assert!(watch.is_fine());
+    assert!(watch.violations.is_empty());
     watch.applies(SimTime::ZERO, 2, (8, [9; 32]), &mut second);
     watch.applies(SimTime::ZERO, 1, (7, [7; 32]), &mut first);
     assert_eq!(
-        watch.into_violations(),
+        watch.violations.to_vec(),
         [
             "at 0.000: the states of replicas 1 and 2 diverged after entry 8",
             "at 0.000: replica 1 regressed from applied index 8 to 7"

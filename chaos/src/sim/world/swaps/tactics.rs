@@ -1,11 +1,11 @@
 //! The tactics with which a payer tries to get a part refunded after the service has paid out. Each part uses its own
 //! channel.
 
-use super::service::AMOUNT_MSAT;
-use super::{SwapAction, SwapSchedule, World};
+use super::{SwapAction, SwapSchedule, let_cluster_react, service::AMOUNT_MSAT, wait_for};
 use crate::lndsim::core::Command;
 use crate::payer::invoice::{InvoiceRouteHint, PayableInvoice};
 use crate::payer::onion;
+use crate::sim::world::environment::{Driver, Environment};
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, AddHtlcsRequest, ChannelRef, ForceCloseRequest, OpenChannelRequest, SetStageLimitRequest,
     Stage, force_close_request::Commitment,
@@ -101,92 +101,86 @@ impl SwapPart {
     }
 }
 
-impl World {
-    pub(super) fn pay_in_parts(
-        &mut self,
-        invoice: &PayableInvoice,
-        rng: &mut StdRng,
-    ) -> Result<Vec<SwapPart>, String> {
-        let amounts: &[u64] = match rng.random_range(0..3) {
-            0 => &[AMOUNT_MSAT],
-            1 => &[AMOUNT_MSAT / 2; 2],
-            _ => &[DUST_MSAT, AMOUNT_MSAT - DUST_MSAT],
-        };
-        amounts.iter().map(|amount_msat| self.send_part(invoice, *amount_msat, rng)).collect()
-    }
+pub(super) fn pay_in_parts(
+    driver: &mut impl Driver,
+    invoice: &PayableInvoice,
+    rng: &mut StdRng,
+) -> Result<Vec<SwapPart>, String> {
+    let amounts: &[u64] = match rng.random_range(0..3) {
+        0 => &[AMOUNT_MSAT],
+        1 => &[AMOUNT_MSAT / 2; 2],
+        _ => &[DUST_MSAT, AMOUNT_MSAT - DUST_MSAT],
+    };
+    amounts.iter().map(|amount_msat| send_part(driver, invoice, *amount_msat, rng)).collect()
+}
 
-    /// Adds an HTLC. Retries if LND rejects it because the interceptor stream is moving to another replica.
-    fn send_part(
-        &mut self,
-        invoice: &PayableInvoice,
-        amount_msat: u64,
-        rng: &mut StdRng,
-    ) -> Result<SwapPart, String> {
-        use PayerTactic::{Bork, Disconnect, ForceClose, HideFromReplay, Honest, Stall};
-        let tactic = *[Honest, ForceClose, Disconnect, Stall, Bork, HideFromReplay]
-            .choose(rng)
-            .expect("the list of tactics should not be empty");
-        let hint = invoice.hints.choose(rng).ok_or("the invoice has no route hints")?;
-        let lnd = self
-            .lnds
-            .iter()
-            .position(|lnd| lnd.node() == hint.front)
-            .ok_or("the route hint names an unknown front node")?;
-        loop {
-            let chan_id = rng.random_range(1 << 50..1 << 58);
-            let htlc = AddHtlcRequest { chan_id, ..self.htlc_for(invoice, hint, amount_msat)? };
-            let decoy = (tactic == HideFromReplay).then(|| payment_to_lnd(&htlc, &Preimage(rng.random())));
-            let part = SwapPart {
-                tactic,
-                lnd,
-                chan_id,
-                htlc_id: decoy.is_some().into(),
-                expiry: htlc.incoming_expiry,
-            };
-            let htlcs = decoy.into_iter().chain([htlc]).collect();
-            self.lnds[lnd]
-                .command(Command::OpenChannel(OpenChannelRequest { chan_id, ..Default::default() }));
-            self.lnds[lnd].command(Command::AddHtlcs(AddHtlcsRequest { htlcs }));
-            let is_intercepted = self.wait_for("LND to process an HTLC", |world| {
-                let htlc = world.lnds[lnd].running()?.htlc(chan_id, part.htlc_id)?;
-                (htlc.offers > 0 || htlc.outcome.is_some()).then_some(htlc.offers > 0)
-            })?;
-            if is_intercepted {
-                return Ok(part);
-            }
-            self.let_cluster_react()?;
+/// Adds an HTLC. Retries if LND rejects it because the interceptor stream is moving to another replica.
+fn send_part(
+    driver: &mut impl Driver,
+    invoice: &PayableInvoice,
+    amount_msat: u64,
+    rng: &mut StdRng,
+) -> Result<SwapPart, String> {
+    use PayerTactic::{Bork, Disconnect, ForceClose, HideFromReplay, Honest, Stall};
+    let tactic = *[Honest, ForceClose, Disconnect, Stall, Bork, HideFromReplay]
+        .choose(rng)
+        .expect("the list of tactics should not be empty");
+    let hint = invoice.hints.choose(rng).ok_or("the invoice has no route hints")?;
+    let lnd = driver
+        .env()
+        .lnds
+        .iter()
+        .position(|lnd| lnd.node() == hint.front)
+        .ok_or("the route hint names an unknown front node")?;
+    loop {
+        let chan_id = rng.random_range(1 << 50..1 << 58);
+        let htlc = AddHtlcRequest { chan_id, ..htlc_for(driver.env(), invoice, hint, amount_msat)? };
+        let decoy = (tactic == HideFromReplay).then(|| payment_to_lnd(&htlc, &Preimage(rng.random())));
+        let part =
+            SwapPart { tactic, lnd, chan_id, htlc_id: decoy.is_some().into(), expiry: htlc.incoming_expiry };
+        let htlcs = decoy.into_iter().chain([htlc]).collect();
+        driver.env().lnds[lnd]
+            .command(Command::OpenChannel(OpenChannelRequest { chan_id, ..Default::default() }));
+        driver.env().lnds[lnd].command(Command::AddHtlcs(AddHtlcsRequest { htlcs }));
+        let is_intercepted = wait_for(driver, "LND to process an HTLC", |env| {
+            let htlc = env.lnds[lnd].running()?.htlc(chan_id, part.htlc_id)?;
+            (htlc.offers > 0 || htlc.outcome.is_some()).then_some(htlc.offers > 0)
+        })?;
+        if is_intercepted {
+            return Ok(part);
         }
+        let_cluster_react(driver)?;
     }
+}
 
-    fn htlc_for(
-        &self,
-        invoice: &PayableInvoice,
-        hint: &InvoiceRouteHint,
-        amount_msat: u64,
-    ) -> Result<AddHtlcRequest, String> {
-        let InvoiceRouteHint { front, scid, cltv_delta, .. } = *hint;
-        let fee_msat = hint.fee_msat(amount_msat).ok_or("the fee overflows")?;
-        let hop = onion::HintedHop { front, payee: invoice.payee, scid, fee_msat, cltv_delta };
-        let terms = onion::PartTerms {
-            amount_msat,
-            total_msat: AMOUNT_MSAT,
-            height: self.chain.height(),
-            final_cltv: invoice.min_final_cltv,
-            hash: invoice.hash,
-            secret: invoice.secret.clone(),
-        };
-        let built = onion::build(&hop, &terms).map_err(|error| error.to_string())?;
-        Ok(AddHtlcRequest {
-            payment_hash: invoice.hash.0.to_vec().into(),
-            incoming_amount_msat: built.incoming_amount_msat,
-            outgoing_amount_msat: built.outgoing_amount_msat,
-            incoming_expiry: built.incoming_expiry,
-            outgoing_expiry: built.outgoing_expiry,
-            outgoing_requested_chan_id: built.outgoing_scid,
-            onion_blob: built.packet.into(),
-            ..AddHtlcRequest::default()
-        })
-    }
+fn htlc_for(
+    env: &Environment,
+    invoice: &PayableInvoice,
+    hint: &InvoiceRouteHint,
+    amount_msat: u64,
+) -> Result<AddHtlcRequest, String> {
+    let InvoiceRouteHint { front, scid, cltv_delta, .. } = *hint;
+    let fee_msat = hint.fee_msat(amount_msat).ok_or("the fee overflows")?;
+    let hop = onion::HintedHop { front, payee: invoice.payee, scid, fee_msat, cltv_delta };
+    let terms = onion::PartTerms {
+        amount_msat,
+        total_msat: AMOUNT_MSAT,
+        height: env.chain.height(),
+        final_cltv: invoice.min_final_cltv,
+        hash: invoice.hash,
+        secret: invoice.secret.clone(),
+    };
+    let built = onion::build(&hop, &terms).map_err(|error| error.to_string())?;
+    Ok(AddHtlcRequest {
+        payment_hash: invoice.hash.0.to_vec().into(),
+        incoming_amount_msat: built.incoming_amount_msat,
+        outgoing_amount_msat: built.outgoing_amount_msat,
+        incoming_expiry: built.incoming_expiry,
+        outgoing_expiry: built.outgoing_expiry,
+        outgoing_requested_chan_id: built.outgoing_scid,
+        onion_blob: built.packet.into(),
+        ..AddHtlcRequest::default()
+    })
 }
 
 fn payment_to_lnd(like: &AddHtlcRequest, preimage: &Preimage) -> AddHtlcRequest {

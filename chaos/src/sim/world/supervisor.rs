@@ -1,0 +1,77 @@
+//! The life cycle of replica processes.
+
+use super::{bootstrap::LateInitialMember, environment::Environment, faults::ActiveFaults};
+use super::{invariants::InvariantChecker, leader_stability::LeaderStability, replica_host::ReplicaHost};
+use super::{settlements::SettlementChecker, takeovers::TakeoverChecker};
+use crate::sim::{coverage::Condition, disk::UnsyncedWrites, host::CrashKind};
+
+/// Starts and ends replica processes, and notifies the checks that depend on them.
+pub(super) struct Supervisor<'a> {
+    pub(super) env: &'a mut Environment,
+    pub(super) faults: &'a mut ActiveFaults,
+    pub(super) checker: &'a mut InvariantChecker,
+    pub(super) stability: &'a mut LeaderStability,
+    pub(super) takeovers: &'a mut TakeoverChecker,
+    pub(super) latecomer: &'a mut LateInitialMember,
+    pub(super) settlements: &'a SettlementChecker,
+}
+
+impl Supervisor<'_> {
+    pub(super) fn start(&mut self, at: usize) {
+        let Some(host) = self.env.hosts.get_mut(at) else { return };
+        self.env.trace.event(self.env.now, host.column(), format_args!("starts"));
+        self.stability.record_disturbance(self.env.now);
+        host.start(self.env.now, &self.env.proposed, &self.env.coverage);
+        self.latecomer.look_at_latecomer(self.env, at);
+    }
+
+    pub(super) fn end_process(&mut self, at: usize, how: CrashKind) {
+        self.stability.record_disturbance(self.env.now);
+        self.takeovers.expects_streams_to_move();
+        if how == CrashKind::Killed {
+            self.takeovers.orphans_streams(self.env, at);
+        }
+        let leads = self.env.hosts.get(at).is_some_and(ReplicaHost::leads);
+        self.env.coverage.met_if(Condition::DiedDecided, leads && self.settlements.is_untold());
+        let Some(host) = self.env.hosts.get_mut(at) else { return };
+        let remains = host.end(how);
+        self.checker.process_ended(at);
+        self.env.log_replica(
+            at,
+            format_args!("{how:?}; unsynced batches: {} written, {} lost", remains.unsynced, remains.lost),
+        );
+        self.note_remains(remains);
+        if self.env.hosts.iter().all(|host| !host.is_up()) {
+            self.env.coverage.met(Condition::AllDown);
+        }
+    }
+
+    pub(super) fn note_remains(&self, remains: UnsyncedWrites) {
+        self.env.coverage.met_if(Condition::UnsyncedLost, remains.lost > 0);
+        self.env.coverage.met_if(Condition::BatchTorn, remains.torn);
+    }
+
+    pub(super) fn kill_leader(&mut self) -> bool {
+        let leader = self.env.leader();
+        leader.is_some() && self.end_one(leader, CrashKind::Killed, Condition::LeaderKilled)
+    }
+
+    pub(super) fn end_one(&mut self, which: Option<usize>, how: CrashKind, condition: Condition) -> bool {
+        let Some(at) = which.or_else(|| self.faults.any(self.env)) else { return false };
+        if self.env.hosts[at].leads() && self.env.proposed.in_flight() > 0 {
+            self.env.coverage.met(Condition::DiedWithProposals);
+        }
+        self.env.coverage.met(condition);
+        self.end_process(at, how);
+        let down = self.faults.time(20..=6_000);
+        self.faults.starts_in(self.env.now, down, at);
+        true
+    }
+
+    /// Kills the leader as soon as an HTLC set is decided, if that fault is armed.
+    pub(super) fn kill_leader_if_decided(&mut self) {
+        if self.faults.kills_decider && self.settlements.undone().next().is_some() {
+            self.faults.kills_decider = !self.kill_leader();
+        }
+    }
+}
