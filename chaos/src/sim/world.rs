@@ -169,7 +169,7 @@ impl World {
     /// trace lines are kept.
     #[must_use]
     pub fn new(swarm: RunConfig, dir: &Path, keep: usize) -> Self {
-        let seed = swarm.seed;
+        let (seed, election_max) = (swarm.seed, swarm.timing().election_max);
         let env = Environment::new(swarm, dir, keep);
         Self {
             dir: dir.display().to_string(),
@@ -180,11 +180,7 @@ impl World {
             replacing: ReplacementQueue::default(),
             latecomer: LateInitialMember::default(),
             tail: StaleTail::default(),
-            checker: InvariantChecker::new(
-                env.hosts.len(),
-                env.swarm.timing().election_max,
-                env.violations.clone(),
-            ),
+            checker: InvariantChecker::new(env.hosts.len(), election_max, env.violations.clone()),
             blocks: BlockSchedule::new(&env.swarm),
             backends: BackendFaults::default(),
             outages: EventOutages::default(),
@@ -210,17 +206,10 @@ impl World {
             self.env.start_lnd(at);
         }
         self.run_for(time);
-        if self.env.is_fine() {
-            self.heal();
-        }
-        if self.env.is_fine() {
-            self.run_final_checks();
-        }
-        if self.env.is_fine() {
-            self.check_sending();
-        }
-        if self.env.is_fine() {
-            self.run_hostile_swaps();
+        for phase in [Self::heal, Self::run_final_checks, Self::check_sending, Self::run_hostile_swaps] {
+            if self.env.is_fine() {
+                phase(&mut self);
+            }
         }
         if self.env.is_fine() {
             self.env.report(day::pass(self.env.swarm.seed, &self.env.coverage));
@@ -258,7 +247,7 @@ impl World {
         link_guarantees::check_sent_fails(&self.env, &mut self.ghosts);
         stalling_peers::check_force_closes(&self.env);
         link_guarantees::check_sent_resumes(&self.env, &self.backends);
-        self.checker.look(self.env.now, &mut self.env.hosts, &self.env.trace, &self.env.coverage);
+        self.checker.look(&mut self.env);
         self.points.end_crashed_processes(&mut supervisor!(self));
         supervisor!(self).kill_leader_if_decided();
         sending_faults::stop_caught_sender(&mut supervisor!(self));
@@ -273,9 +262,8 @@ impl World {
         }
         self.shutdown.advance_shutdown(&mut supervisor!(self), &self.replacing);
         self.restart_stopped_replicas();
-        self.env.report(
-            self.env.network.take_double_votes().into_iter().chain(self.env.proposed.take_problems()),
-        );
+        self.env.report(self.env.network.take_double_votes());
+        self.env.report(self.env.proposed.take_problems());
     }
 
     /// Ends the processes of replicas that stopped themselves, and restarts them as a supervisor would.
@@ -324,10 +312,9 @@ impl World {
                 _ if self.env.now < deadline => {}
                 state => {
                     let why = state.err().unwrap_or_else(|| format!("{unfinished} proposals are in flight"));
-                    let text = format!(
+                    return self.env.violated(format!(
                         "the cluster did not converge within {HEALED_WITHIN:?} of the last fault: {why}"
-                    );
-                    return self.env.violated(text);
+                    ));
                 }
             }
         }

@@ -1,11 +1,11 @@
 //! Faults that make LND nodes wait: stalled chain backends, thousands of blocks to catch up with, and busy databases.
 
+use super::ghost_htlcs::is_over;
+use super::lnd_faults::{self, LndFaultStep};
 use super::{availability::AvailabilityTracker, blocks, environment::Environment, faults::ActiveFaults};
-use super::{ghost_htlcs::is_over, lnd_faults, lnd_faults::LndFaultStep};
 use crate::lndsim::core::Command;
-use crate::sim::coverage::Condition;
 use crate::sim::lnd::{LndHost, RunningLnd};
-use crate::sim::time::SimTime;
+use crate::sim::{coverage::Condition, time::SimTime};
 use mux_proto::lndsim::v1::{SetChainViewRequest, SetFlagsRequest, StopChainBackendRequest};
 use mux_raft::types::BlockHeight;
 use rand::Rng as _;

@@ -3,11 +3,7 @@
 use super::{backends::BackendFaults, environment::Environment, faults::ActiveFaults};
 use super::{invariants::InvariantChecker, settlements::SettlementChecker};
 use crate::lndsim::core::Command;
-use crate::sim::coverage::Condition;
-use crate::sim::lnd::LndHost;
-use crate::sim::random;
-use crate::sim::swarm::RunConfig;
-use crate::sim::time::SimTime;
+use crate::sim::{coverage::Condition, lnd::LndHost, random, swarm::RunConfig, time::SimTime};
 use mux_proto::lndsim::v1::{FailHtlcRequest, HtlcEntry, SetHeightRequest, Stage};
 use mux_raft::types::LogIndex;
 use rand::Rng as _;
@@ -163,9 +159,7 @@ impl Miner<'_> {
     /// Mines blocks until undecided HTLCs are close to expiry, unless a decided HTLC is not settled yet.
     pub(super) fn mine_toward_expiry(&mut self) -> bool {
         let undecided = |htlc: &HtlcEntry| htlc.offers > 0 && htlc.answers.is_empty();
-        let nodes = self.env.lnds.iter().filter_map(LndHost::running);
-        let open = nodes.flat_map(|node| node.ledger().htlcs).filter(|htlc| htlc.r#final.is_none());
-        let open: Vec<HtlcEntry> = open.collect();
+        let open: Vec<HtlcEntry> = self.env.htlcs().filter(|htlc| htlc.r#final.is_none()).collect();
         let first = open.iter().map(|htlc| htlc.incoming_expiry).min();
         let decided = self.settlements.undone().next().is_some() || self.waits_for_a_leader();
         let Some(first) = first.filter(|_| !decided && open.iter().any(undecided)) else { return false };

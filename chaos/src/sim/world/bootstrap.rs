@@ -2,10 +2,7 @@
 //! existing cluster instead of bootstrapping a second one, which the checks on applied entries would detect.
 
 use super::{environment::Environment, supervisor::Supervisor};
-use crate::sim::coverage::Condition;
-use crate::sim::random;
-use crate::sim::swarm::FaultKind;
-use crate::sim::time::SimTime;
+use crate::sim::{coverage::Condition, random, swarm::FaultKind, time::SimTime};
 use rand::Rng as _;
 
 /// How long after the other initial members the late one starts, in milliseconds. The range covers both sides of the

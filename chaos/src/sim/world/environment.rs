@@ -1,21 +1,40 @@
 //! The simulated hosts, network, chain and clients, on which the faults act and which the checks observe.
 
 use super::front_nodes::{self, FrontNodeConfig};
+use super::load::ProposalRecord;
 use super::replica_host::{self, ReplicaHost, RunningReplica, SharedReplicaConfig};
-use super::{invariants::Violations, load::ProposalRecord};
 use crate::lndsim::core::Command;
-use crate::sim::lnd::{FORWARD_CHANNEL, LndHost, SimChain};
+use crate::sim::lnd::{FORWARD_CHANNEL, LndHost, RunningLnd, SimChain};
 use crate::sim::payments::{PaymentWorkload, PaymentsHost, RECEIVER};
 use crate::sim::trace::{self, Trace};
-use crate::sim::{coverage::Coverage, host::HostId, net::Network};
-use crate::sim::{sending::SendingWorkload, swarm::RunConfig, time::SimTime};
-use mux_proto::lndsim::v1::{SetDownstreamRequest, SetStageLimitRequest, Stage};
+use crate::sim::{coverage::Coverage, host::HostId, net::Network, sending::SendingWorkload};
+use crate::sim::{swarm::RunConfig, time::SimTime};
+use mux_proto::lndsim::v1::{HtlcEntry, SetDownstreamRequest, SetStageLimitRequest, Stage};
 use mux_proto::lndsim::v1::{channel_entry::Status, set_downstream_request::Behaviour};
 use mux_raft::types::{LogIndex, ReplicaId};
+use parking_lot::Mutex;
 use std::{fmt::Arguments, path::Path, sync::Arc, time::Duration};
 
 /// The leader's ID and term, if there is a leader.
 pub(super) type LeaderAndTerm = Option<(ReplicaId, u64)>;
+
+/// The violations of a run, in order. Clones share the same list.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Violations(Arc<Mutex<Vec<String>>>);
+
+impl Violations {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
+    pub(super) fn add(&self, at: SimTime, text: String) {
+        self.0.lock().push(format!("at {at}: {text}"));
+    }
+
+    pub(super) fn to_vec(&self) -> Vec<String> {
+        self.0.lock().clone()
+    }
+}
 
 /// Lets a phase of the run advance the simulation, without access to the state of the faults and checks.
 pub(super) trait Driver {
@@ -119,6 +138,23 @@ impl Environment {
         self.lnds.iter().find(|lnd| lnd.host_id() == host)
     }
 
+    /// Returns the indices of the matching replica hosts.
+    pub(super) fn hosts_where(&self, matches: fn(&ReplicaHost) -> bool) -> Vec<usize> {
+        (0..self.hosts.len()).filter(|at| matches(&self.hosts[*at])).collect()
+    }
+
+    pub(super) fn replicas(&self) -> impl Iterator<Item = &RunningReplica> {
+        self.hosts.iter().filter_map(ReplicaHost::replica)
+    }
+
+    pub(super) fn htlcs(&self) -> impl Iterator<Item = HtlcEntry> {
+        self.nodes().flat_map(|node| node.ledger().htlcs)
+    }
+
+    pub(super) fn nodes(&self) -> impl Iterator<Item = RunningLnd> {
+        self.lnds.iter().filter_map(LndHost::running)
+    }
+
     pub(super) fn host_ids(&self) -> Vec<HostId> {
         self.hosts.iter().map(ReplicaHost::host_id).collect()
     }
@@ -141,22 +177,17 @@ impl Environment {
 
     /// Returns the replica with the highest applied index.
     pub(super) fn ahead(&self) -> Option<&RunningReplica> {
-        let running = self.hosts.iter().filter_map(ReplicaHost::replica);
-        running.max_by_key(|seen| seen.read(|state| state.applied().index))
+        self.replicas().max_by_key(|seen| seen.applied_index())
     }
 
     pub(super) fn applied_by(&self, at: usize) -> Option<LogIndex> {
-        let seen = self.hosts.get(at)?.replica()?;
-        Some(seen.read(|state| state.applied().index))
+        self.hosts.get(at)?.replica().map(RunningReplica::applied_index)
     }
 
     /// Returns whether any closed channel is not fully resolved yet.
     pub(super) fn any_on_chain(&self) -> bool {
         let waits = |status| matches!(status, Status::Closing | Status::ForceClosed);
-        self.lnds
-            .iter()
-            .filter_map(LndHost::running)
-            .any(|lnd| lnd.state().channels.iter().any(|channel| waits(channel.status())))
+        self.nodes().any(|lnd| lnd.state().channels.iter().any(|channel| waits(channel.status())))
     }
 
     pub(super) fn limit(&self, at: usize, limit: Stage) {

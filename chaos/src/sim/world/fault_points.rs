@@ -2,9 +2,7 @@
 
 use super::{replica_host::ReplicaHost, supervisor::Supervisor};
 use crate::sim::coverage::{Condition, CoverageLevel};
-use crate::sim::disk::UnsyncedWrites;
-use crate::sim::host::CrashKind;
-use crate::sim::time::SimTime;
+use crate::sim::{disk::UnsyncedWrites, host::CrashKind, time::SimTime};
 use mux_raft::fault;
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -157,16 +155,9 @@ impl FaultPoints {
             let Some(FaultPointCrash { name, how, remains }) = supervisor.env.hosts[at].take_died() else {
                 continue;
             };
-            supervisor.env.log_replica(
-                at,
-                format_args!(
-                    "crashes at {name}; unsynced batches: {} written, {} lost",
-                    remains.unsynced, remains.lost
-                ),
-            );
+            supervisor.record_crash(at, &format!("crashes at {name}"), remains);
             supervisor.env.coverage.met(Condition::CrashedAtPoint);
             supervisor.env.coverage.met_if(Condition::DiedInInstall, INSTALLING.contains(&name));
-            supervisor.note_remains(remains);
             *self.counts.entry(name.to_owned()).or_default() += 1;
             supervisor.end_process(at, how);
             supervisor.faults.starts_again(supervisor.env.now, at);

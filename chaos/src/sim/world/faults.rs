@@ -1,12 +1,10 @@
-use super::stale_replicas::StaleTail;
+use super::replica_host::{ReplicaHost, RunningReplica};
+use super::stale_replicas::{self, StaleTail};
 use super::{World, environment::Environment, leader_stability::LeaderStability, lnd_faults::LndFaultStep};
-use super::{replica_host::RunningReplica, rolling_upgrade, sending_faults, stale_replicas};
-use crate::sim::coverage::Condition;
+use super::{rolling_upgrade, sending_faults};
 use crate::sim::disk::{DiskHealth, DiskLatency};
 use crate::sim::host::{CrashKind, HostId};
-use crate::sim::random;
-use crate::sim::swarm::FaultKind;
-use crate::sim::time::SimTime;
+use crate::sim::{coverage::Condition, random, swarm::FaultKind, time::SimTime};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -76,8 +74,7 @@ impl ActiveFaults {
 
     /// Schedules a replica's restart after a random delay.
     pub(super) fn starts_again(&mut self, now: SimTime, at: usize) {
-        let after = self.time(200..=3_000);
-        self.ends_in(now, after, FaultRecoveryAction::Start(at));
+        self.ends_within(now, 200..=3_000, FaultRecoveryAction::Start(at));
     }
 
     pub(super) fn starts_in(&mut self, now: SimTime, after: Duration, at: usize) {
@@ -92,6 +89,16 @@ impl ActiveFaults {
     /// Schedules the restoration of the default conditions for one network direction.
     pub(super) fn conditions_end_in(&mut self, now: SimTime, time: Duration, (from, to): (HostId, HostId)) {
         self.ends_in(now, time, FaultRecoveryAction::NetConditions(from, to));
+    }
+
+    pub(super) fn lnd_ends_within(&mut self, now: SimTime, ms: RangeInclusive<u64>, end: LndFaultStep) {
+        self.ends_within(now, ms, FaultRecoveryAction::Lnd(end));
+    }
+
+    /// Schedules an action after a random number of milliseconds.
+    fn ends_within(&mut self, now: SimTime, ms: RangeInclusive<u64>, end: FaultRecoveryAction) {
+        let time = self.time(ms);
+        self.ends_in(now, time, end);
     }
 
     fn ends_in(&mut self, now: SimTime, time: Duration, end: FaultRecoveryAction) {
@@ -110,8 +117,7 @@ impl ActiveFaults {
 
     /// Picks a random running replica.
     pub(super) fn any(&mut self, env: &Environment) -> Option<usize> {
-        let running = |at: &usize| env.hosts[*at].is_up() && !env.hosts[*at].is_paused();
-        let up: Vec<usize> = (0..env.hosts.len()).filter(running).collect();
+        let up = env.hosts_where(ReplicaHost::is_running);
         if up.is_empty() { None } else { Some(up[self.rng.random_range(0..up.len())]) }
     }
 
@@ -120,14 +126,12 @@ impl ActiveFaults {
         for (from, to) in &links {
             env.network.hold(*from, *to);
         }
-        let time = self.time(300..=15_000);
-        self.ends_in(env.now, time, FaultRecoveryAction::Release(links));
+        self.ends_within(env.now, 300..=15_000, FaultRecoveryAction::Release(links));
         true
     }
 
     fn partition(&mut self, env: &Environment) -> bool {
-        let mut hosts = env.host_ids();
-        hosts.shuffle(&mut self.rng);
+        let hosts = self.shuffled_hosts(env);
         let (some, others) = hosts.split_at(self.rng.random_range(1..hosts.len()));
         env.coverage.met(Condition::Partitioned);
         let across =
@@ -145,8 +149,7 @@ impl ActiveFaults {
     }
 
     fn one_way(&mut self, env: &Environment) -> bool {
-        let mut hosts = env.host_ids();
-        hosts.shuffle(&mut self.rng);
+        let hosts = self.shuffled_hosts(env);
         env.coverage.met(Condition::OneWay);
         // Block traffic from one replica to either one other replica or all of them.
         let links = if self.rng.random_bool(0.5) {
@@ -204,10 +207,15 @@ impl ActiveFaults {
         true
     }
 
-    /// Picks two different replica hosts in random order.
-    fn two(&mut self, env: &Environment) -> (HostId, HostId) {
+    fn shuffled_hosts(&mut self, env: &Environment) -> Vec<HostId> {
         let mut hosts = env.host_ids();
         hosts.shuffle(&mut self.rng);
+        hosts
+    }
+
+    /// Picks two different replica hosts in random order.
+    fn two(&mut self, env: &Environment) -> (HostId, HostId) {
+        let hosts = self.shuffled_hosts(env);
         (hosts[0], hosts[1])
     }
 
@@ -227,8 +235,7 @@ impl ActiveFaults {
         env.log(format_args!("delays messages from {one:?} to {other:?} by {:?} ms", slow.delay_ms));
         env.network.set_conditions(one, other, Some(slow));
         env.coverage.met(Condition::SlowLink);
-        let time = self.time(500..=10_000);
-        self.ends_in(env.now, time, FaultRecoveryAction::NetConditions(one, other));
+        self.ends_within(env.now, 500..=10_000, FaultRecoveryAction::NetConditions(one, other));
         true
     }
 
@@ -255,8 +262,7 @@ impl ActiveFaults {
         let latency = DiskLatency { sync_ms: least..=least * 2, other_ms: 0..=least };
         env.log_replica(at, format_args!("slow disk: {least} ms"));
         env.hosts[at].disk().set_latency(latency);
-        let time = self.time(500..=8_000);
-        self.ends_in(env.now, time, FaultRecoveryAction::Disk(at));
+        self.ends_within(env.now, 500..=8_000, FaultRecoveryAction::Disk(at));
         true
     }
 
@@ -265,8 +271,7 @@ impl ActiveFaults {
         env.log_replica(at, format_args!("disk: {health:?}"));
         self.blamed.insert(env.hosts[at].host_id(), (condition, None));
         env.hosts[at].disk().set_health(health);
-        let time = self.time(100..=5_000);
-        self.ends_in(env.now, time, FaultRecoveryAction::Disk(at));
+        self.ends_within(env.now, 100..=5_000, FaultRecoveryAction::Disk(at));
         true
     }
 }
@@ -320,8 +325,7 @@ impl World {
             FaultKind::KillLeader => supervisor!(self).kill_leader(),
             FaultKind::PowerCut => supervisor!(self).end_one(None, CrashKind::PowerCut, Condition::PowerCut),
             FaultKind::PowerCutAll => {
-                let up: Vec<usize> =
-                    (0..self.env.hosts.len()).filter(|at| self.env.hosts[*at].is_up()).collect();
+                let up = self.env.hosts_where(ReplicaHost::is_up);
                 up.iter().for_each(|at| {
                     supervisor!(self).end_one(Some(*at), CrashKind::PowerCut, Condition::PowerCut);
                 });

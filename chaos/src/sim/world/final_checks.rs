@@ -3,13 +3,11 @@
 
 use super::environment::{Driver, Environment};
 use super::{CHECK_INTERVAL, HEALED_WITHIN, World, blocks, direct_payments::is_own, firewall_checks};
-use super::{invariants::InvariantChecker, jamming_peers::with_junk_detached, replica_host::ReplicaHost};
+use super::{invariants::InvariantChecker, jamming_peers::with_junk_detached};
 use super::{settlements::SettlementChecker, state_replay};
 use crate::ledger::{ClusterView, HtlcView, LndView, PartOutcome, PartRecord, PaymentRecord, check};
-use crate::sim::coverage::Condition;
 use crate::sim::host::{CrashKind, HostClock};
-use crate::sim::lnd::LndHost;
-use crate::sim::payments::ReplicaViews;
+use crate::sim::{coverage::Condition, lnd::LndHost, payments::ReplicaViews};
 use mux_proto::lndsim::v1::HtlcEntry;
 use mux_raft::machine::State;
 use mux_raft::machine::level::CLIENTS;
@@ -46,10 +44,9 @@ impl World {
             let Err(missing) = check_idle(&self.env, &self.checker) else { break };
             if self.env.now > deadline {
                 let held = self.env.lnds.iter().flat_map(held_at).collect::<Vec<_>>();
-                let text = format!(
+                return self.env.violated(format!(
                     "the cluster is not idle {REST_WITHIN:?} after convergence: {missing}; pending HTLCs: {held:?}"
-                );
-                return self.env.violated(text);
+                ));
             }
             let undone = self.settlements.undone().next().is_some();
             let (blocks, every) = if undone { (1, A_BLOCK_EVERY) } else { (BLOCKS, BLOCKS_EVERY) };
@@ -101,18 +98,14 @@ impl World {
         self.converge_again()?;
         state_replay::compare_states(&self.env);
         state_replay::replay_everything(&self.env, &self.checker);
-        let newest = self.env.hosts.iter().filter_map(ReplicaHost::replica);
-        let newest = newest.map(|seen| seen.read(State::event_sequence)).max();
+        let newest = self.env.replicas().map(|seen| seen.read(State::event_sequence)).max();
         let mut view = view(&self.env, &self.checker, &self.settlements, books);
         let mut payments = self.env.payments.ledger().snapshot();
         self.settlements.look_back(&payments, &view.lnds, &self.env.coverage);
         self.env.coverage.met_times(Condition::FinalUnheard, self.outages.unheard(&view.lnds));
-        firewall_checks::excuse_refused_forwards(
-            &self.env,
-            &self.availability,
-            &self.firewall,
-            &mut view.lnds,
-        );
+        if let Some(since_ms) = self.firewall.enforced_since_ms {
+            firewall_checks::excuse_refused_forwards(&self.env, &self.availability, since_ms, &mut view.lnds);
+        }
         self.availability.check_availability(&self.env, &payments, &with_junk_detached(&view.lnds));
         let decided = |hash: &[u8]| self.settlements.is_decided(hash);
         let claimed = leave_out_claimed(&mut view, &mut payments, decided);
@@ -131,10 +124,9 @@ impl World {
         loop {
             let Err(why) = self.checker.converged(&self.env.hosts) else { return Some(()) };
             if self.env.now >= deadline {
-                let text = format!(
+                self.env.violated(format!(
                     "the cluster did not converge within {HEALED_WITHIN:?} of the final invoice reads: {why}"
-                );
-                self.env.violated(text);
+                ));
             }
             if !self.env.is_fine() {
                 return None;
@@ -166,10 +158,9 @@ impl World {
             }
             if self.env.now >= deadline {
                 let (id, now) = (self.env.hosts[at].id(), now.unwrap_or(0));
-                let text = format!(
+                return self.env.violated(format!(
                     "replica {id} restarted at entry {before} and did not catch up within {HEALED_WITHIN:?}: it is at entry {now}"
-                );
-                return self.env.violated(text);
+                ));
             }
         }
     }
@@ -211,7 +202,7 @@ fn check_idle(env: &Environment, checker: &InvariantChecker) -> Result<(), Strin
     if !env.payments.has_webhook() && may_have_webhooks(env) {
         return Err("the webhook is not registered yet".into());
     }
-    let newest = env.hosts.iter().filter_map(|host| host.replica()).map(|seen| {
+    let newest = env.replicas().map(|seen| {
         seen.read(|state| {
             let in_flight =
                 |state: InvoiceState| matches!(state, InvoiceState::Accepted | InvoiceState::Settling);
@@ -239,15 +230,12 @@ fn check_idle(env: &Environment, checker: &InvariantChecker) -> Result<(), Strin
 
 /// Returns whether all replicas are at a feature level that supports webhooks.
 fn may_have_webhooks(env: &Environment) -> bool {
-    let mut replicas = env.hosts.iter().filter_map(ReplicaHost::replica);
-    replicas.all(|seen| seen.read(State::feature_level) >= CLIENTS)
+    env.replicas().all(|seen| seen.read(State::feature_level) >= CLIENTS)
 }
 
 /// Returns whether there are unresolved HTLCs and only new blocks can resolve them.
 fn only_forgotten_are_left(env: &Environment) -> bool {
-    let nodes = env.lnds.iter().filter_map(LndHost::running);
-    let open = nodes.flat_map(|node| node.ledger().htlcs).filter(|htlc| htlc.outcome.is_none());
-    let open: Vec<HtlcEntry> = open.collect();
+    let open: Vec<HtlcEntry> = env.htlcs().filter(|htlc| htlc.outcome.is_none()).collect();
     let forgotten = open.iter().any(|htlc| htlc.never_offered_again);
     env.coverage.met_if(Condition::NeverOffered, forgotten);
     forgotten && blocks_alone_end(&open)

@@ -2,10 +2,9 @@
 //! the Raft log.
 
 use super::environment::{Driver, Environment};
-use super::{CHECK_INTERVAL, availability::AvailabilityTracker, firewall_rules::FirewallOperator};
+use super::{CHECK_INTERVAL, availability::AvailabilityTracker};
 use crate::ledger::LndView;
-use crate::sim::coverage::Condition;
-use crate::sim::lnd::LndHost;
+use crate::sim::{coverage::Condition, lnd::LndHost};
 use mux_proto::lndsim::v1::HtlcEntry;
 use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
 use mux_proto::mux::v1::{GetFirewallRulesRequest, GetFirewallStatusRequest};
@@ -56,10 +55,9 @@ fn firewall_problem(driver: &mut impl Driver, at: usize) -> Option<String> {
 pub(super) fn excuse_refused_forwards(
     env: &Environment,
     availability: &AvailabilityTracker,
-    firewall: &FirewallOperator,
+    since_ms: u64,
     lnds: &mut [LndView],
 ) {
-    let Some(since_ms) = firewall.enforced_since_ms else { return };
     for lnd in lnds {
         for htlc in &mut lnd.htlcs {
             let queued = queued_until(htlc).filter(|until_ms| {

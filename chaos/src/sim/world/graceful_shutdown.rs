@@ -3,11 +3,8 @@
 //! the next node.
 
 use super::environment::{Environment, LeaderAndTerm};
-use super::health::Health;
-use super::{member_replacement::ReplacementQueue, supervisor::Supervisor};
-use crate::sim::coverage::Condition;
-use crate::sim::host::CrashKind;
-use crate::sim::time::SimTime;
+use super::{health::Health, member_replacement::ReplacementQueue, supervisor::Supervisor};
+use crate::sim::{coverage::Condition, host::CrashKind, time::SimTime};
 use mux_raft::types::{NodePubkey, ReplicaId};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -21,19 +21,15 @@ impl Health<'_> {
     /// Returns a majority of healthy replicas that can reach each other, or no replicas if there is none.
     pub(super) fn working_majority(&self) -> Vec<HostId> {
         let well = |(at, host): &(usize, &ReplicaHost)| {
-            let runs = host.is_up() && !host.is_paused() && host.disk().is_well(&self.env.swarm.disk);
-            runs && self.checker.may_vote(*at)
+            host.is_running() && host.disk().is_well(&self.env.swarm.disk) && self.checker.may_vote(*at)
         };
         let well: Vec<HostId> =
             self.env.hosts.iter().enumerate().filter(well).map(|(_, host)| host.host_id()).collect();
         let changes = self.replacing.finished().is_err();
-        let hear = |one: HostId, other: HostId| {
-            self.env.network.is_usual(one, other) && self.env.network.is_usual(other, one)
-        };
         let around = |first: &HostId| {
             let mut group = vec![*first];
             for host in &well {
-                if host != first && group.iter().all(|other| hear(*host, *other)) {
+                if host != first && group.iter().all(|other| self.are_connected(*host, *other)) {
                     group.push(*host);
                 }
             }
@@ -41,6 +37,10 @@ impl Health<'_> {
         };
         let majority = |group: &Vec<HostId>| !changes && group.len() * 2 > self.env.hosts.len();
         well.iter().map(around).find(majority).unwrap_or_default()
+    }
+
+    fn are_connected(&self, one: HostId, other: HostId) -> bool {
+        self.env.network.is_usual(one, other) && self.env.network.is_usual(other, one)
     }
 
     /// Returns whether the cluster is healthy and no random delay can make a replica appear down.
@@ -55,17 +55,13 @@ impl Health<'_> {
     pub(super) fn all_are_well(&self, dead: Option<HostId>) -> bool {
         let others: Vec<&ReplicaHost> =
             self.env.hosts.iter().filter(|host| Some(host.host_id()) != dead).collect();
-        let runs = |host: &&ReplicaHost| {
-            host.is_up() && !host.is_paused() && host.disk().is_well(&self.env.swarm.disk)
-        };
+        let runs = |host: &&ReplicaHost| host.is_running() && host.disk().is_well(&self.env.swarm.disk);
         let hosts = || others.iter().map(|host| host.host_id());
         let hear = |one, other| self.env.network.passes(one, other) && self.env.network.passes(other, one);
-        let usual =
-            |one, other| self.env.network.is_usual(one, other) && self.env.network.is_usual(other, one);
         others.iter().all(runs)
             && self.replacing.finished().is_ok()
             && self.checker.all_may_vote()
-            && hosts().all(|one| hosts().all(|other| one == other || usual(one, other)))
+            && hosts().all(|one| hosts().all(|other| one == other || self.are_connected(one, other)))
             && self.env.lnds.iter().all(|lnd| works(lnd) && hosts().all(|host| hear(host, lnd.host_id())))
     }
 }

@@ -4,8 +4,8 @@
 //! and withholds its revocation. LND then lists the incoming HTLC as pending although its circuit is deleted. The simulated LND
 //! reports a second outgoing HTLC as a violation.
 
-use super::lnd_faults::LndFaultStep;
-use super::{availability::AvailabilityTracker, environment::Environment, faults::ActiveFaults, lnd_faults};
+use super::lnd_faults::{self, LndFaultStep};
+use super::{availability::AvailabilityTracker, environment::Environment, faults::ActiveFaults};
 use crate::lndsim::core::Command;
 use crate::sim::coverage::Condition;
 use mux_proto::lndsim::v1::{

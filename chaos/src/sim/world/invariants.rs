@@ -1,38 +1,15 @@
-use super::logs::LogChecker;
+use super::environment::{Environment, Violations};
 use super::replica_host::{ReplicaHost, RunningReplica};
-use super::wall_clocks::LogTimeChecker;
+use super::{logs::LogChecker, wall_clocks::LogTimeChecker};
 use crate::sim::coverage::{Condition, Coverage};
-use crate::sim::disk::LogEvent;
-use crate::sim::panics;
-use crate::sim::time::SimTime;
-use crate::sim::trace::Trace;
+use crate::sim::{disk::LogEvent, panics, time::SimTime};
 use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::machine::{LogPosition, State};
 use mux_raft::types::{LogIndex, ReplicaId};
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::time::Duration;
-
-/// The violations of a run, in order. Clones share the same list.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Violations(Arc<Mutex<Vec<String>>>);
-
-impl Violations {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.lock().is_empty()
-    }
-
-    pub(super) fn add(&self, at: SimTime, text: String) {
-        self.0.lock().push(format!("at {at}: {text}"));
-    }
-
-    pub(super) fn to_vec(&self) -> Vec<String> {
-        self.0.lock().clone()
-    }
-}
 
 /// Checks the replicas' invariants after every tick.
 #[derive(Debug, Default)]
@@ -131,13 +108,8 @@ impl InvariantChecker {
     }
 
     /// Checks all changes since the previous tick.
-    pub(super) fn look(
-        &mut self,
-        now: SimTime,
-        hosts: &mut [ReplicaHost],
-        trace: &Trace,
-        coverage: &Coverage,
-    ) {
+    pub(super) fn look(&mut self, env: &mut Environment) {
+        let (now, Environment { hosts, trace, coverage, .. }) = (env.now, env);
         if let Some(panic) = panics::take() {
             self.violations.add(now, format!("a task panicked: {panic}"));
         }

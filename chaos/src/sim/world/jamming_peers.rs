@@ -16,8 +16,7 @@ pub(super) fn flood(env: &Environment, at: usize) -> bool {
 /// Makes the next hop hold all forwards of this node for a long time, and sends many of them.
 pub(super) fn hold_slowly(env: &Environment, faults: &mut ActiveFaults, at: usize) -> bool {
     env.set_downstream(at, Behaviour::Hold);
-    let time = faults.time(3_000..=25_000);
-    faults.lnd_ends_in(env.now, time, LndFaultStep::SettleForwards(at));
+    faults.lnd_ends_within(env.now, 3_000..=25_000, LndFaultStep::SettleForwards(at));
     env.payers.attack(JammingAttack::SlowForwards(at))
 }
 

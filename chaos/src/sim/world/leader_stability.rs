@@ -1,9 +1,7 @@
 //! Checks that a healthy leader is not replaced. A broken connection must not be mistaken for a crashed process.
 
 use super::environment::Environment;
-use crate::sim::host::HostId;
-use crate::sim::swarm::QUICK_SYNC_MS;
-use crate::sim::time::SimTime;
+use crate::sim::{host::HostId, swarm::QUICK_SYNC_MS, time::SimTime};
 use std::time::Duration;
 
 /// An election counts as a violation only if the cluster has been healthy for this long, because a recent fault can
@@ -48,10 +46,9 @@ impl LeaderStability {
             return;
         };
         if new_term > term && env.now.since(self.calm_since) > CALM {
-            let text = format!(
+            env.violated(format!(
                 "{now_leads:?} became leader in term {new_term} although {leader:?}, the leader of term {term}, was healthy"
-            );
-            env.violated(text);
+            ));
         }
         if new_term > term {
             self.record_disturbance(env.now);

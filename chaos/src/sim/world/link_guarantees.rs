@@ -7,9 +7,7 @@
 
 use super::ghost_htlcs::{GhostHtlcs, is_over};
 use super::{backends::BackendFaults, environment::Environment, settlements::SettlementChecker};
-use crate::sim::coverage::Condition;
-use crate::sim::lnd::FORWARD_CHANNEL;
-use crate::sim::net::SentFail;
+use crate::sim::{coverage::Condition, lnd::FORWARD_CHANNEL, net::SentFail};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
 use mux_raft::machine::level::COMMITMENTS;
@@ -162,8 +160,7 @@ pub(super) fn check_sent_settles(env: &Environment, settlements: &mut Settlement
             None => ("(crashed)".into(), u64::MAX),
         };
         if let Some(wrong) = settlements.tells(sent.hash, applied) {
-            let text = format!("replica {id} settled HTLCs of {} {wrong}", sent.hash);
-            env.violated(text);
+            env.violated(format!("replica {id} settled HTLCs of {} {wrong}", sent.hash));
         }
     }
 }
@@ -176,17 +173,16 @@ pub(super) fn check_sent_fails(env: &Environment, ghosts: &mut GhostHtlcs) {
         let by = env.replica_at(sent.by);
         // Skip a replica that has just crashed.
         let Some((id, seen)) = by.and_then(|host| Some((host.id(), host.replica()?))) else { continue };
-        let applied = seen.read(|state| state.applied().index);
+        let applied = seen.applied_index();
         let known = env.proposed.reaches_before(sent.opened);
         let (chan_id, htlc_id) = sent.htlc;
         let entry = env.lnd_at(sent.at).and_then(|lnd| lnd.running()?.htlc(chan_id, htlc_id));
         if applied < known && may_have_decision(entry.map(|entry| entry.outgoing_requested_chan_id)) {
             let opened = sent.opened;
-            let text = format!(
+            env.violated(format!(
                 "replica {id} failed an HTLC with applied index {applied}, but entry {known} was acknowledged before \
                  it opened the stream at {opened}"
-            );
-            env.violated(text);
+            ));
         }
         let wrong = failed_without_verdict(env, &sent, &seen.replica);
         for text in wrong.into_iter().chain(buried) {
@@ -239,8 +235,7 @@ pub(super) fn check_sent_resumes(env: &Environment, backends: &BackendFaults) {
         if !is_overdue {
             continue;
         }
-        let text = format!("a forwarded HTLC was not resumed in time: chan {chan_id} htlc {htlc_id}");
-        env.violated(text);
+        env.violated(format!("a forwarded HTLC was not resumed in time: chan {chan_id} htlc {htlc_id}"));
     }
     let passed = env.network.take_resumes().len();
     if passed > 0 && env.leader().is_none() {

@@ -7,10 +7,9 @@ use super::{links::LinkOwners, replica_host::ReplicaHost, sending_faults, settle
 use super::{stale_replicas, stalling_peers::StallingPeers};
 use crate::ledger::LndView;
 use crate::lndsim::core::Command;
-use crate::sim::coverage::Condition;
 use crate::sim::host::{CrashKind, HostClock};
 use crate::sim::lnd::{FORWARD_CHANNEL, RunningLnd};
-use crate::sim::swarm::FaultKind;
+use crate::sim::{coverage::Condition, swarm::FaultKind};
 use mux_proto::lndsim::v1::{
     ChannelEntry, ChannelRef, CutStreamsRequest, DropFinalEventsRequest, ForceCloseRequest, HtlcEntry,
     OpenChannelRequest, Power, RestartRequest, Stage, channel_entry::Status, cut_streams_request::Mode,
@@ -271,8 +270,7 @@ impl LndFaults<'_> {
     fn kill_lnd(&mut self, at: usize) -> bool {
         let how = if self.faults.rng.random_bool(0.7) { CrashKind::Killed } else { CrashKind::PowerCut };
         self.env.lnds[at].end(how);
-        let down = self.faults.time(50..=5_000);
-        self.faults.lnd_ends_in(self.env.now, down, LndFaultStep::Start(at));
+        self.faults.lnd_ends_within(self.env.now, 50..=5_000, LndFaultStep::Start(at));
         true
     }
 
@@ -296,8 +294,7 @@ impl LndFaults<'_> {
     fn lose_answers(&mut self, at: usize) -> bool {
         let limit = if self.faults.rng.random_bool(0.5) { Stage::Mailbox } else { Stage::Sent };
         self.env.limit(at, limit);
-        let time = self.faults.time(300..=5_000);
-        self.faults.lnd_ends_in(self.env.now, time, LndFaultStep::Forget(at));
+        self.faults.lnd_ends_within(self.env.now, 300..=5_000, LndFaultStep::Forget(at));
         true
     }
 
@@ -312,8 +309,7 @@ impl LndFaults<'_> {
         // The command takes effect in the next step.
         let from_ms = HostClock::wall_at(self.env.now + self.env.swarm.tick());
         self.outages.0.push(EventOutage { at, from_ms, until_ms: None });
-        let time = self.faults.time(1_000..=10_000);
-        self.faults.lnd_ends_in(self.env.now, time, LndFaultStep::Tell(at));
+        self.faults.lnd_ends_within(self.env.now, 1_000..=10_000, LndFaultStep::Tell(at));
         true
     }
 
@@ -373,8 +369,7 @@ impl LndFaults<'_> {
 /// resolved HTLCs.
 pub(super) fn restart_twice(env: &Environment, faults: &mut ActiveFaults, at: usize, holds: bool) -> bool {
     if holds {
-        let time = faults.time(3_000..=20_000);
-        faults.lnd_ends_in(env.now, time, LndFaultStep::Again(at));
+        faults.lnd_ends_within(env.now, 3_000..=20_000, LndFaultStep::Again(at));
     }
     restart(env, faults, at)
 }

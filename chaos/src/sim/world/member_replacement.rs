@@ -4,9 +4,7 @@
 
 use super::supervisor::Supervisor;
 use super::{environment::Environment, faults::ActiveFaults, rejoin, replica_host::ReplicaHost};
-use crate::sim::coverage::Condition;
-use crate::sim::host::CrashKind;
-use crate::sim::time::SimTime;
+use crate::sim::{coverage::Condition, host::CrashKind, time::SimTime};
 use ReplacementStep::{Add, BeRefused, ComeBack, Leave, Linger, Promote, Remove};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::members::{MemberChange, MemberError, RefusalKind};
@@ -142,8 +140,7 @@ impl ReplacementQueue {
             return false;
         }
         let (old, new) = (supervisor.env.hosts[at].id(), self.next_id(supervisor.env));
-        let mut running = supervisor.env.hosts.iter().filter_map(ReplicaHost::replica);
-        let enrolled = running.any(|seen| seen.read(|state| state.store_of(old).is_some()));
+        let enrolled = supervisor.env.replicas().any(|seen| seen.read(|state| state.store_of(old).is_some()));
         lose_disk(supervisor, at);
         let (step, next_try) = (if named { ComeBack } else { BeRefused }, supervisor.env.now);
         let begun = MemberReplacement::begin(at, (old, new), step, next_try);
@@ -155,7 +152,7 @@ impl ReplacementQueue {
     /// The removed replicas then rejoin.
     pub(super) fn shrink(&mut self, env: &Environment, faults: &mut ActiveFaults) -> bool {
         let all = env.hosts.len();
-        let is_whole = (0..all).all(|at| env.hosts[at].is_up() && !env.hosts[at].is_paused());
+        let is_whole = env.hosts.iter().all(ReplicaHost::is_running);
         if !self.queue.is_empty() || env.leader().is_none() || !is_whole {
             return false;
         }
@@ -224,7 +221,7 @@ impl ReplacementQueue {
     /// accepted as new. This is safe because it votes only after it has caught up with the leader.
     fn was_taken_back(&mut self, env: &Environment, now: &MemberReplacement) -> bool {
         let Some(seen) = env.hosts[now.at].replica() else { return false };
-        let index = seen.read(|state| state.applied().index);
+        let index = seen.applied_index();
         if index > 0 {
             self.taken_back.insert(now.old);
         }

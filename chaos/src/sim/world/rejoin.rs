@@ -5,8 +5,7 @@
 
 use super::member_replacement::{self, MemberReplacement, ReplacementQueue};
 use super::{environment::Environment, supervisor::Supervisor};
-use crate::sim::coverage::Condition;
-use crate::sim::host::CrashKind;
+use crate::sim::{coverage::Condition, host::CrashKind};
 use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::State;
 use mux_raft::machine::level::SEATS;

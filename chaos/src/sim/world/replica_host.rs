@@ -1,17 +1,10 @@
-use super::fault_points::FaultPointCrash;
-use super::front_nodes::FrontNodeConfig;
-use super::load::ProposalRecord;
-use crate::sim::coverage::Coverage;
+use super::{fault_points::FaultPointCrash, front_nodes::FrontNodeConfig, load::ProposalRecord};
 use crate::sim::disk::{SimDisk, UnsyncedWrites};
 use crate::sim::host::{CrashKind, Host, HostClock, HostId};
-use crate::sim::lnd::SimLndConnector;
 use crate::sim::net::{NetEndpoint, Network, SimRaftConnector, SimWebhookConnector};
-use crate::sim::payments::RECEIVER;
-use crate::sim::random;
-use crate::sim::sending::SendingWorkload;
 use crate::sim::swarm::{FaultKind, RunConfig};
-use crate::sim::time::SimTime;
-use crate::sim::trace::TraceColumn;
+use crate::sim::{coverage::Coverage, lnd::SimLndConnector, payments::RECEIVER, random};
+use crate::sim::{sending::SendingWorkload, time::SimTime, trace::TraceColumn};
 use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::machine::State;
 use mux_raft::replica::{
@@ -185,6 +178,10 @@ pub(super) struct RunningReplica {
 }
 
 impl RunningReplica {
+    pub(super) fn applied_index(&self) -> LogIndex {
+        self.read(|state| state.applied().index)
+    }
+
     pub(super) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         self.replica.state().read(read)
     }
@@ -327,6 +324,10 @@ impl ReplicaHost {
 
     pub(super) fn is_paused(&self) -> bool {
         self.host.is_paused()
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.is_up() && !self.is_paused()
     }
 
     pub(super) fn pause(&mut self, paused: bool) {

@@ -1,16 +1,14 @@
 //! A rolling upgrade under load. Replicas that support only the previous feature level are restarted one by one with
 //! the current version.
 
-use super::{environment::Environment, supervisor::Supervisor};
-use crate::sim::coverage::Condition;
-use crate::sim::host::CrashKind;
-use crate::sim::swarm::FaultKind;
+use super::{replica_host::ReplicaHost, supervisor::Supervisor};
+use crate::sim::{coverage::Condition, host::CrashKind, swarm::FaultKind};
 use mux_raft::machine::command::COMMAND_FORMAT;
 use rand::Rng as _;
 
 /// Upgrades a random replica that has the old version.
 pub(super) fn upgrade_one(supervisor: &mut Supervisor<'_>) -> bool {
-    let old: Vec<usize> = (0..supervisor.env.hosts.len()).filter(|at| is_old(supervisor.env, *at)).collect();
+    let old = supervisor.env.hosts_where(is_old);
     // A cluster that new versions bootstrap without an old initial member rightly excludes that member.
     let may_bootstrap =
         supervisor.env.swarm.has(FaultKind::FoundedShort) && supervisor.env.leader().is_none();
@@ -26,7 +24,7 @@ pub(super) fn upgrade_one(supervisor: &mut Supervisor<'_>) -> bool {
 }
 
 pub(super) fn upgrade_all(supervisor: &mut Supervisor<'_>) {
-    let old: Vec<usize> = (0..supervisor.env.hosts.len()).filter(|at| is_old(supervisor.env, *at)).collect();
+    let old = supervisor.env.hosts_where(is_old);
     for at in &old {
         upgrade(supervisor, *at);
     }
@@ -35,8 +33,8 @@ pub(super) fn upgrade_all(supervisor: &mut Supervisor<'_>) {
     }
 }
 
-fn is_old(env: &Environment, at: usize) -> bool {
-    env.hosts[at].feature_level_max() < COMMAND_FORMAT
+fn is_old(host: &ReplicaHost) -> bool {
+    host.feature_level_max() < COMMAND_FORMAT
 }
 
 fn upgrade(supervisor: &mut Supervisor<'_>, at: usize) {

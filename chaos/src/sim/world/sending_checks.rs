@@ -4,10 +4,7 @@
 use super::environment::{Driver, Environment};
 use super::{CHECK_INTERVAL, World, lnd_faults, sending_faults};
 use crate::check::sending::{Payout, SendHistory};
-use crate::sim::coverage::Condition;
-use crate::sim::host::HostClock;
-use crate::sim::sending::SendingWorkload;
-use crate::sim::swarm::FaultKind;
+use crate::sim::{coverage::Condition, host::HostClock, sending::SendingWorkload, swarm::FaultKind};
 use mux_raft::machine::sending::{FailureReason, Outcome, OutgoingPayment};
 use mux_raft::types::PaymentHash;
 use std::collections::BTreeSet;
@@ -67,10 +64,8 @@ impl World {
                     lnd_faults::restart_twice(&self.env, &mut self.faults, at, false);
                 }
             }
-            let open = self
-                .env
-                .ahead()
-                .and_then(|seen| seen.read(|state| state.payments_in_flight().next().cloned()));
+            let ahead = self.env.ahead();
+            let open = ahead.and_then(|seen| seen.read(|state| state.payments_in_flight().next().cloned()));
             // If most clocks were far ahead when an attempt started, its fence is beyond the end of the run.
             let fence_ms =
                 open.as_ref().and_then(OutgoingPayment::open_attempt).map(|open| open.request.fence_ms);

@@ -4,9 +4,7 @@
 use super::supervisor::Supervisor;
 use super::{environment::Environment, faults::ActiveFaults, lnd_faults::LndFaultStep};
 use crate::lndsim::core::Command;
-use crate::sim::coverage::Condition;
-use crate::sim::host::CrashKind;
-use crate::sim::random;
+use crate::sim::{coverage::Condition, host::CrashKind, random};
 use mux_proto::lndsim::v1::SetPayingRequest;
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -26,8 +24,7 @@ pub(super) fn disturb_paying(env: &Environment, faults: &mut ActiveFaults, at: u
         };
         env.log_lnd(at, format_args!("{fault:?}"));
         env.lnds[at].command(Command::SetPaying(fault));
-        let time = faults.time(500..=4_000);
-        faults.lnd_ends_in(env.now, time, LndFaultStep::Pays(at));
+        faults.lnd_ends_within(env.now, 500..=4_000, LndFaultStep::Pays(at));
     }
     true
 }

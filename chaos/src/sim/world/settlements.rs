@@ -2,12 +2,10 @@
 //! receive.
 
 use super::link_guarantees::{LinksSnapshot, SettlementCheckFindings, look_at_gates};
-use super::set_timeouts::SetTimeoutChecker;
-use super::{decisions, direct_payments::is_own, environment::Environment, replica_host::ReplicaHost};
+use super::{decisions, direct_payments::is_own, environment::Environment, set_timeouts::SetTimeoutChecker};
 use crate::ledger::{LndView, PaymentOutcome, PaymentRecord};
 use crate::sim::coverage::{Condition, Coverage};
-use crate::sim::host::HostClock;
-use crate::sim::time::SimTime;
+use crate::sim::{host::HostClock, time::SimTime};
 use mux_proto::lndsim::v1::{ClientAnswer, HtlcEntry, htlc_failure::Speaker, outcome};
 use mux_raft::machine::model::{DetailsCause, Event, EventKind, FailReason};
 use mux_raft::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash};
@@ -174,13 +172,14 @@ impl SettlementChecker {
     pub(super) fn check_settlements(&mut self, env: &Environment) {
         let (mut wrong, mut complete, mut joined) = (Vec::new(), Vec::new(), Vec::new());
         self.links.resize_with(env.hosts.len(), LinksSnapshot::default);
-        self.clear_links_of_down_replicas(env);
         for (at, host) in env.hosts.iter().enumerate() {
+            if !host.is_up() {
+                self.links[at] = LinksSnapshot::default();
+            }
             let column = host.column();
             let Some(seen) = host.replica() else { continue };
             let known = self.sequence;
-            let SettlementChecker { links, timeouts, .. } = self;
-            let links = &mut links[at];
+            let (links, timeouts) = (&mut self.links[at], &mut self.timeouts);
             let known_up_to = links.applied();
             let (applied, new_events, SettlementCheckFindings { wrong: unheld, met }, decided) =
                 seen.read(|state| {
@@ -244,11 +243,8 @@ impl SettlementChecker {
             *known += new_events.len();
             for told in new_events {
                 let settled = matches!(told.result, Some(outcome::Result::SettledPreimage(_)));
-                env.trace.event(
-                    env.now,
-                    lnd.column(),
-                    format_args!("HTLC {} {}", told.htlc_id, if settled { "settled" } else { "failed" }),
-                );
+                let result = if settled { "settled" } else { "failed" };
+                env.trace.event(env.now, lnd.column(), format_args!("HTLC {} {result}", told.htlc_id));
                 let Ok(hash) = PaymentHash::try_from(told.payment_hash.as_ref()) else { continue };
                 let ours = node
                     .htlc(told.chan_id, told.htlc_id)
@@ -262,15 +258,6 @@ impl SettlementChecker {
             }
         }
         wrong
-    }
-
-    fn clear_links_of_down_replicas(&mut self, env: &Environment) {
-        let up = env.hosts.iter().map(ReplicaHost::is_up);
-        for (links, up) in self.links.iter_mut().zip(up) {
-            if !up {
-                *links = LinksSnapshot::default();
-            }
-        }
     }
 }
 

@@ -3,9 +3,8 @@
 
 use super::{environment::Environment, faults::ActiveFaults, invariants::InvariantChecker};
 use super::{links::LinkOwners, lnd_faults::LndFaultStep, supervisor::Supervisor};
-use crate::sim::coverage::Condition;
 use crate::sim::host::{CrashKind, HostId};
-use crate::sim::time::SimTime;
+use crate::sim::{coverage::Condition, time::SimTime};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command;
 use mux_raft::machine::command::CancelScope;

@@ -3,11 +3,11 @@
 //!
 //! Blocks are mined until the force-close is due, as fast as is safe for the unaffected HTLCs.
 
-use super::{backends::BackendFaults, blocks, blocks::STORM_EVERY, environment::Environment};
-use super::{faults::ActiveFaults, lnd_faults::LndFaultStep, replica_host::ReplicaHost};
+use super::blocks::{self, STORM_EVERY};
+use super::{backends::BackendFaults, environment::Environment, faults::ActiveFaults};
+use super::{lnd_faults::LndFaultStep, replica_host::ReplicaHost};
 use crate::lndsim::core::Command;
-use crate::sim::coverage::Condition;
-use crate::sim::lnd::{LndHost, RunningLnd};
+use crate::sim::{coverage::Condition, lnd::RunningLnd};
 use mux_proto::lndsim::v1::{ChannelEntry, HtlcEntry, OpenChannelRequest, Stage, channel_entry::Status};
 use rand::Rng as _;
 use std::collections::BTreeSet;
@@ -50,8 +50,7 @@ impl StallingPeers {
         self.at = Some(at);
         let limit = if faults.rng.random_bool(0.5) { Stage::Sent } else { Stage::Signed };
         env.limit(at, limit);
-        let time = faults.time(10_000..=25_000);
-        faults.lnd_ends_in(env.now, time, LndFaultStep::Sign(at));
+        faults.lnd_ends_within(env.now, 10_000..=25_000, LndFaultStep::Sign(at));
         true
     }
 
@@ -74,8 +73,7 @@ impl StallingPeers {
         if stranded.is_empty() {
             return;
         }
-        let expiries =
-            env.lnds.iter().filter_map(LndHost::running).flat_map(|node| open(&node).collect::<Vec<_>>());
+        let expiries = env.nodes().flat_map(|node| open(&node).collect::<Vec<_>>());
         let Some(first) = expiries.map(|htlc| htlc.incoming_expiry).min() else { return };
         match first.saturating_sub(env.chain.height()) {
             left if left > SAFE => blocks::find_blocks(env, backends, left - SAFE),

@@ -36,19 +36,17 @@ impl Supervisor<'_> {
         let Some(host) = self.env.hosts.get_mut(at) else { return };
         let remains = host.end(how);
         self.checker.process_ended(at);
-        self.env.log_replica(
-            at,
-            format_args!("{how:?}; unsynced batches: {} written, {} lost", remains.unsynced, remains.lost),
-        );
-        self.note_remains(remains);
+        self.record_crash(at, &format!("{how:?}"), remains);
         if self.env.hosts.iter().all(|host| !host.is_up()) {
             self.env.coverage.met(Condition::AllDown);
         }
     }
 
-    pub(super) fn note_remains(&self, remains: UnsyncedWrites) {
-        self.env.coverage.met_if(Condition::UnsyncedLost, remains.lost > 0);
-        self.env.coverage.met_if(Condition::BatchTorn, remains.torn);
+    pub(super) fn record_crash(&self, at: usize, what: &str, remains: UnsyncedWrites) {
+        let UnsyncedWrites { unsynced, lost, torn } = remains;
+        self.env.log_replica(at, format_args!("{what}; unsynced batches: {unsynced} written, {lost} lost"));
+        self.env.coverage.met_if(Condition::UnsyncedLost, lost > 0);
+        self.env.coverage.met_if(Condition::BatchTorn, torn);
     }
 
     pub(super) fn kill_leader(&mut self) -> bool {

@@ -15,12 +15,9 @@ mod service;
 mod tactics;
 
 use super::environment::{Driver, Environment};
-use super::{CHECK_INTERVAL, World, blocks};
+use super::{CHECK_INTERVAL, World, blocks, replica_host::ReplicaHost};
 use crate::lndsim::core::Command;
-use crate::sim::coverage::Condition;
-use crate::sim::host::CrashKind;
-use crate::sim::lnd::LndHost;
-use crate::sim::random;
+use crate::sim::{coverage::Condition, host::CrashKind, lnd::LndHost, random};
 use mux_proto::lndsim::v1::{Power, RestartRequest, SetChainViewRequest};
 use mux_raft::machine::{State, level};
 use mux_raft::types::{BlockHeight, Preimage};
@@ -97,10 +94,8 @@ impl World {
     }
 
     fn play_swaps(&mut self, rng: &mut StdRng) -> Result<(), String> {
-        service::set_margin(
-            self,
-            *[1, 6, 6, 30, 144].choose(rng).expect("the margin list should not be empty"),
-        )?;
+        let margin = *[1, 6, 6, 30, 144].choose(rng).expect("the margin list should not be empty");
+        service::set_margin(self, margin)?;
         wait_until_ready(self)?;
         let start = self.env.chain.height();
         let (mut script, mut swaps) = (SwapSchedule::default(), Vec::new());
@@ -148,8 +143,7 @@ impl World {
             SwapAction::SetMargin(blocks) => service::set_margin(self, blocks)?,
             SwapAction::KillLeader => drop(supervisor!(self).kill_leader()),
             SwapAction::RestartCluster => {
-                let running: Vec<_> =
-                    (0..self.env.hosts.len()).filter(|at| self.env.hosts[*at].is_up()).collect();
+                let running = self.env.hosts_where(ReplicaHost::is_up);
                 running.iter().for_each(|at| supervisor!(self).end_process(*at, CrashKind::Killed));
                 self.takeovers.expects_no_takeovers();
                 running.iter().for_each(|at| supervisor!(self).start(*at));

@@ -1,10 +1,8 @@
 //! Checks that a front node's stream is taken over immediately when its owner crashes, and that a healthy stream is
 //! never dropped. A node rejects all HTLCs while its stream has no client.
 
-use super::{environment::Environment, health::Health, replica_host::ReplicaHost};
-use crate::sim::coverage::Condition;
-use crate::sim::host::HostId;
-use crate::sim::time::SimTime;
+use super::{environment::Environment, health::Health};
+use crate::sim::{coverage::Condition, host::HostId, time::SimTime};
 use mux_raft::types::NodePubkey;
 use muxd::link::LinkPhase;
 use std::collections::BTreeMap;
@@ -110,12 +108,11 @@ impl TakeoverChecker {
             if taken {
                 health.env.coverage.met(Condition::TakenAtOnce);
             } else if health.env.now.since(orphan.since) > within {
-                let text = format!(
+                health.env.violated(format!(
                     "no replica took over the stream of {} after its owner crashed at {}",
                     lnd.alias(),
                     orphan.since
-                );
-                health.env.violated(text);
+                ));
             } else {
                 self.orphans.push(orphan);
             }
@@ -141,12 +138,11 @@ impl TakeoverChecker {
             }
             self.kept.remove(&at);
             if kept.held_at.since(kept.since) > CALM {
-                let text = format!(
+                health.env.violated(format!(
                     "the stream of {} was dropped at {} in a healthy cluster",
                     lnd.alias(),
                     kept.held_at
-                );
-                health.env.violated(text);
+                ));
             }
         }
     }
@@ -154,7 +150,7 @@ impl TakeoverChecker {
 
 /// Returns whether the node's proxy is serving a running replica.
 fn is_served(env: &Environment, node: NodePubkey) -> bool {
-    let links = env.hosts.iter().filter_map(ReplicaHost::replica).flat_map(|seen| seen.links.status());
+    let links = env.replicas().flat_map(|seen| seen.links.status());
     let mut of_node = links.filter(|link| link.node == node);
     of_node.any(|link| matches!(link.phase, LinkPhase::Up | LinkPhase::Joining | LinkPhase::Degraded))
 }
