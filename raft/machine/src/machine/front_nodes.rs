@@ -10,8 +10,8 @@ use super::command::ACCESS_BYTES_MAX;
 use super::level;
 use super::links::unknown;
 use super::model::{FrontNodeAccess, FrontNodeExtra, FrontNodeMode, FrontNodePolicy, TemporaryCause};
+use super::receiving::sets::SetFailure;
 use super::reply::{Reply, invalid};
-use super::sets::SetFailure;
 use super::state::State;
 use crate::types::{CircuitKey, NodePubkey, PaymentHash};
 

@@ -6,10 +6,10 @@
 //! for all records, so maintained and rebuilt indexes are identical as long as no other code writes records.
 
 use super::command::RequestId;
-use super::deadlines::PinnedDeadlines;
 use super::model::{
     FAIL_KEPT_BLOCKS, FinalState, Htlc, Invoice, InvoiceState, Settings, UNCONFIRMED_AFTER_BLOCKS, Verdict,
 };
+use super::receiving::deadlines::PinnedDeadlines;
 use super::shared::CopyOnWrite;
 use super::state::{State, StateSinceLevel1};
 use crate::mutant::{Mutant, planted};

@@ -2,8 +2,8 @@
 
 use super::level;
 use super::model::{FrontNode, FrontNodeMode, Htlc, INTERRUPTION_MS, Invoice, InvoiceState};
+use super::receiving::timers::{highest_key, lowest_key};
 use super::state::State;
-use super::timers::{highest_key, lowest_key};
 use crate::types::{BlockHeight, LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::BTreeMap;
 

@@ -5,7 +5,7 @@
 use super::archive::ArchivedInvoice;
 use super::model::{Event, EventKind, Htlc, Invoice};
 use super::parts::Part;
-use super::settle_index::SettleModeChange;
+use super::receiving::settle_index::SettleModeChange;
 use super::state::State;
 use crate::types::{BlockHeight, CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash};
 use serde::{Deserialize, Serialize};

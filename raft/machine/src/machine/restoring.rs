@@ -23,8 +23,8 @@ use super::level;
 use super::model::{
     DetailsCause, EventKind, FinalState, GAP_GRACE_MS, Htlc, HtlcSet, Invoice, InvoiceState, Verdict,
 };
+use super::receiving::sets::SetFailure;
 use super::reply::{Reply, invalid};
-use super::sets::SetFailure;
 use super::state::{LogPosition, State};
 use super::stores::ReplicaStoreRegistry;
 use crate::types::{CircuitKey, LogTimeMs, Msat, NodePubkey, PaymentHash};
@@ -237,7 +237,7 @@ impl State {
             let open = matches!(invoice.state, InvoiceState::Open | InvoiceState::Accepted);
             let Some(set) = invoice.set.as_mut().filter(|_| open) else { return false };
             if set.id.is_none() {
-                set.id = Some(super::sets::set_id(&set.parts));
+                set.id = Some(super::receiving::sets::set_id(&set.parts));
                 set.accepted_at_ms = time_ms;
             }
             true

@@ -5,12 +5,9 @@
 
 use super::archive::ArchiveTip;
 use super::archive_reads::LoadedRecords;
-use super::channel_share::ChannelSlots;
 use super::channels::VerifiedChannels;
 use super::clients::ApplicationData;
 use super::command::RequestId;
-use super::competing_sets::CompetingSets;
-use super::deadlines::PinnedDeadlines;
 use super::desired_members::DesiredMembers;
 use super::firewall::FirewallRules;
 use super::index::StateIndexes;
@@ -20,11 +17,14 @@ use super::model::{
     Event, FrontNode, FrontNodeExtra, FrontNodeMode, Htlc, Invoice, InvoiceState, Settings, Verdict,
 };
 use super::parts::Part;
+use super::receiving::channel_share::ChannelSlots;
+use super::receiving::competing_sets::CompetingSets;
+use super::receiving::deadlines::PinnedDeadlines;
+use super::receiving::settle_index::SettleModeChange;
 use super::recovery::Recovery;
 use super::reply::Reply;
 use super::restoring::RestoreStatus;
 use super::sending::Sending;
-use super::settle_index::SettleModeChange;
 use super::shared::CopyOnWrite;
 use super::stores::ReplicaStoreRegistry;
 use super::unpaid::UnpaidIndex;

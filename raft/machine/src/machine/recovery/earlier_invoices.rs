@@ -8,7 +8,7 @@
 
 use crate::machine::command::HtlcOffer;
 use crate::machine::model::{DetailsCause, Invoice, InvoiceKind, InvoiceState, LND_INTERCEPT_DELTA};
-use crate::machine::offer::is_on_chain;
+use crate::machine::receiving::offer::is_on_chain;
 use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, PaymentHash};

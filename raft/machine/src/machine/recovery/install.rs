@@ -4,11 +4,11 @@
 use super::{Generation, RestoreGap, RestoreMark};
 use crate::machine::apply::ApplyEffects;
 use crate::machine::archive::NewRecord;
-use crate::machine::competing_sets::Arrival;
 use crate::machine::level;
 use crate::machine::model::{DetailsCause, Event, EventKind, Htlc, Invoice, InvoiceState};
 use crate::machine::receipt::Receipt;
-use crate::machine::sets::SetFailure;
+use crate::machine::receiving::competing_sets::Arrival;
+use crate::machine::receiving::sets::SetFailure;
 use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogTimeMs, NodePubkey, PaymentHash};

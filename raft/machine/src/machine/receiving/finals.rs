@@ -4,16 +4,16 @@
 //! holds leaves its set, unless the set belongs to an accepted hold invoice. An invoice becomes SETTLED when all HTLCs
 //! of its set are settled, and PARTIAL if any of them is lost.
 
-use super::apply::ApplyEffects;
-use super::command::{FinalOutcome, HtlcFinal};
-use super::model::{EventKind, FinalState, Htlc, InvoiceState, UNCONFIRMED_AFTER_BLOCKS, Verdict};
-use super::reply::{Alarm, Rejection, Reply};
-use super::state::State;
+use crate::machine::apply::ApplyEffects;
+use crate::machine::command::{FinalOutcome, HtlcFinal};
+use crate::machine::model::{EventKind, FinalState, Htlc, InvoiceState, UNCONFIRMED_AFTER_BLOCKS, Verdict};
+use crate::machine::reply::{Alarm, Rejection, Reply};
+use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{CircuitKey, Msat, NodePubkey, PaymentHash};
 
 impl State {
-    pub(super) fn htlc_finals(
+    pub(in crate::machine) fn htlc_finals(
         &mut self,
         step: &mut ApplyEffects,
         node: NodePubkey,
@@ -168,7 +168,7 @@ impl State {
     }
 
     /// Marks the invoice SETTLED once all HTLCs of its decided set are final, or PARTIAL if any of them is lost.
-    pub(super) fn finish_invoice(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
+    pub(in crate::machine) fn finish_invoice(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
         let Some(invoice) = self.invoice(&hash) else { return };
         let Some(set) = invoice.set.as_ref().filter(|_| invoice.state == InvoiceState::Settling) else {
             return;
@@ -196,7 +196,12 @@ impl State {
     }
 
     /// Applies an operator's resolution to an HTLC whose outcome LND cannot report.
-    pub(super) fn resolve_htlc(&mut self, step: &mut ApplyEffects, key: CircuitKey, settled: bool) -> Reply {
+    pub(in crate::machine) fn resolve_htlc(
+        &mut self,
+        step: &mut ApplyEffects,
+        key: CircuitKey,
+        settled: bool,
+    ) -> Reply {
         let rejected = |why: &str| Reply::Rejected(Rejection::Htlc(key, why.to_owned()));
         let state = if settled { FinalState::OperatorSettled } else { FinalState::OperatorLost };
         let Some(htlc) = self.known_htlc(&key) else { return rejected("is not known") };
@@ -232,7 +237,7 @@ impl State {
     }
 
     /// Marks HTLCs as UNCONFIRMED because LND can no longer report their resolution.
-    pub(super) fn mark_unconfirmed(&mut self, step: &mut ApplyEffects, keys: Vec<CircuitKey>) {
+    pub(in crate::machine) fn mark_unconfirmed(&mut self, step: &mut ApplyEffects, keys: Vec<CircuitKey>) {
         for key in keys {
             self.finish_htlc(step, key, FinalState::Unconfirmed);
         }

@@ -3,12 +3,12 @@
 //! A set is one attempt to pay an invoice. Failing a set fails all its HTLCs at once and makes the invoice payable
 //! again, unless the invoice expired or was canceled.
 
-use super::apply::ApplyEffects;
-use super::level;
-use super::model::{
+use crate::machine::apply::ApplyEffects;
+use crate::machine::level;
+use crate::machine::model::{
     DetailsCause, EventKind, FailReason, Htlc, HtlcSet, Invoice, InvoiceState, TemporaryCause, Verdict,
 };
-use super::state::State;
+use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, Msat, NodePubkey, PaymentHash, SetId};
 use sha2::{Digest as _, Sha256};
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 /// The reason why a whole set fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SetFailure {
+pub(in crate::machine) enum SetFailure {
     MppTimeout,
     Details(DetailsCause),
     Temporary(TemporaryCause),
@@ -37,7 +37,7 @@ impl SetFailure {
     }
 
     /// Returns the failure reason for one HTLC of the set.
-    pub(super) fn reason(self, key: &CircuitKey, height: BlockHeight) -> FailReason {
+    pub(in crate::machine) fn reason(self, key: &CircuitKey, height: BlockHeight) -> FailReason {
         let details = |cause| FailReason::IncorrectDetails { height, cause };
         match self {
             Self::MppTimeout => FailReason::MppTimeout,
@@ -127,7 +127,12 @@ impl State {
     /// Fails the invoice's undecided set, if it has one. The invoice becomes OPEN again, EXPIRED if it is past its
     /// expiry, or CANCELED if the failure is a cancel. Only a cancel or the block deadline fails an accepted hold
     /// invoice.
-    pub(super) fn fail_set(&mut self, step: &mut ApplyEffects, hash: PaymentHash, failure: SetFailure) {
+    pub(in crate::machine) fn fail_set(
+        &mut self,
+        step: &mut ApplyEffects,
+        hash: PaymentHash,
+        failure: SetFailure,
+    ) {
         if self.is_committed(&hash) && !failure.ends_commitment() {
             return;
         }
@@ -165,7 +170,7 @@ impl State {
     }
 
     /// Fails each HTLC of a set. Returns the reason for the set's `SetFailed` event.
-    pub(super) fn fail_parts(
+    pub(in crate::machine) fn fail_parts(
         &mut self,
         step: &mut ApplyEffects,
         set: &HtlcSet,
@@ -273,7 +278,7 @@ fn take_undecided_set(invoice: &mut Invoice) -> Option<HtlcSet> {
 }
 
 /// Computes the set id as lnmux does: `SHA-256` over the sorted `(node ‖ chan_id ‖ htlc_id)`, with big-endian integers.
-pub(super) fn set_id(parts: &BTreeSet<CircuitKey>) -> SetId {
+pub(in crate::machine) fn set_id(parts: &BTreeSet<CircuitKey>) -> SetId {
     let mut hasher = Sha256::new();
     for key in parts {
         hasher.update(key.node.0);

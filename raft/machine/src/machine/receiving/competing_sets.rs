@@ -1,17 +1,17 @@
 //! Several incomplete sets for one invoice, from feature level 9 on.
 //!
 //! Anyone who sees an invoice can send a part with a total of their choice. Each total therefore has its own set, and
-//! the first complete set wins. [`Invoice::set`](super::model::Invoice::set) holds the set that changed last, and the
+//! the first complete set wins. [`Invoice::set`](crate::machine::model::Invoice::set) holds the set that changed last, and the
 //! others are kept here. A rule that concerns one set first selects it, which swaps it into the invoice.
 //!
 //! An invoice has competing sets only while it is OPEN and has a selected set. A `SetFailed` event means that it has no
 //! set left. The HTLCs of any other failed set are reported one by one, like parts that leave a set.
 
-use super::apply::ApplyEffects;
-use super::level;
-use super::model::HtlcSet;
 use super::sets::SetFailure;
-use super::state::State;
+use crate::machine::apply::ApplyEffects;
+use crate::machine::level;
+use crate::machine::model::HtlcSet;
+use crate::machine::state::State;
 use crate::types::{CircuitKey, LogTimeMs, Msat, PaymentHash};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -19,22 +19,22 @@ use std::ops::RangeInclusive;
 
 /// The data on undecided sets that the frozen layouts of invoices and HTLCs have no field for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct CompetingSets {
+pub(in crate::machine) struct CompetingSets {
     /// The incomplete sets that are not selected, by payment hash and total.
-    pub(super) sets: BTreeMap<(PaymentHash, Msat), HtlcSet>,
+    pub(in crate::machine) sets: BTreeMap<(PaymentHash, Msat), HtlcSet>,
     /// An entry for each undecided HTLC.
-    pub(super) arrivals: BTreeMap<CircuitKey, Arrival>,
+    pub(in crate::machine) arrivals: BTreeMap<CircuitKey, Arrival>,
 }
 
 /// The set that an HTLC joined, and when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Arrival {
-    pub(super) total_msat: Msat,
-    pub(super) at_ms: LogTimeMs,
+pub(in crate::machine) struct Arrival {
+    pub(in crate::machine) total_msat: Msat,
+    pub(in crate::machine) at_ms: LogTimeMs,
 }
 
 impl CompetingSets {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::machine) fn is_empty(&self) -> bool {
         self.sets.is_empty() && self.arrivals.is_empty()
     }
 }
@@ -60,12 +60,12 @@ impl State {
         selected.or_else(|| self.competing.sets.get(&(*hash, total_msat)))
     }
 
-    pub(super) fn totals_of(&self, hash: &PaymentHash) -> Vec<Msat> {
+    pub(in crate::machine) fn totals_of(&self, hash: &PaymentHash) -> Vec<Msat> {
         self.sets_of(hash).map(|set| set.total_msat).collect()
     }
 
     /// Selects the invoice's set with this total. Returns `false`, and changes nothing, if there is no such set.
-    pub(super) fn select_set(&mut self, hash: &PaymentHash, total_msat: Msat) -> bool {
+    pub(in crate::machine) fn select_set(&mut self, hash: &PaymentHash, total_msat: Msat) -> bool {
         let Some(set) = self.competing.sets.remove(&(*hash, total_msat)) else {
             return self.sets_of(hash).next().is_some_and(|set| set.total_msat == total_msat);
         };
@@ -75,7 +75,7 @@ impl State {
     }
 
     /// Selects the set of an undecided HTLC.
-    pub(super) fn select_set_of(&mut self, key: &CircuitKey) {
+    pub(in crate::machine) fn select_set_of(&mut self, key: &CircuitKey) {
         if let (Some(htlc), Some(arrival)) = (self.core.htlcs.get(key), self.competing.arrivals.get(key)) {
             self.select_set(&{ htlc.hash }, arrival.total_msat);
         }
@@ -107,7 +107,7 @@ impl State {
     }
 
     /// Fails all sets of the invoice except the selected one.
-    pub(super) fn fail_competing_sets(
+    pub(in crate::machine) fn fail_competing_sets(
         &mut self,
         step: &mut ApplyEffects,
         hash: PaymentHash,
@@ -122,7 +122,7 @@ impl State {
     }
 
     /// Records the arrivals of the HTLCs that were undecided when the feature level was raised.
-    pub(super) fn record_earlier_arrivals(&mut self) {
+    pub(in crate::machine) fn record_earlier_arrivals(&mut self) {
         let sets = self.undecided_sets().flat_map(|invoice| &invoice.set);
         let arrivals = sets.flat_map(|set| {
             let arrival = Arrival { total_msat: set.total_msat, at_ms: set.started_at_ms };

@@ -2,7 +2,7 @@
 //!
 //! * A fail decision is pruned once the HTLC is final *and* its session has closed. A delayed duplicate proposal is
 //!   then stale and cannot add the dead HTLC to a set. It is also pruned
-//!   [`FAIL_KEPT_BLOCKS`](super::model::FAIL_KEPT_BLOCKS) after the HTLC's expiry, when any duplicate is too late to
+//!   [`FAIL_KEPT_BLOCKS`](crate::machine::model::FAIL_KEPT_BLOCKS) after the HTLC's expiry, when any duplicate is too late to
 //!   join. If LND replays a resolved HTLC in a later session, the link does not propose it, because the channel no
 //!   longer lists it.
 //! * A settle decision is never pruned here. It moves to the archive with its finished invoice: see `archiving`. An
@@ -10,11 +10,11 @@
 //! * A tombstone is pruned one hour after its invoice expires. From then on, the expiry alone rejects HTLCs.
 //! * A client request is pruned after one day. If there are too many, the oldest are pruned earlier.
 
-use super::apply::ApplyEffects;
-use super::command::RequestId;
-use super::reply::Reply;
-use super::state::State;
 use super::timers::{highest_key, lowest_key};
+use crate::machine::apply::ApplyEffects;
+use crate::machine::command::RequestId;
+use crate::machine::reply::Reply;
+use crate::machine::state::State;
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, SessionId};
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ const REQUESTS_KEPT_MAX: usize = 65_536;
 
 impl State {
     /// Stores the reply to a request, to deduplicate retries.
-    pub(super) fn keep_request(&mut self, id: RequestId, reply: Reply) {
+    pub(in crate::machine) fn keep_request(&mut self, id: RequestId, reply: Reply) {
         let time_ms = self.core.time_ms;
         self.core.requests.insert(id, (time_ms, reply));
         self.index.requests.insert((time_ms, id));
@@ -33,7 +33,7 @@ impl State {
 
     /// Prunes records that are no longer needed, and marks HTLCs whose outcome can no longer be determined as
     /// UNCONFIRMED.
-    pub(super) fn forget(&mut self, step: &mut ApplyEffects) {
+    pub(in crate::machine) fn forget(&mut self, step: &mut ApplyEffects) {
         self.forget_requests();
         self.forget_tombstones();
         let nodes: Vec<_> = self.core.front_nodes.keys().copied().collect();

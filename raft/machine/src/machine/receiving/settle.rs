@@ -1,16 +1,16 @@
 //! The settle decision, made automatically when the settlement preconditions are met or at an application's request.
 
-use super::apply::ApplyEffects;
-use super::model::{EventKind, Invoice, InvoiceKind, InvoiceState, Verdict};
-use super::reply::{Rejection, Reply, SettleReply};
-use super::state::State;
+use crate::machine::apply::ApplyEffects;
+use crate::machine::model::{EventKind, Invoice, InvoiceKind, InvoiceState, Verdict};
+use crate::machine::reply::{Rejection, Reply, SettleReply};
+use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{PaymentHash, Preimage, SetId};
 
 impl State {
     /// Records the settle decision for all HTLCs of the set at once. The caller has checked the settlement
     /// preconditions.
-    pub(super) fn decide(&mut self, step: &mut ApplyEffects, hash: PaymentHash) -> u64 {
+    pub(in crate::machine) fn decide(&mut self, step: &mut ApplyEffects, hash: PaymentHash) -> u64 {
         let decision_index = self.core.last_decision_index.saturating_add(1);
         self.core.last_decision_index = decision_index;
         let (time_ms, log_index) = (self.core.time_ms, self.core.applied.index);
@@ -61,7 +61,7 @@ impl State {
 
     /// Handles an application's settle request. If the settlement preconditions are not met and `keep_intent` is set,
     /// the set settles as soon as they are.
-    pub(super) fn settle_invoice(
+    pub(in crate::machine) fn settle_invoice(
         &mut self,
         step: &mut ApplyEffects,
         hash: PaymentHash,

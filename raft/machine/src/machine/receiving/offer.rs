@@ -3,17 +3,17 @@
 //! A recorded settle or fail decision takes precedence over any session, policy or setting. Each circuit key is counted
 //! once, however often LND replays the HTLC.
 
-use super::apply::ApplyEffects;
-use super::command::HtlcOffer;
 use super::junk_parts::{JoinPlan, Misfit};
-use super::level;
-use super::model::{
+use crate::machine::apply::ApplyEffects;
+use crate::machine::command::HtlcOffer;
+use crate::machine::level;
+use crate::machine::model::{
     ACCEPT_SLACK_BLOCKS, DetailsCause, FailReason, FinalState, FrontNode, Htlc, Invoice, InvoiceKind,
     InvoiceState, LND_INTERCEPT_DELTA, MIN_FINAL_SLACK_BLOCKS, TemporaryCause, Verdict,
 };
-use super::recovery::Admission;
-use super::reply::{OfferReply, Rejection, Reply};
-use super::state::State;
+use crate::machine::recovery::Admission;
+use crate::machine::reply::{OfferReply, Rejection, Reply};
+use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, Msat, NodePubkey, SessionId};
 
@@ -39,7 +39,7 @@ impl From<Misfit> for OfferRejection {
 }
 
 impl State {
-    pub(super) fn offer_htlcs(
+    pub(in crate::machine) fn offer_htlcs(
         &mut self,
         step: &mut ApplyEffects,
         node: NodePubkey,
@@ -295,7 +295,7 @@ fn check_total(invoice: &Invoice, offer: &HtlcOffer) -> Result<Msat, OfferReject
 }
 
 /// Returns whether the HTLC is on chain, where it can only be settled, not failed.
-pub(super) fn is_on_chain(offer: &HtlcOffer) -> bool {
+pub(in crate::machine) fn is_on_chain(offer: &HtlcOffer) -> bool {
     offer.on_chain || offer.auto_fail_height >= offer.incoming_expiry
 }
 

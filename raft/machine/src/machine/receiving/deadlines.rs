@@ -4,9 +4,9 @@
 //! deadline of an accepted set, so from feature level 7 on a larger margin does not apply to sets that were already
 //! accepted.
 
-use super::level;
-use super::model::{Htlc, Settings};
-use super::state::State;
+use crate::machine::level;
+use crate::machine::model::{Htlc, Settings};
+use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey};
 use serde::{Deserialize, Serialize};
@@ -14,20 +14,20 @@ use std::collections::BTreeMap;
 
 /// The deadlines that the HTLCs of accepted sets had when the settings last changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PinnedDeadlines(BTreeMap<CircuitKey, BlockHeight>);
+pub(in crate::machine) struct PinnedDeadlines(BTreeMap<CircuitKey, BlockHeight>);
 
 impl PinnedDeadlines {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::machine) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns the later of two deadlines: the one saved for the HTLC, if any, and the one under the current settings.
-    pub(super) fn of(&self, htlc: &Htlc, settings: &Settings) -> BlockHeight {
+    pub(in crate::machine) fn of(&self, htlc: &Htlc, settings: &Settings) -> BlockHeight {
         let pinned = self.0.get(&htlc.key).copied().unwrap_or(0);
         htlc.settle_deadline(settings.margin_blocks).max(pinned)
     }
 
-    pub(super) fn remove(&mut self, key: &CircuitKey) {
+    pub(in crate::machine) fn remove(&mut self, key: &CircuitKey) {
         self.0.remove(key);
     }
 }
@@ -40,7 +40,7 @@ impl State {
     }
 
     /// Records the deadlines of all accepted sets. The caller then changes the settings and rebuilds the index.
-    pub(super) fn pin_deadlines(&mut self) {
+    pub(in crate::machine) fn pin_deadlines(&mut self) {
         if self.feature_level() < level::COMMITMENTS || planted(Mutant::MarginAdvancesDeadline) {
             return;
         }

@@ -1,18 +1,18 @@
 //! Assigns an invoice's `settle_index`, which determines when LND's API reports the invoice as SETTLED.
 //!
 //! By default the index is assigned at the final resolution. From feature level 7 on,
-//! [`super::Command::SetSettledAtDecision`] moves that to the settle decision. Both modes use one sequence and an
+//! [`crate::machine::Command::SetSettledAtDecision`] moves that to the settle decision. Both modes use one sequence and an
 //! invoice keeps its index, so a subscriber can resume across a change of mode.
 
-use super::model::{Invoice, InvoiceState};
-use super::reply::Reply;
-use super::state::State;
+use crate::machine::model::{Invoice, InvoiceState};
+use crate::machine::reply::Reply;
+use crate::machine::state::State;
 use crate::types::{LogTimeMs, PaymentHash};
 use serde::{Deserialize, Serialize};
 
 /// One change of the settled-at-decision setting. The history shows in which mode an archived invoice got its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct SettleModeChange {
+pub(in crate::machine) struct SettleModeChange {
     /// The last `settle_index` that was assigned before the change.
     after_index: u64,
     time_ms: LogTimeMs,
@@ -33,12 +33,12 @@ impl State {
         mode.at_decision.then_some(mode.time_ms.max(invoice.decided_at_ms))
     }
 
-    pub(super) fn settle_mode_of(&self, invoice: &Invoice) -> Option<&SettleModeChange> {
+    pub(in crate::machine) fn settle_mode_of(&self, invoice: &Invoice) -> Option<&SettleModeChange> {
         self.settle_modes.iter().rfind(|mode| mode.after_index < invoice.settle_index)
     }
 
     /// Adds a change that a receipt reports, unless it is known.
-    pub(super) fn recover_settle_mode(&mut self, mode: SettleModeChange) {
+    pub(in crate::machine) fn recover_settle_mode(&mut self, mode: SettleModeChange) {
         if !self.settle_modes.contains(&mode) {
             self.settle_modes.push(mode);
             self.settle_modes.sort_by_key(|mode| (mode.after_index, mode.time_ms));
@@ -46,7 +46,7 @@ impl State {
     }
 
     /// Changes the setting. Enabling it also assigns an index to the invoices that are decided but not yet final.
-    pub(super) fn set_settled_at_decision(&mut self, at_decision: bool) -> Reply {
+    pub(in crate::machine) fn set_settled_at_decision(&mut self, at_decision: bool) -> Reply {
         if at_decision == self.settled_at_decision() {
             return Reply::Done;
         }

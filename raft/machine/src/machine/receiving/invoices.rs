@@ -3,18 +3,18 @@
 //! A payment hash can be used only once. A stateless invoice is created by its first HTLC. Canceling it before then
 //! leaves a *tombstone*, a CANCELED record without an `add_index`, so that no later HTLC can pay it.
 
-use super::apply::ApplyEffects;
-use super::command::{CancelScope, HtlcOffer, NewInvoice};
-use super::model::{DetailsCause, EventKind, Invoice, InvoiceKind, InvoiceState, InvoiceTerms};
-use super::reply::{Rejection, Reply, invalid};
 use super::sets::SetFailure;
-use super::state::State;
+use crate::machine::apply::ApplyEffects;
+use crate::machine::command::{CancelScope, HtlcOffer, NewInvoice};
+use crate::machine::model::{DetailsCause, EventKind, Invoice, InvoiceKind, InvoiceState, InvoiceTerms};
+use crate::machine::reply::{Rejection, Reply, invalid};
+use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{Msat, PaymentHash, PaymentSecret, Preimage, SetId};
 
 impl State {
     /// Stores a new invoice. `preimage` is a caller-supplied preimage with which the cluster settles the invoice.
-    pub(super) fn add_invoice(
+    pub(in crate::machine) fn add_invoice(
         &mut self,
         step: &mut ApplyEffects,
         new: &NewInvoice,
@@ -80,7 +80,7 @@ impl State {
         }
     }
 
-    pub(super) fn cancel_invoice(
+    pub(in crate::machine) fn cancel_invoice(
         &mut self,
         step: &mut ApplyEffects,
         hash: PaymentHash,

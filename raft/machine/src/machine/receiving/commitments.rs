@@ -7,12 +7,12 @@
 //! * A correct preimage settles the set immediately, whatever the state of links and channels (`gate`).
 //! * An HTLC stays in the set when it goes on chain, and also when it is lost (`finals`).
 
-use super::apply::ApplyEffects;
-use super::level;
-use super::model::{FinalState, Invoice, InvoiceState};
-use super::restoring::DifferenceKind;
 use super::sets::SetFailure;
-use super::state::State;
+use crate::machine::apply::ApplyEffects;
+use crate::machine::level;
+use crate::machine::model::{FinalState, Invoice, InvoiceState};
+use crate::machine::restoring::DifferenceKind;
+use crate::machine::state::State;
 use crate::types::{CircuitKey, PaymentHash};
 
 impl State {
@@ -39,7 +39,7 @@ impl State {
         }
     }
 
-    pub(super) fn is_commitment(&self, invoice: &Invoice) -> bool {
+    pub(in crate::machine) fn is_commitment(&self, invoice: &Invoice) -> bool {
         invoice.state == InvoiceState::Accepted
             && invoice.needs_preimage()
             && self.feature_level() >= level::COMMITMENTS

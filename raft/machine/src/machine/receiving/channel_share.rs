@@ -4,13 +4,13 @@
 //! ranked by their smallest part on the channel, not by their sum: to displace a part, an attacker must then fill the
 //! whole share with parts of at least half its amount.
 
-use super::apply::ApplyEffects;
-use super::command::HtlcOffer;
 use super::competing_sets::Arrival;
-use super::links::unknown;
-use super::model::{Htlc, InvoiceState};
-use super::reply::{Reply, invalid};
-use super::state::State;
+use crate::machine::apply::ApplyEffects;
+use crate::machine::command::HtlcOffer;
+use crate::machine::links::unknown;
+use crate::machine::model::{Htlc, InvoiceState};
+use crate::machine::reply::{Reply, invalid};
+use crate::machine::state::State;
 use crate::types::{CircuitKey, Msat, NodePubkey};
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub const CHANNEL_SLOTS_MAX: u16 = 483;
 pub const SLOTS_PER_ENTRY_MAX: usize = 400;
 
 /// The number of incoming HTLC slots of each channel that has fewer than [`CHANNEL_SLOTS_MAX`].
-pub(super) type ChannelSlots = BTreeMap<(NodePubkey, u64), u16>;
+pub(in crate::machine) type ChannelSlots = BTreeMap<(NodePubkey, u64), u16>;
 
 impl State {
     /// Returns the id and slot count of each of the node's channels that has fewer than [`CHANNEL_SLOTS_MAX`] slots.
@@ -36,7 +36,7 @@ impl State {
         held.filter(|((_, chan_id), _)| self.is_share_full(*node, *chan_id)).count()
     }
 
-    pub(super) fn set_channel_slots(&mut self, node: NodePubkey, slots: &[(u64, u16)]) -> Reply {
+    pub(in crate::machine) fn set_channel_slots(&mut self, node: NodePubkey, slots: &[(u64, u16)]) -> Reply {
         if self.front_node(&node).is_none() {
             return unknown(node);
         }

@@ -8,12 +8,12 @@
 //! back. Otherwise a peer could complete a set and disconnect: that would fail the real payer's last part for good, and
 //! occupy slots outside the share of incomplete sets.
 
-use super::apply::ApplyEffects;
-use super::command::HtlcOffer;
-use super::level;
-use super::model::{EventKind, FinalState, HtlcSet, Invoice, InvoiceState};
 use super::sets::SetFailure;
-use super::state::State;
+use crate::machine::apply::ApplyEffects;
+use crate::machine::command::HtlcOffer;
+use crate::machine::level;
+use crate::machine::model::{EventKind, FinalState, HtlcSet, Invoice, InvoiceState};
+use crate::machine::state::State;
 use crate::types::{CircuitKey, Msat, PaymentHash};
 
 /// What a new part does to its set.
@@ -121,7 +121,7 @@ impl State {
     }
 
     /// Accepts the complete sets that waited for a channel, or for the reconciliation after a restore.
-    pub(super) fn accept_deferred_sets(&mut self, step: &mut ApplyEffects) {
+    pub(in crate::machine) fn accept_deferred_sets(&mut self, step: &mut ApplyEffects) {
         if self.feature_level() < level::JAMMING {
             return;
         }
@@ -180,7 +180,7 @@ impl State {
 
     /// Fails an undecided HTLC that went on chain. An incomplete set continues without it, because it may be junk. An
     /// accepted set needs each of its parts, so it fails, unless it pays a hold invoice.
-    pub(super) fn fail_on_chain_part(&mut self, step: &mut ApplyEffects, key: CircuitKey) {
+    pub(in crate::machine) fn fail_on_chain_part(&mut self, step: &mut ApplyEffects, key: CircuitKey) {
         let Some(htlc) = self.core.htlcs.get(&key).filter(|htlc| htlc.verdict.is_none()) else { return };
         let (hash, failure) = (htlc.hash, SetFailure::OnChain(key));
         if self.keeps_on_chain_parts(&hash) {
@@ -231,7 +231,7 @@ impl State {
         }
     }
 
-    pub(super) fn amount_of(&self, key: &CircuitKey) -> Msat {
+    pub(in crate::machine) fn amount_of(&self, key: &CircuitKey) -> Msat {
         self.core.htlcs.get(key).map_or(Msat::ZERO, |htlc| htlc.outgoing_amount_msat)
     }
 

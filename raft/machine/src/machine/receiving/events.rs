@@ -1,14 +1,14 @@
 //! Emits the gap-free sequence of invoice events that subscribers read.
 
-use super::apply::ApplyEffects;
-use super::model::{Event, EventKind};
-use super::state::State;
+use crate::machine::apply::ApplyEffects;
+use crate::machine::model::{Event, EventKind};
+use crate::machine::state::State;
 use crate::types::PaymentHash;
 
 impl State {
     /// Appends an event. The invoice must already be in the state that the event announces. Does nothing if the invoice
     /// is unknown.
-    pub(super) fn emit(&mut self, step: &mut ApplyEffects, hash: PaymentHash, kind: EventKind) {
+    pub(in crate::machine) fn emit(&mut self, step: &mut ApplyEffects, hash: PaymentHash, kind: EventKind) {
         let Some(state) = self.known_invoice(&hash).map(|invoice| invoice.state) else { return };
         self.core.last_event = self.core.last_event.saturating_add(1);
         let event = Event { sequence: self.core.last_event, time_ms: self.core.time_ms, hash, state, kind };

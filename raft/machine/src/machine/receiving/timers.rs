@@ -3,18 +3,18 @@
 //! Every entry checks them, using indexes ordered by due time or height. Accept and MPP timeouts do not fire during a
 //! grace period. Block deadlines and invoice expiry have no grace period.
 
-use super::apply::ApplyEffects;
-use super::level;
-use super::model::{DetailsCause, EventKind, InvoiceState, TemporaryCause};
 use super::sets::SetFailure;
-use super::state::State;
+use crate::machine::apply::ApplyEffects;
+use crate::machine::level;
+use crate::machine::model::{DetailsCause, EventKind, InvoiceState, TemporaryCause};
+use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{CircuitKey, LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::BTreeSet;
 
 impl State {
     /// Fails the sets and expires the invoices that are due at the current log time and heights.
-    pub(super) fn run_due(&mut self, step: &mut ApplyEffects) {
+    pub(in crate::machine) fn run_due(&mut self, step: &mut ApplyEffects) {
         self.refresh_heights();
         self.run_deadlines(step);
         if self.may_parts_follow() {
@@ -94,7 +94,7 @@ impl State {
     }
 
     /// Marks an overdue invoice as EXPIRED if it is OPEN and has no set.
-    pub(super) fn expire(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
+    fn expire(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
         let time_ms = self.core.time_ms;
         let expired = self.change_invoice(&hash, |invoice| {
             let due = invoice.state == InvoiceState::Open && invoice.set.is_none();
@@ -116,11 +116,11 @@ fn due<T: Copy + Ord>(timers: &BTreeSet<(LogTimeMs, T)>, time_ms: LogTimeMs) -> 
 }
 
 /// Returns a node's lowest possible circuit key, for range queries.
-pub(super) fn lowest_key(node: NodePubkey) -> CircuitKey {
+pub(in crate::machine) fn lowest_key(node: NodePubkey) -> CircuitKey {
     CircuitKey { node, chan_id: 0, htlc_id: 0 }
 }
 
 /// Returns a node's highest possible circuit key, for range queries.
-pub(super) fn highest_key(node: NodePubkey) -> CircuitKey {
+pub(in crate::machine) fn highest_key(node: NodePubkey) -> CircuitKey {
     CircuitKey { node, chan_id: u64::MAX, htlc_id: u64::MAX }
 }
