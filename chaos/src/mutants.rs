@@ -80,11 +80,11 @@ pub fn mutants(args: &MutantsArgs) -> ExitCode {
         args.jobs.unwrap_or(cores).max(1),
     );
     let chosen = if args.only.is_empty() { Mutant::ALL } else { &args.only };
-    let on_disk = chosen.iter().any(|mutant| disk::concerns(*mutant));
+    let on_disk = chosen.iter().any(|mutant| disk::affects_storage(*mutant));
     let mut report = MutantsReport::new(args.seconds, args.budget_seconds, on_disk.then(|| disk::run(None)));
     for mutant in chosen {
         let mut found = runner.hunt(*mutant);
-        if disk::concerns(*mutant) {
+        if disk::affects_storage(*mutant) {
             found.on_disk = Some(disk::run(Some(*mutant)));
         }
         println!("{found}");

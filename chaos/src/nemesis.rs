@@ -63,7 +63,7 @@ async fn go(mut arguments: Arguments, further: &[OsString]) -> Result<ExitCode> 
     if let Some(run) = arguments.inside {
         let net = TestNetwork::zones(run)?;
         if arguments.probe {
-            net.try_out().await?;
+            net.probe_support().await?;
             return Ok(ExitCode::SUCCESS);
         }
         return interruptible(arguments, net, run, None).await;
@@ -105,7 +105,7 @@ async fn interruptible(
     loopback: Option<String>,
 ) -> Result<ExitCode> {
     let signalled = signals::exit_code()?;
-    let left = if arguments.inside.is_some() { Some(parent_is_gone()?) } else { None };
+    let left = if arguments.inside.is_some() { Some(parent_has_exited()?) } else { None };
     let left = async move {
         match left {
             // An error means that the thread that reads standard input has exited. Treat that as if the parent had
@@ -122,7 +122,7 @@ async fn interruptible(
 }
 
 /// Returns a receiver that fires when the parent process closes this process's standard input.
-fn parent_is_gone() -> std::io::Result<oneshot::Receiver<()>> {
+fn parent_has_exited() -> std::io::Result<oneshot::Receiver<()>> {
     let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new().name("parent".into()).spawn(move || {
         let mut byte = [0];

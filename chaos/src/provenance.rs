@@ -29,11 +29,11 @@ impl Provenance {
     /// because the checkout may change during a run.
     #[must_use]
     pub fn here() -> Self {
-        Self::as_at(&STARTED, Self::look, unix_ms())
+        Self::cached_at(&STARTED, Self::look, unix_ms())
     }
 
     /// Returns the cached provenance with the timestamp `now_ms`.
-    fn as_at(started: &OnceLock<Self>, look: impl FnOnce() -> Self, now_ms: u64) -> Self {
+    fn cached_at(started: &OnceLock<Self>, look: impl FnOnce() -> Self, now_ms: u64) -> Self {
         Self { unix_ms: now_ms, ..started.get_or_init(look).clone() }
     }
 
@@ -76,13 +76,13 @@ fn command(program: OsString, words: impl Iterator<Item = OsString>) -> String {
             continue;
         }
         text.push(' ');
-        text.push_str(&short(&word));
+        text.push_str(&strip_directories(&word));
     }
     text
 }
 
 /// Shortens `/a/b/c` to `c`, also after `--option=`.
-fn short(word: &str) -> String {
+fn strip_directories(word: &str) -> String {
     let (option, value) = match word.split_once('=') {
         Some((option, value)) => (format!("{option}="), value),
         None => (String::new(), word),
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_told_without_places_of_this_machine() {
+    fn the_recorded_command_omits_local_paths() {
         let words =
             ["--inside", "7", "--minutes", "3", "--previous", "/tmp/x/muxd", "--dir=/tmp/y", "--json"];
         let line = command("nemesis".into(), words.map(OsString::from).into_iter());
@@ -104,21 +104,21 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_is_older_than_the_commit_is_not_of_it() {
+    fn a_binary_is_not_attributed_to_a_newer_commit() {
         assert_eq!(label("abc1234".into(), Some(100), Some(100)), "abc1234");
         assert_eq!(label("abc1234".into(), Some(99), Some(100)), "before abc1234");
         assert_eq!(label("unknown".into(), None, None), "unknown");
     }
 
     #[test]
-    fn a_commit_that_is_made_while_the_program_runs_is_not_the_programs() {
+    fn a_commit_during_the_run_does_not_change_the_provenance() {
         let of = |commit: &str| Provenance { commit: commit.into(), ..Provenance::default() };
         let started = OnceLock::new();
         assert_eq!(
-            Provenance::as_at(&started, || of("abc1234"), 1),
+            Provenance::cached_at(&started, || of("abc1234"), 1),
             Provenance { unix_ms: 1, ..of("abc1234") }
         );
-        let later = Provenance::as_at(&started, || of("before fff0000"), 9);
+        let later = Provenance::cached_at(&started, || of("before fff0000"), 9);
         assert_eq!(later, Provenance { unix_ms: 9, ..of("abc1234") });
     }
 

@@ -88,8 +88,10 @@ pub fn main(given: Vec<OsString>) -> ExitCode {
             writer::main(&dir, first, point.zip(nth.or(Some(1))), short)
         }
         Some(ChildCommand::Read { dir }) => reader::main(&dir),
-        None if arguments.inside.is_some() => disk::obstacle().map_or_else(|| run_suite(&arguments), not_run),
-        None => namespace::obstacle().map_or_else(|| enclosed(&given), not_run),
+        None if arguments.inside.is_some() => {
+            disk::why_unsupported().map_or_else(|| run_suite(&arguments), not_run)
+        }
+        None => namespace::why_unsupported().map_or_else(|| run_in_namespace(&given), not_run),
     }
 }
 
@@ -98,7 +100,7 @@ fn not_run(obstacle: String) -> ExitCode {
     ExitCode::from(NOT_RUN)
 }
 
-fn enclosed(given: &[OsString]) -> ExitCode {
+fn run_in_namespace(given: &[OsString]) -> ExitCode {
     let error = namespace::enter(given.get(1..).unwrap_or_default());
     eprintln!("storage: cannot start the run in a mount namespace: {error}");
     ExitCode::FAILURE
@@ -106,21 +108,21 @@ fn enclosed(given: &[OsString]) -> ExitCode {
 
 fn run_suite(arguments: &Arguments) -> ExitCode {
     let seed = arguments.seed.unwrap_or_else(rand::random);
-    println!("storage: {} rounds, seed {seed}. {}", arguments.rounds, again(arguments.rounds, seed));
+    println!("storage: {} rounds, seed {seed}. {}", arguments.rounds, repeat_command(arguments.rounds, seed));
     match rounds::run(arguments.rounds, seed) {
         Ok(report) => {
             report.print(arguments.json);
             if report.is_good() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
-            eprintln!("storage: {error:#}. {}", again(arguments.rounds, seed));
+            eprintln!("storage: {error:#}. {}", repeat_command(arguments.rounds, seed));
             ExitCode::FAILURE
         }
     }
 }
 
 /// Returns the command that repeats the run as closely as possible.
-fn again(rounds: usize, seed: u64) -> String {
+fn repeat_command(rounds: usize, seed: u64) -> String {
     format!(
         "To reproduce: cargo run --release --bin storage -- --rounds {rounds} --seed {seed} (same random choices, but the \
          timing will differ)"

@@ -101,8 +101,9 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     let subscribers = subscribers.min(hashes.len());
     progress.say(format!("api: {subscribers} single-invoice subscriptions, then the same number of subscriptions to all events."));
     let replica = &cluster.replicas[0];
-    let single_event = single(replica, &hashes[..subscribers], changes.min(subscribers)).await?;
-    let everything_event = everything(replica, subscribers, if options.quick { 2 } else { 20 }).await?;
+    let single_event = per_invoice_latency(replica, &hashes[..subscribers], changes.min(subscribers)).await?;
+    let everything_event =
+        all_events_latency(replica, subscribers, if options.quick { 2 } else { 20 }).await?;
     Ok(ApiResults {
         clients: CLIENTS,
         stored,
@@ -166,7 +167,7 @@ async fn subscribe(
 }
 
 /// Subscribes to each invoice separately, cancels `changes` of the invoices in sequence, and measures event latency.
-async fn single(replica: &Replica, hashes: &[PaymentHash], changes: usize) -> Result<Quantiles> {
+async fn per_invoice_latency(replica: &Replica, hashes: &[PaymentHash], changes: usize) -> Result<Quantiles> {
     let streams = subscribe(replica, hashes.iter().copied().map(Some).collect()).await?;
     let mut waiting: Vec<_> = streams.into_iter().map(|stream| tokio::spawn(cancelled(stream))).collect();
     let step = hashes.len() / changes.max(1);
@@ -186,7 +187,7 @@ async fn single(replica: &Replica, hashes: &[PaymentHash], changes: usize) -> Re
 }
 
 /// Measures event latency when every subscriber receives all events.
-async fn everything(replica: &Replica, subscribers: usize, changes: usize) -> Result<Quantiles> {
+async fn all_events_latency(replica: &Replica, subscribers: usize, changes: usize) -> Result<Quantiles> {
     let mut samples = Vec::new();
     let mut streams = subscribe(replica, vec![None; subscribers]).await?;
     for _ in 0..changes {

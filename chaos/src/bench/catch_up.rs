@@ -39,7 +39,7 @@ pub struct CatchUpResults {
 
 /// Wipes a replica's disk and waits until it rejoins automatically, which requires a name in its configuration. Returns
 /// the results and the numbers of payments and HTLCs that were settled in the meantime.
-pub(super) async fn come_back(
+pub(super) async fn restart(
     cluster: &mut Cluster,
     at: usize,
     lane: (&PaymentGenerator, &mut LoadDriver),

@@ -78,13 +78,13 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     let cluster = setup::start(options, "clients").await?;
     let replica = &cluster.replicas[0];
     let pid = replica.process.pid();
-    let others_before = others(replica, seconds).await?;
+    let others_before = invoice_latency(replica, seconds).await?;
     let resident_before = resident_bytes(pid);
     let connected = connect(replica, idle).await?;
-    let others_with = others(replica, seconds).await?;
+    let others_with = invoice_latency(replica, seconds).await?;
     let resident_with = resident_bytes(pid);
     progress.say(format!("clients: {idle} idle clients are connected."));
-    let (burst_served, burst_error, burst_ms) = at_once(replica, burst).await?;
+    let (burst_served, burst_error, burst_ms) = connect_concurrently(replica, burst).await?;
     let (silent_closed, silent_ms) = connect_silently(replica, silent).await?;
     let next_call = read_nothing(&connected, unread).await;
     Ok(ClientResults {
@@ -106,7 +106,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
 }
 
 /// Creates invoices at a constant rate over the harness's existing connection and returns their latency.
-async fn others(replica: &Replica, seconds: u32) -> Result<Quantiles> {
+async fn invoice_latency(replica: &Replica, seconds: u32) -> Result<Quantiles> {
     let mut due = interval(Duration::from_secs(1) / OTHERS_PER_S);
     due.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let mut calls = Vec::new();
@@ -132,7 +132,7 @@ async fn connect(replica: &Replica, count: usize) -> Result<Vec<ReplicaClient>> 
     Ok(calls.buffer_unordered(CONCURRENCY).try_collect().await?)
 }
 
-async fn at_once(replica: &Replica, count: usize) -> Result<(usize, Option<String>, u64)> {
+async fn connect_concurrently(replica: &Replica, count: usize) -> Result<(usize, Option<String>, u64)> {
     let clients = (0..count).map(|_| setup::connect(replica)).collect::<Result<Vec<_>, _>>()?;
     let began = Instant::now();
     let answers =
@@ -147,13 +147,13 @@ async fn connect_silently(replica: &Replica, count: usize) -> Result<(usize, u64
     let began = Instant::now();
     let mut silent = Vec::new();
     for _ in 0..count {
-        silent.push(shake_hands(replica).await?);
+        silent.push(tls_handshake(replica).await?);
     }
     let ends = join_all(silent.iter_mut().map(|stream| timeout(TIMEOUT, stream.read_u8()))).await;
     Ok((ends.iter().filter(|end| matches!(end, Ok(Err(_)))).count(), ms_since(began)))
 }
 
-async fn shake_hands(replica: &Replica) -> Result<TlsStream<TcpStream>> {
+async fn tls_handshake(replica: &Replica) -> Result<TlsStream<TcpStream>> {
     let pem = std::fs::read(replica.dir.join("api.pem"))?;
     let config = PinnedCertificates::from_pem(&pem).and_then(|pins| pins.client_config());
     let config = config?;

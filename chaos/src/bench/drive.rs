@@ -140,7 +140,7 @@ impl LoadDriver {
             }
             let deadline = if over { last.max(began) + DRAIN } else { Instant::now() + DRAIN };
             for verdict in self.verdicts(deadline, open.len()).await? {
-                note(&mut run, &mut open, &verdict);
+                record_outcome(&mut run, &mut open, &verdict);
             }
             last = Instant::now();
         }
@@ -195,7 +195,7 @@ impl LoadDriver {
         Ok(())
     }
 
-    /// Starts a payment without waiting for its outcome, which [`LoadDriver::next_ends`] returns.
+    /// Starts a payment without waiting for its outcome, which [`LoadDriver::next_outcomes`] returns.
     pub(super) async fn begin(&mut self, payment: PreparedPayment) -> Result<u64> {
         let tag = self.next;
         self.offer(vec![payment], &mut HashMap::new(), &mut PaymentCounts::default()).await?;
@@ -203,7 +203,7 @@ impl LoadDriver {
     }
 
     /// Returns the next HTLC outcomes of started payments, or an empty list if none arrives before the deadline.
-    pub(super) async fn next_ends(&mut self, deadline: Instant) -> Result<Vec<Verdict>> {
+    pub(super) async fn next_outcomes(&mut self, deadline: Instant) -> Result<Vec<Verdict>> {
         match tokio::time::timeout_at(deadline, self.ended.recv()).await {
             Err(_) => Ok(Vec::new()),
             Ok(Some(Ok(batch))) => Ok(batch.verdicts),
@@ -213,7 +213,7 @@ impl LoadDriver {
     }
 }
 
-fn note(run: &mut LoadResults, open: &mut HashMap<u64, PendingPayment>, verdict: &Verdict) {
+fn record_outcome(run: &mut LoadResults, open: &mut HashMap<u64, PendingPayment>, verdict: &Verdict) {
     let Some(payment) = open.get_mut(&verdict.tag) else { return };
     payment.parts_left = payment.parts_left.saturating_sub(1);
     payment.locked_us = payment.locked_us.min(verdict.added_unix_us);

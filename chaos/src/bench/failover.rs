@@ -220,15 +220,15 @@ impl FailoverScenario<'_> {
             }
             let next_probe = Instant::now() + PROBE_EVERY;
             while Instant::now() < next_probe {
-                for verdict in self.driver.next_ends(next_probe).await? {
-                    note(&verdict, signalled_us, &mut waiting, &mut answered);
+                for verdict in self.driver.next_outcomes(next_probe).await? {
+                    record_outcome(&verdict, signalled_us, &mut waiting, &mut answered);
                 }
             }
         }
     }
 }
 
-fn note(
+fn record_outcome(
     verdict: &Verdict,
     signalled_us: u64,
     waiting: &mut [(usize, BTreeSet<u64>)],
@@ -250,13 +250,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_settle_of_a_payment_after_the_signal_counts_and_the_first_one() {
+    fn failover_ends_at_the_first_settle_after_the_signal() {
         let mut waiting = vec![(0, BTreeSet::from([1, 2, 3, 4])), (1, BTreeSet::from([5]))];
         let mut answered = vec![None, None];
         let mut record = |tag, kind: VerdictKind, added_unix_us, ended_unix_us| {
             let verdict =
                 Verdict { tag, kind: kind.into(), added_unix_us, ended_unix_us, ..Verdict::default() };
-            note(&verdict, 100, &mut waiting, &mut answered);
+            record_outcome(&verdict, 100, &mut waiting, &mut answered);
             answered.clone()
         };
         assert_eq!(record(1, VerdictKind::Settled, 99, 150), [None, None], "locked in before the signal");

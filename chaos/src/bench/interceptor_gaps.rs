@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_new_counts() {
+    fn only_new_gaps_are_counted() {
         assert_eq!(newest(&[900, 3, 4], 2), [3, 4]);
         assert_eq!(newest(&[900], 0), [0; 0]);
         assert_eq!(newest(&[3, 4], 7), [3, 4], "the node keeps only the newest gaps");

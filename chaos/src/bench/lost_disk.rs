@@ -45,7 +45,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     let name = cluster.replicas[at].name.clone();
     progress.say(format!("lost-disk: restarting {name} with an empty disk, under load."));
     let (came_back, more, _) =
-        catch_up::come_back(&mut cluster, at, (&generator, &mut driver), (window, options.quick)).await?;
+        catch_up::restart(&mut cluster, at, (&generator, &mut driver), (window, options.quick)).await?;
     setup::settled_everywhere(&cluster, settled + more).await?;
     Ok(LostDiskResults { invoices, came_back })
 }

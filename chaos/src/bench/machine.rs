@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_disk_is_probed_and_nothing_left_there() {
+    fn the_disk_probe_leaves_no_files() {
         let dir = tempfile::tempdir().unwrap();
         let machine = HostInfo::look(dir.path()).unwrap();
         assert_eq!(machine.fsync.count, SYNCS);

@@ -53,14 +53,14 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     let mut driver = LoadDriver::open(&cluster.lnds).await?;
 
     progress.say(format!("proxy: measuring {restarts} hot restarts."));
-    let handed_over = unheld(&mut cluster, restarts, true).await?;
+    let handed_over = measure_gaps(&mut cluster, restarts, true).await?;
     progress.say(format!("proxy: killing the proxy {restarts} times, so that its standby takes over."));
-    let killed = unheld(&mut cluster, restarts, false).await?;
+    let killed = measure_gaps(&mut cluster, restarts, false).await?;
     progress.say(format!("proxy: killing the active one of two `--standby peer` proxies {restarts} times."));
     for proxy in cluster.lnds.iter_mut().filter_map(|lnd| lnd.proxy.as_mut()) {
         proxy.restart_as_peers(SHUTDOWN_TIMEOUT).await?;
     }
-    let killed_peer = unheld(&mut cluster, restarts, false).await?;
+    let killed_peer = measure_gaps(&mut cluster, restarts, false).await?;
 
     progress.say(format!("proxy: {htlcs} pending HTLCs at one node, with all replicas down."));
     let payments = generator.make(htlcs, PaymentShape::SingleAt(0)).await?;
@@ -82,7 +82,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     Ok(ProxyResults { htlcs, idle_bytes, resident_bytes, restarts, handed_over, killed, killed_peer })
 }
 
-async fn unheld(cluster: &mut Cluster, times: usize, hands_over: bool) -> Result<Quantiles> {
+async fn measure_gaps(cluster: &mut Cluster, times: usize, hands_over: bool) -> Result<Quantiles> {
     let mut unheld = Vec::new();
     for number in 0..times {
         setup::healthy(cluster).await?;

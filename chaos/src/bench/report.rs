@@ -171,7 +171,7 @@ fn latency_table(title: &str, counted: &str) -> Table {
 }
 
 /// Formats p50, p90, p95, p99 and the maximum.
-pub(super) fn five(quantiles: &Quantiles) -> [String; 5] {
+pub(super) fn format_quantiles(quantiles: &Quantiles) -> [String; 5] {
     [quantiles.p50_ms, quantiles.p90_ms, quantiles.p95_ms, quantiles.p99_ms, quantiles.max_ms].map(number)
 }
 
@@ -185,7 +185,7 @@ pub(super) fn number(value: f64) -> String {
 }
 
 fn row(name: &str, quantiles: &Quantiles) -> Vec<String> {
-    [name.to_owned(), quantiles.count.to_string()].into_iter().chain(five(quantiles)).collect()
+    [name.to_owned(), quantiles.count.to_string()].into_iter().chain(format_quantiles(quantiles)).collect()
 }
 
 fn print_idle(progress: &ProgressLog, idle: &IdleResults) {
@@ -221,7 +221,7 @@ fn print_throughput(progress: &ProgressLog, throughput: &ThroughputResults) {
         [("single-part", &throughput.single), ("4 parts over 2 nodes", &throughput.four_parts)]
     {
         let mut row = vec![name.to_owned(), number(saturation.payments_per_s), saturation.window.to_string()];
-        row.extend(five(&saturation.offered_to_settled));
+        row.extend(format_quantiles(&saturation.offered_to_settled));
         rates.add_row(row);
     }
     progress.print(&format!("\n{rates}"));
@@ -231,7 +231,7 @@ fn print_throughput(progress: &ProgressLog, throughput: &ThroughputResults) {
         table(&["Invoice creation", "per second", "concurrent calls", "p50 ms", "p90", "p95", "p99", "max"]);
     for creation in &throughput.invoices {
         let mut row = vec![creation.kind.to_owned(), number(creation.per_s), creation.calls.to_string()];
-        row.extend(five(&creation.answered));
+        row.extend(format_quantiles(&creation.answered));
         made.add_row(row);
     }
     progress.print(&format!("\n{made}"));

@@ -170,9 +170,9 @@ impl RetryingPayers {
                 .await?;
             }
             while Instant::now() < next {
-                for verdict in self.driver.next_ends(next).await? {
+                for verdict in self.driver.next_outcomes(next).await? {
                     let Some(payment) = self.open.remove(&verdict.tag) else { continue };
-                    if let Some(again) = note(&mut self.ends, payment, self.nodes, &verdict) {
+                    if let Some(again) = record_outcome(&mut self.ends, payment, self.nodes, &verdict) {
                         self.begin(again).await?;
                     }
                 }
@@ -190,7 +190,7 @@ impl RetryingPayers {
 }
 
 /// Records a payment's outcome. Returns the next attempt if the payment should be retried.
-fn note(
+fn record_outcome(
     ends: &mut RollingRestartResults,
     payment: PaymentAttempt,
     nodes: usize,
@@ -223,7 +223,7 @@ mod tests {
     fn a_payment_has_failed_when_each_node_has_refused_it_or_the_payee_has() {
         let mut ends = RollingRestartResults::default();
         let mut record = |payment, kind: Kind| {
-            note(&mut ends, payment, 2, &Verdict { kind: kind.into(), ..Verdict::default() })
+            record_outcome(&mut ends, payment, 2, &Verdict { kind: kind.into(), ..Verdict::default() })
         };
         let first = PaymentAttempt { since: Instant::now(), node: 1, refused_by: 0 };
         assert!(record(first, Kind::Settled).is_none());

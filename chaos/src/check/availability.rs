@@ -166,7 +166,7 @@ pub fn judge(
 ) -> AvailabilityReport {
     let mut judge = AvailabilityChecker { open, taken_within_ms, judged: AvailabilityReport::default() };
     for lnd in lnds {
-        lnd.htlcs.iter().for_each(|htlc| judge.look_at_htlc(lnd, htlc));
+        lnd.htlcs.iter().for_each(|htlc| judge.check_htlc(lnd, htlc));
     }
     judge.judged.counts.unheld_ms.sort_unstable();
     let on_closed = closed_hashes(lnds);
@@ -174,14 +174,14 @@ pub fn judge(
         let hash = payment.order.hash;
         for failure in penalizing_failures(payment) {
             judge.judged.counts.in_bad_words += 1;
-            judge.blame(format!(
+            judge.report(format!(
                 "{hash}: the virtual node returned the penalizing failure code {:#06x}",
                 failure.code
             ));
         }
         if payment.order.expect == ExpectedOutcome::Settle {
             let excused = on_closed.contains(hash.0.as_slice()) || blocks_ran_out(payment, lnds);
-            judge.look_at_payment(payment, excused);
+            judge.check_payment(payment, excused);
         }
     }
     judge.judged
@@ -194,29 +194,29 @@ struct AvailabilityChecker<'a> {
 }
 
 impl AvailabilityChecker<'_> {
-    fn blame(&mut self, text: String) {
+    fn report(&mut self, text: String) {
         self.judged.unexcused.push(text);
     }
 
     /// Returns whether the cluster could have acquired the node's stream by `from_ms` and kept it until `to_ms`.
-    fn was_open(&self, node: &NodePubkey, from_ms: u64, to_ms: u64) -> bool {
+    fn was_available(&self, node: &NodePubkey, from_ms: u64, to_ms: u64) -> bool {
         let since_ms = from_ms.saturating_sub(self.taken_within_ms);
         self.open.get(node).is_some_and(|openings| openings.cover(since_ms, to_ms))
     }
 
-    fn look_at_htlc(&mut self, lnd: &LndView, htlc: &HtlcEntry) {
+    fn check_htlc(&mut self, lnd: &LndView, htlc: &HtlcEntry) {
         let name = || format!("{} chan {} htlc {}", lnd.alias, htlc.chan_id, htlc.htlc_id);
         if let Some(unheld_ms) = htlc.unheld_ms {
             self.judged.counts.unheld_ms.push(unheld_ms);
             let at_ms = htlc.added_unix_ms;
-            if unheld_ms > self.taken_within_ms && self.was_open(&lnd.node, at_ms, at_ms) {
+            if unheld_ms > self.taken_within_ms && self.was_available(&lnd.node, at_ms, at_ms) {
                 self.judged.counts.refused_unexcused += 1;
-                self.blame(format!("{} was rejected: the stream had no client for {unheld_ms} ms", name()));
+                self.report(format!("{} was rejected: the stream had no client for {unheld_ms} ms", name()));
             }
         }
         if is_failed_by_cluster_in_nodes_name(htlc) {
             self.judged.counts.in_bad_words += 1;
-            self.blame(format!(
+            self.report(format!(
                 "{} was failed by the cluster with an error attributed to the front node",
                 name()
             ));
@@ -225,9 +225,9 @@ impl AvailabilityChecker<'_> {
 
     /// Counts a valid payment by its outcome, and reports a failure that has no excuse. `excused` is set if the
     /// payment's channel was closed or too few blocks remained.
-    fn look_at_payment(&mut self, payment: &PaymentRecord, excused: bool) {
+    fn check_payment(&mut self, payment: &PaymentRecord, excused: bool) {
         let (began_ms, ended_ms) = (payment.started_unix_ms, payment.ended_unix_ms);
-        let was_open = |part: &PartRecord| self.was_open(&part.front, began_ms, ended_ms.max(began_ms));
+        let was_open = |part: &PartRecord| self.was_available(&part.front, began_ms, ended_ms.max(began_ms));
         let had_route = !excused && !payment.parts.is_empty() && payment.parts.iter().all(was_open);
         let counts = &mut self.judged.counts;
         counts.right += 1;
@@ -243,7 +243,7 @@ impl AvailabilityChecker<'_> {
             Some(PaymentOutcome::Failed(_) | PaymentOutcome::Partial | PaymentOutcome::Undecided) | None => {
                 counts.unexcused += 1;
                 let (label, hash) = (&payment.order.label, payment.order.hash);
-                return self.blame(format!(
+                return self.report(format!(
                     "payment {hash} ({label}) failed although its nodes were available: {end:?}"
                 ));
             }

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn events_may_begin_anywhere_and_must_be_the_same_for_all() {
+    fn subscribers_may_start_anywhere_but_must_agree() {
         assert_eq!(faults(&[&[(4, "a"), (5, "b")], &[(5, "b"), (6, "c")], &[]]), Ok(()));
         assert!(matches!(
             faults(&[&[(4, "a")], &[(4, "b")]]),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asked_for_everything_must_have_seen_it_from_the_first_event_to_the_last() {
+    fn a_full_subscription_must_receive_every_event() {
         let faults = |events: &[(u64, &str)]| {
             let events = seen(events);
             check_all([("somebody", events.as_slice())], 3)
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_a_double_and_a_step_back_are_rejected() {
+    fn gaps_duplicates_and_reordering_are_rejected() {
         for events in [[(4, "a"), (6, "b")], [(4, "a"), (4, "a")], [(4, "a"), (3, "b")]] {
             assert!(matches!(faults(&[&events]), Err(EventViolation::Order { before: 4, .. })), "{events:?}");
         }

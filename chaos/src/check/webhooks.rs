@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn invoices_do_not_wait_for_one_another_and_what_is_not_due_may_be_told_or_not() {
+    fn order_is_per_invoice_and_deliveries_not_yet_due_are_optional() {
         let [first, second, third, last] = all().try_into().unwrap();
         assert_eq!(faults(&all()), []);
         assert_eq!(faults(&[first, third.clone(), second.clone()]), []);
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_out_of_order_told_twice_or_invented_is_found() {
+    fn missing_reordered_duplicate_and_spurious_deliveries_are_reported() {
         let [first, second, third, _] = all().try_into().unwrap();
         assert_eq!(faults(&[first.clone(), third.clone()]), [WebhookViolation::Missing(second.clone())]);
         let order =
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_about_an_htlc_is_no_change_and_a_payment_that_is_given_back_is_one_if_another_may_come() {
+    fn htlc_events_are_not_changes_but_a_retryable_failure_is() {
         let event = |kind: EventKind, state: InvoiceState| SubscribeEventsResponse {
             sequence: 7,
             kind: kind.into(),

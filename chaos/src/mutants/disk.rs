@@ -53,16 +53,16 @@ struct StorageReport {
     violations: Vec<String>,
 }
 
-pub(super) fn concerns(mutant: Mutant) -> bool {
+pub(super) fn affects_storage(mutant: Mutant) -> bool {
     TRIED.contains(&mutant)
 }
 
 /// Runs the storage suite on a real file system that loses unsynced data.
 pub(super) fn run(mutant: Option<Mutant>) -> StorageResult {
-    tried(mutant).unwrap_or_else(|error| StorageResult::Failed(format!("{error:#}")))
+    run_storage_suite(mutant).unwrap_or_else(|error| StorageResult::Failed(format!("{error:#}")))
 }
 
-fn tried(mutant: Option<Mutant>) -> anyhow::Result<StorageResult> {
+fn run_storage_suite(mutant: Option<Mutant>) -> anyhow::Result<StorageResult> {
     let mut command = Command::new(std::env::current_exe().context("cannot locate the current executable")?);
     command.args([STORAGE, "--rounds", &ROUNDS.to_string(), "--seed", SEED, "--json"]).env_remove(VARIABLE);
     if let Some(mutant) = mutant {
@@ -79,13 +79,13 @@ fn tried(mutant: Option<Mutant>) -> anyhow::Result<StorageResult> {
     let verdict: StorageReport = serde_json::from_str(last).with_context(ended)?;
     let seconds = started.elapsed().as_secs_f64();
     Ok(match verdict.violations.into_iter().next() {
-        Some(what) => StorageResult::Noticed { what: without_place(&what), seconds },
+        Some(what) => StorageResult::Noticed { what: without_path(&what), seconds },
         None => StorageResult::Nothing { seconds },
     })
 }
 
 /// Strips the temporary directory from paths, because it means nothing on another machine.
-fn without_place(what: &str) -> String {
+fn without_path(what: &str) -> String {
     let short = |word: &str| match word.find("/mnt/") {
         Some(at) if word.starts_with('/') => word.get(at + 1..).unwrap_or_default().to_owned(),
         _ => word.to_owned(),
@@ -95,12 +95,12 @@ fn without_place(what: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::without_place;
+    use super::without_path;
 
     #[test]
-    fn where_the_file_system_was_made_is_not_told() {
+    fn the_file_system_path_is_omitted() {
         let message = "refused storage: the log in /tmp/.tmpAbc/mnt/data/log: it is damaged";
-        assert_eq!(without_place(message), "refused storage: the log in mnt/data/log: it is damaged");
-        assert_eq!(without_place("bad 1 things"), "bad 1 things");
+        assert_eq!(without_path(message), "refused storage: the log in mnt/data/log: it is damaged");
+        assert_eq!(without_path("bad 1 things"), "bad 1 things");
     }
 }

@@ -99,7 +99,7 @@ impl MutantRunner {
         let took = started.elapsed().as_secs_f64();
         let last = caught.as_ref().map_or_else(|| end.saturating_sub(1), |caught| caught.seed);
         let seeds: Vec<u64> = (self.first_seed..=last).filter(|seed| can_act(mutant, *seed)).collect();
-        let (unsound, without) = self.unsound(&seeds, disaster);
+        let (unsound, without) = self.baseline_failures(&seeds, disaster);
         let errors: Vec<_> = errors.into_inner().into_values().chain(without).collect();
         MutantResult {
             name: mutant.name(),
@@ -116,7 +116,7 @@ impl MutantRunner {
     }
 
     /// Runs `seeds` without a mutant. Returns their violations, and the errors of seeds without a result.
-    fn unsound(&self, seeds: &[u64], disaster: bool) -> (Vec<String>, Vec<String>) {
+    fn baseline_failures(&self, seeds: &[u64], disaster: bool) -> (Vec<String>, Vec<String>) {
         let todo: Vec<u64> = seeds
             .iter()
             .copied()
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hunt_whose_seeds_have_no_report_has_errors_and_has_caught_nothing() {
+    fn seeds_without_reports_count_as_errors() {
         // The test binary does not accept the seed arguments, so it exits without a report.
         let runner = MutantRunner::new(3, Duration::from_secs(1), Duration::from_secs(60), 1);
         let found = runner.hunt(Mutant::ALL[0]);

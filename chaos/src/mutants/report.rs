@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn one_with_an_error_is_told_as_that_and_is_not_good() {
+    fn a_mutant_with_an_error_is_listed_and_fails_the_report() {
         let mut report = MutantsReport::new(30, 120, None);
         let errors = vec!["seed 1: it hangs".to_owned()];
         report.mutants.push(MutantResult { caught: false, errors, ..found("one", None) });
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_counts_those_that_were_caught() {
+    fn the_page_counts_caught_mutants() {
         let mut report = MutantsReport::new(30, 120, None);
         report.mutants.push(found("one", Some(31)));
         report.mutants.push(found("two", None));

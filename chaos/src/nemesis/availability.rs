@@ -34,7 +34,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn only_what_hits_a_node_itself_and_outages_close_it() {
+    fn only_its_own_faults_and_outages_make_a_node_unavailable() {
         let (alice, bob) = (NodePubkey([2; 33]), NodePubkey([3; 33]));
         let fault = |kind, began_ms, ended_ms, hits: &[usize]| FaultRecord {
             number: 1,

@@ -23,7 +23,7 @@ const UNSHARE: [&str; 7] =
 /// # Errors
 /// Returns a human-readable reason if they cannot.
 pub(super) async fn probe(run: u32) -> Result<(), String> {
-    let child = enclosed(run, &["--probe".into()]).stderr(Stdio::piped()).spawn();
+    let child = command_in_namespaces(run, &["--probe".into()]).stderr(Stdio::piped()).spawn();
     let child = child.map_err(|error| format!("cannot start unshare (util-linux): {error}"))?;
     let output = child.wait_with_output().await.map_err(|error| error.to_string())?;
     if output.status.success() {
@@ -38,7 +38,7 @@ pub(super) async fn probe(run: u32) -> Result<(), String> {
 /// Fails if the child cannot be started or waited for.
 pub(super) async fn run(run: u32, arguments: &[OsString]) -> std::io::Result<ExitCode> {
     let signalled = crate::signals::exit_code()?;
-    let mut child = enclosed(run, arguments).spawn()?;
+    let mut child = command_in_namespaces(run, arguments).spawn()?;
     // Take stdin, because `wait` would close it.
     let parent_lives = child.stdin.take();
     let interrupted = tokio::select! {
@@ -60,7 +60,7 @@ pub(super) async fn run(run: u32, arguments: &[OsString]) -> std::io::Result<Exi
     Ok(code)
 }
 
-fn enclosed(run: u32, arguments: &[OsString]) -> Command {
+fn command_in_namespaces(run: u32, arguments: &[OsString]) -> Command {
     let mut command = Command::new("unshare");
     if !rustix::process::geteuid().is_root() {
         command.arg("--map-root-user");

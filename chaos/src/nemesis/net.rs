@@ -60,7 +60,7 @@ impl TestNetwork {
     }
 
     /// Performs each network setup step once, to test whether this host supports it.
-    pub(crate) async fn try_out(&self) -> std::io::Result<()> {
+    pub(crate) async fn probe_support(&self) -> std::io::Result<()> {
         let (one, other) = (Host::Replica(1), Host::Lnd(1));
         for host in [one, other] {
             let spot = self.spot(host).await?;

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_binary_is_named_by_what_it_says_and_by_the_commit_that_is_told() {
+    fn a_binary_is_named_by_its_version_output_and_commit() {
         // Any program that supports `--version` will do.
         let cargo = Path::new(env!("CARGO"));
         assert!(name(cargo, Some("abc1234")).starts_with("cargo "), "{}", name(cargo, None));

@@ -65,7 +65,7 @@ pub(super) async fn heal(
         // Reset the payer's mission control, which has recorded the failures during the faults.
         let payer = payer.forgiving();
         paid.spawn(async move {
-            let fresh = tokio::time::timeout(HEAL_MAX, fresh(&client, &payer)).await;
+            let fresh = tokio::time::timeout(HEAL_MAX, pay_new_invoice(&client, &payer)).await;
             match fresh {
                 Ok(Ok(())) => Ok(()),
                 Ok(Err(why)) => Err(format!("replica-{id}: {why}")),
@@ -82,7 +82,7 @@ pub(super) async fn heal(
     Ok(u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX))
 }
 
-async fn fresh(client: &ReplicaClient, payer: &Payer) -> Result<(), String> {
+async fn pay_new_invoice(client: &ReplicaClient, payer: &Payer) -> Result<(), String> {
     let request = invoice_request("fresh", FRESH_MSAT);
     let made = loop {
         match client.add_invoice(request.clone()).await {
@@ -104,7 +104,7 @@ async fn fresh(client: &ReplicaClient, payer: &Payer) -> Result<(), String> {
 }
 
 /// Waits for all clients to finish, and mines blocks while channels are closing on chain.
-pub(super) async fn rest(engine: &mut FaultEngine, mut work: JoinSet<()>) -> Vec<Violation> {
+pub(super) async fn wait_until_idle(engine: &mut FaultEngine, mut work: JoinSet<()>) -> Vec<Violation> {
     let began = Instant::now();
     let mut mined = began + CHAIN_AFTER;
     let mut violations = Vec::new();

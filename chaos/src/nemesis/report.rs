@@ -131,7 +131,7 @@ impl NemesisReport {
             mixed_versions_seconds: verdict.mixed_versions.as_secs(),
             previous,
             clocks: "an offset where muxd reads its wall clock (hidden option of the test executable), not libfaketime",
-            counts: faults_by_kind.values().all(|count| *count > 0) && verdict.saw_something(),
+            counts: faults_by_kind.values().all(|count| *count > 0) && verdict.has_activity(),
             faults_by_kind,
             left_out,
             failover: verdict
@@ -229,7 +229,7 @@ impl NemesisReport {
             progress.print("All guarantees held.");
             return;
         }
-        if !self.verdict.saw_something() {
+        if !self.verdict.has_activity() {
             progress.print("No violations, but the run DOES NOT COUNT: it needs at least one call, event and settled payment");
             return;
         }
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_that_does_it_again_names_the_network_that_was_used() {
+    fn the_repeat_command_names_the_network_backend() {
         let parsed = arguments(&["--minutes", "2", "--seed", "7", "--kinds", "kill,pause"]);
         let again = "To reproduce: cargo run --release --bin nemesis -- --minutes 2 --round 60 --seed 7 --kinds kill,pause";
         assert_eq!(repeat(&parsed, true), format!("{again} --network zones"));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn the_minutes_are_those_that_were_run() {
+    fn the_report_gives_the_actual_duration() {
         let (fault_time, mixed_versions) = (Duration::from_secs(90), Duration::from_millis(41_900));
         let verdict = RunResults { fault_time, mixed_versions, ..RunResults::default() };
         let parsed = arguments(&["--minutes", "15"]);

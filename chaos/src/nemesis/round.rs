@@ -137,7 +137,7 @@ pub(super) async fn run(
         Ok(ms) => results.healed_ms = Some(ms),
         Err(violation) => results.violations.push(violation),
     }
-    results.violations.extend(recovery::rest(engine, work).await);
+    results.violations.extend(recovery::wait_until_idle(engine, work).await);
     results.violations.append(&mut engine.violations);
     let settle_times: Vec<_> = settle_times.iter().map(|settle_times| settle_times.lock().clone()).collect();
     results.waits_ms = waits::attribute(&engine.happened[so_far..], &settle_times);

@@ -55,7 +55,7 @@ pub(super) async fn run(
     options.cln = arguments.cln;
     options.dir.clone_from(&arguments.dir);
     if kinds.contains(&FaultKind::OtherVersion) {
-        options.start_as = older(&arguments);
+        options.start_as = previous_version_options(&arguments);
     }
     if options.start_as.binary.is_none() {
         options.settings.push(("webhooks.allow".into(), format!("[\"{}\"]", site.here())));
@@ -137,7 +137,7 @@ fn keep(engine: &mut FaultEngine) {
 }
 
 /// Returns the older version that all replicas start with in a mixed-version run.
-fn older(arguments: &Arguments) -> StartOptions {
+fn previous_version_options(arguments: &Arguments) -> StartOptions {
     match &arguments.previous {
         Some(binary) => StartOptions { binary: Some(binary.clone()), ..StartOptions::default() },
         None => StartOptions { feature_level_max: Some(FIRST), ..StartOptions::default() },

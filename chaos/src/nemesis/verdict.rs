@@ -103,7 +103,7 @@ pub(super) struct RunResults {
 
 impl RunResults {
     /// Returns whether there was any activity to check.
-    pub(super) fn saw_something(&self) -> bool {
+    pub(super) fn has_activity(&self) -> bool {
         self.calls > 0 && self.events > 0 && self.payments.settled > 0
     }
 
@@ -157,14 +157,14 @@ pub(super) async fn check_events(
         events.remove(events.len() / 2);
     }
     results.events = seen.first().map_or(0, |(_, events)| events.len());
-    let from_start: Vec<_> = watchers.iter().map(EventSubscriber::asked_for_all).collect();
-    if let Err(fault) = judge_events(&seen, &from_start, newest) {
+    let from_start: Vec<_> = watchers.iter().map(EventSubscriber::subscribed_from_start).collect();
+    if let Err(fault) = verify_events(&seen, &from_start, newest) {
         results.violations.push(Violation { rule: "events", evidence: fault.to_string() });
     }
 }
 
 /// Checks the event streams. Only subscribers that started from the beginning must have received the first event.
-fn judge_events(
+fn verify_events(
     seen: &[(&str, Vec<ReceivedEvent>)],
     from_start: &[bool],
     newest: u64,
@@ -209,7 +209,7 @@ fn judge<E: std::fmt::Display>(
     match found {
         Ok(found) => {
             for (hash, stuck, calls) in found {
-                let text = readable(hash, stuck, &calls);
+                let text = format_history(hash, stuck, &calls);
                 let evidence = format!("invoice {hash}");
                 results.violations.push(Violation { rule: "not_linearizable", evidence });
                 results.histories.push(text);
@@ -222,7 +222,7 @@ fn judge<E: std::fmt::Display>(
 }
 
 /// Formats a non-linearizable history, ordered by invocation time.
-fn readable(hash: PaymentHash, stuck: NotLinearizable, calls: &[InvoiceCall]) -> String {
+fn format_history(hash: PaymentHash, stuck: NotLinearizable, calls: &[InvoiceCall]) -> String {
     let mut numbered: Vec<_> = calls.iter().enumerate().collect();
     numbered.sort_by_key(|(_, call)| call.invoked);
     let mut text = format!(
@@ -280,15 +280,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asked_for_everything_must_have_seen_the_first_event_and_who_went_on_need_not() {
+    fn only_a_full_subscription_must_start_at_the_first_event() {
         let seen = |from: u64| -> Vec<ReceivedEvent> {
             (from..=5).map(|sequence| ReceivedEvent { sequence, what: sequence.to_string() }).collect()
         };
-        let judge = |one, other| judge_events(&[("one", seen(1)), ("other", seen(2))], &[one, other], 5);
+        let judge = |one, other| verify_events(&[("one", seen(1)), ("other", seen(2))], &[one, other], 5);
         assert_eq!(judge(true, false), Ok(()));
         assert!(matches!(judge(true, true), Err(events::EventViolation::Began { got: 2, .. })));
         assert!(matches!(
-            judge_events(&[("one", seen(1)), ("other", seen(6))], &[true, true], 5),
+            verify_events(&[("one", seen(1)), ("other", seen(6))], &[true, true], 5),
             Err(events::EventViolation::Ended { last: 0, .. })
         ));
     }

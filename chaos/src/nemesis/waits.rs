@@ -32,7 +32,7 @@ impl Interval {
         Self { from_ms: happened.began_ms, to_ms }
     }
 
-    fn meets(self, other: Self) -> bool {
+    fn overlaps(self, other: Self) -> bool {
         self.from_ms <= other.to_ms && other.from_ms <= self.to_ms
     }
 }
@@ -47,14 +47,14 @@ pub(super) fn attribute(faults: &[FaultRecord], settle_times: &[Vec<u64>]) -> BT
         let stretch = Interval::of(happened);
         let others: Vec<_> =
             faults.iter().filter(|other| other.number != happened.number).map(Interval::of).collect();
-        let is_alone = !others.iter().any(|other| other.meets(stretch));
+        let is_alone = !others.iter().any(|other| other.overlaps(stretch));
         for (lnd, settle_times) in settle_times.iter().enumerate() {
             let Some((began_ms, ended_ms)) = longest_wait(settle_times, stretch.from_ms, stretch.to_ms)
             else {
                 continue;
             };
             let wait = Interval { from_ms: began_ms, to_ms: ended_ms };
-            let is_its_own = is_alone && !others.iter().any(|other| other.meets(wait));
+            let is_its_own = is_alone && !others.iter().any(|other| other.overlaps(wait));
             if is_its_own && happened.concerns.contains(&lnd) {
                 waits.entry(happened.kind.name()).or_default().push(ended_ms - began_ms);
             } else if !is_its_own && counted.insert((lnd, began_ms)) {
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_that_is_alone_has_the_longest_wait_of_the_lnd_node_that_it_concerns_and_no_other() {
+    fn an_isolated_fault_gets_the_longest_wait_of_the_affected_node() {
         let kill = fault(1, FaultKind::LndKill, 10_000, 10_500, &[1]);
         // The other node has a longer wait, and so does this node after the fault's effects have ended.
         let settle_times: [&[u64]; 2] = [&[9_000, 16_000], &[9_900, 11_000, 11_100, 13_400, 29_000]];
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_that_concerns_all_has_a_wait_of_each_and_one_that_concerns_none_has_none() {
+    fn a_fault_gets_one_wait_per_affected_node() {
         let settle_times: [&[u64]; 2] = [&[9_900, 11_000, 20_000], &[9_800, 12_000, 20_000]];
         let all = fault(1, FaultKind::Outage, 10_000, 10_500, &[0, 1]);
         assert_eq!(waits(&[all], &settle_times), [("outage".into(), vec![8_000, 9_000])]);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_in_which_several_faults_are_felt_is_told_once_and_of_none_of_them() {
+    fn a_wait_during_overlapping_faults_is_reported_once_and_unattributed() {
         let settle_times: [&[u64]; 1] = [&[9_900, 20_000, 20_100]];
         let kill = fault(1, FaultKind::Kill, 10_000, 11_000, &[0]);
         for (other, why) in [
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_that_has_no_end_leaves_no_other_alone() {
+    fn an_unfinished_fault_overlaps_all_later_faults() {
         let settle_times: [&[u64]; 1] = [&[90_000, 95_000]];
         let faults =
             [fault(1, FaultKind::Replace, 10_000, 0, &[0]), fault(2, FaultKind::Kill, 91_000, 92_000, &[0])];

@@ -163,7 +163,7 @@ impl WebhookCheck {
         // Collect the events that occurred after the last round.
         let (watcher, _) = EventSubscriber::start("the last subscriber", self.roster.clone(), last, newest);
         see(&watcher, newest).await?;
-        note(&mut happened, &watcher);
+        record(&mut happened, &watcher);
         // Wait only for the last invoice change, because other events are not delivered to webhooks.
         let due = happened.range(..=newest).next_back().map_or(0, |(sequence, _)| *sequence);
         if let Err(late) = self.delivered(registered.id, due).await {
@@ -175,7 +175,7 @@ impl WebhookCheck {
         }
         // Invoices keep changing, so the receiver may be ahead of the subscriber.
         see(&watcher, notes.told.iter().map(|change| change.sequence).max().unwrap_or(0)).await?;
-        note(&mut happened, &watcher);
+        record(&mut happened, &watcher);
         let faults = webhooks::check(&happened, (registered.after, newest), &notes.told);
         let faults = faults.iter().map(ToString::to_string).chain(notes.wrong);
         verdict.violations.extend(faults.map(|evidence| Violation { rule: "webhook", evidence }));
@@ -204,7 +204,7 @@ impl WebhookCheck {
     }
 }
 
-fn note(happened: &mut InvoiceChanges, watcher: &EventSubscriber) {
+fn record(happened: &mut InvoiceChanges, watcher: &EventSubscriber) {
     happened.extend(watcher.changes().into_iter().map(|change| (change.sequence, change)));
 }
 

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_count_when_everything_required_has_happened() {
+    fn coverage_is_complete_when_all_required_conditions_are_met() {
         let (all, part) = (Coverage::default(), Coverage::default());
         for condition in Condition::ALL.iter().filter(|condition| condition.need() == CoverageLevel::Required)
         {

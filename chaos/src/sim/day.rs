@@ -82,7 +82,7 @@ impl DaySimulation {
             accept_timeout_ms: DAY_MS,
             ..Settings::default()
         }));
-        day.found();
+        day.register_front_nodes();
         day
     }
 

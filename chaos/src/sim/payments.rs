@@ -232,9 +232,9 @@ mod tests {
     #[tokio::test]
     async fn missed_events_are_reported() {
         let payments = PaymentWorkload::new(1, RunConfig::draw(1).payments);
-        payments.shared.watchers.lock().push(EventSubscriber::having("one", seen(&[1, 2, 3])));
+        payments.shared.watchers.lock().push(EventSubscriber::with_events("one", seen(&[1, 2, 3])));
         assert_eq!(payments.check(3), Vec::<String>::new());
-        payments.shared.watchers.lock().push(EventSubscriber::having("two", seen(&[1, 3])));
+        payments.shared.watchers.lock().push(EventSubscriber::with_events("two", seen(&[1, 3])));
         let found = payments.check(3);
         assert!(matches!(found.as_slice(), [one] if one.starts_with("events: two")), "{found:?}");
         payments.shared.watchers.lock().pop();

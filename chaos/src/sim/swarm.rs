@@ -214,9 +214,12 @@ impl RunConfig {
             [FaultKind::LastBlocks, FaultKind::LndStrands, FaultKind::LndFails, FaultKind::BlocksLeap]
                 .into_iter()
                 .any(has);
-        let network = mishaps(network(rng), &mut random::stream(seed, "mishaps"));
-        let (network, disk) =
-            if has(FaultKind::LosesLeader) { punctual(network, disk(rng)) } else { (network, disk(rng)) };
+        let network = with_message_faults(network(rng), &mut random::stream(seed, "mishaps"));
+        let (network, disk) = if has(FaultKind::LosesLeader) {
+            without_jitter(network, disk(rng))
+        } else {
+            (network, disk(rng))
+        };
         let (installs, lags) = (has(FaultKind::CrashInInstall), has(FaultKind::LaggingOwner));
         let replays_ghosts = has(FaultKind::LndRestart) || has(FaultKind::ListsWait);
         let has_hostile_peer = has(FaultKind::HostilePeer);
@@ -321,7 +324,7 @@ fn network(rng: &mut StdRng) -> NetConditions {
 }
 
 /// Adds lost responses, and requests that arrive after their connection broke, to the network conditions.
-fn mishaps(network: NetConditions, rng: &mut StdRng) -> NetConditions {
+fn with_message_faults(network: NetConditions, rng: &mut StdRng) -> NetConditions {
     NetConditions {
         lose: *pick(rng, &[0.0, 0.0, 0.0005, 0.005]),
         stray: *pick(rng, &[0.0, 0.0, 0.0005, 0.005]),
@@ -331,7 +334,7 @@ fn mishaps(network: NetConditions, rng: &mut StdRng) -> NetConditions {
 }
 
 /// Removes everything that can randomly delay a heartbeat, so that any election has another cause.
-fn punctual(network: NetConditions, disk: DiskLatency) -> (NetConditions, DiskLatency) {
+fn without_jitter(network: NetConditions, disk: DiskLatency) -> (NetConditions, DiskLatency) {
     let sync_ms = (*disk.sync_ms.start()).min(5)..=(*disk.sync_ms.end()).min(QUICK_SYNC_MS);
     (NetConditions { slow: 0.0, lose: 0.0, stray: 0.0, ..network }, DiskLatency { sync_ms, ..disk })
 }
@@ -399,7 +402,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn a_seed_always_draws_the_same() {
+    fn a_seed_determines_the_configuration() {
         for seed in 0..100 {
             assert_eq!(RunConfig::draw(seed), RunConfig::draw(seed));
         }
@@ -407,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn seeds_differ_in_everything_that_is_drawn() {
+    fn every_setting_varies_between_seeds() {
         let drawn: Vec<RunConfig> = (0..300).map(RunConfig::draw).collect();
         let sizes: BTreeSet<usize> = drawn.iter().map(|swarm| swarm.replicas).collect();
         assert_eq!(sizes, BTreeSet::from([3, 4, 5]));

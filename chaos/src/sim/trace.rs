@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_of_what_happened_when_and_where_and_not_of_what_is_kept() {
+    fn the_hash_covers_event_time_and_host_but_not_retention() {
         let run = |keep: usize, at: u64, column: TraceColumn, text: &str| {
             let trace = trace(keep);
             trace.event(SimTime::from_ms(at), column, format_args!("{text}"));
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_told_apart() {
+    fn the_hash_depends_on_part_boundaries() {
         let hash = |parts: &[&[u8]]| {
             let trace = trace(0);
             trace.digest(SimTime::ZERO, 0, parts);

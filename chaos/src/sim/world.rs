@@ -201,7 +201,7 @@ impl World {
     /// Injects faults for this duration, then ends them and waits for convergence. Stops at the first violation.
     #[must_use]
     pub fn run(mut self, time: Duration) -> (RunOutcome, Trace) {
-        bootstrap::start_first_members(&mut supervisor!(self));
+        bootstrap::start_initial_members(&mut supervisor!(self));
         for at in 0..self.env.lnds.len() {
             self.env.start_lnd(at);
         }
@@ -241,26 +241,26 @@ impl World {
         self.env.hosts.iter_mut().for_each(|host| _ = host.seen());
         // Run this check before removing crashed processes, because they may have acted on entries that they applied in
         // their last tick.
-        self.settlements.check_settlements(&self.env);
+        self.settlements.check(&self.env);
         link_guarantees::check_sent_settles(&self.env, &mut self.settlements);
-        self.ghosts.record_ghosts(&self.env, &self.checker);
+        self.ghosts.record(&self.env, &self.checker);
         link_guarantees::check_sent_fails(&self.env, &mut self.ghosts);
         stalling_peers::check_force_closes(&self.env);
         link_guarantees::check_sent_resumes(&self.env, &self.backends);
-        self.checker.look(&mut self.env);
+        self.checker.check(&mut self.env);
         self.points.end_crashed_processes(&mut supervisor!(self));
         supervisor!(self).kill_leader_if_decided();
         sending_faults::stop_caught_sender(&mut supervisor!(self));
         if self.env.now.is_multiple_of(CHECK_INTERVAL) {
-            self.owners.look_at_links(&self.env);
+            self.owners.update(&self.env);
             let health = Health { env: &self.env, checker: &self.checker, replacing: &self.replacing };
             let majority = health.working_majority();
-            self.stability.check_leader_stability(&self.env, &majority);
-            self.availability.sample_availability(&self.env, &majority);
-            self.takeovers.check_takeovers(&health);
-            self.imbalance.check_link_balance(&health);
+            self.stability.check(&self.env, &majority);
+            self.availability.sample(&self.env, &majority);
+            self.takeovers.check(&health);
+            self.imbalance.check(&health);
         }
-        self.shutdown.advance_shutdown(&mut supervisor!(self), &self.replacing);
+        self.shutdown.advance(&mut supervisor!(self), &self.replacing);
         self.restart_stopped_replicas();
         self.env.report(self.env.network.take_double_votes());
         self.env.report(self.env.proposed.take_problems());
@@ -278,7 +278,7 @@ impl World {
                 self.replacing.take_new_id(&mut self.env, &mut self.faults, at);
                 continue;
             }
-            if rejoin::begins_anew(&mut supervisor!(self), &mut self.replacing, at, &reason) {
+            if rejoin::restart_if_rejoining(&mut supervisor!(self), &mut self.replacing, at, &reason) {
                 continue;
             }
             let Some(host) = self.env.hosts.get_mut(at) else { continue };
@@ -289,13 +289,13 @@ impl World {
                 None => self.env.violated(format!("replica {id} stopped unexpectedly: {reason}")),
             }
             supervisor!(self).end_process(at, CrashKind::Killed);
-            self.faults.starts_again(self.env.now, at);
+            self.faults.restart_later(self.env.now, at);
         }
     }
 
     fn heal(&mut self) {
         self.env.log(format_args!("all faults end"));
-        self.checker.heals(self.env.now);
+        self.checker.begin_recovery(self.env.now);
         self.undo_all();
         self.env.proposed.stop();
         self.env.payments.stop();
@@ -318,7 +318,7 @@ impl World {
                 }
             }
         }
-        self.checker.healed(self.env.now);
+        self.checker.end_recovery(self.env.now);
         // Earlier payments may have used up the inbound liquidity.
         for lnd in &self.env.lnds {
             lnd.command(Command::OpenChannel(OpenChannelRequest::default()));

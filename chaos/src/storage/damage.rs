@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_with_something_in_it_is_zeroed_and_the_length_stays() {
+    fn zeroing_clears_a_nonempty_page_and_keeps_the_length() {
         // The first page is all zeros, so only the partial second page can be zeroed.
         let mut before = vec![0; 5_000];
         before[4_500] = 7;
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn two_whole_pages_that_differ_change_places() {
+    fn swapping_exchanges_two_different_pages() {
         let before = [vec![1; 4_096], vec![2; 4_096], vec![3; 10]].concat();
         let found =
             after(&before, |file, bytes, random| assert!(swap(file, bytes, random).unwrap().is_some()));

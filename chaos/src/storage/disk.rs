@@ -29,7 +29,7 @@ pub(super) struct LoopDisk {
 }
 
 /// Returns the reason why this machine cannot create a test disk, if any.
-pub(super) fn obstacle() -> Option<String> {
+pub(super) fn why_unsupported() -> Option<String> {
     for program in ["mkfs.ext4", "e2fsck", "mount", "umount", "python3"] {
         let found = Command::new(program).arg("--version").output().is_ok();
         if !found {
@@ -37,7 +37,7 @@ pub(super) fn obstacle() -> Option<String> {
         }
     }
     LoopDisk::new()
-        .and_then(|_| LoopDisk::that_can_break())
+        .and_then(|_| LoopDisk::breakable())
         .err()
         .map(|error| format!("cannot create a test file system: {error:#}"))
 }
@@ -48,7 +48,7 @@ impl LoopDisk {
     }
 
     /// Creates an in-memory disk whose writes can be made to fail.
-    pub(super) fn that_can_break() -> anyhow::Result<Self> {
+    pub(super) fn breakable() -> anyhow::Result<Self> {
         let medium = memfd_create("disk", MemfdFlags::ALLOW_SEALING | MemfdFlags::CLOEXEC)?;
         ftruncate(&medium, IMAGE_BYTES)?;
         Self::on(Some(medium))
@@ -136,7 +136,7 @@ impl LoopDisk {
         Ok(())
     }
 
-    pub(super) fn make_room(&self) -> anyhow::Result<()> {
+    pub(super) fn free_space(&self) -> anyhow::Result<()> {
         Ok(std::fs::remove_file(self.path().join("filler"))?)
     }
 }

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_told_is_read_again() {
+    fn acknowledgement_lines_round_trip() {
         let mut known = Acknowledgements::default();
         for line in
             [AckLine::Added(3), AckLine::Canceled(3), AckLine::Leads { term: 7 }, AckLine::Leads { term: 6 }]

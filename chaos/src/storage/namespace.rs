@@ -10,7 +10,7 @@ const INSIDE: &str = "--inside";
 const UNSHARE: [&str; 3] = ["--mount", "--propagation=private", "--"];
 
 /// Returns the reason why this machine cannot create a mount namespace, if any.
-pub(super) fn obstacle() -> Option<String> {
+pub(super) fn why_unsupported() -> Option<String> {
     let tried = Command::new("unshare").args(UNSHARE).arg("true").output();
     match tried {
         Err(error) => Some(format!("cannot start unshare (util-linux): {error}")),

@@ -50,7 +50,7 @@ mod tests {
     const POINTS: [&str; 3] = ["a", "b", "c"];
 
     #[test]
-    fn a_point_that_is_never_met_keeps_no_other_from_its_turn_and_is_missed() {
+    fn an_unreached_point_is_reported_and_does_not_block_others() {
         let mut turns = FaultPointSchedule::new(&POINTS);
         let mut taken = Vec::new();
         for number in 1..=7 {
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_met_later_is_not_missed() {
+    fn a_point_reached_later_is_not_reported_as_missed() {
         let mut turns = FaultPointSchedule::new(&POINTS);
         for _ in 0..3 {
             let point = turns.next();

@@ -1,7 +1,7 @@
 //! The child process that verifies that all acknowledged data is present.
 
 use super::ledger::{Acknowledgements, hash_of, text_of};
-use super::writer::{SNAPSHOTS, led, start};
+use super::writer::{SNAPSHOTS, start, wait_for_leadership};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::model::InvoiceState;
 use mux_raft::replica::Replica;
@@ -43,7 +43,7 @@ pub(super) fn main(dir: &Path) -> ExitCode {
             }
         };
         let looked = tokio::select! {
-            looked = look_at_all(&replica, &expected) => looked,
+            looked = verify_all(&replica, &expected) => looked,
             reason = replica.stopped() => Err(reason),
         };
         replica.shutdown().await;
@@ -84,10 +84,10 @@ fn exit_on_panic() {
     }));
 }
 
-/// Runs [`look`], then waits for the replica's own archive verification. Corruption that the replica finds counts as
+/// Runs [`verify`], then waits for the replica's own archive verification. Corruption that the replica finds counts as
 /// detected.
-async fn look_at_all(replica: &Replica, expected: &Acknowledgements) -> Result<Vec<String>, String> {
-    let mut wrong = look(replica, expected).await?;
+async fn verify_all(replica: &Replica, expected: &Acknowledgements) -> Result<Vec<String>, String> {
+    let mut wrong = verify(replica, expected).await?;
     let deadline = Instant::now() + CHECKED_WITHIN;
     while !replica.archive_is_checked() {
         if Instant::now() >= deadline {
@@ -103,9 +103,9 @@ async fn look_at_all(replica: &Replica, expected: &Acknowledgements) -> Result<V
 ///
 /// # Errors
 /// Fails if the replica detects corruption during a read. The replica then stops.
-async fn look(replica: &Replica, expected: &Acknowledgements) -> Result<Vec<String>, String> {
+async fn verify(replica: &Replica, expected: &Acknowledgements) -> Result<Vec<String>, String> {
     let mut wrong = Vec::new();
-    match led(replica).await {
+    match wait_for_leadership(replica).await {
         Some(term) if term > expected.term => {}
         Some(term) => wrong.push(format!(
             "the replica is leader in term {term}, but had already led in term {}",
@@ -118,13 +118,13 @@ async fn look(replica: &Replica, expected: &Acknowledgements) -> Result<Vec<Stri
         return Ok(vec![format!("the read barrier failed: {error}")]);
     }
     for number in &expected.added {
-        wrong.extend(amiss(replica, *number, expected.canceled.contains(number))?);
+        wrong.extend(invoice_mismatch(replica, *number, expected.canceled.contains(number))?);
     }
     wrong.extend(gap(replica)?);
     Ok(wrong)
 }
 
-fn amiss(replica: &Replica, number: u64, canceled: bool) -> Result<Option<String>, String> {
+fn invoice_mismatch(replica: &Replica, number: u64, canceled: bool) -> Result<Option<String>, String> {
     let found = replica.state().find_invoice(&hash_of(number)).map_err(|error| error.to_string())?;
     let Some(found) = found else { return Ok(Some(format!("invoice {number} is lost"))) };
     let (text, state) = (found.invoice.payment_request, found.invoice.state);

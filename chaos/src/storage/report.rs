@@ -31,7 +31,7 @@ pub(super) struct StorageReport {
 
 impl StorageReport {
     /// Records the reader's output (`reply`) from a round that checked `acknowledgements` acknowledgements.
-    pub(super) fn looked(&mut self, acknowledgements: u64, reply: &str) {
+    pub(super) fn record_verification(&mut self, acknowledgements: u64, reply: &str) {
         self.looked_for += acknowledgements;
         match reply {
             "good" => self.found += acknowledgements,
@@ -90,10 +90,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_acknowledgement_is_counted_once_and_each_look_for_it_too() {
+    fn acknowledgements_and_verifications_are_counted_separately() {
         let mut report = StorageReport::default();
-        report.looked(3, "good");
-        report.looked(5, "good");
+        report.record_verification(3, "good");
+        report.record_verification(5, "good");
         report.acknowledged += 5;
         let summary = report.acknowledgements();
         assert!(summary.contains("5 in total") && summary.contains("8 checks, 8 passed"), "{summary}");
@@ -101,10 +101,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_looked_for_where_something_was_lost_is_not_told_as_found() {
+    fn a_verification_with_losses_is_not_reported_as_successful() {
         let mut report = StorageReport::default();
-        report.looked(3, "good");
-        report.looked(4, "bad 1 discrepancies: invoice 2 is lost");
+        report.record_verification(3, "good");
+        report.record_verification(4, "bad 1 discrepancies: invoice 2 is lost");
         report.acknowledged += 4;
         let json = serde_json::to_value(&report).unwrap();
         for (field, count) in [("acknowledged", 4), ("looked_for", 7), ("found", 3)] {

@@ -188,7 +188,7 @@ impl StorageRun {
                 let after = Duration::from_millis(self.random.random_range(20..900));
                 writer.read_for(&mut self.known, after)?;
                 self.stop(writer, kind == StorageFault::PowerAtRandom)?;
-                self.look()?;
+                self.verify()?;
                 Ok(format!("{} after {} ms", kind.text(), after.as_millis()))
             }
             StorageFault::Full => self.full(),
@@ -200,14 +200,14 @@ impl StorageRun {
 
     fn at_point(&mut self, kind: StorageFault) -> anyhow::Result<String> {
         let point = self.turns.next();
-        let nth = self.random.random_range(1..=often(point));
+        let nth = self.random.random_range(1..=minimum_hits(point));
         let mut writer = self.writer(&["--point", point, "--nth", &nth.to_string()])?;
         let met = writer.wait_for(&mut self.known, REACH_TIMEOUT, "point")?;
         self.stop(writer, kind == StorageFault::PowerAtPoint)?;
         if met {
             self.turns.was_met(point);
         }
-        self.look()?;
+        self.verify()?;
         let not = if met { "" } else { ", not reached" };
         Ok(format!("{} {point} ({nth}){not}", kind.text()))
     }
@@ -243,7 +243,7 @@ impl StorageRun {
         self.stop(writer, power)?;
         let was_short = bytes == limit;
         self.report.short += u64::from(was_short);
-        self.look()?;
+        self.verify()?;
         let (what, then) = (StorageFault::Short.text(), if power { ", then a power cut" } else { "" });
         let not = if was_short { "" } else { ", NOT SHORT: rejected entirely" };
         Ok(format!("{what}, after {more} more bytes{not}{then}"))
@@ -255,15 +255,15 @@ impl StorageRun {
         self.disk.fill()?;
         self.expect_stop(&mut writer, "full disk", &["No space left"])?;
         self.stop(writer, false)?;
-        self.disk.make_room()?;
-        self.look()?;
+        self.disk.free_space()?;
+        self.verify()?;
         Ok(StorageFault::Full.text().to_owned())
     }
 
     /// Moves the data directory to a disk that then fails all writes, including those that the file system has
     /// deferred.
     fn broken(&mut self) -> anyhow::Result<String> {
-        let mut disk = LoopDisk::that_can_break()?;
+        let mut disk = LoopDisk::breakable()?;
         if self.disk.path().join("data").exists() {
             copy(&self.disk.path().join("data"), &disk.path().join("data"))?;
         }
@@ -279,7 +279,7 @@ impl StorageRun {
         self.expect_stop(&mut writer, "write errors", &["Input/output error", "Read-only file system"])?;
         self.stop(writer, false)?;
         self.disk.replace()?;
-        self.look()?;
+        self.verify()?;
         Ok(format!("{} after {} ms", StorageFault::Broken.text(), after.as_millis()))
     }
 
@@ -309,7 +309,7 @@ impl StorageRun {
         std::fs::remove_dir_all(&sound)?;
         // Flush the restored copy before the next power cut.
         self.disk.power_on()?;
-        self.look()?;
+        self.verify()?;
         Ok(summary)
     }
 
@@ -354,9 +354,9 @@ impl StorageRun {
     }
 
     /// Verifies all acknowledgements and records the result.
-    fn look(&mut self) -> anyhow::Result<()> {
+    fn verify(&mut self) -> anyhow::Result<()> {
         let reply = self.read()?;
-        self.report.looked(self.known.count() as u64, &reply);
+        self.report.record_verification(self.known.count() as u64, &reply);
         Ok(())
     }
 
@@ -384,7 +384,7 @@ impl StorageRun {
 }
 
 /// Returns a rough lower bound on the number of times that a writer reaches this fault point.
-fn often(point: &str) -> u64 {
+fn minimum_hits(point: &str) -> u64 {
     match point {
         // A single replica votes only when it starts.
         "vote.saved" => 1,
@@ -473,7 +473,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn fifteen_rounds_have_one_of_each_kind_and_every_other_one_is_a_power_cut_at_a_point() {
+    fn fifteen_rounds_cover_every_fault_and_alternate_with_fault_points() {
         let kinds: Vec<_> = (0..15).map(StorageFault::of).collect();
         assert_eq!(kinds.iter().collect::<BTreeSet<_>>(), StorageFault::ALL.iter().collect());
         assert!(kinds.iter().step_by(2).all(|kind| *kind == StorageFault::PowerAtPoint));
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn in_as_many_rounds_as_count_every_point_has_its_turn() {
+    fn a_full_run_schedules_every_fault_point() {
         let rounds = usize::try_from(ROUNDS_THAT_COUNT).unwrap();
         let turns = |rounds| {
             let kinds = (0..rounds).map(StorageFault::of);

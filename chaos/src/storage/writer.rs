@@ -80,7 +80,7 @@ pub(super) async fn start(dir: &Path, snapshot: SnapshotConfig) -> Result<Arc<Re
 }
 
 /// Waits until the replica is leader, and returns the term.
-pub(super) async fn led(replica: &Replica) -> Option<u64> {
+pub(super) async fn wait_for_leadership(replica: &Replica) -> Option<u64> {
     let mut status = replica.status();
     let leads = status.wait_for(|status| status.leads);
     Some(tokio::time::timeout(LEADS, leads).await.ok()?.ok()?.term)
@@ -92,7 +92,7 @@ fn stop_at(point: String, nth: u64) {
     let met = AtomicU64::new(0);
     mux_raft::fault::on_threads_without(Some(Arc::new(move |name| {
         if name == point && met.fetch_add(1, Ordering::SeqCst) + 1 == nth {
-            say(format_args!("point {name}"));
+            print_line(format_args!("point {name}"));
             loop {
                 std::thread::park();
             }
@@ -100,7 +100,7 @@ fn stop_at(point: String, nth: u64) {
     })));
 }
 
-fn say(what: std::fmt::Arguments<'_>) {
+fn print_line(what: std::fmt::Arguments<'_>) {
     let mut out = std::io::stdout().lock();
     // A write error means that the parent has exited, and this child will follow soon.
     let _ = writeln!(out, "{what}").and_then(|()| out.flush());
@@ -129,13 +129,13 @@ pub(super) fn main(dir: &Path, first: u64, point: Option<(String, u64)>, short: 
         let replica = match start(dir, if short.is_some() { NO_SNAPSHOTS } else { SNAPSHOTS }).await {
             Ok(replica) => replica,
             Err(error) => {
-                say(format_args!("refused {error}"));
+                print_line(format_args!("refused {error}"));
                 return ExitCode::FAILURE;
             }
         };
         let write = async {
-            let Some(term) = led(&replica).await else { return };
-            say(format_args!("{}", AckLine::Leads { term }));
+            let Some(term) = wait_for_leadership(&replica).await else { return };
+            print_line(format_args!("{}", AckLine::Leads { term }));
             // Wait until the first leader has set the log time. Before that, new invoices would expire immediately.
             let mut applied = replica.cell().watch();
             while replica.state().read(|state| state.time_ms()) == 0 {
@@ -145,8 +145,8 @@ pub(super) fn main(dir: &Path, first: u64, point: Option<(String, u64)>, short: 
             }
             if let Some(more) = short {
                 match limit(dir, more) {
-                    Ok(limit) => say(format_args!("limit {limit}")),
-                    Err(error) => return say(format_args!("refused {error}")),
+                    Ok(limit) => print_line(format_args!("limit {limit}")),
+                    Err(error) => return print_line(format_args!("refused {error}")),
                 }
             }
             let next = AtomicU64::new(first);
@@ -154,8 +154,8 @@ pub(super) fn main(dir: &Path, first: u64, point: Option<(String, u64)>, short: 
             futures::future::join_all(proposers).await;
         };
         tokio::select! {
-            () = write => say(format_args!("stopped without a reason")),
-            reason = replica.stopped() => say(format_args!("stopped {reason}")),
+            () = write => print_line(format_args!("stopped without a reason")),
+            reason = replica.stopped() => print_line(format_args!("stopped {reason}")),
         }
         ExitCode::FAILURE
     })
@@ -171,15 +171,15 @@ async fn propose(replica: &Replica, next: &AtomicU64) {
         invoice.payment_request = text_of(number);
         let added = replica.propose(Command::AddInvoice(Box::new(invoice)), None).await;
         match added.map(|committed| committed.reply) {
-            Ok(Reply::InvoiceAdded { .. }) => say(format_args!("{}", AckLine::Added(number))),
-            Ok(other) => return say(format_args!("stopped {other:?} for invoice {number}")),
+            Ok(Reply::InvoiceAdded { .. }) => print_line(format_args!("{}", AckLine::Added(number))),
+            Ok(other) => return print_line(format_args!("stopped {other:?} for invoice {number}")),
             Err(_) => return std::future::pending().await,
         }
         if number.is_multiple_of(2) {
             let cancel = Command::CancelInvoice { hash: hash_of(number), scope: CancelScope::Invoice };
             match replica.propose(cancel, None).await.map(|committed| committed.reply) {
-                Ok(Reply::Done) => say(format_args!("{}", AckLine::Canceled(number))),
-                Ok(other) => return say(format_args!("stopped {other:?} for the cancel of {number}")),
+                Ok(Reply::Done) => print_line(format_args!("{}", AckLine::Canceled(number))),
+                Ok(other) => return print_line(format_args!("stopped {other:?} for the cancel of {number}")),
                 Err(_) => return std::future::pending().await,
             }
         }

@@ -43,13 +43,13 @@ fn rand_0_9() {
 }
 
 #[test]
-fn rand_0_8_and_with_it_new_keys() {
+fn rand_0_8_and_key_generation_use_the_seeded_entropy() {
     follows_the_seed(|| secp256k1::rand::random::<[u8; 32]>().to_vec());
     follows_the_seed(|| secp256k1::SecretKey::new(&mut secp256k1::rand::rngs::OsRng).secret_bytes().to_vec());
 }
 
 #[test]
-fn secp256k1_contexts_draw_from_it() {
+fn secp256k1_contexts_use_the_seeded_entropy() {
     let drawn = draw(Some(1), || {
         let before = entropy::drawn();
         let _context = secp256k1::Secp256k1::new();
@@ -88,7 +88,7 @@ fn ring() {
 }
 
 #[test]
-fn a_runtime_draws_from_it_where_it_chooses() {
+fn tokio_uses_the_seeded_entropy() {
     let drawn = draw(Some(1), || {
         tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {});
         entropy::drawn().to_be_bytes().to_vec()
@@ -103,7 +103,7 @@ fn the_program_has_the_symbols() {
 
 /// Checks that the tests above cover every version of the randomness crates in Cargo.lock.
 #[test]
-fn there_are_no_other_versions() {
+fn all_versions_of_the_entropy_crates_are_covered() {
     let lock = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.lock")).unwrap();
     let lock: toml::Table = lock.parse().unwrap();
     let packages = lock["package"].as_array().unwrap();

@@ -60,7 +60,7 @@ fn a_crash_drops_every_task_where_it_waits() {
 }
 
 #[test]
-fn a_host_that_stands_still_wakes_up_late_and_finds_that_time_has_jumped() {
+fn a_paused_host_sees_a_time_jump_when_it_resumes() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let writes = Arc::clone(&seen);
     let mut host = lone_host(|_, clock| async move {
@@ -88,7 +88,7 @@ fn a_host_that_stands_still_wakes_up_late_and_finds_that_time_has_jumped() {
 }
 
 #[test]
-fn a_new_process_lives_in_the_same_world() {
+fn a_restarted_process_shares_the_simulated_time() {
     let mut host = lone_host(|_, _| async {});
     step(&mut host, 0, 500);
     host.crash(CrashKind::PowerCut);

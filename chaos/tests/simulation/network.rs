@@ -26,7 +26,7 @@ fn a_connection_takes_a_round_trip_and_a_call_another() {
 }
 
 #[test]
-fn what_a_service_refuses_arrives_as_it_said_it() {
+fn an_error_status_arrives_unchanged() {
     let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
         let status = client.append(toy::append(1, 0)).await.unwrap_err();
@@ -37,7 +37,7 @@ fn what_a_service_refuses_arrives_as_it_said_it() {
 }
 
 #[test]
-fn nobody_can_be_called_at_an_address_where_nobody_listens() {
+fn a_call_to_an_address_without_a_listener_fails() {
     let mut bench = Harness::new(1, fixed(5));
     bench.server.port().unwrap().clone().hang_up("nothing");
     bench.run_until(5);
@@ -120,7 +120,7 @@ fn the_same_seed_gives_the_same_deliveries_and_another_seed_others() {
 }
 
 #[test]
-fn a_sender_waits_for_a_receiver_that_takes_nothing() {
+fn a_sender_blocks_if_the_receiver_does_not_read() {
     const CHUNK: usize = 64 << 10;
     let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
@@ -140,7 +140,7 @@ fn a_sender_waits_for_a_receiver_that_takes_nothing() {
 }
 
 #[test]
-fn a_receiver_that_takes_everything_gets_more_than_the_window() {
+fn a_reading_receiver_gets_more_than_the_window() {
     let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
         let messages = futures::stream::iter((0..200).map(|number| toy::append(number, 64 << 10)));

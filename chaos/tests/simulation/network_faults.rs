@@ -44,13 +44,13 @@ fn a_partition_is_noticed_at_both_ends_by_keep_alive() {
 }
 
 #[test]
-fn one_direction_is_enough() {
+fn a_one_way_partition_is_detected() {
     held(&[(CLIENT, SERVER)]);
     held(&[(SERVER, CLIENT)]);
 }
 
 #[test]
-fn what_was_held_arrives_if_the_partition_ends_in_time() {
+fn held_packets_arrive_if_the_partition_ends_in_time() {
     let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
         client.vote(toy::vote(1)).await.unwrap();
@@ -70,7 +70,7 @@ fn what_was_held_arrives_if_the_partition_ends_in_time() {
 }
 
 #[test]
-fn what_was_on_its_way_when_a_partition_began_is_held_too() {
+fn a_partition_holds_packets_in_flight() {
     let mut bench = Harness::new(1, fixed(50));
     bench.at_client(|mut client| async move { format!("{}", client.vote(toy::vote(1)).await.is_ok()) });
     bench.run_until(120);
@@ -95,7 +95,7 @@ fn a_new_connection_into_a_partition_times_out() {
 }
 
 #[test]
-fn a_broken_connection_ends_its_calls_and_the_next_makes_another() {
+fn a_broken_connection_fails_its_calls_and_the_next_call_reconnects() {
     let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
         let first = client.transfer_leader(TransferLeaderRequest::default()).await.unwrap_err();
@@ -111,7 +111,7 @@ fn a_broken_connection_ends_its_calls_and_the_next_makes_another() {
 }
 
 #[test]
-fn connections_are_refused_while_they_are_to_be() {
+fn connections_are_refused_only_during_the_fault() {
     let mut bench = Harness::new(1, fixed(5));
     bench.network.refuse(CLIENT, SERVER, true);
     bench.at_client(|mut client| async move {
@@ -146,7 +146,7 @@ fn a_killed_server_ends_its_calls_at_once_and_refuses_until_it_is_back() {
 }
 
 #[test]
-fn a_server_without_power_says_nothing() {
+fn a_server_without_power_sends_no_reset() {
     let mut bench = Harness::new(1, fixed(5));
     hang(&bench);
     bench.run_until(500);
@@ -161,7 +161,7 @@ fn a_server_without_power_says_nothing() {
 }
 
 #[test]
-fn a_server_that_is_back_knows_nothing_of_older_connections() {
+fn a_restarted_server_resets_old_connections() {
     let mut bench = Harness::new(1, fixed(5));
     hang(&bench);
     bench.run_until(500);
@@ -185,7 +185,7 @@ fn a_killed_client_ends_its_calls_at_the_server() {
 }
 
 #[test]
-fn a_client_without_power_is_noticed_by_the_server_in_the_end() {
+fn the_server_eventually_detects_a_client_without_power() {
     let mut bench = Harness::new(1, fixed(5));
     hang(&bench);
     bench.run_until(500);
@@ -197,7 +197,7 @@ fn a_client_without_power_is_noticed_by_the_server_in_the_end() {
 }
 
 #[test]
-fn a_call_that_is_given_up_is_dropped_at_the_server() {
+fn a_canceled_call_is_dropped_at_the_server() {
     let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
         let call = client.transfer_leader(TransferLeaderRequest::default());
@@ -212,7 +212,7 @@ fn a_call_that_is_given_up_is_dropped_at_the_server() {
 }
 
 #[test]
-fn a_server_that_stands_still_is_given_up_and_finds_its_connections_gone() {
+fn connections_to_a_paused_server_time_out() {
     let mut bench = Harness::new(1, fixed(5));
     hang(&bench);
     bench.run_until(500);
@@ -248,7 +248,7 @@ fn heard(bench: &Harness) -> Vec<String> {
 }
 
 #[test]
-fn an_answer_can_be_lost_after_its_request_was_heard() {
+fn a_response_can_be_lost_after_its_request_was_handled() {
     let mut bench = Harness::new(1, NetConditions { lose: 1.0, ..fixed(5) });
     bench.at_client(|mut client| async move {
         let first = client.vote(toy::vote(1)).await.unwrap_err();
@@ -265,7 +265,7 @@ fn an_answer_can_be_lost_after_its_request_was_heard() {
 }
 
 #[test]
-fn a_request_that_strays_is_heard_after_what_was_sent_over_the_next_connection() {
+fn a_late_request_arrives_after_those_of_the_next_connection() {
     let mut bench = Harness::new(1, NetConditions { stray: 1.0, stray_ms: 500..=500, ..fixed(5) });
     // The stray request is a stream message, and its caller retries.
     bench.at_client(|mut client| async move {
@@ -288,7 +288,7 @@ fn a_request_that_strays_is_heard_after_what_was_sent_over_the_next_connection()
 }
 
 #[test]
-fn a_unary_request_that_strays_is_heard_late() {
+fn a_unary_request_can_arrive_late() {
     let mut bench = Harness::new(3, NetConditions { stray: 0.5, stray_ms: 500..=500, ..fixed(5) });
     for number in 0..20 {
         bench.at_client(move |mut client| async move {

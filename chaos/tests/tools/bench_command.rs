@@ -78,7 +78,7 @@ fn assert_catch_up(catch_up: &Value) {
 
 #[test]
 #[ignore = "saturates the CPU; run by `.ci/run bench`"]
-fn a_replica_that_has_lost_its_disk_comes_back_by_itself() {
+fn a_replica_rejoins_automatically_after_a_disk_loss() {
     let report = bench(&["lost-disk", "--quick", "--json"]);
     assert_eq!(count(&report["lost_disk"], "invoices"), 500);
     assert_catch_up(&report["lost_disk"]["came_back"]);
@@ -145,7 +145,7 @@ fn a_history_is_measured_and_adds_up() {
 
 #[test]
 #[ignore = "saturates the CPU; run by `.ci/run bench`"]
-fn clients_are_all_served_and_silent_ones_shown_out() {
+fn all_clients_are_served_and_idle_connections_are_closed() {
     let report = bench(&["clients", "--quick", "--json"]);
     let clients = &report["clients"];
     assert_quantiles(&clients["others_before"], 100);

@@ -167,7 +167,7 @@ const CANCELED: (Action, Option<Outcome>) = (Action::Cancel, Some(Outcome::Done)
 const SETTLED: (Action, Option<Outcome>) = (Action::Settle, Some(Outcome::Done));
 
 #[test]
-fn an_invoice_may_drift_where_payers_and_deadlines_push_it() {
+fn payments_and_deadlines_may_change_an_invoice_between_calls() {
     use InvoiceState as S;
     let good = [
         vec![ADDED, found(S::Open), found(S::Accepted), SETTLED, found(S::Settling), found(S::Settled)],
@@ -183,7 +183,7 @@ fn an_invoice_may_drift_where_payers_and_deadlines_push_it() {
 }
 
 #[test]
-fn what_no_order_explains_is_rejected() {
+fn non_linearizable_histories_are_rejected() {
     use InvoiceState as S;
     let refused = |action| (action, Some(Outcome::Refused));
     let bad = [
@@ -263,7 +263,7 @@ fn a_history_is_checked_by_invoice_and_a_call_that_was_dropped_has_an_unknown_ou
 }
 
 #[test]
-fn a_call_that_did_nothing_leaves_no_trace_and_one_that_named_its_invoice_late_began_when_it_was_made() {
+fn calls_without_effect_are_omitted_and_a_late_hash_keeps_the_start_time() {
     let history = History::default();
     let hash = PaymentHash([3; 32]);
     let since = history.moment();

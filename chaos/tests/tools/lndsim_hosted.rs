@@ -103,7 +103,7 @@ fn a_reset_ends_the_calls_of_one_connection_and_of_no_other() {
 }
 
 #[test]
-fn nothing_passes_on_a_stalled_connection_until_keepalives_give_it_up() {
+fn a_stalled_connection_blocks_until_the_keepalive_timeout() {
     simulate(async {
         let rig = Fixture::new();
         let channel = rig.wires.channel(ADDRESS);
@@ -127,7 +127,7 @@ fn nothing_passes_on_a_stalled_connection_until_keepalives_give_it_up() {
 }
 
 #[test]
-fn a_node_that_is_down_answers_nobody_and_comes_back_when_it_is_time() {
+fn a_stopped_node_is_unreachable_until_its_scheduled_restart() {
     simulate(async {
         let rig = Fixture::new();
         let mut client = rig.connect();
@@ -149,7 +149,7 @@ fn a_node_that_is_down_answers_nobody_and_comes_back_when_it_is_time() {
 }
 
 #[test]
-fn a_killed_node_is_silent_and_its_successor_has_what_was_in_the_journal() {
+fn a_killed_node_is_silent_and_restarts_from_its_journal() {
     simulate(async {
         let rig = Fixture::new();
         let mut client = rig.connect();

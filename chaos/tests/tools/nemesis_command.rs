@@ -23,7 +23,7 @@ fn count(value: &Value, path: &str) -> u64 {
 
 #[test]
 #[ignore = "takes a minute; the CI stage `faults` runs it"]
-fn a_short_run_breaks_things_while_payments_are_made_and_comes_to_a_verdict() {
+fn a_short_run_injects_faults_during_payments_and_reports_a_result() {
     const KINDS: [&str; 6] = ["kill", "pause", "minority-leader", "half-open", "lnd-restart", "block"];
     let kinds = KINDS.join(",");
     // Three rounds: auto-settle, settlement by an application, and isolated faults.

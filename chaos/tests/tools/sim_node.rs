@@ -269,7 +269,7 @@ fn a_whole_replica_and_its_lnds_take_payments_in_one_thread_without_sockets() {
 
 /// `ListChannels` is slow when LND's database is busy (LND issue 8009).
 #[test]
-fn payments_go_on_where_lnd_needs_long_for_a_list_of_its_channels() {
+fn payments_continue_when_list_channels_is_slow() {
     simulate(async {
         let mut world = SingleReplicaFixture::start().await;
         world.wires.delay("/lnrpc.Lightning/ListChannels", Duration::from_secs(25));

@@ -5,7 +5,7 @@ use std::process::Command;
 
 #[test]
 #[ignore = "needs root and loop devices; run by `.ci/run storage`"]
-fn what_was_acknowledged_is_found_after_power_cuts() {
+fn acknowledged_writes_survive_power_cuts() {
     let output = Command::new(env!("CARGO_BIN_EXE_storage"))
         .args(["--rounds", "21", "--seed", "1", "--json"])
         .output()

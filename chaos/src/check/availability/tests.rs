@@ -43,7 +43,7 @@ fn open(node: NodePubkey, from_ms: u64) -> BTreeMap<NodePubkey, AvailabilityInte
 }
 
 #[test]
-fn a_node_is_open_between_looks_that_found_it_so() {
+fn a_node_is_available_between_successful_samples() {
     let mut openings = AvailabilityIntervals::default();
     for (at, is_open) in [(100, false), (200, true), (300, true), (400, false), (500, true), (600, true)] {
         openings.look(at, is_open);
@@ -58,7 +58,7 @@ fn a_node_is_open_between_looks_that_found_it_so() {
 }
 
 #[test]
-fn a_payment_that_failed_over_open_nodes_has_no_excuse() {
+fn a_failure_through_available_nodes_is_a_violation() {
     let judged = |end: PaymentOutcome, over: &[NodePubkey], from_ms| {
         judge(&[payment(end, over)], &[], &open(NODE, from_ms), 1_000).counts
     };
@@ -84,7 +84,7 @@ fn remembered_failures_are_counted_separately() {
 }
 
 #[test]
-fn channels_that_are_closed_and_blocks_that_run_out_excuse_a_payment() {
+fn closed_channels_and_near_expiry_excuse_a_failure() {
     let refused = |height: u32| {
         let data = format!("{:016x}{height:08x}", 1_000);
         PaymentOutcome::Failed(PartFailure { data, ..failure(INCORRECT_DETAILS) })

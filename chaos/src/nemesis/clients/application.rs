@@ -24,12 +24,12 @@ pub(crate) async fn run(clients: ClientContext, mut accepted: mpsc::Receiver<Pay
         while dealt.len() >= AT_A_TIME {
             dealt.join_next().await;
         }
-        dealt.spawn(deal_with(clients.clone(), hash, StdRng::from_rng(&mut rng)));
+        dealt.spawn(handle_accepted(clients.clone(), hash, StdRng::from_rng(&mut rng)));
         while dealt.try_join_next().is_some() {}
     }
 }
 
-async fn deal_with(clients: ClientContext, hash: PaymentHash, mut rng: StdRng) {
+async fn handle_accepted(clients: ClientContext, hash: PaymentHash, mut rng: StdRng) {
     let known = clients.known.lock().contains(&hash);
     // Always settle invoices whose calls are not recorded, because their payers expect success.
     let resolution =

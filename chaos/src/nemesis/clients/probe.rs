@@ -49,7 +49,7 @@ pub(crate) async fn run(
         let client = roster.any(&mut rng);
         async move { client.add_invoice(request).await.ok().map(|made| made.payment_request) }
     };
-    minting.spawn(mint(create, sender));
+    minting.spawn(supply_invoices(create, sender));
     let quick = RetryPolicy {
         backoff: ATTEMPT_EVERY,
         backoff_max: ATTEMPT_EVERY,
@@ -71,7 +71,7 @@ pub(crate) async fn run(
 }
 
 /// Keeps `sender` filled with invoices. `create` returns `None` if it fails.
-async fn mint<F: Future<Output = Option<String>>>(
+async fn supply_invoices<F: Future<Output = Option<String>>>(
     mut create: impl FnMut() -> F,
     sender: mpsc::Sender<String>,
 ) {
@@ -109,13 +109,13 @@ mod tests {
         };
         let (sender, mut invoices) = mpsc::channel(1);
         let mut minting = JoinSet::new();
-        minting.spawn(mint(create, sender));
+        minting.spawn(supply_invoices(create, sender));
         let invoice = tokio::time::timeout(Duration::from_secs(1), invoices.recv()).await;
         assert_eq!(invoice, Ok(Some("lnbc1".to_owned())));
     }
 
     #[test]
-    fn a_wait_counts_if_some_of_it_lies_in_the_stretch() {
+    fn a_wait_counts_if_it_overlaps_the_interval() {
         let settle_times = [100, 110, 900, 950, 2_000];
         assert_eq!(longest_wait(&settle_times, 105, 120), Some((110, 900)));
         assert_eq!(longest_wait(&settle_times, 910, 940), Some((900, 950)));

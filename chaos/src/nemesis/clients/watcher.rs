@@ -67,7 +67,7 @@ impl EventSubscriber {
         &self.name
     }
 
-    pub(crate) fn asked_for_all(&self) -> bool {
+    pub(crate) fn subscribed_from_start(&self) -> bool {
         self.from_start
     }
 
@@ -90,7 +90,7 @@ impl EventSubscriber {
 #[cfg(test)]
 impl EventSubscriber {
     /// Creates a subscriber that has received these events and receives no more.
-    pub(crate) fn having(name: &str, seen: Vec<ReceivedEvent>) -> Self {
+    pub(crate) fn with_events(name: &str, seen: Vec<ReceivedEvent>) -> Self {
         let task = AbortOnDropHandle::new(tokio::spawn(std::future::pending()));
         let (seen, changes) = (Arc::new(Mutex::new(seen)), Arc::default());
         Self { name: name.to_owned(), from_start: true, seen, changes, _task: task }
@@ -121,11 +121,11 @@ impl SubscriberTask {
         let Ok(Ok(mut stream)) = subscribed else { return };
         for _ in 0..self.rng.random_range(1..LEAVE_AFTER_MAX) {
             let Ok(Ok(Some(event))) = tokio::time::timeout(SILENT, stream.message()).await else { return };
-            self.note(event).await;
+            self.record(event).await;
         }
     }
 
-    async fn note(&mut self, event: SubscribeEventsResponse) {
+    async fn record(&mut self, event: SubscribeEventsResponse) {
         // The order of events is not checked here, but after the round.
         self.last = event.sequence;
         // Record the change first, so that a subscriber resuming after the last recorded event misses no change.

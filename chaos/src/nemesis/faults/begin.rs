@@ -29,7 +29,7 @@ pub(super) type StartedFault = Option<(String, FaultTarget, FaultState)>;
 impl FaultEngine {
     /// Starts a fault. Returns `false` if it is not possible now.
     pub(super) async fn begin(&mut self, planned: PlannedFault) -> Result<bool, ClusterError> {
-        let standing = self.standing().await;
+        let standing = self.current_roles().await;
         let began_ms = unix_ms();
         let lasts = planned.lasts;
         let Some((what, target, stage)) = self.try_begin(planned).await? else {
@@ -52,9 +52,11 @@ impl FaultEngine {
     async fn try_begin(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         match planned.kind {
             FaultKind::Kill | FaultKind::Pause => self.stop_one(planned).await,
-            FaultKind::Rolling => Ok(self.roll(planned.kind)),
+            FaultKind::Rolling => Ok(self.rolling_restart(planned.kind)),
             FaultKind::OtherVersion => Ok(self.change_version(planned).await),
-            FaultKind::Partition | FaultKind::OneWay | FaultKind::MinorityLeader => self.part(planned).await,
+            FaultKind::Partition | FaultKind::OneWay | FaultKind::MinorityLeader => {
+                self.partition(planned).await
+            }
             FaultKind::LndCut | FaultKind::Delay | FaultKind::HalfOpen | FaultKind::Reset => {
                 self.disturb(planned).await
             }
@@ -69,7 +71,7 @@ impl FaultEngine {
             | FaultKind::ReplayStorm
             | FaultKind::LostSettle
             | FaultKind::ForceClose
-            | FaultKind::Block => self.hit_lnd(planned).await,
+            | FaultKind::Block => self.begin_lnd_fault(planned).await,
         }
     }
 
@@ -88,21 +90,21 @@ impl FaultEngine {
     }
 
     /// Chooses the replica that a fault will target. Returns its id and its name, which is marked if the replica is the
-    /// leader. See [`FaultEngine::choose_but`].
+    /// leader. See [`FaultEngine::choose_except`].
     async fn chosen(&mut self, chance: u64, costs: bool, but: &[u64]) -> Option<(u64, String)> {
-        let id = self.choose_but(chance, costs, but).await?;
+        let id = self.choose_except(chance, costs, but).await?;
         let at = self.place(id)?;
         let leads = self.cluster.leader().await == Some(at);
         let name = &self.cluster.replicas[at].name;
         Some((id, if leads { format!("{name} (leader)") } else { name.clone() }))
     }
 
-    pub(super) fn is_going_on(&self, kinds: &[FaultKind]) -> bool {
+    pub(super) fn is_active(&self, kinds: &[FaultKind]) -> bool {
         self.active.iter().any(|active| kinds.contains(&active.planned.kind))
     }
 
-    fn roll(&mut self, kind: FaultKind) -> StartedFault {
-        if self.is_going_on(&[kind, FaultKind::Replace, FaultKind::OtherVersion]) {
+    fn rolling_restart(&mut self, kind: FaultKind) -> StartedFault {
+        if self.is_active(&[kind, FaultKind::Replace, FaultKind::OtherVersion]) {
             return None;
         }
         let all = self.cluster.replicas.iter().map(|replica| replica.id).collect();
@@ -110,7 +112,7 @@ impl FaultEngine {
         Some(("all replicas, one at a time".into(), FaultTarget::All, stage))
     }
 
-    async fn part(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
+    async fn partition(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let chance = if planned.kind == FaultKind::MinorityLeader { 0 } else { planned.chance };
         let Some((id, name)) = self.chosen(chance, true, &[]).await else { return Ok(None) };
         let leads = name.ends_with("(leader)");
@@ -182,7 +184,7 @@ impl FaultEngine {
     }
 
     fn fill(&mut self) -> Result<StartedFault, ClusterError> {
-        let free = self.free();
+        let free = self.unimpaired();
         let id = self.net.small_disks().into_iter().find(|id| free.contains(id) && self.may_lose(*id));
         let Some((id, at)) = id.and_then(|id| Some((id, self.place(id)?))) else { return Ok(None) };
         let log_from = std::fs::metadata(self.cluster.replicas[at].process.log())?.len();
@@ -212,10 +214,10 @@ impl FaultEngine {
     }
 
     async fn kill_all(&mut self) -> Result<StartedFault, ClusterError> {
-        if self.is_going_on(&[FaultKind::Replace]) {
+        if self.is_active(&[FaultKind::Replace]) {
             return Ok(None);
         }
-        let free = self.free();
+        let free = self.unimpaired();
         // Skip this fault if other faults already impair so many replicas that no majority works.
         if free.len() * 2 <= self.cluster.replicas.len() {
             return Ok(None);
@@ -229,7 +231,7 @@ impl FaultEngine {
     }
 
     async fn begin_replacing(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
-        if self.is_going_on(&[FaultKind::Rolling, FaultKind::Replace, FaultKind::OtherVersion]) {
+        if self.is_active(&[FaultKind::Rolling, FaultKind::Replace, FaultKind::OtherVersion]) {
             return Ok(None);
         }
         let id = self.next_id;
@@ -241,7 +243,7 @@ impl FaultEngine {
         Ok(Some((format!("adding replica-{id}"), FaultTarget::All, FaultState::MemberReplacement(replacing))))
     }
 
-    async fn hit_lnd(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
+    async fn begin_lnd_fault(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let at = usize::try_from(planned.chance).unwrap_or(usize::MAX) % self.cluster.lnds.len();
         let alias = self.cluster.lnds[at].alias.clone();
         let over = FaultState::Dead(Vec::new());

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_to_blame_only_for_an_end_for_want_of_room_since_it_was_full() {
+    fn a_full_disk_excuses_only_a_later_exit_with_enospc() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let before = "cannot go on: No space left on device (os error 28)\n";
         std::fs::write(file.path(), format!("{before}cannot go on: the state differs\n")).unwrap();

@@ -249,7 +249,7 @@ impl FaultEngine {
                 happened.ended_ms = unix_ms();
             }
         }
-        self.notice_ends()
+        self.detect_exits()
     }
 
     /// Advances a fault by one step. Returns `false` when the fault is over.
@@ -314,7 +314,7 @@ impl FaultEngine {
                     left.pop_front();
                     return Ok(true);
                 };
-                if self.cluster.replicas[place].is_up() && self.may_end(id) {
+                if self.cluster.replicas[place].is_up() && self.may_stop(id) {
                     left.pop_front();
                     self.cluster.replicas[place].process.ask_to_end()?;
                     *at = RestartStep::Ending(id, Instant::now());
@@ -390,7 +390,7 @@ impl FaultEngine {
     }
 
     /// Records a violation for each replica that exited unexpectedly, and restarts it.
-    fn notice_ends(&mut self) -> Result<(), ClusterError> {
+    fn detect_exits(&mut self) -> Result<(), ClusterError> {
         let excused = self.excused();
         let mut ended = Vec::new();
         for replica in &mut self.cluster.replicas {
@@ -414,7 +414,7 @@ impl FaultEngine {
                 FaultState::Dead(ids) => excused.extend(ids.iter().copied()),
                 FaultState::Full { id, .. } => excused.extend([*id]),
                 FaultState::Cycle { at: RestartStep::Ending(id, _), .. } => excused.extend([*id]),
-                FaultState::MemberReplacement(replacing) => excused.extend(replacing.leaves()),
+                FaultState::MemberReplacement(replacing) => excused.extend(replacing.leaving_replica()),
                 _ => {}
             }
         }

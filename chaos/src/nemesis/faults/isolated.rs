@@ -68,7 +68,7 @@ fn is_recovered(settle_times: &[Vec<u64>], ended_ms: u64, now_ms: u64) -> bool {
 impl FaultEngine {
     /// Returns the current leader and link owners. While a fault is active, returns empty roles instead: downtime could
     /// not be attributed to the next fault anyway, and the affected replica may not respond.
-    pub(super) async fn standing(&mut self) -> ClusterRoles {
+    pub(super) async fn current_roles(&mut self) -> ClusterRoles {
         if !self.active.is_empty() {
             return ClusterRoles::default();
         }
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_concerns_those_whose_links_it_owns_and_all_if_it_leads() {
+    fn a_replica_fault_affects_its_links_and_a_leader_fault_affects_all() {
         let standing = ClusterRoles { leader: Some(3), owners: vec![Some(1), Some(3), None] };
         let concerned = |target| standing.concerned(target).into_iter().collect::<Vec<_>>();
         assert_eq!(concerned(FaultTarget::All), [0, 1, 2]);

@@ -48,7 +48,7 @@ impl MemberReplacement {
     }
 
     /// Returns the replica that is being removed, which is allowed to exit.
-    pub(super) fn leaves(&self) -> Option<u64> {
+    pub(super) fn leaving_replica(&self) -> Option<u64> {
         match self.step {
             ReplacementStep::Adding(_) => None,
             ReplacementStep::Removing(id, _) | ReplacementStep::Ending(id, _) => Some(id),
@@ -104,7 +104,7 @@ impl FaultEngine {
     /// Returns the replicas that the new one can replace. Excludes replicas that a fault affects, that the quorum
     /// needs, or that must stay because of their version.
     fn removable(&mut self, new: u64) -> Vec<u64> {
-        let mut free = self.free();
+        let mut free = self.unimpaired();
         free.retain(|id| *id != new && self.may_lose(*id));
         let all = self.cluster.replicas.iter().filter(|replica| free.contains(&replica.id));
         let versions: Vec<_> = all.map(|replica| (replica.id, replica.start_as.is_old())).collect();

@@ -92,7 +92,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn the_same_seed_gives_the_same_faults_and_every_kind_comes_before_any_comes_again() {
+    fn the_schedule_is_deterministic_and_uses_every_kind_before_repeating() {
         let next_fault = |seed| {
             let mut schedule = FaultSchedule::new(FaultKind::all().collect(), seed);
             (0..3 * FaultKind::all().count()).map(|_| schedule.next_fault().unwrap()).collect::<Vec<_>>()
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_come_alone_are_the_same_however_many_of_the_others_came_before() {
+    fn isolated_faults_do_not_depend_on_earlier_overlapping_faults() {
         let alone = |others: usize| {
             let mut schedule = FaultSchedule::new(FaultKind::all().collect(), 7);
             let before: Vec<_> = (0..others).map(|_| schedule.next_fault().unwrap().number).collect();

@@ -15,7 +15,7 @@ fn controlled(active: &[ActiveFault]) -> BTreeSet<u64> {
             FaultState::Cycle { at: RestartStep::Ending(id, _) | RestartStep::Starting(id), .. } => {
                 held.extend([*id]);
             }
-            FaultState::MemberReplacement(replacing) => held.extend(replacing.leaves()),
+            FaultState::MemberReplacement(replacing) => held.extend(replacing.leaving_replica()),
             FaultState::Network(_) | FaultState::Slow | FaultState::Limited(_) | FaultState::Cycle { .. } => {
             }
         }
@@ -34,7 +34,7 @@ fn impaired(active: &[ActiveFault]) -> BTreeSet<u64> {
 }
 
 /// Returns whether a majority of `count` replicas still works without replica `id`.
-fn is_spare(active: &[ActiveFault], count: usize, id: u64) -> bool {
+fn has_majority_without(active: &[ActiveFault], count: usize, id: u64) -> bool {
     let mut impaired = impaired(active);
     impaired.insert(id);
     impaired.len() <= count.saturating_sub(1) / 2
@@ -42,24 +42,24 @@ fn is_spare(active: &[ActiveFault], count: usize, id: u64) -> bool {
 
 /// Returns whether replica `id` may be stopped: a majority must work without it, and no other fault may be about to
 /// start, resume or stop it.
-fn may_end(active: &[ActiveFault], count: usize, id: u64) -> bool {
-    is_spare(active, count, id) && !controlled(active).contains(&id)
+fn may_stop(active: &[ActiveFault], count: usize, id: u64) -> bool {
+    has_majority_without(active, count, id) && !controlled(active).contains(&id)
 }
 
 impl FaultEngine {
     pub(super) fn may_lose(&self, id: u64) -> bool {
-        is_spare(&self.active, self.cluster.replicas.len(), id)
+        has_majority_without(&self.active, self.cluster.replicas.len(), id)
     }
 
-    pub(super) fn may_end(&self, id: u64) -> bool {
-        may_end(&self.active, self.cluster.replicas.len(), id)
+    pub(super) fn may_stop(&self, id: u64) -> bool {
+        may_stop(&self.active, self.cluster.replicas.len(), id)
     }
 
     /// Chooses a running replica that no fault controls and that is not in `but`. `chance` selects the leader, a link
     /// owner or any replica. If the fault impairs its target (`costs`), a majority must work without that replica. If
     /// the selected replica does not qualify, the next one is tried, because a retry would use the same `chance` and
     /// wait forever.
-    pub(super) async fn choose_but(&mut self, chance: u64, costs: bool, but: &[u64]) -> Option<u64> {
+    pub(super) async fn choose_except(&mut self, chance: u64, costs: bool, but: &[u64]) -> Option<u64> {
         let wanted = match chance % 3 {
             0 => self.cluster.leader().await,
             1 => {
@@ -83,7 +83,7 @@ impl FaultEngine {
     }
 
     /// Returns the running replicas that no fault impairs.
-    pub(super) fn free(&mut self) -> Vec<u64> {
+    pub(super) fn unimpaired(&mut self) -> Vec<u64> {
         let busy = impaired(&self.active);
         let up = self.cluster.replicas.iter_mut().filter_map(|one| one.is_up().then_some(one.id));
         up.filter(|id| !busy.contains(id)).collect()
@@ -97,7 +97,7 @@ mod tests {
     use std::time::Duration;
     use tokio::time::Instant;
 
-    fn going_on(kind: FaultKind, stage: FaultState) -> ActiveFault {
+    fn active_fault(kind: FaultKind, stage: FaultState) -> ActiveFault {
         let planned =
             PlannedFault { number: 1, kind, after: Duration::ZERO, lasts: Duration::ZERO, chance: 0 };
         ActiveFault { planned, due: Instant::now(), stage }
@@ -115,18 +115,18 @@ mod tests {
             FaultState::Cycle { left: [1].into(), at: RestartStep::Starting(2) },
         ];
         for stage in stages {
-            let active = [going_on(FaultKind::Kill, stage)];
-            assert!(is_spare(&active, 3, 2), "the replica is already impaired, {active:?}");
-            assert!(!may_end(&active, 3, 2), "{active:?}");
-            assert!(!may_end(&active, 3, 1) && may_end(&active, 5, 1), "{active:?}");
+            let active = [active_fault(FaultKind::Kill, stage)];
+            assert!(has_majority_without(&active, 3, 2), "the replica is already impaired, {active:?}");
+            assert!(!may_stop(&active, 3, 2), "{active:?}");
+            assert!(!may_stop(&active, 3, 1) && may_stop(&active, 5, 1), "{active:?}");
         }
     }
 
     #[test]
-    fn one_that_is_only_out_of_touch_may_be_ended_and_no_second_one_of_three() {
-        let active = [going_on(FaultKind::Partition, FaultState::Network(Some(2)))];
-        assert!(may_end(&active, 3, 2) && !may_end(&active, 3, 1));
-        assert!(may_end(&[], 3, 1));
-        assert!(may_end(&[going_on(FaultKind::Delay, FaultState::Network(None))], 3, 1));
+    fn an_unreachable_replica_may_be_stopped_but_not_a_second_of_three() {
+        let active = [active_fault(FaultKind::Partition, FaultState::Network(Some(2)))];
+        assert!(may_stop(&active, 3, 2) && !may_stop(&active, 3, 1));
+        assert!(may_stop(&[], 3, 1));
+        assert!(may_stop(&[active_fault(FaultKind::Delay, FaultState::Network(None))], 3, 1));
     }
 }

@@ -65,7 +65,7 @@ pub(super) struct MixedVersionStopwatch {
 
 impl MixedVersionStopwatch {
     /// Records whether two versions run from `now` on.
-    fn note(&mut self, do_they: bool, now: Instant) {
+    fn record(&mut self, do_they: bool, now: Instant) {
         if let Some(since) = self.since.take() {
             self.so_far += now.saturating_duration_since(since);
         }
@@ -83,11 +83,11 @@ impl FaultEngine {
     pub(super) fn update_version_timer(&mut self) {
         let all = self.cluster.replicas.iter_mut();
         let running: BTreeSet<bool> = all.filter_map(Replica::runs_old).collect();
-        self.side_by_side.note(running.len() > 1, Instant::now());
+        self.side_by_side.record(running.len() > 1, Instant::now());
     }
 
     pub(super) fn pause_version_timer(&mut self) {
-        self.side_by_side.note(false, Instant::now());
+        self.side_by_side.record(false, Instant::now());
     }
 
     /// Returns how long two versions ran side by side during fault injection.
@@ -97,14 +97,14 @@ impl FaultEngine {
 
     /// Restarts one replica with the other version.
     pub(super) async fn change_version(&mut self, planned: PlannedFault) -> StartedFault {
-        if self.is_going_on(&[FaultKind::Rolling, FaultKind::Replace, FaultKind::OtherVersion]) {
+        if self.is_active(&[FaultKind::Rolling, FaultKind::Replace, FaultKind::OtherVersion]) {
             return None;
         }
         let (old, upgrade) = (self.old(), self.upgrade);
         let fixed =
             self.cluster.replicas.iter().filter(|one| next(upgrade, one.start_as.is_old(), old).is_none());
         let fixed: Vec<u64> = fixed.map(|replica| replica.id).collect();
-        let id = self.choose_but(planned.chance, true, &fixed).await?;
+        let id = self.choose_except(planned.chance, true, &fixed).await?;
         let at = self.place(id)?;
         let replica = &mut self.cluster.replicas[at];
         let version = match next(upgrade, replica.start_as.is_old(), old)? {
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_that_is_old_stays_and_when_none_is_left_none_becomes_old() {
+    fn one_old_replica_remains_and_a_complete_upgrade_is_not_reverted() {
         let next = |is_old, old| next(UpgradePhase::Mixed, is_old, old);
         assert_eq!(next(true, 3), Some(TargetVersion::New));
         assert_eq!(next(true, 1), None, "the feature level would rise");
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn in_the_second_half_the_old_ones_become_new_one_after_the_other() {
+    fn old_replicas_are_upgraded_one_by_one_in_the_second_half() {
         let whole = Duration::from_secs(180);
         let at = |seconds| UpgradePhase::at(Duration::from_secs(seconds), whole);
         assert_eq!(
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_old_one_is_not_removed_until_the_upgrade_is_completed() {
+    fn the_last_old_replica_is_not_removed_before_the_upgrade_completes() {
         let two = [(1, true), (2, true), (3, false)];
         assert_eq!(UpgradePhase::Mixed.removable(&two, 2), [1, 2, 3]);
         let one = [(2, true), (3, false), (4, false)];
@@ -172,10 +172,10 @@ mod tests {
     }
 
     #[test]
-    fn only_the_time_between_two_looks_of_which_the_first_saw_two_versions_counts() {
+    fn the_stopwatch_counts_only_intervals_that_start_with_mixed_versions() {
         let (mut time, from) = (MixedVersionStopwatch::default(), Instant::now());
         for (second, two) in [(0, false), (1, true), (2, true), (4, false), (9, true), (10, false)] {
-            time.note(two, from + Duration::from_secs(second));
+            time.record(two, from + Duration::from_secs(second));
         }
         assert_eq!(time.so_far, Duration::from_secs(4));
     }

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_of_all_faults_counts_and_ends_with_its_fault() {
+    fn the_most_severe_active_fault_sets_the_condition() {
         let (a, b) = (Host::Replica(1), Host::Lnd(1));
         let mut faults = NetworkFaults::default();
         faults.impose(1, both(a, b).to_vec(), NetworkCondition::Delayed(Duration::from_millis(5)));

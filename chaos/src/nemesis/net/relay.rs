@@ -112,7 +112,7 @@ fn wire(state: &ConditionMap, direction: Option<Direction>) -> NetworkCondition 
 }
 
 /// Returns whether the relay must hold back data in this condition.
-fn is_shut(wire: NetworkCondition) -> bool {
+fn is_blocked(wire: NetworkCondition) -> bool {
     matches!(wire, NetworkCondition::Stalled | NetworkCondition::Severed)
 }
 
@@ -139,7 +139,7 @@ async fn pump(
     let write = async move {
         while let Some((due, chunk)) = queue.recv().await {
             tokio::time::sleep_until(due).await;
-            if state.wait_for(|state| !is_shut(wire(state, direction))).await.is_err()
+            if state.wait_for(|state| !is_blocked(wire(state, direction))).await.is_err()
                 || to.write_all(&chunk).await.is_err()
             {
                 return;
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_direction_is_held_back_on_its_own_and_a_cut_ends_the_connection() {
+    async fn directions_are_blocked_independently_and_a_cut_closes_the_connection() {
         let (target, mut arrived) = echo().await;
         let (set, state) = watch::channel(ConditionMap::new());
         let ends = RelayEndpoints { host: CALLED, target, sources: Arc::new(|_, _| Some(CALLER)) };

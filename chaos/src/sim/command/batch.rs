@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_of_fault_that_never_happened_is_missing_in_many_seeds() {
+    fn a_large_batch_reports_fault_kinds_that_never_occurred() {
         let kinds = FaultKind::all().filter(|kind| *kind != FaultKind::LndFails);
         let sum = BatchTotals { faults: kinds.map(|kind| (kind, 1)).collect(), ..BatchTotals::default() };
         let faults = |need| {

@@ -67,7 +67,7 @@ impl FrontNodeModel {
 
 impl DaySimulation {
     /// Registers the front nodes and their stream holders in the state machine.
-    pub(super) fn found(&mut self) {
+    pub(super) fn register_front_nodes(&mut self) {
         for at in 0..self.fronts.len() {
             let (node, (replica, stream)) = (self.fronts[at].node, self.fronts[at].holder);
             let scid = at as u64 + 1;

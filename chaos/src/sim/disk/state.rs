@@ -112,10 +112,10 @@ impl SimDisk {
     #[must_use]
     pub fn blocking(&self) -> BlockingRunner {
         let disk = self.clone();
-        BlockingRunner::inline(move |work| disk.takes(work))
+        BlockingRunner::inline(move |work| disk.duration_of(work))
     }
 
-    fn takes(&self, work: BlockingWork) -> Duration {
+    fn duration_of(&self, work: BlockingWork) -> Duration {
         let mut state = self.state();
         let state = &mut *state;
         let range =

@@ -48,7 +48,7 @@ fn a_kill_keeps_what_was_written() {
 }
 
 #[test]
-fn a_power_cut_keeps_what_was_synced_and_a_part_of_the_rest_in_order() {
+fn a_power_cut_keeps_synced_writes_and_a_prefix_of_the_rest() {
     let mut seen = BTreeSet::new();
     for seed in 0..SEEDS {
         let (disk, mut engine) = synced_up_to(seed, 2);
@@ -81,7 +81,7 @@ fn deletions_and_marks_are_lost_too() {
 }
 
 #[test]
-fn a_full_disk_takes_nothing_and_loses_nothing() {
+fn a_full_disk_rejects_writes_and_keeps_its_data() {
     let disk = disk(1);
     let (mut engine, _) = open(&disk);
     engine.write(&entries(1..=2)).unwrap();
@@ -93,7 +93,7 @@ fn a_full_disk_takes_nothing_and_loses_nothing() {
 }
 
 #[test]
-fn a_failing_disk_may_have_lost_what_was_not_synced_and_nothing_else() {
+fn a_failing_disk_loses_only_unsynced_writes() {
     let mut seen = BTreeSet::new();
     for seed in 0..SEEDS {
         let (disk, mut engine) = synced_up_to(seed, 1);
@@ -121,7 +121,7 @@ fn a_process_that_has_ended_writes_nothing_more() {
 }
 
 #[test]
-fn a_store_is_its_owners_and_keeps_its_name() {
+fn a_store_keeps_its_owner_and_id() {
     let disk = disk(1);
     let first = open(&disk).1.store_id;
     disk.process_ended(CrashKind::PowerCut);
@@ -147,7 +147,7 @@ fn records(numbers: std::ops::Range<u64>) -> Vec<NewRecord> {
 }
 
 #[test]
-fn an_archive_keeps_what_was_synced_and_a_part_of_the_rest_whatever_ends_its_process() {
+fn an_archive_keeps_synced_writes_and_part_of_the_rest_after_any_crash() {
     for how in [CrashKind::Killed, CrashKind::PowerCut] {
         let mut seen = BTreeSet::new();
         for seed in 0..SEEDS {
@@ -168,7 +168,7 @@ fn an_archive_keeps_what_was_synced_and_a_part_of_the_rest_whatever_ends_its_pro
 }
 
 #[test]
-fn an_archive_that_cannot_be_written_says_so() {
+fn an_unwritable_archive_returns_an_error() {
     let disk = disk(1);
     let archive = open_archive(&disk);
     archive.append(records(0..1)).unwrap();

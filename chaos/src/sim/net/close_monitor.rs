@@ -22,7 +22,7 @@ pub(super) struct ForceCloseMonitor {
 
 impl ForceCloseMonitor {
     /// Inspects a packet that one host sends to another.
-    pub(super) fn see(&mut self, (from, to): (HostId, HostId), packet: &Packet) {
+    pub(super) fn observe(&mut self, (from, to): (HostId, HostId), packet: &Packet) {
         let call = (packet.connection, packet.stream.original());
         match &packet.content {
             // A proxy also gives its stream to a replica without a claim, as soon as the link owner disappears.
@@ -65,7 +65,7 @@ impl ForceCloseMonitor {
 
     /// Returns the (replica, LND node) pairs since the previous call in which a replica force-closed a channel without
     /// ever having requested the node's stream.
-    pub(super) fn take_by_strangers(&mut self) -> Vec<(HostId, HostId)> {
+    pub(super) fn take_by_non_owners(&mut self) -> Vec<(HostId, HostId)> {
         std::mem::take(&mut self.by_strangers)
     }
 }
@@ -87,29 +87,29 @@ mod tests {
     fn force_close_by_a_replica_that_never_owned_the_link_is_reported() {
         let (owner, other, lnd) = (HostId(1), HostId(2), HostId(7));
         let mut closes = ForceCloseMonitor::default();
-        closes.see((owner, lnd), &packet(1, Payload::request(INTERCEPTOR)));
+        closes.observe((owner, lnd), &packet(1, Payload::request(INTERCEPTOR)));
         for (by, connection, force) in [(owner, 1, true), (other, 2, false), (other, 2, true)] {
-            closes.see((by, lnd), &packet(connection, Payload::request(CLOSE)));
+            closes.observe((by, lnd), &packet(connection, Payload::request(CLOSE)));
             let request = CloseChannelRequest { force, ..CloseChannelRequest::default() };
-            closes.see((by, lnd), &packet(connection, Payload::framed([request])));
+            closes.observe((by, lnd), &packet(connection, Payload::framed([request])));
         }
-        assert_eq!(closes.take_by_strangers(), [(other, lnd)]);
-        assert_eq!(closes.take_by_strangers(), [], "each close is reported only once");
+        assert_eq!(closes.take_by_non_owners(), [(other, lnd)]);
+        assert_eq!(closes.take_by_non_owners(), [], "each close is reported only once");
     }
 
     #[test]
     fn a_replica_that_the_proxy_serves_may_close_without_a_claim() {
         let (replica, lnd) = (HostId(1), HostId(7));
         let mut closes = ForceCloseMonitor::default();
-        closes.see((replica, lnd), &packet(1, Payload::request(SIT)));
+        closes.observe((replica, lnd), &packet(1, Payload::request(SIT)));
         for (is_served, strangers) in [(false, 1), (true, 0)] {
             let response =
                 Payload::framed([SitResponse { word: Some(sit_response::Word::IsServed(is_served)) }]);
-            closes.see((lnd, replica), &Packet { to: ConnectionEnd::Client, ..packet(1, response) });
-            closes.see((replica, lnd), &packet(2, Payload::request(CLOSE)));
+            closes.observe((lnd, replica), &Packet { to: ConnectionEnd::Client, ..packet(1, response) });
+            closes.observe((replica, lnd), &packet(2, Payload::request(CLOSE)));
             let request = CloseChannelRequest { force: true, ..CloseChannelRequest::default() };
-            closes.see((replica, lnd), &packet(2, Payload::framed([request])));
-            assert_eq!(closes.take_by_strangers().len(), strangers);
+            closes.observe((replica, lnd), &packet(2, Payload::framed([request])));
+            assert_eq!(closes.take_by_non_owners().len(), strangers);
         }
     }
 }

@@ -69,7 +69,7 @@ pub struct KeepAlive {
 impl KeepAlive {
     /// Draws how long a connection may be silent before this end closes it: a random time until the next ping (at most
     /// `interval`), plus `timeout`.
-    pub(super) fn patience(self, rng: &mut StdRng) -> Duration {
+    pub(super) fn detection_time(self, rng: &mut StdRng) -> Duration {
         let interval = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
         self.timeout + random::time_in(rng, &(0..=interval))
     }

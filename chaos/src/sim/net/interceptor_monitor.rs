@@ -86,7 +86,7 @@ pub(in crate::sim) struct SentSettle {
 
 impl InterceptorMonitor {
     /// Inspects a packet that one host sends to another.
-    pub(super) fn see(&mut self, (from, to): (HostId, HostId), at: SimTime, packet: &Packet) {
+    pub(super) fn observe(&mut self, (from, to): (HostId, HostId), at: SimTime, packet: &Packet) {
         // Ignore traffic between a node and its sidecars.
         if from == to {
             return;
@@ -133,7 +133,7 @@ impl InterceptorMonitor {
     }
 
     /// Inspects a packet that arrives at a host.
-    pub(super) fn hear(&mut self, at: SimTime, packet: &Packet) {
+    pub(super) fn observe_arrival(&mut self, at: SimTime, packet: &Packet) {
         let call = (packet.connection, packet.stream.original());
         let known = self.streams.get(&call).copied().filter(|_| packet.to == ConnectionEnd::Client);
         let Some((_, opened, shared)) = known else { return };
@@ -142,7 +142,7 @@ impl InterceptorMonitor {
                 for offer in offers(&packet.content, shared) {
                     let htlc = (packet.connection, htlc_of(&offer));
                     self.heard.insert(htlc, at);
-                    if passes(&offer) {
+                    if is_open_forward(&offer) {
                         let longest = if at.since(opened) < AT_FIRST { KEPT_AT_FIRST_MAX } else { KEPT_MAX };
                         self.kept.entry(htlc).or_insert(HeldForward { waited: Duration::ZERO, longest });
                     }
@@ -236,7 +236,7 @@ fn htlc_of(offer: &ForwardHtlcInterceptRequest) -> HtlcId {
 }
 
 /// Returns whether the HTLC is a forward that needs a response. LND needs none for an on-chain HTLC.
-fn passes(offer: &ForwardHtlcInterceptRequest) -> bool {
+fn is_open_forward(offer: &ForwardHtlcInterceptRequest) -> bool {
     let off_chain = u32::try_from(offer.auto_fail_height)
         .is_ok_and(|height| height > 0 && height < offer.incoming_expiry);
     offer.outgoing_requested_chan_id == FORWARD_CHANNEL && off_chain
@@ -275,7 +275,7 @@ mod tests {
         }
     }
 
-    fn says(actions: &[ResolveHoldForwardAction]) -> Payload {
+    fn responses(actions: &[ResolveHoldForwardAction]) -> Payload {
         Payload::framed(actions.iter().map(|action| answer(*action, 5)))
     }
 
@@ -284,31 +284,35 @@ mod tests {
         use ResolveHoldForwardAction::{Fail, Resume, Settle};
         let (replica, lnd, at) = (HostId(2), HostId(7), SimTime::from_ms);
         let mut answers = InterceptorMonitor::default();
-        answers.see((replica, lnd), at(10), &opens());
-        answers.see(
+        answers.observe((replica, lnd), at(10), &opens());
+        answers.observe(
             (HostId(3), lnd),
             at(11),
             &packet(2, ConnectionEnd::Server, Payload::request("/lnrpc.Lightning/GetInfo")),
         );
-        answers.see((replica, lnd), at(12), &packet(1, ConnectionEnd::Server, says(&[Settle, Resume])));
-        answers.see((HostId(3), lnd), at(13), &packet(2, ConnectionEnd::Server, says(&[Fail])));
-        answers.see((HostId(9), replica), at(14), &packet(1, ConnectionEnd::Client, says(&[Fail])));
+        answers.observe(
+            (replica, lnd),
+            at(12),
+            &packet(1, ConnectionEnd::Server, responses(&[Settle, Resume])),
+        );
+        answers.observe((HostId(3), lnd), at(13), &packet(2, ConnectionEnd::Server, responses(&[Fail])));
+        answers.observe((HostId(9), replica), at(14), &packet(1, ConnectionEnd::Client, responses(&[Fail])));
         assert_eq!(answers.take_fails(), []);
         let hash = PaymentHash(Sha256::digest([7; 32]).into());
         assert_eq!(answers.take_settles(), [SentSettle { by: replica, hash }]);
         assert_eq!(answers.take_settles(), [], "each settle is reported only once");
         assert_eq!(answers.take_resumes(), [replica]);
         assert_eq!(answers.take_resumes(), [], "each resume is reported only once");
-        answers.see(
+        answers.observe(
             (replica, lnd),
             at(20),
-            &packet(1, ConnectionEnd::Server, says(&[Resume, Fail, Settle, Fail])),
+            &packet(1, ConnectionEnd::Server, responses(&[Resume, Fail, Settle, Fail])),
         );
         let expected = SentFail { by: replica, at: lnd, htlc: (4, 5), opened: at(10), waited: None };
         assert_eq!(answers.take_fails(), [expected, expected]);
         assert_eq!(answers.take_fails(), [], "each fail is reported only once");
-        answers.see((replica, lnd), at(30), &opens());
-        answers.see((replica, lnd), at(31), &packet(1, ConnectionEnd::Server, says(&[Fail])));
+        answers.observe((replica, lnd), at(30), &opens());
+        answers.observe((replica, lnd), at(31), &packet(1, ConnectionEnd::Server, responses(&[Fail])));
         assert_eq!(answers.take_fails(), [SentFail { opened: at(30), ..expected }]);
     }
 
@@ -326,24 +330,24 @@ mod tests {
     fn fails_are_reported_with_their_waiting_time() {
         let (replica, lnd, at) = (HostId(2), HostId(7), SimTime::from_ms);
         let mut answers = InterceptorMonitor::default();
-        answers.see((replica, lnd), at(10), &opens());
+        answers.observe((replica, lnd), at(10), &opens());
         let offer = packet(1, ConnectionEnd::Client, offered(&[8]));
-        answers.see((lnd, replica), at(20), &offer);
+        answers.observe((lnd, replica), at(20), &offer);
         assert_eq!(answers.take_offers(), [SentHtlc { by: lnd, to: replica, htlc: (4, 0) }]);
-        answers.hear(at(25), &offer);
+        answers.observe_arrival(at(25), &offer);
         let fails =
             || packet(1, ConnectionEnd::Server, Payload::framed([answer(ResolveHoldForwardAction::Fail, 0)]));
-        answers.see((replica, lnd), at(95), &fails());
-        answers.see((replica, lnd), at(96), &fails());
+        answers.observe((replica, lnd), at(95), &fails());
+        answers.observe((replica, lnd), at(96), &fails());
         let waited: Vec<_> = answers.take_fails().iter().map(|sent| sent.waited).collect();
         assert_eq!(
             waited,
             [Some(Duration::from_millis(70)), None],
             "only the first response has a waiting time"
         );
-        answers.hear(at(100), &offer);
-        answers.see((replica, lnd), at(110), &opens());
-        answers.see((replica, lnd), at(120), &fails());
+        answers.observe_arrival(at(100), &offer);
+        answers.observe((replica, lnd), at(110), &opens());
+        answers.observe((replica, lnd), at(120), &fails());
         assert_eq!(answers.take_fails()[0].waited, None, "the HTLC was delivered on an earlier stream");
     }
 
@@ -353,10 +357,10 @@ mod tests {
         let almost = KEPT_MAX - Duration::from_millis(1);
         let opened_before = |age| {
             let mut answers = InterceptorMonitor::default();
-            answers.see((replica, lnd), SimTime::ZERO, &opens());
+            answers.observe((replica, lnd), SimTime::ZERO, &opens());
             // The second HTLC is for the virtual node, and the third is on chain.
             let offers = offered(&[FORWARD_CHANNEL, 8, FORWARD_CHANNEL]);
-            answers.hear(SimTime::ZERO + age, &packet(1, ConnectionEnd::Client, offers));
+            answers.observe_arrival(SimTime::ZERO + age, &packet(1, ConnectionEnd::Client, offers));
             answers
         };
         let mut answers = opened_before(Duration::ZERO);
@@ -382,14 +386,14 @@ mod tests {
 
         let lets_pass = |htlc_id| Payload::framed([answer(ResolveHoldForwardAction::Resume, htlc_id)]);
         let mut answers = begin();
-        answers.see((replica, lnd), SimTime::ZERO, &packet(1, ConnectionEnd::Server, lets_pass(5)));
+        answers.observe((replica, lnd), SimTime::ZERO, &packet(1, ConnectionEnd::Server, lets_pass(5)));
         assert_eq!(
             answers.wait(KEPT_MAX, |_| Some(true)),
             [(4, 0)],
             "the replica resumed only the other HTLC"
         );
         answers = begin();
-        answers.see((replica, lnd), SimTime::ZERO, &packet(1, ConnectionEnd::Server, lets_pass(0)));
+        answers.observe((replica, lnd), SimTime::ZERO, &packet(1, ConnectionEnd::Server, lets_pass(0)));
         assert_eq!(answers.wait(KEPT_MAX, |_| Some(true)), []);
     }
 }

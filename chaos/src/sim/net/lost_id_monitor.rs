@@ -37,7 +37,7 @@ impl LostIdMonitor {
     }
 
     /// Inspects a packet that a host sends.
-    pub(super) fn see(&mut self, from: HostId, packet: &Packet) {
+    pub(super) fn observe(&mut self, from: HostId, packet: &Packet) {
         if self.lost.is_empty() {
             return;
         }
@@ -54,18 +54,18 @@ impl LostIdMonitor {
                 if is_raft {
                     self.targets.insert(call, header.target);
                 }
-                self.judge(from, header.source, "sent a request");
+                self.check(from, header.source, "sent a request");
             }
             (Payload::Data(_), ConnectionEnd::Client) => {
                 if let Some(target) = self.targets.get(&call).copied() {
-                    self.judge(from, target, "responded");
+                    self.check(from, target, "responded");
                 }
             }
             _ => {}
         }
     }
 
-    fn judge(&mut self, host: HostId, id: ReplicaId, does: &str) {
+    fn check(&mut self, host: HostId, id: ReplicaId, does: &str) {
         if self.lost.contains(&(host, id)) {
             self.problems.insert(format!("replica {id} {does} under its old ID after losing its disk"));
         }
@@ -89,16 +89,18 @@ mod tests {
     ) -> Vec<String> {
         let packet = |to, content| Packet { connection: ConnectionId(1), to, stream: StreamId(1), content };
         let header = Some(pb::Header { source, target, ..pb::Header::default() });
-        speakers.see(HostId(1), &packet(ConnectionEnd::Server, Payload::request(path)));
+        speakers.observe(HostId(1), &packet(ConnectionEnd::Server, Payload::request(path)));
         let asks = pb::VoteRequest { header, ..pb::VoteRequest::default() };
-        speakers.see(HostId(1), &packet(ConnectionEnd::Server, Payload::framed([asks])));
-        speakers
-            .see(HostId(2), &packet(ConnectionEnd::Client, Payload::framed([pb::VoteResponse::default()])));
+        speakers.observe(HostId(1), &packet(ConnectionEnd::Server, Payload::framed([asks])));
+        speakers.observe(
+            HostId(2),
+            &packet(ConnectionEnd::Client, Payload::framed([pb::VoteResponse::default()])),
+        );
         speakers.take_problems()
     }
 
     #[test]
-    fn a_host_that_lost_an_id_neither_speaks_nor_votes_under_it() {
+    fn requests_and_votes_under_a_lost_id_are_reported() {
         let (vote, standing) = (format!("{RAFT}Vote"), format!("{REPLICAS}LeaderGateway/Standing"));
         let mut speakers = LostIdMonitor::default();
         assert!(call(&mut speakers, &vote, (1, 2)).is_empty(), "no replica has lost its disk yet");

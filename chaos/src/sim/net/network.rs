@@ -127,7 +127,7 @@ impl Network {
         let mut inner = self.inner.lock();
         inner.now = now;
         inner.refuse_for_down_hosts(until);
-        inner.look_for_kept(until.since(now));
+        inner.detect_held_forwards(until.since(now));
         if now.is_multiple_of(KEEP_ALIVE_EVERY) {
             inner.close_silent_connections();
             inner.forget_strays();
@@ -228,7 +228,7 @@ impl Network {
         (machine.up, machine.paused, machine.off) = (true, false, false);
         // The new process does not know the old connections, so they are reset.
         for (id, end) in inner.ends_at(host) {
-            inner.tell_lost(id, end.other(), now, "reset by peer: unknown connection");
+            inner.notify_lost(id, end.other(), now, "reset by peer: unknown connection");
         }
     }
 
@@ -252,8 +252,8 @@ impl Network {
                 inner.connections.get(&packet.connection).is_some_and(|known| known.is_open(packet.to));
             if open || matches!(packet.content, Payload::Lost(_)) {
                 inner.traffic.delivered += 1;
-                inner.look_for_overtaken(at, &packet);
-                inner.answers.hear(at, &packet);
+                inner.count_overtaken(at, &packet);
+                inner.answers.observe_arrival(at, &packet);
                 taken.push((at, packet));
             } else {
                 inner.traffic.lost += 1;
@@ -286,13 +286,13 @@ impl Network {
     /// Passes a packet to the monitors and sends it.
     pub(super) fn send(&self, from: HostId, at: SimTime, packet: Packet) {
         let mut inner = self.inner.lock();
-        inner.votes.see(&packet);
-        inner.speakers.see(from, &packet);
+        inner.votes.observe(&packet);
+        inner.speakers.observe(from, &packet);
         if let Some(to) =
             inner.connections.get(&packet.connection).map(|connection| connection.host(packet.to))
         {
-            inner.answers.see((from, to), at, &packet);
-            inner.closes.see((from, to), &packet);
+            inner.answers.observe((from, to), at, &packet);
+            inner.closes.observe((from, to), &packet);
         }
         inner.send(from, at, packet);
     }
@@ -308,7 +308,7 @@ impl Network {
     pub fn take_double_votes(&self) -> Vec<String> {
         let mut inner = self.inner.lock();
         let lost = inner.speakers.take_problems();
-        inner.votes.take_doubles().into_iter().chain(lost).collect()
+        inner.votes.take_double_votes().into_iter().chain(lost).collect()
     }
 
     /// Returns the replicas that resumed HTLCs since the previous call.
@@ -317,7 +317,7 @@ impl Network {
     }
 
     /// Returns the forwarded HTLCs that replicas held for too long since the previous call, as (channel ID, HTLC ID).
-    pub(in crate::sim) fn take_kept(&self) -> Vec<(u64, u64)> {
+    pub(in crate::sim) fn take_overdue_forwards(&self) -> Vec<(u64, u64)> {
         std::mem::take(&mut self.inner.lock().kept)
     }
 
@@ -327,8 +327,8 @@ impl Network {
     }
 
     /// Returns the force-closes since the previous call by replicas that never held the node's stream.
-    pub(in crate::sim) fn take_closes_by_strangers(&self) -> Vec<(HostId, HostId)> {
-        self.inner.lock().closes.take_by_strangers()
+    pub(in crate::sim) fn take_closes_by_non_owners(&self) -> Vec<(HostId, HostId)> {
+        self.inner.lock().closes.take_by_non_owners()
     }
 
     /// Returns the HTLCs that replicas failed since the previous call.
@@ -345,7 +345,7 @@ impl Network {
         let mut inner = self.inner.lock();
         let Some(connection) = inner.connections.get_mut(&id) else { return };
         connection.close(end);
-        inner.tell_lost(id, end.other(), at, "closed by the other end");
+        inner.notify_lost(id, end.other(), at, "closed by the other end");
     }
 
     pub(super) fn trace(&self) -> Trace {
@@ -420,7 +420,7 @@ impl NetworkState {
 
     /// Notifies one end that the other end has closed the connection. If traffic is blocked, the keep-alive detects the
     /// loss instead.
-    fn tell_lost(&mut self, id: ConnectionId, end: ConnectionEnd, at: SimTime, why: &'static str) {
+    fn notify_lost(&mut self, id: ConnectionId, end: ConnectionEnd, at: SimTime, why: &'static str) {
         let Some(connection) = self.connections.get(&id) else { return };
         let (from, to) = (connection.host(end.other()), connection.host(end));
         if self.is_held(from, to) {
@@ -440,7 +440,7 @@ impl NetworkState {
                 connection.close(end);
             }
             if how == CrashKind::Killed {
-                self.tell_lost(id, end.other(), self.now, "reset by peer: the process exited");
+                self.notify_lost(id, end.other(), self.now, "reset by peer: the process exited");
             }
         }
     }
@@ -452,7 +452,7 @@ impl NetworkState {
         ends.filter(|(_, _, at)| *at == host).map(|(id, end, _)| (id, end)).collect()
     }
 
-    fn look_for_kept(&mut self, passed: Duration) {
+    fn detect_held_forwards(&mut self, passed: Duration) {
         let Self { connections, hosts, links, answers, .. } = self;
         let runs = |host: &HostId| hosts.get(host).is_some_and(|machine| machine.up && !machine.paused);
         let is_held = |from: HostId, to: HostId| links.get(&(from, to)).is_some_and(|link| link.held);
@@ -488,7 +488,7 @@ impl NetworkState {
                         self.send(host, at, answer);
                     }
                     Payload::Lost(_) => {}
-                    _ => self.tell_lost(
+                    _ => self.notify_lost(
                         packet.connection,
                         packet.to.other(),
                         at,
@@ -522,8 +522,9 @@ impl NetworkState {
             }
             let rng = &mut self.rng;
             let patience = connection.keep_alive;
-            let (since, patience) =
-                *connection.silent.get_or_insert_with(|| (now, patience.map(|each| each.patience(rng))));
+            let (since, patience) = *connection
+                .silent
+                .get_or_insert_with(|| (now, patience.map(|each| each.detection_time(rng))));
             for end in [ConnectionEnd::Client, ConnectionEnd::Server] {
                 let awake = self.hosts.get(&connection.host(end)).is_some_and(|machine| !machine.paused);
                 if awake && connection.is_open(end) && now.since(since) >= patience[end.index()] {
@@ -533,7 +534,7 @@ impl NetworkState {
         }
         for (id, end) in over {
             self.lose(id, end, now, "keep-alive timed out");
-            self.tell_lost(id, end.other(), now, "closed: keep-alive timed out");
+            self.notify_lost(id, end.other(), now, "closed: keep-alive timed out");
         }
     }
 }

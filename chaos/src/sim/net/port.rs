@@ -211,7 +211,7 @@ impl NetEndpoint {
     pub(in crate::sim) fn deliver(&self, packet: Packet) {
         let key = packet.key();
         let (connection, end, _) = key;
-        self.note(&packet);
+        self.record(&packet);
         match packet.content {
             Payload::Connect(address, caller) => self.take(connection, address, caller),
             Payload::Accepted => self.connected(connection, true),
@@ -246,7 +246,7 @@ impl NetEndpoint {
         }
     }
 
-    fn note(&self, packet: &Packet) {
+    fn record(&self, packet: &Packet) {
         let column = self.shared.host.0;
         let (trace, content) = (self.shared.network.trace(), &packet.content);
         let (connection, stream) = (packet.connection.0.to_be_bytes(), packet.stream.0.to_be_bytes());

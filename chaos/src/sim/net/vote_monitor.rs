@@ -34,7 +34,7 @@ impl ObservedVoteRequest {
 
 impl VoteMonitor {
     /// Inspects a packet that a host sends.
-    pub(super) fn see(&mut self, packet: &Packet) {
+    pub(super) fn observe(&mut self, packet: &Packet) {
         let call = (packet.connection, packet.stream.original());
         match (&packet.content, packet.to) {
             (Payload::Request(head), ConnectionEnd::Server) if head.uri.path() == VOTE => {
@@ -45,20 +45,20 @@ impl VoteMonitor {
                 let Some(observed) = ObservedVoteRequest::read(bytes) else { return };
                 *known = Some(observed);
                 // A candidate has voted for itself.
-                self.note(observed.candidate, observed);
+                self.record(observed.candidate, observed);
             }
             (Payload::Data(bytes), ConnectionEnd::Client) => {
                 let Some(Some(observed)) = self.calls.get(&call).copied() else { return };
                 let answer = bytes.get(PREFIX..).and_then(|bytes| pb::VoteResponse::decode(bytes).ok());
                 if answer.is_some_and(|answer| answer.granted) {
-                    self.note(observed.voter, observed);
+                    self.record(observed.voter, observed);
                 }
             }
             _ => {}
         }
     }
 
-    fn note(&mut self, voter: ReplicaId, ObservedVoteRequest { candidate, term, .. }: ObservedVoteRequest) {
+    fn record(&mut self, voter: ReplicaId, ObservedVoteRequest { candidate, term, .. }: ObservedVoteRequest) {
         let first = *self.given.entry((voter, term)).or_insert(candidate);
         if first != candidate {
             let text = format!("replica {voter} voted for {first} and for {candidate}, both in term {term}");
@@ -67,7 +67,7 @@ impl VoteMonitor {
     }
 
     /// Returns the double votes since the previous call.
-    pub(super) fn take_doubles(&mut self) -> Vec<String> {
+    pub(super) fn take_double_votes(&mut self) -> Vec<String> {
         std::mem::take(&mut self.doubles)
     }
 }
@@ -89,23 +89,23 @@ mod tests {
         let vote = Some(pb::Vote { term, node_id: candidate, committed: false });
         let asks = pb::VoteRequest { header, vote, ..pb::VoteRequest::default() };
         let answers = pb::VoteResponse { granted, ..pb::VoteResponse::default() };
-        votes.see(&packet(ConnectionEnd::Server, Payload::request(VOTE)));
-        votes.see(&packet(ConnectionEnd::Server, Payload::framed([asks])));
-        votes.see(&packet(ConnectionEnd::Client, Payload::framed([answers])));
+        votes.observe(&packet(ConnectionEnd::Server, Payload::request(VOTE)));
+        votes.observe(&packet(ConnectionEnd::Server, Payload::framed([asks])));
+        votes.observe(&packet(ConnectionEnd::Client, Payload::framed([answers])));
     }
 
     #[test]
-    fn two_votes_of_one_replica_in_one_term_are_noticed() {
+    fn a_double_vote_is_reported() {
         let mut votes = VoteMonitor::default();
         election(&mut votes, 1, (1, 7), (3, true));
         election(&mut votes, 2, (1, 7), (3, true));
         election(&mut votes, 3, (2, 7), (3, false));
         election(&mut votes, 4, (2, 8), (3, true));
-        assert_eq!(votes.take_doubles(), Vec::<String>::new());
+        assert_eq!(votes.take_double_votes(), Vec::<String>::new());
         election(&mut votes, 5, (2, 7), (3, true));
-        assert_eq!(votes.take_doubles(), ["replica 3 voted for 1 and for 2, both in term 7"]);
+        assert_eq!(votes.take_double_votes(), ["replica 3 voted for 1 and for 2, both in term 7"]);
         // A candidate's own vote counts.
         election(&mut votes, 6, (3, 8), (1, false));
-        assert_eq!(votes.take_doubles(), ["replica 3 voted for 2 and for 3, both in term 8"]);
+        assert_eq!(votes.take_double_votes(), ["replica 3 voted for 2 and for 3, both in term 8"]);
     }
 }

@@ -211,7 +211,7 @@ impl PaymentsProcess {
         *shared.payer.lock() = Some(payer.clone());
         let runner = PaymentRunner { payments: self.payments, clients, payer };
         tokio::spawn(begin_attacks(runner.clone(), self.attacks, random::stream(seed, "attacks")));
-        pay_until_over(&runner, &mut rng).await;
+        pay_until_stopped(&runner, &mut rng).await;
     }
 }
 
@@ -234,7 +234,7 @@ async fn begin_attacks(runner: PaymentRunner, mut attacks: mpsc::Receiver<Jammin
     }
 }
 
-async fn pay_until_over(runner: &PaymentRunner, rng: &mut StdRng) {
+async fn pay_until_stopped(runner: &PaymentRunner, rng: &mut StdRng) {
     loop {
         let pause = random::interval(rng, Duration::from_millis(runner.payments.shared.plan.pause_ms));
         tokio::time::sleep(pause).await;

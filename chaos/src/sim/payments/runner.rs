@@ -98,7 +98,7 @@ impl PaymentRunner {
         });
         let dealing = matches!(kind, PaymentKind::Held(_)).then(|| {
             let (clients, rng) = (self.clients.clone(), StdRng::from_rng(rng));
-            AbortOnDropHandle::new(tokio::spawn(deal_with_held(clients, hash, rng)))
+            AbortOnDropHandle::new(tokio::spawn(resolve_held(clients, hash, rng)))
         });
         if is_flooded {
             self.flood_invoice(&invoice.payment_request, amount, rng).await;
@@ -168,7 +168,7 @@ impl PaymentRunner {
                 self.pay(&bad).await;
             }
             PaymentKind::Expired => {
-                let certain = self.passes(invoice.expires_at_ms, rng).await;
+                let certain = self.wait_for_log_time(invoice.expires_at_ms, rng).await;
                 let mut late = plan("expired", 1).deviating(PaymentDefect::Expired);
                 late.expect = (!certain).then_some(ExpectedOutcome::Any);
                 self.pay(&late).await;
@@ -229,7 +229,7 @@ impl PaymentRunner {
 
     /// Waits until the cluster's log time has passed `log_time_ms`. Returns false if that could not be confirmed in
     /// time.
-    async fn passes(&self, log_time_ms: u64, rng: &mut StdRng) -> bool {
+    async fn wait_for_log_time(&self, log_time_ms: u64, rng: &mut StdRng) -> bool {
         let deadline = Instant::now() + EXPIRES_WITHIN;
         while Instant::now() < deadline {
             if let Ok(status) = self.clients.roster.any(rng).status().await
@@ -244,7 +244,7 @@ impl PaymentRunner {
 }
 
 /// Acts as a hold invoice's application: settles or cancels the invoice whenever it is accepted.
-async fn deal_with_held(clients: ClientContext, hash: PaymentHash, mut rng: StdRng) {
+async fn resolve_held(clients: ClientContext, hash: PaymentHash, mut rng: StdRng) {
     loop {
         tokio::time::sleep(LOOK_EVERY.mul_f64(rng.random_range(0.1..1.0))).await;
         let client = clients.roster.any(&mut rng);

@@ -41,7 +41,7 @@ impl AvailabilityTracker {
         self.counts
     }
 
-    pub(super) fn sample_availability(&mut self, env: &Environment, majority: &[HostId]) {
+    pub(super) fn sample(&mut self, env: &Environment, majority: &[HostId]) {
         // If a replica dropped out of the working majority, count all nodes as unavailable for this sample. That
         // restarts the time limit for taking over their streams.
         let lost_one = self.worked.iter().any(|host| !majority.contains(host));
@@ -60,12 +60,7 @@ impl AvailabilityTracker {
     }
 
     /// Checks all payments after they have resolved. Each unexcused failure is a violation.
-    pub(super) fn check_availability(
-        &mut self,
-        env: &Environment,
-        payments: &[PaymentRecord],
-        lnds: &[LndView],
-    ) {
+    pub(super) fn check(&mut self, env: &Environment, payments: &[PaymentRecord], lnds: &[LndView]) {
         let within_ms = u64::try_from((TAKEN_WITHIN * env.swarm.pace).as_millis()).unwrap_or(u64::MAX);
         let judged = judge(payments, lnds, &self.open, within_ms);
         env.report(judged.unexcused);

@@ -33,7 +33,7 @@ pub(super) struct BackendFaults {
 
 impl BackendFaults {
     /// Returns how many more blocks may be mined before a stalled node would miss more than [`UNSEEN_MAX`].
-    pub(super) fn room(&self, height: BlockHeight) -> u32 {
+    pub(super) fn headroom(&self, height: BlockHeight) -> u32 {
         let first = self.stopped.values().min();
         first.map_or(u32::MAX, |since| (since + UNSEEN_MAX).saturating_sub(height))
     }
@@ -83,7 +83,7 @@ impl BackendFaults {
         if self.unlisted.get(&at).is_some_and(Option::is_none) {
             return false;
         }
-        self.silence_lists(env, faults, at);
+        self.stall_lists(env, faults, at);
         if faults.rng.random_bool(0.3) {
             return lnd_faults::storm(env, at, node);
         }
@@ -91,7 +91,7 @@ impl BackendFaults {
     }
 
     /// Stops the node from listing its channels for a while, unless it is already stopped.
-    pub(super) fn silence_lists(&mut self, env: &Environment, faults: &mut ActiveFaults, at: usize) {
+    pub(super) fn stall_lists(&mut self, env: &Environment, faults: &mut ActiveFaults, at: usize) {
         if self.unlisted.get(&at).is_some_and(Option::is_none) {
             return;
         }
@@ -131,7 +131,7 @@ impl BackendFaults {
         env.log(format_args!("{blocks} blocks are mined at once"));
         let nodes: Vec<_> = env.lnds.iter().map(LndHost::node).collect();
         nodes.into_iter().for_each(|node| availability.mark_unavailable_until(node, env.now + PAYS_WITHIN));
-        blocks::find_blocks(env, self, blocks);
+        blocks::mine(env, self, blocks);
         env.coverage.met(Condition::CaughtUp);
         true
     }
@@ -147,9 +147,12 @@ mod tests {
 
     #[test]
     fn mining_is_limited_while_a_backend_is_stalled() {
-        assert_eq!(BackendFaults::default().room(800_000), u32::MAX);
+        assert_eq!(BackendFaults::default().headroom(800_000), u32::MAX);
         let stopped = BTreeMap::from([(0, 800_002), (1, 800_000)]);
         let backends = BackendFaults { stopped, ..BackendFaults::default() };
-        assert_eq!([800_000, 800_004, 800_005, 800_009].map(|height| backends.room(height)), [5, 1, 0, 0]);
+        assert_eq!(
+            [800_000, 800_004, 800_005, 800_009].map(|height| backends.headroom(height)),
+            [5, 1, 0, 0]
+        );
     }
 }

@@ -43,7 +43,7 @@ pub(super) struct BlockSchedule {
     last: SimTime,
     /// The number of blocks still to be mined in quick succession (a burst).
     fast: u32,
-    /// Whether scheduled mining is off, so that blocks come only from [`find_blocks`].
+    /// Whether scheduled mining is off, so that blocks come only from [`mine`].
     pub(super) is_stopped: bool,
     /// Whether the `LndFails` fault is waiting for an undecided HTLC to come within one block of its auto-fail height.
     fails_one: bool,
@@ -69,12 +69,12 @@ impl BlockSchedule {
     }
 
     /// Schedules this many more blocks to be mined in quick succession.
-    pub(super) fn storm(&mut self, blocks: u32) {
+    pub(super) fn add_burst(&mut self, blocks: u32) {
         self.fast += blocks;
     }
 
     /// Ends the burst of blocks and cancels a waiting `LndFails` fault.
-    pub(super) fn calm(&mut self) {
+    pub(super) fn end_burst(&mut self) {
         self.fast = 0;
         self.fails_one = false;
     }
@@ -96,9 +96,9 @@ impl Miner<'_> {
         if self.blocks.is_stopped || (now < self.blocks.next && self.blocks.fast == 0) {
             return;
         }
-        let decided = self.settlements.undone().next().is_some() || self.may_have_decided();
+        let decided = self.settlements.unsettled().next().is_some() || self.may_have_decided();
         let blocks = &mut self.blocks;
-        let slow = self.settlements.undone().any(|at| now.since(at) > DECIDED_LONG_AGO);
+        let slow = self.settlements.unsettled().any(|at| now.since(at) > DECIDED_LONG_AGO);
         if slow && now.since(blocks.last) < THEN_A_BLOCK_EVERY {
             return;
         }
@@ -110,10 +110,10 @@ impl Miner<'_> {
             return;
         }
         blocks.last = now;
-        find_blocks(self.env, self.backends, 1);
+        mine(self.env, self.backends, 1);
         // Run the `LndFails` fault only if no settle decision can be pending, so that it never fails a decided HTLC.
         if !decided {
-            self.fail_one_when_asked();
+            self.fail_one_if_armed();
         }
     }
 
@@ -149,9 +149,9 @@ impl Miner<'_> {
         self.env.log(format_args!("reorg removes {replaced} blocks; the height is now {height}"));
         show_height(self.env);
         if at_once {
-            find_blocks(self.env, self.backends, replaced);
+            mine(self.env, self.backends, replaced);
         } else {
-            self.blocks.storm(replaced);
+            self.blocks.add_burst(replaced);
         }
         true
     }
@@ -161,14 +161,14 @@ impl Miner<'_> {
         let undecided = |htlc: &HtlcEntry| htlc.offers > 0 && htlc.answers.is_empty();
         let open: Vec<HtlcEntry> = self.env.htlcs().filter(|htlc| htlc.r#final.is_none()).collect();
         let first = open.iter().map(|htlc| htlc.incoming_expiry).min();
-        let decided = self.settlements.undone().next().is_some() || self.waits_for_a_leader();
+        let decided = self.settlements.unsettled().next().is_some() || self.waits_for_a_leader();
         let Some(first) = first.filter(|_| !decided && open.iter().any(undecided)) else { return false };
         let left = first.saturating_sub(self.env.chain.height());
         if left > LAST {
-            find_blocks(self.env, self.backends, left - LAST);
+            mine(self.env, self.backends, left - LAST);
         }
         self.env.log(format_args!("blocks are mined up to height {first}"));
-        self.blocks.storm(LAST);
+        self.blocks.add_burst(LAST);
         true
     }
 
@@ -209,7 +209,7 @@ impl Miner<'_> {
 
     /// If the `LndFails` fault is waiting, makes LND fail the first undecided HTLC that is one block from its auto-fail
     /// height.
-    fn fail_one_when_asked(&mut self) {
+    fn fail_one_if_armed(&mut self) {
         if self.blocks.fails_one {
             self.blocks.fails_one = !(0..self.env.lnds.len()).any(|at| self.fail_one(at));
         }
@@ -217,8 +217,8 @@ impl Miner<'_> {
 }
 
 /// Mines blocks. Running nodes see them at once, and the others when they restart.
-pub(super) fn find_blocks(env: &Environment, backends: &BackendFaults, blocks: u32) {
-    env.chain.grow(blocks.min(backends.room(env.chain.height())));
+pub(super) fn mine(env: &Environment, backends: &BackendFaults, blocks: u32) {
+    env.chain.grow(blocks.min(backends.headroom(env.chain.height())));
     show_height(env);
 }
 

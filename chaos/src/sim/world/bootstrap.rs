@@ -15,7 +15,7 @@ pub(super) struct LateInitialMember(Option<usize>);
 
 impl LateInitialMember {
     /// Records coverage if the starting replica is the late member and the others have already elected a leader.
-    pub(super) fn look_at_latecomer(&mut self, env: &Environment, at: usize) {
+    pub(super) fn record_start(&mut self, env: &Environment, at: usize) {
         if self.0 == Some(at) {
             self.0 = None;
             env.coverage.met_if(Condition::FoundedShort, env.leader().is_some());
@@ -24,7 +24,7 @@ impl LateInitialMember {
 }
 
 /// Starts the initial members. In runs with a bootstrap marker, one of them starts late.
-pub(super) fn start_first_members(supervisor: &mut Supervisor<'_>) {
+pub(super) fn start_initial_members(supervisor: &mut Supervisor<'_>) {
     if supervisor.env.swarm.has(FaultKind::FoundedShort) {
         let mut rng = random::stream(supervisor.env.swarm.seed, "founding");
         let at = rng.random_range(0..supervisor.env.hosts.len());

@@ -11,7 +11,7 @@ pub(super) fn entry_of(state: &State, event: &Event) -> Option<LogIndex> {
 }
 
 /// Returns the violations in the decision that this event reports.
-pub(super) fn look_at(state: &State, event: &Event) -> Vec<String> {
+pub(super) fn check(state: &State, event: &Event) -> Vec<String> {
     [amount(state, event), verdicts(state, event), deadline(state, event)].into_iter().flatten().collect()
 }
 
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_too_little_or_too_much_does_not_fit() {
+    fn underpayment_and_excessive_overpayment_are_rejected() {
         for (amount, invoiced, announced, right) in [
             (100, 100, 100, true),
             (99, 100, 100, false),

@@ -170,7 +170,7 @@ impl Environment {
         self.hosts.iter().position(|host| host.is_up() && host.leads())
     }
 
-    pub(super) fn leading(&self) -> LeaderAndTerm {
+    pub(super) fn leader_and_term(&self) -> LeaderAndTerm {
         let leader: &ReplicaHost = &self.hosts[self.leader()?];
         Some((leader.id(), leader.replica()?.status.borrow().term))
     }
@@ -190,7 +190,7 @@ impl Environment {
         self.nodes().any(|lnd| lnd.state().channels.iter().any(|channel| waits(channel.status())))
     }
 
-    pub(super) fn limit(&self, at: usize, limit: Stage) {
+    pub(super) fn limit_stage(&self, at: usize, limit: Stage) {
         let request = SetStageLimitRequest { chan_id: 0, limit: limit.into(), release_after_ms: 0 };
         self.lnds[at].command(Command::SetStageLimit(request));
     }

@@ -160,13 +160,14 @@ impl FaultPoints {
             supervisor.env.coverage.met_if(Condition::DiedInInstall, INSTALLING.contains(&name));
             *self.counts.entry(name.to_owned()).or_default() += 1;
             supervisor.end_process(at, how);
-            supervisor.faults.starts_again(supervisor.env.now, at);
+            supervisor.faults.restart_later(supervisor.env.now, at);
         }
     }
 
     /// Keeps a follower down until it needs a snapshot, and crashes it again during the installation.
     pub(super) fn fall_behind_and_crash(&mut self, supervisor: &mut Supervisor<'_>) -> bool {
-        let Some(at) = supervisor.faults.any(supervisor.env).filter(|at| !supervisor.env.hosts[*at].leads())
+        let Some(at) =
+            supervisor.faults.pick_replica(supervisor.env).filter(|at| !supervisor.env.hosts[*at].leads())
         else {
             return false;
         };
@@ -194,7 +195,7 @@ mod tests {
     const SOON: Duration = Duration::from_secs(30);
 
     #[test]
-    fn what_a_replica_applied_in_the_tick_in_which_it_dies_is_seen() {
+    fn entries_applied_in_the_tick_of_a_crash_are_checked() {
         let dir = TempDir::new().unwrap();
         let swarm = RunConfig { faults: Vec::new(), ..RunConfig::draw(1) };
         let mut world = World::new(swarm, dir.path(), 0);

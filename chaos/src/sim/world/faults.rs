@@ -73,7 +73,7 @@ impl ActiveFaults {
     }
 
     /// Schedules a replica's restart after a random delay.
-    pub(super) fn starts_again(&mut self, now: SimTime, at: usize) {
+    pub(super) fn restart_later(&mut self, now: SimTime, at: usize) {
         self.ends_within(now, 200..=3_000, FaultRecoveryAction::Start(at));
     }
 
@@ -116,7 +116,7 @@ impl ActiveFaults {
     }
 
     /// Picks a random running replica.
-    pub(super) fn any(&mut self, env: &Environment) -> Option<usize> {
+    pub(super) fn pick_replica(&mut self, env: &Environment) -> Option<usize> {
         let up = env.hosts_where(ReplicaHost::is_running);
         if up.is_empty() { None } else { Some(up[self.rng.random_range(0..up.len())]) }
     }
@@ -142,7 +142,7 @@ impl ActiveFaults {
             let side = if is_of(some) { some } else { others };
             // With equal halves, neither side can elect a new leader.
             if side.len() * 2 < hosts.len() {
-                self.cuts_off(env, leader, across.clone());
+                self.record_isolation(env, leader, across.clone());
             }
         }
         self.hold(env, across, "partition")
@@ -163,19 +163,19 @@ impl ActiveFaults {
     fn cut_off_leader(&mut self, env: &Environment) -> bool {
         let Some(at) = env.leader() else { return false };
         let links = env.directions_around(at);
-        self.cuts_off(env, at, links.clone());
+        self.record_isolation(env, at, links.clone());
         self.hold(env, links, "leader isolated")
     }
 
     /// Records that a leader is in the minority until these directions are unblocked.
-    fn cuts_off(&mut self, env: &Environment, at: usize, links: Vec<(HostId, HostId)>) {
+    fn record_isolation(&mut self, env: &Environment, at: usize, links: Vec<(HostId, HostId)>) {
         if let Some(term) = env.hosts[at].replica().map(|seen| seen.status.borrow().term) {
             self.cut_off.push(IsolatedLeader { at, term, links });
         }
     }
 
     /// Records coverage when the majority has replaced an isolated leader.
-    fn look_at_cut_off_leaders(&mut self, env: &Environment) {
+    fn track_isolated_leaders(&mut self, env: &Environment) {
         let (hosts, coverage) = (&env.hosts, &env.coverage);
         self.cut_off.retain(|cut_off| {
             let elected =
@@ -196,7 +196,8 @@ impl ActiveFaults {
         ms: RangeInclusive<u64>,
         condition: Condition,
     ) -> bool {
-        let Some(at) = which.or_else(|| self.any(env)).filter(|at| !env.hosts[*at].is_paused()) else {
+        let Some(at) = which.or_else(|| self.pick_replica(env)).filter(|at| !env.hosts[*at].is_paused())
+        else {
             return false;
         };
         let time = self.time(ms);
@@ -214,7 +215,7 @@ impl ActiveFaults {
     }
 
     /// Picks two different replica hosts in random order.
-    fn two(&mut self, env: &Environment) -> (HostId, HostId) {
+    fn random_pair(&mut self, env: &Environment) -> (HostId, HostId) {
         let hosts = self.shuffled_hosts(env);
         (hosts[0], hosts[1])
     }
@@ -228,7 +229,7 @@ impl ActiveFaults {
     }
 
     fn slow_link(&mut self, env: &Environment) -> bool {
-        let (one, other) = self.two(env);
+        let (one, other) = self.random_pair(env);
         let least = self.rng.random_range(20..=400);
         let mut slow = env.swarm.network.clone();
         slow.delay_ms = least..=least + self.rng.random_range(0..=400);
@@ -245,7 +246,7 @@ impl ActiveFaults {
         if !env.ahead().is_some_and(knows_time) {
             return false;
         }
-        let Some(at) = self.any(env) else { return false };
+        let Some(at) = self.pick_replica(env) else { return false };
         let far = *[2_000, 20_000, 60_000, 3_600_000].get(self.rng.random_range(0..4)).unwrap_or(&0);
         let offset = self.rng.random_range(-far..=far);
         env.log_replica(at, format_args!("wall clock off by {offset} ms"));
@@ -257,7 +258,7 @@ impl ActiveFaults {
     }
 
     fn slow_disk(&mut self, env: &Environment) -> bool {
-        let Some(at) = self.any(env) else { return false };
+        let Some(at) = self.pick_replica(env) else { return false };
         let least = self.rng.random_range(20..=1_500);
         let latency = DiskLatency { sync_ms: least..=least * 2, other_ms: 0..=least };
         env.log_replica(at, format_args!("slow disk: {least} ms"));
@@ -266,8 +267,8 @@ impl ActiveFaults {
         true
     }
 
-    fn spoil_disk(&mut self, env: &Environment, health: DiskHealth, condition: Condition) -> bool {
-        let Some(at) = self.any(env) else { return false };
+    fn break_disk(&mut self, env: &Environment, health: DiskHealth, condition: Condition) -> bool {
+        let Some(at) = self.pick_replica(env) else { return false };
         env.log_replica(at, format_args!("disk: {health:?}"));
         self.blamed.insert(env.hosts[at].host_id(), (condition, None));
         env.hosts[at].disk().set_health(health);
@@ -281,10 +282,10 @@ impl World {
         for end in self.faults.due(self.env.now) {
             self.end_fault(&end);
         }
-        self.replacing.advance_replacement(&mut supervisor!(self));
-        self.tail.advance_stale_tail(&mut supervisor!(self));
-        self.faults.look_at_cut_off_leaders(&self.env);
-        self.stalling.advance_stalling(&self.env, &self.backends);
+        self.replacing.advance(&mut supervisor!(self));
+        self.tail.advance(&mut supervisor!(self));
+        self.faults.track_isolated_leaders(&self.env);
+        self.stalling.advance(&self.env, &self.backends);
         for kind in self.schedule.due(self.env.now) {
             if self.begin(kind) {
                 *self.faults.counts.entry(kind).or_default() += 1;
@@ -300,7 +301,7 @@ impl World {
         self.replacing.calm();
         self.tail = StaleTail::default();
         rolling_upgrade::upgrade_all(&mut supervisor!(self));
-        self.shutdown.abort_shutdown(&mut supervisor!(self));
+        self.shutdown.abort(&mut supervisor!(self));
         for end in std::mem::take(&mut self.faults.ends).into_values() {
             self.end_fault(&end);
         }
@@ -321,13 +322,13 @@ impl World {
     /// Starts a fault. Returns false if its preconditions are not met.
     fn begin(&mut self, kind: FaultKind) -> bool {
         match kind {
-            FaultKind::Kill => supervisor!(self).end_one(None, CrashKind::Killed, Condition::Killed),
+            FaultKind::Kill => supervisor!(self).crash(None, CrashKind::Killed, Condition::Killed),
             FaultKind::KillLeader => supervisor!(self).kill_leader(),
-            FaultKind::PowerCut => supervisor!(self).end_one(None, CrashKind::PowerCut, Condition::PowerCut),
+            FaultKind::PowerCut => supervisor!(self).crash(None, CrashKind::PowerCut, Condition::PowerCut),
             FaultKind::PowerCutAll => {
                 let up = self.env.hosts_where(ReplicaHost::is_up);
                 up.iter().for_each(|at| {
-                    supervisor!(self).end_one(Some(*at), CrashKind::PowerCut, Condition::PowerCut);
+                    supervisor!(self).crash(Some(*at), CrashKind::PowerCut, Condition::PowerCut);
                 });
                 !up.is_empty()
             }
@@ -340,21 +341,21 @@ impl World {
                 leader.is_some() && self.faults.pause(&mut self.env, leader, Condition::LeaderPaused)
             }
             FaultKind::Break => {
-                let (one, other) = self.faults.two(&self.env);
+                let (one, other) = self.faults.random_pair(&self.env);
                 break_between(&self.env, one, other)
             }
             FaultKind::LosesLeader => self.faults.lose_leader(&self.env),
             FaultKind::SlowLink => self.faults.slow_link(&self.env),
             FaultKind::ClockJump => self.faults.jump_clock(&mut self.env, &mut self.stability),
             FaultKind::SlowDisk => self.faults.slow_disk(&self.env),
-            FaultKind::FullDisk => self.faults.spoil_disk(&self.env, DiskHealth::Full, Condition::DiskFull),
+            FaultKind::FullDisk => self.faults.break_disk(&self.env, DiskHealth::Full, Condition::DiskFull),
             FaultKind::Wipe | FaultKind::LosesNamed => self.replacing.wipe_one(&mut supervisor!(self)),
             // This fault is set up at the start of the run.
             FaultKind::FoundedShort => false,
             FaultKind::Upgrade => rolling_upgrade::upgrade_one(&mut supervisor!(self)),
-            FaultKind::Leaves => self.shutdown.begin_shutdown(&self.env, &self.replacing),
-            FaultKind::StaleTail => self.tail.begin_stale_tail(&self.env, &mut self.faults),
-            FaultKind::FirewallRules => self.firewall.change_firewall_rules(&self.env, &mut self.faults),
+            FaultKind::Leaves => self.shutdown.begin(&self.env, &self.replacing),
+            FaultKind::StaleTail => self.tail.begin(&self.env, &mut self.faults),
+            FaultKind::FirewallRules => self.firewall.change_rules(&self.env, &mut self.faults),
             FaultKind::StopSender => sending_faults::arm_sender_trap(&self.env, true),
             FaultKind::Shrink => self.replacing.shrink(&self.env, &mut self.faults),
             FaultKind::LaggingOwner => {
@@ -363,9 +364,9 @@ impl World {
             FaultKind::CrashAtPoint => self.points.arm(self.env.now, &mut self.faults.rng),
             FaultKind::CrashInInstall => self.points.fall_behind_and_crash(&mut supervisor!(self)),
             FaultKind::FailingDisk => {
-                self.faults.spoil_disk(&self.env, DiskHealth::Fails, Condition::DiskFailed)
+                self.faults.break_disk(&self.env, DiskHealth::Fails, Condition::DiskFailed)
             }
-            kind => self.lnd_faults().begin_lnd_fault(kind),
+            kind => self.lnd_faults().begin(kind),
         }
     }
 
@@ -390,7 +391,7 @@ impl World {
                 }
             }
             FaultRecoveryAction::NetConditions(from, to) => self.env.network.set_conditions(*from, *to, None),
-            FaultRecoveryAction::Lnd(end) => self.lnd_faults().end_lnd_fault(end),
+            FaultRecoveryAction::Lnd(end) => self.lnd_faults().take_step(end),
             FaultRecoveryAction::Disk(at) => {
                 let disk = self.env.hosts[*at].disk().clone();
                 disk.set_health(DiskHealth::Works);

@@ -48,7 +48,7 @@ impl World {
                     "the cluster is not idle {REST_WITHIN:?} after convergence: {missing}; pending HTLCs: {held:?}"
                 ));
             }
-            let undone = self.settlements.undone().next().is_some();
+            let undone = self.settlements.unsettled().next().is_some();
             let (blocks, every) = if undone { (1, A_BLOCK_EVERY) } else { (BLOCKS, BLOCKS_EVERY) };
             let wait = undone
                 || self.env.any_on_chain()
@@ -56,7 +56,7 @@ impl World {
                 || only_lost_holds_are_left(&self.env);
             if wait && self.env.now.since(mined) >= every {
                 mined = self.env.now;
-                blocks::find_blocks(&self.env, &self.backends, blocks);
+                blocks::mine(&self.env, &self.backends, blocks);
             }
         }
         self.env.log(format_args!("the cluster is idle"));
@@ -69,7 +69,7 @@ impl World {
         }
         firewall_checks::check_firewalls(self);
         let Some(newest) = self.compare_records() else { return };
-        look_at_the_last_events(self, newest);
+        wait_for_events(self, newest);
         self.check_state_after_restart();
         self.env.report(self.env.payments.check(newest));
     }
@@ -101,14 +101,14 @@ impl World {
         let newest = self.env.replicas().map(|seen| seen.read(State::event_sequence)).max();
         let mut view = view(&self.env, &self.checker, &self.settlements, books);
         let mut payments = self.env.payments.ledger().snapshot();
-        self.settlements.look_back(&payments, &view.lnds, &self.env.coverage);
-        self.env.coverage.met_times(Condition::FinalUnheard, self.outages.unheard(&view.lnds));
+        self.settlements.add_coverage(&payments, &view.lnds, &self.env.coverage);
+        self.env.coverage.met_times(Condition::FinalUnheard, self.outages.count_dropped(&view.lnds));
         if let Some(since_ms) = self.firewall.enforced_since_ms {
             firewall_checks::excuse_refused_forwards(&self.env, &self.availability, since_ms, &mut view.lnds);
         }
-        self.availability.check_availability(&self.env, &payments, &with_junk_detached(&view.lnds));
+        self.availability.check(&self.env, &payments, &with_junk_detached(&view.lnds));
         let decided = |hash: &[u8]| self.settlements.is_decided(hash);
-        let claimed = leave_out_claimed(&mut view, &mut payments, decided);
+        let claimed = exclude_claimed(&mut view, &mut payments, decided);
         self.env.coverage.met_times(Condition::FailedAndClaimed, claimed);
         let mut told = BTreeSet::new();
         for violation in check::check(&payments, &view) {
@@ -168,7 +168,7 @@ impl World {
 
 /// Waits until the subscribers and the webhook receiver have received every event up to `newest`, or until the time
 /// limit.
-fn look_at_the_last_events(driver: &mut impl Driver, newest: u64) {
+fn wait_for_events(driver: &mut impl Driver, newest: u64) {
     let deadline = driver.env().now + EVENTS_WITHIN;
     while driver.env().now < deadline && driver.env().is_fine() {
         if driver.env().payments.events_seen() >= newest && driver.env().payments.told(newest) {
@@ -238,7 +238,7 @@ fn only_forgotten_are_left(env: &Environment) -> bool {
     let open: Vec<HtlcEntry> = env.htlcs().filter(|htlc| htlc.outcome.is_none()).collect();
     let forgotten = open.iter().any(|htlc| htlc.never_offered_again);
     env.coverage.met_if(Condition::NeverOffered, forgotten);
-    forgotten && blocks_alone_end(&open)
+    forgotten && only_blocks_resolve(&open)
 }
 
 /// Returns whether no payment is in flight but a hold invoice is still ACCEPTED. A hold invoice that lost all its
@@ -310,7 +310,7 @@ fn view(
 
 /// Returns whether only new blocks can resolve these HTLCs: each belongs to a payment with a part that LND will never
 /// replay.
-fn blocks_alone_end(open: &[HtlcEntry]) -> bool {
+fn only_blocks_resolve(open: &[HtlcEntry]) -> bool {
     let forgotten = open.iter().filter(|htlc| htlc.never_offered_again);
     let payments: BTreeSet<&[u8]> = forgotten.map(|htlc| htlc.payment_hash.as_ref()).collect();
     open.iter().all(|htlc| payments.contains(htlc.payment_hash.as_ref()))
@@ -344,7 +344,7 @@ fn held_at(lnd: &LndHost) -> Vec<String> {
 ///
 /// An HTLC is kept if nothing was decided for its hash, because there was no preimage to learn. It is also kept if the
 /// decision includes it, even if LND learned the preimage from another part first.
-fn leave_out_claimed(
+fn exclude_claimed(
     view: &mut ClusterView,
     payments: &mut Vec<PaymentRecord>,
     decided: impl Fn(&[u8]) -> bool,

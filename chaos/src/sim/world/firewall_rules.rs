@@ -29,11 +29,11 @@ pub(super) struct FirewallOperator {
 
 impl FirewallOperator {
     /// Sends a random update to a random replica, without retrying it.
-    pub(super) fn change_firewall_rules(&mut self, env: &Environment, faults: &mut ActiveFaults) -> bool {
+    pub(super) fn change_rules(&mut self, env: &Environment, faults: &mut ActiveFaults) -> bool {
         if !env.swarm.lnds.proxies {
             return false;
         }
-        let Some(channel) = faults.any(env).and_then(|at| env.payers.replica_channel(at)) else {
+        let Some(channel) = faults.pick_replica(env).and_then(|at| env.payers.replica_channel(at)) else {
             return false;
         };
         let request = random_update(&mut faults.rng);

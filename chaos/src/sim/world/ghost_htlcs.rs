@@ -23,7 +23,7 @@ pub(super) struct GhostHtlcs(BTreeMap<HtlcDelivery, u64>);
 
 impl GhostHtlcs {
     /// Records the ghosts among the HTLCs that LND nodes have just sent, before any replica receives them.
-    pub(super) fn record_ghosts(&mut self, env: &Environment, checker: &InvariantChecker) {
+    pub(super) fn record(&mut self, env: &Environment, checker: &InvariantChecker) {
         for sent in env.network.take_offers() {
             let offer = (sent.to, sent.by, sent.htlc);
             self.0.remove(&offer);

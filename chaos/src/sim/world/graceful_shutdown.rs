@@ -36,7 +36,7 @@ struct StoppingReplica {
 impl StoppingReplica {
     /// Records the links that the replica still owns. Returns true on a violation: the same leader moved several links
     /// without a pause.
-    fn keeps(&mut self, now: SimTime, links: BTreeSet<NodePubkey>, leader: LeaderAndTerm) -> bool {
+    fn moved_too_fast(&mut self, now: SimTime, links: BTreeSet<NodePubkey>, leader: LeaderAndTerm) -> bool {
         let given = self.links.difference(&links).count();
         self.links = links;
         if self.under.0 != leader {
@@ -54,7 +54,7 @@ impl StoppingReplica {
 
 impl GracefulShutdown {
     /// Starts the graceful shutdown of the replica with the most links.
-    pub(super) fn begin_shutdown(&mut self, env: &Environment, replacing: &ReplacementQueue) -> bool {
+    pub(super) fn begin(&mut self, env: &Environment, replacing: &ReplacementQueue) -> bool {
         if self.0.is_some() || env.leader().is_none() || replacing.finished().is_err() {
             return false;
         }
@@ -72,7 +72,7 @@ impl GracefulShutdown {
     }
 
     /// Checks the link transfers of the replica that is shutting down, and ends its process when they are done.
-    pub(super) fn advance_shutdown(&mut self, supervisor: &mut Supervisor<'_>, replacing: &ReplacementQueue) {
+    pub(super) fn advance(&mut self, supervisor: &mut Supervisor<'_>, replacing: &ReplacementQueue) {
         let Some(mut leaver) = self.0.take() else { return };
         // The shutdown may also transfer leadership.
         supervisor.stability.record_disturbance(supervisor.env.now);
@@ -80,23 +80,23 @@ impl GracefulShutdown {
         if !host.is_up() || host.id() != leaver.id {
             return;
         }
-        let (links, leader) = (links_of(supervisor.env, leaver.id), supervisor.env.leading());
+        let (links, leader) = (links_of(supervisor.env, leaver.id), supervisor.env.leader_and_term());
         let health = Health { env: supervisor.env, checker: supervisor.checker, replacing };
         // A replica that appears unreachable legitimately loses all its links at once.
-        if leaver.keeps(supervisor.env.now, links, leader) && health.nobody_seems_gone() {
+        if leaver.moved_too_fast(supervisor.env.now, links, leader) && health.all_seem_up() {
             let text = format!("replica {} lost several links at once during graceful shutdown", leaver.id);
             supervisor.env.violated(text);
         }
         if supervisor.env.hosts[leaver.at].has_left() {
             supervisor.env.coverage.met(Condition::Left);
             supervisor.end_process(leaver.at, CrashKind::Killed);
-            return supervisor.faults.starts_again(supervisor.env.now, leaver.at);
+            return supervisor.faults.restart_later(supervisor.env.now, leaver.at);
         }
         self.0 = Some(leaver);
     }
 
     /// Kills the replica that is shutting down, without waiting for its transfers.
-    pub(super) fn abort_shutdown(&mut self, supervisor: &mut Supervisor<'_>) {
+    pub(super) fn abort(&mut self, supervisor: &mut Supervisor<'_>) {
         if let Some(leaver) = self.0.take().filter(|leaver| supervisor.env.hosts[leaver.at].is_up()) {
             supervisor.end_process(leaver.at, CrashKind::Killed);
         }
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_that_go_without_a_pause_are_noticed() {
+    fn link_transfers_without_a_pause_are_reported() {
         let links = |numbers: &[u8]| numbers.iter().map(|number| NodePubkey([*number; 33])).collect();
         let leaver = |under| StoppingReplica { at: 0, id: 1, links: links(&[1, 2, 3]), given: None, under };
         let (one, other) = (Some((2, 7)), Some((2, 8)));
@@ -134,7 +134,7 @@ mod tests {
             for (since, wrong) in [(0, wrong), (1_000, false)] {
                 let mut leaver = leaver((one, SimTime::from_ms(since)));
                 let mut keeps = |(ms, numbers, leader)| {
-                    leaver.keeps(SimTime::from_ms(1_000 + ms), links(numbers), leader)
+                    leaver.moved_too_fast(SimTime::from_ms(1_000 + ms), links(numbers), leader)
                 };
                 assert!(!keeps(left), "{left:?}");
                 assert_eq!(keeps(next), wrong, "{left:?} {next:?}, leader since {since}");

@@ -44,15 +44,15 @@ impl Health<'_> {
     }
 
     /// Returns whether the cluster is healthy and no random delay can make a replica appear down.
-    pub(super) fn nobody_seems_gone(&self) -> bool {
+    pub(super) fn all_seem_up(&self) -> bool {
         // A replica counts as silent if a heartbeat and a probe are each delayed in both directions.
         let seems_gone_after = SEEMS_GONE_AFTER.min(self.env.swarm.timing().election_min / 2);
-        !self.env.network.can_take(seems_gone_after) && self.all_are_well(None)
+        !self.env.network.can_take(seems_gone_after) && self.is_healthy(None)
     }
 
     /// Returns whether all LND nodes work, and all replicas except `dead` are healthy and can reach each other and the
     /// nodes.
-    pub(super) fn all_are_well(&self, dead: Option<HostId>) -> bool {
+    pub(super) fn is_healthy(&self, dead: Option<HostId>) -> bool {
         let others: Vec<&ReplicaHost> =
             self.env.hosts.iter().filter(|host| Some(host.host_id()) != dead).collect();
         let runs = |host: &&ReplicaHost| host.is_running() && host.disk().is_well(&self.env.swarm.disk);

@@ -83,12 +83,12 @@ impl InvariantChecker {
     }
 
     /// Records the time at which all faults ended.
-    pub(super) fn heals(&mut self, now: SimTime) {
+    pub(super) fn begin_recovery(&mut self, now: SimTime) {
         self.healing_since = Some(now);
     }
 
     /// Records the time at which all replicas converged.
-    pub(super) fn healed(&mut self, now: SimTime) {
+    pub(super) fn end_recovery(&mut self, now: SimTime) {
         let since = self.healing_since.map(|since| now.since(since).as_millis());
         self.healed_in_ms = since.and_then(|ms| u64::try_from(ms).ok());
     }
@@ -108,7 +108,7 @@ impl InvariantChecker {
     }
 
     /// Checks all changes since the previous tick.
-    pub(super) fn look(&mut self, env: &mut Environment) {
+    pub(super) fn check(&mut self, env: &mut Environment) {
         let (now, Environment { hosts, trace, coverage, .. }) = (env.now, env);
         if let Some(panic) = panics::take() {
             self.violations.add(now, format!("a task panicked: {panic}"));
@@ -118,8 +118,8 @@ impl InvariantChecker {
             let is_slow = |one: &&LogEvent| matches!(one, LogEvent::SyncTook(took) if *took > self.election);
             let slow = new_events.iter().filter(is_slow).count();
             coverage.met_times(Condition::DiskSlow, u64::try_from(slow).unwrap_or(u64::MAX));
-            self.logs.look_at(now, at, host.id(), new_events);
-            self.clocks.shows(at, host.wall_offset_ms());
+            self.logs.check(now, at, host.id(), new_events);
+            self.clocks.record_offset(at, host.wall_offset_ms());
         }
         for (at, host) in hosts.iter_mut().enumerate() {
             let (id, column) = (host.id(), host.column());
@@ -129,14 +129,14 @@ impl InvariantChecker {
             let before = known;
             if seen.status.has_changed().unwrap_or(false) {
                 let status = seen.status.borrow_and_update().clone();
-                self.look_at_status(now, (at, id), &status, &mut known);
+                self.check_status(now, (at, id), &status, &mut known);
             }
             if seen.applied.has_changed().unwrap_or(false) {
-                if self.look_at_level(now, id, (seen, host_level), &mut known) {
+                if self.check_level(now, id, (seen, host_level), &mut known) {
                     coverage.met_if(Condition::LevelRose, upgraded);
                     trace.event(now, column, format_args!("feature level {}", known.level));
                 }
-                let hash = self.look_at_state(now, id, seen, &mut known);
+                let hash = self.check_state(now, id, seen, &mut known);
                 trace.digest(now, column, &[b"applied", &known.applied.to_be_bytes(), &hash]);
             }
             if known.snapshot > before.last_log_index && before.last_log_index > 0 {
@@ -149,13 +149,13 @@ impl InvariantChecker {
             }
             self.replicas[at] = known;
         }
-        self.logs.look_at_committed();
+        self.logs.check_committed();
         for problem in self.logs.take_problems() {
             self.violations.add(now, problem);
         }
     }
 
-    fn look_at_status(
+    fn check_status(
         &mut self,
         now: SimTime,
         (at, id): (usize, ReplicaId),
@@ -166,7 +166,7 @@ impl InvariantChecker {
         if status.members.is_empty() {
             return;
         }
-        self.clocks.votes(status.members.values().filter(|member| member.voter).count());
+        self.clocks.record_voters(status.members.values().filter(|member| member.voter).count());
         let (term, leads) = (status.term, status.leads);
         let (committed, last) = (status.committed, status.last_log_index);
         let (snapshot, purged) = (status.snapshot, status.purged);
@@ -205,7 +205,7 @@ impl InvariantChecker {
         (known.snapshot, known.purged) = (snapshot, purged);
     }
 
-    fn look_at_state(
+    fn check_state(
         &mut self,
         now: SimTime,
         id: ReplicaId,
@@ -215,15 +215,15 @@ impl InvariantChecker {
         seen.applied.borrow_and_update();
         let read = |state: &State| (state.applied(), state.chain_hash(), state.time_ms());
         let (at, hash, time_ms) = seen.read(read);
-        if let Some(wrong) = self.clocks.judge(now, time_ms) {
+        if let Some(wrong) = self.clocks.check(now, time_ms) {
             self.violations.add(now, format!("replica {id}: {wrong}"));
         }
         self.logs.applied(id, at);
-        self.applies(now, id, (at.index, hash), known);
+        self.check_applied(now, id, (at.index, hash), known);
         hash
     }
 
-    fn applies(
+    fn check_applied(
         &mut self,
         now: SimTime,
         id: ReplicaId,
@@ -243,7 +243,7 @@ impl InvariantChecker {
     }
 
     /// Checks that the replica's version supports the feature level, and returns whether the level rose.
-    fn look_at_level(
+    fn check_level(
         &mut self,
         now: SimTime,
         id: ReplicaId,

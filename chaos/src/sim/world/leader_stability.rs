@@ -23,7 +23,7 @@ impl LeaderStability {
     }
 
     /// Checks for an unjustified leader change. `majority` lists the healthy replicas that can reach each other.
-    pub(super) fn check_leader_stability(&mut self, env: &Environment, majority: &[HostId]) {
+    pub(super) fn check(&mut self, env: &Environment, majority: &[HostId]) {
         // Skip runs in which random delays can cause elections.
         let network = &env.swarm.network;
         let by_chance = network.slow > 0.0 || network.lose > 0.0 || network.stray > 0.0;

@@ -24,7 +24,7 @@ pub(super) struct LinkImbalance(Option<(SimTime, (ReplicaId, u64), LinkAssignmen
 impl LinkImbalance {
     /// Updates the imbalance and returns its start time if it has lasted too long. `leader` is `None` unless the leader
     /// is able to rebalance.
-    fn look(
+    fn update(
         &mut self,
         now: SimTime,
         leader: LeaderAndTerm,
@@ -39,12 +39,12 @@ impl LinkImbalance {
         (now.since(since) > EVENED_WITHIN).then_some(since)
     }
 
-    pub(super) fn check_link_balance(&mut self, health: &Health<'_>) {
-        let leader = health.env.leading().filter(|_| health.nobody_seems_gone());
+    pub(super) fn check(&mut self, health: &Health<'_>) {
+        let leader = health.env.leader_and_term().filter(|_| health.all_seem_up());
         let owners = |state: &State| state.front_nodes().map(|front| (front.node, front.assigned)).collect();
         let owners = health.env.ahead().map(|ahead| ahead.read(owners)).unwrap_or_default();
         let replicas: Vec<ReplicaId> = health.env.hosts.iter().map(ReplicaHost::id).collect();
-        if let Some(since) = self.look(health.env.now, leader, &replicas, owners) {
+        if let Some(since) = self.update(health.env.now, leader, &replicas, owners) {
             let text =
                 format!("links have been unbalanced by two or more since {since} in a healthy cluster");
             health.env.violated(text);
@@ -68,11 +68,11 @@ mod tests {
     }
 
     #[test]
-    fn links_that_stay_uneven_under_one_leader_are_noticed() {
+    fn a_lasting_imbalance_under_one_leader_is_reported() {
         let at = |seconds: u64| SimTime::from_ms(seconds * 1_000);
         let (one, other) = (Some((2, 7)), Some((3, 8)));
         let mut spread = LinkImbalance::default();
-        let mut look = |seconds, leader, of| spread.look(at(seconds), leader, &[1, 2, 3], owners(of));
+        let mut look = |seconds, leader, of| spread.update(at(seconds), leader, &[1, 2, 3], owners(of));
         assert_eq!(look(10, one, [1, 1, 2]), None);
         assert_eq!(look(28, one, [1, 1, 2]), None);
         assert_eq!(look(29, one, [1, 1, 2]), Some(at(10)));

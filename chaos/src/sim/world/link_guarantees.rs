@@ -57,7 +57,7 @@ impl LinksSnapshot {
         self.applied
     }
 
-    fn look(&mut self, state: &State) {
+    fn update(&mut self, state: &State) {
         let applied = state.applied();
         if applied.index == self.applied {
             return;
@@ -70,7 +70,7 @@ impl LinksSnapshot {
     /// Returns why a node's link did not permit a decision at this log time. Only problems that existed both before and
     /// after the decision are reported. Session IDs and log time only increase, so such a problem also existed during
     /// the decision.
-    fn wrong(&self, after: &Self, node: NodePubkey, time_ms: LogTimeMs) -> Option<&'static str> {
+    fn link_problem(&self, after: &Self, node: NodePubkey, time_ms: LogTimeMs) -> Option<&'static str> {
         let link = self.links.iter().find(|link| link.node == node)?;
         if self.applied == 0 || !after.links.contains(link) {
             return None;
@@ -100,7 +100,7 @@ pub(super) struct SettlementCheckFindings {
 }
 
 /// Checks the links of HTLC sets that were completed or decided, and updates `links` to this state.
-pub(super) fn look_at_gates(
+pub(super) fn check_preconditions(
     links: &mut LinksSnapshot,
     state: &State,
     new_events: &[Event],
@@ -109,11 +109,11 @@ pub(super) fn look_at_gates(
     let concerns =
         |event: &Event| matches!(event.kind, EventKind::Accepted { .. } | EventKind::Settling { .. });
     if !new_events.iter().any(concerns) {
-        links.look(state);
+        links.update(state);
         return gates;
     }
     let before = links.clone();
-    links.look(state);
+    links.update(state);
     let decided = |hash: &PaymentHash| {
         let settles = |event: &Event| event.hash == *hash && matches!(event.kind, EventKind::Settling { .. });
         new_events.iter().any(settles)
@@ -134,7 +134,7 @@ pub(super) fn look_at_gates(
         {
             continue;
         }
-        let wrong = parts().find_map(|key| Some((key, before.wrong(links, key.node, event.time_ms)?)));
+        let wrong = parts().find_map(|key| Some((key, before.link_problem(links, key.node, event.time_ms)?)));
         if let Some((key, what)) = wrong {
             let (hash, node) = (event.hash, key.node.short());
             gates.wrong.push(format!("invoice {hash} was decided while the link of {node} was {what}"));
@@ -159,7 +159,7 @@ pub(super) fn check_sent_settles(env: &Environment, settlements: &mut Settlement
             // decision.
             None => ("(crashed)".into(), u64::MAX),
         };
-        if let Some(wrong) = settlements.tells(sent.hash, applied) {
+        if let Some(wrong) = settlements.record_sent(sent.hash, applied) {
             env.violated(format!("replica {id} settled HTLCs of {} {wrong}", sent.hash));
         }
     }
@@ -174,7 +174,7 @@ pub(super) fn check_sent_fails(env: &Environment, ghosts: &mut GhostHtlcs) {
         // Skip a replica that has just crashed.
         let Some((id, seen)) = by.and_then(|host| Some((host.id(), host.replica()?))) else { continue };
         let applied = seen.applied_index();
-        let known = env.proposed.reaches_before(sent.opened);
+        let known = env.proposed.acknowledged_before(sent.opened);
         let (chan_id, htlc_id) = sent.htlc;
         let entry = env.lnd_at(sent.at).and_then(|lnd| lnd.running()?.htlc(chan_id, htlc_id));
         if applied < known && may_have_decision(entry.map(|entry| entry.outgoing_requested_chan_id)) {
@@ -220,7 +220,7 @@ fn failed_without_verdict(env: &Environment, sent: &SentFail, replica: &Replica)
 
 /// Checks that forwarded HTLCs are resumed, with or without a leader.
 pub(super) fn check_sent_resumes(env: &Environment, backends: &BackendFaults) {
-    for (chan_id, htlc_id) in env.network.take_kept() {
+    for (chan_id, htlc_id) in env.network.take_overdue_forwards() {
         // The simulated nodes share their channel ids, so another node may have an unrelated HTLC with this key.
         let nodes = env.lnds.iter().enumerate();
         let entries = nodes.filter_map(|(at, lnd)| Some((at, lnd.running()?.htlc(chan_id, htlc_id)?)));
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_was_not_live_before_and_after_a_decision_was_not_live_at_it() {
+    fn a_link_that_is_not_live_before_and_after_a_decision_is_reported() {
         let live = Some((4, 10_000));
         for (before, after, time_ms, wrong) in [
             (links(4, 7, live), links(4, 7, live), 13_000, false),
@@ -278,13 +278,13 @@ mod tests {
             (links(5, 7, live), links(5, 7, live), 11_000, true),
             (links(4, 7, live), links(5, 7, live), 11_000, false),
         ] {
-            let found = before.wrong(&after, NODE, time_ms);
+            let found = before.link_problem(&after, NODE, time_ms);
             assert_eq!(found.is_some(), wrong, "{before:?} {after:?} at {time_ms}: {found:?}");
-            assert_eq!(before.wrong(&after, OTHER, time_ms), None, "an unknown node is not checked");
+            assert_eq!(before.link_problem(&after, OTHER, time_ms), None, "an unknown node is not checked");
         }
         let unknown = LinksSnapshot { applied: 0, ..links(4, 7, None) };
         assert_eq!(
-            unknown.wrong(&links(4, 7, None), NODE, 13_000),
+            unknown.link_problem(&links(4, 7, None), NODE, 13_000),
             None,
             "a newly started replica is not checked"
         );

@@ -18,7 +18,7 @@ impl LinkOwners {
     }
 
     /// Updates the link owners, and records coverage for moved and degraded links.
-    pub(super) fn look_at_links(&mut self, env: &Environment) {
+    pub(super) fn update(&mut self, env: &Environment) {
         for host in &env.hosts {
             let Some(seen) = host.replica() else { continue };
             let degraded = seen.links.status().iter().any(|link| link.phase == LinkPhase::Degraded);

@@ -79,7 +79,7 @@ impl EventOutages {
     }
 
     /// Counts the HTLCs that the cluster responded to and whose final event was dropped.
-    pub(super) fn unheard(&self, lnds: &[LndView]) -> u64 {
+    pub(super) fn count_dropped(&self, lnds: &[LndView]) -> u64 {
         let ours = |htlc: &&HtlcEntry| !htlc.answers.is_empty() && htlc.forwarded_chan_id == 0;
         let of = |(at, lnd): (usize, &LndView)| {
             let ended = lnd.htlcs.iter().filter(ours).filter_map(|htlc| htlc.r#final.as_ref());
@@ -110,7 +110,7 @@ impl LndFaults<'_> {
     }
 
     /// Starts a fault at a random LND node. Returns false if its preconditions are not met.
-    pub(super) fn begin_lnd_fault(&mut self, kind: FaultKind) -> bool {
+    pub(super) fn begin(&mut self, kind: FaultKind) -> bool {
         let at = self.faults.rng.random_range(0..self.env.lnds.len());
         let Some(node) = self.env.lnds[at].running().filter(|_| !self.env.lnds[at].is_paused()) else {
             return false;
@@ -137,7 +137,7 @@ impl LndFaults<'_> {
                 storm(self.env, at, &node)
             }
             FaultKind::LndDropsFinals => self.drop_finals(at),
-            FaultKind::LndStrands => self.stalling.strand(self.env, self.faults, at),
+            FaultKind::LndStrands => self.stalling.begin(self.env, self.faults, at),
             FaultKind::Reorg => self.miner().reorganise(),
             FaultKind::LastBlocks => self.miner().mine_toward_expiry(),
             FaultKind::LndLosesAnswers => self.lose_answers(at),
@@ -160,7 +160,7 @@ impl LndFaults<'_> {
             FaultKind::ListsWait => self.backends.replay_without_lists(self.env, self.faults, at, &node),
             FaultKind::Blocks => {
                 let blocks = self.faults.rng.random_range(5..=200);
-                self.blocks.storm(blocks);
+                self.blocks.add_burst(blocks);
                 true
             }
             FaultKind::KillDecider => {
@@ -171,7 +171,7 @@ impl LndFaults<'_> {
         }
     }
 
-    pub(super) fn end_lnd_fault(&mut self, end: &LndFaultStep) {
+    pub(super) fn take_step(&mut self, end: &LndFaultStep) {
         match *end {
             // Retry later if the node is down, because it would restart with the fault still active.
             LndFaultStep::ReleaseForwards(at)
@@ -196,7 +196,7 @@ impl LndFaults<'_> {
             }
             LndFaultStep::ReleaseForwards(at) => {
                 self.env.set_downstream(at, Behaviour::Settle);
-                self.env.limit(at, Stage::Final);
+                self.env.limit_stage(at, Stage::Final);
             }
             LndFaultStep::Resume(at) => {
                 if self.env.lnds[at].is_paused() {
@@ -205,19 +205,19 @@ impl LndFaults<'_> {
                 }
             }
             LndFaultStep::Cut(at, ms) => {
-                stale_replicas::look_at_lagging_owner(self.env, self.checker, self.owners, at);
+                stale_replicas::cover_lagging_owner(self.env, self.checker, self.owners, at);
                 break_stream(self.env, self.availability, at, ms);
             }
             LndFaultStep::Sign(at) => {
                 self.stalling.end();
-                self.env.limit(at, Stage::Final);
+                self.env.limit_stage(at, Stage::Final);
             }
             LndFaultStep::Backend(at) => self.backends.resume_backend(self.env, at),
             LndFaultStep::Lists(at) => self.backends.resume_lists(self.env, at),
             LndFaultStep::Pays(at) => sending_faults::restore_paying(self.env, at),
             LndFaultStep::Again(at) => {
                 if self.env.swarm.has(FaultKind::ListsWait) {
-                    self.backends.silence_lists(self.env, self.faults, at);
+                    self.backends.stall_lists(self.env, self.faults, at);
                 }
                 restart(self.env, self.faults, at);
             }
@@ -238,7 +238,7 @@ impl LndFaults<'_> {
                 if !closed {
                     self.env.lnds[at].command(Command::Restart(RestartRequest::default()));
                 }
-                self.env.limit(at, Stage::Final);
+                self.env.limit_stage(at, Stage::Final);
             }
         }
     }
@@ -246,23 +246,23 @@ impl LndFaults<'_> {
     /// Ends the faults of all LND nodes.
     pub(super) fn restore_lnds(&mut self) {
         for at in 0..self.env.lnds.len() {
-            self.end_lnd_fault(&LndFaultStep::Resume(at));
+            self.take_step(&LndFaultStep::Resume(at));
             if self.env.lnds[at].is_up() {
-                self.env.limit(at, Stage::Final);
+                self.env.limit_stage(at, Stage::Final);
             }
-            self.end_lnd_fault(&LndFaultStep::Start(at));
+            self.take_step(&LndFaultStep::Start(at));
             if self.env.swarm.has(FaultKind::HostilePeer) {
-                self.end_lnd_fault(&LndFaultStep::ReleaseForwards(at));
+                self.take_step(&LndFaultStep::ReleaseForwards(at));
             }
             if self.env.swarm.has(FaultKind::SlowHolder) {
-                self.end_lnd_fault(&LndFaultStep::SettleForwards(at));
+                self.take_step(&LndFaultStep::SettleForwards(at));
             }
             for replica in self.env.hosts.iter().map(ReplicaHost::host_id) {
                 self.env.network.release(replica, self.env.lnds[at].host_id());
                 self.env.network.release(self.env.lnds[at].host_id(), replica);
             }
         }
-        self.blocks.calm();
+        self.blocks.end_burst();
         self.stalling.end();
         self.faults.kills_decider = false;
     }
@@ -293,7 +293,7 @@ impl LndFaults<'_> {
     /// peer without signing a commitment. A restart or a force-close then discards them.
     fn lose_answers(&mut self, at: usize) -> bool {
         let limit = if self.faults.rng.random_bool(0.5) { Stage::Mailbox } else { Stage::Sent };
-        self.env.limit(at, limit);
+        self.env.limit_stage(at, limit);
         self.faults.lnd_ends_within(self.env.now, 300..=5_000, LndFaultStep::Forget(at));
         true
     }
@@ -324,7 +324,7 @@ impl LndFaults<'_> {
         let busy = incoming.iter().find(|one| one.pending_htlcs > 0);
         let Some(channel) = busy.or_else(|| incoming.first()) else { return false };
         self.env.coverage.met_if(Condition::ClosedWithHtlcs, channel.pending_htlcs > 0);
-        self.stalling.closes(channel.chan_id);
+        self.stalling.record_close(channel.chan_id);
         self.env.lnds[at].command(Command::OpenChannel(OpenChannelRequest::default()));
         let request = ForceCloseRequest {
             chan_id: channel.chan_id,

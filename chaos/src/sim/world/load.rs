@@ -147,7 +147,7 @@ impl ProposalRecord {
     }
 
     /// Returns the highest index that a read starting at this time must see.
-    pub(super) fn reaches_before(&self, began: SimTime) -> LogIndex {
+    pub(super) fn acknowledged_before(&self, began: SimTime) -> LogIndex {
         self.inner.lock().reaches.before(began)
     }
 

@@ -107,7 +107,7 @@ impl LogChecker {
     }
 
     /// Applies and checks the new events of a replica's disk.
-    pub(super) fn look_at(&mut self, now: SimTime, at: usize, id: ReplicaId, new_events: Vec<LogEvent>) {
+    pub(super) fn check(&mut self, now: SimTime, at: usize, id: ReplicaId, new_events: Vec<LogEvent>) {
         self.now = now;
         let Some(mut disk) = self.disks.get_mut(at).map(std::mem::take) else { return };
         if disk.id == 0 {
@@ -119,7 +119,8 @@ impl LogChecker {
                 LogEvent::Wiped => self.lost.push(std::mem::replace(&mut disk, DurableLog::of(id))),
                 LogEvent::Synced(changes) => {
                     for change in changes {
-                        let noted = DecodedChange::read(change).and_then(|noted| self.note(&mut disk, noted));
+                        let noted = DecodedChange::read(change)
+                            .and_then(|noted| self.record_change(&mut disk, noted));
                         if let Err(problem) = noted {
                             self.problems.push(format!("the Raft log of replica {id}: {problem}"));
                         }
@@ -132,7 +133,7 @@ impl LogChecker {
         self.disks[at] = disk;
     }
 
-    fn note(&mut self, disk: &mut DurableLog, noted: DecodedChange) -> Result<(), String> {
+    fn record_change(&mut self, disk: &mut DurableLog, noted: DecodedChange) -> Result<(), String> {
         match noted {
             DecodedChange::Entry(entry, bytes) => self.put(disk, entry, bytes),
             DecodedChange::Deleted(index) => match disk.delete(index) {
@@ -217,7 +218,7 @@ impl LogChecker {
     }
 
     /// Checks the reported commits against the disks. Call this after the events of all disks have been applied.
-    pub(super) fn look_at_committed(&mut self) {
+    pub(super) fn check_committed(&mut self) {
         let mut heard = std::mem::take(&mut self.heard);
         heard.sort_by_key(|(_, at)| at.index);
         for (id, at) in heard {

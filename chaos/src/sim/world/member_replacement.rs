@@ -103,7 +103,7 @@ fn is_lost_disk_reason(reason: &str, at_once: bool, was_taken_back: bool, lost: 
 
 impl ReplacementQueue {
     /// Returns the active replacement if it is the automatic rejoin of this replica.
-    pub(super) fn returns(&mut self, at: usize) -> Option<&mut MemberReplacement> {
+    pub(super) fn rejoin_of(&mut self, at: usize) -> Option<&mut MemberReplacement> {
         self.queue.front_mut().filter(|now| now.at == at && now.step == ComeBack)
     }
 
@@ -134,9 +134,9 @@ impl ReplacementQueue {
         if !self.queue.is_empty() || supervisor.env.leader().is_none() || !supervisor.checker.all_may_vote() {
             return false;
         }
-        let Some(at) = supervisor.faults.any(supervisor.env) else { return false };
+        let Some(at) = supervisor.faults.pick_replica(supervisor.env) else { return false };
         let named = supervisor.env.hosts[at].is_named();
-        if named && !rejoin::may_return(supervisor.env, at) {
+        if named && !rejoin::may_rejoin(supervisor.env, at) {
             return false;
         }
         let (old, new) = (supervisor.env.hosts[at].id(), self.next_id(supervisor.env));
@@ -199,11 +199,11 @@ impl ReplacementQueue {
     }
 
     /// Advances the active replacement by one step, as an operator would.
-    pub(super) fn advance_replacement(&mut self, supervisor: &mut Supervisor<'_>) {
+    pub(super) fn advance(&mut self, supervisor: &mut Supervisor<'_>) {
         let Some(mut now) = self.queue.pop_front() else { return };
         let done = match now.step {
             BeRefused => self.was_taken_back(supervisor.env, &now),
-            ComeBack => rejoin::has_come_back(supervisor, &mut now),
+            ComeBack => rejoin::has_rejoined(supervisor, &mut now),
             Linger => end_if_removed(supervisor, &mut now),
             Leave | Add | Promote | Remove => change_members(supervisor.env, supervisor.faults, &mut now),
         };
@@ -243,13 +243,13 @@ pub(super) fn lose_disk(supervisor: &mut Supervisor<'_>, at: usize) {
     if supervisor.env.hosts[at].is_named() {
         supervisor.env.network.silence(supervisor.env.hosts[at].host_id(), supervisor.env.hosts[at].id());
     }
-    supervisor.faults.starts_again(supervisor.env.now, at);
+    supervisor.faults.restart_later(supervisor.env.now, at);
 }
 
 fn begin_as(env: &mut Environment, faults: &mut ActiveFaults, at: usize, new: ReplicaId) {
     env.log_replica(at, format_args!("will rejoin as replica {new}"));
-    env.hosts[at].become_another(new);
-    faults.starts_again(env.now, at);
+    env.hosts[at].reset_with_id(new);
+    faults.restart_later(env.now, at);
 }
 
 /// Kills a removed replica once its delay has passed, and restarts it under a new ID.
@@ -302,14 +302,14 @@ fn change_members(env: &Environment, faults: &mut ActiveFaults, now: &mut Member
         None => {}
     }
     if now.pending.is_none() && now.step != Linger && env.now >= now.next_try {
-        ask(env, faults, now);
+        request_change(env, faults, now);
     }
     false
 }
 
 /// Sends the membership change to a running replica. It prefers one that knows a leader, because any other would
 /// wait until its timeout.
-fn ask(env: &Environment, faults: &mut ActiveFaults, now: &mut MemberReplacement) {
+fn request_change(env: &Environment, faults: &mut ActiveFaults, now: &mut MemberReplacement) {
     let change = match now.step {
         BeRefused | ComeBack | Linger => return,
         Leave | Remove => MemberChange::Remove { id: now.old, force: true },

@@ -39,7 +39,7 @@ impl LoadClient {
         if !leads {
             self.coverage.met(Condition::ReadByFollower);
         }
-        let acknowledged = self.proposed.reaches_before(began);
+        let acknowledged = self.proposed.acknowledged_before(began);
         if index.min(applied) < acknowledged {
             self.proposed.wrong(format!(
                 "stale read at replica {id}: it started at {began} and saw entries up to {}, but entry {acknowledged} was \
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_acknowledged_before_a_time_is_known_whatever_the_order_in_which_it_was_told() {
+    fn acknowledged_indices_do_not_depend_on_insertion_order() {
         let at = SimTime::from_ms;
         let mut known = AcknowledgedIndices::default();
         assert_eq!(known.before(at(100)), 0);

@@ -21,7 +21,7 @@ const AGAIN_MS: std::ops::RangeInclusive<u64> = 0..=2_000;
 /// Returns whether this replica could rejoin after a disk loss: the Raft log has recorded its store ID and the
 /// feature level supports automatic rejoining. Both must hold before the loss; the level cannot rise afterwards,
 /// because that needs a response from every member.
-pub(super) fn may_return(env: &Environment, at: usize) -> bool {
+pub(super) fn may_rejoin(env: &Environment, at: usize) -> bool {
     let id = env.hosts[at].id();
     let leader = env.leader().and_then(|leader| env.hosts[leader].replica());
     let may = |state: &State| state.store_of(id).is_some() && state.feature_level() >= SEATS;
@@ -29,14 +29,14 @@ pub(super) fn may_return(env: &Environment, at: usize) -> bool {
 }
 
 /// Returns whether a replica stopped in order to rejoin under a new ID, and if so restarts it immediately.
-pub(super) fn begins_anew(
+pub(super) fn restart_if_rejoining(
     supervisor: &mut Supervisor<'_>,
     replacing: &mut ReplacementQueue,
     at: usize,
     reason: &str,
 ) -> bool {
     let is_calm = replacing.is_calm;
-    let Some(now) = replacing.returns(at).filter(|_| reason.contains(BEGINS_ANEW)) else {
+    let Some(now) = replacing.rejoin_of(at).filter(|_| reason.contains(BEGINS_ANEW)) else {
         return false;
     };
     if supervisor.faults.rng.random_bool(0.3) && !is_calm {
@@ -49,7 +49,7 @@ pub(super) fn begins_anew(
 }
 
 /// Returns whether the replica has replaced its former ID as a voter. Until then, it may lose its disk again.
-pub(super) fn has_come_back(supervisor: &mut Supervisor<'_>, now: &mut MemberReplacement) -> bool {
+pub(super) fn has_rejoined(supervisor: &mut Supervisor<'_>, now: &mut MemberReplacement) -> bool {
     let votes = votes_again(supervisor.env, now);
     supervisor.env.coverage.met_if(Condition::CameBack, votes);
     if !votes

@@ -277,18 +277,18 @@ impl ReplicaHost {
     }
 
     /// Wipes the disk and configures a new replica ID for the next start.
-    pub(super) fn become_another(&mut self, id: ReplicaId) {
+    pub(super) fn reset_with_id(&mut self, id: ReplicaId) {
         self.wipe();
         self.lost.clear();
         (self.seat, self.named) = (id, false);
-        self.is_now(id);
+        self.set_id(id);
         self.initial_members = self.cluster.others(id);
     }
 
     /// Wipes the disk and configures the host as a member of another cluster.
     pub(super) fn move_to(&mut self, cluster: &SharedReplicaConfig, id: ReplicaId) {
         self.cluster = cluster.clone();
-        self.become_another(id);
+        self.reset_with_id(id);
         self.initial_members = cluster.members.clone();
     }
 
@@ -296,7 +296,7 @@ impl ReplicaHost {
         self.cluster.data_dir(self.seat)
     }
 
-    fn is_now(&mut self, id: ReplicaId) {
+    fn set_id(&mut self, id: ReplicaId) {
         self.id = id;
         self.network.name(&address_of(id), self.host.id());
         self.cluster.running.lock().insert(self.host.id(), id);
@@ -350,7 +350,7 @@ impl ReplicaHost {
     /// Starts a process from the disk's contents.
     pub(super) fn start(&mut self, now: SimTime, proposed: &ProposalRecord, coverage: &Coverage) {
         if let Some(id) = self.given_id() {
-            self.is_now(id);
+            self.set_id(id);
         }
         self.life = Arc::default();
         let life = Arc::clone(&self.life);

@@ -29,7 +29,7 @@ pub(super) fn upgrade_all(supervisor: &mut Supervisor<'_>) {
         upgrade(supervisor, *at);
     }
     if old.len() > 1 {
-        supervisor.takeovers.expects_no_takeovers();
+        supervisor.takeovers.clear_orphans();
     }
 }
 
@@ -43,5 +43,5 @@ fn upgrade(supervisor: &mut Supervisor<'_>, at: usize) {
     }
     supervisor.env.log_replica(at, format_args!("is upgraded to the new version"));
     supervisor.env.hosts[at].set_feature_level_max(COMMAND_FORMAT);
-    supervisor.faults.starts_again(supervisor.env.now, at);
+    supervisor.faults.restart_later(supervisor.env.now, at);
 }

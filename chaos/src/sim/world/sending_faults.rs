@@ -62,7 +62,7 @@ pub(super) fn stop_caught_sender(supervisor: &mut Supervisor<'_>) {
     };
     supervisor.env.log_replica(at, format_args!("is about to send a payment"));
     match supervisor.faults.rng.random_range(0..10) {
-        0..=2 => supervisor.end_one(Some(at), CrashKind::Killed, Condition::SenderKilled),
+        0..=2 => supervisor.crash(Some(at), CrashKind::Killed, Condition::SenderKilled),
         3 => supervisor.faults.pause_for(supervisor.env, Some(at), 10_000..=40_000, Condition::SenderPaused),
         _ => supervisor.faults.pause_for(supervisor.env, Some(at), 500..=8_000, Condition::SenderPaused),
     };

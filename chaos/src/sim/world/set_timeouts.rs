@@ -12,11 +12,11 @@ pub(super) struct SetTimeoutChecker(BTreeMap<PaymentHash, LogTimeMs>);
 
 impl SetTimeoutChecker {
     /// Returns a violation for each HTLC set that these events fail too early.
-    pub(super) fn look_at(&mut self, state: &State, new_events: &[Event]) -> Vec<String> {
-        new_events.iter().filter_map(|event| self.see(event, state.settings())).collect()
+    pub(super) fn check(&mut self, state: &State, new_events: &[Event]) -> Vec<String> {
+        new_events.iter().filter_map(|event| self.observe(event, state.settings())).collect()
     }
 
-    fn see(&mut self, event: &Event, settings: &Settings) -> Option<String> {
+    fn observe(&mut self, event: &Event, settings: &Settings) -> Option<String> {
         let (hash, now_ms) = (event.hash, event.time_ms);
         match &event.kind {
             EventKind::Accepted { .. } => {
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_that_is_failed_before_its_time_is_noticed() {
+    fn failing_a_set_before_its_timeout_is_reported() {
         let settings = Settings { accept_timeout_ms: 12_000, ..Settings::default() };
         let gate = FailReason::Temporary { cause: TemporaryCause::GateClosed };
         let on_chain = FailReason::IncorrectDetails { height: 9, cause: DetailsCause::OnChain };
@@ -86,7 +86,7 @@ mod tests {
         ] {
             let mut patience = SetTimeoutChecker::default();
             let found: Vec<String> =
-                events.iter().filter_map(|event| patience.see(event, &settings)).collect();
+                events.iter().filter_map(|event| patience.observe(event, &settings)).collect();
             assert_eq!(!found.is_empty(), wrong, "{events:?}: {found:?}");
         }
     }

@@ -1,7 +1,7 @@
 //! Invariants on funds, checked after every tick against the replicas' applied states and the outcomes that payers
 //! receive.
 
-use super::link_guarantees::{LinksSnapshot, SettlementCheckFindings, look_at_gates};
+use super::link_guarantees::{LinksSnapshot, SettlementCheckFindings, check_preconditions};
 use super::{decisions, direct_payments::is_own, environment::Environment, set_timeouts::SetTimeoutChecker};
 use crate::ledger::{LndView, PaymentOutcome, PaymentRecord};
 use crate::sim::coverage::{Condition, Coverage};
@@ -64,12 +64,12 @@ impl HtlcSet {
 
 impl SettlementChecker {
     /// Returns the decision time of each decided HTLC set that is not final yet.
-    pub(super) fn undone(&self) -> impl Iterator<Item = SimTime> + '_ {
+    pub(super) fn unsettled(&self) -> impl Iterator<Item = SimTime> + '_ {
         self.open.iter().filter_map(|hash| self.decided_at(hash))
     }
 
     /// Returns whether any decided HTLC set's preimage has not been sent to an LND node yet.
-    pub(super) fn is_untold(&self) -> bool {
+    pub(super) fn has_unsent_preimage(&self) -> bool {
         self.open.iter().any(|hash| !self.told.contains(hash))
     }
 
@@ -84,7 +84,7 @@ impl SettlementChecker {
     }
 
     /// Records that a replica sent a preimage after applying events up to `applied`. Returns the violation, if any.
-    pub(super) fn tells(&mut self, hash: PaymentHash, applied: u64) -> Option<&'static str> {
+    pub(super) fn record_sent(&mut self, hash: PaymentHash, applied: u64) -> Option<&'static str> {
         self.told.insert(hash);
         match self.decided.get(&hash) {
             None => Some("without a settle decision"),
@@ -99,7 +99,7 @@ impl SettlementChecker {
     }
 
     /// Records and checks an event. `entries` is the range that contains the entry that caused it.
-    fn see(
+    fn observe(
         &mut self,
         now: SimTime,
         entries: RangeInclusive<LogIndex>,
@@ -162,14 +162,14 @@ impl SettlementChecker {
     }
 
     /// Records the coverage conditions that can be determined only at the end of a run.
-    pub(super) fn look_back(&self, payments: &[PaymentRecord], lnds: &[LndView], coverage: &Coverage) {
+    pub(super) fn add_coverage(&self, payments: &[PaymentRecord], lnds: &[LndView], coverage: &Coverage) {
         let htlcs = lnds.iter().flat_map(|lnd| &lnd.htlcs);
         htlcs.flat_map(conditions_of).for_each(|condition| coverage.met(condition));
         payments.iter().filter_map(condition_of_payment).for_each(|condition| coverage.met(condition));
     }
 
     /// Checks the newly applied events and the outcomes that payers received.
-    pub(super) fn check_settlements(&mut self, env: &Environment) {
+    pub(super) fn check(&mut self, env: &Environment) {
         let (mut wrong, mut complete, mut joined) = (Vec::new(), Vec::new(), Vec::new());
         self.links.resize_with(env.hosts.len(), LinksSnapshot::default);
         for (at, host) in env.hosts.iter().enumerate() {
@@ -188,10 +188,10 @@ impl SettlementChecker {
                     } else {
                         state.events_after(known).cloned().collect()
                     };
-                    let gates = look_at_gates(links, state, &new_events);
+                    let gates = check_preconditions(links, state, &new_events);
                     let mut decided: Vec<String> =
-                        new_events.iter().flat_map(|event| decisions::look_at(state, event)).collect();
-                    decided.extend(timeouts.look_at(state, &new_events));
+                        new_events.iter().flat_map(|event| decisions::check(state, event)).collect();
+                    decided.extend(timeouts.check(state, &new_events));
                     if state.applied().index != known_up_to {
                         decided.extend(decisions::overdue(state));
                     }
@@ -214,7 +214,7 @@ impl SettlementChecker {
                 }
                 let since_then = self.applied.saturating_add(1)..=applied;
                 let entries = by.map_or(since_then, |entry| entry..=entry);
-                let (met, found) = self.see(env.now, entries, &event);
+                let (met, found) = self.observe(env.now, entries, &event);
                 met.into_iter().for_each(|condition| env.coverage.met(condition));
                 wrong.extend(found);
                 if let EventKind::HtlcJoined { key, .. } = &event.kind {
@@ -227,14 +227,14 @@ impl SettlementChecker {
             }
             self.applied = self.applied.max(applied);
         }
-        complete.into_iter().for_each(|last| look_at_last(env, last));
-        wrong.extend(joined.into_iter().filter_map(|joined| look_at_joined(env, joined)));
-        wrong.extend(self.look_at_outcomes(env));
+        complete.into_iter().for_each(|last| cover_completing_replay(env, last));
+        wrong.extend(joined.into_iter().filter_map(|joined| check_joined(env, joined)));
+        wrong.extend(self.check_outcomes(env));
         env.report(wrong);
     }
 
     /// Checks the HTLC outcomes since the previous call, and returns the violations.
-    fn look_at_outcomes(&mut self, env: &Environment) -> Vec<String> {
+    fn check_outcomes(&mut self, env: &Environment) -> Vec<String> {
         let mut wrong = Vec::new();
         self.outcomes.resize(env.lnds.len(), 0);
         for (lnd, known) in env.lnds.iter().zip(&mut self.outcomes) {
@@ -329,7 +329,7 @@ fn conditions_of(htlc: &HtlcEntry) -> Vec<Condition> {
 }
 
 /// Checks that an HTLC that joined a set at log time `time_ms` was still pending at LND.
-fn look_at_joined(
+fn check_joined(
     env: &Environment,
     (hash, time_ms, key): (PaymentHash, LogTimeMs, CircuitKey),
 ) -> Option<String> {
@@ -344,7 +344,7 @@ fn look_at_joined(
 }
 
 /// Records coverage if the HTLC that completed a set was a replay.
-fn look_at_last(env: &Environment, key: CircuitKey) {
+fn cover_completing_replay(env: &Environment, key: CircuitKey) {
     let Some(lnd) = env.lnds.iter().find(|lnd| lnd.node() == key.node) else { return };
     let htlc = lnd.running().and_then(|node| node.htlc(key.chan_id, key.htlc_id));
     if htlc.is_some_and(|htlc| htlc.offers > 1) {

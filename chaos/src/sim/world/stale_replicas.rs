@@ -52,7 +52,7 @@ fn proposal(number: u8) -> Command {
 
 impl StaleTail {
     /// Isolates the leader and proposes many commands to it.
-    pub(super) fn begin_stale_tail(&mut self, env: &Environment, faults: &mut ActiveFaults) -> bool {
+    pub(super) fn begin(&mut self, env: &Environment, faults: &mut ActiveFaults) -> bool {
         let Some(at) = env.leader().filter(|_| self.0.is_none()) else { return false };
         let leader = &env.hosts[at];
         let Some((replica, term)) =
@@ -75,7 +75,7 @@ impl StaleTail {
 
     /// Reconnects the isolated former leader once there is a new one, and crashes it while its uncommitted entries are
     /// being overwritten.
-    pub(super) fn advance_stale_tail(&mut self, supervisor: &mut Supervisor<'_>) {
+    pub(super) fn advance(&mut self, supervisor: &mut Supervisor<'_>) {
         let Some(mut tail) = self.0.take() else { return };
         let log = supervisor.env.hosts[tail.at].replica().map(|seen| {
             let status = seen.status.borrow();
@@ -83,12 +83,12 @@ impl StaleTail {
         });
         // Give up if the replica has crashed or the step has timed out.
         let Some((term, end)) = log.filter(|_| supervisor.env.now < tail.until) else {
-            return let_pass(supervisor.env, &tail);
+            return reconnect(supervisor.env, &tail);
         };
         match tail.step {
             StaleTailStep::CutOff => {
                 if supervisor.env.hosts.iter().any(|host| host.leads_after(tail.term)) {
-                    let_pass(supervisor.env, &tail);
+                    reconnect(supervisor.env, &tail);
                     supervisor.env.log_replica(tail.at, format_args!("reconnects with entries up to {end}"));
                     (tail.step, tail.until) =
                         (StaleTailStep::Back { end }, supervisor.env.now + REPLACED_WITHIN);
@@ -116,7 +116,7 @@ impl StaleTail {
     }
 }
 
-fn let_pass(env: &Environment, tail: &StaleTailProgress) {
+fn reconnect(env: &Environment, tail: &StaleTailProgress) {
     if tail.step == StaleTailStep::CutOff {
         tail.links.iter().for_each(|(from, to)| env.network.release(*from, *to));
     }
@@ -126,11 +126,11 @@ fn crash_former_leader(supervisor: &mut Supervisor<'_>, at: usize) {
     supervisor.env.coverage.met(Condition::TailReplaced);
     let how = if supervisor.faults.rng.random_bool(0.5) { CrashKind::PowerCut } else { CrashKind::Killed };
     supervisor.end_process(at, how);
-    supervisor.faults.starts_again(supervisor.env.now, at);
+    supervisor.faults.restart_later(supervisor.env.now, at);
 }
 
 /// Records coverage if the link owner is lagging when its stream is about to break.
-pub(super) fn look_at_lagging_owner(
+pub(super) fn cover_lagging_owner(
     env: &Environment,
     checker: &InvariantChecker,
     owners: &LinkOwners,

@@ -33,7 +33,7 @@ pub(super) struct StallingPeers {
 
 impl StallingPeers {
     /// Records that the simulation itself closes a channel.
-    pub(super) fn closes(&mut self, chan_id: u64) {
+    pub(super) fn record_close(&mut self, chan_id: u64) {
         self.closed.insert(chan_id);
     }
 
@@ -43,19 +43,19 @@ impl StallingPeers {
     }
 
     /// Makes the peers of this node stop signing.
-    pub(super) fn strand(&mut self, env: &Environment, faults: &mut ActiveFaults, at: usize) -> bool {
+    pub(super) fn begin(&mut self, env: &Environment, faults: &mut ActiveFaults, at: usize) -> bool {
         if self.at.is_some() {
             return false;
         }
         self.at = Some(at);
         let limit = if faults.rng.random_bool(0.5) { Stage::Sent } else { Stage::Signed };
-        env.limit(at, limit);
+        env.limit_stage(at, limit);
         faults.lnd_ends_within(env.now, 10_000..=25_000, LndFaultStep::Sign(at));
         true
     }
 
     /// Mines blocks toward the height at which the cluster must force-close.
-    pub(super) fn advance_stalling(&mut self, env: &Environment, backends: &BackendFaults) {
+    pub(super) fn advance(&mut self, env: &Environment, backends: &BackendFaults) {
         let Some(at) = self.at.filter(|_| env.now.is_multiple_of(STORM_EVERY)) else { return };
         let Some(node) = env.lnds[at].running() else { return };
         // Do not mine while a node is down, because its HTLCs could expire before it restarts.
@@ -64,11 +64,11 @@ impl StallingPeers {
         }
         let stranded: Vec<HtlcEntry> = open(&node).filter(is_stranded).collect();
         self.channels.extend(stranded.iter().map(|htlc| htlc.chan_id));
-        self.look_for_rescued(env, at, &node);
+        self.replace_closed_channels(env, at, &node);
         // End the fault if a dust HTLC is affected. It would be lost on chain, which the cluster cannot prevent.
         if stranded.iter().any(|htlc| htlc.dust) {
             self.end();
-            return env.limit(at, Stage::Final);
+            return env.limit_stage(at, Stage::Final);
         }
         if stranded.is_empty() {
             return;
@@ -76,14 +76,14 @@ impl StallingPeers {
         let expiries = env.nodes().flat_map(|node| open(&node).collect::<Vec<_>>());
         let Some(first) = expiries.map(|htlc| htlc.incoming_expiry).min() else { return };
         match first.saturating_sub(env.chain.height()) {
-            left if left > SAFE => blocks::find_blocks(env, backends, left - SAFE),
-            left if left > LEFT => blocks::find_blocks(env, backends, 1),
+            left if left > SAFE => blocks::mine(env, backends, left - SAFE),
+            left if left > LEFT => blocks::mine(env, backends, 1),
             _ => {}
         }
     }
 
     /// Detects the channels that the cluster has force-closed, and opens replacements.
-    fn look_for_rescued(&mut self, env: &Environment, at: usize, node: &RunningLnd) {
+    fn replace_closed_channels(&mut self, env: &Environment, at: usize, node: &RunningLnd) {
         let gone = |channel: &&ChannelEntry| {
             channel.status() != Status::Open && self.channels.contains(&channel.chan_id)
         };
@@ -102,7 +102,7 @@ impl StallingPeers {
 
 /// Checks that only a current or former link owner force-closes a node's channels.
 pub(super) fn check_force_closes(env: &Environment) {
-    for (by, lnd) in env.network.take_closes_by_strangers() {
+    for (by, lnd) in env.network.take_closes_by_non_owners() {
         let replica = env.replica_at(by).map(ReplicaHost::id);
         let (Some(id), Some(lnd)) = (replica, env.lnd_at(lnd)) else { continue };
         let alias = lnd.alias();

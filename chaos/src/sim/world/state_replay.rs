@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_has_another_state_than_the_log_makes_is_noticed() {
+    fn a_state_that_differs_from_the_log_replay_is_reported() {
         let of = |replayed: StateDigest| replay_mismatch(Ok(replayed), (2, after(5, 1, 5_000)));
         assert_eq!(of(after(5, 1, 5_000)), None);
         let text = "replaying the whole Raft log gives a different state than on replica 2";

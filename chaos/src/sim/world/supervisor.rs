@@ -22,17 +22,17 @@ impl Supervisor<'_> {
         self.env.trace.event(self.env.now, host.column(), format_args!("starts"));
         self.stability.record_disturbance(self.env.now);
         host.start(self.env.now, &self.env.proposed, &self.env.coverage);
-        self.latecomer.look_at_latecomer(self.env, at);
+        self.latecomer.record_start(self.env, at);
     }
 
     pub(super) fn end_process(&mut self, at: usize, how: CrashKind) {
         self.stability.record_disturbance(self.env.now);
-        self.takeovers.expects_streams_to_move();
+        self.takeovers.clear_stable_streams();
         if how == CrashKind::Killed {
-            self.takeovers.orphans_streams(self.env, at);
+            self.takeovers.record_orphans(self.env, at);
         }
         let leads = self.env.hosts.get(at).is_some_and(ReplicaHost::leads);
-        self.env.coverage.met_if(Condition::DiedDecided, leads && self.settlements.is_untold());
+        self.env.coverage.met_if(Condition::DiedDecided, leads && self.settlements.has_unsent_preimage());
         let Some(host) = self.env.hosts.get_mut(at) else { return };
         let remains = host.end(how);
         self.checker.process_ended(at);
@@ -51,11 +51,11 @@ impl Supervisor<'_> {
 
     pub(super) fn kill_leader(&mut self) -> bool {
         let leader = self.env.leader();
-        leader.is_some() && self.end_one(leader, CrashKind::Killed, Condition::LeaderKilled)
+        leader.is_some() && self.crash(leader, CrashKind::Killed, Condition::LeaderKilled)
     }
 
-    pub(super) fn end_one(&mut self, which: Option<usize>, how: CrashKind, condition: Condition) -> bool {
-        let Some(at) = which.or_else(|| self.faults.any(self.env)) else { return false };
+    pub(super) fn crash(&mut self, which: Option<usize>, how: CrashKind, condition: Condition) -> bool {
+        let Some(at) = which.or_else(|| self.faults.pick_replica(self.env)) else { return false };
         if self.env.hosts[at].leads() && self.env.proposed.in_flight() > 0 {
             self.env.coverage.met(Condition::DiedWithProposals);
         }
@@ -68,7 +68,7 @@ impl Supervisor<'_> {
 
     /// Kills the leader as soon as an HTLC set is decided, if that fault is armed.
     pub(super) fn kill_leader_if_decided(&mut self) {
-        if self.faults.kills_decider && self.settlements.undone().next().is_some() {
+        if self.faults.kills_decider && self.settlements.unsettled().next().is_some() {
             self.faults.kills_decider = !self.kill_leader();
         }
     }

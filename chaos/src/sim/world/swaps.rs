@@ -127,7 +127,7 @@ impl World {
             script.0.entry(height).or_default();
         }
         for (height, steps) in script.0 {
-            blocks::find_blocks(&self.env, &self.backends, height - self.env.chain.height());
+            blocks::mine(&self.env, &self.backends, height - self.env.chain.height());
             let_cluster_react(self)?;
             for step in steps {
                 self.take_step(step, &swaps)?;
@@ -145,7 +145,7 @@ impl World {
             SwapAction::RestartCluster => {
                 let running = self.env.hosts_where(ReplicaHost::is_up);
                 running.iter().for_each(|at| supervisor!(self).end_process(*at, CrashKind::Killed));
-                self.takeovers.expects_no_takeovers();
+                self.takeovers.clear_orphans();
                 running.iter().for_each(|at| supervisor!(self).start(*at));
             }
             SwapAction::Lnd(at, command) => {

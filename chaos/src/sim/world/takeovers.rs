@@ -54,7 +54,7 @@ struct OrphanedStream {
 
 impl TakeoverChecker {
     /// Records the streams of a replica that is about to be killed, so that their takeover time can be checked.
-    pub(super) fn orphans_streams(&mut self, env: &Environment, at: usize) {
+    pub(super) fn record_orphans(&mut self, env: &Environment, at: usize) {
         let calm = env.now.since(self.calm_since) > CALM;
         let host = &env.hosts[at];
         let (Some(seen), owner, since) = (host.replica().filter(|_| calm), host.host_id(), env.now) else {
@@ -70,28 +70,28 @@ impl TakeoverChecker {
     }
 
     /// Cancels the takeover checks when several replicas go down at once, because no standby may be left.
-    pub(super) fn expects_no_takeovers(&mut self) {
+    pub(super) fn clear_orphans(&mut self) {
         self.orphans.clear();
     }
 
     /// Resets the dropped-stream check when a replica exits, because the next check could miss a quick restart.
-    pub(super) fn expects_streams_to_move(&mut self) {
+    pub(super) fn clear_stable_streams(&mut self) {
         self.kept.clear();
     }
 
     /// Checks whether the streams of crashed owners were taken over in time.
-    pub(super) fn check_takeovers(&mut self, health: &Health<'_>) {
+    pub(super) fn check(&mut self, health: &Health<'_>) {
         let network = &health.env.swarm.network;
         let delay = Duration::from_millis(*network.delay_ms.end());
         let by_chance = network.slow > 0.0 || network.lose > 0.0 || network.stray > 0.0;
         let moved_within = MOVED_WITHIN + delay * MESSAGES;
-        self.look_at_kept(health, moved_within);
+        self.check_stable_streams(health, moved_within);
         if by_chance || delay > DELAY_MAX || health.env.swarm.first_level() < mux_raft::machine::level::CLAIMS
         {
             return;
         }
         let dead = self.orphans.first().map(|orphan| orphan.owner);
-        if !health.all_are_well(dead) {
+        if !health.is_healthy(dead) {
             self.orphans.clear();
             self.calm_since = health.env.now;
             return;
@@ -121,8 +121,8 @@ impl TakeoverChecker {
 
     /// Checks that every stream keeps a client while the cluster is healthy and no delay can make a replica appear
     /// down. A stalled chain backend is no reason to drop a stream.
-    fn look_at_kept(&mut self, health: &Health<'_>, moved_within: Duration) {
-        if health.env.leader().is_none() || !health.nobody_seems_gone() {
+    fn check_stable_streams(&mut self, health: &Health<'_>, moved_within: Duration) {
+        if health.env.leader().is_none() || !health.all_seem_up() {
             self.kept.clear();
             return;
         }

@@ -27,20 +27,20 @@ impl LogTimeChecker {
     }
 
     /// Records a clock's current offset.
-    pub(super) fn shows(&mut self, at: usize, ahead_ms: i64) {
+    pub(super) fn record_offset(&mut self, at: usize, ahead_ms: i64) {
         if let Some(most) = self.ahead_ms.get_mut(at) {
             *most = ahead_ms.max(*most);
         }
     }
 
-    pub(super) fn votes(&mut self, voters: usize) {
+    pub(super) fn record_voters(&mut self, voters: usize) {
         if voters > 0 {
             self.voters = voters.min(self.voters);
         }
     }
 
     /// Returns a violation if log time is further ahead than the clocks justify.
-    pub(super) fn judge(&self, now: SimTime, time_ms: LogTimeMs) -> Option<String> {
+    pub(super) fn check(&self, now: SimTime, time_ms: LogTimeMs) -> Option<String> {
         let most = self.majority_ahead_ms();
         let followed = i64::try_from(now.as_ms() / SLEW).unwrap_or(i64::MAX);
         let bound = most.saturating_add(AGREE_MS).saturating_add(LATE_MS).saturating_add(followed);
@@ -67,21 +67,21 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_clock_that_is_wrong_alone_moves_nothing_and_a_majority_does() {
+    fn only_a_majority_of_wrong_clocks_may_move_log_time() {
         let now = SimTime::ZERO + Duration::from_secs(20);
         let log_time = |ahead_ms: u64| HostClock::wall_at(now) + ahead_ms;
         let mut clocks = LogTimeChecker::new(3);
-        clocks.shows(0, 3_600_000);
-        clocks.shows(1, -3_600_000);
+        clocks.record_offset(0, 3_600_000);
+        clocks.record_offset(1, -3_600_000);
         // The bound is 12 s: 10 s of clock disagreement, 1 s for messages, and 1 s of slew (20 s / `SLEW`).
-        assert_eq!(clocks.judge(now, log_time(12_000)), None);
-        let reported = clocks.judge(now, log_time(12_001)).unwrap();
+        assert_eq!(clocks.check(now, log_time(12_000)), None);
+        let reported = clocks.check(now, log_time(12_001)).unwrap();
         assert!(reported.starts_with("log time is 12001 ms ahead"), "{reported}");
-        clocks.shows(2, 60_000);
-        clocks.shows(2, 0);
-        assert_eq!(clocks.judge(now, log_time(72_000)), None, "two of three were ahead");
-        assert!(clocks.judge(now, log_time(72_001)).is_some());
-        clocks.votes(1);
-        assert_eq!(clocks.judge(now, log_time(3_600_000)), None, "one voter is a majority");
+        clocks.record_offset(2, 60_000);
+        clocks.record_offset(2, 0);
+        assert_eq!(clocks.check(now, log_time(72_000)), None, "two of three were ahead");
+        assert!(clocks.check(now, log_time(72_001)).is_some());
+        clocks.record_voters(1);
+        assert_eq!(clocks.check(now, log_time(3_600_000)), None, "one voter is a majority");
     }
 }

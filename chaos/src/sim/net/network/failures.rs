@@ -68,7 +68,7 @@ impl NetworkState {
             format_args!("drops a response to {client:?} and resets the connection"),
         );
         self.lose(id, ConnectionEnd::Client, arrives, "connection reset: the response was lost");
-        self.tell_lost(id, ConnectionEnd::Server, at, "connection reset: the response was lost");
+        self.notify_lost(id, ConnectionEnd::Server, at, "connection reset: the response was lost");
     }
 
     /// Delays a request by `longer` and breaks the connection at the caller's end.
@@ -105,7 +105,7 @@ impl NetworkState {
 
     /// Inspects an arriving packet, and counts the delayed requests that a later request from the same caller has
     /// overtaken.
-    pub(super) fn look_for_overtaken(&mut self, at: SimTime, packet: &Packet) {
+    pub(super) fn count_overtaken(&mut self, at: SimTime, packet: &Packet) {
         if self.strays.is_empty() || packet.to != ConnectionEnd::Server {
             return;
         }

@@ -56,14 +56,14 @@ fn left_of(htlc: HtlcEntry, is_decided: bool, htlcs: Vec<HtlcView>) -> (usize, u
         ends: Vec::new(),
     };
     let mut payments = vec![payment(4), payment(5)];
-    let out = leave_out_claimed(&mut view, &mut payments, |_| is_decided);
+    let out = exclude_claimed(&mut view, &mut payments, |_| is_decided);
     let parts: usize = payments.iter().map(|payment| payment.parts.len()).sum();
     assert_eq!(parts, if out == 0 { 4 } else { 1 }, "number of remaining payment parts");
     (view.lnds[0].htlcs.len(), payments.len(), out)
 }
 
 #[test]
-fn only_what_lnd_claims_on_chain_by_a_preimage_of_another_set_is_left_out() {
+fn only_on_chain_claims_with_another_sets_preimage_are_excluded() {
     assert_eq!(left(claimed(), true), (0, 1, 1));
     assert_eq!(left(claimed(), false), (1, 2, 0), "there was no preimage to learn");
     let with_settle = || {
@@ -92,12 +92,12 @@ fn only_what_lnd_claims_on_chain_by_a_preimage_of_another_set_is_left_out() {
 }
 
 #[test]
-fn parts_wait_for_blocks_with_the_one_that_lnd_has_forgotten() {
+fn a_set_with_a_never_replayed_part_needs_blocks_to_resolve() {
     let part = |hash: u8, never_offered_again| HtlcEntry {
         payment_hash: vec![hash; 32].into(),
         never_offered_again,
         ..HtlcEntry::default()
     };
-    assert!(blocks_alone_end(&[part(1, true), part(1, false), part(2, true)]));
-    assert!(!blocks_alone_end(&[part(1, true), part(2, false)]), "the cluster must resolve payment 2");
+    assert!(only_blocks_resolve(&[part(1, true), part(1, false), part(2, true)]));
+    assert!(!only_blocks_resolve(&[part(1, true), part(2, false)]), "the cluster must resolve payment 2");
 }

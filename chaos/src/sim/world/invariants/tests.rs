@@ -22,13 +22,13 @@ fn watch() -> InvariantChecker {
 fn reported(statuses: &[RaftStatus]) -> Vec<String> {
     let (mut watch, mut known) = (watch(), ObservedStatus::default());
     for status in statuses {
-        watch.look_at_status(SimTime::ZERO, (0, 1), status, &mut known);
+        watch.check_status(SimTime::ZERO, (0, 1), status, &mut known);
     }
     watch.violations.to_vec()
 }
 
 #[test]
-fn a_replica_does_not_go_back_and_its_log_is_in_order() {
+fn status_regressions_and_misordered_indices_are_reported() {
     let nothing: [String; 0] = [];
     assert_eq!(reported(&[status(), RaftStatus { committed: 40, ..status() }]), nothing);
     assert_eq!(
@@ -54,25 +54,25 @@ fn a_term_has_one_leader() {
     let leads = |term| RaftStatus { term, leads: true, ..status() };
     let mut watch = watch();
     // These leaders have no durable votes, which is reported as a separate violation.
-    watch.look_at_status(SimTime::ZERO, (0, 1), &leads(4), &mut ObservedStatus::default());
-    watch.look_at_status(SimTime::ZERO, (1, 2), &leads(5), &mut ObservedStatus::default());
+    watch.check_status(SimTime::ZERO, (0, 1), &leads(4), &mut ObservedStatus::default());
+    watch.check_status(SimTime::ZERO, (1, 2), &leads(5), &mut ObservedStatus::default());
     let both = |watch: &InvariantChecker| {
         watch.violations.to_vec().iter().filter(|text| text.contains("both leader in term 4")).count()
     };
     assert_eq!(both(&watch), 0);
-    watch.look_at_status(SimTime::ZERO, (2, 3), &leads(4), &mut ObservedStatus::default());
+    watch.check_status(SimTime::ZERO, (2, 3), &leads(4), &mut ObservedStatus::default());
     assert_eq!(both(&watch), 1, "{:?}", watch.violations);
 }
 
 #[test]
-fn states_after_the_same_entry_are_the_same_and_none_goes_back() {
+fn state_divergence_and_applied_index_regression_are_reported() {
     let (mut watch, mut first, mut second) = (watch(), ObservedStatus::default(), ObservedStatus::default());
-    watch.applies(SimTime::ZERO, 1, (7, [7; 32]), &mut first);
-    watch.applies(SimTime::ZERO, 2, (7, [7; 32]), &mut second);
-    watch.applies(SimTime::ZERO, 1, (8, [8; 32]), &mut first);
+    watch.check_applied(SimTime::ZERO, 1, (7, [7; 32]), &mut first);
+    watch.check_applied(SimTime::ZERO, 2, (7, [7; 32]), &mut second);
+    watch.check_applied(SimTime::ZERO, 1, (8, [8; 32]), &mut first);
     assert!(watch.violations.is_empty());
-    watch.applies(SimTime::ZERO, 2, (8, [9; 32]), &mut second);
-    watch.applies(SimTime::ZERO, 1, (7, [7; 32]), &mut first);
+    watch.check_applied(SimTime::ZERO, 2, (8, [9; 32]), &mut second);
+    watch.check_applied(SimTime::ZERO, 1, (7, [7; 32]), &mut first);
     assert_eq!(
         watch.violations.to_vec(),
         [

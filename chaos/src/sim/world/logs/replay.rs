@@ -31,10 +31,10 @@ impl LogChecker {
             let applied = state.apply(at, command.as_deref(), &archive).map_err(|error| wrong(&error))?;
             archive.append(applied.archived).map_err(|error| wrong(&error))?;
             for event in &applied.changes {
-                numbers.look(&state, &archive, event).map_err(|error| wrong(&error))?;
+                numbers.check_entry(&state, &archive, event).map_err(|error| wrong(&error))?;
             }
             let command = command.as_ref().map(|envelope| &envelope.command);
-            sets.look(&state, command, &applied.changes, coverage)
+            sets.check_entry(&state, command, &applied.changes, coverage)
                 .map_err(|why| format!("{}: {why}", describe(at)))?;
         }
         Ok(state)
@@ -66,7 +66,7 @@ mod tests {
     use mux_raft::machine::Command;
 
     #[test]
-    fn the_log_is_read_again_from_its_first_entry_along_the_line_that_leads_to_the_last() {
+    fn replay_follows_the_ancestors_of_the_last_entry() {
         let ticks = [(1, 0), (1, 1), (1, 2), (1, 3), (2, 3), (2, 4)];
         let time_ms = |(term, index): (u64, u64)| 1_000 * term + index;
         let logs = durable_commands(ticks.map(|entry| (entry, time_ms(entry), Command::Tick)));
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_of_which_the_beginning_is_missing_is_not_read() {
+    fn replay_fails_without_the_first_entries() {
         let mut logs = durable_commands([((1, 0), 1, Command::Tick), ((1, 1), 2, Command::Tick)]);
         logs.entries.get_mut(&(1, 1)).unwrap().1 = None;
         assert_eq!(

@@ -33,7 +33,7 @@ fn purged(term: u64, index: LogIndex) -> DecodedChange {
 }
 
 #[test]
-fn who_has_no_log_or_has_not_caught_up_may_not_vote() {
+fn an_empty_or_lagging_replica_may_not_vote() {
     let learns = |until| DecodedChange::Mark(InspectedMark::Probation(until));
     let mut logs = LogChecker::new(3);
     for id in [1, 2] {
@@ -73,7 +73,7 @@ impl LogChecker {
         let mut disk = std::mem::take(&mut self.disks[place]);
         disk.id = id;
         for noted in noted {
-            if let Err(problem) = self.note(&mut disk, noted) {
+            if let Err(problem) = self.record_change(&mut disk, noted) {
                 self.problems.push(problem);
             }
         }
@@ -82,7 +82,7 @@ impl LogChecker {
 
     fn hears(&mut self, id: ReplicaId, term: u64, index: LogIndex) -> Vec<String> {
         self.applied(id, at(term, index));
-        self.look_at_committed();
+        self.check_committed();
         self.take_problems()
     }
 }
@@ -102,7 +102,7 @@ fn cluster() -> LogChecker {
 }
 
 #[test]
-fn what_is_committed_is_durable_at_a_quorum_of_those_who_vote() {
+fn committed_entries_are_durable_on_a_quorum_of_voters() {
     let mut logs = cluster();
     logs.durable(4, [members(0, 0, &[&[1, 2, 3]]), vote(1, 1, true), entry(1, 1), entry(1, 2)]);
     logs.durable(4, [entry(1, 3)]);
@@ -122,7 +122,7 @@ fn what_is_committed_is_durable_at_a_quorum_of_those_who_vote() {
 }
 
 #[test]
-fn an_entry_is_as_old_as_its_first_copy_and_one_that_was_replaced_does_not_count() {
+fn first_durable_time_uses_the_first_copy_and_ignores_replaced_entries() {
     let mut logs = cluster();
     logs.now = SimTime::from_ms(10);
     logs.durable(2, [entry(1, 2), entry(1, 3)]);
@@ -138,7 +138,7 @@ fn an_entry_is_as_old_as_its_first_copy_and_one_that_was_replaced_does_not_count
 }
 
 #[test]
-fn two_sets_must_both_agree_until_both_have_agreed_to_the_second() {
+fn joint_consensus_needs_both_quorums_until_the_new_membership_commits() {
     let joint = || members(1, 3, &[&[1, 2, 3], &[1, 2, 3, 4]]);
     let with_joint = || {
         let mut logs = cluster();
@@ -159,18 +159,18 @@ fn two_sets_must_both_agree_until_both_have_agreed_to_the_second() {
 }
 
 #[test]
-fn what_a_lost_disk_had_counts_and_what_its_successor_lacks_is_no_fault() {
+fn a_lost_disk_counts_toward_quorums_and_its_successor_may_lack_entries() {
     let mut logs = cluster();
     logs.durable(1, [entry(1, 3)]);
     logs.durable(3, [entry(1, 3)]);
-    logs.look_at(SimTime::ZERO, 2, 5, vec![LogEvent::Wiped]);
+    logs.check(SimTime::ZERO, 2, 5, vec![LogEvent::Wiped]);
     assert_eq!(logs.hears(1, 1, 3), NOTHING);
     assert_eq!(logs.term_of(2), 0);
     assert!(logs.lost.iter().any(|disk| disk.id == 3) && logs.disks[2].id == 5);
 }
 
 #[test]
-fn logs_that_agree_on_an_entry_agree_on_it_and_on_what_is_before_it() {
+fn logs_satisfy_the_log_matching_property() {
     let mut logs = cluster();
     logs.durable(2, [entry_with(1, 2, "as nobody proposed")]);
     assert_eq!(logs.take_problems(), ["entry 2 of term 1 differs from its copy in another log"]);
@@ -185,7 +185,7 @@ fn logs_that_agree_on_an_entry_agree_on_it_and_on_what_is_before_it() {
 }
 
 #[test]
-fn a_log_has_no_holes_goes_forward_and_keeps_what_is_committed() {
+fn a_log_is_contiguous_and_monotonic_and_keeps_committed_entries() {
     let problem = |noted: Vec<DecodedChange>| {
         let mut logs = cluster();
         logs.durable(1, noted);
@@ -226,7 +226,7 @@ fn a_log_has_no_holes_goes_forward_and_keeps_what_is_committed() {
 }
 
 #[test]
-fn a_leader_of_a_term_before_the_commit_may_have_had_another_entry_there() {
+fn a_leader_of_an_earlier_term_may_have_a_conflicting_entry() {
     let mut logs = cluster();
     // Replica 1 is an isolated leader in term 2. Replica 3 is the leader in term 3, and commits the rest of term 1 with
     // an entry of its own.
@@ -246,16 +246,16 @@ fn a_leader_of_a_term_before_the_commit_may_have_had_another_entry_there() {
 }
 
 #[test]
-fn a_mark_that_calls_another_entry_committed_is_noticed() {
+fn a_commit_marker_for_a_conflicting_entry_is_reported() {
     let mut logs = cluster();
     logs.durable(2, [DecodedChange::Mark(InspectedMark::Committed(Some(at(1, 2))))]);
-    logs.look_at_committed();
+    logs.check_committed();
     assert_eq!(logs.take_problems(), NOTHING);
     logs.durable(2, [DecodedChange::Mark(InspectedMark::Committed(Some(at(1, 3))))]);
-    logs.look_at_committed();
+    logs.check_committed();
     assert_eq!(logs.take_problems().len(), 1, "no disk has the committed entry");
     logs.durable(2, [purged(0, 2)]);
-    logs.look_at_committed();
+    logs.check_committed();
     assert_eq!(logs.take_problems().len(), 1, "the purged entry has the wrong term");
 }
 
@@ -281,7 +281,7 @@ fn a_leader_has_all_committed_entries() {
 }
 
 #[test]
-fn votes_do_not_go_back() {
+fn votes_never_regress() {
     let follows = |first: DecodedChange, second: DecodedChange| {
         let mut logs = LogChecker::new(1);
         logs.durable(1, [first, second]);

@@ -26,7 +26,7 @@ fn wrong(kinds: &[EventKind]) -> Vec<String> {
     let mut settlements = SettlementChecker::default();
     let see = |(kind, sequence): (&EventKind, u64)| {
         let event = Event { sequence, time_ms: 0, hash: HASH, state: InvoiceState::Open, kind: kind.clone() };
-        settlements.see(SimTime::ZERO, sequence..=sequence, &event).1
+        settlements.observe(SimTime::ZERO, sequence..=sequence, &event).1
     };
     kinds.iter().zip(1..).filter_map(see).collect()
 }
@@ -59,14 +59,16 @@ fn an_invoice_is_decided_once_and_settled_after_that_and_never_failed() {
 }
 
 #[test]
-fn a_preimage_is_sent_by_those_who_have_applied_its_decision() {
+fn a_replica_sends_a_preimage_only_after_applying_the_decision() {
     let mut settlements = SettlementChecker::default();
-    assert!(settlements.tells(HASH, 9).is_some_and(|wrong| wrong.contains("without a settle decision")));
+    assert!(
+        settlements.record_sent(HASH, 9).is_some_and(|wrong| wrong.contains("without a settle decision"))
+    );
     let event =
         Event { sequence: 5, time_ms: 0, hash: HASH, state: InvoiceState::Settling, kind: settling() };
-    settlements.see(SimTime::from_ms(8), 40..=42, &event);
-    assert!(settlements.tells(HASH, 4).is_some_and(|wrong| wrong.contains("before it applied")));
-    assert_eq!(settlements.tells(HASH, 5), None);
+    settlements.observe(SimTime::from_ms(8), 40..=42, &event);
+    assert!(settlements.record_sent(HASH, 4).is_some_and(|wrong| wrong.contains("before it applied")));
+    assert_eq!(settlements.record_sent(HASH, 5), None);
     assert_eq!(settlements.decided_at(&HASH), Some(SimTime::from_ms(8)));
     assert_eq!(settlements.decided_by(&HASH), Some(40..=42));
 }

@@ -59,7 +59,7 @@ impl AppliedEntry<'_> {
 
 impl IncompleteSetChecker {
     /// Checks one entry. `state` is the state after it.
-    pub(super) fn look(
+    pub(super) fn check_entry(
         &mut self,
         state: &State,
         command: Option<&Command>,

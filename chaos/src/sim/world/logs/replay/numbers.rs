@@ -15,7 +15,7 @@ pub(super) struct SequenceNumbers {
 impl SequenceNumbers {
     /// Checks that events are numbered without gaps, and that invoices are numbered in the order in which they were
     /// added, decided and settled.
-    pub(super) fn look(
+    pub(super) fn check_entry(
         &mut self,
         state: &State,
         archive: &MemoryArchive,
@@ -62,17 +62,17 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_in_the_numbers_is_noticed() {
+    fn a_gap_in_sequence_numbers_is_reported() {
         let (mut state, archive) = (State::default(), MemoryArchive::default());
         let events: Vec<Event> = (1..=3).flat_map(|number| add(&mut state, number).changes).collect();
         let look = |which: &[usize]| {
             let mut numbers = SequenceNumbers::default();
-            which.iter().try_for_each(|at| numbers.look(&state, &archive, &events[*at]))
+            which.iter().try_for_each(|at| numbers.check_entry(&state, &archive, &events[*at]))
         };
         assert_eq!(look(&[0, 1, 2]), Ok(()));
         assert!(look(&[0, 2]).unwrap_err().starts_with("event 3 is out of sequence after 1"));
         let mut numbers = SequenceNumbers { event: 1, ..SequenceNumbers::default() };
-        let reported = numbers.look(&state, &archive, &events[1]).unwrap_err();
+        let reported = numbers.check_entry(&state, &archive, &events[1]).unwrap_err();
         assert!(reported.starts_with("add_index 2 is out of sequence after 0"), "{reported}");
     }
 }
