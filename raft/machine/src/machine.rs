@@ -13,27 +13,22 @@
 //! * [`level`]: feature levels, which let old and new versions share a Raft log.
 //! * [`snapshot`]: the binary encoding of the state.
 //!
-//! The commands are implemented in one module per topic:
+//! [`State`] dispatches the commands and answers the public queries (see also `readers`). Each topic has its own type,
+//! which either owns its data or borrows the fields that `handlers` lists:
 //!
-//! * `invoices`: creation and cancellation. `offer`: validation of intercepted HTLCs. `sets`: HTLC sets. `settle`: the
-//!   settle decision. `finals`: final HTLC resolutions. `timers`: timeouts and block deadlines. `events`: events for
-//!   subscribers.
-//! * `commitments`: the rules for accepted hold invoices. `deadlines`: the height at which an undecided set fails.
-//!   `channels`: which channels may carry hold invoices.
-//! * `competing_sets`, `junk_parts`, `channel_share`: the defenses against jamming. `firewall`: the proxies' rules.
-//! * `settle_index`: when LND's API reports an invoice as settled.
-//! * `front_nodes`: adding and removing front nodes. `links`: link owners and sessions. `heights`: which block height
-//!   applies.
-//! * `archiving`, `retention`: archiving and pruning. `archive_reads`: loading the archived records that an entry
-//!   needs. `unpaid`: open invoices that are kept in the archive.
-//! * `stores`: the binding of replicas to data directories. `member_slots`: replacing a replica that lost its disk.
-//!   `desired_members`: the desired members. [`restoring`]: reconciliation after a restore from a backup.
-//! * [`receipt`]: the records of the proxies' journals. [`recovery`]: the numbers and invoices from before a restore.
-//! * `clients`: macaroon root keys and deleted invoices. `webhooks`, `delivery_cursor`: webhooks and their delivery
-//!   progress. [`sending`]: outgoing payments and budgets. [`parts`]: the details of HTLCs that applications see.
-//!
-//! `index` holds indexes derived from the records, `shared` provides copy-on-write records, and `readers` has queries
-//! for other modules.
+//! * `ReceivingHandler` and `SetView` (`receiving`): invoices and HTLC sets, including their [`parts`] and the
+//!   reconciliation after a restore ([`restoring`]). These rules call each other, so they share one handler.
+//! * `SendingHandler` ([`sending`]): outgoing payments and budgets.
+//! * `FrontNodeHandler` and `FrontNodeView` (`front_nodes`, `links`, `channels`): front nodes, their link owners and
+//!   sessions, and their channels. `HeightView` (`heights`): which block height applies.
+//! * `RecordHandler` (`index`): the records and their indexes. `shared` provides copy-on-write records.
+//! * `ArchiveHandler` (`archiving`, `unpaid`): archiving and pruning. `LoadedRecords` (`archive_reads`): the archived
+//!   records that an entry needs.
+//! * `MemberHandler` (`member_slots`): replacing and retiring replicas. `DesiredMembers` (`desired_members`): the
+//!   desired members. `ReplicaStoreRegistry` (`stores`): the binding of replicas to data directories.
+//! * `Recovery` ([`recovery`]): the numbers and invoices from before a restore. [`receipt`] has the journals' records.
+//! * `ApplicationData` (`clients`): macaroon root keys and deleted invoices. `WebhookRegistry` (`webhooks`,
+//!   `delivery_cursor`): webhooks and their delivery progress. `FirewallRules` (`firewall`): the proxies' rules.
 //!
 //! Arithmetic is checked or saturating, and slices are never indexed, so external input cannot make a replica panic.
 
@@ -51,6 +46,7 @@ mod desired_members;
 mod firewall;
 mod front_nodes;
 pub mod gate;
+mod handlers;
 mod heights;
 mod index;
 pub mod level;

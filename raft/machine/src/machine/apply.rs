@@ -10,10 +10,12 @@
 //! 6. Add the entry to the rolling hash.
 
 use super::archive::{ArchiveLookup, ArchiveUnreadable, NewRecord};
-use super::archive_reads::LoadedRecords;
+use super::archive_reads::{LoadedRecords, recall};
 use super::command::{COMMAND_FORMAT, Command, Envelope, FINALS_PER_ENTRY_MAX, OFFERS_PER_ENTRY_MAX};
 use super::level;
-use super::model::{Event, GAP_GRACE_MS, GAP_MS, Settings};
+use super::level::{COMMITMENTS, DOUBT_OF_SETS, JAMMING, REMOVAL_FAILS_SETS, RESTING};
+use super::links::unknown;
+use super::model::{Event, FrontNodeExtra, FrontNodeMode, GAP_GRACE_MS, GAP_MS, Settings};
 use super::reply::{Alarm, ApplyOutcome, Reply, invalid};
 use super::state::{LogPosition, State};
 use crate::mutant::{Mutant, planted};
@@ -93,14 +95,15 @@ impl State {
         archive: &dyn ArchiveLookup,
     ) -> Result<ApplyOutcome, FatalApply> {
         self.check_applicable(at, entry)?;
-        self.recalled =
-            entry.map_or(Ok(LoadedRecords::default()), |envelope| self.recall(envelope, archive))?;
+        self.recalled = entry.map_or(Ok(LoadedRecords::default()), |envelope| {
+            recall(&self.core, &self.extended, envelope, archive)
+        })?;
         let mut step = ApplyEffects::default();
         if let Some(envelope) = entry {
-            let overdue = self.overdue(envelope, archive)?;
-            self.forget_archived(&mut step, &envelope.command, archive)?;
-            self.wake_named(envelope);
-            overdue.into_iter().for_each(|invoice| self.wake(invoice));
+            let overdue = self.archiving(&mut step).overdue(envelope, archive)?;
+            self.archiving(&mut step).forget_archived(&envelope.command, archive)?;
+            self.archiving(&mut step).wake_named(envelope);
+            overdue.into_iter().for_each(|invoice| self.archiving(&mut step).wake(invoice));
         }
         if at.term != self.core.applied.term {
             step.nodes.extend(self.core.front_nodes.keys());
@@ -109,10 +112,10 @@ impl State {
         let reply = entry.map(|envelope| self.apply_envelope(&mut step, envelope));
         self.recalled = LoadedRecords::default();
         if self.feature_level() >= level::ARCHIVE {
-            self.archive_finished(&mut step);
+            self.archiving(&mut step).archive_finished();
         }
         if self.feature_level() >= level::RESTING {
-            self.rest(&mut step);
+            self.archiving(&mut step).rest();
         }
         self.extend_chain_hash(reply.as_ref(), &step.emitted);
         let nodes = step.nodes.into_iter().collect();
@@ -142,22 +145,22 @@ impl State {
 
     fn apply_envelope(&mut self, step: &mut ApplyEffects, envelope: &Envelope) -> Reply {
         self.advance_time(envelope.time_ms);
-        self.run_due(step);
+        self.receiving(step).run_due();
         let known = envelope.request_id.filter(|_| !planted(Mutant::ForgetDedupe));
         let known = known.and_then(|id| self.core.requests.get(&id));
         let reply = if let Some((_, reply)) = known {
             reply.clone()
         } else {
             let reply = self.execute(step, &envelope.command);
-            self.run_due(step);
+            self.receiving(step).run_due();
             self.try_gates(step, &envelope.command);
             if let Some(id) = envelope.request_id {
-                self.keep_request(id, reply.clone());
+                self.records().keep_request(id, reply.clone());
             }
             reply
         };
-        self.settle_doubts(step);
-        self.forget(step);
+        self.receiving(step).settle_doubts();
+        self.receiving(step).forget();
         reply
     }
 
@@ -171,83 +174,104 @@ impl State {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one exhaustive match dispatches every command")]
     fn execute(&mut self, step: &mut ApplyEffects, command: &Command) -> Reply {
         match command {
             Command::Tick => Reply::Done,
-            Command::Configure(settings) => self.configure(settings),
-            Command::PutFrontNode { node, alias, policy } => self.put_front_node(step, *node, alias, *policy),
-            Command::AssignLink { node, replica } => self.assign_link(step, *node, *replica),
-            Command::LinkUp { node, replica, stream } => self.link_up(step, *node, *replica, *stream),
-            Command::LinkReport { node, session, tip, inactive_channels } => {
-                self.link_report(step, *node, (*session, *tip, inactive_channels))
+            Command::Configure(settings) => self.configure(step, settings),
+            Command::PutFrontNode { node, alias, policy } => {
+                self.links(step).put_front_node(*node, alias, *policy)
             }
-            Command::LinkDown { node, session } => self.link_down(step, *node, *session),
+            Command::AssignLink { node, replica } => self.links(step).assign_link(*node, *replica),
+            Command::LinkUp { node, replica, stream } => self.links(step).link_up(*node, *replica, *stream),
+            Command::LinkReport { node, session, tip, inactive_channels } => {
+                self.links(step).link_report(*node, (*session, *tip, inactive_channels))
+            }
+            Command::LinkDown { node, session } => self.links(step).link_down(*node, *session),
             Command::OfferHtlcs { node, session, offers } => {
                 if offers.len() > OFFERS_PER_ENTRY_MAX {
                     return invalid(format!("more than {OFFERS_PER_ENTRY_MAX} in one entry"));
                 }
-                self.offer_htlcs(step, *node, *session, offers)
+                self.receiving(step).offer_htlcs(*node, *session, offers)
             }
             Command::OfferHtlcsWithRecords { node, session, offers, records } => {
-                self.offer_htlcs_with_records(step, (*node, *session), offers, records)
+                self.receiving(step).offer_htlcs_with_records((*node, *session), offers, records)
             }
             Command::HtlcFinals { node, finals } => {
                 if finals.len() > FINALS_PER_ENTRY_MAX {
                     return invalid(format!("more than {FINALS_PER_ENTRY_MAX} in one entry"));
                 }
-                self.htlc_finals(step, *node, finals)
+                self.receiving(step).htlc_finals(*node, finals)
             }
-            Command::ResolveHtlc { key, settled } => self.resolve_htlc(step, *key, *settled),
-            Command::AddInvoice(invoice) => self.add_invoice(step, invoice, None),
+            Command::ResolveHtlc { key, settled } => self.receiving(step).resolve_htlc(*key, *settled),
+            Command::AddInvoice(invoice) => self.receiving(step).add_invoice(invoice, None),
             Command::AddInvoiceWithPreimage(invoice, preimage) => {
-                self.add_invoice(step, invoice, Some(preimage))
+                self.receiving(step).add_invoice(invoice, Some(preimage))
             }
             Command::SettleInvoice { hash, set_id, preimage, keep_intent } => {
-                self.settle_invoice(step, *hash, *set_id, (preimage.as_ref(), *keep_intent))
+                self.receiving(step).settle_invoice(*hash, *set_id, (preimage.as_ref(), *keep_intent))
             }
-            Command::CancelInvoice { hash, scope } => self.cancel_invoice(step, *hash, scope),
+            Command::CancelInvoice { hash, scope } => self.receiving(step).cancel_invoice(*hash, scope),
             Command::RaiseFeatureLevel { level, .. } => self.raise_feature_level(step, *level),
-            Command::AcceptRestoration => self.accept_restoration(step),
-            Command::EnrolStore { replica, store } => self.enrol_store(*replica, *store),
-            Command::NoteLogs { ends } => self.note_logs(ends),
-            Command::SetRetention { keep_finished_ms } => self.set_retention(*keep_finished_ms),
+            Command::AcceptRestoration => self.receiving(step).accept_restoration(),
+            Command::EnrolStore { replica, store } => self.extended.stores.enrol_store(*replica, *store),
+            Command::NoteLogs { ends } => self.extended.stores.note_logs(ends),
+            Command::SetRetention { keep_finished_ms } => {
+                self.archiving(step).set_retention(*keep_finished_ms)
+            }
             Command::PutFrontNodeAccess { node, alias, policy, access } => {
-                self.put_front_node_access(step, *node, (alias, *policy), access)
+                self.links(step).put_front_node_access(*node, (alias, *policy), access)
             }
             Command::SetFrontNodeDisabled { node, disabled } => {
-                self.set_front_node_disabled(step, *node, *disabled)
+                self.links(step).set_front_node_disabled(*node, *disabled)
             }
             Command::RemoveFrontNode { node, force } => self.remove_front_node(step, *node, *force),
-            Command::RetireReplica { replica } => self.retire_replica(*replica),
+            Command::RetireReplica { replica } => self.members().retire_replica(*replica),
             Command::ClaimLink { node, replica, stream, replaces } => {
-                self.claim_link(step, (*node, *replica), *stream, *replaces)
+                self.links(step).claim_link((*node, *replica), *stream, *replaces)
             }
             Command::TakeSeat { seat, former, replica, store } => {
-                self.take_seat((*seat, *former), (*replica, *store))
+                self.members().take_seat((*seat, *former), (*replica, *store))
             }
-            Command::WantReplicas { names } => self.want_replicas(names),
-            Command::DeleteInvoice { hash } => self.delete_invoice(*hash),
-            Command::SetRootKey { id, revoked } => self.set_root_key(*id, *revoked),
-            Command::PutWebhook { id, url, description, active } => {
-                self.put_webhook(*id, url, description, *active)
+            Command::WantReplicas { names } => self.wanted.want_replicas(names),
+            Command::DeleteInvoice { hash } => {
+                let state = self.receiving(step).known_invoice(hash).map(|invoice| invoice.state);
+                self.clients.delete_invoice(*hash, state)
             }
-            Command::RemoveWebhook { id } => self.remove_webhook(*id),
-            Command::NoteDeliveries { id, told, dead } => self.note_deliveries(*id, told, dead),
-            Command::RemoveDeadLetter { id, sequence } => self.remove_dead_letter(*id, *sequence),
-            Command::SetSettledAtDecision { enabled } => self.set_settled_at_decision(*enabled),
-            Command::VerifyChannels { node, chan_ids } => self.verify_channels(*node, chan_ids),
-            Command::SetChannelSlots { node, slots } => self.set_channel_slots(*node, slots),
-            Command::ChangeFirewall { changes } => self.change_firewall(changes),
-            Command::Sending(command) => self.execute_sending(step, command),
-            Command::Recovery(command) => self.execute_recovery(command),
+            Command::SetRootKey { id, revoked } => self.clients.set_root_key(*id, *revoked),
+            Command::PutWebhook { id, url, description, active } => self.clients.webhooks.put_webhook(
+                self.core.time_ms,
+                self.core.last_event,
+                *id,
+                url,
+                description,
+                *active,
+            ),
+            Command::RemoveWebhook { id } => self.clients.webhooks.remove_webhook(*id),
+            Command::NoteDeliveries { id, told, dead } => {
+                self.clients.webhooks.note_deliveries(self.core.last_event, *id, told, dead)
+            }
+            Command::RemoveDeadLetter { id, sequence } => {
+                self.clients.webhooks.remove_dead_letter(*id, *sequence)
+            }
+            Command::SetSettledAtDecision { enabled } => {
+                self.receiving(step).set_settled_at_decision(*enabled)
+            }
+            Command::VerifyChannels { node, chan_ids } => self.links(step).verify_channels(*node, chan_ids),
+            Command::SetChannelSlots { node, slots } => self.links(step).set_channel_slots(*node, slots),
+            Command::ChangeFirewall { changes } => {
+                self.firewall.change_firewall(self.core.applied.index, changes)
+            }
+            Command::Sending(command) => self.sending(step).execute_sending(command),
+            Command::Recovery(command) => self.recovery.execute_recovery(&self.core, &self.extended, command),
         }
     }
 
     fn try_gates(&mut self, step: &mut ApplyEffects, command: &Command) {
         // A busy leader proposes no ticks, but every link reports its inactive channels once per second.
         if matches!(command, Command::Tick | Command::LinkReport { .. }) {
-            self.accept_deferred_sets(step);
-            self.forget_pending();
+            self.receiving(step).accept_deferred_sets();
+            self.receiving(step).forget_pending();
         }
         let scope = match command {
             Command::Tick | Command::Configure(_) => SetsToRecheck::All,
@@ -293,16 +317,16 @@ impl State {
         };
         match scope {
             SetsToRecheck::None => {}
-            SetsToRecheck::Node(node) => self.decide_pending(step, Some(node)),
-            SetsToRecheck::All => self.decide_pending(step, None),
+            SetsToRecheck::Node(node) => self.receiving(step).decide_pending(Some(node)),
+            SetsToRecheck::All => self.receiving(step).decide_pending(None),
         }
     }
 
-    fn configure(&mut self, settings: &Settings) -> Reply {
+    fn configure(&mut self, step: &mut ApplyEffects, settings: &Settings) -> Reply {
         if let Some(why) = unusable(settings) {
             return invalid(why);
         }
-        self.pin_deadlines();
+        self.receiving(step).pin_deadlines();
         settings.clone_into(&mut self.core.settings);
         // Timers, deadlines and the list of sets waiting to settle depend on the settings, so recompute them.
         self.rebuild_index();
@@ -323,6 +347,66 @@ impl State {
             hasher.update(self.extended.archive.hash);
         }
         self.core.chain_hash = hasher.finalize().into();
+    }
+
+    fn remove_front_node(&mut self, step: &mut ApplyEffects, node: NodePubkey, force: bool) -> Reply {
+        if self.front_node(&node).is_none() {
+            return unknown(node);
+        }
+        let paying = self.open_attempts_at(&node);
+        if paying > 0 {
+            return invalid(format!(
+                "front node {node} has {paying} outgoing payments in flight: disable it and wait until they end, or \
+                 resolve them"
+            ));
+        }
+        let unresolved = self.unresolved_htlcs(&node).count();
+        if unresolved > 0 && !force {
+            return invalid(format!(
+                "front node {node} has {unresolved} HTLCs whose end is not known: disable it and wait until there are \
+                 none, or use force, which gives up what they carry"
+            ));
+        }
+        let Some(front) = self.core.front_nodes.get_mut(&node) else { return unknown(node) };
+        front.session = None;
+        front.assigned = None;
+        // A removed node's tip is no longer updated, so exclude it from the height calculations.
+        if let Some(tip) = &mut front.tip {
+            tip.synced = false;
+        }
+        self.extended.front_nodes.insert(node, FrontNodeExtra { mode: FrontNodeMode::Removed, access: None });
+        self.exclusive_nodes.remove(&node);
+        step.nodes.insert(node);
+        if self.feature_level() >= level::REMOVAL_FAILS_SETS {
+            self.receiving(step).fail_sets_at_removed();
+        }
+        Reply::Done
+    }
+
+    pub(super) fn raise_feature_level(&mut self, step: &mut ApplyEffects, level: u16) -> Reply {
+        let now = self.feature_level();
+        if level < now {
+            return invalid(format!("the cluster is at feature level {now}"));
+        }
+        self.extended.level = level;
+        if now < JAMMING && level >= JAMMING {
+            self.receiving(step).record_earlier_arrivals();
+        }
+        if now < REMOVAL_FAILS_SETS && level >= REMOVAL_FAILS_SETS {
+            // Fail the sets that were left waiting for front nodes removed at an earlier feature level.
+            self.receiving(step).fail_sets_at_removed();
+        }
+        if now < DOUBT_OF_SETS && level >= DOUBT_OF_SETS && self.is_reconciling() {
+            self.receiving(step).go_on_where_certain();
+        }
+        if now < RESTING && level >= RESTING {
+            self.archiving(step).begin_sweep();
+        }
+        if now < COMMITMENTS && level >= COMMITMENTS {
+            // Settle the hold invoices that already have a preimage and were waiting for a link or a channel.
+            self.receiving(step).decide_pending(None);
+        }
+        Reply::Done
     }
 }
 

@@ -4,12 +4,12 @@
 //! reply as when the record was in memory. An open invoice moves back into memory if the entry may change it: see
 //! `unpaid`.
 
-use super::archive::{ArchiveLookup, ArchiveUnreadable, ArchivedInvoice};
+use super::archive::{ArchiveLookup, ArchiveTip, ArchiveUnreadable, ArchivedInvoice};
 use super::command::{Command, Envelope};
 use super::level;
 use super::model::{Htlc, Invoice, InvoiceState};
 use super::sending::OutgoingPayment;
-use super::state::State;
+use super::state::{StateSinceLevel1, StateSinceLevel2};
 use crate::mutant::{Mutant, planted};
 use crate::types::{CircuitKey, NodePubkey, PaymentHash};
 use std::collections::BTreeMap;
@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 /// The archived records that the current entry refers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LoadedRecords {
-    invoices: BTreeMap<PaymentHash, Invoice>,
-    htlcs: BTreeMap<CircuitKey, Htlc>,
+    pub(super) invoices: BTreeMap<PaymentHash, Invoice>,
+    pub(super) htlcs: BTreeMap<CircuitKey, Htlc>,
     /// The latest finished payment with the hash that the entry names.
     pub(super) payment: Option<OutgoingPayment>,
 }
@@ -44,100 +44,90 @@ impl LoadedRecords {
     }
 }
 
-impl State {
-    /// Returns an invoice from memory, or from the archive if the current entry refers to it.
-    pub(super) fn known_invoice(&self, hash: &PaymentHash) -> Option<&Invoice> {
-        self.invoice(hash).or_else(|| self.recalled.invoices.get(hash))
+/// Loads every record that the entry refers to and that is not in memory.
+pub(super) fn recall(
+    core: &StateSinceLevel1,
+    extended: &StateSinceLevel2,
+    envelope: &Envelope,
+    archive: &dyn ArchiveLookup,
+) -> Result<LoadedRecords, ArchiveUnreadable> {
+    let mut recall =
+        RecordLoader { core, tip: &extended.archive, archive, recalled: LoadedRecords::default() };
+    if extended.feature_level() < level::ARCHIVE {
+        return Ok(recall.recalled);
     }
-
-    /// Returns an HTLC from memory, or from the archive if the current entry refers to it.
-    pub(super) fn known_htlc(&self, key: &CircuitKey) -> Option<&Htlc> {
-        self.core.htlcs.get(key).or_else(|| self.recalled.htlcs.get(key))
-    }
-
-    /// Loads every record that the entry refers to and that is not in memory.
-    pub(super) fn recall(
-        &self,
-        envelope: &Envelope,
-        archive: &dyn ArchiveLookup,
-    ) -> Result<LoadedRecords, ArchiveUnreadable> {
-        let mut recall = RecordLoader { state: self, archive, recalled: LoadedRecords::default() };
-        if self.feature_level() < level::ARCHIVE {
-            return Ok(recall.recalled);
+    match &envelope.command {
+        Command::OfferHtlcs { node, offers, .. } | Command::OfferHtlcsWithRecords { node, offers, .. } => {
+            for offer in offers {
+                recall.htlc(*node, offer.chan_id, offer.htlc_id)?;
+                recall.invoice(&offer.hash)?;
+            }
         }
-        match &envelope.command {
-            Command::OfferHtlcs { node, offers, .. }
-            | Command::OfferHtlcsWithRecords { node, offers, .. } => {
-                for offer in offers {
-                    recall.htlc(*node, offer.chan_id, offer.htlc_id)?;
-                    recall.invoice(&offer.hash)?;
-                }
+        Command::HtlcFinals { node, finals } => {
+            for end in finals {
+                recall.htlc(*node, end.chan_id, end.htlc_id)?;
             }
-            Command::HtlcFinals { node, finals } => {
-                for end in finals {
-                    recall.htlc(*node, end.chan_id, end.htlc_id)?;
-                }
-            }
-            Command::ResolveHtlc { key, .. } => recall.htlc(key.node, key.chan_id, key.htlc_id)?,
-            Command::AddInvoice(invoice) | Command::AddInvoiceWithPreimage(invoice, _) => {
-                recall.invoice(&invoice.hash)?
-            }
-            Command::SettleInvoice { hash, .. }
-            | Command::CancelInvoice { hash, .. }
-            | Command::DeleteInvoice { hash } => {
-                recall.invoice(hash)?;
-            }
-            Command::Sending(command) => {
-                if let Some(hash) = command.archived_hash() {
-                    recall.recalled.payment = archive.payment(&self.extended.archive, hash)?;
-                }
-            }
-            Command::Tick
-            | Command::Configure(_)
-            | Command::PutFrontNode { .. }
-            | Command::AssignLink { .. }
-            | Command::LinkUp { .. }
-            | Command::LinkReport { .. }
-            | Command::LinkDown { .. }
-            | Command::RaiseFeatureLevel { .. }
-            | Command::SetRetention { .. }
-            | Command::AcceptRestoration
-            | Command::EnrolStore { .. }
-            | Command::NoteLogs { .. }
-            | Command::PutFrontNodeAccess { .. }
-            | Command::SetFrontNodeDisabled { .. }
-            | Command::RemoveFrontNode { .. }
-            | Command::RetireReplica { .. }
-            | Command::ClaimLink { .. }
-            | Command::TakeSeat { .. }
-            | Command::WantReplicas { .. }
-            | Command::SetRootKey { .. }
-            | Command::PutWebhook { .. }
-            | Command::RemoveWebhook { .. }
-            | Command::NoteDeliveries { .. }
-            | Command::SetSettledAtDecision { .. }
-            | Command::VerifyChannels { .. }
-            | Command::SetChannelSlots { .. }
-            | Command::ChangeFirewall { .. }
-            | Command::Recovery(_)
-            | Command::RemoveDeadLetter { .. } => {}
         }
-        Ok(recall.recalled)
+        Command::ResolveHtlc { key, .. } => recall.htlc(key.node, key.chan_id, key.htlc_id)?,
+        Command::AddInvoice(invoice) | Command::AddInvoiceWithPreimage(invoice, _) => {
+            recall.invoice(&invoice.hash)?
+        }
+        Command::SettleInvoice { hash, .. }
+        | Command::CancelInvoice { hash, .. }
+        | Command::DeleteInvoice { hash } => {
+            recall.invoice(hash)?;
+        }
+        Command::Sending(command) => {
+            if let Some(hash) = command.archived_hash() {
+                recall.recalled.payment = archive.payment(&extended.archive, hash)?;
+            }
+        }
+        Command::Tick
+        | Command::Configure(_)
+        | Command::PutFrontNode { .. }
+        | Command::AssignLink { .. }
+        | Command::LinkUp { .. }
+        | Command::LinkReport { .. }
+        | Command::LinkDown { .. }
+        | Command::RaiseFeatureLevel { .. }
+        | Command::SetRetention { .. }
+        | Command::AcceptRestoration
+        | Command::EnrolStore { .. }
+        | Command::NoteLogs { .. }
+        | Command::PutFrontNodeAccess { .. }
+        | Command::SetFrontNodeDisabled { .. }
+        | Command::RemoveFrontNode { .. }
+        | Command::RetireReplica { .. }
+        | Command::ClaimLink { .. }
+        | Command::TakeSeat { .. }
+        | Command::WantReplicas { .. }
+        | Command::SetRootKey { .. }
+        | Command::PutWebhook { .. }
+        | Command::RemoveWebhook { .. }
+        | Command::NoteDeliveries { .. }
+        | Command::SetSettledAtDecision { .. }
+        | Command::VerifyChannels { .. }
+        | Command::SetChannelSlots { .. }
+        | Command::ChangeFirewall { .. }
+        | Command::Recovery(_)
+        | Command::RemoveDeadLetter { .. } => {}
     }
+    Ok(recall.recalled)
 }
 
 struct RecordLoader<'state> {
-    state: &'state State,
+    core: &'state StateSinceLevel1,
+    tip: &'state ArchiveTip,
     archive: &'state dyn ArchiveLookup,
     recalled: LoadedRecords,
 }
 
 impl RecordLoader<'_> {
     fn invoice(&mut self, hash: &PaymentHash) -> Result<(), ArchiveUnreadable> {
-        if self.state.core.invoices.contains_key(hash) || self.recalled.invoices.contains_key(hash) {
+        if self.core.invoices.contains_key(hash) || self.recalled.invoices.contains_key(hash) {
             return Ok(());
         }
-        let archived = self.archive.invoice(&self.state.extended.archive, hash)?;
+        let archived = self.archive.invoice(self.tip, hash)?;
         self.recalled.take(archived);
         Ok(())
     }
@@ -146,12 +136,12 @@ impl RecordLoader<'_> {
     /// HTLC include the state of its invoice, which may be archived.
     fn htlc(&mut self, node: NodePubkey, chan_id: u64, htlc_id: u64) -> Result<(), ArchiveUnreadable> {
         let key = CircuitKey { node, chan_id, htlc_id };
-        if let Some(htlc) = self.state.core.htlcs.get(&key) {
+        if let Some(htlc) = self.core.htlcs.get(&key) {
             let hash = htlc.hash;
             return self.invoice(&hash);
         }
         if !self.recalled.has_htlc(&key) {
-            let archived = self.archive.invoice_of(&self.state.extended.archive, &key)?;
+            let archived = self.archive.invoice_of(self.tip, &key)?;
             self.recalled.take(archived);
         }
         Ok(())

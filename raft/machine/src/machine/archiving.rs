@@ -9,13 +9,22 @@
 //! * A pruned outgoing payment that succeeded is appended again, without its details.
 
 use super::apply::ApplyEffects;
-use super::archive::{ArchiveLookup, ArchiveRecord, ArchiveUnreadable, ArchivedInvoice, NewRecord, roll};
+use super::archive::{
+    ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord, roll,
+};
+use super::archive_reads::LoadedRecords;
 use super::command::Command;
-use super::index::TOMBSTONE_SLACK_MS;
+use super::heights::HeightView;
+use super::index::{RecordHandler, TOMBSTONE_SLACK_MS};
 use super::model::InvoiceState;
+use super::parts::Part;
+use super::recovery::Recovery;
 use super::reply::{Reply, invalid};
-use super::state::State;
-use crate::types::LogTimeMs;
+use super::sending::{Outcome, OutgoingPayment, PaymentEnd, PaymentOrder};
+use super::state::StateSinceLevel2;
+use super::unpaid::UnpaidIndex;
+use crate::types::{LogTimeMs, PaymentHash};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of invoices that one entry archives, which bounds the cost of an entry.
 pub(super) const INVOICES_PER_ENTRY_MAX: usize = 128;
@@ -31,33 +40,49 @@ const FORGOTTEN_PER_TICK_MAX: usize = 256;
 /// The minimum retention period: one hour.
 const KEEP_FINISHED_MIN_MS: LogTimeMs = 3_600_000;
 
-impl State {
+/// Moves records between memory and the archive, and prunes the archive.
+pub(super) struct ArchiveHandler<'a> {
+    pub(super) records: RecordHandler<'a>,
+    pub(super) recalled: &'a LoadedRecords,
+    pub(super) extended: &'a mut StateSinceLevel2,
+    pub(super) resting: &'a mut UnpaidIndex,
+    pub(super) parts: &'a mut BTreeMap<PaymentHash, Vec<Part>>,
+    pub(super) deleted: &'a mut BTreeSet<PaymentHash>,
+    pub(super) recovery: &'a mut Recovery,
+    pub(super) step: &'a mut ApplyEffects,
+}
+
+impl ArchiveTip {
+    pub(super) fn push_record(&mut self, step: &mut ApplyEffects, record: ArchiveRecord) {
+        let bytes = postcard::to_stdvec(&record).expect("serializing an archive record should not fail");
+        let number = self.next;
+        self.hash = roll(&self.hash, &bytes);
+        self.next = number.saturating_add(1);
+        step.archived.push(NewRecord { number, bytes, hash_after: self.hash, record });
+    }
+}
+
+impl ArchiveHandler<'_> {
     /// Moves finished invoices and old events from memory to the archive.
-    pub(super) fn archive_finished(&mut self, step: &mut ApplyEffects) {
-        let finished: Vec<_> = self.index.finished.iter().take(INVOICES_PER_ENTRY_MAX).copied().collect();
+    pub(super) fn archive_finished(&mut self) {
+        let finished: Vec<_> =
+            self.records.index.finished.iter().take(INVOICES_PER_ENTRY_MAX).copied().collect();
         for hash in finished {
-            let Some(invoice) = self.take_invoice(&hash) else { continue };
+            let Some(invoice) = self.records.take_invoice(&hash) else { continue };
             let keys = invoice.set.iter().flat_map(|set| &set.parts);
-            let htlcs = keys.filter_map(|key| self.take_htlc(key)).collect();
+            let htlcs = keys.filter_map(|key| self.records.take_htlc(key)).collect();
             let count = self.extended.archived_counts.entry(invoice.state).or_default();
             *count = count.saturating_add(1);
             let add_index = invoice.add_index;
-            self.push_record(step, ArchiveRecord::Invoice(Box::new(ArchivedInvoice { invoice, htlcs })));
-            self.archive_parts(step, &hash, add_index);
+            self.extended
+                .archive
+                .push_record(self.step, ArchiveRecord::Invoice(Box::new(ArchivedInvoice { invoice, htlcs })));
+            self.archive_parts(&hash, add_index);
         }
-        while self.core.events.len() >= EVENTS_IN_MEMORY.saturating_add(EVENTS_PER_RECORD) {
-            let events = self.core.events.drain(..EVENTS_PER_RECORD).collect();
-            self.push_record(step, ArchiveRecord::Events(events));
+        while self.records.core.events.len() >= EVENTS_IN_MEMORY.saturating_add(EVENTS_PER_RECORD) {
+            let events = self.records.core.events.drain(..EVENTS_PER_RECORD).collect();
+            self.extended.archive.push_record(self.step, ArchiveRecord::Events(events));
         }
-    }
-
-    pub(super) fn push_record(&mut self, step: &mut ApplyEffects, record: ArchiveRecord) {
-        let bytes = postcard::to_stdvec(&record).expect("serializing an archive record should not fail");
-        let tip = &mut self.extended.archive;
-        let number = tip.next;
-        tip.hash = roll(&tip.hash, &bytes);
-        tip.next = number.saturating_add(1);
-        step.archived.push(NewRecord { number, bytes, hash_after: tip.hash, record });
     }
 
     pub(super) fn set_retention(&mut self, keep_finished_ms: Option<LogTimeMs>) -> Reply {
@@ -71,7 +96,6 @@ impl State {
     /// Prunes the oldest archive records whose retention period has passed. Runs before a tick is applied.
     pub(super) fn forget_archived(
         &mut self,
-        step: &mut ApplyEffects,
         command: &Command,
         archive: &dyn ArchiveLookup,
     ) -> Result<(), ArchiveUnreadable> {
@@ -94,7 +118,7 @@ impl State {
             if let ArchiveRecord::Invoice(archived) = record
                 && archived.invoice.state != InvoiceState::Open
             {
-                self.clients.deleted.remove(&archived.invoice.hash);
+                self.deleted.remove(&archived.invoice.hash);
             }
         }
         for record in records {
@@ -104,7 +128,7 @@ impl State {
                 self.recovery.note_pruned_event(last.sequence);
             }
             if let ArchiveRecord::Payment(payment) = record {
-                self.keep_paid_hash(step, *payment);
+                self.keep_paid_hash(*payment);
             }
         }
         for state in forgotten.into_iter().flatten() {
@@ -119,7 +143,7 @@ impl State {
     }
 
     fn may_forget(&self, record: &ArchiveRecord, keep_ms: LogTimeMs) -> bool {
-        let kept = |ended_ms: LogTimeMs| ended_ms.saturating_add(keep_ms) > self.core.time_ms;
+        let kept = |ended_ms: LogTimeMs| ended_ms.saturating_add(keep_ms) > self.records.core.time_ms;
         match record {
             ArchiveRecord::Events(events) => !events.last().is_some_and(|event| kept(event.time_ms)),
             // The preceding record is the invoice, which has just been pruned.
@@ -133,14 +157,34 @@ impl State {
             ArchiveRecord::Invoice(archived) => {
                 let invoice = &archived.invoice;
                 let payable_ms = invoice.terms.expires_at_ms.saturating_add(TOMBSTONE_SLACK_MS);
+                let heights = HeightView::of(self.records.core, self.extended, self.records.index);
                 // A removed front node no longer reports heights or replays HTLCs.
                 let past_expiry = archived.htlcs.iter().all(|htlc| {
-                    self.front_node(&htlc.key.node).is_none()
-                        || self.lowest_fresh_height().is_some_and(|height| height > htlc.incoming_expiry)
+                    heights.nodes.front_node(&htlc.key.node).is_none()
+                        || heights.lowest_fresh_height().is_some_and(|height| height > htlc.incoming_expiry)
                 });
-                !kept(invoice.finalized_at_ms) && payable_ms <= self.core.time_ms && past_expiry
+                !kept(invoice.finalized_at_ms) && payable_ms <= self.records.core.time_ms && past_expiry
             }
         }
+    }
+
+    /// Archives the parts of an invoice that has just been archived as finished.
+    fn archive_parts(&mut self, hash: &PaymentHash, add_index: u64) {
+        if let Some(parts) = self.parts.remove(hash) {
+            self.extended.archive.push_record(self.step, ArchiveRecord::Parts { add_index, parts });
+        }
+    }
+
+    /// Appends a pruned payment to the archive again if it succeeded, without its payment request and routes. The
+    /// cluster never forgets a paid hash, because it would otherwise pay it again or report it as unknown.
+    fn keep_paid_hash(&mut self, mut payment: OutgoingPayment) {
+        let Some(PaymentEnd { archived_at_ms, outcome: Outcome::Succeeded(success), .. }) = &mut payment.end
+        else {
+            return;
+        };
+        (*archived_at_ms, success.htlcs) = (self.records.core.time_ms, Vec::new());
+        payment.order = PaymentOrder::default();
+        self.extended.archive.push_record(self.step, ArchiveRecord::Payment(Box::new(payment)));
     }
 }
 

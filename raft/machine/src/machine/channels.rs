@@ -6,19 +6,22 @@
 //! does not show which channels are affected. A new channel therefore carries no hold invoice until a replica has
 //! verified that the channel is unaffected.
 
+use super::front_nodes::FrontNodeHandler;
 use super::level;
 use super::links::unknown;
+use super::receiving::channel_share::{CHANNEL_SLOTS_MAX, SLOTS_PER_ENTRY_MAX};
 use super::reply::{Reply, invalid};
-use super::state::State;
 use crate::types::{BlockHeight, NodePubkey};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of channels in one entry. Keeps an entry below the log store's 7 KB limit.
 pub const CHANNELS_PER_ENTRY_MAX: usize = 512;
 
 /// The block height at which LND's alias scids start. Zero-conf channels use an alias and need no verification.
 const ALIAS_HEIGHT: u64 = 16_000_000;
+
+pub(super) type ChannelsByNode = BTreeMap<NodePubkey, VerifiedChannels>;
 
 /// The verified channels of one front node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,23 +39,17 @@ impl VerifiedChannels {
     }
 }
 
-impl State {
-    /// Returns whether a channel may carry the parts of a hold invoice.
-    #[must_use]
-    pub fn is_channel_verified(&self, node: &NodePubkey, chan_id: u64) -> bool {
-        self.channels.get(node).is_none_or(|verified| verified.contains(chan_id))
-    }
-
+impl FrontNodeHandler<'_> {
     /// Requires verification of this node's channels that confirm after `height`. Keeps a height that is already set.
     pub(super) fn verify_channels_after(&mut self, node: NodePubkey, height: BlockHeight) {
-        if self.feature_level() >= level::VERIFIED_CHANNELS {
+        if self.level >= level::VERIFIED_CHANNELS {
             let first = || VerifiedChannels { since_height: height, later: BTreeSet::new() };
             self.channels.entry(node).or_insert_with(first);
         }
     }
 
     pub(super) fn verify_channels(&mut self, node: NodePubkey, chan_ids: &[u64]) -> Reply {
-        if self.front_node(&node).is_none() {
+        if self.nodes().front_node(&node).is_none() {
             return unknown(node);
         }
         if chan_ids.len() > CHANNELS_PER_ENTRY_MAX {
@@ -63,4 +60,25 @@ impl State {
         }
         Reply::Done
     }
+
+    pub(super) fn set_channel_slots(&mut self, node: NodePubkey, slots: &[(u64, u16)]) -> Reply {
+        if self.nodes().front_node(&node).is_none() {
+            return unknown(node);
+        }
+        if slots.len() > SLOTS_PER_ENTRY_MAX {
+            return invalid(format!("an entry can set the slots of at most {SLOTS_PER_ENTRY_MAX} channels"));
+        }
+        for (chan_id, count) in slots {
+            if *count < CHANNEL_SLOTS_MAX {
+                self.slots.insert((node, *chan_id), *count);
+            } else {
+                self.slots.remove(&(node, *chan_id));
+            }
+        }
+        Reply::Done
+    }
+}
+
+pub(super) fn is_channel_verified(channels: &ChannelsByNode, node: &NodePubkey, chan_id: u64) -> bool {
+    channels.get(node).is_none_or(|verified| verified.contains(chan_id))
 }

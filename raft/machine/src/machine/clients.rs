@@ -1,7 +1,8 @@
 //! Macaroon root keys and the list of invoices that applications deleted. Requires feature level 6.
 
-use super::model::{Invoice, InvoiceState};
+use super::model::InvoiceState;
 use super::reply::{Rejection, Reply, invalid};
+#[cfg(test)]
 use super::state::State;
 use super::webhooks::WebhookRegistry;
 use crate::types::PaymentHash;
@@ -34,25 +35,10 @@ impl ApplicationData {
     pub(super) fn is_empty(&self) -> bool {
         self.root_keys.is_empty() && self.deleted.is_empty() && self.webhooks.is_empty()
     }
-}
-
-impl State {
-    /// Returns the root keys that were used to bake macaroons or were revoked, by id.
-    #[must_use]
-    pub fn root_keys(&self) -> &BTreeMap<u64, RootKey> {
-        &self.clients.root_keys
-    }
-
-    /// Returns whether an application deleted this invoice. A deleted invoice is hidden from clients, and its hash
-    /// cannot be reused.
-    #[must_use]
-    pub fn is_deleted(&self, hash: &PaymentHash) -> bool {
-        self.clients.deleted.contains(hash)
-    }
 
     /// Registers or revokes a root key. A revocation cannot be undone.
     pub(super) fn set_root_key(&mut self, id: u64, revoked: bool) -> Reply {
-        let keys = &mut self.clients.root_keys;
+        let keys = &mut self.root_keys;
         if !keys.contains_key(&id) && keys.len() >= ROOT_KEYS_MAX {
             return invalid(format!("there are {ROOT_KEYS_MAX} root key ids already: use one of them"));
         }
@@ -65,19 +51,19 @@ impl State {
     }
 
     /// Hides a canceled or expired invoice. Its record remains until the retention period has passed.
-    pub(super) fn delete_invoice(&mut self, hash: PaymentHash) -> Reply {
-        let Some(state) = self.known_invoice(&hash).map(|Invoice { state, .. }| *state) else {
+    pub(super) fn delete_invoice(&mut self, hash: PaymentHash, state: Option<InvoiceState>) -> Reply {
+        let Some(state) = state else {
             return Reply::Rejected(Rejection::UnknownInvoice(hash));
         };
         if !matches!(state, InvoiceState::Canceled | InvoiceState::Expired) {
             return Reply::Rejected(Rejection::WrongState(state));
         }
-        if self.clients.deleted.len() >= DELETED_MAX {
+        if self.deleted.len() >= DELETED_MAX {
             return invalid(format!(
                 "{DELETED_MAX} invoices are deleted already: set keep_finished_ms, which forgets all that have ended"
             ));
         }
-        self.clients.deleted.insert(hash);
+        self.deleted.insert(hash);
         Reply::Done
     }
 }

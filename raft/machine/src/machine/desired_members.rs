@@ -3,11 +3,13 @@
 //! An operator lists replicas by name, and they join automatically. A name identifies a member slot, so a removed name
 //! can be added again. It then joins as a new replica, because the removed replica's data can no longer be used.
 
+use super::member_slots::MemberSlots;
 use super::reply::{Reply, invalid};
+#[cfg(test)]
 use super::state::State;
 use crate::types::ReplicaId;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of desired members. Keeps an entry below the log store's 7 KB limit.
 pub const NAMES_MAX: usize = 32;
@@ -17,45 +19,28 @@ pub const NAME_LENGTH_MAX: usize = 63;
 /// The names of the desired members, by member slot. Empty if the list was never set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DesiredMembers {
-    names: BTreeMap<ReplicaId, String>,
+    pub(super) names: BTreeMap<ReplicaId, String>,
 }
 
 impl DesiredMembers {
     pub(super) fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
-}
 
-impl State {
-    /// Returns the names of the desired members, by member slot. Empty if the list was never set.
-    #[must_use]
-    pub fn wanted(&self) -> &BTreeMap<ReplicaId, String> {
-        &self.wanted.names
-    }
-
-    /// Returns whether a new replica may take this member slot: the slot is desired and its previous replica was
-    /// removed.
-    #[must_use]
-    pub fn is_open(&self, seat: ReplicaId) -> bool {
-        self.wanted.names.contains_key(&seat) && self.retired_replicas().contains(&self.holder_of(seat))
+    pub(super) fn is_open(
+        &self,
+        seats: &MemberSlots,
+        retired: &BTreeSet<ReplicaId>,
+        seat: ReplicaId,
+    ) -> bool {
+        self.names.contains_key(&seat) && retired.contains(&seats.holder_of(seat))
     }
 
     pub(super) fn want_replicas(&mut self, names: &BTreeMap<ReplicaId, String>) -> Reply {
         if names.is_empty() || names.len() > NAMES_MAX {
             return invalid(format!("from 1 to {NAMES_MAX} names are possible"));
         }
-        self.wanted.names.clone_from(names);
-        Reply::Done
-    }
-
-    /// Retires a replica id permanently. Also removes its slot from the desired members, or the replica would join
-    /// again.
-    pub(super) fn retire_replica(&mut self, replica: ReplicaId) -> Reply {
-        self.extended.retired_replicas.insert(replica);
-        let seat = self.seat_of(replica);
-        if self.holder_of(seat) == replica {
-            self.wanted.names.remove(&seat);
-        }
+        self.names.clone_from(names);
         Reply::Done
     }
 }

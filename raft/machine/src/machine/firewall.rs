@@ -3,7 +3,7 @@
 //! The state machine only stores the rules, as named byte strings. A new kind of rule therefore needs no new level.
 
 use super::reply::{Reply, invalid};
-use super::state::State;
+use crate::types::LogIndex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,33 +36,20 @@ impl FirewallChange {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FirewallRules {
-    revision: u64,
-    rules: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub(super) revision: u64,
+    pub(super) rules: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl FirewallRules {
     pub(super) fn is_empty(&self) -> bool {
         self.revision == 0
     }
-}
 
-impl State {
-    /// Returns the values of all firewall rules, ordered by name.
-    pub fn firewall_rules(&self) -> impl Iterator<Item = &[u8]> {
-        self.firewall.rules.values().map(Vec::as_slice)
-    }
-
-    /// Returns the index of the entry that last changed the firewall rules, or 0.
-    #[must_use]
-    pub fn firewall_revision(&self) -> u64 {
-        self.firewall.revision
-    }
-
-    pub(super) fn change_firewall(&mut self, changes: &[FirewallChange]) -> Reply {
+    pub(super) fn change_firewall(&mut self, log_index: LogIndex, changes: &[FirewallChange]) -> Reply {
         if !FirewallChange::fit_in_one_entry(changes) {
             return invalid("too many firewall changes in one request: split it");
         }
-        let rules = &mut self.firewall.rules;
+        let rules = &mut self.rules;
         let is_new = |change: &&FirewallChange| change.value.is_some() && !rules.contains_key(&change.name);
         let added: BTreeSet<_> = changes.iter().filter(is_new).map(|change| &change.name).collect();
         if rules.len().saturating_add(added.len()) > FIREWALL_RULES_MAX {
@@ -76,7 +63,7 @@ impl State {
                 None => rules.remove(name),
             };
         }
-        self.firewall.revision = self.core.applied.index;
+        self.revision = log_index;
         Reply::Done
     }
 }

@@ -6,31 +6,73 @@
 //! that have an HTLC there. Decided sets wait for an operator to resolve them.
 
 use super::apply::ApplyEffects;
-use super::command::ACCESS_BYTES_MAX;
-use super::level;
+use super::channels::ChannelsByNode;
+use super::command::{ACCESS_BYTES_MAX, RequestId};
 use super::links::unknown;
-use super::model::{FrontNodeAccess, FrontNodeExtra, FrontNodeMode, FrontNodePolicy, TemporaryCause};
-use super::receiving::sets::SetFailure;
+use super::model::{
+    FrontNode, FrontNodeAccess, FrontNodeExtra, FrontNodeMode, FrontNodePolicy, SESSION_FRESH_MS,
+};
+use super::receiving::channel_share::ChannelSlots;
 use super::reply::{Reply, invalid};
-use super::state::State;
-use crate::types::{CircuitKey, NodePubkey, PaymentHash};
+use super::state::StateSinceLevel1;
+use crate::types::{LogTimeMs, NodePubkey};
+use std::collections::{BTreeMap, VecDeque};
 
-impl State {
-    /// Returns whether a front node is active, disabled or removed.
-    #[must_use]
-    pub fn front_node_mode(&self, node: &NodePubkey) -> FrontNodeMode {
-        self.extended.front_nodes.get(node).map_or(FrontNodeMode::Active, |extra| extra.mode)
+/// Changes front nodes, their links and their channels. It has no access to invoices or HTLCs.
+pub(super) struct FrontNodeHandler<'a> {
+    pub(super) level: u16,
+    pub(super) time_ms: LogTimeMs,
+    pub(super) term: u64,
+    pub(super) all: &'a mut BTreeMap<NodePubkey, FrontNode>,
+    pub(super) extra: &'a mut BTreeMap<NodePubkey, FrontNodeExtra>,
+    pub(super) former_streams: &'a mut BTreeMap<NodePubkey, VecDeque<RequestId>>,
+    pub(super) channels: &'a mut ChannelsByNode,
+    pub(super) slots: &'a mut ChannelSlots,
+    pub(super) step: &'a mut ApplyEffects,
+}
+
+/// The front nodes at one log time and Raft term.
+#[derive(Clone, Copy)]
+pub(super) struct FrontNodeView<'a> {
+    pub(super) all: &'a BTreeMap<NodePubkey, FrontNode>,
+    pub(super) extra: &'a BTreeMap<NodePubkey, FrontNodeExtra>,
+    pub(super) time_ms: LogTimeMs,
+    pub(super) term: u64,
+}
+
+impl<'a> FrontNodeView<'a> {
+    pub(super) fn of(core: &'a StateSinceLevel1, extra: &'a BTreeMap<NodePubkey, FrontNodeExtra>) -> Self {
+        Self { all: &core.front_nodes, extra, time_ms: core.time_ms, term: core.applied.term }
     }
 
-    /// Returns a front node's connection settings, if they are in the replicated state and the node was not removed.
-    #[must_use]
-    pub fn front_node_access(&self, node: &NodePubkey) -> Option<&FrontNodeAccess> {
-        self.extended.front_nodes.get(node).and_then(|extra| extra.access.as_ref())
+    pub(super) fn front_node_mode(&self, node: &NodePubkey) -> FrontNodeMode {
+        self.extra.get(node).map_or(FrontNodeMode::Active, |extra| extra.mode)
+    }
+
+    /// Returns whether the link owner confirmed the node's interceptor stream recently and in the current Raft term.
+    pub(super) fn is_session_live(&self, front: &FrontNode) -> bool {
+        front.session.as_ref().is_some_and(|session| {
+            let heard = self.time_ms.saturating_sub(session.heard_at_ms) <= SESSION_FRESH_MS;
+            heard && session.confirmed_term == self.term
+        })
+    }
+
+    pub(super) fn front_node(self, node: &NodePubkey) -> Option<&'a FrontNode> {
+        self.all.get(node).filter(|_| self.front_node_mode(node) != FrontNodeMode::Removed)
+    }
+
+    pub(super) fn front_nodes(self) -> impl Iterator<Item = &'a FrontNode> {
+        self.all.values().filter(move |front| self.front_node_mode(&front.node) != FrontNodeMode::Removed)
+    }
+}
+
+impl FrontNodeHandler<'_> {
+    pub(super) fn nodes(&self) -> FrontNodeView<'_> {
+        FrontNodeView { all: self.all, extra: self.extra, time_ms: self.time_ms, term: self.term }
     }
 
     pub(super) fn put_front_node_access(
         &mut self,
-        step: &mut ApplyEffects,
         node: NodePubkey,
         (alias, policy): (&str, FrontNodePolicy),
         access: &FrontNodeAccess,
@@ -38,12 +80,12 @@ impl State {
         if let Some(why) = unusable(access) {
             return invalid(why);
         }
-        if self.front_nodes().any(|other| other.alias == alias && other.node != node) {
+        if self.nodes().front_nodes().any(|other| other.alias == alias && other.node != node) {
             return invalid(format!("another front node is called {alias:?}"));
         }
-        let reply = self.register_front_node(step, node, alias, policy);
+        let reply = self.register_front_node(node, alias, policy);
         if reply == Reply::Done {
-            let extra = self.extended.front_nodes.entry(node).or_default();
+            let extra = self.extra.entry(node).or_default();
             extra.access = Some(access.clone());
             if extra.mode == FrontNodeMode::Removed {
                 extra.mode = FrontNodeMode::Active;
@@ -52,84 +94,14 @@ impl State {
         reply
     }
 
-    pub(super) fn set_front_node_disabled(
-        &mut self,
-        step: &mut ApplyEffects,
-        node: NodePubkey,
-        disabled: bool,
-    ) -> Reply {
-        if self.front_node(&node).is_none() {
+    pub(super) fn set_front_node_disabled(&mut self, node: NodePubkey, disabled: bool) -> Reply {
+        if self.nodes().front_node(&node).is_none() {
             return unknown(node);
         }
         let mode = if disabled { FrontNodeMode::Disabled } else { FrontNodeMode::Active };
-        self.extended.front_nodes.entry(node).or_default().mode = mode;
-        step.nodes.insert(node);
+        self.extra.entry(node).or_default().mode = mode;
+        self.step.nodes.insert(node);
         Reply::Done
-    }
-
-    pub(super) fn remove_front_node(
-        &mut self,
-        step: &mut ApplyEffects,
-        node: NodePubkey,
-        force: bool,
-    ) -> Reply {
-        if self.front_node(&node).is_none() {
-            return unknown(node);
-        }
-        let paying = self.open_attempts_at(&node);
-        if paying > 0 {
-            return invalid(format!(
-                "front node {node} has {paying} outgoing payments in flight: disable it and wait until they end, or \
-                 resolve them"
-            ));
-        }
-        let unresolved = self.unresolved_htlcs(&node).count();
-        if unresolved > 0 && !force {
-            return invalid(format!(
-                "front node {node} has {unresolved} HTLCs whose end is not known: disable it and wait until there are \
-                 none, or use force, which gives up what they carry"
-            ));
-        }
-        let Some(front) = self.core.front_nodes.get_mut(&node) else { return unknown(node) };
-        front.session = None;
-        front.assigned = None;
-        // A removed node's tip is no longer updated, so exclude it from the height calculations.
-        if let Some(tip) = &mut front.tip {
-            tip.synced = false;
-        }
-        self.extended.front_nodes.insert(node, FrontNodeExtra { mode: FrontNodeMode::Removed, access: None });
-        self.exclusive_nodes.remove(&node);
-        step.nodes.insert(node);
-        if self.feature_level() >= level::REMOVAL_FAILS_SETS {
-            self.fail_sets_at_removed(step);
-        }
-        Reply::Done
-    }
-
-    /// Fails the undecided sets that have an HTLC at a removed front node. That HTLC is never replayed, so these sets
-    /// can never meet the settlement preconditions. Runs in the entry that removes the node, so that no other HTLC can
-    /// join first. A set that is in doubt after a restore is kept until LND has reported the outcome of its other
-    /// HTLCs. An accepted hold invoice keeps its set, and the unreachable HTLCs become UNCONFIRMED.
-    pub(super) fn fail_sets_at_removed(&mut self, step: &mut ApplyEffects) {
-        for hash in self.index.sets.clone() {
-            for total_msat in self.totals_of(&hash) {
-                if !self.select_set(&hash, total_msat) {
-                    continue;
-                }
-                let unreachable = self.parts_at_removed(&hash);
-                if self.is_committed(&hash) {
-                    self.mark_unconfirmed(step, unreachable);
-                } else if !unreachable.is_empty() && !self.is_set_in_doubt(&hash) {
-                    self.fail_set(step, hash, SetFailure::Temporary(TemporaryCause::FrontNodeRemoved));
-                }
-            }
-        }
-    }
-
-    fn parts_at_removed(&self, hash: &PaymentHash) -> Vec<CircuitKey> {
-        let set = self.invoice(hash).and_then(|invoice| invoice.set.as_ref());
-        let parts = set.into_iter().flat_map(|set| &set.parts).copied();
-        parts.filter(|key| self.front_node_mode(&key.node) == FrontNodeMode::Removed).collect()
     }
 }
 

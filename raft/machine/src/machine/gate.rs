@@ -6,12 +6,10 @@
 //!
 //! These preconditions do not apply to accepted hold invoices: see `commitments`.
 
-use super::apply::ApplyEffects;
 use super::model::{Htlc, Invoice, InvoiceState};
-use super::state::State;
+use super::receiving::SetView;
 use crate::mutant::{Mutant, planted};
-use crate::types::{CircuitKey, NodePubkey, PaymentHash, SetId};
-use std::collections::BTreeSet;
+use crate::types::{CircuitKey, PaymentHash, SetId};
 
 /// A report for operators on why an HTLC set cannot be settled yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,11 +67,9 @@ pub enum ObstacleCause {
     ChannelInactive,
 }
 
-impl State {
-    /// Returns the unmet settlement preconditions of this invoice's accepted set, or `None` if it has no accepted set.
-    #[must_use]
-    pub fn gate_report(&self, hash: &PaymentHash) -> Option<GateReport> {
-        let invoice = self.invoice(hash).filter(|invoice| is_accepted(invoice))?;
+impl SetView<'_> {
+    pub(super) fn gate_report(&self, hash: &PaymentHash) -> Option<GateReport> {
+        let invoice = self.core.invoice(hash).filter(|invoice| is_accepted(invoice))?;
         let set_id = invoice.set.as_ref().and_then(|set| set.id);
         Some(GateReport { set_id, obstacles: self.obstacles(invoice).collect() })
     }
@@ -106,7 +102,10 @@ impl State {
         let Some(front) = self.core.front_nodes.get(&htlc.key.node) else {
             return Some(ObstacleCause::LinkDown);
         };
-        if planted(Mutant::DeadLinkSettles) && htlc.verdict.is_none() && !self.is_session_live(front) {
+        if planted(Mutant::DeadLinkSettles)
+            && htlc.verdict.is_none()
+            && !self.heights.nodes.is_session_live(front)
+        {
             return None;
         }
         let Some(session) = &front.session else { return Some(ObstacleCause::LinkDown) };
@@ -119,31 +118,14 @@ impl State {
             Some(ObstacleCause::NotReoffered)
         } else if session.confirmed_term != self.core.applied.term {
             Some(ObstacleCause::Unconfirmed)
-        } else if !self.is_session_live(front) {
+        } else if !self.heights.nodes.is_session_live(front) {
             Some(ObstacleCause::NoNews)
-        } else if let Some(cause) = self.height_obstacle(front, deadline) {
+        } else if let Some(cause) = self.heights.height_obstacle(front, deadline) {
             Some(cause)
         } else if multi_part && session.inactive_channels.contains(&htlc.key.chan_id) {
             Some(ObstacleCause::ChannelInactive)
         } else {
             None
-        }
-    }
-
-    /// Settles every pending set that now meets the settlement preconditions. If `node` is given, checks only the sets
-    /// with an HTLC at that node.
-    pub(super) fn decide_pending(&mut self, step: &mut ApplyEffects, node: Option<NodePubkey>) {
-        let hashes: BTreeSet<PaymentHash> = match node {
-            Some(node) => {
-                let range = (node, PaymentHash([0; 32]))..=(node, PaymentHash([0xff; 32]));
-                self.index.pending.range(range).map(|(_, hash)| *hash).collect()
-            }
-            None => self.index.pending.iter().map(|(_, hash)| *hash).collect(),
-        };
-        for hash in hashes {
-            if self.invoice(&hash).is_some_and(|invoice| self.is_gate_open(invoice)) {
-                self.decide(step, hash);
-            }
         }
     }
 }

@@ -22,12 +22,14 @@
 //! * A flagged node stays flagged until it reports a plausible height, even if it or one of the other nodes stops
 //!   reporting. It is trusted again earlier only if no other trusted node is left.
 
+use super::front_nodes::FrontNodeView;
 use super::gate::ObstacleCause;
+use super::index::StateIndexes;
 use super::level;
 use super::model::{
     FrontNode, FrontNodeMode, HEIGHT_DEVIATION_MAX, HEIGHT_FRESH_MS, Tip, UNSEEN_BLOCK_MS, UNSEEN_BLOCKS_MIN,
 };
-use super::state::State;
+use super::state::{StateSinceLevel1, StateSinceLevel2};
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, LogTimeMs, NodePubkey};
 
@@ -37,24 +39,36 @@ const NODES_TO_FLAG_MIN: usize = 3;
 /// An old, higher block height is ignored only if this many front nodes recently reported a plausible, lower one.
 const WITNESSES_MIN: usize = 2;
 
-impl State {
-    /// Returns the height that this node's HTLCs are checked against, or `None` if no height is known. This is the
-    /// greater of the node's last height and the median of the fresh, plausible heights. From feature level 4 on, a
-    /// flagged node's own height is ignored.
-    #[must_use]
-    pub fn height_for(&self, node: &NodePubkey) -> Option<BlockHeight> {
-        let front = self.core.front_nodes.get(node)?;
-        own_height(front, self.feature_level()).max(self.index.median)
+/// The block heights that are derived from the front nodes' tips.
+#[derive(Clone, Copy)]
+pub(super) struct HeightView<'a> {
+    pub(super) nodes: FrontNodeView<'a>,
+    pub(super) index: &'a StateIndexes,
+    pub(super) level: u16,
+}
+
+impl<'a> HeightView<'a> {
+    pub(super) fn of(
+        core: &'a StateSinceLevel1,
+        extended: &'a StateSinceLevel2,
+        index: &'a StateIndexes,
+    ) -> Self {
+        Self { nodes: FrontNodeView::of(core, &extended.front_nodes), index, level: extended.feature_level() }
+    }
+
+    pub(super) fn height_for(&self, node: &NodePubkey) -> Option<BlockHeight> {
+        let front = self.nodes.all.get(node)?;
+        own_height(front, self.level).max(self.index.median)
     }
 
     pub(super) fn has_fresh_height(&self, front: &FrontNode) -> bool {
-        is_fresh(front, self.core.time_ms)
+        is_fresh(front, self.nodes.time_ms)
     }
 
     /// Returns the height against which a new HTLC is validated, or `None` if this node's HTLCs cannot be validated
     /// yet.
     pub(super) fn accept_height(&self, front: &FrontNode) -> Option<BlockHeight> {
-        if self.feature_level() < level::HEIGHTS {
+        if self.level < level::HEIGHTS {
             // Some node must have reported a height recently, and this node's height must be plausible.
             let known = self.has_fresh_height(front) || self.index.median.is_some();
             return self.height_for(&front.node).filter(|_| known && !front.height_flagged);
@@ -65,13 +79,13 @@ impl State {
 
     /// Returns the height that is compared with the deadlines of undecided sets with an HTLC at this node.
     pub(super) fn deadline_height(&self, node: &NodePubkey) -> Option<BlockHeight> {
-        if self.feature_level() < level::HEIGHTS {
+        if self.level < level::HEIGHTS {
             return self.height_for(node);
         }
         if planted(Mutant::FailsByGuess) {
-            return self.core.front_nodes.get(node).and_then(|front| self.possible_height(front));
+            return self.nodes.all.get(node).and_then(|front| self.possible_height(front));
         }
-        let front = self.core.front_nodes.get(node)?;
+        let front = self.nodes.all.get(node)?;
         let own = front.tip.filter(|_| !front.height_flagged).map(|tip| tip.height);
         own.max(self.index.lowest)
     }
@@ -79,7 +93,7 @@ impl State {
     /// Returns the reason, if any, why the block height prevents settling an HTLC at this node. The HTLC must be
     /// decided below the height `deadline`.
     pub(super) fn height_obstacle(&self, front: &FrontNode, deadline: BlockHeight) -> Option<ObstacleCause> {
-        let height = if self.feature_level() >= level::HEIGHTS {
+        let height = if self.level >= level::HEIGHTS {
             self.possible_height(front)
         } else if !self.has_fresh_height(front) {
             None
@@ -102,7 +116,7 @@ impl State {
         let own = front.tip.filter(|tip| tip.synced);
         let Some(median) = self.index.median else {
             // The chain has reached any height that a synced node reported, however old the report is.
-            let seen = self.front_nodes().filter_map(|front| front.tip.filter(|tip| tip.synced));
+            let seen = self.nodes.front_nodes().filter_map(|front| front.tip.filter(|tip| tip.synced));
             let reached = seen.map(|tip| tip.height).max();
             return own.map(|tip| self.with_unseen_blocks(tip)).max(reached.filter(|_| own.is_some()));
         };
@@ -115,7 +129,7 @@ impl State {
     }
 
     fn with_unseen_blocks(&self, tip: Tip) -> BlockHeight {
-        let age_ms = self.core.time_ms.saturating_sub(tip.confirmed_at_ms);
+        let age_ms = self.nodes.time_ms.saturating_sub(tip.confirmed_at_ms);
         let found = age_ms.checked_div(UNSEEN_BLOCK_MS).and_then(|blocks| BlockHeight::try_from(blocks).ok());
         let unseen = found.unwrap_or(BlockHeight::MAX).max(UNSEEN_BLOCKS_MIN);
         tip.height.saturating_add(if planted(Mutant::OldTipIsPresent) { 0 } else { unseen })
@@ -124,36 +138,38 @@ impl State {
     /// Returns a height that the chain has reached even if some nodes are wrong: the minimum of this node's height and
     /// all fresh heights.
     pub(super) fn certain_height(&self, node: &NodePubkey) -> Option<BlockHeight> {
-        let front = self.core.front_nodes.get(node)?;
+        let front = self.nodes.all.get(node)?;
         // A removed node no longer reports a height, so only the other nodes' heights are used.
-        let own = match self.front_node_mode(node) {
+        let own = match self.nodes.front_node_mode(node) {
             FrontNodeMode::Removed => None,
             FrontNodeMode::Active | FrontNodeMode::Disabled => Some(front.tip?.height),
         };
-        let fresh = self.core.front_nodes.values().filter(|front| self.has_fresh_height(front));
+        let fresh = self.nodes.all.values().filter(|front| self.has_fresh_height(front));
         fresh.filter_map(|front| front.tip).map(|tip| tip.height).chain(own).min()
     }
 
     /// Returns the lowest height that any node reported recently.
     pub(super) fn lowest_fresh_height(&self) -> Option<BlockHeight> {
-        let fresh = self.core.front_nodes.values().filter(|front| self.has_fresh_height(front));
+        let fresh = self.nodes.all.values().filter(|front| self.has_fresh_height(front));
         fresh.filter_map(|front| front.tip).map(|tip| tip.height).min()
     }
+}
 
+impl StateIndexes {
     /// Recomputes the median height and the deviation flags from the current tips and log time.
-    pub(super) fn refresh_heights(&mut self) {
-        let time_ms = self.core.time_ms;
-        let stays = self.feature_level() >= level::HEIGHTS;
+    pub(super) fn refresh_heights(&mut self, core: &mut StateSinceLevel1, extended: &StateSinceLevel2) {
+        let time_ms = core.time_ms;
+        let stays = extended.feature_level() >= level::HEIGHTS;
         let fresh = |front: &FrontNode| front.tip.filter(|_| is_fresh(front, time_ms)).map(|tip| tip.height);
-        let all: Vec<_> = self.core.front_nodes.values().filter_map(fresh).collect();
+        let all: Vec<_> = core.front_nodes.values().filter_map(fresh).collect();
         // Flagging a height as implausible needs recent reports from three nodes. With fewer, old flags may remain.
-        let upheld = self.core.front_nodes.values().filter(|front| !front.height_flagged).filter_map(fresh);
+        let upheld = core.front_nodes.values().filter(|front| !front.height_flagged).filter_map(fresh);
         let reference = match all.len() {
             NODES_TO_FLAG_MIN.. => upper_median(all.clone()),
             _ => upper_median(upheld.collect()).filter(|_| stays),
         };
         let can_flag = all.len() >= NODES_TO_FLAG_MIN;
-        for front in self.core.front_nodes.values_mut() {
+        for front in core.front_nodes.values_mut() {
             let was_flagged = stays && front.height_flagged;
             front.height_flagged = match (fresh(front), reference) {
                 (None, _) => was_flagged,
@@ -163,12 +179,11 @@ impl State {
                 }
             };
         }
-        let plausible =
-            self.core.front_nodes.values().filter(|front| !front.height_flagged).filter_map(fresh);
+        let plausible = core.front_nodes.values().filter(|front| !front.height_flagged).filter_map(fresh);
         let plausible: Vec<_> = plausible.collect();
-        self.index.lowest = plausible.iter().min().copied();
-        self.index.plausible = plausible.len();
-        self.index.median = upper_median(plausible);
+        self.lowest = plausible.iter().min().copied();
+        self.plausible = plausible.len();
+        self.median = upper_median(plausible);
     }
 }
 

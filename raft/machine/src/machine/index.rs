@@ -1,7 +1,7 @@
 //! Indexes derived from the records. They make the cost of an entry depend on the work that is due, not on the size of
 //! the state.
 //!
-//! Every change to a record goes through `change_invoice`, `change_htlc` or a similar function, which removes the
+//! Every change to a record goes through a method of [`RecordHandler`], such as `change_invoice`, which removes the
 //! record's index entries, changes the record, and adds the entries again. A rebuild calls the same `add_*` functions
 //! for all records, so maintained and rebuilt indexes are identical as long as no other code writes records.
 
@@ -9,9 +9,10 @@ use super::command::RequestId;
 use super::model::{
     FAIL_KEPT_BLOCKS, FinalState, Htlc, Invoice, InvoiceState, Settings, UNCONFIRMED_AFTER_BLOCKS, Verdict,
 };
+use super::receiving::competing_sets::CompetingSets;
 use super::receiving::deadlines::PinnedDeadlines;
 use super::shared::CopyOnWrite;
-use super::state::{State, StateSinceLevel1};
+use super::state::StateSinceLevel1;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, Msat, NodePubkey, PaymentHash, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -193,7 +194,15 @@ impl StateIndexes {
     }
 }
 
-impl State {
+/// Changes invoices, HTLCs and requests together with their index entries.
+pub(super) struct RecordHandler<'a> {
+    pub(super) core: &'a mut StateSinceLevel1,
+    pub(super) index: &'a mut StateIndexes,
+    pub(super) deadlines: &'a mut PinnedDeadlines,
+    pub(super) competing: &'a mut CompetingSets,
+}
+
+impl RecordHandler<'_> {
     /// Changes an invoice and updates its index entries. Returns `None` if the invoice is not in memory.
     pub(super) fn change_invoice<T>(
         &mut self,

@@ -19,10 +19,7 @@
 //! | 11 | 0.7.0 | outgoing payments and budgets; the arrival and custom records of each HTLC, and the HTLCs that were failed back |
 //! | 12 | 0.8.0 | a restored cluster continues above all earlier numbers, and has rules for earlier invoices |
 
-use super::apply::ApplyEffects;
 use super::command::{COMMAND_FORMAT, Command};
-use super::reply::{Reply, invalid};
-use super::state::State;
 
 /// The initial feature level of a cluster.
 pub const FIRST: u16 = 1;
@@ -168,33 +165,5 @@ impl Command {
     #[must_use]
     pub fn raise_feature_level_to(level: u16) -> Self {
         Self::RaiseFeatureLevel { level, version: version_of(level).into() }
-    }
-}
-
-impl State {
-    pub(super) fn raise_feature_level(&mut self, step: &mut ApplyEffects, level: u16) -> Reply {
-        let now = self.feature_level();
-        if level < now {
-            return invalid(format!("the cluster is at feature level {now}"));
-        }
-        self.extended.level = level;
-        if now < JAMMING && level >= JAMMING {
-            self.record_earlier_arrivals();
-        }
-        if now < REMOVAL_FAILS_SETS && level >= REMOVAL_FAILS_SETS {
-            // Fail the sets that were left waiting for front nodes removed at an earlier feature level.
-            self.fail_sets_at_removed(step);
-        }
-        if now < DOUBT_OF_SETS && level >= DOUBT_OF_SETS && self.is_reconciling() {
-            self.go_on_where_certain(step);
-        }
-        if now < RESTING && level >= RESTING {
-            self.begin_sweep();
-        }
-        if now < COMMITMENTS && level >= COMMITMENTS {
-            // Settle the hold invoices that already have a preimage and were waiting for a link or a channel.
-            self.decide_pending(step, None);
-        }
-        Reply::Done
     }
 }

@@ -4,48 +4,40 @@
 //! so the cluster cannot miss anything that LND did to it while no replica was connected. A new Raft term makes all
 //! sessions unconfirmed without modifying them, because `confirmed_term` is compared with the term of the last entry.
 
-use super::apply::ApplyEffects;
 use super::command::{ChainTip, RequestId};
-use super::model::{FrontNode, FrontNodeMode, FrontNodePolicy, SESSION_FRESH_MS, Session, Tip};
+use super::front_nodes::FrontNodeHandler;
+use super::model::{FrontNode, FrontNodeMode, FrontNodePolicy, Session, Tip};
 use super::reply::{Rejection, Reply, invalid};
-use super::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{NodePubkey, ReplicaId, SessionId};
 
 /// The number of stream ids remembered per front node, to detect delayed duplicates of `LinkUp`.
 const FORMER_STREAMS_MAX: usize = 16;
 
-impl State {
+impl FrontNodeHandler<'_> {
     /// Adds or updates a front node from the leader's configuration. Rejects a node that an operator removed.
-    pub(super) fn put_front_node(
-        &mut self,
-        step: &mut ApplyEffects,
-        node: NodePubkey,
-        alias: &str,
-        policy: FrontNodePolicy,
-    ) -> Reply {
-        if self.front_node_mode(&node) == FrontNodeMode::Removed {
+    pub(super) fn put_front_node(&mut self, node: NodePubkey, alias: &str, policy: FrontNodePolicy) -> Reply {
+        if self.nodes().front_node_mode(&node) == FrontNodeMode::Removed {
             return invalid(format!("front node {node} was removed"));
         }
-        self.register_front_node(step, node, alias, policy)
+        self.register_front_node(node, alias, policy)
     }
 
     pub(super) fn register_front_node(
         &mut self,
-        step: &mut ApplyEffects,
         node: NodePubkey,
         alias: &str,
         policy: FrontNodePolicy,
     ) -> Reply {
-        let others = self.core.front_nodes.values().filter(|front| front.node != node);
+        let others = self.all.values().filter(|front| front.node != node);
         for front in others {
             if front.policy_of(policy.scid).is_some() {
                 return invalid(format!("virtual scid {} belongs to front node {}", policy.scid, front.node));
             }
         }
-        step.nodes.insert(node);
-        let Some(front) = self.core.front_nodes.get_mut(&node) else {
-            self.core.front_nodes.insert(node, new_front_node(node, alias, policy));
+        self.step.nodes.insert(node);
+        let Some(front) = self.all.get_mut(&node) else {
+            self.all.insert(node, new_front_node(node, alias, policy));
             return Reply::Done;
         };
         if front.policy_of(policy.scid).is_some_and(|known| *known != policy) {
@@ -60,37 +52,26 @@ impl State {
         Reply::Done
     }
 
-    pub(super) fn assign_link(
-        &mut self,
-        step: &mut ApplyEffects,
-        node: NodePubkey,
-        replica: Option<ReplicaId>,
-    ) -> Reply {
-        let time_ms = self.core.time_ms;
-        if self.front_node(&node).is_none() {
+    pub(super) fn assign_link(&mut self, node: NodePubkey, replica: Option<ReplicaId>) -> Reply {
+        let time_ms = self.time_ms;
+        if self.nodes().front_node(&node).is_none() {
             return unknown(node);
         }
-        let Some(front) = self.core.front_nodes.get_mut(&node) else { return unknown(node) };
+        let Some(front) = self.all.get_mut(&node) else { return unknown(node) };
         front.assigned = replica;
         front.assigned_at_ms = time_ms;
-        step.nodes.insert(node);
+        self.step.nodes.insert(node);
         Reply::Done
     }
 
-    pub(super) fn link_up(
-        &mut self,
-        step: &mut ApplyEffects,
-        node: NodePubkey,
-        replica: ReplicaId,
-        stream: RequestId,
-    ) -> Reply {
-        let (term, time_ms) = (self.core.applied.term, self.core.time_ms);
-        let live = self.core.front_nodes.get(&node).is_some_and(|front| self.is_session_live(front));
-        let Some(front) = self.core.front_nodes.get_mut(&node) else { return unknown(node) };
+    pub(super) fn link_up(&mut self, node: NodePubkey, replica: ReplicaId, stream: RequestId) -> Reply {
+        let (term, time_ms) = (self.term, self.time_ms);
+        let live = self.all.get(&node).is_some_and(|front| self.nodes().is_session_live(front));
+        let Some(front) = self.all.get_mut(&node) else { return unknown(node) };
         if front.assigned != Some(replica) {
             return Reply::Rejected(Rejection::NotAssigned);
         }
-        step.nodes.insert(node);
+        self.step.nodes.insert(node);
         if let Some(session) = front.session.as_mut()
             && session.stream == stream
             && session.owner == replica
@@ -99,7 +80,7 @@ impl State {
             session.heard_at_ms = time_ms;
             return Reply::Session(session.id);
         }
-        let former = self.core.former_streams.entry(node).or_default();
+        let former = self.former_streams.entry(node).or_default();
         // A delayed duplicate of `LinkUp` must not replace a newer, live session. If the newer session is in fact dead,
         // its reports stop and a retry soon succeeds.
         if live && former.contains(&stream) {
@@ -126,16 +107,15 @@ impl State {
     /// interceptor. `replaces` detects whether another session started after the replica read the state.
     pub(super) fn claim_link(
         &mut self,
-        step: &mut ApplyEffects,
         (node, replica): (NodePubkey, ReplicaId),
         stream: RequestId,
         replaces: SessionId,
     ) -> Reply {
-        if self.front_node(&node).is_none() {
+        if self.nodes().front_node(&node).is_none() {
             return unknown(node);
         }
-        let time_ms = self.core.time_ms;
-        let Some(front) = self.core.front_nodes.get_mut(&node) else { return unknown(node) };
+        let time_ms = self.time_ms;
+        let Some(front) = self.all.get_mut(&node) else { return unknown(node) };
         let repeated = |session: &Session| session.stream == stream && session.owner == replica;
         let late = front.last_session != replaces && !planted(Mutant::LateClaimTakes);
         if late && !front.session.as_ref().is_some_and(repeated) {
@@ -144,23 +124,22 @@ impl State {
         if front.assigned != Some(replica) {
             (front.assigned, front.assigned_at_ms) = (Some(replica), time_ms);
         }
-        self.link_up(step, node, replica, stream)
+        self.link_up(node, replica, stream)
     }
 
     pub(super) fn link_report(
         &mut self,
-        step: &mut ApplyEffects,
         node: NodePubkey,
         report: (SessionId, Option<ChainTip>, &[u64]),
     ) -> Reply {
         let (id, tip, inactive_channels) = report;
-        let (term, time_ms) = (self.core.applied.term, self.core.time_ms);
-        let Some(front) = self.core.front_nodes.get_mut(&node) else { return unknown(node) };
+        let (term, time_ms) = (self.term, self.time_ms);
+        let Some(front) = self.all.get_mut(&node) else { return unknown(node) };
         let Some(session) = front.session.as_mut().filter(|session| session.id == id) else {
             return Reply::Rejected(Rejection::StaleSession);
         };
         if session.confirmed_term != term {
-            step.nodes.insert(node);
+            self.step.nodes.insert(node);
         }
         session.confirmed_term = term;
         session.heard_at_ms = time_ms;
@@ -174,21 +153,13 @@ impl State {
         Reply::Done
     }
 
-    pub(super) fn link_down(&mut self, step: &mut ApplyEffects, node: NodePubkey, id: SessionId) -> Reply {
-        let Some(front) = self.core.front_nodes.get_mut(&node) else { return unknown(node) };
+    pub(super) fn link_down(&mut self, node: NodePubkey, id: SessionId) -> Reply {
+        let Some(front) = self.all.get_mut(&node) else { return unknown(node) };
         if front.session.as_ref().is_some_and(|session| session.id == id) {
             front.session = None;
-            step.nodes.insert(node);
+            self.step.nodes.insert(node);
         }
         Reply::Done
-    }
-
-    /// Returns whether the link owner confirmed the node's interceptor stream recently and in the current Raft term.
-    pub(super) fn is_session_live(&self, front: &FrontNode) -> bool {
-        front.session.as_ref().is_some_and(|session| {
-            let heard = self.core.time_ms.saturating_sub(session.heard_at_ms) <= SESSION_FRESH_MS;
-            heard && session.confirmed_term == self.core.applied.term
-        })
     }
 }
 

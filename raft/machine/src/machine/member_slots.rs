@@ -4,11 +4,14 @@
 //! the same name and a new id takes over its member slot. A slot is identified by the id of the first replica that held
 //! it.
 
+use super::desired_members::DesiredMembers;
 use super::reply::{Reply, invalid};
+#[cfg(test)]
 use super::state::State;
+use super::stores::ReplicaStoreRegistry;
 use crate::types::{ReplicaId, StoreId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The highest replica id that operators assign or that is derived from a name. Generated ids start above it.
 const MANUAL_ID_MAX: ReplicaId = 1_000;
@@ -16,53 +19,43 @@ const MANUAL_ID_MAX: ReplicaId = 1_000;
 /// Maps the id of each replica that replaced another one to its member slot, which is the id of the original replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MemberSlots {
-    taken: BTreeMap<ReplicaId, ReplicaId>,
+    pub(super) taken: BTreeMap<ReplicaId, ReplicaId>,
 }
 
 impl MemberSlots {
     pub(super) fn is_empty(&self) -> bool {
         self.taken.is_empty()
     }
-}
 
-impl State {
-    /// Maps the id of every replica that ever replaced another one to its member slot (the original replica's id).
-    #[must_use]
-    pub fn seats(&self) -> &BTreeMap<ReplicaId, ReplicaId> {
-        &self.seats.taken
+    pub(super) fn seat_of(&self, replica: ReplicaId) -> ReplicaId {
+        self.taken.get(&replica).copied().unwrap_or(replica)
     }
 
-    /// Returns a replica's member slot.
-    #[must_use]
-    pub fn seat_of(&self, replica: ReplicaId) -> ReplicaId {
-        self.seats.taken.get(&replica).copied().unwrap_or(replica)
-    }
-
-    /// Returns the replica that currently holds a member slot.
-    #[must_use]
-    pub fn holder_of(&self, seat: ReplicaId) -> ReplicaId {
+    pub(super) fn holder_of(&self, seat: ReplicaId) -> ReplicaId {
         // Ids only increase, so the highest id is the current holder.
-        let taken = self.seats.taken.iter().rev().find(|(_, of)| **of == seat);
+        let taken = self.taken.iter().rev().find(|(_, of)| **of == seat);
         taken.map_or(seat, |(replica, _)| *replica)
     }
 
-    /// Maps the id of each current replica that replaced another one to its member slot (the original replica's id).
-    #[must_use]
-    pub fn successors(&self) -> BTreeMap<ReplicaId, ReplicaId> {
-        let taken = self.seats.taken.iter().map(|(replica, seat)| (*replica, *seat));
-        let has_it = |(replica, seat): &(ReplicaId, ReplicaId)| {
-            self.holder_of(*seat) == *replica && !self.retired_replicas().contains(replica)
-        };
-        taken.filter(has_it).collect()
+    pub(super) fn unused_replica_id(
+        &self,
+        stores: &ReplicaStoreRegistry,
+        retired: &BTreeSet<ReplicaId>,
+    ) -> ReplicaId {
+        let used = stores.replicas().chain(retired.iter().copied());
+        used.chain(self.taken.keys().copied()).max().unwrap_or(0).max(MANUAL_ID_MAX).saturating_add(1)
     }
+}
 
-    /// Returns a replica id that has never been used, according to the replicated state.
-    #[must_use]
-    pub fn unused_replica_id(&self) -> ReplicaId {
-        let used = self.extended.stores.replicas().chain(self.extended.retired_replicas.iter().copied());
-        used.chain(self.seats.taken.keys().copied()).max().unwrap_or(0).max(MANUAL_ID_MAX).saturating_add(1)
-    }
+/// Replaces and retires replicas.
+pub(super) struct MemberHandler<'a> {
+    pub(super) seats: &'a mut MemberSlots,
+    pub(super) wanted: &'a mut DesiredMembers,
+    pub(super) stores: &'a mut ReplicaStoreRegistry,
+    pub(super) retired: &'a mut BTreeSet<ReplicaId>,
+}
 
+impl MemberHandler<'_> {
     /// Gives a member slot to a new replica if the slot's current replica is bound to the data directory `former`. If
     /// that replica was removed, the slot must also be in the list of desired members.
     pub(super) fn take_seat(
@@ -70,24 +63,35 @@ impl State {
         (seat, former): (ReplicaId, Option<StoreId>),
         (replica, store): (ReplicaId, StoreId),
     ) -> Reply {
-        let holder = self.holder_of(seat);
-        let held = self.store_of(holder);
+        let holder = self.seats.holder_of(seat);
+        let held = self.stores.store_of(holder);
         if held == Some(store) && holder == replica {
             return Reply::Done;
         }
-        if held != former || replica < self.unused_replica_id() {
+        if held != former || replica < self.seats.unused_replica_id(self.stores, self.retired) {
             return invalid(format!(
                 "the seat of replica {seat} is not what it was: replica {holder} has it"
             ));
         }
-        if self.retired_replicas().contains(&holder) && !self.is_open(seat) {
+        if self.retired.contains(&holder) && !self.wanted.is_open(self.seats, self.retired, seat) {
             return invalid(format!(
                 "replica {holder} was removed, and nobody wants another one in its place"
             ));
         }
-        self.extended.retired_replicas.insert(holder);
+        self.retired.insert(holder);
         self.seats.taken.insert(replica, seat);
-        self.enrol_store(replica, store)
+        self.stores.enrol_store(replica, store)
+    }
+
+    /// Retires a replica id permanently. Also removes its slot from the desired members, or the replica would join
+    /// again.
+    pub(super) fn retire_replica(&mut self, replica: ReplicaId) -> Reply {
+        self.retired.insert(replica);
+        let seat = self.seats.seat_of(replica);
+        if self.seats.holder_of(seat) == replica {
+            self.wanted.names.remove(&seat);
+        }
+        Reply::Done
     }
 }
 

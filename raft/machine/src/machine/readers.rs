@@ -1,7 +1,10 @@
 //! Queries on the state for links, APIs, metrics and operators. Simple record lookups are in `state`.
 
+use super::channels::is_channel_verified;
+use super::gate::GateReport;
 use super::level;
-use super::model::{FrontNode, FrontNodeMode, Htlc, INTERRUPTION_MS, Invoice, InvoiceState};
+use super::model::{FrontNode, FrontNodeMode, Htlc, HtlcSet, INTERRUPTION_MS, Invoice, InvoiceState};
+use super::receiving::settle_index::{settle_mode_of, settled_at_decision};
 use super::receiving::timers::{highest_key, lowest_key};
 use super::state::State;
 use crate::types::{BlockHeight, LogTimeMs, NodePubkey, PaymentHash};
@@ -21,7 +24,7 @@ impl State {
     /// Returns the number of undecided HTLCs that a front node holds on one incoming channel.
     #[must_use]
     pub fn held_on_channel(&self, node: &NodePubkey, chan_id: u64) -> u32 {
-        self.index.held.get(&(*node, chan_id)).copied().unwrap_or(0)
+        self.sets().held_on_channel(node, chan_id)
     }
 
     /// Returns a front node's HTLCs that have no final resolution yet, decided or not. The link must look them up in
@@ -38,12 +41,12 @@ impl State {
 
     /// Returns the invoices with an undecided set, whether incomplete or accepted.
     pub fn undecided_sets(&self) -> impl Iterator<Item = &Invoice> {
-        self.index.sets.iter().filter_map(|hash| self.invoice(hash))
+        self.sets().undecided_sets()
     }
 
     /// Returns the invoices whose set is accepted and undecided.
     pub fn accepted_sets(&self) -> impl Iterator<Item = &Invoice> {
-        self.undecided_sets().filter(|invoice| invoice.state == InvoiceState::Accepted)
+        self.sets().accepted_sets()
     }
 
     /// Returns the number of invoices in each state, including archived invoices. Zero counts are omitted.
@@ -71,11 +74,12 @@ impl State {
     /// plausible height that allows settling. Below feature level 4, the height must be fresh.
     pub fn healthy_front_nodes(&self) -> impl Iterator<Item = &FrontNode> {
         let has_height = |front: &FrontNode| {
-            self.has_fresh_height(front)
-                || (self.feature_level() >= level::HEIGHTS && self.possible_height(front).is_some())
+            self.heights().has_fresh_height(front)
+                || (self.feature_level() >= level::HEIGHTS && self.heights().possible_height(front).is_some())
         };
-        self.active_front_nodes()
-            .filter(move |front| self.is_session_live(front) && has_height(front) && !front.height_flagged)
+        self.active_front_nodes().filter(move |front| {
+            self.nodes().is_session_live(front) && has_height(front) && !front.height_flagged
+        })
     }
 
     /// Returns the active front nodes that were healthy until their link went down moments ago. Another replica almost
@@ -86,8 +90,9 @@ impl State {
                 tip.synced && self.core.time_ms.saturating_sub(tip.confirmed_at_ms) <= INTERRUPTION_MS
             })
         };
-        self.active_front_nodes()
-            .filter(move |front| !self.is_session_live(front) && was_well(front) && !front.height_flagged)
+        self.active_front_nodes().filter(move |front| {
+            !self.nodes().is_session_live(front) && was_well(front) && !front.height_flagged
+        })
     }
 
     /// Returns whether a block height is available to validate a new HTLC at this front node. If not, the link must
@@ -97,14 +102,14 @@ impl State {
     /// backup.
     #[must_use]
     pub fn can_judge(&self, node: &NodePubkey) -> bool {
-        self.may_parts_follow()
-            || self.front_node(node).is_some_and(|front| self.accept_height(front).is_some())
+        self.extended.may_parts_follow()
+            || self.front_node(node).is_some_and(|front| self.heights().accept_height(front).is_some())
     }
 
     /// Returns whether the link owner confirmed the front node's session recently and in the current term.
     #[must_use]
     pub fn is_link_live(&self, node: &NodePubkey) -> bool {
-        self.front_node(node).is_some_and(|front| self.is_session_live(front))
+        self.front_node(node).is_some_and(|front| self.nodes().is_session_live(front))
     }
 
     /// Returns the height at which the invoice's undecided set fails and can no longer be settled: the earliest
@@ -143,5 +148,86 @@ impl State {
     #[must_use]
     pub fn grace_until_ms(&self) -> LogTimeMs {
         self.core.grace_until_ms
+    }
+
+    /// Returns the id and slot count of each of the node's channels with fewer than [`super::CHANNEL_SLOTS_MAX`] slots.
+    pub fn channel_slots(&self, node: &NodePubkey) -> impl Iterator<Item = (u64, u16)> {
+        self.slots.range((*node, 0)..=(*node, u64::MAX)).map(|((_, chan_id), slots)| (*chan_id, *slots))
+    }
+
+    /// Returns the number of the node's channels on which incomplete sets use their whole share.
+    #[must_use]
+    pub fn channels_under_pressure(&self, node: &NodePubkey) -> usize {
+        let held = self.index.held.range((*node, 0)..=(*node, u64::MAX));
+        held.filter(|((_, chan_id), _)| self.sets().is_share_full(*node, *chan_id)).count()
+    }
+
+    /// Returns whether a channel may carry the parts of a hold invoice.
+    #[must_use]
+    pub fn is_channel_verified(&self, node: &NodePubkey, chan_id: u64) -> bool {
+        is_channel_verified(&self.channels, node, chan_id)
+    }
+
+    /// Returns whether this is an accepted hold invoice that only its application or its block deadline can resolve.
+    /// Always false for an invoice whose preimage was given at creation.
+    #[must_use]
+    pub fn is_committed(&self, hash: &PaymentHash) -> bool {
+        self.sets().is_committed(hash)
+    }
+
+    /// Returns the set of an in-memory invoice, followed by its competing incomplete sets.
+    pub fn sets_of(&self, hash: &PaymentHash) -> impl Iterator<Item = &HtlcSet> {
+        self.sets().sets_of(hash)
+    }
+
+    /// Returns the incomplete sets of all invoices that are not the [`set`](super::model::Invoice::set) of their invoice.
+    pub fn competing_sets(&self) -> impl Iterator<Item = &HtlcSet> {
+        self.competing.sets.values()
+    }
+
+    /// Returns the height at which this HTLC's set fails if it is still undecided.
+    #[must_use]
+    pub fn htlc_deadline(&self, htlc: &Htlc) -> BlockHeight {
+        self.sets().htlc_deadline(htlc)
+    }
+
+    /// Returns the unmet settlement preconditions of this invoice's accepted set, or `None` if it has no accepted set.
+    #[must_use]
+    pub fn gate_report(&self, hash: &PaymentHash) -> Option<GateReport> {
+        self.sets().gate_report(hash)
+    }
+
+    /// Returns the height that this node's HTLCs are checked against, or `None` if no height is known. This is the
+    /// greater of the node's last height and the median of the fresh, plausible heights. From feature level 4 on, a
+    /// flagged node's own height is ignored.
+    #[must_use]
+    pub fn height_for(&self, node: &NodePubkey) -> Option<BlockHeight> {
+        self.heights().height_for(node)
+    }
+
+    /// Returns whether LND's API reports invoices as SETTLED from the settle decision on.
+    #[must_use]
+    pub fn settled_at_decision(&self) -> bool {
+        settled_at_decision(&self.settle_modes)
+    }
+
+    /// Returns the log time at which the invoice got its `settle_index`, if that was before its final resolution.
+    #[must_use]
+    pub fn settled_early_at_ms(&self, invoice: &Invoice) -> Option<LogTimeMs> {
+        let mode = settle_mode_of(&self.settle_modes, invoice)?;
+        mode.at_decision.then_some(mode.time_ms.max(invoice.decided_at_ms))
+    }
+
+    /// Returns the number of open invoices that are kept in the archive.
+    #[must_use]
+    pub fn resting_count(&self) -> u64 {
+        self.resting.resting_count()
+    }
+
+    /// Returns whether invoices are still waiting to be expired or archived, so that the leader should propose another
+    /// entry.
+    #[must_use]
+    pub fn has_backlog(&self) -> bool {
+        self.resting.has_backlog(self.core.time_ms)
     }
 }

@@ -5,7 +5,7 @@
 use super::archive::ArchivedInvoice;
 use super::model::{Event, EventKind, Htlc, Invoice};
 use super::parts::Part;
-use super::receiving::settle_index::SettleModeChange;
+use super::receiving::settle_index::{SettleModeChange, settle_mode_of};
 use super::state::State;
 use crate::types::{BlockHeight, CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash};
 use serde::{Deserialize, Serialize};
@@ -127,7 +127,7 @@ impl State {
             .filter(|event| !matches!(event.kind, EventKind::HtlcJoined { .. } | EventKind::HtlcFinal { .. }))
             .map(|event| (event.sequence, event.clone()))
             .collect();
-        let settle_mode = self.settle_mode_of(&invoice).copied();
+        let settle_mode = settle_mode_of(&self.settle_modes, &invoice).copied();
         Receipt { origin, invoice, htlcs, parts, events, offered: BTreeMap::new(), settle_mode }
     }
 

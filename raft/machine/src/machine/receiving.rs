@@ -6,7 +6,9 @@
 //!   subscribers. `retention`: pruning records from memory.
 //! * `commitments`: the rules for accepted hold invoices. `deadlines`: the height at which an undecided set fails.
 //! * `competing_sets`, `junk_parts`, `channel_share`: the defenses against jamming.
-//! * `settle_index`: when LND's API reports an invoice as settled.
+//! * `settle_index`: when LND's API reports an invoice as settled. `part_details`: the details that applications see.
+//! * `reconciliation`: HTLCs that are in doubt after a restore. `recovery::earlier_invoices` adds the rules for
+//!   invoices from before a restore.
 
 pub(super) mod channel_share;
 mod commitments;
@@ -17,8 +19,99 @@ mod finals;
 mod invoices;
 mod junk_parts;
 pub(super) mod offer;
+mod part_details;
+mod reconciliation;
 mod retention;
 pub(super) mod sets;
 mod settle;
 pub(super) mod settle_index;
 pub(super) mod timers;
+
+use super::apply::ApplyEffects;
+use super::archive_reads::LoadedRecords;
+use super::channels::ChannelsByNode;
+use super::front_nodes::FrontNodeView;
+use super::heights::HeightView;
+use super::index::{RecordHandler, StateIndexes};
+use super::model::{Htlc, Invoice, InvoiceState};
+use super::parts::Part;
+use super::recovery::Recovery;
+use super::state::{StateSinceLevel1, StateSinceLevel2};
+use crate::types::{CircuitKey, NodePubkey, PaymentHash};
+use channel_share::ChannelSlots;
+use competing_sets::CompetingSets;
+use deadlines::PinnedDeadlines;
+use settle_index::SettleModeChange;
+use std::collections::BTreeMap;
+
+/// Applies the rules for invoices and their HTLCs. It has no access to outgoing payments, budgets or application data.
+pub(super) struct ReceivingHandler<'a> {
+    pub(super) recalled: &'a LoadedRecords,
+    pub(super) channels: &'a ChannelsByNode,
+    pub(super) slots: &'a ChannelSlots,
+    pub(super) core: &'a mut StateSinceLevel1,
+    pub(super) extended: &'a mut StateSinceLevel2,
+    pub(super) index: &'a mut StateIndexes,
+    pub(super) deadlines: &'a mut PinnedDeadlines,
+    pub(super) competing: &'a mut CompetingSets,
+    pub(super) settle_modes: &'a mut Vec<SettleModeChange>,
+    pub(super) parts: &'a mut BTreeMap<PaymentHash, Vec<Part>>,
+    pub(super) recovery: &'a mut Recovery,
+    pub(super) step: &'a mut ApplyEffects,
+}
+
+/// The queries on HTLC sets that both the rules and the public API use.
+#[derive(Clone, Copy)]
+pub(super) struct SetView<'a> {
+    pub(super) heights: HeightView<'a>,
+    pub(super) core: &'a StateSinceLevel1,
+    pub(super) extended: &'a StateSinceLevel2,
+    pub(super) index: &'a StateIndexes,
+    pub(super) deadlines: &'a PinnedDeadlines,
+    pub(super) competing: &'a CompetingSets,
+    pub(super) slots: &'a ChannelSlots,
+}
+
+impl<'a> SetView<'a> {
+    pub(super) fn held_on_channel(&self, node: &NodePubkey, chan_id: u64) -> u32 {
+        self.index.held.get(&(*node, chan_id)).copied().unwrap_or(0)
+    }
+
+    pub(super) fn undecided_sets(self) -> impl Iterator<Item = &'a Invoice> {
+        self.index.sets.iter().filter_map(move |hash| self.core.invoice(hash))
+    }
+
+    pub(super) fn accepted_sets(self) -> impl Iterator<Item = &'a Invoice> {
+        self.undecided_sets().filter(|invoice| invoice.state == InvoiceState::Accepted)
+    }
+}
+
+impl ReceivingHandler<'_> {
+    pub(super) fn nodes(&self) -> FrontNodeView<'_> {
+        FrontNodeView::of(self.core, &self.extended.front_nodes)
+    }
+
+    pub(super) fn heights(&self) -> HeightView<'_> {
+        HeightView::of(self.core, self.extended, self.index)
+    }
+
+    pub(super) fn sets(&self) -> SetView<'_> {
+        let Self { core, extended, index, deadlines, competing, slots, .. } = self;
+        SetView { heights: self.heights(), core, extended, index, deadlines, competing, slots }
+    }
+
+    fn records(&mut self) -> RecordHandler<'_> {
+        let Self { core, index, deadlines, competing, .. } = self;
+        RecordHandler { core, index, deadlines, competing }
+    }
+
+    /// Returns an invoice from memory, or from the archive if the current entry refers to it.
+    pub(super) fn known_invoice(&self, hash: &PaymentHash) -> Option<&Invoice> {
+        self.core.invoice(hash).or_else(|| self.recalled.invoices.get(hash))
+    }
+
+    /// Returns an HTLC from memory, or from the archive if the current entry refers to it.
+    fn known_htlc(&self, key: &CircuitKey) -> Option<&Htlc> {
+        self.core.htlcs.get(key).or_else(|| self.recalled.htlcs.get(key))
+    }
+}

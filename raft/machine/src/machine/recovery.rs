@@ -13,9 +13,10 @@ pub(super) use earlier_invoices::Admission;
 #[doc(hidden)]
 pub use install::InvoiceNumbers;
 
+use super::front_nodes::FrontNodeView;
 use super::model::InvoiceTerms;
 use super::reply::{Reply, invalid};
-use super::state::State;
+use super::state::{State, StateSinceLevel1, StateSinceLevel2};
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, PaymentHash, PaymentSecret};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,13 +139,90 @@ impl Recovery {
             self.last_pruned_event = sequence;
         }
     }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generations.last().map_or(0, |generation| generation.base)
+    }
+
+    fn has_gap_at(&self, node: &NodePubkey) -> bool {
+        self.gaps.iter().any(|gap| gap.node.is_none_or(|known| known == *node))
+    }
+
+    fn awaits_check(&self, node: &NodePubkey) -> bool {
+        self.unchecked.contains_key(node)
+    }
+
+    pub(super) fn execute_recovery(
+        &mut self,
+        core: &StateSinceLevel1,
+        extended: &StateSinceLevel2,
+        command: &RecoveryCommand,
+    ) -> Reply {
+        match command {
+            RecoveryCommand::NotePending { htlcs, .. } if htlcs.len() > PENDING_PER_ENTRY_MAX => {
+                return invalid(format!("more than {PENDING_PER_ENTRY_MAX} in one entry"));
+            }
+            RecoveryCommand::NotePending { node, htlcs } if self.awaits_check(node) => {
+                for htlc in htlcs {
+                    let key = CircuitKey { node: *node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
+                    self.expect_replay(core, htlc.hash, key, htlc.expiry);
+                }
+            }
+            RecoveryCommand::NoteClosing { node } if self.awaits_check(node) => {
+                self.await_closes(core.time_ms)
+            }
+            RecoveryCommand::NotePending { .. } | RecoveryCommand::NoteClosing { .. } => {}
+            RecoveryCommand::FinishCheck { node, cursor } => {
+                self.finish_check(core, extended, *node, cursor.as_ref())
+            }
+            RecoveryCommand::AcceptGaps if self.gaps.is_empty() => {
+                return invalid("this cluster does not come from a restore with gaps");
+            }
+            RecoveryCommand::AcceptGaps => self.are_gaps_accepted = true,
+        }
+        Reply::Done
+    }
+
+    fn has_journal_changed(&self, node: &NodePubkey, cursor: Option<&Vec<u8>>) -> bool {
+        self.unchecked
+            .get(node)
+            .zip(cursor)
+            .is_some_and(|(read, cursor)| !read.is_empty() && !read.contains(cursor))
+    }
+
+    fn finish_check(
+        &mut self,
+        core: &StateSinceLevel1,
+        extended: &StateSinceLevel2,
+        node: NodePubkey,
+        cursor: Option<&Vec<u8>>,
+    ) {
+        let has_changed = self.has_journal_changed(&node, cursor);
+        self.unchecked.remove(&node);
+        if !has_changed {
+            return;
+        }
+        self.gaps.push(RestoreGap {
+            node: Some(node),
+            alias: FrontNodeView::of(core, &extended.front_nodes)
+                .front_node(&node)
+                .map(|front| front.alias.clone())
+                .unwrap_or_default(),
+            from_ms: extended.restored.as_ref().map_or(0, |restored| restored.time_ms),
+            to_ms: core.time_ms,
+            cause: "the journal changed after the restore read it, so all earlier invoices are refused"
+                .into(),
+        });
+        self.are_gaps_accepted = false;
+        self.refuse_earlier_invoices();
+    }
 }
 
 impl State {
     /// Returns the number above which the latest restore continued all indexes and sequence numbers, or 0.
     #[must_use]
     pub fn generation(&self) -> u64 {
-        self.recovery.generations.last().map_or(0, |generation| generation.base)
+        self.recovery.generation()
     }
 
     /// Returns the mark that new stateless invoices must carry.
@@ -168,13 +246,13 @@ impl State {
     /// Returns whether the restore may lack payments of this front node.
     #[must_use]
     pub fn has_gap_at(&self, node: &NodePubkey) -> bool {
-        self.recovery.gaps.iter().any(|gap| gap.node.is_none_or(|known| known == *node))
+        self.recovery.has_gap_at(node)
     }
 
     /// Returns whether this front node waits for [`RecoveryCommand::FinishCheck`].
     #[must_use]
     pub fn awaits_check(&self, node: &NodePubkey) -> bool {
-        self.recovery.unchecked.contains_key(node)
+        self.recovery.awaits_check(node)
     }
 
     /// Returns whether events were pruned between `after` and `next`, the first event that is kept after it. A restore
@@ -194,37 +272,11 @@ impl State {
         self.recovery.generations.iter().map(skipped).fold(numbers, u64::saturating_sub)
     }
 
-    pub(super) fn execute_recovery(&mut self, command: &RecoveryCommand) -> Reply {
-        match command {
-            RecoveryCommand::NotePending { htlcs, .. } if htlcs.len() > PENDING_PER_ENTRY_MAX => {
-                return invalid(format!("more than {PENDING_PER_ENTRY_MAX} in one entry"));
-            }
-            RecoveryCommand::NotePending { node, htlcs } if self.awaits_check(node) => {
-                for htlc in htlcs {
-                    let key = CircuitKey { node: *node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
-                    self.expect_replay(htlc.hash, key, htlc.expiry);
-                }
-            }
-            RecoveryCommand::NoteClosing { node } if self.awaits_check(node) => self.await_closes(),
-            RecoveryCommand::NotePending { .. } | RecoveryCommand::NoteClosing { .. } => {}
-            RecoveryCommand::FinishCheck { node, cursor } => self.finish_check(*node, cursor.as_ref()),
-            RecoveryCommand::AcceptGaps if self.recovery.gaps.is_empty() => {
-                return invalid("this cluster does not come from a restore with gaps");
-            }
-            RecoveryCommand::AcceptGaps => self.recovery.are_gaps_accepted = true,
-        }
-        Reply::Done
-    }
-
     /// Returns whether an unchecked node's cursor has changed since the restore, so that another cluster may have
     /// received payments since then.
     #[must_use]
     pub fn has_journal_changed(&self, node: &NodePubkey, cursor: Option<&Vec<u8>>) -> bool {
-        self.recovery
-            .unchecked
-            .get(node)
-            .zip(cursor)
-            .is_some_and(|(read, cursor)| !read.is_empty() && !read.contains(cursor))
+        self.recovery.has_journal_changed(node, cursor)
     }
 
     /// Returns whether the check of a front node can still add a gap.
@@ -233,21 +285,20 @@ impl State {
         self.recovery.unchecked.values().any(|read| !read.is_empty())
     }
 
-    fn finish_check(&mut self, node: NodePubkey, cursor: Option<&Vec<u8>>) {
-        let has_changed = self.has_journal_changed(&node, cursor);
-        self.recovery.unchecked.remove(&node);
-        if !has_changed {
-            return;
-        }
-        self.recovery.gaps.push(RestoreGap {
-            node: Some(node),
-            alias: self.front_node(&node).map(|front| front.alias.clone()).unwrap_or_default(),
-            from_ms: self.restored().map_or(0, |restored| restored.time_ms),
-            to_ms: self.core.time_ms,
-            cause: "the journal changed after the restore read it, so all earlier invoices are refused"
-                .into(),
-        });
-        self.recovery.are_gaps_accepted = false;
-        self.refuse_earlier_invoices();
+    /// Makes every invoice of an earlier generation refuse new payments.
+    #[doc(hidden)]
+    pub fn refuse_earlier_invoices(&mut self) {
+        self.recovery.refuse_earlier_invoices();
+    }
+
+    /// Records that an earlier generation may have accepted this HTLC.
+    #[doc(hidden)]
+    pub fn expect_replay(&mut self, hash: PaymentHash, key: CircuitKey, expiry: BlockHeight) {
+        self.recovery.expect_replay(&self.core, hash, key, expiry);
+    }
+
+    /// Returns the open hold invoices with an HTLC that an earlier generation may have accepted.
+    pub fn holds_awaiting_replay(&self) -> impl Iterator<Item = &PaymentHash> {
+        self.recovery.pending.keys().filter(|hash| self.recovery.is_earlier_open_hold(&self.core, hash))
     }
 }

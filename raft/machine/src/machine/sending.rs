@@ -24,10 +24,15 @@ pub use model::{
 pub use payments::{ATTEMPTS_MAX, IN_FLIGHT_MAX};
 
 use super::apply::ApplyEffects;
+use super::archive::ArchiveTip;
+use super::clients::ApplicationData;
+use super::front_nodes::FrontNodeView;
+use super::recovery::Recovery;
 use super::reply::Reply;
+use super::restoring::RestoreStatus;
 use super::shared::CopyOnWrite;
 use super::state::{LogPosition, State};
-use crate::types::{NodePubkey, PaymentHash};
+use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -50,24 +55,70 @@ impl Sending {
     pub(super) fn is_empty(&self) -> bool {
         self.budgets.is_empty() && self.last_sequence == 0 && self.reconciled.is_none()
     }
+
+    fn payment_in_flight(&self, hash: &PaymentHash) -> Option<&OutgoingPayment> {
+        self.in_flight.get(hash).map(Deref::deref)
+    }
+
+    fn payments_in_flight(&self) -> impl ExactSizeIterator<Item = &OutgoingPayment> {
+        self.in_flight.values().map(Deref::deref)
+    }
+
+    fn payment_sequence(&self, recovery: &Recovery) -> u64 {
+        self.last_sequence.max(recovery.generation())
+    }
+}
+
+/// Applies a [`SendingCommand`]. It cannot change invoices, HTLCs or front nodes.
+pub(super) struct SendingHandler<'a> {
+    pub(super) time_ms: LogTimeMs,
+    pub(super) nodes: FrontNodeView<'a>,
+    pub(super) restored: Option<&'a RestoreStatus>,
+    pub(super) recovery: &'a Recovery,
+    pub(super) archived_payment: Option<&'a OutgoingPayment>,
+    pub(super) sending: &'a mut Sending,
+    pub(super) exclusive_nodes: &'a mut BTreeSet<NodePubkey>,
+    pub(super) clients: &'a mut ApplicationData,
+    pub(super) archive: &'a mut ArchiveTip,
+    pub(super) step: &'a mut ApplyEffects,
+}
+
+impl SendingHandler<'_> {
+    pub(super) fn execute_sending(&mut self, command: &SendingCommand) -> Reply {
+        match command {
+            SendingCommand::SetBudget { root_key, name, limits } => self.set_budget(*root_key, name, *limits),
+            SendingCommand::Start { payment, follows, attempt } => {
+                self.start_payment(payment, *follows, attempt)
+            }
+            SendingCommand::NoteSeen { hash, tag } => self.note_attempt_seen(hash, *tag),
+            SendingCommand::EndAttempt { hash, tag, outcome, next } => {
+                self.end_attempt((hash, *tag), outcome, *next)
+            }
+            SendingCommand::Resolve { hash, tag, outcome } => self.resolve_payment((hash, *tag), outcome),
+            SendingCommand::Adopt { payment, node } => self.adopt_payment(payment, *node),
+            SendingCommand::Reconcile => self.reconcile_payments(),
+            SendingCommand::AdoptForeign { payment, node } => self.adopt_foreign_payment(payment, *node),
+            SendingCommand::SetExclusive { node, is_exclusive } => self.set_exclusive(*node, *is_exclusive),
+        }
+    }
 }
 
 impl State {
     /// Returns a payment that is in flight. Finished payments are in the archive.
     #[must_use]
     pub fn payment_in_flight(&self, hash: &PaymentHash) -> Option<&OutgoingPayment> {
-        self.sending.in_flight.get(hash).map(Deref::deref)
+        self.sending.payment_in_flight(hash)
     }
 
     /// Returns the payments that are in flight, ordered by hash.
     pub fn payments_in_flight(&self) -> impl ExactSizeIterator<Item = &OutgoingPayment> {
-        self.sending.in_flight.values().map(Deref::deref)
+        self.sending.payments_in_flight()
     }
 
     /// Returns the sequence number of the latest start or end of a payment, or else the [`Self::generation`].
     #[must_use]
     pub fn payment_sequence(&self) -> u64 {
-        self.sending.last_sequence.max(self.generation())
+        self.sending.payment_sequence(&self.recovery)
     }
 
     /// Returns the totals of all outgoing payments.
@@ -88,23 +139,40 @@ impl State {
         &self.sending.used_nodes
     }
 
-    pub(super) fn execute_sending(&mut self, step: &mut ApplyEffects, command: &SendingCommand) -> Reply {
-        match command {
-            SendingCommand::SetBudget { root_key, name, limits } => self.set_budget(*root_key, name, *limits),
-            SendingCommand::Start { payment, follows, attempt } => {
-                self.start_payment(step, payment, *follows, attempt)
-            }
-            SendingCommand::NoteSeen { hash, tag } => self.note_attempt_seen(hash, *tag),
-            SendingCommand::EndAttempt { hash, tag, outcome, next } => {
-                self.end_attempt(step, (hash, *tag), outcome, *next)
-            }
-            SendingCommand::Resolve { hash, tag, outcome } => {
-                self.resolve_payment(step, (hash, *tag), outcome)
-            }
-            SendingCommand::Adopt { payment, node } => self.adopt_payment(payment, *node),
-            SendingCommand::Reconcile => self.reconcile_payments(),
-            SendingCommand::AdoptForeign { payment, node } => self.adopt_foreign_payment(payment, *node),
-            SendingCommand::SetExclusive { node, is_exclusive } => self.set_exclusive(*node, *is_exclusive),
-        }
+    /// Returns the budgets by root key id, including those whose root key is revoked.
+    #[must_use]
+    pub fn budgets(&self) -> &BTreeMap<u64, Budget> {
+        &self.sending.budgets
+    }
+
+    /// Returns the amounts and fee limits of a root key's payments in flight.
+    #[must_use]
+    pub fn reserved_msat(&self, root_key: u64) -> u64 {
+        self.sending.reserved_msat(root_key)
+    }
+
+    /// Returns a root key's budget, unless the key is revoked.
+    #[must_use]
+    pub fn active_budget(&self, root_key: u64) -> Option<&Budget> {
+        self.sending.active_budget(&self.clients, root_key)
+    }
+
+    /// Returns whether an operator has declared that only the cluster pays through this front node.
+    #[must_use]
+    pub fn is_exclusive(&self, node: &NodePubkey) -> bool {
+        self.exclusive_nodes.contains(node)
+    }
+
+    /// Returns the number of open attempts at a front node.
+    #[must_use]
+    pub fn open_attempts_at(&self, node: &NodePubkey) -> usize {
+        let attempts = self.payments_in_flight().filter_map(OutgoingPayment::open_attempt);
+        attempts.filter(|attempt| attempt.request.node == *node).count()
+    }
+
+    /// Returns whether the cluster was restored and its outgoing payments are not reconciled yet.
+    #[must_use]
+    pub fn needs_payment_reconciliation(&self) -> bool {
+        self.sending.needs_payment_reconciliation(self.extended.restored.as_ref())
     }
 }

@@ -209,7 +209,7 @@ impl State {
     pub(super) fn rebuild_index(&mut self) {
         self.index = StateIndexes::of(&self.core, &self.deadlines);
         self.index.competing = self.competing.sets.iter().map(|(id, set)| (set.started_at_ms, *id)).collect();
-        self.refresh_heights();
+        self.index.refresh_heights(&mut self.core, &self.extended);
     }
 }
 

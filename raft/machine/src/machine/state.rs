@@ -5,8 +5,8 @@
 
 use super::archive::ArchiveTip;
 use super::archive_reads::LoadedRecords;
-use super::channels::VerifiedChannels;
-use super::clients::ApplicationData;
+use super::channels::ChannelsByNode;
+use super::clients::{ApplicationData, RootKey};
 use super::command::RequestId;
 use super::desired_members::DesiredMembers;
 use super::firewall::FirewallRules;
@@ -14,7 +14,8 @@ use super::index::StateIndexes;
 use super::level;
 use super::member_slots::MemberSlots;
 use super::model::{
-    Event, FrontNode, FrontNodeExtra, FrontNodeMode, Htlc, Invoice, InvoiceState, Settings, Verdict,
+    Event, FrontNode, FrontNodeAccess, FrontNodeExtra, FrontNodeMode, Htlc, Invoice, InvoiceState, Settings,
+    Verdict,
 };
 use super::parts::Part;
 use super::receiving::channel_share::ChannelSlots;
@@ -28,7 +29,8 @@ use super::sending::Sending;
 use super::shared::CopyOnWrite;
 use super::stores::ReplicaStoreRegistry;
 use super::unpaid::UnpaidIndex;
-use crate::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash, Preimage, ReplicaId};
+use super::webhooks::Webhook;
+use crate::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash, Preimage, ReplicaId, StoreId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Deref, RangeInclusive};
@@ -60,7 +62,7 @@ pub struct State {
     /// Each change made by `SetSettledAtDecision`, oldest first. Used from feature level 7 on.
     pub(super) settle_modes: Vec<SettleModeChange>,
     /// The channels that may carry hold invoices, from feature level 8 on.
-    pub(super) channels: BTreeMap<NodePubkey, VerifiedChannels>,
+    pub(super) channels: ChannelsByNode,
     /// Competing sets and the arrival of each undecided HTLC, from feature level 9 on.
     pub(super) competing: CompetingSets,
     /// The HTLC slots of channels, from feature level 9 on.
@@ -122,6 +124,31 @@ pub(super) struct StateSinceLevel2 {
     pub(super) retired_replicas: BTreeSet<ReplicaId>,
 }
 
+impl StateSinceLevel2 {
+    pub(super) fn feature_level(&self) -> u16 {
+        self.level.max(level::FIRST)
+    }
+
+    pub(super) fn is_reconciling(&self) -> bool {
+        self.restored.as_ref().is_some_and(|restored| !restored.in_doubt.is_empty())
+    }
+
+    /// Returns whether LND may still replay HTLCs that arrived after the backup.
+    pub(super) fn may_parts_follow(&self) -> bool {
+        self.restored.as_ref().is_some_and(|restored| !restored.closed)
+    }
+}
+
+impl StateSinceLevel1 {
+    pub(super) fn invoice(&self, hash: &PaymentHash) -> Option<&Invoice> {
+        self.invoices.get(hash).map(Deref::deref)
+    }
+
+    pub(super) fn verdict(&self, key: &CircuitKey) -> Option<Verdict> {
+        self.htlcs.get(key).and_then(|htlc| htlc.verdict)
+    }
+}
+
 impl State {
     /// Returns the position of the last applied entry.
     #[must_use]
@@ -144,7 +171,7 @@ impl State {
     /// Returns the feature level, which determines the available commands and rules: see [`super::level`].
     #[must_use]
     pub fn feature_level(&self) -> u16 {
-        self.extended.level.max(level::FIRST)
+        self.extended.feature_level()
     }
 
     /// Returns the range and rolling hash of the archived records.
@@ -175,7 +202,7 @@ impl State {
     /// archive instead, and from feature level 5 on so are open invoices without a payment attempt.
     #[must_use]
     pub fn invoice(&self, hash: &PaymentHash) -> Option<&Invoice> {
-        self.core.invoices.get(hash).map(Deref::deref)
+        self.core.invoice(hash)
     }
 
     /// Returns the in-memory invoices with a greater `add_index`, in index order. Tombstones have no `add_index` and
@@ -235,7 +262,7 @@ impl State {
     /// Returns the settle or fail decision of an in-memory HTLC.
     #[must_use]
     pub fn verdict(&self, key: &CircuitKey) -> Option<Verdict> {
-        self.core.htlcs.get(key).and_then(|htlc| htlc.verdict)
+        self.core.verdict(key)
     }
 
     /// Returns all in-memory HTLCs of a front node.
@@ -248,12 +275,12 @@ impl State {
     /// Returns a front node, unless it was removed.
     #[must_use]
     pub fn front_node(&self, node: &NodePubkey) -> Option<&FrontNode> {
-        self.core.front_nodes.get(node).filter(|_| self.front_node_mode(node) != FrontNodeMode::Removed)
+        self.nodes().front_node(node)
     }
 
     /// Returns all front nodes that were not removed.
     pub fn front_nodes(&self) -> impl Iterator<Item = &FrontNode> {
-        self.all_front_nodes().filter(|front| self.front_node_mode(&front.node) != FrontNodeMode::Removed)
+        self.nodes().front_nodes()
     }
 
     /// Returns all front nodes, including removed ones, which may still have HTLCs.
@@ -281,5 +308,117 @@ impl State {
     #[must_use]
     pub fn event_sequence(&self) -> u64 {
         self.core.last_event
+    }
+
+    /// Returns the root keys that were used to bake macaroons or were revoked, by id.
+    #[must_use]
+    pub fn root_keys(&self) -> &BTreeMap<u64, RootKey> {
+        &self.clients.root_keys
+    }
+
+    /// Returns whether an application deleted this invoice. A deleted invoice is hidden from clients, and its hash
+    /// cannot be reused.
+    #[must_use]
+    pub fn is_deleted(&self, hash: &PaymentHash) -> bool {
+        self.clients.deleted.contains(hash)
+    }
+
+    /// Returns the names of the desired members, by member slot. Empty if the list was never set.
+    #[must_use]
+    pub fn wanted(&self) -> &BTreeMap<ReplicaId, String> {
+        &self.wanted.names
+    }
+
+    /// Returns whether a new replica may take this member slot: the slot is desired and its previous replica was
+    /// removed.
+    #[must_use]
+    pub fn is_open(&self, seat: ReplicaId) -> bool {
+        self.wanted.is_open(&self.seats, &self.extended.retired_replicas, seat)
+    }
+
+    /// Returns the values of all firewall rules, ordered by name.
+    pub fn firewall_rules(&self) -> impl Iterator<Item = &[u8]> {
+        self.firewall.rules.values().map(Vec::as_slice)
+    }
+
+    /// Returns the index of the entry that last changed the firewall rules, or 0.
+    #[must_use]
+    pub fn firewall_revision(&self) -> u64 {
+        self.firewall.revision
+    }
+
+    /// Returns whether a front node is active, disabled or removed.
+    #[must_use]
+    pub fn front_node_mode(&self, node: &NodePubkey) -> FrontNodeMode {
+        self.nodes().front_node_mode(node)
+    }
+
+    /// Returns a front node's connection settings, if they are in the replicated state and the node was not removed.
+    #[must_use]
+    pub fn front_node_access(&self, node: &NodePubkey) -> Option<&FrontNodeAccess> {
+        self.extended.front_nodes.get(node).and_then(|extra| extra.access.as_ref())
+    }
+
+    /// Maps the id of every replica that ever replaced another one to its member slot (the original replica's id).
+    #[must_use]
+    pub fn seats(&self) -> &BTreeMap<ReplicaId, ReplicaId> {
+        &self.seats.taken
+    }
+
+    /// Returns a replica's member slot.
+    #[must_use]
+    pub fn seat_of(&self, replica: ReplicaId) -> ReplicaId {
+        self.seats.seat_of(replica)
+    }
+
+    /// Returns the replica that currently holds a member slot.
+    #[must_use]
+    pub fn holder_of(&self, seat: ReplicaId) -> ReplicaId {
+        self.seats.holder_of(seat)
+    }
+
+    /// Maps the id of each current replica that replaced another one to its member slot (the original replica's id).
+    #[must_use]
+    pub fn successors(&self) -> BTreeMap<ReplicaId, ReplicaId> {
+        let taken = self.seats.taken.iter().map(|(replica, seat)| (*replica, *seat));
+        let has_it = |(replica, seat): &(ReplicaId, ReplicaId)| {
+            self.holder_of(*seat) == *replica && !self.retired_replicas().contains(replica)
+        };
+        taken.filter(has_it).collect()
+    }
+
+    /// Returns a replica id that has never been used, according to the replicated state.
+    #[must_use]
+    pub fn unused_replica_id(&self) -> ReplicaId {
+        self.seats.unused_replica_id(&self.extended.stores, &self.extended.retired_replicas)
+    }
+
+    /// Returns the parts of an in-memory invoice, oldest first.
+    #[must_use]
+    pub fn parts_of(&self, hash: &PaymentHash) -> &[Part] {
+        self.parts.get(hash).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the store that this replica id is bound to, if any.
+    #[must_use]
+    pub fn store_of(&self, replica: ReplicaId) -> Option<StoreId> {
+        self.extended.stores.store_of(replica)
+    }
+
+    /// Returns a committed entry that this replica acknowledged. The replica may also have later entries.
+    #[must_use]
+    pub fn log_end_of(&self, replica: ReplicaId) -> Option<LogPosition> {
+        self.extended.stores.log_ends.get(&replica).copied()
+    }
+
+    /// Returns all webhooks, ordered by id.
+    pub fn webhooks(&self) -> impl Iterator<Item = &Webhook> {
+        self.clients.webhooks.all.values()
+    }
+
+    /// Returns the webhook with this id.
+    #[must_use]
+    pub fn webhook(&self, id: u64) -> Option<&Webhook> {
+        self.clients.webhooks.all.get(&id)
     }
 }

@@ -5,7 +5,9 @@
 //! first store that used it.
 
 use super::reply::{Reply, invalid};
-use super::state::{LogPosition, State};
+use super::state::LogPosition;
+#[cfg(test)]
+use super::state::State;
 use crate::types::{ReplicaId, StoreId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -15,7 +17,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ReplicaStoreRegistry {
     enrolled: BTreeMap<ReplicaId, StoreId>,
-    log_ends: BTreeMap<ReplicaId, LogPosition>,
+    pub(super) log_ends: BTreeMap<ReplicaId, LogPosition>,
 }
 
 impl ReplicaStoreRegistry {
@@ -23,24 +25,14 @@ impl ReplicaStoreRegistry {
     pub(super) fn replicas(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         self.enrolled.keys().copied()
     }
-}
 
-impl State {
-    /// Returns the store that this replica id is bound to, if any.
-    #[must_use]
-    pub fn store_of(&self, replica: ReplicaId) -> Option<StoreId> {
-        self.extended.stores.enrolled.get(&replica).copied()
-    }
-
-    /// Returns a committed entry that this replica acknowledged. The replica may also have later entries.
-    #[must_use]
-    pub fn log_end_of(&self, replica: ReplicaId) -> Option<LogPosition> {
-        self.extended.stores.log_ends.get(&replica).copied()
+    pub(super) fn store_of(&self, replica: ReplicaId) -> Option<StoreId> {
+        self.enrolled.get(&replica).copied()
     }
 
     /// Binds a replica id to a store. Rejects the command if the id is already bound to a different store.
     pub(super) fn enrol_store(&mut self, replica: ReplicaId, store: StoreId) -> Reply {
-        let enrolled = *self.extended.stores.enrolled.entry(replica).or_insert(store);
+        let enrolled = *self.enrolled.entry(replica).or_insert(store);
         if enrolled == store {
             return Reply::Done;
         }
@@ -50,7 +42,7 @@ impl State {
     /// Records the acknowledged log positions. A position never moves backwards.
     pub(super) fn note_logs(&mut self, ends: &[(ReplicaId, LogPosition)]) -> Reply {
         for (replica, end) in ends {
-            let known = self.extended.stores.log_ends.entry(*replica).or_default();
+            let known = self.log_ends.entry(*replica).or_default();
             *known = (*known).max(*end);
         }
         Reply::Done

@@ -9,11 +9,10 @@
 //!
 //! Invoices that were already open when the feature level was raised are archived gradually.
 
-use super::apply::ApplyEffects;
 use super::archive::{ArchiveLookup, ArchiveRecord, ArchiveUnreadable, ArchivedInvoice};
+use super::archiving::ArchiveHandler;
 use super::command::{Command, Envelope};
 use super::model::{Invoice, InvoiceState};
-use super::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogTimeMs, PaymentHash};
 use serde::de::{Error as _, SeqAccess, Visitor};
@@ -68,6 +67,32 @@ struct ArchiveLocationsByExpiry {
 impl UnpaidIndex {
     pub(super) fn is_empty(&self) -> bool {
         self.places.len == 0 && self.sweep.is_none()
+    }
+
+    pub(super) fn resting_count(&self) -> u64 {
+        u64::try_from(self.places.len).unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn has_backlog(&self, time_ms: LogTimeMs) -> bool {
+        let first = self.places.iter().next();
+        self.sweep.is_some() || first.is_some_and(|place| place.expires_at_ms <= time_ms)
+    }
+
+    /// Loads the first batch of archived unpaid invoices that expire at or before `until_ms`.
+    pub(super) fn first_resting(
+        &self,
+        until_ms: LogTimeMs,
+        archive: &dyn ArchiveLookup,
+    ) -> Result<Vec<Invoice>, ArchiveUnreadable> {
+        let due = self.places.iter().take_while(|place| place.expires_at_ms <= until_ms);
+        due.take(RESTING_AT_ONCE_MAX)
+            .map(|place| match archive.record(place.record)?.0 {
+                ArchiveRecord::Invoice(archived) => Ok(archived.invoice),
+                ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) | ArchiveRecord::Parts { .. } => {
+                    Err(ArchiveUnreadable(format!("record {} is not an invoice record", place.record)))
+                }
+            })
+            .collect()
     }
 }
 
@@ -184,24 +209,10 @@ impl<'de> Deserialize<'de> for ArchiveLocationsByExpiry {
     }
 }
 
-impl State {
-    /// Returns the number of open invoices that are kept in the archive.
-    #[must_use]
-    pub fn resting_count(&self) -> u64 {
-        u64::try_from(self.resting.places.len).unwrap_or(u64::MAX)
-    }
-
-    /// Returns whether invoices are still waiting to be expired or archived, so that the leader should propose another
-    /// entry.
-    #[must_use]
-    pub fn has_backlog(&self) -> bool {
-        let first = self.resting.places.iter().next();
-        self.resting.sweep.is_some() || first.is_some_and(|place| place.expires_at_ms <= self.core.time_ms)
-    }
-
+impl ArchiveHandler<'_> {
     /// Starts archiving the existing open invoices after the feature level was raised.
     pub(super) fn begin_sweep(&mut self) {
-        self.resting.sweep = Some(ArchivingProgress { after: None, until: self.core.last_add_index });
+        self.resting.sweep = Some(ArchivingProgress { after: None, until: self.records.core.last_add_index });
     }
 
     /// Loads a batch of archived unpaid invoices that are due to expire. Returns an empty list unless the entry is a
@@ -214,30 +225,13 @@ impl State {
         if entry.command != Command::Tick || planted(Mutant::RestsForEver) {
             return Ok(Vec::new());
         }
-        self.first_resting(self.core.time_ms.max(entry.time_ms), archive)
-    }
-
-    /// Loads the first batch of archived unpaid invoices that expire at or before `until_ms`.
-    pub(super) fn first_resting(
-        &self,
-        until_ms: LogTimeMs,
-        archive: &dyn ArchiveLookup,
-    ) -> Result<Vec<Invoice>, ArchiveUnreadable> {
-        let due = self.resting.places.iter().take_while(|place| place.expires_at_ms <= until_ms);
-        due.take(RESTING_AT_ONCE_MAX)
-            .map(|place| match archive.record(place.record)?.0 {
-                ArchiveRecord::Invoice(archived) => Ok(archived.invoice),
-                ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) | ArchiveRecord::Parts { .. } => {
-                    Err(ArchiveUnreadable(format!("record {} is not an invoice record", place.record)))
-                }
-            })
-            .collect()
+        self.resting.first_resting(self.records.core.time_ms.max(entry.time_ms), archive)
     }
 
     /// Moves the archived unpaid invoices that the entry refers to into memory, if the entry may change them or they
     /// have expired.
     pub(super) fn wake_named(&mut self, entry: &Envelope) {
-        let time_ms = self.core.time_ms.max(entry.time_ms);
+        let time_ms = self.records.core.time_ms.max(entry.time_ms);
         let changes = matches!(
             entry.command,
             Command::OfferHtlcs { .. }
@@ -246,7 +240,7 @@ impl State {
         );
         for invoice in self.recalled.open() {
             if planted(Mutant::WakesTwice) && changes {
-                self.insert_invoice(invoice);
+                self.records.insert_invoice(invoice);
             } else if changes || invoice.terms.expires_at_ms <= time_ms {
                 self.wake(invoice);
             }
@@ -256,7 +250,7 @@ impl State {
     /// Moves the invoice into memory if it is currently archived as unpaid.
     pub(super) fn wake(&mut self, invoice: Invoice) {
         if self.resting.places.remove((invoice.terms.expires_at_ms, invoice.add_index)).is_some() {
-            self.insert_invoice(invoice);
+            self.records.insert_invoice(invoice);
         }
     }
 
@@ -271,27 +265,27 @@ impl State {
 
     /// Archives open invoices without HTLCs: those that this entry added, and a batch of those that predate feature
     /// level 5.
-    pub(super) fn rest(&mut self, step: &mut ApplyEffects) {
-        for hash in std::mem::take(&mut step.added) {
-            self.rest_one(step, &hash);
+    pub(super) fn rest(&mut self) {
+        for hash in std::mem::take(&mut self.step.added) {
+            self.rest_one(&hash);
         }
         let Some(ArchivingProgress { after, until }) = self.resting.sweep else { return };
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let next = self.core.invoices.range((start, Bound::Unbounded)).take(SWEPT_PER_ENTRY_MAX);
+        let next = self.records.core.invoices.range((start, Bound::Unbounded)).take(SWEPT_PER_ENTRY_MAX);
         let next: Vec<_> = next.map(|(hash, invoice)| (*hash, invoice.add_index)).collect();
         // Skip invoices added since feature level 5: they were archived as unpaid when added, and must not be again.
         for (hash, _) in next.iter().filter(|(_, add_index)| (1..=until).contains(add_index)) {
-            self.rest_one(step, hash);
+            self.rest_one(hash);
         }
         self.resting.sweep = next.last().map(|(hash, _)| ArchivingProgress { after: Some(*hash), until });
     }
 
-    fn rest_one(&mut self, step: &mut ApplyEffects, hash: &PaymentHash) {
+    fn rest_one(&mut self, hash: &PaymentHash) {
         let rests = |invoice: &Invoice| invoice.state == InvoiceState::Open && invoice.set.is_none();
-        if !self.invoice(hash).is_some_and(rests) {
+        if !self.records.core.invoice(hash).is_some_and(rests) {
             return;
         }
-        let Some(invoice) = self.take_invoice(hash) else { return };
+        let Some(invoice) = self.records.take_invoice(hash) else { return };
         let place = ArchiveLocation {
             expires_at_ms: invoice.terms.expires_at_ms,
             add_index: invoice.add_index,
@@ -299,7 +293,7 @@ impl State {
         };
         self.resting.places.insert(place);
         let archived = ArchivedInvoice { invoice, htlcs: Vec::new() };
-        self.push_record(step, ArchiveRecord::Invoice(Box::new(archived)));
+        self.extended.archive.push_record(self.step, ArchiveRecord::Invoice(Box::new(archived)));
     }
 }
 

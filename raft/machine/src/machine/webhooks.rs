@@ -3,6 +3,7 @@
 
 use super::delivery_cursor::{DeliveryCursor, OPEN_EVENTS_MAX};
 use super::reply::{Rejection, Reply, invalid};
+#[cfg(test)]
 use super::state::State;
 use crate::types::{LogTimeMs, PaymentHash};
 use serde::{Deserialize, Serialize};
@@ -58,7 +59,7 @@ pub struct DeadLetter {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct WebhookRegistry {
-    all: BTreeMap<u64, Webhook>,
+    pub(super) all: BTreeMap<u64, Webhook>,
     last_id: u64,
 }
 
@@ -66,23 +67,12 @@ impl WebhookRegistry {
     pub(super) fn is_empty(&self) -> bool {
         self.last_id == 0
     }
-}
-
-impl State {
-    /// Returns all webhooks, ordered by id.
-    pub fn webhooks(&self) -> impl Iterator<Item = &Webhook> {
-        self.clients.webhooks.all.values()
-    }
-
-    /// Returns the webhook with this id.
-    #[must_use]
-    pub fn webhook(&self, id: u64) -> Option<&Webhook> {
-        self.clients.webhooks.all.get(&id)
-    }
 
     /// Adds or updates a webhook. A new webhook receives only events that occur from now on.
     pub(super) fn put_webhook(
         &mut self,
+        time_ms: LogTimeMs,
+        last_event: u64,
         id: Option<u64>,
         url: &str,
         description: &str,
@@ -94,10 +84,9 @@ impl State {
         if description.len() > WEBHOOK_TEXT_BYTES_MAX {
             return invalid(format!("a webhook's description has at most {WEBHOOK_TEXT_BYTES_MAX} bytes"));
         }
-        let (created_at_ms, told) = (self.core.time_ms, DeliveryCursor::all_until(self.core.last_event));
-        let webhooks = &mut self.clients.webhooks;
+        let (created_at_ms, told) = (time_ms, DeliveryCursor::all_until(last_event));
         if let Some(id) = id {
-            let Some(webhook) = webhooks.all.get_mut(&id) else {
+            let Some(webhook) = self.all.get_mut(&id) else {
                 return Reply::Rejected(Rejection::UnknownWebhook(id));
             };
             url.clone_into(&mut webhook.url);
@@ -105,26 +94,32 @@ impl State {
             webhook.active = active;
             return Reply::Webhook { id };
         }
-        if webhooks.all.len() >= WEBHOOKS_MAX {
+        if self.all.len() >= WEBHOOKS_MAX {
             return invalid(format!("there are {WEBHOOKS_MAX} webhooks already"));
         }
-        webhooks.last_id = webhooks.last_id.saturating_add(1);
-        let id = webhooks.last_id;
+        self.last_id = self.last_id.saturating_add(1);
+        let id = self.last_id;
         let (url, description, dead) = (url.to_owned(), description.to_owned(), VecDeque::new());
         let webhook = Webhook { id, url, description, active, created_at_ms, told, dead, dead_total: 0 };
-        webhooks.all.insert(id, webhook);
+        self.all.insert(id, webhook);
         Reply::Webhook { id }
     }
 
     pub(super) fn remove_webhook(&mut self, id: u64) -> Reply {
-        match self.clients.webhooks.all.remove(&id) {
+        match self.all.remove(&id) {
             Some(_) => Reply::Done,
             None => Reply::Rejected(Rejection::UnknownWebhook(id)),
         }
     }
 
     /// Merges delivery progress into the webhook's cursor. A late update from a former leader cannot undo progress.
-    pub(super) fn note_deliveries(&mut self, id: u64, told: &DeliveryCursor, dead: &[DeadLetter]) -> Reply {
+    pub(super) fn note_deliveries(
+        &mut self,
+        last_event: u64,
+        id: u64,
+        told: &DeliveryCursor,
+        dead: &[DeadLetter],
+    ) -> Reply {
         if dead.len() > DEAD_LETTERS_PER_ENTRY_MAX
             || dead.iter().any(|letter| letter.error.len() > WEBHOOK_TEXT_BYTES_MAX)
         {
@@ -138,8 +133,7 @@ impl State {
                 "an entry names at most {OPEN_EVENTS_MAX} events that are not delivered"
             ));
         }
-        let last_event = self.core.last_event;
-        let Some(webhook) = self.clients.webhooks.all.get_mut(&id) else {
+        let Some(webhook) = self.all.get_mut(&id) else {
             return Reply::Rejected(Rejection::UnknownWebhook(id));
         };
         // Skip events that the cursor already covers: another leader may have delivered or dead-lettered them.
@@ -157,7 +151,7 @@ impl State {
     /// Removes a dead letter that was redelivered. A missing one is not an error, because newer dead letters may have
     /// evicted it.
     pub(super) fn remove_dead_letter(&mut self, id: u64, sequence: u64) -> Reply {
-        let Some(webhook) = self.clients.webhooks.all.get_mut(&id) else {
+        let Some(webhook) = self.all.get_mut(&id) else {
             return Reply::Rejected(Rejection::UnknownWebhook(id));
         };
         webhook.dead.retain(|letter| letter.sequence != sequence);

@@ -5,12 +5,9 @@
 //! whole share with parts of at least half its amount.
 
 use super::competing_sets::Arrival;
-use crate::machine::apply::ApplyEffects;
+use super::{ReceivingHandler, SetView};
 use crate::machine::command::HtlcOffer;
-use crate::machine::links::unknown;
 use crate::machine::model::{Htlc, InvoiceState};
-use crate::machine::reply::{Reply, invalid};
-use crate::machine::state::State;
 use crate::types::{CircuitKey, Msat, NodePubkey};
 use std::collections::BTreeMap;
 
@@ -23,40 +20,32 @@ pub const SLOTS_PER_ENTRY_MAX: usize = 400;
 /// The number of incoming HTLC slots of each channel that has fewer than [`CHANNEL_SLOTS_MAX`].
 pub(in crate::machine) type ChannelSlots = BTreeMap<(NodePubkey, u64), u16>;
 
-impl State {
-    /// Returns the id and slot count of each of the node's channels that has fewer than [`CHANNEL_SLOTS_MAX`] slots.
-    pub fn channel_slots(&self, node: &NodePubkey) -> impl Iterator<Item = (u64, u16)> {
-        self.slots.range((*node, 0)..=(*node, u64::MAX)).map(|((_, chan_id), slots)| (*chan_id, *slots))
+impl<'a> SetView<'a> {
+    pub(in crate::machine) fn is_share_full(&self, node: NodePubkey, chan_id: u64) -> bool {
+        let slots = self.slots.get(&(node, chan_id)).copied().unwrap_or(CHANNEL_SLOTS_MAX);
+        let share = (u32::from(slots).min(self.core.settings.held_per_channel_max) / 2).max(1);
+        self.held_on_channel(&node, chan_id) >= share
+            && u32::try_from(self.incomplete_parts(node, chan_id).count()).is_ok_and(|parts| parts >= share)
     }
 
-    /// Returns the number of the node's channels on which incomplete sets use their whole share.
-    #[must_use]
-    pub fn channels_under_pressure(&self, node: &NodePubkey) -> usize {
-        let held = self.index.held.range((*node, 0)..=(*node, u64::MAX));
-        held.filter(|((_, chan_id), _)| self.is_share_full(*node, *chan_id)).count()
+    fn incomplete_parts(
+        self,
+        node: NodePubkey,
+        chan_id: u64,
+    ) -> impl Iterator<Item = (&'a Htlc, &'a Arrival)> {
+        let keys = CircuitKey { node, chan_id, htlc_id: 0 }..=CircuitKey { node, chan_id, htlc_id: u64::MAX };
+        self.competing.arrivals.range(keys).filter_map(move |(key, arrival)| {
+            let htlc = self.core.htlcs.get(key)?;
+            (self.core.invoice(&htlc.hash)?.state == InvoiceState::Open).then_some((htlc, arrival))
+        })
     }
+}
 
-    pub(in crate::machine) fn set_channel_slots(&mut self, node: NodePubkey, slots: &[(u64, u16)]) -> Reply {
-        if self.front_node(&node).is_none() {
-            return unknown(node);
-        }
-        if slots.len() > SLOTS_PER_ENTRY_MAX {
-            return invalid(format!("an entry can set the slots of at most {SLOTS_PER_ENTRY_MAX} channels"));
-        }
-        for (chan_id, count) in slots {
-            if *count < CHANNEL_SLOTS_MAX {
-                self.slots.insert((node, *chan_id), *count);
-            } else {
-                self.slots.remove(&(node, *chan_id));
-            }
-        }
-        Reply::Done
-    }
-
+impl ReceivingHandler<'_> {
     /// Frees a slot of the channel's share for a part that leaves its set incomplete. Returns `false` if all parts that
     /// could be failed back are funded at least as well.
-    pub(super) fn make_room(&mut self, step: &mut ApplyEffects, node: NodePubkey, offer: &HtlcOffer) -> bool {
-        while self.is_share_full(node, offer.chan_id) {
+    pub(super) fn make_room(&mut self, node: NodePubkey, offer: &HtlcOffer) -> bool {
+        while self.sets().is_share_full(node, offer.chan_id) {
             let gives_way = |(htlc, arrival): &(&Htlc, &Arrival)| {
                 let is_own_set = htlc.hash == offer.hash && arrival.total_msat == offer.total_msat;
                 let is_smaller = match is_own_set {
@@ -66,7 +55,7 @@ impl State {
                 };
                 is_smaller && !self.is_protected(&htlc.hash)
             };
-            let candidates = self.incomplete_parts(node, offer.chan_id).filter(gives_way);
+            let candidates = self.sets().incomplete_parts(node, offer.chan_id).filter(gives_way);
             let least = candidates.min_by_key(|(htlc, arrival)| (htlc.outgoing_amount_msat, arrival.at_ms));
             let Some((htlc, arrival)) = least else { return false };
             // Much larger parts stay, and so do those on other channels. Otherwise a junk part, or a part on a channel
@@ -80,24 +69,9 @@ impl State {
             if keys.is_empty() {
                 return false;
             }
-            self.release_parts(step, hash, total_msat, &keys);
+            self.release_parts(hash, total_msat, &keys);
         }
         true
-    }
-
-    fn is_share_full(&self, node: NodePubkey, chan_id: u64) -> bool {
-        let slots = self.slots.get(&(node, chan_id)).copied().unwrap_or(CHANNEL_SLOTS_MAX);
-        let share = (u32::from(slots).min(self.core.settings.held_per_channel_max) / 2).max(1);
-        self.held_on_channel(&node, chan_id) >= share
-            && u32::try_from(self.incomplete_parts(node, chan_id).count()).is_ok_and(|parts| parts >= share)
-    }
-
-    fn incomplete_parts(&self, node: NodePubkey, chan_id: u64) -> impl Iterator<Item = (&Htlc, &Arrival)> {
-        let keys = CircuitKey { node, chan_id, htlc_id: 0 }..=CircuitKey { node, chan_id, htlc_id: u64::MAX };
-        self.competing.arrivals.range(keys).filter_map(|(key, arrival)| {
-            let htlc = self.core.htlcs.get(key)?;
-            (self.invoice(&htlc.hash)?.state == InvoiceState::Open).then_some((htlc, arrival))
-        })
     }
 }
 

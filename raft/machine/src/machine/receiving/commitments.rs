@@ -8,40 +8,42 @@
 //! * An HTLC stays in the set when it goes on chain, and also when it is lost (`finals`).
 
 use super::sets::SetFailure;
-use crate::machine::apply::ApplyEffects;
+use super::{ReceivingHandler, SetView};
 use crate::machine::level;
 use crate::machine::model::{FinalState, Invoice, InvoiceState};
 use crate::machine::restoring::DifferenceKind;
-use crate::machine::state::State;
 use crate::types::{CircuitKey, PaymentHash};
 
-impl State {
-    /// Returns whether this is an accepted hold invoice that only its application or its block deadline can resolve.
-    /// Always false for an invoice whose preimage was given at creation.
-    #[must_use]
-    pub fn is_committed(&self, hash: &PaymentHash) -> bool {
-        self.invoice(hash).is_some_and(|invoice| self.is_commitment(invoice))
-    }
-
-    /// Cancels this HTLC's hold invoice if it was accepted in a restored backup and LND has failed all its HTLCs since.
-    /// In that case the original cluster canceled the invoice, and a settle must not succeed now.
-    pub(super) fn repeat_lost_cancel(&mut self, step: &mut ApplyEffects, key: CircuitKey) {
-        let (Some(restored), Some(htlc)) = (self.restored(), self.htlc(&key)) else { return };
-        let hash = htlc.hash;
-        let failed_since = restored
-            .differences
-            .iter()
-            .any(|one| one.hash == hash && one.kind == DifferenceKind::FailedSince);
-        let is_failed = |key| self.htlc(key).is_some_and(|part| part.final_state == FinalState::Failed);
-        let set = self.invoice(&hash).and_then(|invoice| invoice.set.as_ref());
-        if failed_since && set.is_some_and(|set| set.parts.iter().all(is_failed)) {
-            self.fail_set(step, hash, SetFailure::Canceled);
-        }
+impl SetView<'_> {
+    pub(in crate::machine) fn is_committed(&self, hash: &PaymentHash) -> bool {
+        self.core.invoice(hash).is_some_and(|invoice| self.is_commitment(invoice))
     }
 
     pub(in crate::machine) fn is_commitment(&self, invoice: &Invoice) -> bool {
         invoice.state == InvoiceState::Accepted
             && invoice.needs_preimage()
-            && self.feature_level() >= level::COMMITMENTS
+            && self.extended.feature_level() >= level::COMMITMENTS
+    }
+}
+
+impl ReceivingHandler<'_> {
+    /// Cancels this HTLC's hold invoice if it was accepted in a restored backup and LND has failed all its HTLCs since.
+    /// In that case the original cluster canceled the invoice, and a settle must not succeed now.
+    pub(super) fn repeat_lost_cancel(&mut self, key: CircuitKey) {
+        let (Some(restored), Some(htlc)) = (self.extended.restored.as_ref(), self.core.htlcs.get(&key))
+        else {
+            return;
+        };
+        let hash = htlc.hash;
+        let failed_since = restored
+            .differences
+            .iter()
+            .any(|one| one.hash == hash && one.kind == DifferenceKind::FailedSince);
+        let is_failed =
+            |key| self.core.htlcs.get(key).is_some_and(|part| part.final_state == FinalState::Failed);
+        let set = self.core.invoice(&hash).and_then(|invoice| invoice.set.as_ref());
+        if failed_since && set.is_some_and(|set| set.parts.iter().all(is_failed)) {
+            self.fail_set(hash, SetFailure::Canceled);
+        }
     }
 }

@@ -1,17 +1,16 @@
 //! Several incomplete sets for one invoice, from feature level 9 on.
 //!
 //! Anyone who sees an invoice can send a part with a total of their choice. Each total therefore has its own set, and
-//! the first complete set wins. [`Invoice::set`](crate::machine::model::Invoice::set) holds the set that changed last, and the
-//! others are kept here. A rule that concerns one set first selects it, which swaps it into the invoice.
+//! the first complete set wins. [`Invoice::set`](crate::machine::model::Invoice::set) holds the set that changed last,
+//! and the others are kept here. A rule that concerns one set first selects it, which swaps it into the invoice.
 //!
 //! An invoice has competing sets only while it is OPEN and has a selected set. A `SetFailed` event means that it has no
 //! set left. The HTLCs of any other failed set are reported one by one, like parts that leave a set.
 
 use super::sets::SetFailure;
-use crate::machine::apply::ApplyEffects;
+use super::{ReceivingHandler, SetView};
 use crate::machine::level;
 use crate::machine::model::HtlcSet;
-use crate::machine::state::State;
 use crate::types::{CircuitKey, LogTimeMs, Msat, PaymentHash};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -43,31 +42,27 @@ fn of_invoice(hash: &PaymentHash) -> RangeInclusive<(PaymentHash, Msat)> {
     (*hash, Msat::ZERO)..=(*hash, Msat(u64::MAX))
 }
 
-impl State {
-    /// Returns the set of an in-memory invoice, followed by its competing incomplete sets.
-    pub fn sets_of(&self, hash: &PaymentHash) -> impl Iterator<Item = &HtlcSet> {
-        let selected = self.invoice(hash).and_then(|invoice| invoice.set.as_ref());
+impl<'a> SetView<'a> {
+    pub(in crate::machine) fn sets_of(self, hash: &PaymentHash) -> impl Iterator<Item = &'a HtlcSet> {
+        let selected = self.core.invoice(hash).and_then(|invoice| invoice.set.as_ref());
         selected.into_iter().chain(self.competing.sets.range(of_invoice(hash)).map(|(_, set)| set))
     }
+}
 
-    /// Returns the incomplete sets of all invoices that are not the [`set`](super::model::Invoice::set) of their invoice.
-    pub fn competing_sets(&self) -> impl Iterator<Item = &HtlcSet> {
-        self.competing.sets.values()
-    }
-
+impl ReceivingHandler<'_> {
     pub(super) fn set_with_total(&self, hash: &PaymentHash, total_msat: Msat) -> Option<&HtlcSet> {
-        let selected = self.sets_of(hash).next().filter(|set| set.total_msat == total_msat);
+        let selected = self.sets().sets_of(hash).next().filter(|set| set.total_msat == total_msat);
         selected.or_else(|| self.competing.sets.get(&(*hash, total_msat)))
     }
 
-    pub(in crate::machine) fn totals_of(&self, hash: &PaymentHash) -> Vec<Msat> {
-        self.sets_of(hash).map(|set| set.total_msat).collect()
+    pub(super) fn totals_of(&self, hash: &PaymentHash) -> Vec<Msat> {
+        self.sets().sets_of(hash).map(|set| set.total_msat).collect()
     }
 
     /// Selects the invoice's set with this total. Returns `false`, and changes nothing, if there is no such set.
-    pub(in crate::machine) fn select_set(&mut self, hash: &PaymentHash, total_msat: Msat) -> bool {
+    pub(super) fn select_set(&mut self, hash: &PaymentHash, total_msat: Msat) -> bool {
         let Some(set) = self.competing.sets.remove(&(*hash, total_msat)) else {
-            return self.sets_of(hash).next().is_some_and(|set| set.total_msat == total_msat);
+            return self.sets().sets_of(hash).next().is_some_and(|set| set.total_msat == total_msat);
         };
         self.index.competing.remove(&(set.started_at_ms, (*hash, total_msat)));
         self.replace_set(hash, Some(set));
@@ -75,7 +70,7 @@ impl State {
     }
 
     /// Selects the set of an undecided HTLC.
-    pub(in crate::machine) fn select_set_of(&mut self, key: &CircuitKey) {
+    pub(super) fn select_set_of(&mut self, key: &CircuitKey) {
         if let (Some(htlc), Some(arrival)) = (self.core.htlcs.get(key), self.competing.arrivals.get(key)) {
             self.select_set(&{ htlc.hash }, arrival.total_msat);
         }
@@ -83,11 +78,11 @@ impl State {
 
     /// Records an HTLC's arrival, and selects its set. If that set is new, the invoice has none until the HTLC joins.
     pub(super) fn prepare_join(&mut self, hash: &PaymentHash, key: CircuitKey, total_msat: Msat) {
-        if self.feature_level() < level::JAMMING {
+        if self.extended.feature_level() < level::JAMMING {
             return;
         }
         self.competing.arrivals.insert(key, Arrival { total_msat, at_ms: self.core.time_ms });
-        if !self.select_set(hash, total_msat) && self.sets_of(hash).next().is_some() {
+        if !self.select_set(hash, total_msat) && self.sets().sets_of(hash).next().is_some() {
             self.replace_set(hash, None);
         }
     }
@@ -99,7 +94,7 @@ impl State {
     }
 
     fn replace_set(&mut self, hash: &PaymentHash, set: Option<HtlcSet>) {
-        let former = self.change_invoice(hash, |invoice| std::mem::replace(&mut invoice.set, set));
+        let former = self.records().change_invoice(hash, |invoice| std::mem::replace(&mut invoice.set, set));
         if let Some(former) = former.flatten() {
             self.index.competing.insert((former.started_at_ms, (*hash, former.total_msat)));
             self.competing.sets.insert((*hash, former.total_msat), former);
@@ -107,23 +102,18 @@ impl State {
     }
 
     /// Fails all sets of the invoice except the selected one.
-    pub(in crate::machine) fn fail_competing_sets(
-        &mut self,
-        step: &mut ApplyEffects,
-        hash: PaymentHash,
-        failure: SetFailure,
-    ) {
+    pub(super) fn fail_competing_sets(&mut self, hash: PaymentHash, failure: SetFailure) {
         let sets: Vec<_> = self.competing.sets.extract_if(of_invoice(&hash), |_, _| true).collect();
         for (id, set) in sets {
             self.index.competing.remove(&(set.started_at_ms, id));
-            self.fail_parts(step, &set, failure);
-            self.emit_departures(step, hash, &set.parts);
+            self.fail_parts(&set, failure);
+            self.emit_departures(hash, &set.parts);
         }
     }
 
     /// Records the arrivals of the HTLCs that were undecided when the feature level was raised.
     pub(in crate::machine) fn record_earlier_arrivals(&mut self) {
-        let sets = self.undecided_sets().flat_map(|invoice| &invoice.set);
+        let sets = self.sets().undecided_sets().flat_map(|invoice| &invoice.set);
         let arrivals = sets.flat_map(|set| {
             let arrival = Arrival { total_msat: set.total_msat, at_ms: set.started_at_ms };
             set.parts.iter().map(move |key| (*key, arrival))

@@ -4,9 +4,9 @@
 //! deadline of an accepted set, so from feature level 7 on a larger margin does not apply to sets that were already
 //! accepted.
 
+use super::{ReceivingHandler, SetView};
 use crate::machine::level;
 use crate::machine::model::{Htlc, Settings};
-use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey};
 use serde::{Deserialize, Serialize};
@@ -32,20 +32,21 @@ impl PinnedDeadlines {
     }
 }
 
-impl State {
-    /// Returns the height at which this HTLC's set fails if it is still undecided.
-    #[must_use]
-    pub fn htlc_deadline(&self, htlc: &Htlc) -> BlockHeight {
+impl SetView<'_> {
+    pub(in crate::machine) fn htlc_deadline(&self, htlc: &Htlc) -> BlockHeight {
         self.deadlines.of(htlc, &self.core.settings)
     }
+}
 
+impl ReceivingHandler<'_> {
     /// Records the deadlines of all accepted sets. The caller then changes the settings and rebuilds the index.
     pub(in crate::machine) fn pin_deadlines(&mut self) {
-        if self.feature_level() < level::COMMITMENTS || planted(Mutant::MarginAdvancesDeadline) {
+        if self.extended.feature_level() < level::COMMITMENTS || planted(Mutant::MarginAdvancesDeadline) {
             return;
         }
-        let keys = self.accepted_sets().flat_map(|invoice| &invoice.set).flat_map(|set| &set.parts);
-        let pinned = keys.filter_map(|key| Some((*key, self.htlc_deadline(self.htlc(key)?))));
-        self.deadlines = PinnedDeadlines(pinned.collect());
+        let keys = self.sets().accepted_sets().flat_map(|invoice| &invoice.set).flat_map(|set| &set.parts);
+        let pinned =
+            keys.filter_map(|key| Some((*key, self.sets().htlc_deadline(self.core.htlcs.get(key)?))));
+        *self.deadlines = PinnedDeadlines(pinned.collect());
     }
 }

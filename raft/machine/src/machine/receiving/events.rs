@@ -1,19 +1,18 @@
 //! Emits the gap-free sequence of invoice events that subscribers read.
 
-use crate::machine::apply::ApplyEffects;
+use super::ReceivingHandler;
 use crate::machine::model::{Event, EventKind};
-use crate::machine::state::State;
 use crate::types::PaymentHash;
 
-impl State {
+impl ReceivingHandler<'_> {
     /// Appends an event. The invoice must already be in the state that the event announces. Does nothing if the invoice
     /// is unknown.
-    pub(in crate::machine) fn emit(&mut self, step: &mut ApplyEffects, hash: PaymentHash, kind: EventKind) {
+    pub(in crate::machine) fn emit(&mut self, hash: PaymentHash, kind: EventKind) {
         let Some(state) = self.known_invoice(&hash).map(|invoice| invoice.state) else { return };
         self.core.last_event = self.core.last_event.saturating_add(1);
         let event = Event { sequence: self.core.last_event, time_ms: self.core.time_ms, hash, state, kind };
-        step.emitted.push(event.clone());
+        self.step.emitted.push(event.clone());
         self.core.events.push_back(event);
-        step.events = true;
+        self.step.events = true;
     }
 }

@@ -4,72 +4,66 @@
 //! holds leaves its set, unless the set belongs to an accepted hold invoice. An invoice becomes SETTLED when all HTLCs
 //! of its set are settled, and PARTIAL if any of them is lost.
 
-use crate::machine::apply::ApplyEffects;
+use super::ReceivingHandler;
 use crate::machine::command::{FinalOutcome, HtlcFinal};
 use crate::machine::model::{EventKind, FinalState, Htlc, InvoiceState, UNCONFIRMED_AFTER_BLOCKS, Verdict};
 use crate::machine::reply::{Alarm, Rejection, Reply};
-use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{CircuitKey, Msat, NodePubkey, PaymentHash};
 
-impl State {
-    pub(in crate::machine) fn htlc_finals(
-        &mut self,
-        step: &mut ApplyEffects,
-        node: NodePubkey,
-        finals: &[HtlcFinal],
-    ) -> Reply {
+impl ReceivingHandler<'_> {
+    pub(in crate::machine) fn htlc_finals(&mut self, node: NodePubkey, finals: &[HtlcFinal]) -> Reply {
         if !self.core.front_nodes.contains_key(&node) {
             return Reply::Rejected(Rejection::UnknownFrontNode(node));
         }
         let mut unknown = Vec::new();
         for HtlcFinal { chan_id, htlc_id, outcome } in finals {
             let key = CircuitKey { node, chan_id: *chan_id, htlc_id: *htlc_id };
-            self.compare_with_backup(step, key, *outcome);
+            self.compare_with_backup(key, *outcome);
             match self.core.htlcs.get(&key).map(|htlc| htlc.verdict) {
-                None if self.recalled.has_htlc(&key) => self.final_of_archived(step, key, *outcome),
+                None if self.recalled.has_htlc(&key) => self.final_of_archived(key, *outcome),
                 None => unknown.push((*chan_id, *htlc_id)),
-                Some(Some(Verdict::Settle)) => self.final_of_decided(step, key, *outcome),
-                Some(Some(Verdict::Fail(_))) => self.final_of_failed(step, key, *outcome),
-                Some(None) if self.stays_in_set(&key) => self.final_of_committed(step, key, *outcome),
-                Some(None) => self.final_of_undecided(step, key, *outcome),
+                Some(Some(Verdict::Settle)) => self.final_of_decided(key, *outcome),
+                Some(Some(Verdict::Fail(_))) => self.final_of_failed(key, *outcome),
+                Some(None) if self.stays_in_set(&key) => self.final_of_committed(key, *outcome),
+                Some(None) => self.final_of_undecided(key, *outcome),
             }
         }
         Reply::UnknownHtlcs(unknown)
     }
 
-    fn final_of_decided(&mut self, step: &mut ApplyEffects, key: CircuitKey, outcome: FinalOutcome) {
+    fn final_of_decided(&mut self, key: CircuitKey, outcome: FinalOutcome) {
         let state = match outcome {
             FinalOutcome::Settled => FinalState::Settled,
             FinalOutcome::Failed => FinalState::Failed,
             FinalOutcome::Unconfirmed => FinalState::Unconfirmed,
             // The off-chain HTLC is gone, but LND may replay it from the chain, and the link then settles it.
             FinalOutcome::FailedByLnd => {
-                self.change_htlc(&key, |htlc| htlc.gone = true);
+                self.records().change_htlc(&key, |htlc| htlc.gone = true);
                 return;
             }
         };
-        self.finish_htlc(step, key, state);
+        self.finish_htlc(key, state);
     }
 
     /// Returns whether this undecided HTLC stays in its set regardless of its final resolution.
     fn stays_in_set(&self, key: &CircuitKey) -> bool {
-        self.htlc(key).is_some_and(|htlc| self.is_committed(&htlc.hash))
+        self.core.htlcs.get(key).is_some_and(|htlc| self.sets().is_committed(&htlc.hash))
             && !planted(Mutant::HoldDropsLostPart)
     }
 
     /// Applies a resolution to an HTLC of an accepted hold invoice. As for a decided HTLC, it stays in its set.
-    fn final_of_committed(&mut self, step: &mut ApplyEffects, key: CircuitKey, outcome: FinalOutcome) {
-        let was_open = self.htlc(&key).is_some_and(|htlc| !htlc.final_state.is_final());
+    fn final_of_committed(&mut self, key: CircuitKey, outcome: FinalOutcome) {
+        let was_open = self.core.htlcs.get(&key).is_some_and(|htlc| !htlc.final_state.is_final());
         if was_open && outcome == FinalOutcome::Settled {
-            step.alarms.push(Alarm::SettledWithoutDecision(key));
+            self.step.alarms.push(Alarm::SettledWithoutDecision(key));
         }
-        self.final_of_decided(step, key, outcome);
-        self.repeat_lost_cancel(step, key);
+        self.final_of_decided(key, outcome);
+        self.repeat_lost_cancel(key);
     }
 
     /// Raises an alarm if LND contradicts the resolution of an archived HTLC. The archived resolution never changes.
-    fn final_of_archived(&self, step: &mut ApplyEffects, key: CircuitKey, outcome: FinalOutcome) {
+    fn final_of_archived(&mut self, key: CircuitKey, outcome: FinalOutcome) {
         let Some(htlc) = self.known_htlc(&key) else { return };
         let contradicts = match outcome {
             FinalOutcome::Settled => !is_settled(htlc.final_state),
@@ -77,15 +71,15 @@ impl State {
             FinalOutcome::FailedByLnd | FinalOutcome::Unconfirmed => false,
         };
         if contradicts {
-            step.alarms.push(Alarm::ContradictingFinal(key));
+            self.step.alarms.push(Alarm::ContradictingFinal(key));
         }
     }
 
-    fn final_of_failed(&mut self, step: &mut ApplyEffects, key: CircuitKey, outcome: FinalOutcome) {
+    fn final_of_failed(&mut self, key: CircuitKey, outcome: FinalOutcome) {
         match outcome {
-            FinalOutcome::Settled => self.settled_without_decision(step, key),
+            FinalOutcome::Settled => self.settled_without_decision(key),
             FinalOutcome::Failed => {
-                let settled = self.change_htlc(&key, |htlc| {
+                let settled = self.records().change_htlc(&key, |htlc| {
                     let settled = is_settled(htlc.final_state);
                     if !settled {
                         htlc.final_state = FinalState::Failed;
@@ -94,50 +88,50 @@ impl State {
                     settled
                 });
                 if settled == Some(true) {
-                    step.alarms.push(Alarm::ContradictingFinal(key));
+                    self.step.alarms.push(Alarm::ContradictingFinal(key));
                 }
             }
             FinalOutcome::FailedByLnd | FinalOutcome::Unconfirmed => {
-                self.change_htlc(&key, |htlc| htlc.gone = true);
+                self.records().change_htlc(&key, |htlc| htlc.gone = true);
             }
         }
     }
 
-    fn final_of_undecided(&mut self, step: &mut ApplyEffects, key: CircuitKey, outcome: FinalOutcome) {
+    fn final_of_undecided(&mut self, key: CircuitKey, outcome: FinalOutcome) {
         let state = match outcome {
             FinalOutcome::Settled | FinalOutcome::FailedByLnd => FinalState::Open,
             FinalOutcome::Failed => FinalState::Failed,
             FinalOutcome::Unconfirmed => FinalState::Unconfirmed,
         };
-        self.change_htlc(&key, |htlc| {
+        self.records().change_htlc(&key, |htlc| {
             htlc.gone = true;
             htlc.final_state = state;
         });
-        self.drop_part(step, key);
+        self.drop_part(key);
         if outcome == FinalOutcome::Settled {
-            self.settled_without_decision(step, key);
+            self.settled_without_decision(key);
         }
     }
 
     /// Records that LND settled an HTLC without a settle decision. This should not happen, but LND claims every
     /// on-chain HTLC whose preimage it knows, regardless of the interceptor's response.
-    fn settled_without_decision(&mut self, step: &mut ApplyEffects, key: CircuitKey) {
-        let changed = self.change_htlc(&key, |htlc| {
+    fn settled_without_decision(&mut self, key: CircuitKey) {
+        let changed = self.records().change_htlc(&key, |htlc| {
             let changed = !is_settled(htlc.final_state);
             htlc.final_state = FinalState::Settled;
             htlc.gone = true;
             changed.then_some(htlc.hash)
         });
         if let Some(hash) = changed.flatten() {
-            step.alarms.push(Alarm::SettledWithoutDecision(key));
-            self.emit(step, hash, EventKind::HtlcFinal { key, state: FinalState::Settled });
+            self.step.alarms.push(Alarm::SettledWithoutDecision(key));
+            self.emit(hash, EventKind::HtlcFinal { key, state: FinalState::Settled });
         }
     }
 
     /// Records that a decided HTLC is final or that its outcome cannot be determined. The first final outcome is never
     /// overwritten.
-    fn finish_htlc(&mut self, step: &mut ApplyEffects, key: CircuitKey, state: FinalState) {
-        let change = self.change_htlc(&key, |htlc| {
+    fn finish_htlc(&mut self, key: CircuitKey, state: FinalState) {
+        let change = self.records().change_htlc(&key, |htlc| {
             let former = htlc.final_state;
             if former == state || former.is_final() {
                 return Err(state.is_final() && is_settled(former) != is_settled(state));
@@ -148,34 +142,34 @@ impl State {
         });
         match change {
             None | Some(Err(false)) => {}
-            Some(Err(true)) => step.alarms.push(Alarm::ContradictingFinal(key)),
+            Some(Err(true)) => self.step.alarms.push(Alarm::ContradictingFinal(key)),
             Some(Ok((hash, amount_msat))) => {
-                self.emit(step, hash, EventKind::HtlcFinal { key, state });
+                self.emit(hash, EventKind::HtlcFinal { key, state });
                 if is_settled(state) {
-                    self.change_invoice(&hash, |invoice| {
+                    self.records().change_invoice(&hash, |invoice| {
                         // Cannot overflow: the amount received is at most the sum of the set's HTLCs.
                         let received = invoice.received_msat.0.saturating_add(amount_msat.0);
                         invoice.received_msat = Msat(received);
                     });
                 } else if state.is_final() {
-                    step.alarms.push(Alarm::DecidedPartLost(key));
+                    self.step.alarms.push(Alarm::DecidedPartLost(key));
                 } else {
-                    step.alarms.push(Alarm::Unconfirmed(key));
+                    self.step.alarms.push(Alarm::Unconfirmed(key));
                 }
-                self.finish_invoice(step, hash);
+                self.finish_invoice(hash);
             }
         }
     }
 
     /// Marks the invoice SETTLED once all HTLCs of its decided set are final, or PARTIAL if any of them is lost.
-    pub(in crate::machine) fn finish_invoice(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
-        let Some(invoice) = self.invoice(&hash) else { return };
+    pub(super) fn finish_invoice(&mut self, hash: PaymentHash) {
+        let Some(invoice) = self.core.invoice(&hash) else { return };
         let Some(set) = invoice.set.as_ref().filter(|_| invoice.state == InvoiceState::Settling) else {
             return;
         };
         let ends = |key| self.core.htlcs.get(key).map_or(FinalState::Unconfirmed, |htlc| htlc.final_state);
         let lacks_parts = self.lacks_proved_parts(&hash);
-        let waits = lacks_parts && self.may_parts_follow();
+        let waits = lacks_parts && self.extended.may_parts_follow();
         if waits || !set.parts.iter().map(ends).all(FinalState::is_final) {
             return;
         }
@@ -183,7 +177,7 @@ impl State {
         let received_msat = invoice.received_msat;
         self.assign_settle_index(&hash);
         let time_ms = self.core.time_ms;
-        self.change_invoice(&hash, |invoice| {
+        self.records().change_invoice(&hash, |invoice| {
             invoice.state = if complete { InvoiceState::Settled } else { InvoiceState::Partial };
             invoice.finalized_at_ms = time_ms;
         });
@@ -192,16 +186,11 @@ impl State {
         } else {
             EventKind::Partial { received_msat }
         };
-        self.emit(step, hash, kind);
+        self.emit(hash, kind);
     }
 
     /// Applies an operator's resolution to an HTLC whose outcome LND cannot report.
-    pub(in crate::machine) fn resolve_htlc(
-        &mut self,
-        step: &mut ApplyEffects,
-        key: CircuitKey,
-        settled: bool,
-    ) -> Reply {
+    pub(in crate::machine) fn resolve_htlc(&mut self, key: CircuitKey, settled: bool) -> Reply {
         let rejected = |why: &str| Reply::Rejected(Rejection::Htlc(key, why.to_owned()));
         let state = if settled { FinalState::OperatorSettled } else { FinalState::OperatorLost };
         let Some(htlc) = self.known_htlc(&key) else { return rejected("is not known") };
@@ -215,15 +204,15 @@ impl State {
             return rejected("may still be reported on by LND");
         }
         match htlc.verdict {
-            Some(Verdict::Settle) => self.finish_htlc(step, key, state),
-            None if self.stays_in_set(&key) => self.finish_htlc(step, key, state),
+            Some(Verdict::Settle) => self.finish_htlc(key, state),
+            None if self.stays_in_set(&key) => self.finish_htlc(key, state),
             None | Some(Verdict::Fail(_)) => {
                 let hash = htlc.hash;
                 if htlc.verdict.is_none() {
-                    self.drop_part(step, key);
+                    self.drop_part(key);
                 }
-                self.change_htlc(&key, |htlc| htlc.final_state = state);
-                self.emit(step, hash, EventKind::HtlcFinal { key, state });
+                self.records().change_htlc(&key, |htlc| htlc.final_state = state);
+                self.emit(hash, EventKind::HtlcFinal { key, state });
             }
         }
         Reply::Done
@@ -232,14 +221,14 @@ impl State {
     /// Returns whether LND can no longer be expected to report this HTLC's outcome.
     fn needs_operator(&self, htlc: &Htlc) -> bool {
         let last = htlc.incoming_expiry.saturating_add(UNCONFIRMED_AFTER_BLOCKS);
-        let over = self.certain_height(&htlc.key.node).is_some_and(|height| height > last);
+        let over = self.heights().certain_height(&htlc.key.node).is_some_and(|height| height > last);
         over || htlc.final_state == FinalState::Unconfirmed
     }
 
     /// Marks HTLCs as UNCONFIRMED because LND can no longer report their resolution.
-    pub(in crate::machine) fn mark_unconfirmed(&mut self, step: &mut ApplyEffects, keys: Vec<CircuitKey>) {
+    pub(super) fn mark_unconfirmed(&mut self, keys: Vec<CircuitKey>) {
         for key in keys {
-            self.finish_htlc(step, key, FinalState::Unconfirmed);
+            self.finish_htlc(key, FinalState::Unconfirmed);
         }
     }
 }

@@ -3,23 +3,17 @@
 //! A payment hash can be used only once. A stateless invoice is created by its first HTLC. Canceling it before then
 //! leaves a *tombstone*, a CANCELED record without an `add_index`, so that no later HTLC can pay it.
 
+use super::ReceivingHandler;
 use super::sets::SetFailure;
-use crate::machine::apply::ApplyEffects;
 use crate::machine::command::{CancelScope, HtlcOffer, NewInvoice};
 use crate::machine::model::{DetailsCause, EventKind, Invoice, InvoiceKind, InvoiceState, InvoiceTerms};
 use crate::machine::reply::{Rejection, Reply, invalid};
-use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{Msat, PaymentHash, PaymentSecret, Preimage, SetId};
 
-impl State {
+impl ReceivingHandler<'_> {
     /// Stores a new invoice. `preimage` is a caller-supplied preimage with which the cluster settles the invoice.
-    pub(in crate::machine) fn add_invoice(
-        &mut self,
-        step: &mut ApplyEffects,
-        new: &NewInvoice,
-        preimage: Option<&Preimage>,
-    ) -> Reply {
+    pub(in crate::machine) fn add_invoice(&mut self, new: &NewInvoice, preimage: Option<&Preimage>) -> Reply {
         if self.known_invoice(&new.hash).is_some() {
             return Reply::Rejected(Rejection::InvoiceExists(new.hash));
         }
@@ -39,22 +33,22 @@ impl State {
             preimage: preimage.cloned(),
             ..self.blank_invoice(new.hash, new.secret.clone(), new.terms)
         };
-        step.added.push(new.hash);
-        Reply::InvoiceAdded { add_index: self.number_and_insert(step, invoice) }
+        self.step.added.push(new.hash);
+        Reply::InvoiceAdded { add_index: self.number_and_insert(invoice) }
     }
 
     /// Creates the record of a stateless invoice, or of a hold invoice that a restore lost, from its first HTLC.
-    pub(super) fn create_from_offer(&mut self, step: &mut ApplyEffects, offer: &HtlcOffer) {
+    pub(super) fn create_from_offer(&mut self, offer: &HtlcOffer) {
         let invoice = self.blank_invoice(offer.hash, offer.secret.clone(), offer.terms);
-        self.number_and_insert(step, invoice);
+        self.number_and_insert(invoice);
     }
 
-    fn number_and_insert(&mut self, step: &mut ApplyEffects, mut invoice: Invoice) -> u64 {
+    fn number_and_insert(&mut self, mut invoice: Invoice) -> u64 {
         let (hash, add_index) = (invoice.hash, self.core.last_add_index.saturating_add(1));
         self.core.last_add_index = add_index;
         invoice.add_index = add_index;
-        self.insert_invoice(invoice);
-        self.emit(step, hash, EventKind::Added);
+        self.records().insert_invoice(invoice);
+        self.emit(hash, EventKind::Added);
         add_index
     }
 
@@ -80,37 +74,30 @@ impl State {
         }
     }
 
-    pub(in crate::machine) fn cancel_invoice(
-        &mut self,
-        step: &mut ApplyEffects,
-        hash: PaymentHash,
-        scope: &CancelScope,
-    ) -> Reply {
-        if self.index.sets.contains(&hash) && self.awaits_ends(&hash) {
+    pub(in crate::machine) fn cancel_invoice(&mut self, hash: PaymentHash, scope: &CancelScope) -> Reply {
+        if self.index.sets.contains(&hash) && self.sets().awaits_ends(&hash) {
             return invalid(
                 "HTLCs are in doubt after a restoration: cancel when LND has said how they ended",
             );
         }
         match (scope, self.known_invoice(&hash)) {
-            (CancelScope::Unseen { terms, secret }, None) => {
-                self.insert_tombstone(step, hash, *terms, secret)
-            }
+            (CancelScope::Unseen { terms, secret }, None) => self.insert_tombstone(hash, *terms, secret),
             (_, None) => Reply::Rejected(Rejection::UnknownInvoice(hash)),
             (CancelScope::Set(set_id), Some(invoice)) => {
                 if let Some(rejection) = set_refusal(invoice, *set_id) {
                     return Reply::Rejected(rejection);
                 }
-                self.fail_set(step, hash, SetFailure::Details(DetailsCause::Canceled));
+                self.fail_set(hash, SetFailure::Details(DetailsCause::Canceled));
                 Reply::Done
             }
             (CancelScope::Invoice | CancelScope::Unseen { .. }, Some(invoice)) => match invoice.state {
                 InvoiceState::Canceled => Reply::Done,
                 InvoiceState::Settling if planted(Mutant::CancelAfterDecision) => {
-                    self.cancel_undecided(step, hash);
+                    self.cancel_undecided(hash);
                     Reply::Done
                 }
                 InvoiceState::Open | InvoiceState::Accepted => {
-                    self.cancel_undecided(step, hash);
+                    self.cancel_undecided(hash);
                     Reply::Done
                 }
                 state @ (InvoiceState::Settling
@@ -121,26 +108,20 @@ impl State {
         }
     }
 
-    fn cancel_undecided(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
+    fn cancel_undecided(&mut self, hash: PaymentHash) {
         let time_ms = self.core.time_ms;
-        if self.invoice(&hash).is_some_and(|invoice| invoice.set.is_some()) {
-            return self.fail_set(step, hash, SetFailure::Canceled);
+        if self.core.invoice(&hash).is_some_and(|invoice| invoice.set.is_some()) {
+            return self.fail_set(hash, SetFailure::Canceled);
         }
-        self.change_invoice(&hash, |invoice| {
+        self.records().change_invoice(&hash, |invoice| {
             invoice.state = InvoiceState::Canceled;
             invoice.finalized_at_ms = time_ms;
         });
-        self.emit(step, hash, EventKind::Canceled);
+        self.emit(hash, EventKind::Canceled);
     }
 
     /// Stores a tombstone for a stateless invoice that has received no HTLC.
-    fn insert_tombstone(
-        &mut self,
-        step: &mut ApplyEffects,
-        hash: PaymentHash,
-        terms: InvoiceTerms,
-        secret: &PaymentSecret,
-    ) -> Reply {
+    fn insert_tombstone(&mut self, hash: PaymentHash, terms: InvoiceTerms, secret: &PaymentSecret) -> Reply {
         if terms.kind != InvoiceKind::Stateless {
             return Reply::Rejected(Rejection::UnknownInvoice(hash));
         }
@@ -150,8 +131,8 @@ impl State {
         let mut invoice = self.blank_invoice(hash, secret.clone(), terms);
         invoice.state = InvoiceState::Canceled;
         invoice.finalized_at_ms = self.core.time_ms;
-        self.insert_invoice(invoice);
-        self.emit(step, hash, EventKind::Canceled);
+        self.records().insert_invoice(invoice);
+        self.emit(hash, EventKind::Canceled);
         Reply::Done
     }
 }

@@ -8,12 +8,11 @@
 //! back. Otherwise a peer could complete a set and disconnect: that would fail the real payer's last part for good, and
 //! occupy slots outside the share of incomplete sets.
 
+use super::ReceivingHandler;
 use super::sets::SetFailure;
-use crate::machine::apply::ApplyEffects;
 use crate::machine::command::HtlcOffer;
 use crate::machine::level;
 use crate::machine::model::{EventKind, FinalState, HtlcSet, Invoice, InvoiceState};
-use crate::machine::state::State;
 use crate::types::{CircuitKey, Msat, PaymentHash};
 
 /// What a new part does to its set.
@@ -34,7 +33,7 @@ pub(super) enum Misfit {
     Complete,
 }
 
-impl State {
+impl ReceivingHandler<'_> {
     /// Decides how a part joins the set with its total, whose sum must not exceed `most_msat`.
     pub(super) fn plan_join(
         &self,
@@ -103,7 +102,7 @@ impl State {
     fn counts(&self, hash: &PaymentHash, key: &CircuitKey, amount_msat: Msat, total_msat: Msat) -> bool {
         !self.is_on_inactive_channel(key)
             || amount_msat >= total_msat
-            || self.invoice(hash).is_some_and(Invoice::needs_preimage)
+            || self.core.invoice(hash).is_some_and(Invoice::needs_preimage)
             || self.is_protected(hash)
     }
 
@@ -115,106 +114,91 @@ impl State {
     /// invoice also waits for parts that are in doubt: the original cluster may have failed them, and accepting it is a
     /// commitment.
     pub(super) fn must_wait(&self, hash: &PaymentHash) -> bool {
-        let Some((invoice, set)) = self.invoice(hash).zip(self.sets_of(hash).next()) else { return false };
+        let Some((invoice, set)) = self.core.invoice(hash).zip(self.sets().sets_of(hash).next()) else {
+            return false;
+        };
         set.parts.iter().any(|key| !self.counts_in(hash, set, key))
-            || (invoice.needs_preimage() && self.is_set_in_doubt(hash))
+            || (invoice.needs_preimage() && self.sets().is_set_in_doubt(hash))
     }
 
     /// Accepts the complete sets that waited for a channel, or for the reconciliation after a restore.
-    pub(in crate::machine) fn accept_deferred_sets(&mut self, step: &mut ApplyEffects) {
-        if self.feature_level() < level::JAMMING {
+    pub(in crate::machine) fn accept_deferred_sets(&mut self) {
+        if self.extended.feature_level() < level::JAMMING {
             return;
         }
-        let open = self.undecided_sets().filter(|invoice| invoice.state == InvoiceState::Open);
+        let open = self.sets().undecided_sets().filter(|invoice| invoice.state == InvoiceState::Open);
         let is_complete =
-            |invoice: &&Invoice| self.sets_of(&invoice.hash).any(|set| set.sum_msat >= set.total_msat);
+            |invoice: &&Invoice| self.sets().sets_of(&invoice.hash).any(|set| set.sum_msat >= set.total_msat);
         for hash in open.filter(is_complete).map(|invoice| invoice.hash).collect::<Vec<_>>() {
             let mut totals = self.totals_of(&hash);
             totals.sort_unstable();
-            if totals.into_iter().any(|total_msat| self.accept_deferred_set(step, hash, total_msat)) {
-                self.decide_pending(step, None);
+            if totals.into_iter().any(|total_msat| self.accept_deferred_set(hash, total_msat)) {
+                self.decide_pending(None);
             }
         }
     }
 
     /// Accepts the invoice's set with this total, if it no longer has to wait. Returns whether it did.
-    pub(super) fn accept_deferred_set(
-        &mut self,
-        step: &mut ApplyEffects,
-        hash: PaymentHash,
-        total_msat: Msat,
-    ) -> bool {
-        let may_accept = self.invoice(&hash).is_some_and(|invoice| invoice.state == InvoiceState::Open)
+    pub(super) fn accept_deferred_set(&mut self, hash: PaymentHash, total_msat: Msat) -> bool {
+        let may_accept = self.core.invoice(&hash).is_some_and(|invoice| invoice.state == InvoiceState::Open)
             && !self.is_protected(&hash);
         let set =
             self.set_with_total(&hash, total_msat).filter(|set| may_accept && set.sum_msat >= total_msat);
         let Some(surplus) = set.and_then(|set| self.surplus(&hash, set, Msat::ZERO)) else { return false };
-        self.release_parts(step, hash, total_msat, &surplus);
-        self.accept_if_complete(step, hash);
+        self.release_parts(hash, total_msat, &surplus);
+        self.accept_if_complete(hash);
         true
     }
 
     /// Handles the MPP timeout of a set. Parts that arrived in the second half of the timeout stay, so that an early
     /// junk part cannot make a payment time out as soon as it arrives.
-    pub(super) fn time_out_parts(&mut self, step: &mut ApplyEffects, hash: PaymentHash, total_msat: Msat) {
+    pub(super) fn time_out_parts(&mut self, hash: PaymentHash, total_msat: Msat) {
         let Some(set) = self.set_with_total(&hash, total_msat) else { return };
         let latest_ms = self.core.time_ms.saturating_sub(self.core.settings.mpp_timeout_ms / 2);
         let is_old =
             |key: &CircuitKey| self.competing.arrivals.get(key).is_none_or(|one| one.at_ms <= latest_ms);
         let old: Vec<_> = set.parts.iter().copied().filter(is_old).collect();
-        self.release_parts(step, hash, total_msat, &old);
+        self.release_parts(hash, total_msat, &old);
     }
 
     /// Fails these parts of an undecided set back. The set's MPP timeout then counts from its oldest remaining part.
-    pub(super) fn release_parts(
-        &mut self,
-        step: &mut ApplyEffects,
-        hash: PaymentHash,
-        total_msat: Msat,
-        keys: &[CircuitKey],
-    ) {
+    pub(super) fn release_parts(&mut self, hash: PaymentHash, total_msat: Msat, keys: &[CircuitKey]) {
         if self.select_set(&hash, total_msat) {
-            self.fail_some_parts(step, hash, keys, SetFailure::MppTimeout);
+            self.fail_some_parts(hash, keys, SetFailure::MppTimeout);
         }
     }
 
     /// Fails an undecided HTLC that went on chain. An incomplete set continues without it, because it may be junk. An
     /// accepted set needs each of its parts, so it fails, unless it pays a hold invoice.
-    pub(in crate::machine) fn fail_on_chain_part(&mut self, step: &mut ApplyEffects, key: CircuitKey) {
+    pub(super) fn fail_on_chain_part(&mut self, key: CircuitKey) {
         let Some(htlc) = self.core.htlcs.get(&key).filter(|htlc| htlc.verdict.is_none()) else { return };
         let (hash, failure) = (htlc.hash, SetFailure::OnChain(key));
         if self.keeps_on_chain_parts(&hash) {
             return;
         }
         self.select_set_of(&key);
-        let is_open = self.invoice(&hash).is_some_and(|invoice| invoice.state == InvoiceState::Open);
-        if is_open && self.feature_level() >= level::ON_CHAIN_PARTS {
-            self.fail_some_parts(step, hash, &[key], failure);
+        let is_open = self.core.invoice(&hash).is_some_and(|invoice| invoice.state == InvoiceState::Open);
+        if is_open && self.extended.feature_level() >= level::ON_CHAIN_PARTS {
+            self.fail_some_parts(hash, &[key], failure);
         } else {
-            self.fail_set(step, hash, failure);
+            self.fail_set(hash, failure);
         }
     }
 
     /// Fails these parts of the selected set, and restarts its MPP timeout from the oldest remaining part.
-    fn fail_some_parts(
-        &mut self,
-        step: &mut ApplyEffects,
-        hash: PaymentHash,
-        keys: &[CircuitKey],
-        failure: SetFailure,
-    ) {
-        let parts = self.sets_of(&hash).take(1).flat_map(|set| &set.parts);
+    fn fail_some_parts(&mut self, hash: PaymentHash, keys: &[CircuitKey], failure: SetFailure) {
+        let parts = self.sets().sets_of(&hash).take(1).flat_map(|set| &set.parts);
         let staying =
             parts.filter(|key| !keys.contains(key)).filter_map(|key| self.competing.arrivals.get(key));
         let Some(started_at_ms) = staying.map(|arrival| arrival.at_ms).min() else {
-            return self.fail_set(step, hash, failure);
+            return self.fail_set(hash, failure);
         };
         for key in keys {
-            let height = self.height_for(&key.node).unwrap_or(0);
-            self.remove_part(step, *key, failure.reason(key, height));
+            let height = self.heights().height_for(&key.node).unwrap_or(0);
+            self.remove_part(*key, failure.reason(key, height));
         }
-        self.emit_departures(step, hash, keys);
-        self.change_invoice(&hash, |invoice| {
+        self.emit_departures(hash, keys);
+        self.records().change_invoice(&hash, |invoice| {
             invoice.set.iter_mut().for_each(|set| set.started_at_ms = started_at_ms);
         });
     }
@@ -222,16 +206,15 @@ impl State {
     /// Reports that HTLCs were failed back while their invoice still has a set.
     pub(super) fn emit_departures<'k>(
         &mut self,
-        step: &mut ApplyEffects,
         hash: PaymentHash,
         keys: impl IntoIterator<Item = &'k CircuitKey>,
     ) {
         for key in keys {
-            self.emit(step, hash, EventKind::HtlcFinal { key: *key, state: FinalState::Open });
+            self.emit(hash, EventKind::HtlcFinal { key: *key, state: FinalState::Open });
         }
     }
 
-    pub(in crate::machine) fn amount_of(&self, key: &CircuitKey) -> Msat {
+    pub(super) fn amount_of(&self, key: &CircuitKey) -> Msat {
         self.core.htlcs.get(key).map_or(Msat::ZERO, |htlc| htlc.outgoing_amount_msat)
     }
 

@@ -3,8 +3,9 @@
 //! A recorded settle or fail decision takes precedence over any session, policy or setting. Each circuit key is counted
 //! once, however often LND replays the HTLC.
 
+use super::ReceivingHandler;
 use super::junk_parts::{JoinPlan, Misfit};
-use crate::machine::apply::ApplyEffects;
+use crate::machine::channels::is_channel_verified;
 use crate::machine::command::HtlcOffer;
 use crate::machine::level;
 use crate::machine::model::{
@@ -13,7 +14,6 @@ use crate::machine::model::{
 };
 use crate::machine::recovery::Admission;
 use crate::machine::reply::{OfferReply, Rejection, Reply};
-use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, Msat, NodePubkey, SessionId};
 
@@ -38,10 +38,9 @@ impl From<Misfit> for OfferRejection {
     }
 }
 
-impl State {
+impl ReceivingHandler<'_> {
     pub(in crate::machine) fn offer_htlcs(
         &mut self,
-        step: &mut ApplyEffects,
         node: NodePubkey,
         session: SessionId,
         offers: &[HtlcOffer],
@@ -55,12 +54,12 @@ impl State {
             for offer in offers {
                 let key = key_of(offer);
                 if self.core.htlcs.contains_key(&key) {
-                    self.offer_again(step, key, session, is_on_chain(offer));
+                    self.offer_again(key, session, is_on_chain(offer));
                 } else if !self.recalled.has_htlc(&key) {
-                    self.offer_new(step, key, session, offer);
+                    self.offer_new(key, session, offer);
                 }
             }
-            self.decide_pending(step, Some(node));
+            self.decide_pending(Some(node));
         }
         let reply = |offer: &HtlcOffer| match self.known_htlc(&key_of(offer)).map(|htlc| htlc.verdict) {
             Some(Some(verdict)) => OfferReply::Decided(verdict),
@@ -74,8 +73,8 @@ impl State {
     /// replays HTLCs that were resolved long ago, but links only propose those that the channel still lists. An HTLC
     /// that was reported gone is therefore held again (LND restarted before its own failure took effect), unless its
     /// resolution is final.
-    fn offer_again(&mut self, step: &mut ApplyEffects, key: CircuitKey, session: SessionId, on_chain: bool) {
-        let undecided = self.change_htlc(&key, |htlc| {
+    fn offer_again(&mut self, key: CircuitKey, session: SessionId, on_chain: bool) {
+        let undecided = self.records().change_htlc(&key, |htlc| {
             htlc.session = session;
             htlc.on_chain |= on_chain;
             if !htlc.final_state.is_final() {
@@ -85,14 +84,14 @@ impl State {
         });
         if let Some(hash) = undecided.flatten()
             && on_chain
-            && !self.is_set_in_doubt(&hash)
+            && !self.sets().is_set_in_doubt(&hash)
         {
-            self.fail_on_chain_part(step, key);
+            self.fail_on_chain_part(key);
         }
-        step.nodes.insert(key.node);
+        self.step.nodes.insert(key.node);
     }
 
-    fn offer_new(&mut self, step: &mut ApplyEffects, key: CircuitKey, session: SessionId, offer: &HtlcOffer) {
+    fn offer_new(&mut self, key: CircuitKey, session: SessionId, offer: &HtlcOffer) {
         let mut htlc = Htlc {
             key,
             hash: offer.hash,
@@ -106,13 +105,13 @@ impl State {
             final_state: FinalState::Open,
             decided_at_index: 0,
         };
-        if self.join_proved_set(step, htlc.clone(), offer) {
+        if self.join_proved_set(htlc.clone(), offer) {
             return;
         }
-        let Err(refusal) = self.check_new(step, key, offer) else {
-            return self.join_set(step, htlc, offer.total_msat);
+        let Err(refusal) = self.check_new(key, offer) else {
+            return self.join_set(htlc, offer.total_msat);
         };
-        let height = self.height_for(&key.node).unwrap_or(0);
+        let height = self.heights().height_for(&key.node).unwrap_or(0);
         htlc.verdict = Some(Verdict::Fail(match refusal {
             OfferRejection::Details(DetailsCause::AlreadyPaid) if self.may_need_another_part(&offer.hash) => {
                 return;
@@ -123,38 +122,33 @@ impl State {
             OfferRejection::NotYet => return,
         }));
         htlc.decided_at_index = self.core.applied.index;
-        self.insert_htlc(htlc);
-        step.nodes.insert(key.node);
+        self.records().insert_htlc(htlc);
+        self.step.nodes.insert(key.node);
     }
 
     /// Checks whether a new HTLC may join a set, and fails the parts that give way to it. For the first HTLC of a
     /// stateless invoice, also creates the invoice.
-    fn check_new(
-        &mut self,
-        step: &mut ApplyEffects,
-        key: CircuitKey,
-        offer: &HtlcOffer,
-    ) -> Result<(), OfferRejection> {
+    fn check_new(&mut self, key: CircuitKey, offer: &HtlcOffer) -> Result<(), OfferRejection> {
         let admission = self.admission(&key, offer);
         let is_pending_hold = matches!(admission, Admission::PendingHold(_));
         // Skip the expiry checks if the set is in doubt after a restore: the original cluster may have settled it.
-        let in_doubt = is_pending_hold || self.is_set_in_doubt(&offer.hash);
+        let in_doubt = is_pending_hold || self.sets().is_set_in_doubt(&offer.hash);
         match admission {
             Admission::Wait => return Err(OfferRejection::NotYet),
-            Admission::PendingHold(backup_height) => self.revive_hold(step, (&key, offer), backup_height)?,
+            Admission::PendingHold(backup_height) => self.revive_hold((&key, offer), backup_height)?,
             _ if is_on_chain(offer) => return Err(OfferRejection::Details(DetailsCause::OnChain)),
             Admission::Refused(cause) => return Err(OfferRejection::Details(cause)),
             Admission::Regular if in_doubt => {}
             Admission::Regular => self.check_expiry(&key, offer)?,
         }
         if self.known_invoice(&offer.hash).is_none() {
-            self.create_stateless(step, offer)?;
+            self.create_stateless(offer)?;
         }
         let unknown = || OfferRejection::Details(DetailsCause::UnknownInvoice);
         check_secret(self.known_invoice(&offer.hash).ok_or_else(unknown)?, offer)?;
-        let resists_jamming = self.feature_level() >= level::JAMMING;
+        let resists_jamming = self.extended.feature_level() >= level::JAMMING;
         if resists_jamming {
-            self.accept_deferred_set(step, offer.hash, offer.total_msat);
+            self.accept_deferred_set(offer.hash, offer.total_msat);
         }
         let invoice = self.known_invoice(&offer.hash).ok_or_else(unknown)?;
         if !in_doubt || invoice.state != InvoiceState::Open {
@@ -167,7 +161,10 @@ impl State {
             self.check_only_set(invoice, offer, most_msat)?;
             None
         };
-        if invoice.needs_preimage() && !in_doubt && !self.is_channel_verified(&key.node, key.chan_id) {
+        if invoice.needs_preimage()
+            && !in_doubt
+            && !is_channel_verified(self.channels, &key.node, key.chan_id)
+        {
             return Err(OfferRejection::Temporary(TemporaryCause::GateClosed));
         }
         let held = self.index.held.get(&(key.node, key.chan_id)).copied().unwrap_or(0);
@@ -176,13 +173,9 @@ impl State {
         }
         let Some(JoinPlan { released, completes }) = plan else { return Ok(()) };
         if !released.is_empty() {
-            self.release_parts(step, offer.hash, offer.total_msat, &released);
+            self.release_parts(offer.hash, offer.total_msat, &released);
         }
-        if completes
-            || is_pending_hold
-            || self.is_protected(&offer.hash)
-            || self.make_room(step, key.node, offer)
-        {
+        if completes || is_pending_hold || self.is_protected(&offer.hash) || self.make_room(key.node, offer) {
             Ok(())
         } else {
             Err(OfferRejection::NoRoom)
@@ -199,7 +192,6 @@ impl State {
     /// hold invoice if the restore lost it.
     fn revive_hold(
         &mut self,
-        step: &mut ApplyEffects,
         (key, offer): (&CircuitKey, &HtlcOffer),
         backup_height: BlockHeight,
     ) -> Result<(), OfferRejection> {
@@ -210,25 +202,27 @@ impl State {
             return Err(OfferRejection::Details(DetailsCause::TooSoon));
         }
         if self.known_invoice(&offer.hash).is_none() {
-            self.note_revived(offer.hash);
-            self.create_from_offer(step, offer);
+            self.recovery.note_revived(offer.hash);
+            self.create_from_offer(offer);
         }
         Ok(())
     }
 
     fn current_height(&self, key: &CircuitKey) -> Result<BlockHeight, OfferRejection> {
         let front = self.core.front_nodes.get(&key.node);
-        front.and_then(|front: &FrontNode| self.accept_height(front)).ok_or_else(|| self.without_height())
+        front
+            .and_then(|front: &FrontNode| self.heights().accept_height(front))
+            .ok_or_else(|| self.without_height())
     }
 
     /// Chooses the response when no height is known. Waiting is better than failing, because a payer avoids the front
     /// node for minutes after a failure.
     fn without_height(&self) -> OfferRejection {
-        let waits = self.feature_level() >= level::HEIGHTS && !planted(Mutant::RefusesWithoutHeight);
+        let waits = self.extended.feature_level() >= level::HEIGHTS && !planted(Mutant::RefusesWithoutHeight);
         if waits { OfferRejection::NotYet } else { OfferRejection::Temporary(TemporaryCause::NoHeight) }
     }
 
-    fn create_stateless(&mut self, step: &mut ApplyEffects, offer: &HtlcOffer) -> Result<(), OfferRejection> {
+    fn create_stateless(&mut self, offer: &HtlcOffer) -> Result<(), OfferRejection> {
         match offer.terms.kind {
             InvoiceKind::Stored | InvoiceKind::Hold => {
                 Err(OfferRejection::Details(DetailsCause::UnknownInvoice))
@@ -237,7 +231,7 @@ impl State {
                 Err(OfferRejection::Details(DetailsCause::Expired))
             }
             InvoiceKind::Stateless => {
-                self.create_from_offer(step, offer);
+                self.create_from_offer(offer);
                 Ok(())
             }
         }

@@ -2,19 +2,19 @@
 //!
 //! * A fail decision is pruned once the HTLC is final *and* its session has closed. A delayed duplicate proposal is
 //!   then stale and cannot add the dead HTLC to a set. It is also pruned
-//!   [`FAIL_KEPT_BLOCKS`](crate::machine::model::FAIL_KEPT_BLOCKS) after the HTLC's expiry, when any duplicate is too late to
-//!   join. If LND replays a resolved HTLC in a later session, the link does not propose it, because the channel no
-//!   longer lists it.
+//!   [`FAIL_KEPT_BLOCKS`](crate::machine::model::FAIL_KEPT_BLOCKS) after the HTLC's expiry, when any duplicate is too
+//!   late to join. If LND replays a resolved HTLC in a later session, the link does not propose it, because the channel
+//!   no longer lists it.
 //! * A settle decision is never pruned here. It moves to the archive with its finished invoice: see `archiving`. An
 //!   HTLC that LND settled without a decision is kept forever.
 //! * A tombstone is pruned one hour after its invoice expires. From then on, the expiry alone rejects HTLCs.
 //! * A client request is pruned after one day. If there are too many, the oldest are pruned earlier.
 
+use super::ReceivingHandler;
 use super::timers::{highest_key, lowest_key};
-use crate::machine::apply::ApplyEffects;
 use crate::machine::command::RequestId;
+use crate::machine::index::RecordHandler;
 use crate::machine::reply::Reply;
-use crate::machine::state::State;
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, SessionId};
 use std::collections::BTreeSet;
 
@@ -23,38 +23,12 @@ const REQUEST_KEPT_MS: LogTimeMs = 86_400_000;
 
 const REQUESTS_KEPT_MAX: usize = 65_536;
 
-impl State {
+impl RecordHandler<'_> {
     /// Stores the reply to a request, to deduplicate retries.
     pub(in crate::machine) fn keep_request(&mut self, id: RequestId, reply: Reply) {
         let time_ms = self.core.time_ms;
         self.core.requests.insert(id, (time_ms, reply));
         self.index.requests.insert((time_ms, id));
-    }
-
-    /// Prunes records that are no longer needed, and marks HTLCs whose outcome can no longer be determined as
-    /// UNCONFIRMED.
-    pub(in crate::machine) fn forget(&mut self, step: &mut ApplyEffects) {
-        self.forget_requests();
-        self.forget_tombstones();
-        let nodes: Vec<_> = self.core.front_nodes.keys().copied().collect();
-        for node in nodes {
-            self.forget_ended(node);
-            if let Some(height) = self.certain_height(&node) {
-                for key in below(&self.index.failed_until, node, height) {
-                    if self
-                        .extended
-                        .restored
-                        .as_ref()
-                        .is_some_and(|restored| restored.in_doubt.contains(&key))
-                    {
-                        continue;
-                    }
-                    self.remove_htlc(&key);
-                }
-                let unconfirmed = below(&self.index.unconfirmed_after, node, height);
-                self.mark_unconfirmed(step, unconfirmed);
-            }
-        }
     }
 
     fn forget_requests(&mut self) {
@@ -85,6 +59,34 @@ impl State {
         let ended: Vec<_> = self.index.ended.range(range).map(|(_, _, key)| *key).collect();
         for key in ended {
             self.remove_htlc(&key);
+        }
+    }
+}
+
+impl ReceivingHandler<'_> {
+    /// Prunes records that are no longer needed, and marks HTLCs whose outcome can no longer be determined as
+    /// UNCONFIRMED.
+    pub(in crate::machine) fn forget(&mut self) {
+        self.records().forget_requests();
+        self.records().forget_tombstones();
+        let nodes: Vec<_> = self.core.front_nodes.keys().copied().collect();
+        for node in nodes {
+            self.records().forget_ended(node);
+            if let Some(height) = self.heights().certain_height(&node) {
+                for key in below(&self.index.failed_until, node, height) {
+                    if self
+                        .extended
+                        .restored
+                        .as_ref()
+                        .is_some_and(|restored| restored.in_doubt.contains(&key))
+                    {
+                        continue;
+                    }
+                    self.records().remove_htlc(&key);
+                }
+                let unconfirmed = below(&self.index.unconfirmed_after, node, height);
+                self.mark_unconfirmed(unconfirmed);
+            }
         }
     }
 }

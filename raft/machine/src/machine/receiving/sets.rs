@@ -3,12 +3,12 @@
 //! A set is one attempt to pay an invoice. Failing a set fails all its HTLCs at once and makes the invoice payable
 //! again, unless the invoice expired or was canceled.
 
-use crate::machine::apply::ApplyEffects;
+use super::ReceivingHandler;
 use crate::machine::level;
 use crate::machine::model::{
-    DetailsCause, EventKind, FailReason, Htlc, HtlcSet, Invoice, InvoiceState, TemporaryCause, Verdict,
+    DetailsCause, EventKind, FailReason, FrontNodeMode, Htlc, HtlcSet, Invoice, InvoiceState, TemporaryCause,
+    Verdict,
 };
-use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, Msat, NodePubkey, PaymentHash, SetId};
 use sha2::{Digest as _, Sha256};
@@ -61,15 +61,15 @@ impl SetFailure {
 /// A placeholder circuit key that matches no HTLC.
 const NO_KEY: CircuitKey = CircuitKey { node: NodePubkey([0; 33]), chan_id: 0, htlc_id: 0 };
 
-impl State {
+impl ReceivingHandler<'_> {
     /// Adds a validated HTLC to the invoice's set, creating the set if needed. Accepts the set if it is now complete.
-    pub(super) fn join_set(&mut self, step: &mut ApplyEffects, htlc: Htlc, total_msat: Msat) {
+    pub(super) fn join_set(&mut self, htlc: Htlc, total_msat: Msat) {
         let (key, hash, amount_msat) = (htlc.key, htlc.hash, htlc.outgoing_amount_msat);
         let time_ms = self.core.time_ms;
         self.prepare_join(&hash, key, total_msat);
         self.record_part(&htlc, total_msat);
-        self.insert_htlc(htlc);
-        self.change_invoice(&hash, |invoice| {
+        self.records().insert_htlc(htlc);
+        self.records().change_invoice(&hash, |invoice| {
             let set = invoice.set.get_or_insert_with(|| {
                 invoice.attempt = invoice.attempt.saturating_add(1);
                 HtlcSet {
@@ -88,26 +88,27 @@ impl State {
                 set.sum_msat = Msat(set.sum_msat.0.saturating_add(amount_msat.0));
             }
         });
-        self.emit(step, hash, EventKind::HtlcJoined { key, amount_msat });
-        self.accept_if_complete(step, hash);
+        self.emit(hash, EventKind::HtlcJoined { key, amount_msat });
+        self.accept_if_complete(hash);
     }
 
     /// Marks an OPEN invoice as ACCEPTED if its set has reached the total amount, and fails the competing sets.
-    pub(super) fn accept_if_complete(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
-        if self.feature_level() >= level::JAMMING && self.must_wait(&hash) {
+    pub(super) fn accept_if_complete(&mut self, hash: PaymentHash) {
+        if self.extended.feature_level() >= level::JAMMING && self.must_wait(&hash) {
             return;
         }
-        if self.sets_of(&hash).nth(1).is_some() {
-            let is_complete = self.sets_of(&hash).next().is_some_and(|set| set.sum_msat >= set.total_msat);
+        if self.sets().sets_of(&hash).nth(1).is_some() {
+            let is_complete =
+                self.sets().sets_of(&hash).next().is_some_and(|set| set.sum_msat >= set.total_msat);
             // After a restore, the original cluster may have settled one of the other sets.
             if !is_complete || self.is_protected(&hash) {
                 return;
             }
             // Not a final failure: the accepted set may still fail, and the other payer can then try again.
-            self.fail_competing_sets(step, hash, SetFailure::MppTimeout);
+            self.fail_competing_sets(hash, SetFailure::MppTimeout);
         }
         let time_ms = self.core.time_ms;
-        let accepted = self.change_invoice(&hash, |invoice| {
+        let accepted = self.records().change_invoice(&hash, |invoice| {
             let set = invoice.set.as_mut().filter(|_| invoice.state == InvoiceState::Open)?;
             let half = planted(Mutant::UnderpaidSettles) && set.sum_msat.0 >= set.total_msat.0 / 2;
             if set.sum_msat < set.total_msat && !half {
@@ -120,38 +121,34 @@ impl State {
             Some((id, set.sum_msat))
         });
         if let Some((set_id, amount_msat)) = accepted.flatten() {
-            self.emit(step, hash, EventKind::Accepted { set_id, amount_msat });
+            self.emit(hash, EventKind::Accepted { set_id, amount_msat });
         }
     }
 
     /// Fails the invoice's undecided set, if it has one. The invoice becomes OPEN again, EXPIRED if it is past its
     /// expiry, or CANCELED if the failure is a cancel. Only a cancel or the block deadline fails an accepted hold
     /// invoice.
-    pub(in crate::machine) fn fail_set(
-        &mut self,
-        step: &mut ApplyEffects,
-        hash: PaymentHash,
-        failure: SetFailure,
-    ) {
-        if self.is_committed(&hash) && !failure.ends_commitment() {
+    pub(super) fn fail_set(&mut self, hash: PaymentHash, failure: SetFailure) {
+        if self.sets().is_committed(&hash) && !failure.ends_commitment() {
             return;
         }
         let time_ms = self.core.time_ms;
         let cancels = failure == SetFailure::Canceled || self.ends_hold(&hash, failure);
-        let is_expired = self.invoice(&hash).is_some_and(|invoice| time_ms >= invoice.terms.expires_at_ms);
+        let is_expired =
+            self.core.invoice(&hash).is_some_and(|invoice| time_ms >= invoice.terms.expires_at_ms);
         if cancels || failure == SetFailure::Details(DetailsCause::Canceled) {
-            self.fail_competing_sets(step, hash, failure);
+            self.fail_competing_sets(hash, failure);
         } else if is_expired {
-            self.fail_competing_sets(step, hash, SetFailure::Details(DetailsCause::Expired));
+            self.fail_competing_sets(hash, SetFailure::Details(DetailsCause::Expired));
         }
-        let taken = self.change_invoice(&hash, take_undecided_set);
+        let taken = self.records().change_invoice(&hash, take_undecided_set);
         let Some(set) = taken.flatten() else { return };
         self.core.intents.remove(&hash);
-        let reason = self.fail_parts(step, &set, failure);
+        let reason = self.fail_parts(&set, failure);
         if self.select_next_set(&hash) {
-            return self.emit_departures(step, hash, &set.parts);
+            return self.emit_departures(hash, &set.parts);
         }
-        let next = self.change_invoice(&hash, |invoice| {
+        let next = self.records().change_invoice(&hash, |invoice| {
             if cancels {
                 invoice.state = InvoiceState::Canceled;
                 invoice.finalized_at_ms = time_ms;
@@ -161,68 +158,60 @@ impl State {
             }
             invoice.state
         });
-        self.emit(step, hash, EventKind::SetFailed { reason, amount_msat: set.sum_msat });
+        self.emit(hash, EventKind::SetFailed { reason, amount_msat: set.sum_msat });
         match next {
-            Some(InvoiceState::Canceled) => self.emit(step, hash, EventKind::Canceled),
-            Some(InvoiceState::Expired) => self.emit(step, hash, EventKind::Expired),
+            Some(InvoiceState::Canceled) => self.emit(hash, EventKind::Canceled),
+            Some(InvoiceState::Expired) => self.emit(hash, EventKind::Expired),
             _ => {}
         }
     }
 
     /// Fails each HTLC of a set. Returns the reason for the set's `SetFailed` event.
-    pub(in crate::machine) fn fail_parts(
-        &mut self,
-        step: &mut ApplyEffects,
-        set: &HtlcSet,
-        failure: SetFailure,
-    ) -> FailReason {
+    pub(in crate::machine) fn fail_parts(&mut self, set: &HtlcSet, failure: SetFailure) -> FailReason {
         for key in &set.parts {
-            let height = self.height_for(&key.node).unwrap_or(0);
-            self.record_fail(step, key, failure.reason(key, height));
+            let height = self.heights().height_for(&key.node).unwrap_or(0);
+            self.record_fail(key, failure.reason(key, height));
         }
-        failure.set_reason(set.parts.first().and_then(|key| self.height_for(&key.node)).unwrap_or(0))
+        failure
+            .set_reason(set.parts.first().and_then(|key| self.heights().height_for(&key.node)).unwrap_or(0))
     }
 
     /// Returns whether the failure cancels a hold invoice that reached its block deadline undecided. As in LND, the
     /// invoice is canceled so that the application sees a terminal state. Applies from feature level 6 on.
     fn ends_hold(&self, hash: &PaymentHash, failure: SetFailure) -> bool {
         failure == SetFailure::Details(DetailsCause::Deadline)
-            && self.feature_level() >= level::CLIENTS
+            && self.extended.feature_level() >= level::CLIENTS
             && self
+                .core
                 .invoice(hash)
                 .is_some_and(|invoice| invoice.state == InvoiceState::Accepted && invoice.needs_preimage())
     }
 
     /// Removes an HTLC that LND no longer holds from its undecided set. The set then waits for a replacement.
-    pub(super) fn drop_part(&mut self, step: &mut ApplyEffects, key: CircuitKey) {
+    pub(super) fn drop_part(&mut self, key: CircuitKey) {
         let Some(htlc) = self.core.htlcs.get(&key).filter(|htlc| htlc.verdict.is_none()) else { return };
         let hash = htlc.hash;
         let reason = FailReason::Temporary { cause: TemporaryCause::FailedByLnd };
         self.select_set_of(&key);
-        let was_last = self.remove_part(step, key, reason);
+        let was_last = self.remove_part(key, reason);
         if let Some(htlc) = self.core.htlcs.get(&key) {
             let kind = EventKind::HtlcFinal { key, state: htlc.final_state };
-            self.emit(step, hash, kind);
+            self.emit(hash, kind);
         }
         if !was_last {
-            self.accept_if_complete(step, hash);
+            self.accept_if_complete(hash);
         } else if !self.select_next_set(&hash) {
-            self.emit(step, hash, EventKind::SetFailed { reason, amount_msat: Msat::ZERO });
+            self.emit(hash, EventKind::SetFailed { reason, amount_msat: Msat::ZERO });
         }
     }
 
     /// Fails an HTLC of the selected set, and removes it from that set. Returns whether it was the set's last HTLC.
-    pub(super) fn remove_part(
-        &mut self,
-        step: &mut ApplyEffects,
-        key: CircuitKey,
-        reason: FailReason,
-    ) -> bool {
+    pub(super) fn remove_part(&mut self, key: CircuitKey, reason: FailReason) -> bool {
         let Some(htlc) = self.core.htlcs.get(&key) else { return false };
         let (hash, amount_msat) = (htlc.hash, htlc.outgoing_amount_msat);
-        self.record_fail(step, &key, reason);
+        self.record_fail(&key, reason);
         self.core.intents.remove(&hash);
-        let empty = self.change_invoice(&hash, |invoice| {
+        let empty = self.records().change_invoice(&hash, |invoice| {
             if invoice.state == InvoiceState::Accepted {
                 invoice.state = InvoiceState::Open;
             }
@@ -242,18 +231,44 @@ impl State {
     }
 
     /// Records a fail decision for an HTLC that is still undecided.
-    fn record_fail(&mut self, step: &mut ApplyEffects, key: &CircuitKey, reason: FailReason) {
+    fn record_fail(&mut self, key: &CircuitKey, reason: FailReason) {
         let index = self.core.applied.index;
-        if self.htlc(key).is_some_and(|htlc| htlc.verdict.is_none()) {
+        if self.core.htlcs.get(key).is_some_and(|htlc| htlc.verdict.is_none()) {
             self.record_failed_part(key, reason);
         }
-        self.change_htlc(key, |htlc| {
+        self.records().change_htlc(key, |htlc| {
             if htlc.verdict.is_none() || planted(Mutant::CancelAfterDecision) {
                 htlc.verdict = Some(Verdict::Fail(reason));
                 htlc.decided_at_index = index;
             }
         });
-        step.nodes.insert(key.node);
+        self.step.nodes.insert(key.node);
+    }
+
+    /// Fails the undecided sets that have an HTLC at a removed front node. That HTLC is never replayed, so these sets
+    /// can never meet the settlement preconditions. Runs in the entry that removes the node, so that no other HTLC can
+    /// join first. A set that is in doubt after a restore is kept until LND has reported the outcome of its other
+    /// HTLCs. An accepted hold invoice keeps its set, and the unreachable HTLCs become UNCONFIRMED.
+    pub(in crate::machine) fn fail_sets_at_removed(&mut self) {
+        for hash in self.index.sets.clone() {
+            for total_msat in self.totals_of(&hash) {
+                if !self.select_set(&hash, total_msat) {
+                    continue;
+                }
+                let unreachable = self.parts_at_removed(&hash);
+                if self.sets().is_committed(&hash) {
+                    self.mark_unconfirmed(unreachable);
+                } else if !unreachable.is_empty() && !self.sets().is_set_in_doubt(&hash) {
+                    self.fail_set(hash, SetFailure::Temporary(TemporaryCause::FrontNodeRemoved));
+                }
+            }
+        }
+    }
+
+    fn parts_at_removed(&self, hash: &PaymentHash) -> Vec<CircuitKey> {
+        let set = self.core.invoice(hash).and_then(|invoice| invoice.set.as_ref());
+        let parts = set.into_iter().flat_map(|set| &set.parts).copied();
+        parts.filter(|key| self.nodes().front_node_mode(&key.node) == FrontNodeMode::Removed).collect()
     }
 }
 

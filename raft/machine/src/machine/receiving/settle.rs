@@ -1,21 +1,22 @@
 //! The settle decision, made automatically when the settlement preconditions are met or at an application's request.
 
-use crate::machine::apply::ApplyEffects;
+use super::ReceivingHandler;
+use super::settle_index::settled_at_decision;
 use crate::machine::model::{EventKind, Invoice, InvoiceKind, InvoiceState, Verdict};
 use crate::machine::reply::{Rejection, Reply, SettleReply};
-use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
-use crate::types::{PaymentHash, Preimage, SetId};
+use crate::types::{NodePubkey, PaymentHash, Preimage, SetId};
+use std::collections::BTreeSet;
 
-impl State {
+impl ReceivingHandler<'_> {
     /// Records the settle decision for all HTLCs of the set at once. The caller has checked the settlement
     /// preconditions.
-    pub(in crate::machine) fn decide(&mut self, step: &mut ApplyEffects, hash: PaymentHash) -> u64 {
+    pub(super) fn decide(&mut self, hash: PaymentHash) -> u64 {
         let decision_index = self.core.last_decision_index.saturating_add(1);
         self.core.last_decision_index = decision_index;
         let (time_ms, log_index) = (self.core.time_ms, self.core.applied.index);
         let preimage = self.core.intents.remove(&hash);
-        let set = self.change_invoice(&hash, |invoice| {
+        let set = self.records().change_invoice(&hash, |invoice| {
             let early = planted(Mutant::SettledUnconfirmed);
             invoice.state = if early { InvoiceState::Settled } else { InvoiceState::Settling };
             invoice.decision_index = decision_index;
@@ -25,30 +26,30 @@ impl State {
             }
             invoice.set.clone()
         });
-        if self.settled_at_decision() {
+        if settled_at_decision(self.settle_modes) {
             self.assign_settle_index(&hash);
         }
         let Some(set) = set.flatten() else { return decision_index };
         let left_out = usize::from(planted(Mutant::PartOfSetSettles) && set.parts.len() > 1);
         for key in set.parts.iter().skip(left_out) {
-            self.change_htlc(key, |htlc| {
+            self.records().change_htlc(key, |htlc| {
                 htlc.verdict = Some(Verdict::Settle);
                 htlc.decided_at_index = log_index;
             });
-            step.nodes.insert(key.node);
+            self.step.nodes.insert(key.node);
         }
         if let Some(set_id) = set.id {
-            self.emit(step, hash, EventKind::Settling { set_id, amount_msat: set.sum_msat });
+            self.emit(hash, EventKind::Settling { set_id, amount_msat: set.sum_msat });
         }
         // Finish the invoice now if all its HTLCs were already final, which can happen with a hold invoice.
-        self.finish_invoice(step, hash);
+        self.finish_invoice(hash);
         decision_index
     }
 
     /// Stores a hold invoice's preimage if it is missing because the settle decision was inferred from LND (see
     /// `restoring`).
-    fn learn_preimage(&mut self, step: &mut ApplyEffects, hash: PaymentHash, preimage: Option<&Preimage>) {
-        let parts = self.change_invoice(&hash, |invoice| {
+    fn learn_preimage(&mut self, hash: PaymentHash, preimage: Option<&Preimage>) {
+        let parts = self.records().change_invoice(&hash, |invoice| {
             let missing = invoice.terms.kind == InvoiceKind::Hold && invoice.preimage.is_none();
             if !missing {
                 return None;
@@ -56,14 +57,13 @@ impl State {
             invoice.preimage = preimage.cloned();
             invoice.set.as_ref().map(|set| set.parts.clone())
         });
-        step.nodes.extend(parts.flatten().unwrap_or_default().iter().map(|key| key.node));
+        self.step.nodes.extend(parts.flatten().unwrap_or_default().iter().map(|key| key.node));
     }
 
     /// Handles an application's settle request. If the settlement preconditions are not met and `keep_intent` is set,
     /// the set settles as soon as they are.
     pub(in crate::machine) fn settle_invoice(
         &mut self,
-        step: &mut ApplyEffects,
         hash: PaymentHash,
         set_id: Option<SetId>,
         (preimage, keep_intent): (Option<&Preimage>, bool),
@@ -76,26 +76,43 @@ impl State {
         }
         if invoice.state.is_decided() {
             let decision_index = invoice.decision_index;
-            self.learn_preimage(step, hash, preimage);
+            self.learn_preimage(hash, preimage);
             return Reply::Settle(SettleReply::Decided { decision_index });
         }
-        let open = self.is_gate_open(invoice);
+        let open = self.sets().is_gate_open(invoice);
         if (open || keep_intent)
             && let Some(preimage) = preimage
         {
             self.core.intents.insert(hash, preimage.clone());
         }
         if open {
-            return Reply::Settle(SettleReply::Decided { decision_index: self.decide(step, hash) });
+            return Reply::Settle(SettleReply::Decided { decision_index: self.decide(hash) });
         }
         if keep_intent {
-            self.change_invoice(&hash, |invoice| {
+            self.records().change_invoice(&hash, |invoice| {
                 if let Some(set) = invoice.set.as_mut() {
                     set.settle_intent = true;
                 }
             });
         }
         Reply::Settle(SettleReply::GateClosed)
+    }
+
+    /// Settles every pending set that now meets the settlement preconditions. If `node` is given, checks only the sets
+    /// with an HTLC at that node.
+    pub(in crate::machine) fn decide_pending(&mut self, node: Option<NodePubkey>) {
+        let hashes: BTreeSet<PaymentHash> = match node {
+            Some(node) => {
+                let range = (node, PaymentHash([0; 32]))..=(node, PaymentHash([0xff; 32]));
+                self.index.pending.range(range).map(|(_, hash)| *hash).collect()
+            }
+            None => self.index.pending.iter().map(|(_, hash)| *hash).collect(),
+        };
+        for hash in hashes {
+            if self.core.invoice(&hash).is_some_and(|invoice| self.sets().is_gate_open(invoice)) {
+                self.decide(hash);
+            }
+        }
     }
 }
 

@@ -3,58 +3,58 @@
 //! Every entry checks them, using indexes ordered by due time or height. Accept and MPP timeouts do not fire during a
 //! grace period. Block deadlines and invoice expiry have no grace period.
 
+use super::ReceivingHandler;
 use super::sets::SetFailure;
-use crate::machine::apply::ApplyEffects;
 use crate::machine::level;
 use crate::machine::model::{DetailsCause, EventKind, InvoiceState, TemporaryCause};
-use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{CircuitKey, LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::BTreeSet;
 
-impl State {
+impl ReceivingHandler<'_> {
     /// Fails the sets and expires the invoices that are due at the current log time and heights.
-    pub(in crate::machine) fn run_due(&mut self, step: &mut ApplyEffects) {
-        self.refresh_heights();
-        self.run_deadlines(step);
-        if self.may_parts_follow() {
+    pub(in crate::machine) fn run_due(&mut self) {
+        self.index.refresh_heights(self.core, self.extended);
+        self.run_deadlines();
+        if self.extended.may_parts_follow() {
             // Before the timers, which fire as soon as the protection after a restore ends.
-            self.accept_deferred_sets(step);
+            self.accept_deferred_sets();
         }
-        self.run_set_timers(step);
-        self.run_expiries(step);
+        self.run_set_timers();
+        self.run_expiries();
     }
 
-    fn run_deadlines(&mut self, step: &mut ApplyEffects) {
+    fn run_deadlines(&mut self) {
         if planted(Mutant::WaitsPastDeadline) {
             return;
         }
         let nodes: Vec<_> = self.core.front_nodes.keys().copied().collect();
         for node in nodes {
-            let Some(height) = self.deadline_height(&node) else { continue };
+            let Some(height) = self.heights().deadline_height(&node) else { continue };
             let range = (node, 0, lowest_key(node))..=(node, height, highest_key(node));
             let due: Vec<_> = self.index.deadlines.range(range).map(|(_, _, key)| *key).collect();
             for key in due {
                 let Some(hash) = self.core.htlcs.get(&key).map(|htlc| htlc.hash) else { continue };
-                if self.is_set_in_doubt(&hash) {
+                if self.sets().is_set_in_doubt(&hash) {
                     continue;
                 }
                 // An earlier iteration may have failed this HTLC's set, and another set may be selected now.
-                if self.verdict(&key).is_none() {
+                if self.core.verdict(&key).is_none() {
                     self.select_set_of(&key);
-                    self.fail_set(step, hash, SetFailure::Details(DetailsCause::Deadline));
+                    self.fail_set(hash, SetFailure::Details(DetailsCause::Deadline));
                 }
             }
         }
     }
 
-    fn run_set_timers(&mut self, step: &mut ApplyEffects) {
+    fn run_set_timers(&mut self) {
         if self.core.time_ms < self.core.grace_until_ms {
             return;
         }
         let (time_ms, timeout_ms) = (self.core.time_ms, self.core.settings.mpp_timeout_ms);
         let selected = due(&self.index.set_timers, time_ms).into_iter();
-        let selected = selected.filter_map(|hash| Some((hash, self.sets_of(&hash).next()?.total_msat)));
+        let selected =
+            selected.filter_map(|hash| Some((hash, self.sets().sets_of(&hash).next()?.total_msat)));
         let competing =
             time_ms.checked_sub(timeout_ms).map(|started_ms| due(&self.index.competing, started_ms));
         for (hash, total_msat) in selected.chain(competing.into_iter().flatten()).collect::<Vec<_>>() {
@@ -62,10 +62,10 @@ impl State {
                 continue;
             }
             match self.timeout_failure(&hash) {
-                Some(SetFailure::MppTimeout) if self.feature_level() >= level::JAMMING => {
-                    self.time_out_parts(step, hash, total_msat);
+                Some(SetFailure::MppTimeout) if self.extended.feature_level() >= level::JAMMING => {
+                    self.time_out_parts(hash, total_msat);
                 }
-                Some(failure) => self.fail_set(step, hash, failure),
+                Some(failure) => self.fail_set(hash, failure),
                 None => {}
             }
         }
@@ -73,7 +73,7 @@ impl State {
 
     /// Returns the failure reason for an undecided set that timed out.
     fn timeout_failure(&self, hash: &PaymentHash) -> Option<SetFailure> {
-        let invoice = self.invoice(hash)?;
+        let invoice = self.core.invoice(hash)?;
         let set = invoice.set.as_ref()?;
         let automatic = self.core.settings.auto_settle && !invoice.needs_preimage();
         Some(match invoice.state {
@@ -83,20 +83,20 @@ impl State {
         })
     }
 
-    fn run_expiries(&mut self, step: &mut ApplyEffects) {
+    fn run_expiries(&mut self) {
         for hash in due(&self.index.expiries, self.core.time_ms) {
             if self.is_protected(&hash) || self.awaits_hold_parts(&hash) {
                 continue;
             }
-            self.fail_set(step, hash, SetFailure::Details(DetailsCause::Expired));
-            self.expire(step, hash);
+            self.fail_set(hash, SetFailure::Details(DetailsCause::Expired));
+            self.expire(hash);
         }
     }
 
     /// Marks an overdue invoice as EXPIRED if it is OPEN and has no set.
-    fn expire(&mut self, step: &mut ApplyEffects, hash: PaymentHash) {
+    fn expire(&mut self, hash: PaymentHash) {
         let time_ms = self.core.time_ms;
-        let expired = self.change_invoice(&hash, |invoice| {
+        let expired = self.records().change_invoice(&hash, |invoice| {
             let due = invoice.state == InvoiceState::Open && invoice.set.is_none();
             if due {
                 invoice.state = InvoiceState::Expired;
@@ -105,7 +105,7 @@ impl State {
             due
         });
         if expired == Some(true) {
-            self.emit(step, hash, EventKind::Expired);
+            self.emit(hash, EventKind::Expired);
         }
     }
 }

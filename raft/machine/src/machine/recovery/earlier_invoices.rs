@@ -6,10 +6,12 @@
 //!   of a node with a gap. The application may have paid out, so the invoice is accepted again, even if it is unknown
 //!   or has expired since.
 
+use super::Recovery;
 use crate::machine::command::HtlcOffer;
 use crate::machine::model::{DetailsCause, Invoice, InvoiceKind, InvoiceState, LND_INTERCEPT_DELTA};
+use crate::machine::receiving::ReceivingHandler;
 use crate::machine::receiving::offer::is_on_chain;
-use crate::machine::state::State;
+use crate::machine::state::StateSinceLevel1;
 use crate::mutant::{Mutant, planted};
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, PaymentHash};
 
@@ -28,24 +30,88 @@ pub(in crate::machine) enum Admission {
     Refused(DetailsCause),
 }
 
-impl State {
+impl Recovery {
+    /// Returns whether an HTLC from one of this node's gaps can still be pending.
+    fn has_recent_gap_at(&self, time_ms: LogTimeMs, node: &NodePubkey) -> bool {
+        self.gaps.iter().any(|gap| {
+            gap.node.is_none_or(|known| known == *node)
+                && time_ms < gap.to_ms.saturating_add(HTLC_LIFETIME_MS)
+        })
+    }
+
+    /// Returns the generation that issued an invoice, if it is known to be this one or an ancestor.
+    fn generation_of(&self, offer: &HtlcOffer, invoice: Option<&Invoice>) -> Option<u64> {
+        let mut generations = self.generations.iter().rev();
+        if offer.terms.kind == InvoiceKind::Stateless {
+            let marked = generations.find(|one| one.mark.is_on(&offer.terms, &offer.secret));
+            return marked.map(|one| one.base).or_else(|| (offer.terms.key_epoch == 0).then_some(0));
+        }
+        let add_index = invoice.filter(|invoice| !self.revived.contains(&invoice.hash))?.add_index;
+        Some(generations.find(|one| one.base < add_index).map_or(0, |one| one.base))
+    }
+
+    pub(super) fn refuse_earlier_invoices(&mut self) {
+        self.voided_before = self.generation();
+    }
+
+    pub(super) fn expect_replay(
+        &mut self,
+        core: &StateSinceLevel1,
+        hash: PaymentHash,
+        key: CircuitKey,
+        expiry: BlockHeight,
+    ) {
+        if !core.htlcs.contains_key(&key) {
+            self.pending.entry(hash).or_default().insert(key, expiry);
+        }
+    }
+
+    /// Keeps the earlier hold invoices open for as long as an HTLC on a closing channel can be pending.
+    pub(super) fn await_closes(&mut self, time_ms: LogTimeMs) {
+        self.closes_until_ms = time_ms.saturating_add(HTLC_LIFETIME_MS);
+    }
+
+    pub(in crate::machine) fn note_revived(&mut self, hash: PaymentHash) {
+        self.revived.insert(hash);
+    }
+
+    pub(super) fn is_earlier_open_hold(&self, core: &StateSinceLevel1, hash: &PaymentHash) -> bool {
+        !self.is_empty()
+            && core.invoice(hash).is_some_and(|invoice| {
+                let is_earlier = invoice.add_index < self.generation() || self.revived.contains(hash);
+                is_earlier && invoice.state == InvoiceState::Open && invoice.needs_preimage()
+            })
+    }
+
+    /// Returns whether this is an open hold invoice that an earlier generation may have accepted.
+    pub(in crate::machine) fn may_have_been_accepted(
+        &self,
+        core: &StateSinceLevel1,
+        hash: &PaymentHash,
+    ) -> bool {
+        self.is_earlier_open_hold(core, hash) && (self.pending.contains_key(hash) || !self.gaps.is_empty())
+    }
+}
+
+impl ReceivingHandler<'_> {
     pub(in crate::machine) fn admission(&self, key: &CircuitKey, offer: &HtlcOffer) -> Admission {
         if self.recovery.is_empty() {
             return Admission::Regular;
         }
         let (hash, invoice) = (&offer.hash, self.known_invoice(&offer.hash));
-        let generation = self.generation_of(offer, invoice);
-        if generation == Some(self.generation()) || invoice.is_some_and(|one| one.state != InvoiceState::Open)
+        let generation = self.recovery.generation_of(offer, invoice);
+        if generation == Some(self.recovery.generation())
+            || invoice.is_some_and(|one| one.state != InvoiceState::Open)
         {
             return Admission::Regular;
         }
-        if self.awaits_check(&key.node) {
+        if self.recovery.awaits_check(&key.node) {
             return Admission::Wait;
         }
-        let has_gap = self.has_gap_at(&key.node);
+        let has_gap = self.recovery.has_gap_at(&key.node);
         // LND does not list the HTLCs of a closed channel.
         let is_pending = self.recovery.pending.get(hash).is_some_and(|keys| keys.contains_key(key))
-            || (is_on_chain(offer) && self.has_recent_gap_at(&key.node));
+            || (is_on_chain(offer) && self.recovery.has_recent_gap_at(self.core.time_ms, &key.node));
         let is_hold = invoice.map_or(offer.terms.kind == InvoiceKind::Hold, Invoice::needs_preimage);
         if is_pending && is_hold && !planted(Mutant::RestoreForgetsHolds) {
             return Admission::PendingHold(self.recovery.backup_height);
@@ -59,95 +125,35 @@ impl State {
         }
     }
 
-    /// Returns whether an HTLC from one of this node's gaps can still be pending.
-    fn has_recent_gap_at(&self, node: &NodePubkey) -> bool {
-        self.recovery.gaps.iter().any(|gap| {
-            gap.node.is_none_or(|known| known == *node)
-                && self.time_ms() < gap.to_ms.saturating_add(HTLC_LIFETIME_MS)
-        })
-    }
-
-    /// Returns the generation that issued an invoice, if it is known to be this one or an ancestor.
-    fn generation_of(&self, offer: &HtlcOffer, invoice: Option<&Invoice>) -> Option<u64> {
-        let mut generations = self.recovery.generations.iter().rev();
-        if offer.terms.kind == InvoiceKind::Stateless {
-            let marked = generations.find(|one| one.mark.is_on(&offer.terms, &offer.secret));
-            return marked.map(|one| one.base).or_else(|| (offer.terms.key_epoch == 0).then_some(0));
-        }
-        let add_index = invoice.filter(|invoice| !self.recovery.revived.contains(&invoice.hash))?.add_index;
-        Some(generations.find(|one| one.base < add_index).map_or(0, |one| one.base))
-    }
-
-    /// Makes every invoice of an earlier generation refuse new payments.
-    #[doc(hidden)]
-    pub fn refuse_earlier_invoices(&mut self) {
-        self.recovery.voided_before = self.generation();
-    }
-
-    /// Records that an earlier generation may have accepted this HTLC.
-    #[doc(hidden)]
-    pub fn expect_replay(&mut self, hash: PaymentHash, key: CircuitKey, expiry: BlockHeight) {
-        if self.htlc(&key).is_none() {
-            self.recovery.pending.entry(hash).or_default().insert(key, expiry);
-        }
-    }
-
-    /// Returns the open hold invoices with an HTLC that an earlier generation may have accepted.
-    pub fn holds_awaiting_replay(&self) -> impl Iterator<Item = &PaymentHash> {
-        self.recovery.pending.keys().filter(|hash| self.is_earlier_open_hold(hash))
-    }
-
-    /// Keeps the earlier hold invoices open for as long as an HTLC on a closing channel can be pending.
-    pub(super) fn await_closes(&mut self) {
-        self.recovery.closes_until_ms = self.time_ms().saturating_add(HTLC_LIFETIME_MS);
-    }
-
-    pub(in crate::machine) fn note_revived(&mut self, hash: PaymentHash) {
-        self.recovery.revived.insert(hash);
-    }
-
     /// Forgets the pending HTLCs that LND has replayed, or that are too close to their expiry to be accepted.
     pub(in crate::machine) fn forget_pending(&mut self) {
         let mut pending = std::mem::take(&mut self.recovery.pending);
         pending.retain(|_, keys| {
             keys.retain(|key, expiry| {
                 let last = expiry.saturating_sub(LND_INTERCEPT_DELTA);
-                self.htlc(key).is_none() && self.lowest_fresh_height().is_none_or(|height| height < last)
+                !self.core.htlcs.contains_key(key)
+                    && self.heights().lowest_fresh_height().is_none_or(|height| height < last)
             });
             !keys.is_empty()
         });
         self.recovery.pending = pending;
     }
 
-    fn is_earlier_open_hold(&self, hash: &PaymentHash) -> bool {
-        !self.recovery.is_empty()
-            && self.invoice(hash).is_some_and(|invoice| {
-                let is_earlier =
-                    invoice.add_index < self.generation() || self.recovery.revived.contains(hash);
-                is_earlier && invoice.state == InvoiceState::Open && invoice.needs_preimage()
-            })
-    }
-
-    /// Returns whether this is an open hold invoice that an earlier generation may have accepted.
-    pub(in crate::machine) fn may_have_been_accepted(&self, hash: &PaymentHash) -> bool {
-        self.is_earlier_open_hold(hash)
-            && (self.recovery.pending.contains_key(hash) || !self.recovery.gaps.is_empty())
-    }
-
     /// Returns whether LND may still replay parts of such an invoice, which must not expire or time out until then.
     pub(in crate::machine) fn awaits_hold_parts(&self, hash: &PaymentHash) -> bool {
-        let is_being_checked = |node| self.front_node(node).is_some_and(|front| front.session.is_some());
-        self.may_have_been_accepted(hash)
+        let is_being_checked =
+            |node| self.nodes().front_node(node).is_some_and(|front| front.session.is_some());
+        self.recovery.may_have_been_accepted(self.core, hash)
             && (self.recovery.pending.contains_key(hash)
                 || self.awaits_replays()
-                || self.time_ms() < self.recovery.closes_until_ms
+                || self.core.time_ms < self.recovery.closes_until_ms
                 || self.recovery.unchecked.keys().any(is_being_checked))
     }
 
     /// Returns whether an open hold invoice keeps its parts that are on chain, because it may be accepted again.
     pub(in crate::machine) fn keeps_on_chain_parts(&self, hash: &PaymentHash) -> bool {
         self.awaits_hold_parts(hash)
-            || (self.is_earlier_open_hold(hash)
-                && self.sets_of(hash).any(|set| set.sum_msat >= set.total_msat))
+            || (self.recovery.is_earlier_open_hold(self.core, hash)
+                && self.sets().sets_of(hash).any(|set| set.sum_msat >= set.total_msat))
     }
 }

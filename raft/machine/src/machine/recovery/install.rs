@@ -9,6 +9,7 @@ use crate::machine::model::{DetailsCause, Event, EventKind, Htlc, Invoice, Invoi
 use crate::machine::receipt::Receipt;
 use crate::machine::receiving::competing_sets::Arrival;
 use crate::machine::receiving::sets::SetFailure;
+use crate::machine::receiving::settle_index::recover_settle_mode;
 use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
@@ -35,13 +36,13 @@ impl State {
             match &former {
                 Some(former) if former.state == InvoiceState::Open => return Vec::new(),
                 Some(_) => {}
-                None => self.note_revived(hash),
+                None => self.recovery.note_revived(hash),
             }
             // The parts of an incomplete set join again when LND replays them.
             (invoice.set, htlcs) = (None, Vec::new());
             parts.retain(|part| part.failed_at_ms.is_some());
         }
-        former.into_iter().for_each(|former| self.wake(former));
+        former.into_iter().for_each(|former| self.archiving(&mut step).wake(former));
         self.remove_superseded(&mut step, &invoice);
         for htlc in htlcs {
             self.install_htlc(htlc, &invoice);
@@ -49,9 +50,9 @@ impl State {
         if !parts.is_empty() {
             self.parts.insert(hash, parts);
         }
-        settle_mode.into_iter().for_each(|mode| self.recover_settle_mode(mode));
-        self.insert_invoice(invoice);
-        self.archive_finished(&mut step);
+        settle_mode.into_iter().for_each(|mode| recover_settle_mode(&mut self.settle_modes, mode));
+        self.records().insert_invoice(invoice);
+        self.archiving(&mut step).archive_finished();
         step.archived
     }
 
@@ -63,15 +64,15 @@ impl State {
         };
         for mut set in self.sets_of(&later.hash).cloned().collect::<Vec<_>>() {
             set.parts.retain(|key| later.set.as_ref().is_none_or(|kept| !kept.parts.contains(key)));
-            self.fail_parts(step, &set, failure);
+            self.receiving(step).fail_parts(&set, failure);
             self.competing.sets.remove(&(later.hash, set.total_msat));
         }
-        self.take_invoice(&later.hash);
+        self.records().take_invoice(&later.hash);
         self.parts.remove(&later.hash);
     }
 
     fn install_htlc(&mut self, mut htlc: Htlc, invoice: &Invoice) {
-        self.remove_htlc(&htlc.key);
+        self.records().remove_htlc(&htlc.key);
         // The new cluster uses the sessions and log indexes after the backup's again.
         if invoice.state != InvoiceState::Settled {
             htlc.session = 0;
@@ -84,7 +85,7 @@ impl State {
             self.competing.arrivals.remove(&htlc.key);
             self.deadlines.remove(&htlc.key);
         }
-        self.insert_htlc(htlc);
+        self.records().insert_htlc(htlc);
     }
 
     /// Appends an event whose sequence number is the highest so far. Returns the records to append to the archive.
@@ -93,7 +94,7 @@ impl State {
         let mut step = ApplyEffects::default();
         self.core.last_event = event.sequence;
         self.core.events.push_back(event);
-        self.archive_finished(&mut step);
+        self.archiving(&mut step).archive_finished();
         step.archived
     }
 

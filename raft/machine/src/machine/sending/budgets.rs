@@ -4,8 +4,9 @@
 //! it ended.
 
 use super::model::{Failure, FailureReason};
+use super::{Sending, SendingHandler};
+use crate::machine::clients::ApplicationData;
 use crate::machine::reply::{Reply, invalid};
-use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogTimeMs, Msat};
 use serde::{Deserialize, Serialize};
@@ -69,37 +70,31 @@ fn first_hour(now_ms: LogTimeMs) -> u64 {
     (now_ms / HOUR_MS).saturating_sub(24)
 }
 
-impl State {
-    /// Returns the budgets by root key id, including those whose root key is revoked.
-    #[must_use]
-    pub fn budgets(&self) -> &BTreeMap<u64, Budget> {
-        &self.sending.budgets
-    }
-
-    /// Returns the amounts and fee limits of a root key's payments in flight.
-    #[must_use]
-    pub fn reserved_msat(&self, root_key: u64) -> u64 {
+impl Sending {
+    pub(super) fn reserved_msat(&self, root_key: u64) -> u64 {
         let own = self.payments_in_flight().filter(|payment| payment.root_key == root_key);
         own.flat_map(|payment| [payment.amount_msat.0, payment.fee_limit_msat.0]).fold(0, u64::saturating_add)
     }
 
-    /// Returns a root key's budget, unless the key is revoked.
-    #[must_use]
-    pub fn active_budget(&self, root_key: u64) -> Option<&Budget> {
-        let is_revoked = self.root_keys().get(&root_key).is_some_and(|key| key.revoked);
-        self.sending.budgets.get(&root_key).filter(|_| !is_revoked)
+    pub(super) fn active_budget(&self, clients: &ApplicationData, root_key: u64) -> Option<&Budget> {
+        let is_revoked = clients.root_keys.get(&root_key).is_some_and(|key| key.revoked);
+        self.budgets.get(&root_key).filter(|_| !is_revoked)
     }
+}
 
+impl SendingHandler<'_> {
     pub(super) fn set_budget(&mut self, root_key: u64, name: &str, limits: BudgetLimits) -> Reply {
         if name.is_empty() || name.len() > BUDGET_NAME_BYTES_MAX {
             return invalid(format!("a budget needs a name of 1 to {BUDGET_NAME_BYTES_MAX} bytes"));
         }
         let mut others = self.sending.budgets.keys().filter(|id| **id != root_key);
-        if others.any(|id| self.active_budget(*id).is_some_and(|budget| budget.name == name)) {
+        if others
+            .any(|id| self.sending.active_budget(self.clients, *id).is_some_and(|budget| budget.name == name))
+        {
             return invalid(format!("another budget is called {name:?}: choose another name"));
         }
         if !self.sending.budgets.contains_key(&root_key) {
-            if root_key == 0 || self.root_keys().contains_key(&root_key) {
+            if root_key == 0 || self.clients.root_keys.contains_key(&root_key) {
                 return invalid(format!(
                     "root key {root_key} is in use: only a new root key can get a budget"
                 ));
@@ -108,7 +103,7 @@ impl State {
                 return invalid(format!("there are {BUDGETS_MAX} budgets already: change one of them"));
             }
         }
-        let registered = self.set_root_key(root_key, false);
+        let registered = self.clients.set_root_key(root_key, false);
         if registered == Reply::Done {
             let budget = self.sending.budgets.entry(root_key).or_default();
             (budget.name, budget.limits) = (name.to_owned(), limits);
@@ -119,7 +114,7 @@ impl State {
     /// Checks a new payment against its budget, and returns its fee limit.
     pub(super) fn check_budget(&self, root_key: u64, amount: Msat, fee_limit: Msat) -> Result<Msat, Failure> {
         let refuse = |detail| Err(Failure { reason: FailureReason::OverBudget, detail });
-        let Some(budget) = self.active_budget(root_key) else {
+        let Some(budget) = self.sending.active_budget(self.clients, root_key) else {
             return refuse(format!("root key {root_key} has no budget"));
         };
         let limits = budget.limits;
@@ -127,8 +122,9 @@ impl State {
             return refuse(format!("the budget allows at most {} per payment", limits.payment_max_msat));
         }
         let fee_limit = fee_limit.min(limits.fee_max(amount));
-        let reserved = if planted(Mutant::SendIgnoresReserved) { 0 } else { self.reserved_msat(root_key) };
-        let used = budget.spent_msat(self.time_ms()).saturating_add(reserved);
+        let reserved =
+            if planted(Mutant::SendIgnoresReserved) { 0 } else { self.sending.reserved_msat(root_key) };
+        let used = budget.spent_msat(self.time_ms).saturating_add(reserved);
         let left = Msat(limits.day_max_msat.0.saturating_sub(used));
         if amount.checked_add(fee_limit).is_none_or(|cost| cost > left) {
             return refuse(format!("the budget has {left} left of its {} per day", limits.day_max_msat));

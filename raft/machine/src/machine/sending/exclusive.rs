@@ -2,20 +2,14 @@
 //!
 //! The cluster has a record of every hash that such a node has paid, so a lookup does not need the node.
 
+use super::SendingHandler;
 use super::command::NewPayment;
 use super::model::{AttemptRequest, OutgoingPayment};
 use super::payments::NOT_RECONCILED;
 use crate::machine::reply::{Reply, invalid};
-use crate::machine::state::State;
 use crate::types::NodePubkey;
 
-impl State {
-    /// Returns whether an operator has declared that only the cluster pays through this front node.
-    #[must_use]
-    pub fn is_exclusive(&self, node: &NodePubkey) -> bool {
-        self.exclusive_nodes.contains(node)
-    }
-
+impl SendingHandler<'_> {
     pub(super) fn set_exclusive(&mut self, node: NodePubkey, is_exclusive: bool) -> Reply {
         if !is_exclusive {
             self.exclusive_nodes.remove(&node);
@@ -31,7 +25,7 @@ impl State {
         if let Some(refusal) = self.refuse_adoption(&node) {
             return refusal;
         }
-        let latest = self.payment_in_flight(&new.hash).or(self.recalled.payment.as_ref());
+        let latest = self.sending.payment_in_flight(&new.hash).or(self.archived_payment);
         if latest.is_none_or(OutgoingPayment::has_failed) {
             let payment = self.new_payment(new);
             // No request is sent, so there is no fence to wait for.
@@ -42,9 +36,12 @@ impl State {
     }
 
     fn refuse_adoption(&self, node: &NodePubkey) -> Option<Reply> {
-        if self.needs_payment_reconciliation() {
+        if self.sending.needs_payment_reconciliation(self.restored) {
             return Some(invalid(NOT_RECONCILED));
         }
-        self.front_node(node).is_none().then(|| invalid(format!("front node {node} is not in the cluster")))
+        self.nodes
+            .front_node(node)
+            .is_none()
+            .then(|| invalid(format!("front node {node} is not in the cluster")))
     }
 }

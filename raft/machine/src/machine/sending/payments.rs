@@ -1,15 +1,13 @@
 //! The life of an outgoing payment, from its start to the archive.
 
+use super::SendingHandler;
 use super::command::{NewPayment, ORDER_BYTES_MAX};
 use super::model::{
     Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, PaymentEnd,
-    PaymentOrder,
 };
-use crate::machine::apply::ApplyEffects;
 use crate::machine::archive::ArchiveRecord;
 use crate::machine::reply::{Reply, invalid};
 use crate::machine::shared::CopyOnWrite;
-use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
 use crate::types::{Msat, NodePubkey, PaymentHash};
 
@@ -21,28 +19,20 @@ pub const IN_FLIGHT_MAX: usize = 2_000;
 
 pub(super) const NOT_RECONCILED: &str = "sending is off until the restored cluster is reconciled";
 
-impl State {
-    /// Returns the number of open attempts at a front node.
-    #[must_use]
-    pub fn open_attempts_at(&self, node: &NodePubkey) -> usize {
-        let attempts = self.payments_in_flight().filter_map(OutgoingPayment::open_attempt);
-        attempts.filter(|attempt| attempt.request.node == *node).count()
-    }
-
+impl SendingHandler<'_> {
     pub(super) fn start_payment(
         &mut self,
-        step: &mut ApplyEffects,
         new: &NewPayment,
         follows: u64,
         attempt: &Result<AttemptRequest, Failure>,
     ) -> Reply {
-        if self.needs_payment_reconciliation() {
+        if self.sending.needs_payment_reconciliation(self.restored) {
             return invalid(NOT_RECONCILED);
         }
         if new.order.payment_request.len().saturating_add(new.order.options.len()) > ORDER_BYTES_MAX {
             return invalid(format!("the payment request and its options exceed {ORDER_BYTES_MAX} bytes"));
         }
-        let latest = self.payment_in_flight(&new.hash).or(self.recalled.payment.as_ref());
+        let latest = self.sending.payment_in_flight(&new.hash).or(self.archived_payment);
         let is_next = latest.map_or(0, |latest| latest.index) == follows || planted(Mutant::SendStartsAgain);
         if !is_next || !latest.is_none_or(OutgoingPayment::has_failed) {
             return Reply::Done;
@@ -58,14 +48,14 @@ impl State {
                 payment.fee_limit_msat = fee_limit;
                 self.open_attempt(payment, request);
             }
-            Err(failure) => self.finish_payment(step, payment, Outcome::Failed(failure)),
+            Err(failure) => self.finish_payment(payment, Outcome::Failed(failure)),
         }
         Reply::Done
     }
 
     fn check_capacity(&self, node: &NodePubkey) -> Result<(), Failure> {
         let refuse = |detail| Err(Failure { reason: FailureReason::NoRoute, detail });
-        if self.front_node(node).is_none() {
+        if self.nodes.front_node(node).is_none() {
             return refuse(format!("front node {node} was removed"));
         }
         if self.sending.in_flight.len() >= IN_FLIGHT_MAX {
@@ -76,7 +66,7 @@ impl State {
 
     /// Creates the record of a payment without attempts, and assigns its index.
     pub(super) fn new_payment(&mut self, new: &NewPayment) -> OutgoingPayment {
-        if self.recalled.payment.is_some() {
+        if self.archived_payment.is_some() {
             self.sending.totals.replaced = self.sending.totals.replaced.saturating_add(1);
         }
         OutgoingPayment {
@@ -87,15 +77,15 @@ impl State {
             order: new.order.clone(),
             amount_msat: new.amount_msat,
             fee_limit_msat: new.fee_limit_msat,
-            created_at_ms: self.time_ms(),
-            retry_until_ms: self.time_ms().saturating_add(new.timeout_ms),
+            created_at_ms: self.time_ms,
+            retry_until_ms: self.time_ms.saturating_add(new.timeout_ms),
             attempts: Vec::new(),
             end: None,
         }
     }
 
     fn next_payment_sequence(&mut self) -> u64 {
-        self.sending.last_sequence = self.payment_sequence().saturating_add(1);
+        self.sending.last_sequence = self.sending.payment_sequence(self.recovery).saturating_add(1);
         self.sending.last_sequence
     }
 
@@ -106,7 +96,7 @@ impl State {
     }
 
     fn tagged_attempt(&self, hash: &PaymentHash, tag: AttemptTag) -> Option<&Attempt> {
-        self.payment_in_flight(hash)?.open_attempt().filter(|attempt| attempt.request.tag == tag)
+        self.sending.payment_in_flight(hash)?.open_attempt().filter(|attempt| attempt.request.tag == tag)
     }
 
     pub(super) fn note_attempt_seen(&mut self, hash: &PaymentHash, tag: AttemptTag) -> Reply {
@@ -120,7 +110,6 @@ impl State {
 
     pub(super) fn end_attempt(
         &mut self,
-        step: &mut ApplyEffects,
         (hash, tag): (&PaymentHash, AttemptTag),
         outcome: &Outcome,
         next: Option<AttemptRequest>,
@@ -130,7 +119,9 @@ impl State {
                 return invalid("the preimage does not match the payment hash");
             }
             // The original cluster may have paid through another node after this attempt failed.
-            Outcome::Failed(_) if self.needs_payment_reconciliation() => return invalid(NOT_RECONCILED),
+            Outcome::Failed(_) if self.sending.needs_payment_reconciliation(self.restored) => {
+                return invalid(NOT_RECONCILED);
+            }
             Outcome::Succeeded(_) | Outcome::Failed(_) => {}
         }
         if self.tagged_attempt(hash, tag).is_none() {
@@ -146,34 +137,33 @@ impl State {
                 return Reply::Done;
             }
         }
-        self.finish_payment(step, payment, outcome.clone());
+        self.finish_payment(payment, outcome.clone());
         Reply::Done
     }
 
     fn may_retry(&self, payment: &OutgoingPayment, node: &NodePubkey) -> bool {
-        self.time_ms() < payment.retry_until_ms
+        self.time_ms < payment.retry_until_ms
             && payment.attempts.len() < ATTEMPTS_MAX
-            && self.active_budget(payment.root_key).is_some()
-            && self.front_node(node).is_some()
+            && self.sending.active_budget(self.clients, payment.root_key).is_some()
+            && self.nodes.front_node(node).is_some()
     }
 
     pub(super) fn resolve_payment(
         &mut self,
-        step: &mut ApplyEffects,
         (hash, tag): (&PaymentHash, AttemptTag),
         outcome: &Outcome,
     ) -> Reply {
         let fence_ms = self.tagged_attempt(hash, tag).map_or(0, |attempt| attempt.request.fence_ms);
-        if matches!(outcome, Outcome::Failed(_)) && self.time_ms() < fence_ms {
-            let left_s = fence_ms.saturating_sub(self.time_ms()).div_ceil(1_000);
+        if matches!(outcome, Outcome::Failed(_)) && self.time_ms < fence_ms {
+            let left_s = fence_ms.saturating_sub(self.time_ms).div_ceil(1_000);
             return invalid(format!("the payment's request may still reach LND: try again in {left_s} s"));
         }
-        self.end_attempt(step, (hash, tag), outcome, None)
+        self.end_attempt((hash, tag), outcome, None)
     }
 
     /// Charges the budget, and moves the payment to the archive.
-    fn finish_payment(&mut self, step: &mut ApplyEffects, mut payment: OutgoingPayment, outcome: Outcome) {
-        let (time_ms, totals) = (self.core.time_ms, &mut self.sending.totals);
+    fn finish_payment(&mut self, mut payment: OutgoingPayment, outcome: Outcome) {
+        let (time_ms, totals) = (self.time_ms, &mut self.sending.totals);
         match &outcome {
             Outcome::Succeeded(success) => {
                 let (Msat(amount), Msat(fee)) = if success.is_foreign {
@@ -193,22 +183,6 @@ impl State {
         payment.order.options = Vec::new();
         let sequence = self.next_payment_sequence();
         payment.end = Some(PaymentEnd { sequence, time_ms, archived_at_ms: time_ms, outcome });
-        self.push_record(step, ArchiveRecord::Payment(Box::new(payment)));
-    }
-
-    /// Appends a pruned payment to the archive again if it succeeded, without its payment request and routes. The
-    /// cluster never forgets a paid hash, because it would otherwise pay it again or report it as unknown.
-    pub(in crate::machine) fn keep_paid_hash(
-        &mut self,
-        step: &mut ApplyEffects,
-        mut payment: OutgoingPayment,
-    ) {
-        let Some(PaymentEnd { archived_at_ms, outcome: Outcome::Succeeded(success), .. }) = &mut payment.end
-        else {
-            return;
-        };
-        (*archived_at_ms, success.htlcs) = (self.core.time_ms, Vec::new());
-        payment.order = PaymentOrder::default();
-        self.push_record(step, ArchiveRecord::Payment(Box::new(payment)));
+        self.archive.push_record(self.step, ArchiveRecord::Payment(Box::new(payment)));
     }
 }

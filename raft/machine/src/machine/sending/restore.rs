@@ -5,23 +5,24 @@
 
 use super::command::NewPayment;
 use super::model::{AttemptRequest, Failure, FailureReason};
+use super::{Sending, SendingHandler};
 use crate::machine::reply::{Reply, invalid};
+use crate::machine::restoring::RestoreStatus;
 use crate::machine::shared::CopyOnWrite;
-use crate::machine::state::State;
 use crate::types::NodePubkey;
 
-impl State {
-    /// Returns whether the cluster was restored and its outgoing payments are not reconciled yet.
-    #[must_use]
-    pub fn needs_payment_reconciliation(&self) -> bool {
-        self.restored().is_some_and(|restored| self.sending.reconciled != Some(restored.at))
+impl Sending {
+    pub(super) fn needs_payment_reconciliation(&self, restored: Option<&RestoreStatus>) -> bool {
+        restored.is_some_and(|restored| self.reconciled != Some(restored.at))
     }
+}
 
+impl SendingHandler<'_> {
     pub(super) fn adopt_payment(&mut self, new: &NewPayment, node: NodePubkey) -> Reply {
-        if !self.needs_payment_reconciliation() {
+        if !self.sending.needs_payment_reconciliation(self.restored) {
             return invalid("the outgoing payments are already reconciled");
         }
-        let latest = self.payment_in_flight(&new.hash).or(self.recalled.payment.as_ref());
+        let latest = self.sending.payment_in_flight(&new.hash).or(self.archived_payment);
         let is_known = latest.is_some_and(|latest| {
             let is_same = latest.attempts.last().is_some_and(|attempt| attempt.request.tag == new.id);
             latest.success().is_some() || (is_same && latest.end.is_none())
@@ -47,8 +48,8 @@ impl State {
     }
 
     pub(super) fn reconcile_payments(&mut self) -> Reply {
-        if self.needs_payment_reconciliation() {
-            self.sending.reconciled = self.restored().map(|restored| restored.at);
+        if self.sending.needs_payment_reconciliation(self.restored) {
+            self.sending.reconciled = self.restored.map(|restored| restored.at);
             // An operator may have withdrawn a declaration after the backup.
             self.exclusive_nodes.clear();
             // The original cluster may have reported these payments as failed, so none may get another attempt.

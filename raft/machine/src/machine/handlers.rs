@@ -1,0 +1,159 @@
+//! Lends each topic the fields of the state that it needs. A view only reads them, and a handler lives for one call.
+
+use super::apply::ApplyEffects;
+use super::archiving::ArchiveHandler;
+use super::front_nodes::{FrontNodeHandler, FrontNodeView};
+use super::heights::HeightView;
+use super::index::RecordHandler;
+use super::member_slots::MemberHandler;
+use super::receiving::{ReceivingHandler, SetView};
+use super::sending::SendingHandler;
+use super::state::State;
+
+impl State {
+    pub(super) fn nodes(&self) -> FrontNodeView<'_> {
+        FrontNodeView::of(&self.core, &self.extended.front_nodes)
+    }
+
+    pub(super) fn heights(&self) -> HeightView<'_> {
+        HeightView::of(&self.core, &self.extended, &self.index)
+    }
+
+    pub(super) fn sets(&self) -> SetView<'_> {
+        let Self { core, extended, index, deadlines, competing, slots, .. } = self;
+        SetView { heights: self.heights(), core, extended, index, deadlines, competing, slots }
+    }
+
+    pub(super) fn records(&mut self) -> RecordHandler<'_> {
+        let Self { core, index, deadlines, competing, .. } = self;
+        RecordHandler { core, index, deadlines, competing }
+    }
+
+    pub(super) fn members(&mut self) -> MemberHandler<'_> {
+        MemberHandler {
+            seats: &mut self.seats,
+            wanted: &mut self.wanted,
+            stores: &mut self.extended.stores,
+            retired: &mut self.extended.retired_replicas,
+        }
+    }
+
+    pub(super) fn links<'a>(&'a mut self, step: &'a mut ApplyEffects) -> FrontNodeHandler<'a> {
+        FrontNodeHandler {
+            level: self.feature_level(),
+            time_ms: self.core.time_ms,
+            term: self.core.applied.term,
+            all: &mut self.core.front_nodes,
+            extra: &mut self.extended.front_nodes,
+            former_streams: &mut self.core.former_streams,
+            channels: &mut self.channels,
+            slots: &mut self.slots,
+            step,
+        }
+    }
+
+    pub(super) fn sending<'a>(&'a mut self, step: &'a mut ApplyEffects) -> SendingHandler<'a> {
+        SendingHandler {
+            time_ms: self.core.time_ms,
+            nodes: FrontNodeView::of(&self.core, &self.extended.front_nodes),
+            restored: self.extended.restored.as_ref(),
+            recovery: &self.recovery,
+            archived_payment: self.recalled.payment.as_ref(),
+            sending: &mut self.sending,
+            exclusive_nodes: &mut self.exclusive_nodes,
+            clients: &mut self.clients,
+            archive: &mut self.extended.archive,
+            step,
+        }
+    }
+
+    pub(super) fn archiving<'a>(&'a mut self, step: &'a mut ApplyEffects) -> ArchiveHandler<'a> {
+        let Self { core, index, deadlines, competing, .. } = self;
+        ArchiveHandler {
+            records: RecordHandler { core, index, deadlines, competing },
+            recalled: &self.recalled,
+            extended: &mut self.extended,
+            resting: &mut self.resting,
+            parts: &mut self.parts,
+            deleted: &mut self.clients.deleted,
+            recovery: &mut self.recovery,
+            step,
+        }
+    }
+
+    pub(super) fn receiving<'a>(&'a mut self, step: &'a mut ApplyEffects) -> ReceivingHandler<'a> {
+        ReceivingHandler {
+            recalled: &self.recalled,
+            channels: &self.channels,
+            slots: &self.slots,
+            core: &mut self.core,
+            extended: &mut self.extended,
+            index: &mut self.index,
+            deadlines: &mut self.deadlines,
+            competing: &mut self.competing,
+            settle_modes: &mut self.settle_modes,
+            parts: &mut self.parts,
+            recovery: &mut self.recovery,
+            step,
+        }
+    }
+}
+
+/// Shorthands for the unit tests of the topics.
+#[cfg(test)]
+mod shorthands {
+    use crate::machine::{DeadLetter, DeliveryCursor, LogPosition, Reply, State};
+    use crate::types::{ReplicaId, StoreId};
+    use std::collections::BTreeMap;
+
+    impl State {
+        pub(crate) fn set_root_key(&mut self, id: u64, revoked: bool) -> Reply {
+            self.clients.set_root_key(id, revoked)
+        }
+
+        pub(crate) fn enrol_store(&mut self, replica: ReplicaId, store: StoreId) -> Reply {
+            self.extended.stores.enrol_store(replica, store)
+        }
+
+        pub(crate) fn note_logs(&mut self, ends: &[(ReplicaId, LogPosition)]) -> Reply {
+            self.extended.stores.note_logs(ends)
+        }
+
+        pub(crate) fn want_replicas(&mut self, names: &BTreeMap<ReplicaId, String>) -> Reply {
+            self.wanted.want_replicas(names)
+        }
+
+        pub(crate) fn retire_replica(&mut self, replica: ReplicaId) -> Reply {
+            self.members().retire_replica(replica)
+        }
+
+        pub(crate) fn take_seat(
+            &mut self,
+            old: (ReplicaId, Option<StoreId>),
+            new: (ReplicaId, StoreId),
+        ) -> Reply {
+            self.members().take_seat(old, new)
+        }
+
+        pub(crate) fn put_webhook(&mut self, id: Option<u64>, url: &str, text: &str, active: bool) -> Reply {
+            self.clients.webhooks.put_webhook(self.core.time_ms, self.core.last_event, id, url, text, active)
+        }
+
+        pub(crate) fn remove_webhook(&mut self, id: u64) -> Reply {
+            self.clients.webhooks.remove_webhook(id)
+        }
+
+        pub(crate) fn note_deliveries(
+            &mut self,
+            id: u64,
+            told: &DeliveryCursor,
+            dead: &[DeadLetter],
+        ) -> Reply {
+            self.clients.webhooks.note_deliveries(self.core.last_event, id, told, dead)
+        }
+
+        pub(crate) fn remove_dead_letter(&mut self, id: u64, sequence: u64) -> Reply {
+            self.clients.webhooks.remove_dead_letter(id, sequence)
+        }
+    }
+}
