@@ -11,7 +11,7 @@ mod view;
 pub use excluded_routes::{ExcludedRoute, ExclusionReason};
 pub use view::{ClusterView, HtlcView, InvoiceView, LndView, ReplicaView};
 
-use crate::payer::INCORRECT_DETAILS;
+use crate::bolt4::INCORRECT_DETAILS;
 use mux_raft::types::{NodePubkey, PaymentHash};
 use parking_lot::Mutex;
 use serde::Serialize;

@@ -3,6 +3,8 @@
 //!
 //! This is a separate package so that building the demo does not compile the fault-injection tools in `mux-chaos`.
 
+mod bolt4;
+mod call_error;
 pub mod child;
 pub mod cluster;
 pub mod demo;

@@ -10,7 +10,6 @@
 //! [without mission control](Payer::forgiving) retries after a delay, which suits measuring when one front node becomes
 //! usable again.
 
-mod bolt4;
 pub mod failure;
 mod foreign;
 pub mod invoice;

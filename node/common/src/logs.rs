@@ -128,6 +128,7 @@ mod tests {
         let mut files = Vec::new();
         sources(&own.join(".."), &mut files);
         sources(&own.join("../../raft/src"), &mut files);
+        sources(&own.join("../../raft/io/src"), &mut files);
         let mut seen = 0;
         for path in files.iter().filter(|path| !path.ends_with("src/logs.rs")) {
             let source = std::fs::read_to_string(path).unwrap();

@@ -14,7 +14,6 @@ mod network;
 mod scid;
 mod seed;
 
-pub(crate) use cluster::hmac;
 pub use cluster::{ClusterKeys, Fingerprint};
 pub use journal::JournalKey;
 pub use network::{Network, UnknownNetwork};

@@ -4,6 +4,7 @@ mod compat;
 pub mod htlc;
 pub mod invoice;
 pub mod keys;
+mod mac;
 pub mod onion;
 pub mod screen;
 pub mod secrets;

@@ -1,6 +1,5 @@
 //! The `[cln]` section, and the credentials of a proxy next to Core Lightning, which has none of its own.
 
-use super::config::LndConfig;
 use muxd_common::input::encoded;
 use muxd_common::macaroon::Macaroon;
 use serde::Deserialize;
@@ -9,9 +8,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-const TLS_CERT: &str = "tls.cert";
-const TLS_KEY: &str = "tls.key";
-const MACAROON: &str = "mux.macaroon";
+pub(super) const TLS_CERT: &str = "tls.cert";
+pub(super) const TLS_KEY: &str = "tls.key";
+pub(super) const MACAROON: &str = "mux.macaroon";
 
 /// The longest path of a Unix socket on Linux.
 pub(super) const SOCKET_BYTES_MAX: usize = 107;
@@ -36,23 +35,6 @@ fn default_credentials_dir() -> PathBuf {
 }
 
 impl ClnConfig {
-    /// Resolves the paths against `base`, and describes the node as the rest of the proxy sees it.
-    pub(super) fn into_node(self, base: &Path) -> LndConfig {
-        let (socket, dir) = (base.join(self.socket), base.join(self.credentials_dir));
-        LndConfig {
-            address: socket.display().to_string(),
-            tls_cert: dir.join(TLS_CERT),
-            tls_key: dir.join(TLS_KEY),
-            macaroon: dir.join(MACAROON),
-            allow_remote_unlock: false,
-            client_ca: self.client_ca.as_ref().map(|path| base.join(path)),
-            firewall: super::firewall::FirewallConfig::default(),
-            sending: None,
-            journal: None,
-            cln: Some(Self { socket, credentials_dir: dir, client_ca: self.client_ca }),
-        }
-    }
-
     /// Returns whether the proxy has yet to create its credentials.
     pub(super) fn lacks_credentials(&self) -> bool {
         match fs::read_dir(&self.credentials_dir) {

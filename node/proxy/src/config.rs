@@ -1,9 +1,9 @@
 //! The proxy's configuration file, `proxy.toml`.
 
-use super::cln::{ClnConfig, SOCKET_BYTES_MAX};
+use super::cln::{ClnConfig, MACAROON, SOCKET_BYTES_MAX, TLS_CERT, TLS_KEY};
 use super::firewall::FirewallConfig;
 use super::journal::JournalConfig;
-use super::service::ListenerKind;
+use super::listener::ListenerKind;
 use super::spending::SendingConfig;
 use muxd_common::config::{
     ConfigError, ConfigReader, ConfigSources, FileChecker, Problem, TILDE_REMEDY, example_of, is_below,
@@ -123,6 +123,25 @@ pub struct MetricsConfig {
     /// The HTTP listen address for `/metrics`, `/livez` and `/readyz`.
     #[serde(deserialize_with = "listener_of")]
     pub listen: SocketAddr,
+}
+
+impl ClnConfig {
+    /// Resolves the paths against `base`, and describes the node as the rest of the proxy sees it.
+    fn into_node(self, base: &Path) -> LndConfig {
+        let (socket, dir) = (base.join(self.socket), base.join(self.credentials_dir));
+        LndConfig {
+            address: socket.display().to_string(),
+            tls_cert: dir.join(TLS_CERT),
+            tls_key: dir.join(TLS_KEY),
+            macaroon: dir.join(MACAROON),
+            allow_remote_unlock: false,
+            client_ca: self.client_ca.as_ref().map(|path| base.join(path)),
+            firewall: FirewallConfig::default(),
+            sending: None,
+            journal: None,
+            cln: Some(Self { socket, credentials_dir: dir, client_ca: self.client_ca }),
+        }
+    }
 }
 
 impl Default for MetricsConfig {

@@ -1,6 +1,7 @@
 //! The HTTP server for `/metrics`, `/livez` and `/readyz`.
 
-use super::run::{ProxyError, listen};
+use super::error::ProxyError;
+use super::listener::listen;
 use super::slot::InterceptorSlotStatus;
 use axum::Router;
 use axum::extract::State;

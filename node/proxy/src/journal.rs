@@ -4,19 +4,18 @@
 //! * `store` writes the files, `startup` finds out what they contain, and `reader` reads their records.
 //! * `segment` and `manifest` are the two file formats. `gaps` lists the periods that may lack receipts.
 //! * `disk` accesses the directory, `memory` simulates one, and `volatility` detects storage that does not last.
-//! * `api` serves the journal, `config` reads `[journal]`, and `retention` applies its limits.
+//! * `config` reads `[journal]`, and `retention` applies its limits.
 //! * `telemetry` records the metrics.
 
-mod api;
 mod config;
 mod disk;
 mod gaps;
 mod manifest;
 mod memory;
 mod queue;
-mod reader;
+pub(crate) mod reader;
 mod retention;
-mod segment;
+pub(crate) mod segment;
 mod startup;
 mod store;
 mod task;
@@ -25,7 +24,6 @@ mod telemetry;
 mod tests;
 mod volatility;
 
-pub(super) use api::routes;
 pub(super) use config::JournalConfig;
 pub use memory::MemoryJournalDisk;
 pub use reader::read_journal_directory;
@@ -99,7 +97,7 @@ impl Journal {
         }
     }
 
-    async fn update(&self, request: UpdateJournalRequest) -> Result<JournalStatus, Status> {
+    pub(crate) async fn update(&self, request: UpdateJournalRequest) -> Result<JournalStatus, Status> {
         let (done, is_done) = oneshot::channel();
         self.change(|queue| queue.update(request, Box::new(move || done.send(()).unwrap_or_default())));
         is_done.await.map_err(|_| Status::unavailable("the proxy is shutting down"))?;

@@ -6,7 +6,7 @@
 //!
 //! * `routing` decides which client gets each HTLC and whose response counts. `slot` is the task that holds the slot.
 //! * `firewall` connects the HTLC firewall to its API, its files and LND's channel acceptor.
-//! * `journal` makes a receipt durable before each of the cluster's settles reaches the node.
+//! * `journal` makes a receipt durable before each of the cluster's settles reaches the node. `journal_api` serves the receipts.
 //! * `clients` serves the interceptor RPCs, and `access` authorizes callers.
 //! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client. `event_filter` hides the
 //!   cluster's settlements from other interceptors. `spending` caps the replicas' outgoing payments.
@@ -25,12 +25,16 @@ mod cln;
 mod closing;
 mod config;
 mod console;
+mod error;
 mod event_filter;
 mod firewall;
+mod handover_channel;
 mod held_calls;
 mod hot_restart;
 mod http_server;
 mod journal;
+mod journal_api;
+mod listener;
 mod listener_tls;
 mod passthrough;
 mod routing;
@@ -43,9 +47,12 @@ mod telemetry;
 mod upstream;
 
 pub use config::{FILES_OF_LND, Interceptor, ProxyConfig};
-pub use hot_restart::{HandoverChannel, hand_over, own_command};
+pub use error::ProxyError;
+pub use handover_channel::{HandoverChannel, own_command};
+pub use hot_restart::hand_over;
 pub use http_server::serve_liveness;
 pub use journal::{MemoryJournalDisk, check_journal_parsers, read_journal_directory};
-pub use run::{Proxy, ProxyError};
-pub use service::{ListenerKind, Service};
+pub use listener::ListenerKind;
+pub use run::Proxy;
+pub use service::Service;
 pub use standby::{ParentProcess, StandbyMode, become_active, supervise};

@@ -1,7 +1,7 @@
 //! The TLS configuration of the proxy's gRPC listeners, and its reloading.
 
 use super::config::LndConfig;
-use super::service::ListenerKind;
+use super::listener::ListenerKind;
 use mux_raft_io::ServerTls;
 use muxd_common::tls::{ApiTls, read_client_ca};
 use std::net::SocketAddr;

@@ -2,25 +2,27 @@
 
 use super::closing::until_closing;
 use super::config::{LndConfig, ProxyConfig};
+use super::error::ProxyError;
 use super::firewall::FirewallSetup;
+use super::handover_channel::HandoverChannel;
 use super::held_calls::HOLD_MAX;
-use super::hot_restart::HandoverChannel;
 use super::http_server;
 use super::journal::Journal;
+use super::listener::{ListenerKind, listen};
 use super::listener_tls::ListenerTls;
-use super::service::{ListenerKind, Service};
+use super::service::Service;
 use axum::middleware::map_response;
 use metrics_exporter_prometheus::PrometheusHandle;
 use mux_raft_io::{ConnectionLimiter, ServerTls, tls_incoming_until};
 use muxd_cln::backend::ClnNet;
-use muxd_front_node::{EndpointConfig, LndClient, LndError, LocalLnd};
+use muxd_front_node::{EndpointConfig, LndClient, LocalLnd};
 use rustix::net::sockopt::set_socket_reuseport;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -48,25 +50,6 @@ const STOP_WAIT: Duration = Duration::from_secs(2);
 
 /// How long a stop waits for clients to close their connections.
 const DISCONNECT_WAIT: Duration = Duration::from_millis(500);
-
-const BACKLOG: u32 = 1_024;
-
-/// An error that prevents the proxy from starting.
-#[derive(Debug, thiserror::Error)]
-pub enum ProxyError {
-    /// The TLS certificate or key is unusable, or the credentials for a Core Lightning node cannot be created.
-    #[error("{0}")]
-    Certificate(String),
-    /// A listener cannot be opened on this address.
-    #[error("cannot listen on {0}: {1}")]
-    Listen(SocketAddr, io::Error),
-    /// During a hot restart, the new process cannot reach LND, or LND rejects its macaroon.
-    #[error(transparent)]
-    Lnd(#[from] LndError),
-    /// During a hot restart, the previous process exited or did not hand over.
-    #[error("the running proxy did not hand over: {0}")]
-    Predecessor(io::Error),
-}
 
 /// A running proxy. Dropping it stops the proxy.
 pub struct Proxy {
@@ -266,18 +249,6 @@ pub(super) fn local_lnd(config: &ProxyConfig) -> Result<LocalLnd, ProxyError> {
     let net = ClnNet::at(cln.socket.clone(), cln.macaroon().map_err(ProxyError::Certificate)?);
     let endpoint = EndpointConfig { address: address.clone(), tls_cert: tls_cert.clone().into() };
     Ok(LocalLnd::new(Arc::new(net), &endpoint, macaroon.clone()))
-}
-
-/// Binds a listener. `is_shared` sets `SO_REUSEPORT`, so that two processes can share the port during a hot restart.
-pub(super) fn listen(address: SocketAddr, is_shared: bool) -> Result<TcpListener, ProxyError> {
-    let bind = || {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        socket.set_reuseaddr(true)?;
-        socket.set_reuseport(is_shared)?;
-        socket.bind(address)?;
-        socket.listen(BACKLOG)
-    };
-    bind().map_err(|error| ProxyError::Listen(address, error))
 }
 
 fn share(ports: &[OwnedFd], is_shared: bool) -> io::Result<()> {

@@ -4,7 +4,9 @@ use super::config::Interceptor;
 use super::console::with_console;
 use super::firewall::{FirewallHandle, FirewallSetup};
 use super::held_calls::HeldCalls;
-use super::journal::{self, Journal, MemoryJournalDisk};
+use super::journal::{Journal, MemoryJournalDisk};
+use super::journal_api;
+use super::listener::ListenerKind;
 use super::passthrough::{self, Passthrough};
 use super::routing::WaitPolicy;
 use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
@@ -16,15 +18,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
-
-/// The clients that a listener serves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ListenerKind {
-    /// The cluster's replicas.
-    Cluster,
-    /// The interceptor at this index in the configuration.
-    Interceptor(usize),
-}
 
 /// The proxy's gRPC service. It holds LND's interceptor slot until its cancellation token is cancelled.
 pub struct Service {
@@ -137,7 +130,7 @@ impl Service {
         passthrough.held_calls = (side == ListenerKind::Cluster).then(|| self.held_calls.clone());
         let routes = passthrough::router(self.slot.clone(), (side, self.serves_others), passthrough);
         let journal = self.journal.clone().filter(|_| side == ListenerKind::Cluster);
-        let routes = routes.merge(journal::routes(journal, self.slot.clone()));
+        let routes = routes.merge(journal_api::routes(journal, self.slot.clone()));
         routes.merge(self.firewall.routes(side == ListenerKind::Cluster)).into()
     }
 

@@ -12,11 +12,9 @@ mod supervisor;
 pub use election::become_active;
 pub use supervisor::supervise;
 
+use super::handover_channel::PARENT_VARIABLE;
 use std::net::SocketAddr;
 use tokio::net::UnixStream;
-
-/// The environment variable of a spawned standby: the parent's process id and socket name, separated by a space.
-pub(super) const PARENT_VARIABLE: &str = "MUXD_PROXY_STANDBY_OF";
 
 /// The one-byte messages on the socket. Different versions exchange them, so the values never change.
 mod message {

@@ -1,61 +1,99 @@
-//! Checks that the replica's modules have no dependency cycles. Between crates, the compiler already enforces this.
+//! Checks the direction of dependencies where the compiler does not.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The top-level modules of `muxd-replica`. Each may use only those before it.
-const LAYERS: [&str; 22] = [
-    "fault",
-    "founding_order",
-    "grpc_timeout",
-    "ip_network",
-    "rpc",
-    "audit",
-    "shutdown",
-    "config",
-    "macaroon",
-    "telemetry",
-    "lnurl",
-    "webhook",
-    "wiring",
-    "zones",
-    "kubernetes",
-    "link",
-    "sending",
-    "rest",
-    "api",
-    "server",
-    "init",
-    "restore",
-];
+type Graph = BTreeMap<String, BTreeSet<String>>;
+
+fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+fn read_toml(name: &str) -> toml::Table {
+    fs::read_to_string(repository().join(name)).unwrap().parse().unwrap()
+}
 
 fn sources(dir: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { sources(&path) } else { vec![path] }).collect()
 }
 
-fn layer(module: &str) -> usize {
-    let module = if module == "NodeWiring" { "wiring" } else { module };
-    LAYERS.iter().position(|layer| *layer == module).unwrap_or_else(|| panic!("add `{module}` to LAYERS"))
+fn first_word(text: &str) -> &str {
+    text.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap()
 }
 
-#[test]
-fn no_module_of_the_replica_depends_on_a_higher_one() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("replica/src");
-    let mut dependencies = 0;
-    for path in sources(&root) {
-        let file = path.strip_prefix(&root).unwrap().to_str().unwrap();
+/// Returns the first segment of a path, or that of each path in a group such as `{a::{b, c}, d}`.
+fn first_segments(text: &str) -> Vec<&str> {
+    let (mut depth, mut found) = (0, Vec::new());
+    for (at, c) in text.char_indices() {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        match (depth, c) {
+            (0, _) => break,
+            (1, '{' | ',') => found.push(first_word(&text[at + 1..])),
+            _ => {}
+        }
+    }
+    if found.is_empty() { vec![first_word(text)] } else { found }
+}
+
+/// Returns the top-level modules of a crate, each with those that it uses outside its tests.
+fn imports(root: &Path) -> Graph {
+    let mut graph = Graph::new();
+    // An item that the crate re-exports depends on its module.
+    for export in fs::read_to_string(root.join("lib.rs")).unwrap().split("pub use ").skip(1) {
+        let Some((module, items)) = export.split(';').next().unwrap().split_once("::") else { continue };
+        let items = first_segments(items).into_iter().filter(|item| !item.is_empty() && *item != module);
+        graph.extend(items.map(|item| (item.to_owned(), [module.to_owned()].into())));
+    }
+    for path in sources(root) {
+        let file = path.strip_prefix(root).unwrap().to_str().unwrap();
         if !file.ends_with(".rs") || file == "lib.rs" || file.contains("tests") {
             continue;
         }
-        let own = layer(file.split(['/', '.']).next().unwrap());
-        let source = std::fs::read_to_string(&path).unwrap();
-        let code = source.split("mod tests {").next().unwrap();
-        let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
-        for used in lines.flat_map(|line| line.split("crate::").skip(1)) {
-            let module = used.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
-            assert!(layer(module) <= own, "{file} uses `{module}`, which is a higher layer");
-            dependencies += 1;
+        let source = fs::read_to_string(&path).unwrap();
+        let lines = source.split("mod tests {").next().unwrap().lines();
+        let code: String = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+        let code = code.replace(&"super::".repeat(file.split('/').count()), "crate::");
+        let used =
+            code.split("crate::").skip(1).flat_map(first_segments).filter(|used| *used != first_word(file));
+        graph.entry(first_word(file).to_owned()).or_default().extend(used.map(str::to_owned));
+    }
+    graph
+}
+
+fn reachable<'a>(graph: &'a Graph, from: &str) -> BTreeSet<&'a str> {
+    let (mut found, mut next) = (BTreeSet::new(), Vec::from_iter(&graph[from]));
+    while let Some(name) = next.pop() {
+        if found.insert(name.as_str()) {
+            next.extend(graph.get(name).into_iter().flatten());
         }
     }
-    assert!(dependencies > 50, "the search is broken: {dependencies}");
+    found
+}
+
+#[test]
+fn no_crate_has_a_cycle_between_its_top_level_modules() {
+    assert_eq!(first_segments("{a::{b, c}, d}; e, f"), ["a", "d"]);
+    assert!(reachable(&imports(&repository().join("raft/src")), "replica").contains("codec_error"));
+    for member in read_toml("Cargo.toml")["workspace"]["members"].as_array().unwrap() {
+        let graph = imports(&repository().join(member.as_str().unwrap()).join("src"));
+        let cyclic: Vec<_> =
+            graph.keys().filter(|module| reachable(&graph, module).contains(module.as_str())).collect();
+        assert!(cyclic.is_empty(), "these modules of {member} depend on each other: {cyclic:?}");
+    }
+}
+
+#[test]
+fn the_rules_and_the_proxy_depend_on_neither_consensus_nor_storage() {
+    let mut graph = Graph::new();
+    for package in read_toml("Cargo.lock")["package"].as_array().unwrap() {
+        let used = package.get("dependencies").into_iter().flat_map(|all| all.as_array().unwrap());
+        let names = used.map(|one| one.as_str().unwrap().split(' ').next().unwrap().to_owned());
+        graph.entry(package["name"].as_str().unwrap().to_owned()).or_default().extend(names);
+    }
+    let uses =
+        |name| ["tokio", "openraft", "sled", "redb"].map(|used| reachable(&graph, name).contains(used));
+    assert_eq!([uses("mux-machine"), uses("mux-raft")], [[false; 4], [true; 4]]);
+    assert_eq!(["muxd-lightning", "muxd-firewall", "muxd-proxy"].map(uses), [[true, false, false, false]; 3]);
 }

@@ -1,5 +1,6 @@
 //! A client for one replica's API, with TLS, a macaroon and timeouts.
 
+pub use crate::call_error::CallError;
 use mux_proto::lndapi::invoicesrpc::invoices_client::InvoicesClient;
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
 use mux_proto::lndapi::routerrpc::router_client::RouterClient;
@@ -18,9 +19,9 @@ use mux_raft::{
     network::{ChannelError, PeerChannel},
     types::{PaymentHash, Preimage},
 };
-use std::{error::Error as _, net::SocketAddr, path::Path, time::Duration};
+use std::{net::SocketAddr, path::Path, time::Duration};
 use tonic::{
-    Code, ConnectError, Request, Status, Streaming,
+    Code, Request, Status, Streaming,
     metadata::AsciiMetadataValue,
     service::{Interceptor, interceptor::InterceptedService},
     transport::{Certificate, ClientTlsConfig, Endpoint},
@@ -35,62 +36,6 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Number of invoices per page.
 const PAGE: u32 = 500;
-
-/// Why a call failed.
-#[derive(Debug, thiserror::Error)]
-pub enum CallError {
-    /// The credentials or the address are invalid.
-    #[error("client: {0}")]
-    Setup(String),
-    /// The call timed out, so its outcome is unknown.
-    #[error("no answer: {0}")]
-    NoAnswer(String),
-    /// The call returned a gRPC error.
-    #[error("{0}")]
-    Status(Box<Status>),
-}
-
-impl CallError {
-    /// Returns the gRPC status code, if there is one.
-    #[must_use]
-    pub fn code(&self) -> Option<Code> {
-        match self {
-            Self::Status(status) => Some(status.code()),
-            Self::Setup(_) | Self::NoAnswer(_) => None,
-        }
-    }
-
-    /// Returns the status code only if it came from the replica rather than from the transport.
-    #[must_use]
-    pub fn said(&self) -> Option<Code> {
-        match self {
-            Self::Status(status) if status.source().is_none() => Some(status.code()),
-            _ => None,
-        }
-    }
-
-    /// Returns whether the call was never sent because there was no connection.
-    #[must_use]
-    pub fn never_sent(&self) -> bool {
-        let Self::Status(status) = self else { return matches!(self, Self::Setup(_)) };
-        let mut cause = status.source();
-        while let Some(error) = cause {
-            // Match the TCP connector's error by text, because its type is private. The simulated network's error has a
-            // public type.
-            if error.is::<ConnectError>() || error.to_string().contains("tcp connect error") {
-                return true;
-            }
-            cause = error.source();
-        }
-        false
-    }
-}
-
-impl From<Status> for CallError {
-    fn from(status: Status) -> Self {
-        Self::Status(Box::new(status))
-    }
-}
 
 /// Adds the macaroon to every call. Holds `None` if the replica does not require one.
 #[derive(Clone)]

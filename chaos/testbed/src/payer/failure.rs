@@ -2,9 +2,9 @@
 //!
 //! Deliberately independent of the virtual node's encoder, because tests would not find a bug in shared code.
 
-use super::bolt4::PERM;
-pub use super::bolt4::{INCORRECT_DETAILS, MPP_TIMEOUT, TEMPORARY_CHANNEL_FAILURE};
 use super::onion::{HopSecrets, mac, obfuscate_failure, sub_key};
+use crate::bolt4::PERM;
+pub use crate::bolt4::{INCORRECT_DETAILS, MPP_TIMEOUT, TEMPORARY_CHANNEL_FAILURE};
 use crate::ledger::{FailureSource, PartFailure};
 
 /// What a payer does after a failure.

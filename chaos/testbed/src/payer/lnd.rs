@@ -4,7 +4,7 @@
 //! resumes by sequence number, so no outcome is missed.
 
 use super::{BlockHeight, FrontPeer, HtlcKey, HtlcOutcome, NewHtlc, PeerError, outcomes::OutcomeRegistry};
-use crate::{cluster::CallError, lndsim::IDEMPOTENCY_KEY};
+use crate::{call_error::CallError, lndsim::IDEMPOTENCY_KEY};
 use async_trait::async_trait;
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, GetStateRequest, SubscribeOutcomesRequest, control_client::ControlClient,

@@ -5,7 +5,7 @@
 //! is not tried, so one failure excludes it for minutes. The payer is a direct peer of the front nodes, so a route
 //! consists of its own channel and the hop from the route hint.
 
-use super::bolt4;
+use crate::bolt4;
 use crate::ledger::{FailureSource, PartFailure, PartOutcome};
 use mux_raft::types::NodePubkey;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 use super::{ClusterSeed, JournalKey, Network, scid};
+use crate::mac::hmac;
 use crate::secrets::SecretCodec;
 use hkdf::Hkdf;
-use hmac::{Hmac, Mac as _};
 use mux_machine::types::NodePubkey;
 use secp256k1::{Keypair, PublicKey, SECP256K1, SecretKey};
 use sha2::{Digest as _, Sha256};
@@ -152,15 +152,6 @@ impl fmt::Debug for ClusterKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ClusterKeys(node {}, seed {})", self.node_id, self.fingerprint)
     }
-}
-
-/// Computes HMAC-SHA256 over the concatenated parts. The caller must ensure that the concatenation is unambiguous.
-pub(crate) fn hmac(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC should accept any key length");
-    for part in parts {
-        mac.update(part);
-    }
-    mac.finalize().into_bytes().into()
 }
 
 fn sub_key(hkdf: &Hkdf<Sha256>, label: &[u8]) -> Zeroizing<[u8; 32]> {

@@ -3,7 +3,7 @@
 //! The ciphertext is `version: u8 ‖ salt: 16 ‖ ChaCha20-Poly1305 of the record`. Each record has its own key, which is
 //! derived from the version, the salt, the front node and the record's time.
 
-use super::hmac;
+use crate::mac::hmac;
 use mux_machine::machine::receipt::JournalRecord;
 use mux_machine::types::NodePubkey;
 use mux_proto::mux::proxy::v1::SealedRecord;

@@ -4,7 +4,7 @@
 //! policy. The block height avoids 0 (which means "final hop"), the heights of real channels for the next century, and
 //! LND's alias range (16,000,000 and up).
 
-use super::cluster::hmac;
+use crate::mac::hmac;
 use mux_machine::types::NodePubkey;
 use sha2::Digest as _;
 

@@ -1,6 +1,6 @@
 //! The primitives of BOLT 4: keys derived from shared secrets, the ChaCha20 stream, HMAC-SHA256.
 
-pub(super) use crate::keys::hmac as mac;
+pub(super) use crate::mac::hmac as mac;
 use chacha20::ChaCha20;
 use chacha20::cipher::{KeyIvInit as _, StreamCipher as _};
 use secp256k1::ecdh;

@@ -1,5 +1,5 @@
 use super::terms::{TermsError, pack, unpack};
-use crate::keys::hmac;
+use crate::mac::hmac;
 use mux_machine::machine::model::{InvoiceKind, InvoiceTerms};
 use mux_machine::machine::recovery::RestoreMark;
 use mux_machine::types::{PaymentHash, PaymentSecret, Preimage};

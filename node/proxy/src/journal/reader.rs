@@ -53,7 +53,7 @@ pub fn read_journal_directory(
 }
 
 /// Sends the records of a running journal, and returns the status that follows them.
-pub(super) async fn send_records(
+pub(crate) async fn send_records(
     journal: &Journal,
     since_ms: u64,
     to: &mpsc::Sender<Result<ReadJournalResponse, Status>>,

@@ -11,7 +11,7 @@ use mux_proto::mux::proxy::v1::SealedRecord;
 /// The file type and the format's version.
 pub(super) const HEADER: &[u8] = b"MUXJSEG\x01";
 
-pub(super) const RECORD_BYTES_MAX: usize = 1 << 20;
+pub(crate) const RECORD_BYTES_MAX: usize = 1 << 20;
 pub(super) const FRAME_HEADER_BYTES: usize = 21;
 
 const RECORD: u8 = b'R';

@@ -3,7 +3,7 @@
 
 use super::{PARENT_VARIABLE, StandbyMode, is_same_user, message, socket_name, socket_path};
 use crate::Proxy;
-use crate::hot_restart::own_command;
+use crate::handover_channel::own_command;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use metrics::{Gauge, gauge};

@@ -1,8 +1,8 @@
 //! Rules about payments as the payer sees them.
 
 use super::CheckContext;
+use crate::bolt4::MPP_TIMEOUT;
 use crate::ledger::{ExpectedOutcome, FailureSource, PartOutcome, PaymentOutcome, PaymentRecord};
-use crate::payer::MPP_TIMEOUT;
 use mux_raft::types::PaymentHash;
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Serves `JournalService`.
 
-use super::segment::RECORD_BYTES_MAX;
-use super::{Journal, reader};
 use crate::access::MacaroonCache;
+use crate::journal::segment::RECORD_BYTES_MAX;
+use crate::journal::{Journal, reader};
 use crate::slot::InterceptorSlotHandle;
 use axum::Router;
 use mux_proto::mux::proxy::v1::journal_service_server::{JournalService, JournalServiceServer, SERVICE_NAME};
