@@ -7,6 +7,7 @@
 //! * [`replica`]: the Raft implementation of that interface, built on [`store`], [`network`] and [`clock`].
 //! * `local`: an in-memory, single-process implementation for tests of the higher layers. Requires the `faults`
 //!   feature.
+//! * `testing`: an in-memory log engine and network for tests. Requires the `faults` feature.
 //! * [`archive`]: records that were moved out of the state. [`backup`]: backup files and restore.
 //! * [`members`]: cluster membership and the rules for changing it.
 //! * [`blocking`]: runs blocking work. [`beat`]: the shared tick of periodic tasks.
@@ -36,6 +37,8 @@ mod raft_types;
 pub mod replica;
 mod snapshot;
 pub mod store;
+#[cfg(feature = "faults")]
+pub mod testing;
 pub mod trace;
 
 pub use mux_machine::{machine, mutant, types};

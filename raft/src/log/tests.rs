@@ -1,5 +1,5 @@
 mod conformance;
 mod crash;
-mod fake_engine;
 mod inline;
+mod support;
 mod writing;

@@ -1,7 +1,5 @@
 //! A cluster of replicas on one thread.
 
-use crate::disk::MemoryDisk;
-use crate::net::SimulatedNetwork;
 use mux_raft::archive::MemoryArchive;
 use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::clock::Clock;
@@ -12,6 +10,7 @@ use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
 use mux_raft::replica::{
     BootstrapPolicy, Replica, ReplicaConfig, ReplicaDependencies, SnapshotConfig, Timing, TlsPaths,
 };
+use mux_raft::testing::{MemoryEngine, MemoryNetwork};
 use mux_raft::types::{Msat, NodePubkey, PaymentHash, PaymentSecret, ReplicaId};
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -70,7 +69,7 @@ impl Clock for SimulatedClock {
 
 pub(crate) struct Cluster {
     dir: TempDir,
-    pub(crate) net: SimulatedNetwork,
+    pub(crate) net: MemoryNetwork,
     pub(crate) snapshot: SnapshotConfig,
     pub(crate) timing: Timing,
     pub(crate) members: BTreeMap<ReplicaId, String>,
@@ -79,7 +78,7 @@ pub(crate) struct Cluster {
     pub(crate) named: bool,
     /// The replicas that run an older version, with the highest feature level that each supports.
     pub(crate) older: BTreeMap<ReplicaId, u16>,
-    pub(crate) disks: BTreeMap<ReplicaId, MemoryDisk>,
+    pub(crate) disks: BTreeMap<ReplicaId, MemoryEngine>,
     pub(crate) archives: BTreeMap<ReplicaId, Arc<MemoryArchive>>,
     clock: Arc<SimulatedClock>,
     pub(crate) running: BTreeMap<ReplicaId, Arc<Replica>>,
@@ -91,10 +90,10 @@ impl Cluster {
         let members: BTreeMap<_, _> = (1..=count).map(|id| (id, format!("replica-{id}:1"))).collect();
         Self {
             dir: TempDir::new().unwrap(),
-            net: SimulatedNetwork::default(),
+            net: MemoryNetwork::default(),
             snapshot: SnapshotConfig::default(),
             timing: Timing::default(),
-            disks: members.keys().map(|id| (*id, MemoryDisk::new(u8::try_from(*id).unwrap()))).collect(),
+            disks: members.keys().map(|id| (*id, MemoryEngine::new(u8::try_from(*id).unwrap()))).collect(),
             archives: members.keys().map(|id| (*id, Arc::default())).collect(),
             members,
             founding: BootstrapPolicy::default(),

@@ -4,12 +4,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "these are tests")]
 
 mod cluster;
-mod disk;
 mod failover;
 mod failure_detector;
 mod group_commit;
-mod net;
-#[cfg(feature = "faults")]
 mod points;
 mod removal;
 mod rules;

@@ -1,9 +1,9 @@
 use crate::cluster::{Cluster, WAIT_TIMEOUT, command, eventually, simulate};
-use crate::disk::MemoryDisk;
 use futures::future::join_all;
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::members::{MemberChange, MemberError, RefusalKind};
 use mux_raft::replica::{SnapshotConfig, Timing};
+use mux_raft::testing::{EngineCall, MemoryEngine};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -39,7 +39,7 @@ fn three_replicas_on_one_thread_commit_what_leader_and_follower_propose() {
         assert_eq!(threads_of_a_replica(), Vec::<String>::new());
         cluster.stop_all().await;
         assert!(
-            cluster.disks.values().all(|disk| !disk.is_unsynced()),
+            cluster.disks.values().all(|disk| disk.steps().last() == Some(&EngineCall::Sync)),
             "a graceful shutdown syncs all writes"
         );
     });
@@ -150,7 +150,7 @@ fn a_newcomer_catches_up_by_a_snapshot_that_names_nobody_who_is_still_there() {
         eventually("the Raft log is purged after a snapshot", || cluster.status(1).purged > 50).await;
         for (leaving, joining) in [(1, 2), (2, 3)] {
             cluster.members.insert(joining, format!("replica-{joining}:1"));
-            cluster.disks.insert(joining, MemoryDisk::new(u8::try_from(joining).unwrap()));
+            cluster.disks.insert(joining, MemoryEngine::new(u8::try_from(joining).unwrap()));
             cluster.archives.insert(joining, Arc::default());
             cluster.start_one(joining).await;
             let address = cluster.members[&joining].clone();
@@ -231,7 +231,7 @@ fn a_replica_comes_back_with_an_empty_disk_though_the_leader_has_no_quorum_half_
         eventually("the Raft log has recorded all store ids", || (1..=3).all(known)).await;
         let [lost, other] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
         cluster.kill(lost).await;
-        cluster.disks.insert(lost, MemoryDisk::new(9));
+        cluster.disks.insert(lost, MemoryEngine::new(9));
         cluster.archives.insert(lost, Arc::default());
         cluster.start_one(lost).await;
         let (started, address) = (Instant::now(), cluster.members[&other].clone());

@@ -1,13 +1,14 @@
 //! Crash tests: after any sequence of operations and a crash at any write, the Raft log reopens without gaps and with
 //! every acknowledged entry.
 
-use super::fake_engine::{EngineCall, FailureMode, FakeEngine, append, content};
+use super::support::{append, content};
 use crate::blocking::BlockingRunner;
 use crate::codec::marks;
 use crate::log::LogStore;
 use crate::log::memory::{InMemoryLog, LogLoadError};
 use crate::raft_types::{LogId, log_id, vote};
 use crate::store::{Change, Mark, StoreContents};
+use crate::testing::{EngineCall, FailureMode, MemoryEngine};
 use openraft::RaftLogReader as _;
 use openraft::storage::RaftLogStorage as _;
 use proptest::prelude::*;
@@ -97,7 +98,7 @@ proptest! {
     #[test]
     fn any_crash_leaves_a_log_without_holes_that_has_all_that_was_acknowledged(ops in ops()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let engine = FakeEngine::new();
+        let engine = MemoryEngine::new(1);
         let mut model = ExpectedLog { term: 1, ids: vec![], purged: None };
         let mut acknowledged = vec![(0, vec![], None)];
         runtime.block_on(async {
@@ -135,7 +136,7 @@ proptest! {
 /// behind.
 #[tokio::test]
 async fn a_crash_never_makes_a_replaced_tail_look_committed() {
-    let engine = FakeEngine::new();
+    let engine = MemoryEngine::new(1);
     let (mut log, _) = engine.open();
     append(&mut log, 1, 0..1_000).await.await.unwrap().unwrap();
     engine.hold();
@@ -163,7 +164,7 @@ async fn a_crash_never_makes_a_replaced_tail_look_committed() {
 #[tokio::test]
 async fn what_is_cut_off_for_a_snapshot_is_on_disk_until_the_snapshot_takes_its_place() {
     for reaches in [400, 998, 1_200] {
-        let (engine, snapshot) = (FakeEngine::new(), log_id(3, reaches));
+        let (engine, snapshot) = (MemoryEngine::new(1), log_id(3, reaches));
         let (mut log, _) = engine.open();
         append(&mut log, 1, 0..1_000).await.await.unwrap().unwrap();
         log.truncate_after(Some(log_id(1, 3))).await.unwrap();
@@ -194,7 +195,7 @@ async fn what_is_cut_off_for_a_snapshot_is_on_disk_until_the_snapshot_takes_its_
 #[tokio::test]
 async fn what_is_read_at_the_start_is_durable_before_anything_is_said_of_it() {
     let written = EngineCall::Write(vec![Change::Mark(Mark::Committed, marks::encode_log_id(None))]);
-    let engine = FakeEngine::with_steps(vec![written]);
+    let engine = MemoryEngine::with_steps(vec![written]);
     let (log, _) = engine.open();
     assert_eq!(engine.syncs(), 1);
     log.close().await;
@@ -214,17 +215,17 @@ async fn a_log_goes_on_from_a_snapshot_unless_it_has_its_last_entry() {
         // The snapshot's last entry is already purged.
         (log_id(1, 1), true),
     ] {
-        let engine = FakeEngine::new();
+        let engine = MemoryEngine::new(1);
         let (mut log, _) = engine.open();
         append(&mut log, 1, 0..10).await.await.unwrap().unwrap();
         log.purge(log_id(1, 2)).await.unwrap();
         log.continue_from(snapshot).await.unwrap();
         log.close().await;
-        let (memory, _) = InMemoryLog::load(content(&engine.steps())).unwrap();
+        let (memory, _) = InMemoryLog::load(engine.contents()).unwrap();
         let expected = if stays { (log_id(1, 2), 7) } else { (snapshot, 0) };
         assert_eq!((memory.purged.unwrap(), ids(&memory).len()), expected, "{snapshot}");
     }
-    let (log, _) = FakeEngine::new().open();
+    let (log, _) = MemoryEngine::new(1).open();
     log.continue_from(log_id(1, 3)).await.unwrap();
     assert_eq!(log.end(), None, "openraft purges a log without entries by itself");
 }
@@ -233,7 +234,7 @@ async fn a_log_goes_on_from_a_snapshot_unless_it_has_its_last_entry() {
 async fn a_mark_that_names_an_entry_that_is_not_here_counts_for_nothing() {
     let engine = engine_with_ten_entries().await;
     for (mark, counts) in [(log_id(1, 9), true), (log_id(2, 7), false), (log_id(1, 10), false)] {
-        let mut loaded = content(&engine.steps());
+        let mut loaded = engine.contents();
         loaded.marks = vec![(Mark::Committed, marks::encode_log_id(Some(mark)))];
         let (memory, _) = InMemoryLog::load(loaded).unwrap();
         assert_eq!(memory.committed, counts.then_some(mark), "{mark}");
@@ -243,7 +244,7 @@ async fn a_mark_that_names_an_entry_that_is_not_here_counts_for_nothing() {
 #[tokio::test]
 async fn a_hole_or_a_damaged_entry_is_noticed_at_the_start() {
     let engine = engine_with_ten_entries().await;
-    let whole = || content(&engine.steps());
+    let whole = || engine.contents();
     assert!(InMemoryLog::load(whole()).is_ok());
     let mut hole = whole();
     hole.records.remove(4);
@@ -262,7 +263,7 @@ async fn a_hole_or_a_damaged_entry_is_noticed_at_the_start() {
 
 #[tokio::test]
 async fn what_an_interrupted_purge_left_is_deleted_later_and_never_comes_back() {
-    let engine = FakeEngine::new();
+    let engine = MemoryEngine::new(1);
     let (mut log, _) = engine.open();
     append(&mut log, 1, 0..2_500).await.await.unwrap().unwrap();
     log.purge(log_id(1, 2_399)).await.unwrap();
@@ -274,8 +275,8 @@ async fn what_an_interrupted_purge_left_is_deleted_later_and_never_comes_back() 
         .iter()
         .position(|step| matches!(step, EngineCall::Write(changes) if changes.contains(&marked)))
         .unwrap();
-    let crashed = FakeEngine::with_steps(engine.steps()[..=at].to_vec());
-    assert_eq!(content(&crashed.steps()).records.len(), 2_500);
+    let crashed = MemoryEngine::with_steps(engine.steps()[..=at].to_vec());
+    assert_eq!(crashed.contents().records.len(), 2_500);
     let (mut log, _) = crashed.open();
     assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 100);
     append(&mut log, 1, [2_500]).await.await.unwrap().unwrap();
@@ -291,8 +292,8 @@ async fn what_an_interrupted_purge_left_is_deleted_later_and_never_comes_back() 
     assert!(deletions.iter().all(|count| *count <= 128), "deletion batches must be small: {deletions:?}");
 }
 
-async fn engine_with_ten_entries() -> FakeEngine {
-    let engine = FakeEngine::new();
+async fn engine_with_ten_entries() -> MemoryEngine {
+    let engine = MemoryEngine::new(1);
     let (mut log, _) = engine.open();
     append(&mut log, 1, 0..10).await.await.unwrap().unwrap();
     log.close().await;

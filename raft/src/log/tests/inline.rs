@@ -1,8 +1,9 @@
 //! Tests of the Raft log without a writer thread, as in a simulation.
 
-use super::fake_engine::{EngineCall, FailureMode, FakeEngine, append};
+use super::support::append;
 use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::raft_types::{log_id, vote};
+use crate::testing::{EngineCall, FailureMode, MemoryEngine};
 use openraft::storage::RaftLogStorage as _;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -15,7 +16,7 @@ fn slow_disk() -> BlockingRunner {
 
 #[tokio::test(start_paused = true)]
 async fn an_append_is_acknowledged_when_the_simulated_sync_has_taken_its_time() {
-    let engine = FakeEngine::new();
+    let engine = MemoryEngine::new(1);
     let (mut log, _) = engine.open_with(&slow_disk());
     let started = Instant::now();
     let mut appending = append(&mut log, 1, 0..3).await;
@@ -27,7 +28,7 @@ async fn an_append_is_acknowledged_when_the_simulated_sync_has_taken_its_time() 
 
 #[tokio::test(start_paused = true)]
 async fn what_comes_during_a_sync_shares_the_next_one() {
-    let engine = FakeEngine::new();
+    let engine = MemoryEngine::new(1);
     let (mut log, _) = engine.open_with(&slow_disk());
     let started = Instant::now();
     let mut in_flight = vec![append(&mut log, 1, [0]).await];
@@ -52,7 +53,7 @@ async fn what_comes_during_a_sync_shares_the_next_one() {
 #[tokio::test(start_paused = true)]
 async fn a_disk_that_fails_fails_everything_from_then_on() {
     for mode in [FailureMode::FailsToWrite, FailureMode::FailsToSync, FailureMode::Panics] {
-        let engine = FakeEngine::new();
+        let engine = MemoryEngine::new(1);
         let (mut log, latch) = engine.open_with(&slow_disk());
         append(&mut log, 1, [0]).await.await.unwrap().unwrap();
         engine.set_failure_mode(mode);
@@ -68,7 +69,7 @@ async fn a_disk_that_fails_fails_everything_from_then_on() {
 
 #[tokio::test(start_paused = true)]
 async fn what_is_queued_is_written_before_the_log_closes() {
-    let engine = FakeEngine::new();
+    let engine = MemoryEngine::new(1);
     let (mut log, _) = engine.open_with(&slow_disk());
     let appending = append(&mut log, 1, 0..5).await;
     log.save_committed(Some(log_id(1, 3))).await.unwrap();

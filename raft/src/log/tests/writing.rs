@@ -1,7 +1,8 @@
-use super::fake_engine::{EngineCall, FailureMode, FakeEngine, append, append_entries};
+use super::support::{append, append_entries};
 use crate::codec::marks;
 use crate::raft_types::{Entry, LoggedCommand, log_id, vote};
 use crate::store::{Change, Mark};
+use crate::testing::{EngineCall, FailureMode, MemoryEngine};
 use openraft::EntryPayload;
 use openraft::RaftLogReader as _;
 use openraft::storage::RaftLogStorage as _;
@@ -12,7 +13,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 #[tokio::test]
 async fn an_append_is_readable_at_once_and_acknowledged_only_after_the_sync() {
-    let engine = FakeEngine::new();
+    let engine = MemoryEngine::new(1);
     let (mut log, _) = engine.open();
     engine.hold();
     let mut appending = append(&mut log, 1, 0..3).await;
@@ -29,7 +30,7 @@ async fn an_append_is_readable_at_once_and_acknowledged_only_after_the_sync() {
 
 #[tokio::test]
 async fn who_asks_for_what_was_purged_does_not_get_what_follows_it() {
-    let engine = FakeEngine::new();
+    let engine = MemoryEngine::new(1);
     let (mut log, _) = engine.open();
     timeout(PATIENCE, append(&mut log, 1, 0..10).await).await.unwrap().unwrap().unwrap();
     log.purge(log_id(1, 4)).await.unwrap();
@@ -39,7 +40,7 @@ async fn who_asks_for_what_was_purged_does_not_get_what_follows_it() {
 
 #[tokio::test]
 async fn appends_that_wait_for_a_sync_share_the_next_one() {
-    let engine = FakeEngine::new();
+    let engine = MemoryEngine::new(1);
     let (mut log, _) = engine.open();
     engine.hold();
     let mut in_flight = Vec::new();
@@ -55,7 +56,7 @@ async fn appends_that_wait_for_a_sync_share_the_next_one() {
 
 #[tokio::test]
 async fn a_batch_never_grows_beyond_a_segment_of_the_database() {
-    let engine = FakeEngine::new();
+    let engine = MemoryEngine::new(1);
     let (mut log, _) = engine.open();
     let entry = |index: u64, bytes: usize| Entry {
         log_id: log_id(1, index),
@@ -81,7 +82,7 @@ async fn a_batch_never_grows_beyond_a_segment_of_the_database() {
 
 #[tokio::test]
 async fn a_vote_is_durable_when_it_is_saved_and_precedes_what_follows_it() {
-    let engine = FakeEngine::new();
+    let engine = MemoryEngine::new(1);
     let (mut log, _) = engine.open();
     let given = vote(3, 2, false);
     log.save_vote(&given).await.unwrap();
@@ -96,7 +97,7 @@ async fn a_vote_is_durable_when_it_is_saved_and_precedes_what_follows_it() {
 #[tokio::test]
 async fn after_any_failure_everything_fails_and_the_engine_is_left_alone() {
     for mode in [FailureMode::FailsToWrite, FailureMode::FailsToSync, FailureMode::Panics] {
-        let engine = FakeEngine::new();
+        let engine = MemoryEngine::new(1);
         let (mut log, latch) = engine.open();
         timeout(PATIENCE, append(&mut log, 1, [0]).await).await.unwrap().unwrap().unwrap();
         engine.set_failure_mode(mode);
@@ -116,7 +117,7 @@ async fn after_any_failure_everything_fails_and_the_engine_is_left_alone() {
 
 #[tokio::test]
 async fn what_is_queued_is_written_before_the_log_closes() {
-    let engine = FakeEngine::new();
+    let engine = MemoryEngine::new(1);
     let (mut log, _) = engine.open();
     engine.hold();
     let appending = append(&mut log, 1, 0..5).await;
@@ -145,7 +146,7 @@ fn deletes(changes: &[Change]) -> bool {
 #[tokio::test]
 async fn however_much_is_to_be_deleted_a_vote_does_not_wait_for_it_and_entries_do_for_some() {
     for votes in [false, true] {
-        let engine = FakeEngine::new();
+        let engine = MemoryEngine::new(1);
         let (mut log, _) = engine.open();
         timeout(PATIENCE, append(&mut log, 1, 0..20_000).await).await.unwrap().unwrap().unwrap();
         engine.hold();

@@ -1,11 +1,10 @@
-//! A minimal simulated network. After a short delay, a call goes directly to the target replica's services. Breaking a
+//! A minimal simulated network. After a short delay, a call goes directly to the target's services. Breaking a
 //! connection terminates its calls at both ends.
 
+use crate::network::{CallerId, ChannelError, PeerChannel, PeerNetwork, TrafficClass};
+use crate::types::ReplicaId;
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use http_body::Frame;
-use mux_raft::network::{CallerId, ChannelError, PeerChannel, PeerNetwork, TrafficClass};
-use mux_raft::types::ReplicaId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future as _;
@@ -18,7 +17,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{ConnectError, Status};
-use tower::Service;
+use tower::Service as _;
 
 /// The one-way latency.
 const LATENCY: Duration = Duration::from_millis(1);
@@ -28,7 +27,7 @@ const NEW_CALLS: [&str; 2] = ["/Stay", "/LostLeader"];
 
 /// The state of the simulated network. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SimulatedNetwork {
+pub struct MemoryNetwork {
     /// The open connections, by source replica and target address.
     connections: Arc<Mutex<BTreeMap<(ReplicaId, String), CancellationToken>>>,
     /// Whether new connections are refused, by source replica and target address.
@@ -41,54 +40,57 @@ pub(crate) struct SimulatedNetwork {
     listening: Arc<Mutex<BTreeMap<String, Routes>>>,
     calls: Arc<AtomicU64>,
     standing_delays: Arc<Mutex<BTreeMap<String, Duration>>>,
+    /// The additional response delay for each gRPC path.
+    response_delays: Arc<Mutex<BTreeMap<&'static str, Duration>>>,
 }
 
-impl SimulatedNetwork {
-    pub(crate) fn listen(&self, address: &str, routes: Routes) {
+impl MemoryNetwork {
+    /// Serves `routes` at an address, in place of any previous listener.
+    pub fn listen(&self, address: &str, routes: Routes) {
         self.listening.lock().insert(address.to_owned(), routes);
     }
 
-    pub(crate) fn hang_up(&self, address: &str) {
+    /// Stops listening at an address. Calls in flight continue.
+    pub fn hang_up(&self, address: &str) {
         self.listening.lock().remove(address);
     }
 
     /// Breaks the connections from a replica to an address. The next call reconnects.
-    pub(crate) fn break_connections(&self, from: ReplicaId, address: &str) {
+    pub fn break_connections(&self, from: ReplicaId, address: &str) {
         let broken = self.connections.lock().remove(&(from, address.to_owned()));
         broken.inspect(CancellationToken::cancel);
     }
 
     /// Sets whether new connections from a replica to an address are refused.
-    pub(crate) fn refuse(&self, from: ReplicaId, address: &str, refuse: bool) {
+    pub fn refuse(&self, from: ReplicaId, address: &str, refuse: bool) {
         self.refused.lock().insert((from, address.to_owned()), refuse);
     }
 
     /// Simulates a killed process: the replica can no longer send or receive anything.
-    pub(crate) fn kill(&self, id: ReplicaId, address: &str) {
+    pub fn kill(&self, id: ReplicaId, address: &str) {
         self.hang_up(address);
         self.dead.lock().insert(id);
         let mut connections = self.connections.lock();
         connections.retain(|(from, to), connection| {
-            let ends = *from == id || to == address;
-            if ends {
+            if *from == id || to == address {
                 connection.cancel();
             }
-            !ends
+            !connection.is_cancelled()
         });
     }
 
     /// Drops all traffic of a replica for good, without closing its connections.
-    pub(crate) fn silence(&self, id: ReplicaId, address: &str) {
+    pub fn silence(&self, id: ReplicaId, address: &str) {
         self.silenced.lock().insert(id, address.to_owned());
     }
 
     /// Lets a killed replica send again.
-    pub(crate) fn revive(&self, id: ReplicaId) {
+    pub fn revive(&self, id: ReplicaId) {
         self.dead.lock().remove(&id);
     }
 
     /// Sets whether a replica behaves like a version before feature level 4.
-    pub(crate) fn set_old(&self, id: ReplicaId, address: &str, old: bool) {
+    pub fn set_old(&self, id: ReplicaId, address: &str, old: bool) {
         let mut all = self.old.lock();
         if old {
             all.insert(id, address.to_owned())
@@ -97,84 +99,40 @@ impl SimulatedNetwork {
         };
     }
 
-    fn connection(&self, from: ReplicaId, address: &str) -> CancellationToken {
-        self.connections.lock().entry((from, address.to_owned())).or_default().clone()
-    }
-
     /// Returns the number of calls so far. A stream counts as one call.
-    pub(crate) fn calls(&self) -> u64 {
+    pub fn calls(&self) -> u64 {
         self.calls.load(Ordering::Relaxed)
     }
 
     /// Delays all further `Standing` calls, which query a replica's status, to an address by `take`.
-    pub(crate) fn slow_standings(&self, address: &str, take: Duration) {
+    pub fn slow_standings(&self, address: &str, take: Duration) {
         self.standing_delays.lock().insert(address.to_owned(), take);
     }
 
-    pub(crate) fn net_of(&self, me: ReplicaId) -> Arc<dyn PeerNetwork> {
+    /// Delays the responses to all further calls of this gRPC path.
+    pub fn delay_responses(&self, path: &'static str, by: Duration) {
+        self.response_delays.lock().insert(path, by);
+    }
+
+    /// Returns the network through which a replica reaches its peers.
+    pub fn net_of(&self, me: ReplicaId) -> Arc<dyn PeerNetwork> {
         Arc::new(ChannelFactory { me, net: self.clone() })
     }
-}
 
-#[derive(Debug)]
-struct ChannelFactory {
-    me: ReplicaId,
-    net: SimulatedNetwork,
-}
-
-impl PeerNetwork for ChannelFactory {
-    fn channel(&self, _target: ReplicaId, address: &str, _lane: TrafficClass) -> Result<PeerChannel, Status> {
-        let wire = SimulatedChannel { me: self.me, address: address.to_owned(), net: self.net.clone() };
-        Ok(PeerChannel::new(wire))
-    }
-}
-
-#[derive(Clone)]
-struct SimulatedChannel {
-    me: ReplicaId,
-    address: String,
-    net: SimulatedNetwork,
-}
-
-impl SimulatedChannel {
-    fn is_silenced(&self) -> bool {
-        self.net.silenced.lock().iter().any(|(id, address)| *id == self.me || *address == self.address)
-    }
-}
-
-impl Service<http::Request<Body>> for SimulatedChannel {
-    type Response = http::Response<Body>;
-    type Error = ChannelError;
-    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), ChannelError>> {
-        Poll::Ready(Ok(()))
+    /// Opens a channel from a replica to an address. Each request carries `extension`, which identifies the caller.
+    pub fn channel<T: Clone + Send + Sync + 'static>(
+        &self,
+        me: ReplicaId,
+        address: &str,
+        extension: T,
+    ) -> PeerChannel {
+        let channel = MemoryChannel { me, address: address.to_owned(), net: self.clone() };
+        PeerChannel::new(tower::service_fn(move |mut request: http::Request<Body>| {
+            request.extensions_mut().insert(extension.clone());
+            channel.clone().send(request)
+        }))
     }
 
-    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        request.extensions_mut().insert(CallerId(self.me));
-        let this = self.clone();
-        Box::pin(async move {
-            if this.is_silenced() {
-                return std::future::pending().await;
-            }
-            let Self { me, address, net } = this.clone();
-            let refused = || ChannelError::new(ConnectError("connection refused".into()));
-            let connection = net.connection(me, &address);
-            let broken = connection.clone().cancelled_owned();
-            tokio::select! {
-                biased;
-                () = broken => Err(ChannelError::new(Status::unavailable("the connection broke"))),
-                response = net.carry(me, &address, request.map(|body| BreakableBody::over(&this, &connection, body))) => {
-                    let response = response.ok_or_else(refused)?;
-                    Ok(response.map(|body| BreakableBody::over(&this, &connection, body)))
-                }
-            }
-        })
-    }
-}
-
-impl SimulatedNetwork {
     /// Delivers a request to the listener at `address` and returns its response, or `None` if the connection is
     /// refused.
     async fn carry(
@@ -186,6 +144,7 @@ impl SimulatedNetwork {
         self.calls.fetch_add(1, Ordering::Relaxed);
         let path = request.uri().path();
         let slow = self.standing_delays.lock().get(address).copied().filter(|_| path.ends_with("/Standing"));
+        let late = self.response_delays.lock().get(path).copied();
         tokio::time::sleep(LATENCY + slow.unwrap_or_default()).await;
         let refused = self.refused.lock().get(&(from, address.to_owned())) == Some(&true);
         if refused || self.dead.lock().contains(&from) {
@@ -200,26 +159,61 @@ impl SimulatedNetwork {
         } else {
             Status::unimplemented("").into_http()
         };
-        tokio::time::sleep(LATENCY).await;
+        tokio::time::sleep(LATENCY + late.unwrap_or_default()).await;
         Some(response)
+    }
+}
+
+#[derive(Debug)]
+struct ChannelFactory {
+    me: ReplicaId,
+    net: MemoryNetwork,
+}
+
+impl PeerNetwork for ChannelFactory {
+    fn channel(&self, _: ReplicaId, address: &str, _: TrafficClass) -> Result<PeerChannel, Status> {
+        Ok(self.net.channel(self.me, address, CallerId(self.me)))
+    }
+}
+
+#[derive(Clone)]
+struct MemoryChannel {
+    me: ReplicaId,
+    address: String,
+    net: MemoryNetwork,
+}
+
+impl MemoryChannel {
+    fn is_silenced(&self) -> bool {
+        self.net.silenced.lock().iter().any(|(id, address)| *id == self.me || *address == self.address)
+    }
+
+    async fn send(self, request: http::Request<Body>) -> Result<http::Response<Body>, ChannelError> {
+        if self.is_silenced() {
+            return std::future::pending().await;
+        }
+        let connection =
+            self.net.connections.lock().entry((self.me, self.address.clone())).or_default().clone();
+        let breakable = |body| {
+            let broken = Box::pin(connection.clone().cancelled_owned());
+            Body::new(BreakableBody { body, channel: self.clone(), broken })
+        };
+        let refused = || ChannelError::new(ConnectError("connection refused".into()));
+        tokio::select! {
+            biased;
+            () = connection.cancelled() => Err(ChannelError::new(Status::unavailable("the connection broke"))),
+            response = self.net.carry(self.me, &self.address, request.map(breakable)) => {
+                Ok(response.ok_or_else(refused)?.map(breakable))
+            }
+        }
     }
 }
 
 /// An HTTP body that fails when its connection breaks.
 struct BreakableBody {
     body: Body,
-    channel: SimulatedChannel,
+    channel: MemoryChannel,
     broken: Pin<Box<WaitForCancellationFutureOwned>>,
-}
-
-impl BreakableBody {
-    fn over(channel: &SimulatedChannel, connection: &CancellationToken, body: Body) -> Body {
-        Body::new(Self {
-            body,
-            channel: channel.clone(),
-            broken: Box::pin(connection.clone().cancelled_owned()),
-        })
-    }
 }
 
 impl http_body::Body for BreakableBody {
