@@ -4,12 +4,12 @@ use super::ledger::{AckLine, hash_of, text_of};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::command::CancelScope;
 use mux_raft::machine::{Command, Reply};
-use mux_raft::network::{PeerChannel, PeerNetwork, TrafficClass};
 use mux_raft::replica::{
     BootstrapPolicy, Replica, ReplicaConfig, ReplicaDependencies, SnapshotConfig, StartError, Timing,
     TlsPaths,
 };
-use mux_raft::types::{Msat, ReplicaId};
+use mux_raft::testing::MemoryNetwork;
+use mux_raft::types::Msat;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tonic::Status;
 
 const PROPOSERS: usize = 12;
 
@@ -39,16 +38,6 @@ const NO_SNAPSHOTS: SnapshotConfig =
 
 pub(super) fn log_of(dir: &Path) -> PathBuf {
     dir.join("data/log/db")
-}
-
-/// The network of a single-replica cluster, which has no peers.
-#[derive(Debug)]
-struct SingleReplicaNetwork;
-
-impl PeerNetwork for SingleReplicaNetwork {
-    fn channel(&self, target: ReplicaId, _: &str, _: TrafficClass) -> Result<PeerChannel, Status> {
-        Err(Status::unavailable(format!("there is no replica {target}")))
-    }
 }
 
 /// Starts a single-replica cluster with all its files under `dir`.
@@ -72,11 +61,8 @@ pub(super) async fn start(dir: &Path, snapshot: SnapshotConfig) -> Result<Arc<Re
         snapshot,
         wall_offset_ms: 0,
     };
-    Replica::start_with(
-        config,
-        ReplicaDependencies { net: Some(Arc::new(SingleReplicaNetwork)), ..ReplicaDependencies::default() },
-    )
-    .await
+    let net = Some(MemoryNetwork::default().net_of(config.id));
+    Replica::start_with(config, ReplicaDependencies { net, ..ReplicaDependencies::default() }).await
 }
 
 /// Waits until the replica is leader, and returns the term.

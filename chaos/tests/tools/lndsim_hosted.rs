@@ -1,6 +1,6 @@
 //! Tests of the simulated LND without sockets, where each request carries its own connection ID.
 
-use crate::sim_support::{MemoryNetwork, PATIENCE, TokioClock, eventually, simulate, soon};
+use crate::sim_support::{LndNetwork, PATIENCE, TokioClock, eventually, simulate, soon};
 use mux_chaos::lndsim::{Config, InProcessNode, MemoryJournal, core::Command};
 use mux_proto::{
     lndsim::v1::{self as ctl, Power, cut_streams_request::Mode, restart_request::Phase},
@@ -23,7 +23,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 const ADDRESS: &str = "alice:10009";
 
 struct Fixture {
-    wires: MemoryNetwork,
+    wires: LndNetwork,
     clock: TokioClock,
     config: Config,
     journal: MemoryJournal,
@@ -38,10 +38,10 @@ struct OpeningInterceptorStream {
 
 impl Fixture {
     fn new() -> Self {
-        let (wires, clock) = (MemoryNetwork::default(), TokioClock::new());
+        let (wires, clock) = (LndNetwork::default(), TokioClock::new());
         let (config, journal) = (Config::new("alice"), MemoryJournal::default());
         let lnd = InProcessNode::start(&config, &journal, clock.wall_ms()).unwrap();
-        wires.listen(ADDRESS, lnd.routes());
+        wires.net.listen(ADDRESS, lnd.routes());
         Self { wires, clock, config, journal, lnd }
     }
 
@@ -163,7 +163,7 @@ fn a_killed_node_is_silent_and_restarts_from_its_journal() {
         rig.lnd.command(mine).unwrap_err();
 
         let again = InProcessNode::start(&rig.config, &rig.journal, rig.clock.wall_ms()).unwrap();
-        rig.wires.listen(ADDRESS, again.routes());
+        rig.wires.net.listen(ADDRESS, again.routes());
         assert_eq!(state(&mut client).await, Ok(WalletState::ServerActive));
         assert_eq!((again.identity_pubkey(), again.macaroon()), (&*pubkey, rig.lnd.macaroon()));
         let after = again.state();

@@ -1,9 +1,7 @@
 //! Tests of a whole replica (consensus, links, API) and two simulated LND nodes in one thread, without sockets or real
 //! time.
 
-use crate::sim_support::{
-    MemoryLog, MemoryNetwork, SingleReplicaNetwork, TokioClock, eventually, simulate, soon,
-};
+use crate::sim_support::{LndNetwork, REPLICA, TokioClock, eventually, simulate, soon};
 use mux_chaos::{
     ledger::{Ledger, PaymentId, PaymentOutcome},
     lndsim::{Config as LndConfig, InProcessNode, MemoryJournal},
@@ -24,6 +22,7 @@ use mux_raft::{
     consensus::Consensus,
     network::PeerChannel,
     replica::{Replica, ReplicaDependencies},
+    testing::MemoryEngine,
 };
 use muxd::{
     NodeWiring,
@@ -53,7 +52,7 @@ struct Lnd {
 }
 
 impl Lnd {
-    fn start(alias: &str, (wires, clock): (&MemoryNetwork, TokioClock)) -> Self {
+    fn start(alias: &str, (wires, clock): (&LndNetwork, TokioClock)) -> Self {
         let config = LndConfig { seed: 7, ..LndConfig::new(alias) };
         let journal = MemoryJournal::default();
         let running = InProcessNode::start(&config, &journal, clock.wall_ms()).unwrap();
@@ -63,16 +62,16 @@ impl Lnd {
     }
 
     /// Restarts the node, which loses everything that is not in its journal.
-    fn restart(&mut self, (wires, clock): (&MemoryNetwork, TokioClock)) {
+    fn restart(&mut self, (wires, clock): (&LndNetwork, TokioClock)) {
         self.running.kill();
         self.running = InProcessNode::start(&self.config, &self.journal, clock.wall_ms()).unwrap();
         self.serve(wires);
     }
 
-    fn serve(&self, wires: &MemoryNetwork) {
+    fn serve(&self, wires: &LndNetwork) {
         let alias = &self.config.alias;
-        wires.listen(&format!("{alias}:10009"), self.running.routes());
-        wires.listen(&format!("{alias}:control"), self.running.control_routes());
+        wires.net.listen(&format!("{alias}:10009"), self.running.routes());
+        wires.net.listen(&format!("{alias}:control"), self.running.control_routes());
         wires.give_macaroon(&format!("{alias}.macaroon"), self.running.macaroon());
     }
 
@@ -84,7 +83,7 @@ impl Lnd {
 }
 
 struct SingleReplicaFixture {
-    wires: MemoryNetwork,
+    wires: LndNetwork,
     clock: TokioClock,
     lnds: Vec<Lnd>,
     replica: Arc<Replica>,
@@ -95,17 +94,17 @@ struct SingleReplicaFixture {
 
 impl SingleReplicaFixture {
     async fn start() -> Self {
-        let (wires, clock, dir) = (MemoryNetwork::default(), TokioClock::new(), TempDir::new().unwrap());
+        let (wires, clock, dir) = (LndNetwork::default(), TokioClock::new(), TempDir::new().unwrap());
         let lnds: Vec<Lnd> = ALIASES.iter().map(|alias| Lnd::start(alias, (&wires, clock))).collect();
         let keys = Arc::new(ClusterKeys::derive(&ClusterSeed::from_bytes([9; 32])));
         let config = configuration(&lnds, dir.path());
         let takes = |work| if work == BlockingWork::LogSync { SYNC } else { Duration::ZERO };
         let blocking = BlockingRunner::inline(takes);
         let wiring = ReplicaDependencies {
-            net: Some(Arc::new(SingleReplicaNetwork)),
+            net: Some(wires.net.net_of(REPLICA)),
             blocking: blocking.clone(),
             clock: Arc::new(clock),
-            engine: Arc::new(MemoryLog::default()),
+            engine: Arc::new(MemoryEngine::new(1)),
             archive: Arc::new(Arc::new(MemoryArchive::default())),
             ..ReplicaDependencies::default()
         };
@@ -122,7 +121,7 @@ impl SingleReplicaFixture {
         let of_node = NodeConfig::of(&config, &keys);
         let node = Node::start(of_node, keys, consensus, Arc::new(Readiness::default()), wiring);
         let node = Box::pin(node).await.unwrap();
-        wires.listen("api", node.routes());
+        wires.net.listen("api", node.routes());
         let mut peers: Vec<Arc<dyn FrontPeer>> = Vec::new();
         for alias in ALIASES {
             let controls = wires.channel(&format!("{alias}:control"));
@@ -272,7 +271,7 @@ fn a_whole_replica_and_its_lnds_take_payments_in_one_thread_without_sockets() {
 fn payments_continue_when_list_channels_is_slow() {
     simulate(async {
         let mut world = SingleReplicaFixture::start().await;
-        world.wires.delay("/lnrpc.Lightning/ListChannels", Duration::from_secs(25));
+        world.wires.net.delay_responses("/lnrpc.Lightning/ListChannels", Duration::from_secs(25));
         let (wires, clock) = (world.wires.clone(), world.clock);
         world.lnds[ALICE].restart((&wires, clock));
         let invoice = world.add().await;

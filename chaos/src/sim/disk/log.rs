@@ -1,10 +1,10 @@
 use super::state::{DiskHealth, SimDisk};
 use crate::sim::random;
-use mux_raft::store::{Change, Engine, EngineError, Mark, OpenEngine, Record, StoreContents, StoreOwner};
+use mux_raft::store::{Change, Engine, EngineError, OpenEngine, StoreContents, StoreOwner};
+use mux_raft::testing::LogContents;
 use mux_raft::types::StoreId;
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -30,12 +30,6 @@ pub enum LogEvent {
     Wiped,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct LogContents {
-    records: BTreeMap<u64, Record>,
-    marks: BTreeMap<Mark, Vec<u8>>,
-}
-
 /// The effect of a power cut on unsynced writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UnsyncedWrites {
@@ -47,18 +41,6 @@ pub struct UnsyncedWrites {
     pub torn: bool,
 }
 
-impl LogContents {
-    fn apply(&mut self, changes: &[Change]) {
-        for change in changes {
-            match change.clone() {
-                Change::Put(record) => drop(self.records.insert(record.index, record)),
-                Change::Delete { index, .. } => drop(self.records.remove(&index)),
-                Change::Mark(mark, bytes) => drop(self.marks.insert(mark, bytes)),
-            }
-        }
-    }
-}
-
 impl LogDisk {
     /// Returns what a process reads when it opens the log: all writes, synced or not.
     fn open(&mut self, identity: StoreOwner, rng: &mut StdRng) -> Result<StoreContents, EngineError> {
@@ -67,12 +49,8 @@ impl LogDisk {
             return Err(EngineError::Foreign(format!("the store belongs to replica {}", owner.replica)));
         }
         let mut content = self.synced.clone();
-        self.unsynced.iter().for_each(|batch| content.apply(batch));
-        Ok(StoreContents {
-            store_id,
-            records: content.records.into_values().collect(),
-            marks: content.marks.into_iter().collect(),
-        })
+        self.unsynced.iter().flatten().for_each(|change| content.apply(change));
+        Ok(content.into_store(store_id))
     }
 
     fn write(&mut self, changes: &[Change]) {
@@ -87,7 +65,7 @@ impl LogDisk {
     }
 
     fn make_durable(&mut self, changes: Vec<Change>) {
-        self.synced.apply(&changes);
+        changes.iter().for_each(|change| self.synced.apply(change));
         self.new_events.push(LogEvent::Synced(changes));
     }
 
@@ -136,8 +114,7 @@ impl LogDisk {
             Change::Put(record) => Some(record.index),
             Change::Delete { .. } | Change::Mark(..) => None,
         });
-        let synced = self.synced.records.keys().next_back().copied();
-        written.chain(synced).max().unwrap_or(0)
+        written.chain(self.synced.last_index()).max().unwrap_or(0)
     }
 
     pub(super) fn is_unsynced(&self) -> bool {

@@ -1,16 +1,11 @@
-//! Support for running a replica and simulated LND nodes in one thread: a network without sockets, an in-memory disk,
-//! and a clock that follows tokio's.
+//! Support for running a replica and simulated LND nodes in one thread: a network without sockets and a clock
+//! that follows tokio's.
 
 #![allow(dead_code, unreachable_pub, missing_docs)] // each test binary uses only part of this module
 
 use async_trait::async_trait;
 use mux_chaos::lndsim::ConnId;
-use mux_raft::{
-    clock::Clock,
-    network::{ChannelError, PeerChannel, PeerNetwork, TrafficClass},
-    store::{Change, Engine, EngineError, Mark, OpenEngine, Record, StoreContents, StoreOwner},
-    types::ReplicaId,
-};
+use mux_raft::{clock::Clock, network::PeerChannel, testing::MemoryNetwork, types::ReplicaId};
 use muxd::lnd::{EndpointConfig, LndError, LndListener, LndNet};
 use parking_lot::Mutex;
 use std::{
@@ -24,14 +19,12 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{ConnectError, Status, body::Body, service::Routes};
-use tower::Service as _;
 
 /// The time limit for any wait, in simulated time.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The one-way latency of a call's first message.
-const LATENCY: Duration = Duration::from_millis(1);
+/// The replica from which all connections originate.
+pub const REPLICA: ReplicaId = 1;
 
 /// Runs a future on one thread, with a clock that advances only when all tasks are idle. Panics if the runtime started
 /// a thread.
@@ -65,56 +58,29 @@ pub async fn soon<T>(what: impl Future<Output = T>) -> T {
     timeout(PATIENCE, what).await.expect("the future timed out")
 }
 
-/// An in-memory network that maps addresses to services. Clones share the same network.
+/// An in-memory network with the macaroons and connection IDs that LND needs. Clones share the same network.
 #[derive(Clone, Debug, Default)]
-pub struct MemoryNetwork {
-    listening: Arc<Mutex<BTreeMap<String, Routes>>>,
+pub struct LndNetwork {
+    pub net: MemoryNetwork,
     /// The macaroons, by file name.
     macaroons: Arc<Mutex<BTreeMap<PathBuf, Vec<u8>>>>,
     connections: Arc<AtomicU64>,
-    /// The response delay for each gRPC path.
-    late: Arc<Mutex<BTreeMap<&'static str, Duration>>>,
 }
 
-impl MemoryNetwork {
-    pub fn listen(&self, address: &str, routes: Routes) {
-        self.listening.lock().insert(address.to_owned(), routes);
-    }
-
+impl LndNetwork {
     pub fn give_macaroon(&self, file: &str, macaroon: &[u8]) {
         self.macaroons.lock().insert(file.into(), macaroon.to_vec());
-    }
-
-    /// Delays all further responses for this gRPC path.
-    pub fn delay(&self, call: &'static str, by: Duration) {
-        self.late.lock().insert(call, by);
     }
 
     /// Opens a new connection.
     pub fn channel(&self, address: &str) -> PeerChannel {
         let connection = ConnId(self.connections.fetch_add(1, Ordering::Relaxed));
-        let (listening, address) = (Arc::clone(&self.listening), address.to_owned());
-        let late = Arc::clone(&self.late);
-        PeerChannel::new(tower::service_fn(move |mut request: http::Request<Body>| {
-            request.extensions_mut().insert(connection);
-            let (listening, address) = (Arc::clone(&listening), address.clone());
-            let late = late.lock().get(request.uri().path()).copied();
-            async move {
-                sleep(LATENCY).await;
-                let routes = listening.lock().get(&address).cloned();
-                let refused = || ChannelError::new(ConnectError("no listener at this address".into()));
-                let answer = routes.ok_or_else(refused)?.call(request).await.map_err(ChannelError::new);
-                if let Some(late) = late {
-                    sleep(late).await;
-                }
-                answer
-            }
-        }))
+        self.net.channel(REPLICA, address, connection)
     }
 }
 
 #[async_trait]
-impl LndNet for MemoryNetwork {
+impl LndNet for LndNetwork {
     fn listener(&self, endpoint: &EndpointConfig) -> Arc<dyn LndListener> {
         Arc::new(MemoryListener { address: endpoint.address.clone(), wires: self.clone() })
     }
@@ -126,23 +92,13 @@ impl LndNet for MemoryNetwork {
 
 struct MemoryListener {
     address: String,
-    wires: MemoryNetwork,
+    wires: LndNetwork,
 }
 
 #[async_trait]
 impl LndListener for MemoryListener {
     async fn connect(&self) -> Result<PeerChannel, LndError> {
         Ok(self.wires.channel(&self.address))
-    }
-}
-
-/// The Raft network of a single-replica cluster, which has no peers.
-#[derive(Debug)]
-pub struct SingleReplicaNetwork;
-
-impl PeerNetwork for SingleReplicaNetwork {
-    fn channel(&self, target: ReplicaId, _: &str, _: TrafficClass) -> Result<PeerChannel, Status> {
-        Err(Status::unavailable(format!("there is no replica {target}")))
     }
 }
 
@@ -163,42 +119,5 @@ impl Clock for TokioClock {
 
     fn monotonic(&self) -> Duration {
         self.0.elapsed()
-    }
-}
-
-/// In-memory storage for a Raft log. Clones share the same content.
-#[derive(Clone, Default)]
-pub struct MemoryLog(Arc<Mutex<LogContents>>);
-
-#[derive(Default)]
-struct LogContents {
-    records: BTreeMap<u64, Record>,
-    marks: BTreeMap<Mark, Vec<u8>>,
-}
-
-impl OpenEngine for MemoryLog {
-    fn open(&self, _: &Path, _: StoreOwner) -> Result<(Box<dyn Engine>, StoreContents), EngineError> {
-        let content = self.0.lock();
-        let records = content.records.values().cloned().collect();
-        let marks = content.marks.iter().map(|(mark, bytes)| (*mark, bytes.clone())).collect();
-        Ok((Box::new(self.clone()), StoreContents { store_id: [1; 16], records, marks }))
-    }
-}
-
-impl Engine for MemoryLog {
-    fn write(&mut self, changes: &[Change]) -> Result<(), EngineError> {
-        let mut content = self.0.lock();
-        for change in changes.iter().cloned() {
-            match change {
-                Change::Put(record) => drop(content.records.insert(record.index, record)),
-                Change::Delete { index, .. } => drop(content.records.remove(&index)),
-                Change::Mark(mark, bytes) => drop(content.marks.insert(mark, bytes)),
-            }
-        }
-        Ok(())
-    }
-
-    fn sync(&mut self) -> Result<(), EngineError> {
-        Ok(())
     }
 }
