@@ -5,7 +5,7 @@
 //! ([`Replica::stopped`]), as does a committed command that this version does not know. There is no retry, because the
 //! contents of the disk are then unknown. The process is expected to exit with code 70 and be restarted.
 //!
-//! * `config`: the startup settings. `startup`: opens the storage and recovers the state. `core`: shared state.
+//! * `config`: the startup settings. `startup`: opens the storage and recovers the state. `core`: connects the topics.
 //! * `directory`: the data directory. `quarantine`: moves the data of a removed replica out of the way.
 //! * `admission`: checks that this replica may vote, and bootstraps a new cluster.
 //! * `members`: membership changes, draining and removal.
@@ -97,20 +97,20 @@ impl Replica {
     /// predecessor's member slot. The replica then stops, and must be restarted to run under the new id.
     #[must_use]
     pub fn comes_back_as(&self) -> Option<ReplicaId> {
-        self.core.comes_back_as.get().copied()
+        self.core.membership.comes_back_as.get().copied()
     }
 
     /// Returns whether the replica is stopping in order to be restarted immediately. That happens when it was assigned
     /// a new id, or when it was removed and an operator has added its name again.
     #[must_use]
     pub fn starts_anew(&self) -> bool {
-        self.core.comes_back_as.get().is_some() || self.core.set_aside.get().is_some()
+        self.core.membership.comes_back_as.get().is_some() || self.core.membership.set_aside.get().is_some()
     }
 
     /// Returns whether the whole archive has been verified since startup and found intact.
     #[must_use]
     pub fn archive_is_checked(&self) -> bool {
-        self.core.cell.archive().is_checked()
+        self.core.local.cell.archive().is_checked()
     }
 
     /// Starts a replica like [`Replica::start`], with components replaced for tests and fault injection.
@@ -144,7 +144,7 @@ impl Replica {
     /// Waits until the replica stops with a fatal error (I/O error, unknown command) and returns the reason. Never
     /// returns after a normal [`Replica::shutdown`].
     pub async fn stopped(&self) -> String {
-        self.core.latch.tripped().await
+        self.core.local.latch.tripped().await
     }
 
     /// Reloads the certificate, key and CA for new connections between replicas. Returns `false` if they have not
@@ -180,7 +180,7 @@ impl Replica {
     /// Returns a shared handle to the applied state.
     #[must_use]
     pub fn cell(&self) -> Arc<StateCell> {
-        Arc::clone(&self.core.cell)
+        Arc::clone(&self.core.local.cell)
     }
 }
 
@@ -197,19 +197,19 @@ async fn supervise(started: StartedReplica, stop: CancellationToken, closed: wat
     let mut tasks = JoinSet::new();
     tasks.spawn(status_keeper::keep_status(Arc::clone(&core), stop.clone()));
     let mut background = vec![
-        group_commit::append_proposals(Arc::clone(&core)).boxed(),
+        group_commit::append_proposals(Arc::clone(&core.proposer)).boxed(),
         leadership::lead(Arc::clone(&core)).boxed(),
         upgrade::keep_feature_level(Arc::clone(&core)).boxed(),
-        divergence::compare_states(Arc::clone(&core)).boxed(),
-        members::announce_leaving(Arc::clone(&core)).boxed(),
-        members::notice_removal(Arc::clone(&core)).boxed(),
-        members::follow_addresses(Arc::clone(&core)).boxed(),
-        members::promote_replacements(Arc::clone(&core)).boxed(),
-        members::add_desired_members(Arc::clone(&core)).boxed(),
+        divergence::compare_states(Arc::clone(&core.local)).boxed(),
+        members::announce_leaving(Arc::clone(&core.local), Arc::clone(&core.leaving)).boxed(),
+        members::notice_removal(Arc::clone(&core.membership)).boxed(),
+        members::follow_addresses(Arc::clone(&core.membership)).boxed(),
+        members::promote_replacements(Arc::clone(&core.membership)).boxed(),
+        members::add_desired_members(Arc::clone(&core.membership)).boxed(),
         failure_detector::monitor_peers(Arc::clone(&core)).boxed(),
-        leadership::replace_dead_leader(Arc::clone(&core)).boxed(),
+        leadership::replace_dead_leader(Arc::clone(&core.failover)).boxed(),
     ];
-    if core.participation.get() != ParticipationLevel::Vote {
+    if core.local.participation.get() != ParticipationLevel::Vote {
         background.push(admission::bootstrap_or_join(Arc::clone(&core)).boxed());
     }
     for task in background {
@@ -225,21 +225,21 @@ async fn supervise(started: StartedReplica, stop: CancellationToken, closed: wat
     let reason = tokio::select! {
         biased;
         () = stop.cancelled() => None,
-        reason = core.latch.tripped() => Some(reason),
+        reason = core.local.latch.tripped() => Some(reason),
     };
-    core.status.send_modify(|status| {
+    core.local.status.send_modify(|status| {
         status.leads = false;
         status.quorum = false;
         status.fatal.clone_from(&reason);
     });
     stop.cancel();
-    core.proposals.close();
+    core.proposer.close();
     stop_serving.cancel();
     close(&core, server).await;
     if timeout(SHUTDOWN_TIMEOUT, idle(&snapshots)).await.is_err() {
         tracing::error!("timed out at shutdown waiting for a snapshot to be written");
     }
-    startup::close(Arc::clone(core.cell.archive()), core.peers.blocking()).await;
+    startup::close(Arc::clone(core.local.cell.archive()), core.local.peers.blocking()).await;
     drop(directory);
     while tasks.join_next().await.is_some() {}
     closed.send_replace(true);
@@ -252,7 +252,7 @@ async fn idle(snapshots: &SnapshotDirectory) {
 }
 
 async fn close(core: &ReplicaCore, server: Option<JoinHandle<()>>) {
-    match timeout(SHUTDOWN_TIMEOUT, core.raft.shutdown()).await {
+    match timeout(SHUTDOWN_TIMEOUT, core.local.raft.shutdown()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::error!(%error, "Raft shut down with an error"),
         Err(_) => tracing::error!("timed out waiting for Raft to shut down"),
@@ -265,7 +265,7 @@ async fn close(core: &ReplicaCore, server: Option<JoinHandle<()>>) {
             server_handle.abort();
         }
     }
-    core.log.close().await;
+    core.local.log.close().await;
 }
 
 #[async_trait::async_trait]
@@ -275,39 +275,39 @@ impl Consensus for Replica {
         command: Command,
         request_id: Option<RequestId>,
     ) -> Result<Committed, ProposeError> {
-        self.core.propose(command, request_id).await
+        self.core.proposer.propose(command, request_id).await
     }
 
     async fn read_barrier(&self) -> Result<LogIndex, ProposeError> {
-        read_rounds::read_barrier(&self.core).await
+        read_rounds::read_barrier(&self.core.reader).await
     }
 
     fn last_read_index(&self) -> LogIndex {
-        self.core.last_read_index.load(std::sync::atomic::Ordering::Relaxed)
+        self.core.reader.last_read_index.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     fn state(&self) -> &StateCell {
-        &self.core.cell
+        &self.core.local.cell
     }
 
     fn status(&self) -> watch::Receiver<RaftStatus> {
-        self.core.status.subscribe()
+        self.core.local.status.subscribe()
     }
 
     async fn transfer_leader(&self, target: Option<ReplicaId>) -> Result<ReplicaId, ProposeError> {
-        self.core.transfer_leader(target).await
+        self.core.transfer.transfer_leader(target).await
     }
 
     async fn members(&self) -> Result<Vec<MemberView>, ProposeError> {
-        self.core.members().await
+        self.core.membership.members().await
     }
 
     async fn change_members(&self, change: MemberChange) -> Result<MemberChanged, MemberError> {
-        self.core.change_members(change).await
+        self.core.membership.change_members(change).await
     }
 
     async fn found(&self) -> Result<(), MemberError> {
-        self.core.found().await
+        self.core.founding.found(&self.core.local).await
     }
 
     fn gone(&self) -> watch::Receiver<BTreeSet<ReplicaId>> {
@@ -315,11 +315,11 @@ impl Consensus for Replica {
     }
 
     fn reaches(&self, node: NodePubkey, reached: bool) {
-        self.core.known_peers.reaches(node, reached);
+        self.core.local.known_peers.reaches(node, reached);
     }
 
     async fn await_stream(&self, holder: ReplicaId, node: NodePubkey) {
-        self.core.await_stream(holder, node).await;
+        stream_takeover::await_stream(&self.core.local, holder, node).await;
     }
 
     fn awaited(&self) -> watch::Receiver<TakeoverRequests> {
@@ -327,7 +327,7 @@ impl Consensus for Replica {
     }
 
     async fn relay(&self, target: ReplicaId, call: Call) -> Result<RelayResponse, tonic::Status> {
-        self.core.relay(target, call).await
+        relay::send(&self.core.local, target, call).await
     }
 
     fn set_relay_handler(&self, handler: std::sync::Weak<dyn RelayHandler>) {
@@ -335,7 +335,7 @@ impl Consensus for Replica {
     }
 
     fn beat(&self) -> Ticker {
-        self.core.beat
+        self.core.local.beat
     }
 
     fn leave(&self) {

@@ -1,48 +1,103 @@
 use super::admission::{AcknowledgedPositions, BootstrapState};
-use super::config::{ReplicaConfig, SnapshotConfig, Timing};
+use super::config::{BootstrapPolicy, SnapshotConfig, Timing};
 use super::failure_detector::FailureDetector;
-use super::group_commit::WriteQueue;
-use super::leadership::LogTimeKeeper;
-use super::members::{AdvertisedAddresses, LeavingReplicas};
+use super::leadership::{Failover, LeaderTransfer, LogTimeKeeper};
+use super::members::{LeavingReplicas, Membership};
 use super::peer_status::KnownPeers;
-use super::read::ReadIndexError;
-use super::read_rounds::ReadBatcher;
+use super::propose::Proposer;
+use super::read_rounds::Reader;
 use crate::beat::Ticker;
-use crate::consensus::{ProposeError, RaftStatus, RelayHandler, StateCell, TakeoverRequests};
+use crate::consensus::{RaftStatus, RelayHandler, StateCell, TakeoverRequests};
 use crate::latch::FatalErrorLatch;
 use crate::log::LogStore;
-use crate::network::{LeaderContact, ParticipationGate, PeerConnections};
+use crate::machine::State;
+use crate::network::{
+    LeaderContact, MESSAGE_BYTES_MAX, ParticipationGate, PeerChannel, PeerConnections, TrafficClass,
+};
 use crate::raft_types::TypeConfig;
 use crate::snapshot::Raft;
 use crate::types::{LogIndex, ReplicaId};
+use mux_proto::mux::raft::v1::leader_gateway_client::LeaderGatewayClient;
 use openraft::RaftMetrics;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+use tonic::Status;
 
-/// The state that all components of a running replica share.
+pub(super) type GatewayClient = LeaderGatewayClient<PeerChannel>;
+
+/// The topics of a running replica. A topic owns its state and can reach only what its constructor is given.
 pub(crate) struct ReplicaCore {
+    pub(crate) local: Arc<LocalReplica>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) transfer: Arc<LeaderTransfer>,
+    pub(crate) failover: Arc<Failover>,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) leaving: Arc<LeavingReplicas>,
+    pub(crate) detector: Arc<FailureDetector>,
+    pub(crate) founding: BootstrapState,
+    pub(crate) confirmed: AcknowledgedPositions,
+    /// Streams that other replicas are waiting to take over; see `stream_takeover`.
+    pub(crate) awaited: watch::Sender<TakeoverRequests>,
+    /// The handler of calls from other replicas' client APIs; see `relay`.
+    pub(crate) relay_handler: OnceLock<Weak<dyn RelayHandler>>,
+    /// Number of archive records fetched from other replicas since startup.
+    pub(crate) archive_fetched: Arc<AtomicU64>,
+}
+
+impl std::fmt::Debug for ReplicaCore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Core").field("id", &self.local.id).finish_non_exhaustive()
+    }
+}
+
+impl ReplicaCore {
+    pub(crate) fn new(local: Arc<LocalReplica>, founding: BootstrapPolicy) -> Self {
+        let (leaving, detector): (Arc<LeavingReplicas>, Arc<FailureDetector>) = Default::default();
+        let transfer = Arc::new(LeaderTransfer::new(local.clone(), leaving.clone()));
+        let proposer = Arc::new(Proposer::new(local.clone(), transfer.clone()));
+        let membership = Membership::new(
+            local.clone(),
+            proposer.clone(),
+            transfer.clone(),
+            leaving.clone(),
+            detector.clone(),
+        );
+        Self {
+            reader: Arc::new(Reader::new(local.clone())),
+            failover: Arc::new(Failover::new(local.clone(), detector.clone())),
+            membership: Arc::new(membership),
+            local,
+            proposer,
+            transfer,
+            leaving,
+            detector,
+            founding: BootstrapState::new(founding),
+            confirmed: AcknowledgedPositions::default(),
+            awaited: watch::Sender::default(),
+            relay_handler: OnceLock::new(),
+            archive_fetched: Arc::default(),
+        }
+    }
+}
+
+/// What all topics share: this replica's identity, Raft instance, applied state and connections.
+pub(crate) struct LocalReplica {
     pub(crate) id: ReplicaId,
     pub(crate) timing: Timing,
     /// The tick source of all periodic tasks.
     pub(crate) beat: Ticker,
     pub(crate) initial_members: BTreeMap<ReplicaId, String>,
-    pub(crate) founding: BootstrapState,
     /// This replica's member slot, which is its id in the configuration. Equals `id` unless it rejoined with an empty
     /// disk.
     pub(crate) seat: ReplicaId,
     pub(crate) data_dir: PathBuf,
-    /// The new id that this replica will use after its next start.
-    pub(crate) comes_back_as: OnceLock<ReplicaId>,
     /// Whether this replica is configured by name. If so, it rejoins after a removal once that name is added again.
     pub(crate) comes_back: bool,
-    /// Set once the data directory is marked to be quarantined at the next start.
-    pub(crate) set_aside: OnceLock<()>,
-    /// For each unresponsive replica, the time at which its replacement first requested its member slot. Leader only.
-    pub(crate) missed: parking_lot::Mutex<BTreeMap<ReplicaId, Instant>>,
     pub(crate) raft: Raft,
     /// The Raft log, for reading only. openraft writes it.
     pub(crate) log: LogStore,
@@ -53,118 +108,12 @@ pub(crate) struct ReplicaCore {
     pub(crate) latch: FatalErrorLatch,
     pub(crate) time: LogTimeKeeper,
     pub(crate) known_peers: KnownPeers,
-    pub(crate) confirmed: AcknowledgedPositions,
     pub(crate) status: watch::Sender<RaftStatus>,
-    pub(crate) proposals: Semaphore,
-    pub(crate) writes: WriteQueue,
-    /// This replica's batched read barrier requests to the leader.
-    pub(crate) barriers: ReadBatcher<ProposeError>,
-    /// The leader's batched ReadIndex checks with a quorum.
-    pub(crate) read_indices: ReadBatcher<ReadIndexError>,
-    pub(crate) leaving: LeavingReplicas,
-    /// The unresponsive members on the leader, and the unresponsive leader on a follower; see `leadership::unresponsive`.
-    pub(crate) silent: watch::Sender<BTreeSet<ReplicaId>>,
-    pub(crate) addresses: AdvertisedAddresses,
-    pub(crate) detector: FailureDetector,
-    /// Streams that other replicas are waiting to take over; see `stream_takeover`.
-    pub(crate) awaited: watch::Sender<TakeoverRequests>,
-    /// The handler of calls from other replicas' client APIs; see `relay`.
-    pub(crate) relay_handler: OnceLock<Weak<dyn RelayHandler>>,
-    /// Number of archive records fetched from other replicas since startup.
-    pub(crate) archive_fetched: Arc<AtomicU64>,
     /// The message for the operator, set once this replica learns that it was removed.
     pub(crate) removed: OnceLock<String>,
-    /// Held during a membership change.
-    pub(crate) changing: tokio::sync::Mutex<()>,
-    /// Prevents the feature level from rising while a replica joins, because the replica was checked against the
-    /// current level. Held during a join and while a level increase is proposed. A proposed increase may be applied
-    /// after the lock is released, so a join first waits for all earlier entries to be applied.
-    pub(crate) joining: tokio::sync::Mutex<()>,
-    #[cfg(feature = "mutants")]
-    pub(crate) early_answer: super::early_answer::ReplyPredictor,
-    handing_over: AtomicBool,
-    /// See [`crate::consensus::Consensus::last_read_index`].
-    pub(crate) last_read_index: AtomicU64,
 }
 
-/// A guard that blocks new proposals during a leadership transfer, until it is dropped.
-pub(crate) struct LeaderTransferGuard<'core>(&'core AtomicBool);
-
-impl Drop for LeaderTransferGuard<'_> {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::Release);
-    }
-}
-
-/// The components that [`ReplicaCore`] is built from.
-pub(crate) struct ReplicaComponents {
-    pub(crate) raft: Raft,
-    pub(crate) log: LogStore,
-    pub(crate) cell: Arc<StateCell>,
-    pub(crate) peers: PeerConnections,
-    pub(crate) participation: ParticipationGate,
-    pub(crate) latch: FatalErrorLatch,
-    pub(crate) time: LogTimeKeeper,
-    pub(crate) feature_level_max: u16,
-}
-
-impl std::fmt::Debug for ReplicaCore {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Core").field("id", &self.id).finish_non_exhaustive()
-    }
-}
-
-/// Maximum number of proposals in flight on this replica. Further proposals wait.
-const PROPOSALS_MAX: usize = 8_192;
-
-impl ReplicaCore {
-    pub(crate) fn new(config: &ReplicaConfig, parts: ReplicaComponents) -> Self {
-        let id = parts.peers.id();
-        let (status, _) = watch::channel(RaftStatus { id, ..RaftStatus::default() });
-        Self {
-            id,
-            timing: config.timing,
-            beat: Ticker::default(),
-            initial_members: config.initial_members.clone(),
-            founding: BootstrapState::new(config.founding.clone()),
-            seat: config.id,
-            data_dir: config.data_dir.clone(),
-            comes_back_as: OnceLock::new(),
-            comes_back: config.comes_back,
-            set_aside: OnceLock::new(),
-            missed: parking_lot::Mutex::default(),
-            raft: parts.raft,
-            log: parts.log,
-            cell: parts.cell,
-            peers: parts.peers,
-            heard: Arc::default(),
-            participation: parts.participation,
-            latch: parts.latch,
-            time: parts.time,
-            known_peers: KnownPeers::new(id, parts.feature_level_max),
-            confirmed: AcknowledgedPositions::default(),
-            status,
-            proposals: Semaphore::new(PROPOSALS_MAX),
-            writes: WriteQueue::new(),
-            barriers: ReadBatcher::default(),
-            read_indices: ReadBatcher::default(),
-            leaving: LeavingReplicas::default(),
-            silent: watch::Sender::default(),
-            addresses: AdvertisedAddresses::default(),
-            detector: FailureDetector::default(),
-            awaited: watch::Sender::default(),
-            relay_handler: OnceLock::new(),
-            archive_fetched: Arc::default(),
-            removed: OnceLock::new(),
-            changing: tokio::sync::Mutex::new(()),
-            joining: tokio::sync::Mutex::new(()),
-            #[cfg(feature = "mutants")]
-            early_answer: Default::default(),
-            handing_over: AtomicBool::new(false),
-            last_read_index: AtomicU64::new(0),
-        }
-    }
-
+impl LocalReplica {
     pub(crate) fn metrics(&self) -> RaftMetrics<TypeConfig> {
         self.with_metrics(Clone::clone)
     }
@@ -210,6 +159,33 @@ impl ReplicaCore {
         others.map(|(id, node)| (*id, node.addr.clone())).collect()
     }
 
+    pub(crate) fn gateway_of(&self, peer: ReplicaId) -> Result<GatewayClient, Status> {
+        let address = self
+            .address_of(peer)
+            .ok_or_else(|| Status::unavailable(format!("replica {peer} is not a member")))?;
+        self.gateway_at(peer, &address)
+    }
+
+    pub(crate) fn gateway_at(&self, peer: ReplicaId, address: &str) -> Result<GatewayClient, Status> {
+        self.peers.check_link(peer)?;
+        let channel = self.peers.channel(peer, address, TrafficClass::Main)?;
+        Ok(LeaderGatewayClient::new(channel)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    pub(crate) fn feature_level(&self) -> u16 {
+        self.cell.read(State::feature_level)
+    }
+
+    pub(crate) fn is_member(&self, id: ReplicaId) -> bool {
+        self.with_metrics(|metrics| metrics.membership_config.get_node(&id).is_some())
+    }
+
+    pub(crate) fn is_voter(&self, id: ReplicaId) -> bool {
+        self.with_metrics(|metrics| metrics.membership_config.voter_ids().any(|voter| voter == id))
+    }
+
     /// Waits until entry `index` is applied on this replica. Returns `false` if the deadline passes first.
     pub(crate) async fn applied(&self, index: LogIndex, deadline: Instant) -> bool {
         let mut applied = self.cell.watch();
@@ -222,16 +198,6 @@ impl ReplicaCore {
         tokio::time::sleep(self.timing.election_min).await;
         // This cannot fail, because `self` holds the sender.
         let _ = self.status.subscribe().wait_for(|status| status.leader.is_some_and(|id| id != leader)).await;
-    }
-
-    pub(crate) fn is_handing_over(&self) -> bool {
-        self.handing_over.load(Ordering::Acquire)
-    }
-
-    /// Marks the start of a leadership transfer. Returns `None` if one is already in progress.
-    pub(crate) fn hand_over(&self) -> Option<LeaderTransferGuard<'_>> {
-        let busy = self.handing_over.swap(true, Ordering::AcqRel);
-        (!busy).then_some(LeaderTransferGuard(&self.handing_over))
     }
 }
 

@@ -3,7 +3,7 @@
 //! Hashes are only compared at the same entry. A replica returns no hash if it has none for that entry (it restarted or
 //! installed a snapshot since) or if its version is too old for the request. It is queried again in the next round.
 
-use super::core::ReplicaCore;
+use super::core::LocalReplica;
 use crate::archive::recent_hashes::StateHash;
 use crate::types::{LogIndex, ReplicaId};
 use futures::future::join_all;
@@ -56,35 +56,35 @@ fn judge(
 }
 
 /// Compares the members' states while this replica is the leader.
-pub(crate) async fn compare_states(core: Arc<ReplicaCore>) {
+pub(crate) async fn compare_states(local: Arc<LocalReplica>) {
     let mut shown = BTreeSet::new();
     loop {
-        core.beat.next(COMPARE_EVERY).await;
-        if core.leader() != Some(core.id) {
+        local.beat.next(COMPARE_EVERY).await;
+        if local.leader() != Some(local.id) {
             // This replica is no longer the leader, so reset its divergence gauges.
             shown.iter().for_each(|id| show_difference(*id, false));
             shown.clear();
-        } else if let Some((index, own)) = core.cell.hashes().newest() {
-            compare_once(&core, (index, own), &mut shown).await;
+        } else if let Some((index, own)) = local.cell.hashes().newest() {
+            compare_once(&local, (index, own), &mut shown).await;
         }
     }
 }
 
 /// Runs one comparison. `shown` holds the members for which the divergence gauge is exported.
 async fn compare_once(
-    core: &ReplicaCore,
+    local: &LocalReplica,
     (index, own): (LogIndex, StateHash),
     shown: &mut BTreeSet<ReplicaId>,
 ) {
-    let membership = core.metrics().membership_config;
+    let membership = local.metrics().membership_config;
     let voters: BTreeSet<ReplicaId> = membership.voter_ids().collect();
-    let members = core.other_members();
+    let members = local.other_members();
     let requests = members.iter().map(|(id, address)| async move {
-        Some((*id, hash_of(core, (*id, address), (index, own), false).await?))
+        Some((*id, hash_of(local, (*id, address), (index, own), false).await?))
     });
     let answers: BTreeMap<ReplicaId, StateHash> = join_all(requests).await.into_iter().flatten().collect();
-    match judge((core.id, own), &answers, &voters) {
-        DivergedReplicas::Leader(other) => core.latch.trip(format!(
+    match judge((local.id, own), &answers, &voters) {
+        DivergedReplicas::Leader(other) => local.latch.trip(format!(
             "after entry {index} the local state hash is {}, but that of a majority is {}: {ADVICE}",
             hex::encode(own),
             hex::encode(other)
@@ -104,7 +104,7 @@ async fn compare_once(
                     index,
                     "a replica's state has diverged from the leader's: ordering it to stop"
                 );
-                hash_of(core, (*id, address), (index, own), true).await;
+                hash_of(local, (*id, address), (index, own), true).await;
             }
         }
     }
@@ -117,43 +117,42 @@ fn show_difference(id: ReplicaId, differs: bool) {
 /// Sends the leader's state hash after entry `index` to a member, and returns the member's hash. If `judged` is set,
 /// the leader's hash has been established as correct, and a member with a different hash must stop.
 async fn hash_of(
-    core: &ReplicaCore,
+    local: &LocalReplica,
     (id, address): (ReplicaId, &str),
     (index, own): (LogIndex, StateHash),
     judged: bool,
 ) -> Option<StateHash> {
-    let mut client = core.gateway_at(id, address).ok()?;
+    let mut client = local.gateway_at(id, address).ok()?;
     let state_hash = own.to_vec().into();
-    let message = pb::CompareStatesRequest { header: Some(core.peers.header(id)), index, state_hash, judged };
+    let message =
+        pb::CompareStatesRequest { header: Some(local.peers.header(id)), index, state_hash, judged };
     let answer = timeout(ANSWER_TIMEOUT, client.compare_states(message)).await.ok()?.ok()?.into_inner();
     StateHash::try_from(answer.state_hash.as_ref()).ok()
 }
 
-impl ReplicaCore {
-    /// Handles the leader's hash request, and stops this replica if the leader has determined that it diverged.
-    pub(super) async fn compare_here(
-        &self,
-        leader: ReplicaId,
-        (index, theirs): (LogIndex, Option<StateHash>),
-        judged: bool,
-    ) -> Option<StateHash> {
-        if self.leader() != Some(leader) {
-            return None;
-        }
-        if !judged {
-            self.applied(index, Instant::now() + APPLY_WAIT).await;
-            return self.cell.hashes().report(index);
-        }
-        let own = self.cell.hashes().reported(index)?;
-        if let Some(theirs) = theirs.filter(|theirs| *theirs != own) {
-            self.latch.trip(format!(
-                "after entry {index} the local state hash is {}, but that of the leader (replica {leader}) is {}: {ADVICE}",
-                hex::encode(own),
-                hex::encode(theirs)
-            ));
-        }
-        Some(own)
+/// Handles the leader's hash request, and stops this replica if the leader has determined that it diverged.
+pub(super) async fn compare_here(
+    local: &LocalReplica,
+    leader: ReplicaId,
+    (index, theirs): (LogIndex, Option<StateHash>),
+    judged: bool,
+) -> Option<StateHash> {
+    if local.leader() != Some(leader) {
+        return None;
     }
+    if !judged {
+        local.applied(index, Instant::now() + APPLY_WAIT).await;
+        return local.cell.hashes().report(index);
+    }
+    let own = local.cell.hashes().reported(index)?;
+    if let Some(theirs) = theirs.filter(|theirs| *theirs != own) {
+        local.latch.trip(format!(
+            "after entry {index} the local state hash is {}, but that of the leader (replica {leader}) is {}: {ADVICE}",
+            hex::encode(own),
+            hex::encode(theirs)
+        ));
+    }
+    Some(own)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! Missing heartbeats take half a second to show the same. Each replica therefore keeps an idle streaming call open to
 //! every other member. A host that loses power closes nothing, and is detected only when HTTP/2 pings time out.
 
-use super::core::ReplicaCore;
+use super::core::{LocalReplica, ReplicaCore};
 use crate::types::ReplicaId;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
@@ -110,7 +110,7 @@ impl FailureDetector {
 pub(crate) async fn monitor_peers(core: Arc<ReplicaCore>) {
     let mut with: BTreeMap<ReplicaId, (String, AbortOnDropHandle<()>)> = BTreeMap::new();
     loop {
-        let members: BTreeMap<_, _> = core.other_members().into_iter().collect();
+        let members: BTreeMap<_, _> = core.local.other_members().into_iter().collect();
         with.retain(|id, (address, _)| members.get(id) == Some(address));
         for (id, address) in &members {
             with.entry(*id).or_insert_with(|| {
@@ -119,7 +119,7 @@ pub(crate) async fn monitor_peers(core: Arc<ReplicaCore>) {
             });
         }
         core.detector.keep(&members);
-        core.beat.next(POLL_INTERVAL).await;
+        core.local.beat.next(POLL_INTERVAL).await;
     }
 }
 
@@ -129,7 +129,7 @@ async fn monitor_peer(core: Arc<ReplicaCore>, id: ReplicaId, address: String) {
     let mut pause = least;
     let mut away_since: Option<Instant> = None;
     loop {
-        let mut beginning = pin!(begin(&core, id, &address));
+        let mut beginning = pin!(begin(&core.local, id, &address));
         let begun = match timeout(GRACE, &mut beginning).await {
             Ok(begun) => begun,
             Err(_) => {
@@ -141,7 +141,7 @@ async fn monitor_peer(core: Arc<ReplicaCore>, id: ReplicaId, address: String) {
             Ok(mut answers) => {
                 let since = Instant::now();
                 core.detector.found(id);
-                core.peers.reached(id);
+                core.local.peers.reached(id);
                 away_since = None;
                 core.detector.connected.send_if_modified(|connected| connected.insert(id));
                 while let Ok(Some(pb::StayResponse {})) = answers.message().await {}
@@ -156,7 +156,7 @@ async fn monitor_peer(core: Arc<ReplicaCore>, id: ReplicaId, address: String) {
             Err(status) if status.code() == Code::Unimplemented => {
                 // The peer runs an older version, but it is alive.
                 core.detector.found(id);
-                core.peers.reached(id);
+                core.local.peers.reached(id);
                 away_since = None;
                 sleep(OLD_PAUSE).await;
                 continue;
@@ -165,7 +165,8 @@ async fn monitor_peer(core: Arc<ReplicaCore>, id: ReplicaId, address: String) {
                 core.detector.not_reached(id);
                 // A follower makes no other calls to its peers, so log the unreachable peer and the reason here.
                 if away_since.get_or_insert_with(Instant::now).elapsed() >= AWAY {
-                    core.peers.not_reached(id, &core.places_text(id, Some(&address)), &status);
+                    let places = core.membership.places_text(id, Some(&address));
+                    core.local.peers.not_reached(id, &places, &status);
                 }
             }
         }
@@ -176,13 +177,13 @@ async fn monitor_peer(core: Arc<ReplicaCore>, id: ReplicaId, address: String) {
 
 /// Opens the monitoring call and waits for the peer's first response.
 async fn begin(
-    core: &ReplicaCore,
+    local: &LocalReplica,
     id: ReplicaId,
     address: &str,
 ) -> Result<Streaming<pb::StayResponse>, Status> {
     let begins = async {
-        let message = pb::StayRequest { header: Some(core.peers.header(id)) };
-        let mut answers = core.gateway_at(id, address)?.stay(message).await?.into_inner();
+        let message = pb::StayRequest { header: Some(local.peers.header(id)) };
+        let mut answers = local.gateway_at(id, address)?.stay(message).await?.into_inner();
         let first = answers.message().await?;
         first
             .map(|pb::StayResponse {}| answers)

@@ -2,7 +2,7 @@ use super::core::ReplicaCore;
 use super::failure_detector::LivenessStream;
 use super::members::wire;
 use super::propose::{ProposalOutcome, decode_request};
-use super::read_rounds;
+use super::{divergence, read_rounds};
 use crate::consensus::Committed;
 use crate::network::PeerAuthorizer;
 use crate::trace::{self, TraceContext};
@@ -49,10 +49,11 @@ impl LeaderGateway for LeaderGatewayService {
             Status::invalid_argument("the leader does not know this command; its version may be older")
         })?;
         let requested = Duration::from_millis(u64::from(message.timeout_ms));
-        let deadline = Instant::now() + requested.min(self.core.timing.propose);
+        let deadline = Instant::now() + requested.min(self.core.local.timing.propose);
         let span = tracing::debug_span!("forwarded_proposal", replica = source);
         let context = traced.map(|traced| trace::begin(&span, Some(traced)));
-        let proposing = trace::scope(context, self.core.propose_here(&command, request_id, deadline));
+        let proposing =
+            trace::scope(context, self.core.proposer.propose_here(&command, request_id, deadline));
         let attempt = proposing.instrument(span).await;
         if let ProposalOutcome::Committed(Committed { at, .. }) = &attempt {
             let (term, index) = (at.term, at.index);
@@ -82,7 +83,7 @@ impl LeaderGateway for LeaderGatewayService {
     ) -> Result<Response<pb::ReadIndexResponse>, Status> {
         use pb::read_index_response::Outcome;
         self.accept(request, |message| message.header.as_ref())?;
-        let outcome = match read_rounds::read_index(&self.core).await {
+        let outcome = match read_rounds::read_index(&self.core.reader).await {
             Ok(index) => Outcome::Index(index),
             Err(failure) => Outcome::Unavailable(failure.reason),
         };
@@ -96,7 +97,7 @@ impl LeaderGateway for LeaderGatewayService {
         use pb::hand_over_response::Outcome;
         let (_, message) = self.accept(request, |message| message.header.as_ref())?;
         let target = Some(message.target).filter(|target| *target != 0);
-        let outcome = match self.core.hand_over_here(target).await {
+        let outcome = match self.core.transfer.hand_over_here(target).await {
             Ok(leader) => Outcome::Leader(leader),
             Err(error) => Outcome::Unavailable(error.to_string()),
         };
@@ -113,7 +114,7 @@ impl LeaderGateway for LeaderGatewayService {
                 "the leader does not know this membership change; its version may be older",
             )
         })?;
-        let outcome = self.core.change_here(&change).await;
+        let outcome = self.core.membership.change_here(&change).await;
         Ok(Response::new(wire::outcome_to_pb(outcome)))
     }
 
@@ -122,8 +123,8 @@ impl LeaderGateway for LeaderGatewayService {
         request: Request<pb::ListMembersRequest>,
     ) -> Result<Response<pb::ListMembersResponse>, Status> {
         self.accept(request, |message| message.header.as_ref())?;
-        let leads = self.core.status.borrow().leads;
-        let members = if leads { self.core.member_views() } else { Vec::new() };
+        let leads = self.core.local.status.borrow().leads;
+        let members = if leads { self.core.membership.member_views() } else { Vec::new() };
         let members = members.into_iter().map(wire::view_to_pb).collect();
         Ok(Response::new(pb::ListMembersResponse { leads, members }))
     }
@@ -139,7 +140,7 @@ impl LeaderGateway for LeaderGatewayService {
 
     async fn clock(&self, request: Request<pb::ClockRequest>) -> Result<Response<pb::ClockResponse>, Status> {
         self.accept(request, |message| message.header.as_ref())?;
-        Ok(Response::new(pb::ClockResponse { wall_ms: self.core.time.wall_ms() }))
+        Ok(Response::new(pb::ClockResponse { wall_ms: self.core.local.time.wall_ms() }))
     }
 
     async fn standing(
@@ -152,7 +153,7 @@ impl LeaderGateway for LeaderGatewayService {
             return self.core.status_for_seat(seat, store).await.map(Response::new);
         }
         let source = self.guard.check(message.header.as_ref(), &caller)?;
-        self.core.addresses.heard(message.header.as_ref());
+        self.core.membership.addresses.heard(message.header.as_ref());
         self.core.status_for(source).await.map(Response::new)
     }
 
@@ -166,7 +167,7 @@ impl LeaderGateway for LeaderGatewayService {
         let nameless = self.guard.check_nameless(message.header.as_ref(), &caller)?;
         let (seat, store) =
             nameless.ok_or_else(|| Status::invalid_argument("the caller already has a replica id"))?;
-        let outcome = match self.core.take_seat_here(seat, store).await {
+        let outcome = match self.core.membership.take_seat_here(seat, store).await {
             Ok(id) => Outcome::Id(id),
             Err(why) => Outcome::Refused(why),
         };
@@ -179,14 +180,15 @@ impl LeaderGateway for LeaderGatewayService {
     ) -> Result<Response<pb::CompareStatesResponse>, Status> {
         let (source, message) = self.accept(request, |message| message.header.as_ref())?;
         let theirs = message.state_hash.as_ref().try_into().ok();
-        let own = self.core.compare_here(source, (message.index, theirs), message.judged).await;
+        let own =
+            divergence::compare_here(&self.core.local, source, (message.index, theirs), message.judged).await;
         let state_hash = own.map_or_else(Default::default, |own| own.to_vec().into());
         Ok(Response::new(pb::CompareStatesResponse { state_hash }))
     }
 
     async fn stay(&self, request: Request<pb::StayRequest>) -> Result<Response<Self::StayStream>, Status> {
         let (_, message) = self.accept(request, |message| message.header.as_ref())?;
-        self.core.addresses.heard(message.header.as_ref());
+        self.core.membership.addresses.heard(message.header.as_ref());
         self.core.detector.stay().map(Response::new)
     }
 
@@ -198,8 +200,10 @@ impl LeaderGateway for LeaderGatewayService {
         let node = NodePubkey::try_from(message.front_node.as_ref());
         let node = node.map_err(|error| Status::invalid_argument(error.to_string()))?;
         // Ignore unknown front nodes, whose entries would only use up memory.
-        if self.core.cell.read(|state| state.front_node(&node).is_some()) {
-            self.core.is_awaited(source, node);
+        if self.core.local.cell.read(|state| state.front_node(&node).is_some()) {
+            self.core.awaited.send_modify(|awaited| {
+                awaited.insert(node, (source, Instant::now()));
+            });
         }
         Ok(Response::new(pb::AwaitStreamResponse {}))
     }
@@ -209,7 +213,7 @@ impl LeaderGateway for LeaderGatewayService {
         request: Request<pb::LostLeaderRequest>,
     ) -> Result<Response<pb::LostLeaderResponse>, Status> {
         let (source, message) = self.accept(request, |message| message.header.as_ref())?;
-        let lost = self.core.lost_leader(source, message.leader, message.term).await;
+        let lost = self.core.failover.lost_leader(source, message.leader, message.term).await;
         let last_log_id =
             lost.flatten().map(|last| pb::LogId { term: last.leader_id.term, index: last.index });
         Ok(Response::new(pb::LostLeaderResponse { lost: lost.is_some(), last_log_id }))

@@ -4,8 +4,7 @@
 //! therefore wait until the previous ones are committed. They never wait at low load, or if the quorum is so distant that
 //! waiting would cost more than it saves.
 
-use super::core::ReplicaCore;
-use super::propose::ProposalOutcome;
+use super::propose::{ProposalOutcome, Proposer};
 use crate::consensus::Committed;
 use crate::machine::Reply;
 use crate::raft_types::LoggedCommand;
@@ -79,8 +78,8 @@ impl WriteQueue {
 }
 
 /// Appends the queued proposals. Dropping the future closes the queue.
-pub(super) async fn append_proposals(core: Arc<ReplicaCore>) {
-    let Some(mut queue) = core.writes.receiver.lock().take() else { return };
+pub(super) async fn append_proposals(proposer: Arc<Proposer>) {
+    let Some(mut queue) = proposer.writes.receiver.lock().take() else { return };
     let (mut appends, mut uncommitted) = (FuturesUnordered::new(), 0);
     let (mut held_until, mut near_until) = (Instant::now(), Instant::now());
     loop {
@@ -98,7 +97,7 @@ pub(super) async fn append_proposals(core: Arc<ReplicaCore>) {
             count = queue.recv_many(&mut group, GROUP_MAX), if !is_held => {
                 let began = Instant::now();
                 (uncommitted, held_until) = (uncommitted + count, began + HOLD_MAX);
-                appends.push(append(&core, group).map(move |is_committed| (count, began, is_committed)));
+                appends.push(append(&proposer, group).map(move |is_committed| (count, began, is_committed)));
             }
         }
     }
@@ -110,11 +109,11 @@ fn too_late() -> ProposalOutcome {
 
 /// Appends a group, reports each outcome, and returns whether the whole group was committed. If Raft stops, the callers
 /// get no outcome, because their entries may have been replicated.
-async fn append(core: &ReplicaCore, group: Vec<QueuedWrite>) -> bool {
+async fn append(proposer: &Proposer, group: Vec<QueuedWrite>) -> bool {
     let (mut commands, mut callers, mut last_deadline) = (Vec::new(), Vec::new(), Instant::now());
     // Sending an outcome fails only if its caller has stopped waiting.
     for QueuedWrite { command, deadline, outcome } in group {
-        if core.is_handing_over() {
+        if proposer.transfer.is_handing_over() {
             let _ = outcome.send(ProposalOutcome::NotLeader { leader: None, reason: MOVING.into() });
         } else if Instant::now() >= deadline {
             let _ = outcome.send(too_late());
@@ -128,7 +127,8 @@ async fn append(core: &ReplicaCore, group: Vec<QueuedWrite>) -> bool {
         return false;
     }
     let writing = async {
-        let (mut results, mut is_committed) = (core.raft.client_write_many(commands).await.ok()?, true);
+        let (mut results, mut is_committed) =
+            (proposer.local.raft.client_write_many(commands).await.ok()?, true);
         for caller in callers {
             let result = results.next().await?.ok()?;
             is_committed &= result.is_ok();

@@ -12,6 +12,7 @@ mod time_keeper;
 mod transfer;
 mod unresponsive;
 
-pub(crate) use failover::replace_dead_leader;
+pub(crate) use failover::{Failover, replace_dead_leader};
 pub(crate) use periodic::lead;
 pub(crate) use time_keeper::LogTimeKeeper;
+pub(crate) use transfer::LeaderTransfer;

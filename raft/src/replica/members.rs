@@ -16,9 +16,12 @@ mod removal;
 mod slots;
 pub(super) mod wire;
 
-use super::core::ReplicaCore;
-use super::peer_status::ANSWER_MAX;
-use super::propose::not_processed;
+use super::core::LocalReplica;
+use super::failure_detector::FailureDetector;
+use super::leadership::LeaderTransfer;
+use super::peer_status::{ANSWER_MAX, peer_status};
+use super::propose::{Proposer, not_processed};
+use super::upgrade::check_newcomer;
 use crate::consensus::{ProposeError, RaftStatus};
 use crate::machine::{Command, State, level};
 use crate::members::{
@@ -34,8 +37,9 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers, Instant as _};
 pub(crate) use removal::notice_removal;
 pub(crate) use slots::promote_replacements;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -93,16 +97,60 @@ impl<E: Into<MemberError>> From<E> for ChangeOutcome {
     }
 }
 
-impl ReplicaCore {
+/// Changes and lists the members of the cluster.
+pub(crate) struct Membership {
+    local: Arc<LocalReplica>,
+    proposer: Arc<Proposer>,
+    transfer: Arc<LeaderTransfer>,
+    leaving: Arc<LeavingReplicas>,
+    detector: Arc<FailureDetector>,
+    pub(super) addresses: AdvertisedAddresses,
+    /// The new id that this replica will use after its next start.
+    pub(super) comes_back_as: OnceLock<ReplicaId>,
+    /// Set once the data directory is marked to be quarantined at the next start.
+    pub(super) set_aside: OnceLock<()>,
+    /// For each unresponsive replica, the time at which its replacement first requested its member slot. Leader only.
+    missed: parking_lot::Mutex<BTreeMap<ReplicaId, Instant>>,
+    /// Held during a membership change.
+    changing: tokio::sync::Mutex<()>,
+    /// Prevents the feature level from rising while a replica joins, because the replica was checked against the
+    /// current level. Held during a join and while a level increase is proposed. A proposed increase may be applied
+    /// after the lock is released, so a join first waits for all earlier entries to be applied.
+    pub(super) joining: tokio::sync::Mutex<()>,
+}
+
+impl Membership {
+    pub(crate) fn new(
+        local: Arc<LocalReplica>,
+        proposer: Arc<Proposer>,
+        transfer: Arc<LeaderTransfer>,
+        leaving: Arc<LeavingReplicas>,
+        detector: Arc<FailureDetector>,
+    ) -> Self {
+        Self {
+            local,
+            proposer,
+            transfer,
+            leaving,
+            detector,
+            addresses: AdvertisedAddresses::default(),
+            comes_back_as: OnceLock::new(),
+            set_aside: OnceLock::new(),
+            missed: parking_lot::Mutex::default(),
+            changing: tokio::sync::Mutex::new(()),
+            joining: tokio::sync::Mutex::new(()),
+        }
+    }
+
     /// Makes a membership change, forwarding it to the leader if necessary.
     pub(crate) async fn change_members(&self, change: MemberChange) -> Result<MemberChanged, MemberError> {
         let deadline = Instant::now() + CHANGE_MAX;
         loop {
-            if let Some(reason) = self.latch.reason() {
+            if let Some(reason) = self.local.latch.reason() {
                 return Err(ProposeError::Fatal(reason).into());
             }
-            let outcome = match self.leader() {
-                Some(leader) if leader == self.id => self.change_here(&change).await,
+            let outcome = match self.local.leader() {
+                Some(leader) if leader == self.local.id => self.change_here(&change).await,
                 Some(leader) => self.ask_to_change(leader, &change, deadline).await,
                 None => ChangeOutcome::NotLeader("no leader is known".into()),
             };
@@ -124,11 +172,11 @@ impl ReplicaCore {
         change: &MemberChange,
         deadline: Instant,
     ) -> ChangeOutcome {
-        let mut client = match self.gateway_of(leader) {
+        let mut client = match self.local.gateway_of(leader) {
             Ok(client) => client,
             Err(status) => return ChangeOutcome::NotLeader(status.message().to_owned()),
         };
-        let message = change_to_pb(self.peers.header(leader), change);
+        let message = change_to_pb(self.local.peers.header(leader), change);
         match timeout_at(deadline, client.change_members(message)).await {
             Ok(Ok(answer)) => outcome_from_pb(leader, answer.into_inner()),
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
@@ -157,7 +205,9 @@ impl ReplicaCore {
     }
 
     async fn make(&self, change: &MemberChange) -> Result<MemberChanged, ChangeOutcome> {
-        if !leads_with_quorum(self.status.subscribe(), self.id).await || self.is_handing_over() {
+        if !leads_with_quorum(self.local.status.subscribe(), self.local.id).await
+            || self.transfer.is_handing_over()
+        {
             return Err(ChangeOutcome::NotLeader(
                 "a quorum did not respond to the leader in time, or leadership is moving".into(),
             ));
@@ -169,7 +219,7 @@ impl ReplicaCore {
         self.finish_former_change().await?;
         let Some(mut warnings) = self.judge(change).await? else { return Ok(MemberChanged::default()) };
         match change {
-            MemberChange::AddLearner { id, address } if self.is_member(*id) => {
+            MemberChange::AddLearner { id, address } if self.local.is_member(*id) => {
                 self.move_member(*id, address, NEWCOMER_MAX).await?;
             }
             MemberChange::AddLearner { id, address } => self.add_learner(*id, address).await?,
@@ -179,11 +229,11 @@ impl ReplicaCore {
                 let Some(now) = self.judge(change).await? else { return Ok(MemberChanged::default()) };
                 warnings = now;
                 let voters = ChangeMembers::AddVoterIds(BTreeSet::from([*id]));
-                bounded(self.raft.change_membership(voters, true)).await?;
+                bounded(self.local.raft.change_membership(voters, true)).await?;
             }
-            MemberChange::Remove { id, .. } if *id == self.id => {
+            MemberChange::Remove { id, .. } if *id == self.local.id => {
                 // A leader must not remove itself, so transfer leadership and let the new leader make the change.
-                self.hand_over_here(None).await?;
+                self.transfer.hand_over_here(None).await?;
                 return Err(ChangeOutcome::NotLeader("leadership has moved".into()));
             }
             MemberChange::Remove { id, .. } => warnings.extend(self.remove(*id).await?),
@@ -195,21 +245,17 @@ impl ReplicaCore {
     /// Returns whether this replica has applied an entry of the current term. A leader has then applied all earlier
     /// terms, so it knows the removed ids and the holder of each member slot.
     pub(super) fn knows_the_log(&self) -> bool {
-        self.cell.read(State::applied).term == self.metrics().current_term
-    }
-
-    fn is_member(&self, id: ReplicaId) -> bool {
-        self.with_metrics(|metrics| metrics.membership_config.get_node(&id).is_some())
+        self.local.cell.read(State::applied).term == self.local.metrics().current_term
     }
 
     /// Completes a joint configuration that an earlier leader left behind in the middle of a change.
     async fn finish_former_change(&self) -> Result<(), ChangeOutcome> {
-        let membership = self.metrics().membership_config;
+        let membership = self.local.metrics().membership_config;
         let configurations = membership.membership().get_joint_config();
         match configurations.last() {
             Some(last) if configurations.len() > 1 => {
                 let voters = ChangeMembers::ReplaceAllVoters(last.clone());
-                bounded(self.raft.change_membership(voters, false)).await
+                bounded(self.local.raft.change_membership(voters, false)).await
             }
             _ => Ok(()),
         }
@@ -230,9 +276,9 @@ impl ReplicaCore {
     async fn add_learner(&self, id: ReplicaId, address: &str) -> Result<(), ChangeOutcome> {
         let _level_stands = self.joining.lock().await;
         // Commit a no-op first, so that any feature level increase that is already in the log is applied.
-        let term = self.propose(Command::Tick, None).await.map_err(nothing_done)?.at.term;
+        let term = self.proposer.propose(Command::Tick, None).await.map_err(nothing_done)?.at.term;
         let (deadline, answered) = (Instant::now() + NEWCOMER_MAX, Instant::now() + ANSWER_MAX);
-        while let Err(error) = self.check_newcomer(id, address, answered).await {
+        while let Err(error) = check_newcomer(&self.local, id, address, answered).await {
             match error {
                 ProposeError::Unavailable(_) if Instant::now() < deadline => sleep(PAUSE).await,
                 ProposeError::Unavailable(text) => {
@@ -241,20 +287,20 @@ impl ReplicaCore {
                 error => return Err(error.into()),
             }
         }
-        if self.metrics().current_term != term {
+        if self.local.metrics().current_term != term {
             // Another leader may have raised the feature level in the meantime.
             return Err(ChangeOutcome::NotLeader("leadership is moving".into()));
         }
-        bounded(self.raft.add_learner(id, BasicNode::new(address), false)).await
+        bounded(self.local.raft.add_learner(id, BasicNode::new(address), false)).await
     }
 
     /// Waits until a learner is able to vote. If it were promoted earlier and the leader that is catching it up failed,
     /// the cluster could lack the vote that it needs for a majority.
     async fn check_may_vote(&self, id: ReplicaId) -> Result<(), ChangeOutcome> {
-        let Some(address) = self.address_of(id) else { return Ok(()) };
+        let Some(address) = self.local.address_of(id) else { return Ok(()) };
         let deadline = Instant::now() + NEWCOMER_MAX;
         loop {
-            let why = match self.peer_status(id, &address).await {
+            let why = match peer_status(&self.local, id, &address).await {
                 Ok(peer) if !peer.cannot_vote => return Ok(()),
                 Ok(_) => "it has not yet applied the entries that existed when it joined".to_owned(),
                 Err(status) => status.message().to_owned(),
@@ -273,23 +319,23 @@ impl ReplicaCore {
         let warning = self.retire(id).await?;
         self.free_links(id).await;
         let ids = BTreeSet::from([id]);
-        let is_voter = self.metrics().membership_config.voter_ids().any(|voter| voter == id);
+        let is_voter = self.local.is_voter(id);
         let change =
             if is_voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
-        bounded(self.raft.change_membership(change, false)).await?;
+        bounded(self.local.raft.change_membership(change, false)).await?;
         Ok(warning)
     }
 
     async fn retire(&self, id: ReplicaId) -> Result<Option<String>, ChangeOutcome> {
         let command = Command::RetireReplica { replica: id };
-        let level = self.cell.read(State::feature_level);
+        let level = self.local.feature_level();
         if command.needs_level() > level {
             let text = format!(
                 "the cluster is at feature level {level} and does not record removed ids: never reuse id {id}"
             );
             return Ok(Some(text));
         }
-        self.propose(command, None).await?;
+        self.proposer.propose(command, None).await?;
         Ok(None)
     }
 
@@ -299,7 +345,7 @@ impl ReplicaCore {
         let deadline = Instant::now() + LINKS_MOVE_MAX;
         while Instant::now() < deadline {
             self.leaving.heard(id);
-            let (owns, applied) = self.cell.read(|state| {
+            let (owns, applied) = self.local.cell.read(|state| {
                 (state.front_nodes().any(|front| front.assigned == Some(id)), state.applied().index)
             });
             let views = self.member_views();
@@ -317,14 +363,14 @@ impl ReplicaCore {
     /// Lists the members as the leader sees them.
     pub(crate) async fn members(&self) -> Result<Vec<MemberView>, ProposeError> {
         let unavailable = |reason: String| ProposeError::Unavailable(reason);
-        if self.status.borrow().leads {
+        if self.local.status.borrow().leads {
             return Ok(self.member_views());
         }
-        let leader = self.metrics().current_leader.filter(|leader| *leader != self.id);
+        let leader = self.local.metrics().current_leader.filter(|leader| *leader != self.local.id);
         let leader = leader.ok_or_else(|| unavailable("no leader is known".into()))?;
         let failed = |reason: &str| unavailable(format!("leader {leader}: {reason}"));
-        let mut client = self.gateway_of(leader).map_err(|status| failed(status.message()))?;
-        let message = pb::ListMembersRequest { header: Some(self.peers.header(leader)) };
+        let mut client = self.local.gateway_of(leader).map_err(|status| failed(status.message()))?;
+        let message = pb::ListMembersRequest { header: Some(self.local.peers.header(leader)) };
         match timeout(LIST_MAX, client.list_members(message)).await {
             Ok(Ok(answer)) => {
                 let answer = answer.into_inner();
@@ -340,12 +386,12 @@ impl ReplicaCore {
 
     /// Lists the members from the local replication state. Meaningful only on the leader.
     pub(crate) fn member_views(&self) -> Vec<MemberView> {
-        let metrics = self.metrics();
+        let metrics = self.local.metrics();
         let voters: BTreeSet<ReplicaId> = metrics.membership_config.voter_ids().collect();
-        let leaving = self.leaving.known(self.id);
+        let leaving = self.leaving.known(self.local.id);
         let last = metrics.last_log_index.unwrap_or(0);
         let view = |(id, node): (&ReplicaId, &BasicNode)| {
-            let me = *id == self.id;
+            let me = *id == self.local.id;
             let matched = metrics.replication.as_ref().and_then(|peers| peers.get(id).copied().flatten());
             let matched = if me { Some(last) } else { matched.map(|matched| matched.index) };
             let heard = metrics.heartbeat.as_ref().and_then(|peers| peers.get(id).copied().flatten());
@@ -358,7 +404,7 @@ impl ReplicaCore {
                 matched,
                 lag: matched.map(|matched| last.saturating_sub(matched)),
                 heard_ms: heard.map(|heard| u64::try_from(heard.as_millis()).unwrap_or(u64::MAX)),
-                reachable: heard.is_some_and(|heard| heard <= self.timing.election_max),
+                reachable: heard.is_some_and(|heard| heard <= self.local.timing.election_max),
                 leaving: leaving.contains(id),
             }
         };
@@ -367,7 +413,7 @@ impl ReplicaCore {
 
     /// Collects the input of the membership rules on the leader.
     fn member_list(&self) -> MemberList {
-        let seats = self.cell.read(|state| state.seats().clone());
+        let seats = self.local.cell.read(|state| state.seats().clone());
         MemberList { members: self.member_views(), retired: self.retired(), seats }
     }
 
@@ -376,13 +422,14 @@ impl ReplicaCore {
     /// wrong for a replica that is configured before it is added.
     pub(crate) fn retired(&self) -> BTreeSet<ReplicaId> {
         let (mut retired, level, applied) = self
+            .local
             .cell
             .read(|state| (state.retired_replicas().clone(), state.feature_level(), state.applied()));
-        let metrics = self.metrics();
-        let knows = self.status.borrow().leads && applied.term == metrics.current_term;
+        let metrics = self.local.metrics();
+        let knows = self.local.status.borrow().leads && applied.term == metrics.current_term;
         if level < level::ARCHIVE && knows {
             let membership = metrics.membership_config;
-            retired.extend(self.initial_members.keys().filter(|id| membership.get_node(id).is_none()));
+            retired.extend(self.local.initial_members.keys().filter(|id| membership.get_node(id).is_none()));
         }
         retired
     }

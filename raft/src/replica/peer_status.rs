@@ -3,14 +3,13 @@
 //!
 //! These responses decide whether a replica is admitted, whether it was removed, and when the feature level is raised.
 
-use super::core::ReplicaCore;
+use super::core::{GatewayClient, LocalReplica, ReplicaCore};
 use crate::consensus::SoftwareVersion;
 use crate::machine::level;
-use crate::network::{ParticipationLevel, PeerChannel};
+use crate::network::ParticipationLevel;
 use crate::types::{NodePubkey, ReplicaId, StoreId};
 use futures::future::join_all;
 use mux_proto::mux::raft::v1 as pb;
-use mux_proto::mux::raft::v1::leader_gateway_client::LeaderGatewayClient;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +18,8 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 pub(super) type PeerStatus = pb::StandingResponse;
+
+type StatusResult = Result<PeerStatus, Status>;
 
 pub(super) type PeerStatuses = Vec<(ReplicaId, PeerStatus)>;
 
@@ -155,11 +156,11 @@ pub(super) fn leaders_named(statuses: &PeerStatuses) -> impl Iterator<Item = (Re
 
 /// Queries the status of all given replicas concurrently, and returns the successful responses.
 pub(super) async fn ask(
-    core: &ReplicaCore,
+    local: &LocalReplica,
     peers: impl Iterator<Item = (&ReplicaId, &String)>,
 ) -> PeerStatuses {
     let requests = peers.map(|(id, address)| async move {
-        let answer = core.peer_status(*id, address).await.inspect_err(|error| {
+        let answer = peer_status(local, *id, address).await.inspect_err(|error| {
             tracing::debug!(replica = id, reason = error.message(), "a status request to a member failed");
         });
         Some((*id, answer.ok()?))
@@ -167,61 +168,57 @@ pub(super) async fn ask(
     join_all(requests).await.into_iter().flatten().collect()
 }
 
+/// Queries a replica's status and records its version.
+pub(super) async fn peer_status(local: &LocalReplica, id: ReplicaId, address: &str) -> StatusResult {
+    peer_status_within(local, ANSWER_TIMEOUT, id, address).await
+}
+
+pub(super) async fn peer_status_within(
+    local: &LocalReplica,
+    limit: Duration,
+    id: ReplicaId,
+    address: &str,
+) -> StatusResult {
+    status_by(local, limit, id, local.gateway_at(id, address)?).await
+}
+
+/// Queries a replica's status at exactly this address.
+pub(super) async fn status_at(local: &LocalReplica, id: ReplicaId, address: &str) -> StatusResult {
+    local.peers.check_link(id)?;
+    let client = GatewayClient::new(local.peers.trial(id, address)?);
+    status_by(local, ANSWER_TIMEOUT, id, client).await
+}
+
+async fn status_by(
+    local: &LocalReplica,
+    limit: Duration,
+    id: ReplicaId,
+    mut client: GatewayClient,
+) -> StatusResult {
+    let mut header = local.peers.header(id);
+    if (local.seat != local.id || local.comes_back) && local.log.end().is_none() {
+        // With an empty log, this replica does not know the peers' current ids. Use target 0, which matches any
+        // replica.
+        header.target = 0;
+        header.target_store = Default::default();
+    }
+    let message = pb::StandingRequest { header: Some(header) };
+    let answer = timeout(limit, client.standing(message))
+        .await
+        .map_err(|_| Status::unavailable("the request timed out"))?
+        .inspect_err(|status| {
+            local.peers.stores().stop_if_duplicate(id, status);
+            local.known_peers.note_refusal(id, status);
+        })?
+        .into_inner();
+    local.known_peers.note(id, PeerInfo::by(&answer));
+    Ok(answer)
+}
+
 impl ReplicaCore {
-    /// Queries a replica's status and records its version.
-    pub(super) async fn peer_status(&self, id: ReplicaId, address: &str) -> Result<PeerStatus, Status> {
-        self.peer_status_within(ANSWER_TIMEOUT, id, address).await
-    }
-
-    pub(super) async fn peer_status_within(
-        &self,
-        limit: Duration,
-        id: ReplicaId,
-        address: &str,
-    ) -> Result<PeerStatus, Status> {
-        self.status_by(limit, id, self.gateway_at(id, address)?).await
-    }
-
-    /// Queries a replica's status at exactly this address.
-    pub(super) async fn status_at(&self, id: ReplicaId, address: &str) -> Result<PeerStatus, Status> {
-        self.peers.check_link(id)?;
-        let client = LeaderGatewayClient::new(self.peers.trial(id, address)?);
-        self.status_by(ANSWER_TIMEOUT, id, client).await
-    }
-
-    async fn status_by(
-        &self,
-        limit: Duration,
-        id: ReplicaId,
-        mut client: LeaderGatewayClient<PeerChannel>,
-    ) -> Result<PeerStatus, Status> {
-        let mut header = self.peers.header(id);
-        if (self.seat != self.id || self.comes_back) && self.log.end().is_none() {
-            // With an empty log, this replica does not know the peers' current ids. Use target 0, which matches any
-            // replica.
-            header.target = 0;
-            header.target_store = Default::default();
-        }
-        let message = pb::StandingRequest { header: Some(header) };
-        let answer = timeout(limit, client.standing(message))
-            .await
-            .map_err(|_| Status::unavailable("the request timed out"))?
-            .inspect_err(|status| {
-                self.peers.stores().stop_if_duplicate(id, status);
-                self.known_peers.note_refusal(id, status);
-            })?
-            .into_inner();
-        self.known_peers.note(id, PeerInfo::by(&answer));
-        Ok(answer)
-    }
-
     /// Builds the status for a caller that does not know its id yet.
-    pub(super) async fn status_for_seat(
-        &self,
-        seat: ReplicaId,
-        store: StoreId,
-    ) -> Result<PeerStatus, Status> {
-        let (holder, held, applied_in) = self.cell.read(|state| {
+    pub(super) async fn status_for_seat(&self, seat: ReplicaId, store: StoreId) -> StatusResult {
+        let (holder, held, applied_in) = self.local.cell.read(|state| {
             let holder = state.holder_of(seat);
             (holder, state.store_of(holder), state.applied().term)
         });
@@ -241,13 +238,13 @@ impl ReplicaCore {
     }
 
     /// Builds this replica's status for the caller `source`.
-    pub(super) async fn status_for(&self, source: ReplicaId) -> Result<PeerStatus, Status> {
+    pub(super) async fn status_for(&self, source: ReplicaId) -> StatusResult {
         let stopped = |error: openraft::errors::Fatal<_>| Status::unavailable(error.to_string());
-        let initialized = self.raft.is_initialized().await.map_err(stopped)?;
-        let metrics = self.metrics();
+        let initialized = self.local.raft.is_initialized().await.map_err(stopped)?;
+        let metrics = self.local.metrics();
         self.confirmed.note(&metrics);
-        let confirmed = self.confirmed_by(source);
-        let leads = self.status.borrow().leads;
+        let confirmed = self.confirmed.confirmed_by(&self.local.cell, source);
+        let leads = self.local.status.borrow().leads;
         let member = metrics.membership_config.get_node(&source).is_some();
         let address_of = |id: &u64| Some(metrics.membership_config.get_node(id)?.addr.clone());
         let leader_address = metrics.current_leader.as_ref().and_then(address_of);
@@ -260,18 +257,19 @@ impl ReplicaCore {
         let membership = *metrics.membership_config.log_id();
         let matched = metrics.replication.and_then(|peers| peers.get(&source).copied()).flatten();
         // Also check the log itself, because openraft's metrics lack the last index for a moment after startup.
-        let last_log_index = metrics.last_log_index.max(self.log.end().map(|end| end.index));
-        let founding = self.bootstrap_status();
-        let retired = !member && self.retired().contains(&source);
-        let reached = self.known_peers.own_reached.lock().iter().map(|node| node.0.to_vec().into()).collect();
+        let last_log_index = metrics.last_log_index.max(self.local.log.end().map(|end| end.index));
+        let founding = self.founding.bootstrap_status(&self.local);
+        let retired = !member && self.membership.retired().contains(&source);
+        let reached =
+            self.local.known_peers.own_reached.lock().iter().map(|node| node.0.to_vec().into()).collect();
         Ok(PeerStatus {
             initialized,
             leads,
             knows_your_log: matched.is_some(),
             last_log_index: last_log_index.unwrap_or(0),
-            feature_level_max: u32::from(self.known_peers.feature_level_max()),
+            feature_level_max: u32::from(self.local.known_peers.feature_level_max()),
             version: env!("CARGO_PKG_VERSION").into(),
-            store: self.peers.stores().own().0.to_vec().into(),
+            store: self.local.peers.stores().own().0.to_vec().into(),
             confirmed: confirmed.map(|at| pb::LogId { term: at.term, index: at.index }),
             not_a_member: leads && !member,
             retired,
@@ -280,15 +278,15 @@ impl ReplicaCore {
             leader_address: leader_address.unwrap_or_default(),
             voters,
             voter_sets,
-            cannot_vote: self.participation.get() != ParticipationLevel::Vote,
+            cannot_vote: self.local.participation.get() != ParticipationLevel::Vote,
             membership: membership.map(|at| pb::LogId { term: at.leader_id.term, index: at.index }),
-            pristine: self.log.is_pristine(),
+            pristine: self.local.log.is_pristine(),
             first_members: founding.first_members,
             would_found: founding.would_found,
             founding_order: founding.order,
             seat_taken: false,
             seat_given: 0,
-            seat_open: leads && retired && self.cell.read(|state| state.is_open(state.seat_of(source))),
+            seat_open: leads && retired && self.local.cell.read(|state| state.is_open(state.seat_of(source))),
             front_nodes_reached: Some(pb::FrontNodesReached { nodes: reached }),
         })
     }

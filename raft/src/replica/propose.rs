@@ -1,18 +1,21 @@
-use super::core::ReplicaCore;
+use super::core::LocalReplica;
+use super::group_commit::WriteQueue;
+use super::leadership::LeaderTransfer;
+use super::upgrade::held_back_by;
 use crate::consensus::{Committed, ProposeError};
 use crate::machine::command::COMMAND_FORMAT;
 use crate::machine::{Command, Envelope, LogPosition, RequestId};
 use crate::mutant::{Mutant, planted};
-use crate::network::{MESSAGE_BYTES_MAX, PeerChannel, TrafficClass};
 use crate::raft_types::LoggedCommand;
 use crate::trace;
 use crate::trace_step;
 use crate::types::ReplicaId;
 use bytes::Bytes;
 use mux_proto::mux::raft::v1 as pb;
-use mux_proto::mux::raft::v1::leader_gateway_client::LeaderGatewayClient;
 use std::error::Error as _;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Request, Status};
 use tracing::Instrument as _;
@@ -26,6 +29,8 @@ const CLOCK_PAUSE: Duration = Duration::from_millis(10);
 /// Maximum size of an encoded command, in bytes. The store splits entries into pieces, but a whole entry must fit in
 /// one batch.
 const COMMAND_BYTES_MAX: usize = 128 << 10;
+/// Maximum number of proposals in flight on this replica. Further proposals wait.
+const PROPOSALS_MAX: usize = 8_192;
 
 /// The outcome of one attempt to commit a command.
 #[derive(Debug)]
@@ -79,7 +84,33 @@ pub(crate) fn decode_request(bytes: &[u8]) -> Option<(Option<RequestId>, Command
     }
 }
 
-impl ReplicaCore {
+/// Commits commands to the Raft log, on this replica or through the leader.
+pub(crate) struct Proposer {
+    pub(super) local: Arc<LocalReplica>,
+    pub(super) transfer: Arc<LeaderTransfer>,
+    proposals: Semaphore,
+    pub(super) writes: WriteQueue,
+    #[cfg(feature = "mutants")]
+    early_answer: super::early_answer::ReplyPredictor,
+}
+
+impl Proposer {
+    pub(crate) fn new(local: Arc<LocalReplica>, transfer: Arc<LeaderTransfer>) -> Self {
+        Self {
+            local,
+            transfer,
+            proposals: Semaphore::new(PROPOSALS_MAX),
+            writes: WriteQueue::new(),
+            #[cfg(feature = "mutants")]
+            early_answer: Default::default(),
+        }
+    }
+
+    /// Rejects all further proposals.
+    pub(crate) fn close(&self) {
+        self.proposals.close();
+    }
+
     /// Commits a command, forwarding it to the leader if necessary, and waits until it is applied on this replica.
     pub(crate) async fn propose(
         &self,
@@ -87,7 +118,7 @@ impl ReplicaCore {
         request_id: Option<RequestId>,
     ) -> Result<Committed, ProposeError> {
         let started = Instant::now();
-        let deadline = started + self.timing.propose;
+        let deadline = started + self.local.timing.propose;
         let pending = PendingProposal::begin();
         let span = tracing::debug_span!("proposal");
         let context = trace::current().map(|caller| trace::begin(&span, Some(caller)));
@@ -127,17 +158,21 @@ impl ReplicaCore {
             .await
             .map_err(|_| unavailable("too many proposals are in flight"))?
             .map_err(|_| {
-                ProposeError::Fatal(self.latch.reason().unwrap_or_else(|| "shutdown was requested".into()))
+                ProposeError::Fatal(
+                    self.local.latch.reason().unwrap_or_else(|| "shutdown was requested".into()),
+                )
             })?;
         let request =
             encode_request(&command, request_id).map_err(|error| unavailable(&error.to_string()))?;
         let mut hint = None;
         loop {
-            if let Some(reason) = self.latch.reason() {
+            if let Some(reason) = self.local.latch.reason() {
                 return Err(ProposeError::Fatal(reason));
             }
-            let attempt = match hint.take().or_else(|| self.leader()) {
-                Some(leader) if leader == self.id => self.propose_here(&command, request_id, deadline).await,
+            let attempt = match hint.take().or_else(|| self.local.leader()) {
+                Some(leader) if leader == self.local.id => {
+                    self.propose_here(&command, request_id, deadline).await
+                }
                 Some(leader) => self.forward(leader, &request, deadline).await,
                 None => ProposalOutcome::NotLeader { leader: None, reason: "no leader is known".into() },
             };
@@ -161,10 +196,10 @@ impl ReplicaCore {
     /// Waits until a committed entry is applied on this replica, so that the caller can read its own write.
     async fn applied_here(&self, committed: Committed, deadline: Instant) -> Result<Committed, ProposeError> {
         let index = if planted(Mutant::AnswerBeforeApply) { 0 } else { committed.at.index };
-        let stopped = self.latch.tripped();
+        let stopped = self.local.latch.tripped();
         tokio::select! {
             biased;
-            applied = self.applied(index, deadline) => if applied { Ok(committed) } else {
+            applied = self.local.applied(index, deadline) => if applied { Ok(committed) } else {
                 Err(ProposeError::Unknown(format!("committed as entry {index}, but not applied on this replica yet")))
             },
             // Do not return `Fatal`, which callers may read as "nothing happened". The entry is committed.
@@ -179,21 +214,22 @@ impl ReplicaCore {
         request_id: Option<RequestId>,
         deadline: Instant,
     ) -> ProposalOutcome {
-        let level = self.cell.read(crate::machine::State::feature_level);
+        let level = self.local.feature_level();
         if command.needs_level() > level {
-            let (needed, why) = (command.needs_level(), self.held_back_by(level));
+            let (needed, why) = (command.needs_level(), held_back_by(&self.local, level));
             return ProposalOutcome::Refused(format!(
                 "this operation needs feature level {needed}, but the cluster is at {level}: {why}"
             ));
         }
         let time_ms = loop {
-            let (leader, term) = self.with_metrics(|metrics| (metrics.current_leader, metrics.current_term));
-            if leader != Some(self.id) || self.is_handing_over() {
-                let leader = leader.filter(|leader| *leader != self.id);
+            let (leader, term) =
+                self.local.with_metrics(|metrics| (metrics.current_leader, metrics.current_term));
+            if leader != Some(self.local.id) || self.transfer.is_handing_over() {
+                let leader = leader.filter(|leader| *leader != self.local.id);
                 return ProposalOutcome::NotLeader { leader, reason: "leadership is moving".into() };
             }
-            let applied_ms = self.cell.read(crate::machine::State::time_ms);
-            if let Some(time_ms) = self.time.stamp(term, applied_ms) {
+            let applied_ms = self.local.cell.read(crate::machine::State::time_ms);
+            if let Some(time_ms) = self.local.time.stamp(term, applied_ms) {
                 break time_ms;
             }
             if Instant::now() + CLOCK_PAUSE >= deadline {
@@ -206,8 +242,8 @@ impl ReplicaCore {
         let envelope = Envelope { format: command.level(), time_ms, request_id, command: command.clone() };
         #[cfg(feature = "mutants")]
         let early = {
-            let end = self.with_metrics(|metrics| (metrics.current_term, metrics.last_log_index));
-            self.early_answer.foretell(&self.cell, end, &envelope)
+            let end = self.local.with_metrics(|metrics| (metrics.current_term, metrics.last_log_index));
+            self.early_answer.foretell(&self.local.cell, end, &envelope)
         };
         let command = match LoggedCommand::new(envelope) {
             Ok(command) if command.bytes().len() <= COMMAND_BYTES_MAX => command,
@@ -216,7 +252,7 @@ impl ReplicaCore {
         };
         #[cfg(feature = "mutants")]
         if let Some(committed) = early {
-            let raft = self.raft.clone();
+            let raft = self.local.raft.clone();
             tokio::spawn(async move { raft.client_write(command).await });
             return ProposalOutcome::Committed(committed);
         }
@@ -225,13 +261,13 @@ impl ReplicaCore {
 
     async fn forward(&self, leader: ReplicaId, request: &Bytes, deadline: Instant) -> ProposalOutcome {
         let nobody = |reason: String| ProposalOutcome::NotLeader { leader: None, reason };
-        let mut client = match self.gateway_of(leader) {
+        let mut client = match self.local.gateway_of(leader) {
             Ok(client) => client,
             Err(status) => return nobody(status.message().to_owned()),
         };
         let remaining = deadline.saturating_duration_since(Instant::now());
         let message = pb::ProposeRequest {
-            header: Some(self.peers.header(leader)),
+            header: Some(self.local.peers.header(leader)),
             request: request.clone(),
             timeout_ms: u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX),
         };
@@ -244,7 +280,7 @@ impl ReplicaCore {
         let response = tokio::select! {
             biased;
             response = timeout_at(deadline, client.propose(call)) => response,
-            () = self.replaced(leader) => {
+            () = self.local.replaced(leader) => {
                 return ProposalOutcome::Unknown("the leader was replaced before it answered".into());
             }
         };
@@ -259,25 +295,6 @@ impl ReplicaCore {
             }
             Ok(Err(status)) => ProposalOutcome::Unknown(format!("leader {leader}: {}", status.message())),
         }
-    }
-
-    pub(crate) fn gateway_of(&self, peer: ReplicaId) -> Result<LeaderGatewayClient<PeerChannel>, Status> {
-        let address = self
-            .address_of(peer)
-            .ok_or_else(|| Status::unavailable(format!("replica {peer} is not a member")))?;
-        self.gateway_at(peer, &address)
-    }
-
-    pub(crate) fn gateway_at(
-        &self,
-        peer: ReplicaId,
-        address: &str,
-    ) -> Result<LeaderGatewayClient<PeerChannel>, Status> {
-        self.peers.check_link(peer)?;
-        let channel = self.peers.channel(peer, address, TrafficClass::Main)?;
-        Ok(LeaderGatewayClient::new(channel)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 }
 

@@ -1,5 +1,4 @@
-use super::core::ReplicaCore;
-use super::read_rounds;
+use super::read_rounds::{self, Reader};
 use crate::consensus::ProposeError;
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogIndex, ReplicaId};
@@ -20,21 +19,21 @@ pub(crate) struct ReadIndexError {
     pub(crate) reason: String,
 }
 
-impl ReplicaCore {
+impl Reader {
     /// Waits until everything committed before the call is applied on this replica. Sends a ReadIndex request to the
     /// leader, which checks with a quorum. Does not rely on a lease.
     pub(crate) async fn read_barrier(self: &Arc<Self>) -> Result<LogIndex, ProposeError> {
-        let deadline = Instant::now() + self.timing.propose;
+        let deadline = Instant::now() + self.local.timing.propose;
         let mut hint = None;
         if planted(Mutant::StaleRead) {
-            return Ok(self.cell.read(|state| state.applied().index));
+            return Ok(self.local.cell.read(|state| state.applied().index));
         }
         loop {
-            if let Some(reason) = self.latch.reason() {
+            if let Some(reason) = self.local.latch.reason() {
                 return Err(ProposeError::Fatal(reason));
             }
-            let tried = match hint.take().or_else(|| self.leader()) {
-                Some(leader) if leader == self.id => read_rounds::read_index(self).await,
+            let tried = match hint.take().or_else(|| self.local.leader()) {
+                Some(leader) if leader == self.local.id => read_rounds::read_index(self).await,
                 Some(leader) => self.read_index_of(leader, deadline).await,
                 None => Err(ReadIndexError { leader: None, reason: "no leader is known".into() }),
             };
@@ -42,7 +41,7 @@ impl ReplicaCore {
                 self.last_read_index.fetch_max(*index, Ordering::Relaxed);
             }
             let reason = match tried {
-                Ok(index) if self.applied(index, deadline).await => return Ok(index),
+                Ok(index) if self.local.applied(index, deadline).await => return Ok(index),
                 Ok(index) => format!("entry {index} is not applied on this replica yet"),
                 Err(failure) => {
                     hint = failure.leader;
@@ -59,7 +58,7 @@ impl ReplicaCore {
     /// Returns the read index if this replica is the leader and a quorum confirms that.
     pub(crate) async fn read_index_here(&self, deadline: Instant) -> Result<LogIndex, ReadIndexError> {
         let nobody = |reason: String| ReadIndexError { leader: None, reason };
-        match timeout_at(deadline, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
+        match timeout_at(deadline, self.local.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
             Err(_) => Err(nobody("no quorum confirmed the leader in time".into())),
             Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
@@ -77,14 +76,15 @@ impl ReplicaCore {
     async fn read_index_of(&self, leader: ReplicaId, deadline: Instant) -> Result<LogIndex, ReadIndexError> {
         use pb::read_index_response::Outcome;
         let nobody = |reason: String| ReadIndexError { leader: None, reason };
-        let mut client = self.gateway_of(leader).map_err(|status| nobody(status.message().to_owned()))?;
-        let message = pb::ReadIndexRequest { header: Some(self.peers.header(leader)) };
+        let mut client =
+            self.local.gateway_of(leader).map_err(|status| nobody(status.message().to_owned()))?;
+        let message = pb::ReadIndexRequest { header: Some(self.local.peers.header(leader)) };
         // An unresponsive leader may have been replaced, so leave time for a retry within the deadline.
-        let once = deadline.min(Instant::now() + self.timing.election_max * 2);
+        let once = deadline.min(Instant::now() + self.local.timing.election_max * 2);
         let response = tokio::select! {
             biased;
             response = timeout_at(once, client.read_index(message)) => response,
-            () = self.replaced(leader) => return Err(nobody(format!("leader {leader} was replaced"))),
+            () = self.local.replaced(leader) => return Err(nobody(format!("leader {leader} was replaced"))),
         };
         match response {
             Err(_) => Err(nobody(format!("leader {leader} did not answer in time"))),

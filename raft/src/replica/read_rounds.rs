@@ -3,13 +3,14 @@
 //! Each read barrier costs a request to the leader and the leader's check with a quorum. Callers that arrive while a
 //! request is in flight share the next request. The leader batches the followers' requests in the same way.
 
-use super::core::ReplicaCore;
+use super::core::LocalReplica;
 use super::read::ReadIndexError;
 use crate::consensus::ProposeError;
 use crate::types::LogIndex;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
@@ -21,7 +22,7 @@ const PATIENCE: Duration = Duration::from_millis(20);
 
 /// A sequence of requests, each shared by all callers that arrived before it was sent.
 #[derive(Debug)]
-pub(crate) struct ReadBatcher<E: Clone> {
+struct ReadBatcher<E: Clone> {
     /// The batch of callers whose request has not been sent yet.
     next: Mutex<Option<ReadBatch<E>>>,
     turn: Arc<Semaphore>,
@@ -89,15 +90,33 @@ impl<E: Clone + Send + Sync + 'static> ReadBatcher<E> {
     }
 }
 
-/// Runs [`ReplicaCore::read_barrier`], batched with concurrent callers.
-pub(crate) async fn read_barrier(core: &Arc<ReplicaCore>) -> Result<LogIndex, ProposeError> {
-    let deadline = Instant::now() + core.timing.propose;
-    let weak = Arc::downgrade(core);
-    let round = core.barriers.join(|turn| {
+/// Serves linearizable reads.
+pub(crate) struct Reader {
+    pub(super) local: Arc<LocalReplica>,
+    /// This replica's batched read barrier requests to the leader.
+    barriers: ReadBatcher<ProposeError>,
+    /// The leader's batched ReadIndex checks with a quorum.
+    read_indices: ReadBatcher<ReadIndexError>,
+    /// See [`crate::consensus::Consensus::last_read_index`].
+    pub(super) last_read_index: AtomicU64,
+}
+
+impl Reader {
+    pub(crate) fn new(local: Arc<LocalReplica>) -> Self {
+        let (barriers, read_indices) = Default::default();
+        Self { local, barriers, read_indices, last_read_index: AtomicU64::new(0) }
+    }
+}
+
+/// Runs [`Reader::read_barrier`], batched with concurrent callers.
+pub(crate) async fn read_barrier(reader: &Arc<Reader>) -> Result<LogIndex, ProposeError> {
+    let deadline = Instant::now() + reader.local.timing.propose;
+    let weak = Arc::downgrade(reader);
+    let round = reader.barriers.join(|turn| {
         let ended = || ProposeError::Fatal("the replica has shut down".into());
-        ask(turn, weak, ended, |core| {
-            core.barriers.close();
-            async move { core.read_barrier().await }.boxed()
+        ask(turn, weak, ended, |reader| {
+            reader.barriers.close();
+            async move { reader.read_barrier().await }.boxed()
         })
         .boxed()
     });
@@ -105,14 +124,15 @@ pub(crate) async fn read_barrier(core: &Arc<ReplicaCore>) -> Result<LogIndex, Pr
     timeout_at(deadline, round.answer()).await.unwrap_or_else(|_| late())
 }
 
-/// Runs [`ReplicaCore::read_index_here`], batched with concurrent callers.
-pub(crate) async fn read_index(core: &Arc<ReplicaCore>) -> Result<LogIndex, ReadIndexError> {
-    let weak = Arc::downgrade(core);
-    let round = core.read_indices.join(|turn| {
+/// Runs [`Reader::read_index_here`], batched with concurrent callers.
+pub(crate) async fn read_index(reader: &Arc<Reader>) -> Result<LogIndex, ReadIndexError> {
+    let weak = Arc::downgrade(reader);
+    let round = reader.read_indices.join(|turn| {
         let ended = || ReadIndexError { leader: None, reason: "the replica has shut down".into() };
-        ask(turn, weak, ended, |core| {
-            core.read_indices.close();
-            async move { core.read_index_here(Instant::now() + core.timing.election_max * 2).await }.boxed()
+        ask(turn, weak, ended, |reader| {
+            reader.read_indices.close();
+            async move { reader.read_index_here(Instant::now() + reader.local.timing.election_max * 2).await }
+                .boxed()
         })
         .boxed()
     });
@@ -123,13 +143,13 @@ pub(crate) async fn read_index(core: &Arc<ReplicaCore>) -> Result<LogIndex, Read
 /// does not keep a stopped replica alive.
 async fn ask<E>(
     turn: Arc<Semaphore>,
-    core: Weak<ReplicaCore>,
+    reader: Weak<Reader>,
     ended: impl Fn() -> E + Send,
-    question: impl FnOnce(Arc<ReplicaCore>) -> BoxFuture<'static, Result<LogIndex, E>> + Send,
+    question: impl FnOnce(Arc<Reader>) -> BoxFuture<'static, Result<LogIndex, E>> + Send,
 ) -> Result<LogIndex, E> {
     // The semaphore is never closed.
     let turn = turn.acquire().await;
-    let mut answer = question(core.upgrade().ok_or_else(ended)?);
+    let mut answer = question(reader.upgrade().ok_or_else(ended)?);
     if let Ok(answer) = timeout(PATIENCE, &mut answer).await {
         return answer;
     }

@@ -1,7 +1,7 @@
 //! Carries calls from one replica's client API to another's. This crate authenticates them, but does not interpret
 //! them.
 
-use super::core::ReplicaCore;
+use super::core::LocalReplica;
 use super::gateway::LeaderGatewayService;
 use crate::network::TrafficClass;
 use crate::types::ReplicaId;
@@ -12,15 +12,17 @@ use mux_proto::mux::raft::v1::{RelayRequest, RelayResponse};
 use std::sync::Weak;
 use tonic::{Request, Response, Status};
 
-impl ReplicaCore {
-    pub(super) async fn relay(&self, target: ReplicaId, call: Call) -> Result<RelayResponse, Status> {
-        let address = self.address_of(target);
-        let address = address.ok_or_else(|| Status::not_found(format!("there is no replica {target}")))?;
-        self.peers.check_link(target)?;
-        let mut client = RelayClient::new(self.peers.channel(target, &address, TrafficClass::Main)?);
-        let request = RelayRequest { header: Some(self.peers.header(target)), call: Some(call) };
-        Ok(client.call(request).await?.into_inner())
-    }
+pub(super) async fn send(
+    local: &LocalReplica,
+    target: ReplicaId,
+    call: Call,
+) -> Result<RelayResponse, Status> {
+    let address = local.address_of(target);
+    let address = address.ok_or_else(|| Status::not_found(format!("there is no replica {target}")))?;
+    local.peers.check_link(target)?;
+    let mut client = RelayClient::new(local.peers.channel(target, &address, TrafficClass::Main)?);
+    let request = RelayRequest { header: Some(local.peers.header(target)), call: Some(call) };
+    Ok(client.call(request).await?.into_inner())
 }
 
 #[tonic::async_trait]

@@ -1,12 +1,14 @@
 use super::config::{ReplicaConfig, ReplicaDependencies, StartError};
-use super::core::{ReplicaComponents, ReplicaCore, raft_config};
+use super::core::{LocalReplica, ReplicaCore, raft_config};
 use super::directory::DataDirectory;
 use super::gateway::LeaderGatewayService;
 use super::leadership::LogTimeKeeper;
+use super::peer_status::KnownPeers;
 use crate::archive::{Archive, ArchiveOpenError};
+use crate::beat::Ticker;
 use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::clock::OffsetClock;
-use crate::consensus::StateCell;
+use crate::consensus::{RaftStatus, StateCell};
 use crate::damage::{CHECK_DISK, JOIN_ANEW, OpenPanicContext};
 use crate::latch::FatalErrorLatch;
 use crate::log::LogStore;
@@ -25,9 +27,10 @@ use mux_proto::mux::raft::v1::leader_gateway_server::LeaderGatewayServer;
 use mux_proto::mux::raft::v1::raft_transport_server::RaftTransportServer;
 use mux_proto::mux::raft::v1::relay_server::RelayServer;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -106,14 +109,32 @@ pub(super) async fn start(
         }
     };
     let clock = OffsetClock::new(Arc::clone(&wiring.clock), config.wall_offset_ms);
-    let (time, feature_level_max) = (LogTimeKeeper::new(Arc::new(clock)), wiring.feature_level_max);
-    let parts = ReplicaComponents { raft, log, cell, peers, participation, latch, time, feature_level_max };
-    let core = Arc::new(ReplicaCore::new(&config, parts));
+    let local = LocalReplica {
+        id,
+        timing: config.timing,
+        beat: Ticker::default(),
+        initial_members: config.initial_members,
+        seat: config.id,
+        data_dir: config.data_dir,
+        comes_back: config.comes_back,
+        raft,
+        log,
+        cell,
+        peers,
+        heard: Arc::default(),
+        participation,
+        latch,
+        time: LogTimeKeeper::new(Arc::new(clock)),
+        known_peers: KnownPeers::new(id, wiring.feature_level_max),
+        status: watch::Sender::new(RaftStatus { id, ..RaftStatus::default() }),
+        removed: OnceLock::new(),
+    };
+    let core = Arc::new(ReplicaCore::new(Arc::new(local), config.founding));
     let guard = PeerAuthorizer::new(id, config.cluster_id, callers, partitions, stores);
     let routes = routes(&core, guard, &snapshots);
     let stop_serving = CancellationToken::new();
     let server = listener.zip(tls.as_ref()).map(|(listener, tls)| {
-        serve(listener, tls, routes.clone(), core.latch.clone(), stop_serving.clone())
+        serve(listener, tls, routes.clone(), core.local.latch.clone(), stop_serving.clone())
     });
     Ok(StartedReplica { core, directory, snapshots, tls, routes, server, stop_serving })
 }
@@ -281,26 +302,26 @@ pub(super) async fn close(archive: Arc<dyn Archive>, blocking: &BlockingRunner) 
 
 /// Builds the gRPC services that other replicas call.
 fn routes(core: &Arc<ReplicaCore>, guard: PeerAuthorizer, snapshots: &SnapshotDirectory) -> Routes {
-    let blocking = core.peers.blocking().clone();
+    let blocking = core.local.peers.blocking().clone();
     let transport = RaftService {
-        raft: core.raft.clone(),
+        raft: core.local.raft.clone(),
         guard: guard.clone(),
         snapshots: snapshots.clone(),
         blocking: blocking.clone(),
         archives: ArchiveFetcher::new(
-            Arc::clone(&core.cell),
-            core.peers.clone(),
+            Arc::clone(&core.local.cell),
+            core.local.peers.clone(),
             Arc::clone(&core.archive_fetched),
         ),
-        heard: Arc::clone(&core.heard),
-        participation: core.participation.clone(),
-        latch: core.latch.clone(),
+        heard: Arc::clone(&core.local.heard),
+        participation: core.local.participation.clone(),
+        latch: core.local.latch.clone(),
     };
     let transport = RaftTransportServer::new(transport)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let records =
-        ArchiveTransferService { archive: Arc::clone(core.cell.archive()), guard: guard.clone(), blocking };
+    let archive = Arc::clone(core.local.cell.archive());
+    let records = ArchiveTransferService { archive, guard: guard.clone(), blocking };
     let records = ArchiveTransferServer::new(records).max_encoding_message_size(MESSAGE_BYTES_MAX);
     let gateway = LeaderGatewayService { core: Arc::clone(core), guard };
     let relay = RelayServer::new(gateway.clone());

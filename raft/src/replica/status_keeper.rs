@@ -1,4 +1,4 @@
-use super::core::ReplicaCore;
+use super::core::{LocalReplica, ReplicaCore};
 use crate::consensus::{Member, RaftStatus};
 use crate::raft_types::{LogId, StoredMembership, TypeConfig};
 use crate::types::{LogIndex, ReplicaId};
@@ -22,17 +22,17 @@ const REPUBLISH: Duration = Duration::from_secs(1);
 /// Keeps the status and the gauges up to date until `stop` is cancelled.
 pub(crate) async fn keep_status(core: Arc<ReplicaCore>, stop: CancellationToken) {
     // Subscribe to `server_metrics()`, because openraft updates `metrics()` on every timer tick, even without a change.
-    let mut changes = core.raft.server_metrics();
-    let mut applied = core.cell.watch();
-    let mut silent = core.silent.subscribe();
+    let mut changes = core.local.raft.server_metrics();
+    let mut applied = core.local.cell.watch();
+    let mut silent = core.failover.silent.subscribe();
     let mut published: Option<(Instant, StatusInputs)> = None;
     loop {
         let basis = StatusInputs::of(&core);
         let same = |(at, before): &(Instant, StatusInputs)| at.elapsed() < REPUBLISH && *before == basis;
         if !published.as_ref().is_some_and(same) {
-            let metrics = core.metrics();
+            let metrics = core.local.metrics();
             if !stop.is_cancelled() {
-                stop_if_raft_failed(&core, &metrics);
+                stop_if_raft_failed(&core.local, &metrics);
             }
             publish(&core, &metrics);
             published = Some((Instant::now(), basis));
@@ -43,21 +43,21 @@ pub(crate) async fn keep_status(core: Arc<ReplicaCore>, stop: CancellationToken)
             () = stop.cancelled() => return,
             changed = changes.changed() => if changed.is_err() {
                 if !stop.is_cancelled() {
-                    stop_if_raft_failed(&core, &core.metrics());
-                    core.latch.trip("the Raft task exited unexpectedly");
+                    stop_if_raft_failed(&core.local, &core.local.metrics());
+                    core.local.latch.trip("the Raft task exited unexpectedly");
                 }
                 return;
             },
             Ok(()) = applied.changed() => {}
             Ok(()) = silent.changed() => {}
-            () = core.beat.next(REFRESH) => {}
+            () = core.local.beat.next(REFRESH) => {}
         }
     }
 }
 
-fn stop_if_raft_failed(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) {
+fn stop_if_raft_failed(local: &LocalReplica, metrics: &RaftMetrics<TypeConfig>) {
     if let Err(error) = &metrics.running_state {
-        core.latch.trip(format!("consensus stopped: {error}"));
+        local.latch.trip(format!("consensus stopped: {error}"));
     }
 }
 
@@ -90,45 +90,46 @@ impl StatusInputs {
             ends: [metrics.local_committed, metrics.snapshot, metrics.purged],
             membership: Arc::clone(&metrics.membership_config),
             matched: metrics.replication.clone(),
-            quorum: has_quorum(core, metrics),
-            stopped: metrics.running_state.is_err() || core.latch.reason().is_some(),
+            quorum: has_quorum(&core.local, metrics),
+            stopped: metrics.running_state.is_err() || core.local.latch.reason().is_some(),
             applied: 0,
             leaving: BTreeSet::new(),
             silent: BTreeSet::new(),
-            removed: core.removed.get().is_some(),
+            removed: core.local.removed.get().is_some(),
         };
         // Read the state outside of `with_metrics`: waiting for the state lock there would block openraft.
-        let basis = core.with_metrics(of_metrics);
-        let applied = core.cell.read(|state| state.applied().index);
-        let silent = core.silent.borrow().clone();
-        Self { applied, leaving: core.leaving.known(core.id), silent, ..basis }
+        let basis = core.local.with_metrics(of_metrics);
+        let applied = core.local.cell.read(|state| state.applied().index);
+        let silent = core.failover.silent.borrow().clone();
+        Self { applied, leaving: core.leaving.known(core.local.id), silent, ..basis }
     }
 }
 
 /// Returns whether this replica appears to be in contact with a quorum.
-fn has_quorum(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> bool {
+fn has_quorum(local: &LocalReplica, metrics: &RaftMetrics<TypeConfig>) -> bool {
     if metrics.state == ServerState::Leader {
         let acked =
-            metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() <= core.timing.election_max);
-        acked || metrics.membership_config.voter_ids().eq([core.id])
+            metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() <= local.timing.election_max);
+        acked || metrics.membership_config.voter_ids().eq([local.id])
     } else {
-        metrics.current_leader.is_some_and(|leader| core.heard.within(leader, core.timing.election_max * 2))
+        metrics.current_leader.is_some_and(|leader| local.heard.within(leader, local.timing.election_max * 2))
     }
 }
 
 fn publish(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) {
     core.confirmed.note(metrics);
     // Prefer the configured address: an operator who moves a replica updates its configuration.
-    if let Some(own) = core.initial_members.get(&core.seat) {
-        core.peers.set_address(own, true);
-    } else if let Some(node) = metrics.membership_config.get_node(&core.id) {
-        core.peers.set_address(&node.addr, false);
+    if let Some(own) = core.local.initial_members.get(&core.local.seat) {
+        core.local.peers.set_address(own, true);
+    } else if let Some(node) = metrics.membership_config.get_node(&core.local.id) {
+        core.local.peers.set_address(&node.addr, false);
     }
-    core.peers
+    core.local
+        .peers
         .set_logged(metrics.membership_config.nodes().map(|(id, node)| (*id, node.addr.clone())).collect());
     let status = status_of(core, metrics);
-    export(&status, core);
-    core.status.send_if_modified(|current| {
+    export(&status, &core.local);
+    core.local.status.send_if_modified(|current| {
         let changed = *current != status;
         if changed {
             if current.leader != status.leader {
@@ -159,25 +160,25 @@ fn status_of(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> RaftStatu
     let members: BTreeMap<ReplicaId, Member> = metrics
         .membership_config
         .nodes()
-        .map(|(id, node)| (*id, member(core, *id, node, voters.contains(id))))
+        .map(|(id, node)| (*id, member(&core.local, *id, node, voters.contains(id))))
         .collect();
     let leader = metrics.current_leader;
     let is_leader = metrics.state == ServerState::Leader;
-    let quorum = has_quorum(core, metrics);
+    let quorum = has_quorum(&core.local, metrics);
     let matched = metrics
         .replication
         .iter()
         .flatten()
-        .filter(|(id, _)| **id != core.id)
+        .filter(|(id, _)| **id != core.local.id)
         .map(|(id, matched)| (*id, index_of(matched)))
         .collect();
-    let applied = core.cell.read(|state| state.applied().index);
+    let applied = core.local.cell.read(|state| state.applied().index);
     let (last_log_index, committed) = ends(metrics, applied);
-    let fatal = core.latch.reason();
-    let silent = if is_leader { core.silent.borrow().clone() } else { BTreeSet::new() };
-    let alive = fatal.is_none() && core.removed.get().is_none();
+    let fatal = core.local.latch.reason();
+    let silent = if is_leader { core.failover.silent.borrow().clone() } else { BTreeSet::new() };
+    let alive = fatal.is_none() && core.local.removed.get().is_none();
     RaftStatus {
-        id: core.id,
+        id: core.local.id,
         term: metrics.current_term,
         leader,
         leads: is_leader && quorum && alive,
@@ -189,12 +190,12 @@ fn status_of(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> RaftStatu
         purged: index_of(&metrics.purged),
         members,
         matched,
-        feature_level: core.cell.read(crate::machine::State::feature_level),
-        leaving: core.leaving.known(core.id),
+        feature_level: core.local.feature_level(),
+        leaving: core.leaving.known(core.local.id),
         silent,
-        refusals: refusals(core, metrics),
+        refusals: refusals(&core.local, metrics),
         waits: core.founding.waits(),
-        removed: core.removed.get().cloned(),
+        removed: core.local.removed.get().cloned(),
         fatal,
     }
 }
@@ -208,21 +209,21 @@ fn ends(metrics: &RaftMetrics<TypeConfig>, applied: LogIndex) -> (LogIndex, LogI
 }
 
 /// Returns the rejections from the replicas that are current or initial members.
-fn refusals(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<ReplicaId, String> {
-    let mut refusals = core.known_peers.refusals();
+fn refusals(local: &LocalReplica, metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<ReplicaId, String> {
+    let mut refusals = local.known_peers.refusals();
     refusals.retain(|id, _| {
-        metrics.membership_config.get_node(id).is_some() || core.initial_members.contains_key(id)
+        metrics.membership_config.get_node(id).is_some() || local.initial_members.contains_key(id)
     });
     refusals
 }
 
-fn member(core: &ReplicaCore, id: ReplicaId, node: &BasicNode, voter: bool) -> Member {
-    let (program, reached) = (core.known_peers.program_of(id), core.known_peers.reached_by(id));
+fn member(local: &LocalReplica, id: ReplicaId, node: &BasicNode, voter: bool) -> Member {
+    let (program, reached) = (local.known_peers.program_of(id), local.known_peers.reached_by(id));
     Member { address: node.addr.clone(), voter, program, reached }
 }
 
 #[allow(clippy::cast_precision_loss, reason = "gauges are floats")]
-fn export(status: &RaftStatus, core: &ReplicaCore) {
+fn export(status: &RaftStatus, local: &LocalReplica) {
     metrics::gauge!("mux_raft_is_leader").set(f64::from(status.leads));
     metrics::gauge!("mux_raft_has_leader").set(f64::from(status.leader.is_some()));
     metrics::gauge!("mux_raft_has_quorum").set(f64::from(status.quorum));
@@ -241,7 +242,7 @@ fn export(status: &RaftStatus, core: &ReplicaCore) {
         metrics::gauge!("mux_raft_replication_lag_entries", "peer" => peer.to_string()).set(lag as f64);
     }
     // Export 48 bits of the state hash, which fit a float exactly. Replicas at the same applied index must agree.
-    let [a, b, c, d, e, f, ..] = core.cell.read(crate::machine::State::chain_hash);
+    let [a, b, c, d, e, f, ..] = local.cell.read(crate::machine::State::chain_hash);
     metrics::gauge!("mux_state_hash").set(u64::from_be_bytes([0, 0, a, b, c, d, e, f]) as f64);
 }
 

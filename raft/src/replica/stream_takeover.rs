@@ -5,29 +5,20 @@
 //! tried to connect, LND would have no interceptor. The new owner therefore notifies the holder once it is trying to
 //! connect.
 
-use super::core::ReplicaCore;
+use super::core::LocalReplica;
 use crate::types::{NodePubkey, ReplicaId};
 use mux_proto::mux::raft::v1 as pb;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 /// Timeout of one takeover request. The request is repeated for as long as the replica waits for the stream.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl ReplicaCore {
-    /// Notifies `holder` that this replica is waiting for the stream of `node`.
-    pub(super) async fn await_stream(&self, holder: ReplicaId, node: NodePubkey) {
-        let Ok(mut client) = self.gateway_of(holder) else { return };
-        let header = Some(self.peers.header(holder));
-        let message = pb::AwaitStreamRequest { header, front_node: node.0.to_vec().into() };
-        let answer = timeout(ANSWER_TIMEOUT, client.await_stream(message)).await;
-        tracing::trace!(?answer, "notified the stream's holder that this replica is waiting to take over");
-    }
-
-    /// Records that replica `by` is waiting for the stream of `node`.
-    pub(super) fn is_awaited(&self, by: ReplicaId, node: NodePubkey) {
-        self.awaited.send_modify(|awaited| {
-            awaited.insert(node, (by, Instant::now()));
-        });
-    }
+/// Notifies `holder` that this replica is waiting for the stream of `node`.
+pub(super) async fn await_stream(local: &LocalReplica, holder: ReplicaId, node: NodePubkey) {
+    let Ok(mut client) = local.gateway_of(holder) else { return };
+    let header = Some(local.peers.header(holder));
+    let message = pb::AwaitStreamRequest { header, front_node: node.0.to_vec().into() };
+    let answer = timeout(ANSWER_TIMEOUT, client.await_stream(message)).await;
+    tracing::trace!(?answer, "notified the stream's holder that this replica is waiting to take over");
 }

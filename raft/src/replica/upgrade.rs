@@ -3,16 +3,16 @@
 
 mod poll;
 
-use super::core::ReplicaCore;
+use super::core::{LocalReplica, ReplicaCore};
 use super::members::leads_with_quorum;
-use super::peer_status::{ANSWER_MAX, ANSWER_TIMEOUT, program};
-use super::propose::ProposalOutcome;
+use super::peer_status::{ANSWER_MAX, ANSWER_TIMEOUT, peer_status_within, program};
+use super::propose::{ProposalOutcome, Proposer};
 use crate::consensus::ProposeError;
+use crate::machine::Command;
 use crate::machine::level::{self, version_of};
-use crate::machine::{Command, State};
 use crate::mutant::{Mutant, planted};
 use crate::types::ReplicaId;
-use poll::{FRESH, VersionReports};
+use poll::{FRESH, VersionReports, poll_members};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -37,11 +37,11 @@ pub(crate) async fn keep_feature_level(core: Arc<ReplicaCore>) {
     // any unregistered ones belong to members that did not respond in time.
     let mut patient = false;
     loop {
-        core.beat.next(STEP).await;
-        let leads = core.leader() == Some(core.id);
-        let rises = leads && core.feature_level() < core.known_peers.feature_level_max();
-        let enrols = leads && core.lacks_stores();
-        let soon = rises || enrols || (leads && core.any_member_reaches_less());
+        core.local.beat.next(STEP).await;
+        let leads = core.local.leader() == Some(core.local.id);
+        let rises = leads && core.local.feature_level() < core.local.known_peers.feature_level_max();
+        let enrols = leads && lacks_stores(&core.local);
+        let soon = rises || enrols || (leads && any_member_reaches_less(&core.local));
         let pause = if soon { ASK_EVERY } else { SHOW_EVERY };
         if polled_at.is_some_and(|polled_at| polled_at.elapsed() < pause) {
             continue;
@@ -49,17 +49,17 @@ pub(crate) async fn keep_feature_level(core: Arc<ReplicaCore>) {
         polled_at = Some(Instant::now());
         // On a bad network, contact with a quorum is intermittent. Wait for it before polling, so that the responses
         // stay fresh.
-        let may = (rises || enrols) && leads_with_quorum(core.status.subscribe(), core.id).await;
+        let may = (rises || enrols) && leads_with_quorum(core.local.status.subscribe(), core.local.id).await;
         // Raising the level needs a response from every member, so use the longer timeout.
         let limit = if may && (rises || patient) { ANSWER_MAX } else { ANSWER_TIMEOUT };
-        let answers = core.poll_members(limit).await;
+        let answers = poll_members(&core.local, limit).await;
         // Raise the feature level first, because version reports go stale, whereas data directory ids never change.
         let raised = may && rises && raise(&core, &answers).await;
-        patient = may && enrol(&core, &answers).await == 0;
+        patient = may && enrol(&core.proposer, &answers).await == 0;
         if rises && !raised && logged_at.is_none_or(|logged_at| logged_at.elapsed() >= LOG_EVERY) {
             logged_at = Some(Instant::now());
-            let level = core.feature_level();
-            tracing::info!(level, why = %core.held_back_by(level), "the feature level cannot be raised yet");
+            let level = core.local.feature_level();
+            tracing::info!(level, why = %held_back_by(&core.local, level), "the feature level cannot be raised yet");
         }
     }
 }
@@ -73,24 +73,24 @@ pub(crate) async fn keep_feature_level(core: Arc<ReplicaCore>) {
 /// The level is not raised while a replica is joining, because that replica was checked against the current level.
 async fn raise(core: &ReplicaCore, answers: &VersionReports) -> bool {
     let deadline = Instant::now() + FRESH;
-    let Ok(_nobody_joins) = timeout_at(deadline, core.joining.lock()).await else { return false };
-    let level = core.feature_level();
+    let Ok(_nobody_joins) = timeout_at(deadline, core.membership.joining.lock()).await else { return false };
+    let level = core.local.feature_level();
     let is_exempt = |id: &ReplicaId| {
         level == level::FIRST
-            && core.initial_members.contains_key(id)
-            && core.known_peers.is_absent_since_bootstrap(*id)
+            && core.local.initial_members.contains_key(id)
+            && core.local.known_peers.is_absent_since_bootstrap(*id)
     };
-    let all = core.other_members().iter().all(|(id, _)| answers.contains_key(id) || is_exempt(id));
+    let all = core.local.other_members().iter().all(|(id, _)| answers.contains_key(id) || is_exempt(id));
     let others = answers.values().map(|(program, _)| program.feature_level_max);
-    let known = others.fold(core.known_peers.feature_level_max(), u16::min);
+    let known = others.fold(core.local.known_peers.feature_level_max(), u16::min);
     let early = planted(Mutant::LevelTooEarly);
-    let (all, known) = if early { (true, core.known_peers.feature_level_max()) } else { (all, known) };
+    let (all, known) = if early { (true, core.local.known_peers.feature_level_max()) } else { (all, known) };
     if !all || known <= level {
         return false;
     }
     let command = Command::raise_feature_level_to(known);
     loop {
-        match core.propose_here(&command, None, deadline).await {
+        match core.proposer.propose_here(&command, None, deadline).await {
             ProposalOutcome::Committed(_) => {
                 tracing::info!(
                     from = level,
@@ -101,7 +101,7 @@ async fn raise(core: &ReplicaCore, answers: &VersionReports) -> bool {
             }
             // The leader's lease has expired since the check, or leadership is moving.
             ProposalOutcome::NotLeader { .. }
-                if core.leader() == Some(core.id) && Instant::now() + PAUSE < deadline =>
+                if core.local.leader() == Some(core.local.id) && Instant::now() + PAUSE < deadline =>
             {
                 sleep(PAUSE).await;
             }
@@ -124,92 +124,86 @@ async fn raise(core: &ReplicaCore, answers: &VersionReports) -> bool {
 
 /// Permanently registers the store ids of this replica and the members that responded. Returns how many of them were
 /// not registered before.
-async fn enrol(core: &ReplicaCore, answers: &VersionReports) -> usize {
-    if core.feature_level() < level::STORES {
+async fn enrol(proposer: &Proposer, answers: &VersionReports) -> usize {
+    if proposer.local.feature_level() < level::STORES {
         return 0;
     }
     let mut lacking = 0;
     let others = answers.iter().filter_map(|(id, (_, store))| store.map(|store| (*id, store)));
-    for (replica, store) in others.chain([(core.id, core.peers.stores().own())]) {
-        if core.cell.read(|state| state.store_of(replica)).is_some() {
+    for (replica, store) in others.chain([(proposer.local.id, proposer.local.peers.stores().own())]) {
+        if proposer.local.cell.read(|state| state.store_of(replica)).is_some() {
             continue;
         }
         lacking += 1;
-        let deadline = Instant::now() + core.timing.propose;
-        let attempt = core.propose_here(&Command::EnrolStore { replica, store }, None, deadline).await;
+        let deadline = Instant::now() + proposer.local.timing.propose;
+        let attempt = proposer.propose_here(&Command::EnrolStore { replica, store }, None, deadline).await;
         tracing::info!(replica, %store, ?attempt, "registering the id of a replica's data directory in the Raft log");
     }
     lacking
 }
 
-impl ReplicaCore {
-    /// Returns whether any member's store id is not registered in the Raft log yet.
-    fn lacks_stores(&self) -> bool {
-        let ids: Vec<_> = self.other_members().into_iter().map(|(id, _)| id).chain([self.id]).collect();
-        self.cell.read(|state| {
-            state.feature_level() >= level::STORES && ids.iter().any(|id| state.store_of(*id).is_none())
-        })
-    }
+/// Returns whether any member's store id is not registered in the Raft log yet.
+fn lacks_stores(local: &LocalReplica) -> bool {
+    let ids: Vec<_> = local.other_members().into_iter().map(|(id, _)| id).chain([local.id]).collect();
+    local.cell.read(|state| {
+        state.feature_level() >= level::STORES && ids.iter().any(|id| state.store_of(*id).is_none())
+    })
+}
 
-    /// Returns whether any member reported that it cannot reach a front node that this replica can reach.
-    fn any_member_reaches_less(&self) -> bool {
-        self.other_members().iter().any(|(id, _)| self.known_peers.reaches_less(*id))
-    }
+/// Returns whether any member reported that it cannot reach a front node that this replica can reach.
+fn any_member_reaches_less(local: &LocalReplica) -> bool {
+    local.other_members().iter().any(|(id, _)| local.known_peers.reaches_less(*id))
+}
 
-    pub(super) fn feature_level(&self) -> u16 {
-        self.cell.read(State::feature_level)
-    }
-
-    /// Explains why the cluster's feature level is not above `level`, from this replica's view.
-    pub(super) fn held_back_by(&self, level: u16) -> String {
-        let mut unknown = Vec::new();
-        let mut old = Vec::new();
-        let ids = self.other_members().into_iter().map(|(id, _)| id).chain([self.id]);
-        for id in ids {
-            match self.known_peers.program_of(id) {
-                None => unknown.push(format!("replica {id} has not reported its version yet")),
-                Some(program) if program.feature_level_max <= level => {
-                    let known = program.feature_level_max;
-                    old.push(format!("replica {id} runs {program}, which supports up to level {known}"));
-                }
-                Some(_) => {}
+/// Explains why the cluster's feature level is not above `level`, from this replica's view.
+pub(super) fn held_back_by(local: &LocalReplica, level: u16) -> String {
+    let mut unknown = Vec::new();
+    let mut old = Vec::new();
+    let ids = local.other_members().into_iter().map(|(id, _)| id).chain([local.id]);
+    for id in ids {
+        match local.known_peers.program_of(id) {
+            None => unknown.push(format!("replica {id} has not reported its version yet")),
+            Some(program) if program.feature_level_max <= level => {
+                let known = program.feature_level_max;
+                old.push(format!("replica {id} runs {program}, which supports up to level {known}"));
             }
-        }
-        old.append(&mut unknown);
-        if old.is_empty() {
-            "the level will be raised once all members respond to the leader at about the same time and no replica is joining"
-                .into()
-        } else {
-            old.join("; ")
+            Some(_) => {}
         }
     }
+    old.append(&mut unknown);
+    if old.is_empty() {
+        "the level will be raised once all members respond to the leader at about the same time and no replica is joining"
+            .into()
+    } else {
+        old.join("; ")
+    }
+}
 
-    /// Checks that a new replica can become a member. It must respond before `until` and support the cluster's feature
-    /// level, because it would stop at the first entry that it cannot decode.
-    ///
-    /// # Errors
-    /// [`ProposeError::Unavailable`] with advice for the operator.
-    pub(super) async fn check_newcomer(
-        &self,
-        id: ReplicaId,
-        address: &str,
-        until: Instant,
-    ) -> Result<(), ProposeError> {
-        let limit = until.saturating_duration_since(Instant::now());
-        let status = self.peer_status_within(limit, id, address).await.map_err(|status| {
-            let reason = status.message();
-            ProposeError::Unavailable(format!(
-                "replica {id} at {address} does not answer ({reason}): start it before it is added"
-            ))
-        })?;
-        let (program, level) = (program(&status), self.feature_level());
-        if program.feature_level_max >= level {
-            return Ok(());
-        }
-        Err(ProposeError::Unavailable(format!(
-            "the cluster is at feature level {level}, which needs muxd {} or later; replica {id} runs {program}: \
-             upgrade it before it is added",
-            version_of(level)
-        )))
+/// Checks that a new replica can become a member. It must respond before `until` and support the cluster's feature
+/// level, because it would stop at the first entry that it cannot decode.
+///
+/// # Errors
+/// [`ProposeError::Unavailable`] with advice for the operator.
+pub(super) async fn check_newcomer(
+    local: &LocalReplica,
+    id: ReplicaId,
+    address: &str,
+    until: Instant,
+) -> Result<(), ProposeError> {
+    let limit = until.saturating_duration_since(Instant::now());
+    let status = peer_status_within(local, limit, id, address).await.map_err(|status| {
+        let reason = status.message();
+        ProposeError::Unavailable(format!(
+            "replica {id} at {address} does not answer ({reason}): start it before it is added"
+        ))
+    })?;
+    let (program, level) = (program(&status), local.feature_level());
+    if program.feature_level_max >= level {
+        return Ok(());
     }
+    Err(ProposeError::Unavailable(format!(
+        "the cluster is at feature level {level}, which needs muxd {} or later; replica {id} runs {program}: \
+         upgrade it before it is added",
+        version_of(level)
+    )))
 }

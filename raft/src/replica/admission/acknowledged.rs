@@ -1,6 +1,6 @@
+use crate::consensus::StateCell;
 use crate::machine::LogPosition;
 use crate::raft_types::{TypeConfig, position};
-use crate::replica::core::ReplicaCore;
 use crate::types::ReplicaId;
 use openraft::RaftMetrics;
 use parking_lot::Mutex;
@@ -24,20 +24,18 @@ impl AcknowledgedPositions {
             *end = (*end).max(position(matched.min(committed)));
         }
     }
-}
 
-impl ReplicaCore {
     /// Returns the last committed entry that a replica is known to have acknowledged, from memory or from the applied
     /// state.
-    pub(crate) fn confirmed_by(&self, replica: ReplicaId) -> Option<LogPosition> {
-        let seen = self.confirmed.ends.lock().get(&replica).copied();
-        seen.max(self.cell.read(|state| state.log_end_of(replica)))
+    pub(crate) fn confirmed_by(&self, cell: &StateCell, replica: ReplicaId) -> Option<LogPosition> {
+        let seen = self.ends.lock().get(&replica).copied();
+        seen.max(cell.read(|state| state.log_end_of(replica)))
     }
 
     /// Returns the acknowledged positions that are not recorded in the Raft log yet.
-    pub(crate) fn unnoted_ends(&self) -> Vec<(ReplicaId, LogPosition)> {
-        let seen = self.confirmed.ends.lock().clone();
-        self.cell.read(|state| {
+    pub(crate) fn unnoted_ends(&self, cell: &StateCell) -> Vec<(ReplicaId, LogPosition)> {
+        let seen = self.ends.lock().clone();
+        cell.read(|state| {
             seen.into_iter()
                 .filter(|(id, end)| state.log_end_of(*id).is_none_or(|noted| noted < *end))
                 .collect()

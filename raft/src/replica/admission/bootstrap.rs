@@ -4,7 +4,7 @@ use super::stale_log::refuse_stale_log;
 use crate::machine::State;
 use crate::mutant::{Mutant, planted};
 use crate::network::ParticipationLevel;
-use crate::replica::core::ReplicaCore;
+use crate::replica::core::{LocalReplica, ReplicaCore};
 use crate::replica::peer_status::{PeerStatus, PeerStatuses, ask, leaders_named};
 use crate::types::{LogIndex, ReplicaId};
 use std::collections::BTreeMap;
@@ -40,13 +40,13 @@ enum EmptyStoreCheck {
 /// member bootstraps one with the others, and any other replica waits for a leader.
 pub(crate) async fn bootstrap_or_join(core: Arc<ReplicaCore>) {
     if let Err(error) = await_admission(&core).await {
-        core.latch.trip(error.to_string());
+        core.local.latch.trip(error.to_string());
     }
     core.founding.wait_for(None);
 }
 
 async fn await_admission(core: &ReplicaCore) -> io::Result<()> {
-    let log = &core.log;
+    let log = &core.local.log;
     if let Some(upto) = log.probation() {
         // Check the log even though this replica may not vote yet. The data directory may be an outdated copy from
         // before the replica caught up and acknowledged more entries.
@@ -55,21 +55,21 @@ async fn await_admission(core: &ReplicaCore) -> io::Result<()> {
     }
     if !log.is_pristine() {
         refuse_stale_log(core, log).await?;
-        clear(core);
+        clear(&core.local);
         return Ok(());
     }
     // A replica that is not an initial member does not take part in the bootstrap. Only a leader can confirm that its
     // id is new.
-    let founds = core.initial_members.contains_key(&core.id);
+    let founds = core.local.initial_members.contains_key(&core.local.id);
     let mut reminder = WaitMessageThrottle::new();
     // Initial members may have been replaced, so also query the leaders that the remaining ones report.
     let mut named = BTreeMap::new();
     let mut since = None;
     loop {
-        let statuses = ask(core, others(core, &named).iter()).await;
+        let statuses = ask(&core.local, others(&core.local, &named).iter()).await;
         named.extend(leaders_named(&statuses));
-        if core.peers.stores().is_nameless()
-            && let Some(waits) = core.ask_for_seat(&statuses).await?
+        if core.local.peers.stores().is_nameless()
+            && let Some(waits) = core.membership.ask_for_seat(&statuses).await?
         {
             report_wait(core, &mut reminder, &named, waits);
             sleep(RETRY_PAUSE).await;
@@ -77,20 +77,20 @@ async fn await_admission(core: &ReplicaCore) -> io::Result<()> {
         }
         match find(&statuses) {
             EmptyStoreCheck::LostLog if planted(Mutant::WipedReplicaVotes) => {
-                clear(core);
+                clear(&core.local);
                 return Ok(());
             }
             EmptyStoreCheck::LostLog => {
                 return Err(io::Error::other(format!(
                     "the store is empty, but others have replicated to replica {} before; a replica that \
                      lost its disk must join under a new id",
-                    core.id
+                    core.local.id
                 )));
             }
             EmptyStoreCheck::Retired => {
                 return Err(io::Error::other(format!(
                     "replica {} was removed from the cluster; its id cannot be reused: join under a new id",
-                    core.id
+                    core.local.id
                 )));
             }
             EmptyStoreCheck::Joins { upto, added } => {
@@ -102,9 +102,9 @@ async fn await_admission(core: &ReplicaCore) -> io::Result<()> {
         let waits = if founds {
             match next_bootstrap_step(core, &statuses, &mut since) {
                 BootstrapStep::Begin => {
-                    core.known_peers.note_bootstrap();
-                    clear(core);
-                    core.begin_cluster().await;
+                    core.local.known_peers.note_bootstrap();
+                    clear(&core.local);
+                    core.founding.begin_cluster(&core.local).await;
                     return Ok(());
                 }
                 BootstrapStep::Ready => {
@@ -122,9 +122,9 @@ async fn await_admission(core: &ReplicaCore) -> io::Result<()> {
 }
 
 /// Returns the peers to query: the configured initial members and the leaders that they reported.
-fn others(core: &ReplicaCore, named: &BTreeMap<ReplicaId, String>) -> BTreeMap<ReplicaId, String> {
-    let known = core.initial_members.iter().chain(named);
-    let others = known.filter(|(id, _)| ![core.id, core.seat].contains(id));
+fn others(local: &LocalReplica, named: &BTreeMap<ReplicaId, String>) -> BTreeMap<ReplicaId, String> {
+    let known = local.initial_members.iter().chain(named);
+    let others = known.filter(|(id, _)| ![local.id, local.seat].contains(id));
     others.map(|(id, address)| (*id, address.clone())).collect()
 }
 
@@ -135,11 +135,11 @@ fn next_bootstrap_step(
     statuses: &PeerStatuses,
     since: &mut Option<Instant>,
 ) -> BootstrapStep<String> {
-    let rules = BootstrapRules::of(core, statuses, *since, LATECOMERS);
+    let rules = BootstrapRules::of(&core.local, &core.founding, statuses, *since, LATECOMERS);
     let majority = rules.is_majority(rules.answering(statuses));
     *since = if majority { since.or_else(|| Some(Instant::now())) } else { None };
     let next = rules.judge(statuses);
-    core.set_ready_to_found(!matches!(next, BootstrapStep::Wait(_)));
+    core.founding.set_ready_to_found(!matches!(next, BootstrapStep::Wait(_)));
     match next {
         BootstrapStep::Ready => BootstrapStep::Ready,
         BootstrapStep::Begin => BootstrapStep::Begin,
@@ -155,15 +155,16 @@ fn report_wait(
     waits: String,
 ) {
     if reminder.is_due(&waits) {
-        let tried = tried(core, named);
-        tracing::warn!(tried, refusals = ?core.known_peers.refusals(), "the data directory is empty: {waits}");
+        let tried = tried(&core.local, named);
+        tracing::warn!(tried, refusals = ?core.local.known_peers.refusals(), "the data directory is empty: {waits}");
     }
     core.founding.wait_for(Some(waits));
 }
 
 /// Lists the queried peers for a log line: each address, and whether it was configured or reported by a peer.
-fn tried(core: &ReplicaCore, named: &BTreeMap<ReplicaId, String>) -> String {
-    let configured = core.initial_members.iter().filter(|(id, _)| **id != core.id && !named.contains_key(id));
+fn tried(local: &LocalReplica, named: &BTreeMap<ReplicaId, String>) -> String {
+    let configured =
+        local.initial_members.iter().filter(|(id, _)| **id != local.id && !named.contains_key(id));
     let configured =
         configured.map(|(id, address)| format!("replica {id} at {address} (cluster.initial_members)"));
     let named =
@@ -172,42 +173,42 @@ fn tried(core: &ReplicaCore, named: &BTreeMap<ReplicaId, String>) -> String {
 }
 
 async fn serve_probation(core: &ReplicaCore, upto: LogIndex, added: bool) -> io::Result<()> {
-    let log = &core.log;
+    let log = &core.local.log;
     tracing::info!(upto, "joining the cluster: this replica will vote once it has caught up");
-    core.peers.stores().introduce();
-    core.participation.grant(ParticipationLevel::Append);
+    core.local.peers.stores().introduce();
+    core.local.participation.grant(ParticipationLevel::Append);
     // The leader adds a replacement for an existing member slot automatically, so the operator need not act.
-    let waits = (!added && core.seat == core.id).then(|| how_to_add(core));
+    let waits = (!added && core.local.seat == core.local.id).then(|| how_to_add(&core.local));
     if let Some(waits) = &waits {
         tracing::warn!("{waits}");
     }
     core.founding.wait_for(waits);
-    let mut applied = core.cell.watch();
+    let mut applied = core.local.cell.watch();
     loop {
         let caught_up = timeout(LOG_EVERY, applied.wait_for(|applied| *applied >= upto)).await;
         match caught_up.map(|outcome| outcome.is_ok()) {
             Ok(true) => break,
             Ok(false) => return Ok(()),
-            Err(_) if log.end().is_none() && core.cell.read(State::applied).index == 0 => {
-                if core.seat == core.id {
-                    tracing::warn!("{}", how_to_add(core));
+            Err(_) if log.end().is_none() && core.local.cell.read(State::applied).index == 0 => {
+                if core.local.seat == core.local.id {
+                    tracing::warn!("{}", how_to_add(&core.local));
                 } else {
-                    tracing::info!("replacing replica {}: copying data from the cluster", core.seat);
+                    tracing::info!("replacing replica {}: copying data from the cluster", core.local.seat);
                 }
             }
             Err(_) => core.founding.wait_for(None),
         }
     }
     log.set_probation(None).await?;
-    clear(core);
+    clear(&core.local);
     tracing::info!(upto, "caught up: this replica can now vote");
     Ok(())
 }
 
 /// Returns the instructions for adding this replica. Being listed in a configuration file does not make it a member.
-fn how_to_add(core: &ReplicaCore) -> String {
-    let address = core.initial_members.get(&core.seat).map_or("HOST:PORT", String::as_str);
-    let by_name = if core.comes_back {
+fn how_to_add(local: &LocalReplica) -> String {
+    let address = local.initial_members.get(&local.seat).map_or("HOST:PORT", String::as_str);
+    let by_name = if local.comes_back {
         "; it joins automatically if its name is a desired member (muxcli member want)"
     } else {
         ""
@@ -215,14 +216,14 @@ fn how_to_add(core: &ReplicaCore) -> String {
     format!(
         "replica {id} is waiting for the leader's log: it is not a member of the cluster until it is added (muxcli member add \
          {id} {address}), even if the configuration files list it{by_name}",
-        id = core.id
+        id = local.id
     )
 }
 
-fn clear(core: &ReplicaCore) {
-    core.peers.stores().introduce();
-    core.participation.grant(ParticipationLevel::Vote);
-    core.raft.runtime_config().elect(true);
+fn clear(local: &LocalReplica) {
+    local.peers.stores().introduce();
+    local.participation.grant(ParticipationLevel::Vote);
+    local.raft.runtime_config().elect(true);
 }
 
 fn find(statuses: &PeerStatuses) -> EmptyStoreCheck {

@@ -12,7 +12,7 @@
 
 use crate::members::{MemberError, Refusal, RefusalKind};
 use crate::replica::config::{BootstrapMarker, BootstrapPolicy};
-use crate::replica::core::ReplicaCore;
+use crate::replica::core::LocalReplica;
 use crate::replica::peer_status::{PeerStatus, PeerStatuses, ask};
 use crate::types::ReplicaId;
 use mux_proto::mux::raft::v1 as pb;
@@ -123,24 +123,25 @@ pub(super) enum BootstrapWaitReason {
 impl<'a> BootstrapRules<'a> {
     /// Collects the inputs to the bootstrap decision. `since` is when a majority began to respond.
     pub(super) fn of(
-        core: &'a ReplicaCore,
+        local: &'a LocalReplica,
+        founding: &BootstrapState,
         statuses: &PeerStatuses,
         since: Option<Instant>,
         patience: Duration,
     ) -> Self {
-        let now_ms = core.time.wall_ms();
+        let now_ms = local.time.wall_ms();
         let peer_markers = statuses.iter().filter_map(|(_, status)| status.founding_order.as_ref());
-        let valid = core.founding.order(now_ms).is_some()
+        let valid = founding.order(now_ms).is_some()
             || peer_markers.into_iter().any(|order| now_ms < order.valid_until_ms);
-        let marker = match &core.founding.configured {
+        let marker = match &founding.configured {
             _ if valid => {
                 BootstrapMarkerState::Given { waited: since.is_some_and(|since| since.elapsed() >= patience) }
             }
             BootstrapPolicy::WhenAllAnswer => BootstrapMarkerState::None,
             BootstrapPolicy::Ordered(_) => BootstrapMarkerState::Ended,
         };
-        let ready = core.founding.ready.load(Ordering::Acquire);
-        Self { id: core.id, first_members: &core.initial_members, marker, ready }
+        let ready = founding.ready.load(Ordering::Acquire);
+        Self { id: local.id, first_members: &local.initial_members, marker, ready }
     }
 
     pub(super) fn is_majority(&self, count: usize) -> bool {
@@ -249,15 +250,15 @@ fn is_blank(status: &PeerStatus) -> bool {
     status.pristine || (is_older(status) && !status.initialized && status.last_log_index == 0)
 }
 
-impl ReplicaCore {
-    pub(crate) fn bootstrap_status(&self) -> BootstrapStatus {
-        let first = self.initial_members.iter();
-        let order = self.founding.order(self.time.wall_ms());
+impl BootstrapState {
+    pub(crate) fn bootstrap_status(&self, local: &LocalReplica) -> BootstrapStatus {
+        let first = local.initial_members.iter();
+        let order = self.order(local.time.wall_ms());
         BootstrapStatus {
             first_members: first
                 .map(|(id, address)| pb::Voter { id: *id, address: address.clone() })
                 .collect(),
-            would_found: self.founding.ready.load(Ordering::Acquire),
+            would_found: self.ready.load(Ordering::Acquire),
             order: order.map(|order| pb::FoundingOrder {
                 id: order.id.to_vec().into(),
                 valid_until_ms: order.valid_until_ms,
@@ -266,50 +267,40 @@ impl ReplicaCore {
     }
 
     pub(super) fn set_ready_to_found(&self, ready: bool) {
-        self.founding.ready.store(ready, Ordering::Release);
+        self.ready.store(ready, Ordering::Release);
     }
 
     /// Initializes the cluster, unless another replica does so first. The initial members take turns in order of id.
-    pub(super) async fn begin_cluster(&self) {
-        let turn = self.initial_members.keys().take_while(|id| **id != self.id).count();
+    pub(super) async fn begin_cluster(&self, local: &LocalReplica) {
+        let turn = local.initial_members.keys().take_while(|id| **id != local.id).count();
         let turn = u32::try_from(turn).unwrap_or(u32::MAX);
         let began = Instant::now();
-        while !self.is_turn(began.elapsed(), TURN.saturating_mul(turn)).await {
-            if self.leader().is_some() || self.is_begun() {
+        while !is_turn(local, began.elapsed(), TURN.saturating_mul(turn)).await {
+            if local.leader().is_some() || is_begun(local) {
                 return;
             }
             sleep(POLL_INTERVAL).await;
         }
         let nodes: BTreeMap<ReplicaId, BasicNode> =
-            self.initial_members.iter().map(|(id, address)| (*id, BasicNode::new(address))).collect();
-        let order = self.founding.order(self.time.wall_ms()).map(|order| hex::encode(order.id));
-        match self.raft.initialize(nodes).await {
-            Ok(()) => tracing::info!(members = ?self.initial_members, order, "bootstrapped the cluster"),
+            local.initial_members.iter().map(|(id, address)| (*id, BasicNode::new(address))).collect();
+        let order = self.order(local.time.wall_ms()).map(|order| hex::encode(order.id));
+        match local.raft.initialize(nodes).await {
+            Ok(()) => tracing::info!(members = ?local.initial_members, order, "bootstrapped the cluster"),
             // Another replica initialized the cluster and has just requested a vote or sent entries.
             Err(error) => tracing::debug!(%error, "another replica bootstrapped the cluster first"),
         }
     }
 
-    /// Returns whether this replica should initialize the cluster now. If a peer has already done so, waits for its
-    /// vote request.
-    async fn is_turn(&self, waited: Duration, turn: Duration) -> bool {
-        if waited < turn || waited >= FOUNDER_MAX {
-            return waited >= turn;
-        }
-        let others = ask(self, self.initial_members.iter().filter(|(id, _)| **id != self.id)).await;
-        others.iter().all(|(_, status)| !status.initialized)
-    }
-
     /// Bootstraps the cluster after an operator has confirmed that it is new.
-    pub(crate) async fn found(&self) -> Result<(), MemberError> {
+    pub(crate) async fn found(&self, local: &LocalReplica) -> Result<(), MemberError> {
         let refused = |kind, text: &str| Err(Refusal::new(kind, text).into());
-        if self.is_begun() {
+        if is_begun(local) {
             return refused(
                 RefusalKind::Exists,
                 "this replica already belongs to a cluster: there is nothing to bootstrap",
             );
         }
-        if !self.initial_members.contains_key(&self.id) {
+        if !local.initial_members.contains_key(&local.id) {
             let text = "this replica is not an initial member (cluster.initial_members): run the command against an initial member";
             return refused(RefusalKind::Invalid, text);
         }
@@ -318,15 +309,15 @@ impl ReplicaCore {
             return refused(RefusalKind::NotYet, "the operating system's random number generator failed");
         }
         tracing::warn!(order = hex::encode(id), "an operator confirmed that this cluster is new");
-        let valid_until_ms = self.time.wall_ms().saturating_add(BY_HAND_MS);
-        *self.founding.by_hand.lock() = Some(BootstrapMarker { id, valid_until_ms });
+        let valid_until_ms = local.time.wall_ms().saturating_add(BY_HAND_MS);
+        *self.by_hand.lock() = Some(BootstrapMarker { id, valid_until_ms });
         let deadline = Instant::now() + FOUNDED_MAX;
-        while !self.is_begun() {
-            if let Some(reason) = self.latch.reason() {
+        while !is_begun(local) {
+            if let Some(reason) = local.latch.reason() {
                 return refused(RefusalKind::Impossible, &reason);
             }
             if Instant::now() >= deadline {
-                let waits = self.founding.waits().unwrap_or_else(|| "no leader is elected".to_owned());
+                let waits = self.waits().unwrap_or_else(|| "no leader is elected".to_owned());
                 let text = format!(
                     "the cluster is not bootstrapped yet ({waits}); your confirmation stays valid for 10 minutes"
                 );
@@ -336,10 +327,20 @@ impl ReplicaCore {
         }
         Ok(())
     }
+}
 
-    fn is_begun(&self) -> bool {
-        self.with_metrics(|metrics| metrics.last_log_index.is_some())
+/// Returns whether this replica should initialize the cluster now. If a peer has already done so, waits for its
+/// vote request.
+async fn is_turn(local: &LocalReplica, waited: Duration, turn: Duration) -> bool {
+    if waited < turn || waited >= FOUNDER_MAX {
+        return waited >= turn;
     }
+    let others = ask(local, local.initial_members.iter().filter(|(id, _)| **id != local.id)).await;
+    others.iter().all(|(_, status)| !status.initialized)
+}
+
+fn is_begun(local: &LocalReplica) -> bool {
+    local.with_metrics(|metrics| metrics.last_log_index.is_some())
 }
 
 #[cfg(test)]

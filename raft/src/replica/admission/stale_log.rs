@@ -2,7 +2,7 @@ use super::reminder::WaitMessageThrottle;
 use crate::log::LogStore;
 use crate::machine::{LogPosition, State};
 use crate::raft_types::position;
-use crate::replica::core::ReplicaCore;
+use crate::replica::core::{LocalReplica, ReplicaCore};
 use crate::replica::peer_status::{PeerStatuses, ask, leaders_named};
 use crate::types::ReplicaId;
 use std::collections::BTreeMap;
@@ -24,19 +24,19 @@ const ANSWER_WAIT: Duration = Duration::from_millis(300);
 /// # Errors
 /// A peer knows of an acknowledged entry that the local log lacks.
 pub(super) async fn refuse_stale_log(core: &ReplicaCore, log: &LogStore) -> io::Result<()> {
-    let end = core.cell.read(State::applied).max(log.end().unwrap_or_default());
+    let end = core.local.cell.read(State::applied).max(log.end().unwrap_or_default());
     // Wait until openraft's metrics show the log that it loaded from disk, which takes a moment after startup.
-    while log.end().is_some() && core.metrics().last_log_index.is_none() {
+    while log.end().is_some() && core.local.metrics().last_log_index.is_none() {
         sleep(START_PAUSE).await;
     }
-    let (known, mut others) = electorate(core);
+    let (known, mut others) = electorate(&core.local);
     let (started, mut reminder) = (Instant::now(), WaitMessageThrottle::new());
     loop {
-        others.extend(core.heard.callers());
-        others.remove(&core.id);
-        let statuses = ask(core, others.iter()).await;
-        judge(core.id, end, &statuses)?;
-        if suffice(core.id, &known, &mut others, &statuses, started.elapsed() >= ANSWER_WAIT) {
+        others.extend(core.local.heard.callers());
+        others.remove(&core.local.id);
+        let statuses = ask(&core.local, others.iter()).await;
+        judge(core.local.id, end, &statuses)?;
+        if suffice(core.local.id, &known, &mut others, &statuses, started.elapsed() >= ANSWER_WAIT) {
             tracing::debug!(
                 asked = others.len(),
                 answered = statuses.len(),
@@ -47,7 +47,9 @@ pub(super) async fn refuse_stale_log(core: &ReplicaCore, log: &LogStore) -> io::
         }
         let silent = others.iter().filter(|(id, _)| statuses.iter().all(|(other, _)| other != *id));
         let silent: Vec<_> = silent
-            .map(|(id, address)| format!("replica {id} at {}", core.places_text(*id, Some(address))))
+            .map(|(id, address)| {
+                format!("replica {id} at {}", core.membership.places_text(*id, Some(address)))
+            })
             .collect();
         let waits = format!(
             "waiting for a majority of the members to verify this replica's Raft log; no answer from {}: start them, or \
@@ -125,11 +127,11 @@ fn are_enough(id: ReplicaId, voters: &[ReplicaId], statuses: &PeerStatuses) -> b
 }
 
 /// Returns the voters and the peers to query, from the Raft membership or, if there is none, from the configuration.
-fn electorate(core: &ReplicaCore) -> (VoterConfig, BTreeMap<ReplicaId, String>) {
-    let membership = core.metrics().membership_config;
+fn electorate(local: &LocalReplica) -> (VoterConfig, BTreeMap<ReplicaId, String>) {
+    let membership = local.metrics().membership_config;
     let at = membership.log_id().map(position);
     let voters: Vec<_> = membership.voter_ids().collect();
-    let (voters, others) = electorate_of(core.id, voters, core.other_members(), &core.configured());
+    let (voters, others) = electorate_of(local.id, voters, local.other_members(), &local.configured());
     let sets = match membership.membership().get_joint_config().as_slice() {
         [] | [_] => vec![voters],
         joint => joint.iter().map(|ids| ids.iter().copied().collect()).collect(),

@@ -13,16 +13,18 @@
 use crate::mutant::{Mutant, planted};
 use crate::network::ParticipationLevel;
 use crate::raft_types::{LogId, StoredMembership, TypeConfig, log_id, vote};
-use crate::replica::core::ReplicaCore;
+use crate::replica::core::LocalReplica;
+use crate::replica::failure_detector::FailureDetector;
 use crate::types::ReplicaId;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use mux_proto::mux::raft::v1 as pb;
 use openraft::raft::TransferLeaderRequest;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// Time that a replica waits to detect the leader's failure itself before it answers another voter's failover query.
@@ -42,12 +44,12 @@ const ANOTHER: Duration = Duration::from_millis(200);
 type LeaderLossReports = BTreeMap<ReplicaId, Option<LogId>>;
 
 /// Watches the current leader and starts a failover when it dies.
-pub(crate) async fn replace_dead_leader(core: Arc<ReplicaCore>) {
-    let mut unreached = core.detector.unreached();
+pub(crate) async fn replace_dead_leader(failover: Arc<Failover>) {
+    let mut unreached = failover.detector.unreached();
     loop {
-        let leader = core.leader().filter(|leader| unreached.borrow_and_update().contains(leader));
+        let leader = failover.local.leader().filter(|leader| unreached.borrow_and_update().contains(leader));
         if let Some(leader) = leader {
-            core.replace_leader(leader).await;
+            failover.replace_leader(leader).await;
         }
         if unreached.changed().await.is_err() {
             return;
@@ -55,7 +57,19 @@ pub(crate) async fn replace_dead_leader(core: Arc<ReplicaCore>) {
     }
 }
 
-impl ReplicaCore {
+/// Agrees with the other voters that the leader is lost, and starts an early election.
+pub(crate) struct Failover {
+    pub(super) local: Arc<LocalReplica>,
+    detector: Arc<FailureDetector>,
+    /// The unresponsive members on the leader, and the unresponsive leader on a follower; see `leadership::unresponsive`.
+    pub(crate) silent: watch::Sender<BTreeSet<ReplicaId>>,
+}
+
+impl Failover {
+    pub(crate) fn new(local: Arc<LocalReplica>, detector: Arc<FailureDetector>) -> Self {
+        Self { local, detector, silent: watch::Sender::default() }
+    }
+
     /// Handles another voter's failover query. Returns this replica's last log id if it is a voter and has also lost
     /// the leader of this term.
     pub(crate) async fn lost_leader(
@@ -69,33 +83,34 @@ impl ReplicaCore {
             biased;
             found = unreached.wait_for(|unreached| unreached.contains(&leader)) => found.is_ok(),
             found = silent.wait_for(|silent| silent.contains(&leader)) => {
-                found.is_ok() && !self.heard.within(leader, self.timing.suspect_after())
+                found.is_ok() && !self.local.heard.within(leader, self.local.timing.suspect_after())
             }
             () = sleep(LEARNS) => false,
         };
-        let asked_by_voter =
-            self.with_metrics(|metrics| metrics.membership_config.voter_ids().any(|id| id == source));
-        if is_lost && asked_by_voter { self.follows(leader, term).await } else { None }
+        if self.local.is_voter(source) && is_lost { self.follows(leader, term).await } else { None }
     }
 
     /// Returns this replica's last log id if it may vote and follows `leader` in `term`.
     async fn follows(&self, leader: ReplicaId, term: u64) -> Option<Option<LogId>> {
-        let votes =
-            self.with_metrics(|metrics| metrics.membership_config.voter_ids().any(|id| id == self.id));
-        if !votes || self.participation.get() != ParticipationLevel::Vote || self.removed.get().is_some() {
+        if !self.local.is_voter(self.local.id) || !self.may_vote() {
             return None;
         }
-        let known = self.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()));
+        let known =
+            self.local.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()));
         let (known, last) = known.await.ok()?;
         (known == vote(term, leader, true)).then_some(last)
+    }
+
+    fn may_vote(&self) -> bool {
+        self.local.participation.get() == ParticipationLevel::Vote && self.local.removed.get().is_none()
     }
 
     /// Runs the failover for a leader that appears to be dead.
     pub(super) async fn replace_leader(&self, leader: ReplicaId) {
         let (term, membership) =
-            self.with_metrics(|metrics| (metrics.current_term, Arc::clone(&metrics.membership_config)));
+            self.local.with_metrics(|metrics| (metrics.current_term, Arc::clone(&metrics.membership_config)));
         let Some(last) = self.follows(leader, term).await else { return };
-        let mut witnesses = LeaderLossReports::from([(self.id, last)]);
+        let mut witnesses = LeaderLossReports::from([(self.local.id, last)]);
         self.find_witnesses(&mut witnesses, &membership, (leader, term)).await;
         if !are_majority(&witnesses, &membership) && !planted(Mutant::ElectsAlone) {
             tracing::debug!(
@@ -114,7 +129,7 @@ impl ReplicaCore {
             next = first,
             "a majority has lost the leader: starting an early election"
         );
-        let turn = order.iter().position(|id| *id == self.id).and_then(|turn| u32::try_from(turn).ok());
+        let turn = order.iter().position(|id| *id == self.local.id).and_then(|turn| u32::try_from(turn).ok());
         let turn = turn.unwrap_or(0);
         if turn > 0 {
             // Another replica starts the first election, so this call only ends the leader's lease locally.
@@ -122,14 +137,11 @@ impl ReplicaCore {
             sleep(TURN.saturating_mul(turn)).await;
         }
         if let Some(last) = self.follows(leader, term).await {
-            self.end_lease((leader, term), self.id, last).await;
+            self.end_lease((leader, term), self.local.id, last).await;
         }
         sleep(ANOTHER).await;
-        if self.leader().is_none()
-            && self.participation.get() == ParticipationLevel::Vote
-            && self.removed.get().is_none()
-        {
-            let called = self.raft.trigger().elect(true).await;
+        if self.local.leader().is_none() && self.may_vote() {
+            let called = self.local.raft.trigger().elect(true).await;
             tracing::info!(term, ?called, "still no leader: starting another election");
         }
     }
@@ -141,7 +153,7 @@ impl ReplicaCore {
         membership: &StoredMembership,
         (leader, term): (ReplicaId, u64),
     ) {
-        let others = membership.voter_ids().filter(|id| *id != self.id && *id != leader);
+        let others = membership.voter_ids().filter(|id| *id != self.local.id && *id != leader);
         let mut answers: FuturesUnordered<_> =
             others.map(|id| async move { (id, self.ask_for_leader(id, leader, term).await) }).collect();
         let mut deadline = Instant::now() + ANSWER_TIMEOUT;
@@ -158,8 +170,8 @@ impl ReplicaCore {
     /// Queries whether a voter has also lost the leader, and returns its last log id if so. A version that does not
     /// implement the request counts as not having lost the leader.
     async fn ask_for_leader(&self, id: ReplicaId, leader: ReplicaId, term: u64) -> Option<Option<LogId>> {
-        let mut client = self.gateway_of(id).ok()?;
-        let message = pb::LostLeaderRequest { header: Some(self.peers.header(id)), leader, term };
+        let mut client = self.local.gateway_of(id).ok()?;
+        let message = pb::LostLeaderRequest { header: Some(self.local.peers.header(id)), leader, term };
         let answer = client.lost_leader(message).await.ok()?.into_inner();
         answer.lost.then(|| answer.last_log_id.map(|last| log_id(last.term, last.index)))
     }
@@ -168,7 +180,7 @@ impl ReplicaCore {
     /// the lease.
     async fn end_lease(&self, (leader, term): (ReplicaId, u64), next: ReplicaId, last: Option<LogId>) {
         let request = TransferLeaderRequest::<TypeConfig>::new(vote(term, leader, true), next, last);
-        let taken = self.raft.handle_transfer_leader(request).await;
+        let taken = self.local.raft.handle_transfer_leader(request).await;
         tracing::debug!(leader, term, next, ?taken, "ending the leader's lease early");
     }
 }
@@ -193,7 +205,6 @@ fn order(witnesses: &LeaderLossReports) -> Vec<ReplicaId> {
 mod tests {
     use super::*;
     use openraft::{BasicNode, Membership};
-    use std::collections::BTreeSet;
 
     fn membership(configs: &[&[ReplicaId]], learners: &[ReplicaId]) -> StoredMembership {
         let configs: Vec<BTreeSet<_>> = configs.iter().map(|ids| ids.iter().copied().collect()).collect();

@@ -1,7 +1,8 @@
 use super::unresponsive;
 use crate::clock::{ClockAgreement, ClockComparison};
 use crate::machine::{Command, State, level};
-use crate::replica::core::ReplicaCore;
+use crate::replica::core::{LocalReplica, ReplicaCore};
+use crate::replica::propose::Proposer;
 use crate::types::ReplicaId;
 use futures::future::join_all;
 use mux_proto::mux::raft::v1 as pb;
@@ -31,10 +32,10 @@ const OUTVOTED_MAX: u32 = 3;
 /// every replica. A follower only watches whether the leader responds.
 pub(crate) async fn lead(core: Arc<ReplicaCore>) {
     let clocks = Box::pin(compare_clocks(&core));
-    let ticks = Box::pin(tick(&core));
+    let ticks = Box::pin(tick(&core.proposer));
     let notes = Box::pin(note_logs(&core));
-    let heartbeats = Box::pin(send_heartbeats(&core));
-    let silence = Box::pin(unresponsive::notice(&core));
+    let heartbeats = Box::pin(send_heartbeats(&core.local));
+    let silence = Box::pin(unresponsive::notice(&core.failover));
     tokio::select! {
         biased;
         () = heartbeats => {}
@@ -46,46 +47,46 @@ pub(crate) async fn lead(core: Arc<ReplicaCore>) {
 }
 
 /// Returns the current term if this replica is the leader.
-pub(super) fn leads(core: &ReplicaCore) -> Option<u64> {
-    core.with_metrics(|metrics| (metrics.current_leader == Some(core.id)).then_some(metrics.current_term))
+pub(super) fn leads(local: &LocalReplica) -> Option<u64> {
+    local.with_metrics(|metrics| (metrics.current_leader == Some(local.id)).then_some(metrics.current_term))
 }
 
 /// Sends the leader's heartbeats on the shared tick. openraft would send them on its own timer, which wakes up 50 times
 /// per second and accounts for a third of an idle replica's cost.
 ///
 /// The timer's only other purpose is to start elections, which a leader never does, so it is disabled on the leader.
-async fn send_heartbeats(core: &ReplicaCore) {
+async fn send_heartbeats(local: &LocalReplica) {
     let mut may_elect = true;
     loop {
-        core.beat.next(core.timing.heartbeat).await;
-        let is_leader = leads(core).is_some();
+        local.beat.next(local.timing.heartbeat).await;
+        let is_leader = leads(local).is_some();
         if is_leader == may_elect {
             may_elect = !is_leader;
-            core.raft.runtime_config().tick(may_elect);
+            local.raft.runtime_config().tick(may_elect);
         }
         // Triggering a heartbeat fails only after Raft has stopped, which another task reports.
-        if is_leader && core.raft.trigger().heartbeat().await.is_err() {
+        if is_leader && local.raft.trigger().heartbeat().await.is_err() {
             return std::future::pending().await;
         }
     }
 }
 
-async fn tick(core: &ReplicaCore) {
+async fn tick(proposer: &Proposer) {
     let (mut is_behind, mut last) = (false, Instant::now());
     loop {
-        core.beat.next(if is_behind { BACKLOG_STEP } else { STEP }).await;
-        let Some(term) = leads(core) else {
+        proposer.local.beat.next(if is_behind { BACKLOG_STEP } else { STEP }).await;
+        let Some(term) = leads(&proposer.local) else {
             is_behind = false;
             continue;
         };
         // One tick processes everything that became due since the previous tick, unless the backlog is large.
-        let is_due = last.elapsed() >= TICK_EVERY && core.cell.read(State::has_backlog);
-        if is_behind || is_due || core.time.idle_for(term, TICK_EVERY) {
-            let deadline = Instant::now() + core.timing.propose;
-            let attempt = core.propose_here(&Command::Tick, None, deadline).await;
+        let is_due = last.elapsed() >= TICK_EVERY && proposer.local.cell.read(State::has_backlog);
+        if is_behind || is_due || proposer.local.time.idle_for(term, TICK_EVERY) {
+            let deadline = Instant::now() + proposer.local.timing.propose;
+            let attempt = proposer.propose_here(&Command::Tick, None, deadline).await;
             tracing::trace!(?attempt, "proposed a Tick command to advance log time");
             last = Instant::now();
-            is_behind = core.cell.read(State::has_backlog);
+            is_behind = proposer.local.cell.read(State::has_backlog);
         }
     }
 }
@@ -94,14 +95,14 @@ async fn tick(core: &ReplicaCore) {
 /// restart of the whole cluster.
 async fn note_logs(core: &ReplicaCore) {
     loop {
-        core.beat.next(NOTE_EVERY).await;
-        if leads(core).is_none() || core.cell.read(State::feature_level) < level::STORES {
+        core.local.beat.next(NOTE_EVERY).await;
+        if leads(&core.local).is_none() || core.local.feature_level() < level::STORES {
             continue;
         }
-        let ends = core.unnoted_ends();
+        let ends = core.confirmed.unnoted_ends(&core.local.cell);
         if !ends.is_empty() {
-            let deadline = Instant::now() + core.timing.propose;
-            let attempt = core.propose_here(&Command::NoteLogs { ends }, None, deadline).await;
+            let deadline = Instant::now() + core.local.timing.propose;
+            let attempt = core.proposer.propose_here(&Command::NoteLogs { ends }, None, deadline).await;
             tracing::trace!(?attempt, "recording the replicas' acknowledged log positions");
         }
     }
@@ -112,8 +113,8 @@ async fn compare_clocks(core: &ReplicaCore) {
     let mut logged = LoggedClockSkew::default();
     let mut shown = Vec::new();
     loop {
-        core.beat.next(STEP).await;
-        let Some(term) = leads(core) else {
+        core.local.beat.next(STEP).await;
+        let Some(term) = leads(&core.local) else {
             if compared.take().is_some() {
                 // This replica is no longer the leader, so reset its clock gauges.
                 shown.drain(..).for_each(|id| show_difference(id, false));
@@ -124,7 +125,7 @@ async fn compare_clocks(core: &ReplicaCore) {
         let due = compared.is_none_or(|(of, when)| of != term || when.elapsed() >= CLOCKS_EVERY);
         if due {
             compared = Some((term, Instant::now()));
-            let voters: Vec<_> = core.other_voters().into_iter().map(|(id, _)| id).collect();
+            let voters: Vec<_> = core.local.other_voters().into_iter().map(|(id, _)| id).collect();
             shown.iter().filter(|id| !voters.contains(id)).for_each(|id| show_difference(*id, false));
             shown = voters;
             compare_once(core, term, &mut logged).await;
@@ -153,13 +154,13 @@ impl LoggedClockSkew {
 }
 
 async fn compare_once(core: &ReplicaCore, term: u64, logged: &mut LoggedClockSkew) {
-    let voters = core.other_voters();
+    let voters = core.local.other_voters();
     let answers = voters.iter().map(|(id, address)| async move {
-        (*id, timeout(CLOCK_TIMEOUT, clock_of(core, *id, address)).await.ok().flatten())
+        (*id, timeout(CLOCK_TIMEOUT, clock_of(&core.local, *id, address)).await.ok().flatten())
     });
     let walls: BTreeMap<ReplicaId, Option<u64>> = join_all(answers).await.into_iter().collect();
-    let log_time_ms = core.cell.read(State::time_ms);
-    let (judgement, outvoted) = core.time.judge(term, log_time_ms, &walls);
+    let log_time_ms = core.local.cell.read(State::time_ms);
+    let (judgement, outvoted) = core.local.time.judge(term, log_time_ms, &walls);
     for id in walls.keys() {
         show_difference(*id, judgement.differ.contains(id));
     }
@@ -197,7 +198,7 @@ async fn compare_once(core: &ReplicaCore, term: u64, logged: &mut LoggedClockSke
                  correct the clock (check NTP)"
             );
             if outvoted >= OUTVOTED_MAX
-                && let Err(error) = core.hand_over_here(None).await
+                && let Err(error) = core.transfer.hand_over_here(None).await
             {
                 tracing::error!(%error, "failed to transfer leadership");
             }
@@ -210,9 +211,9 @@ fn show_difference(id: ReplicaId, differs: bool) {
 }
 
 /// Queries a peer's wall clock and adds half of the round-trip time.
-pub(super) async fn clock_of(core: &ReplicaCore, id: ReplicaId, address: &str) -> Option<u64> {
-    let mut client = core.gateway_at(id, address).ok()?;
-    let message = pb::ClockRequest { header: Some(core.peers.header(id)) };
+pub(super) async fn clock_of(local: &LocalReplica, id: ReplicaId, address: &str) -> Option<u64> {
+    let mut client = local.gateway_at(id, address).ok()?;
+    let message = pb::ClockRequest { header: Some(local.peers.header(id)) };
     let sent_at = Instant::now();
     let answer = client.clock(message).await.ok()?.into_inner();
     let round_trip = sent_at.elapsed();

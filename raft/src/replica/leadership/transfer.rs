@@ -1,9 +1,14 @@
 use crate::consensus::ProposeError;
-use crate::replica::core::ReplicaCore;
+use crate::raft_types::TypeConfig;
+use crate::replica::core::LocalReplica;
+use crate::replica::members::LeavingReplicas;
+use crate::replica::peer_status::peer_status;
 use crate::types::ReplicaId;
 use mux_proto::mux::raft::v1 as pb;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -13,11 +18,41 @@ const CATCH_UP: Duration = Duration::from_secs(1);
 const TAKE_OVER: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(10);
 
-impl ReplicaCore {
+/// A guard that blocks new proposals during a leadership transfer, until it is dropped.
+struct LeaderTransferGuard<'a>(&'a AtomicBool);
+
+impl Drop for LeaderTransferGuard<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Release);
+    }
+}
+
+/// Transfers leadership gracefully, one transfer at a time.
+pub(crate) struct LeaderTransfer {
+    local: Arc<LocalReplica>,
+    leaving: Arc<LeavingReplicas>,
+    handing_over: AtomicBool,
+}
+
+impl LeaderTransfer {
+    pub(crate) fn new(local: Arc<LocalReplica>, leaving: Arc<LeavingReplicas>) -> Self {
+        Self { local, leaving, handing_over: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.handing_over.load(Ordering::Acquire)
+    }
+
+    /// Marks the start of a leadership transfer. Returns `None` if one is already in progress.
+    fn hand_over(&self) -> Option<LeaderTransferGuard<'_>> {
+        let busy = self.handing_over.swap(true, Ordering::AcqRel);
+        (!busy).then_some(LeaderTransferGuard(&self.handing_over))
+    }
+
     /// Transfers leadership, forwarding the request to the leader if necessary.
     pub(crate) async fn transfer_leader(&self, target: Option<ReplicaId>) -> Result<ReplicaId, ProposeError> {
-        match self.metrics().current_leader {
-            Some(leader) if leader != self.id => self.ask_to_hand_over(leader, target).await,
+        match self.local.metrics().current_leader {
+            Some(leader) if leader != self.local.id => self.ask_to_hand_over(leader, target).await,
             _ => self.hand_over_here(target).await,
         }
     }
@@ -29,8 +64,8 @@ impl ReplicaCore {
     ) -> Result<ReplicaId, ProposeError> {
         use pb::hand_over_response::Outcome;
         let unavailable = |reason: &str| ProposeError::Unavailable(format!("leader {leader}: {reason}"));
-        let mut client = self.gateway_of(leader).map_err(|status| unavailable(status.message()))?;
-        let header = Some(self.peers.header(leader));
+        let mut client = self.local.gateway_of(leader).map_err(|status| unavailable(status.message()))?;
+        let header = Some(self.local.peers.header(leader));
         let message = pb::HandOverRequest { header, target: target.unwrap_or(0) };
         match timeout(CATCH_UP + TAKE_OVER * 2, client.hand_over(message)).await {
             Err(_) => Err(unavailable("the request timed out; leadership may still move")),
@@ -47,13 +82,13 @@ impl ReplicaCore {
     /// be cancelled once openraft has started it: openraft rejects writes until there is a new leader.
     pub(crate) async fn hand_over_here(&self, target: Option<ReplicaId>) -> Result<ReplicaId, ProposeError> {
         let unavailable = |reason: String| ProposeError::Unavailable(reason);
-        let metrics = self.metrics();
-        if metrics.current_leader != Some(self.id) {
+        let metrics = self.local.metrics();
+        if metrics.current_leader != Some(self.local.id) {
             let leader = metrics.current_leader.map_or_else(|| "unknown".into(), |id| id.to_string());
             return Err(unavailable(format!("this replica is not the leader; the leader is {leader}")));
         }
-        if target == Some(self.id) {
-            return Err(unavailable(format!("replica {} is already the leader", self.id)));
+        if target == Some(self.local.id) {
+            return Err(unavailable(format!("replica {} is already the leader", self.local.id)));
         }
         let voters: Vec<ReplicaId> = metrics.membership_config.voter_ids().collect();
         if let Some(target) = target
@@ -65,7 +100,8 @@ impl ReplicaCore {
             .hand_over()
             .ok_or_else(|| unavailable("a leadership transfer is already in progress".into()))?;
         let chosen = self.wait_for_tip(target, &voters).await?;
-        self.raft
+        self.local
+            .raft
             .trigger()
             .transfer_leader(chosen)
             .await
@@ -86,10 +122,10 @@ impl ReplicaCore {
         voters: &[ReplicaId],
     ) -> Result<ReplicaId, ProposeError> {
         let deadline = Instant::now() + CATCH_UP;
-        let leaving = self.leaving.known(self.id);
+        let leaving = self.leaving.known(self.local.id);
         let mut silent = None;
         loop {
-            let metrics = self.metrics();
+            let metrics = self.local.metrics();
             let is_at_tip = |id: &ReplicaId| {
                 let matched = metrics.replication.as_ref().and_then(|peers| peers.get(id).copied().flatten());
                 matched.map(|id| id.index) == metrics.last_log_index && self.heard_from(&metrics, *id)
@@ -97,7 +133,7 @@ impl ReplicaCore {
             let at_tip: Vec<ReplicaId> = voters
                 .iter()
                 .copied()
-                .filter(|id| *id != self.id && target.is_none_or(|target| target == *id))
+                .filter(|id| *id != self.local.id && target.is_none_or(|target| target == *id))
                 .filter(|id| target.is_some() || !leaving.contains(id))
                 .filter(is_at_tip)
                 .collect();
@@ -119,29 +155,25 @@ impl ReplicaCore {
     }
 
     async fn answers(&self, id: ReplicaId) -> Result<(), String> {
-        let address = self.address_of(id).ok_or("its address is unknown")?;
-        match self.peer_status(id, &address).await {
+        let address = self.local.address_of(id).ok_or("its address is unknown")?;
+        match peer_status(&self.local, id, &address).await {
             Ok(_) => Ok(()),
             Err(status) => Err(status.message().to_owned()),
         }
     }
 
     /// Returns whether a follower has responded recently. A dead follower can still appear to be up to date.
-    pub(crate) fn heard_from(
-        &self,
-        metrics: &openraft::RaftMetrics<crate::raft_types::TypeConfig>,
-        id: ReplicaId,
-    ) -> bool {
+    fn heard_from(&self, metrics: &openraft::RaftMetrics<TypeConfig>, id: ReplicaId) -> bool {
         let acked = metrics.heartbeat.as_ref().and_then(|peers| peers.get(&id).copied().flatten());
-        acked.is_some_and(|acked| acked.elapsed() <= self.timing.election_max)
+        acked.is_some_and(|acked| acked.elapsed() <= self.local.timing.election_max)
     }
 
     async fn wait_for_other_leader(&self, chosen: ReplicaId) -> Result<ReplicaId, ProposeError> {
         let deadline = Instant::now() + TAKE_OVER;
-        let mut changes = self.raft.metrics();
+        let mut changes = self.local.raft.metrics();
         loop {
             let leader = changes.borrow_watched().current_leader;
-            if let Some(leader) = leader.filter(|leader| *leader != self.id) {
+            if let Some(leader) = leader.filter(|leader| *leader != self.local.id) {
                 return Ok(leader);
             }
             if !matches!(timeout_at(deadline, changes.changed()).await, Ok(Ok(()))) {

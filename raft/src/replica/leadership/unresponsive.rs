@@ -4,10 +4,11 @@
 //! through missing heartbeats or responses. A slow disk can also delay those, so the suspicion is confirmed with a request
 //! that needs no disk access. The leader watches the other members, and each follower watches the leader.
 
+use super::Failover;
 use super::periodic::{clock_of, leads};
 use crate::raft_types::TypeConfig;
 use crate::replica::config::Timing;
-use crate::replica::core::ReplicaCore;
+use crate::replica::core::LocalReplica;
 use crate::types::ReplicaId;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use openraft::{Instant as _, type_config::alias::InstantOf};
@@ -40,57 +41,58 @@ impl Timing {
     }
 }
 
-/// Keeps [`ReplicaCore::silent`] up to date, and starts a failover if the leader is unresponsive.
-pub(super) async fn notice(core: &ReplicaCore) {
+/// Keeps [`Failover::silent`] up to date, and starts a failover if the leader is unresponsive.
+pub(super) async fn notice(failover: &Failover) {
     loop {
-        while leads(core).is_none() {
-            watch_leader(core).await;
+        while leads(&failover.local).is_none() {
+            watch_leader(failover).await;
         }
-        watch_members(core).await;
-        set_silent(core, BTreeSet::new());
+        watch_members(failover).await;
+        set_silent(failover, BTreeSet::new());
     }
 }
 
 /// Checks the leader once. An unresponsive leader stays in the set during the election, so that its successor moves its
 /// links immediately.
-async fn watch_leader(core: &ReplicaCore) {
-    let suspect_after = core.timing.suspect_after();
-    let contact = core.leader().and_then(|leader| Some((leader, core.heard.since(leader)?)));
+async fn watch_leader(failover: &Failover) {
+    let suspect_after = failover.local.timing.suspect_after();
+    let contact =
+        failover.local.leader().and_then(|leader| Some((leader, failover.local.heard.since(leader)?)));
     match contact {
         Some((_, silence)) if silence < suspect_after => {
-            set_silent(core, BTreeSet::new());
+            set_silent(failover, BTreeSet::new());
             return sleep(suspect_after.saturating_sub(silence)).await;
         }
-        Some((leader, silence)) if silence < core.timing.early_election_max() => {
+        Some((leader, silence)) if silence < failover.local.timing.early_election_max() => {
             let is_suspect = || {
-                let window = suspect_after..core.timing.early_election_max();
-                core.leader() == Some(leader)
-                    && core.heard.since(leader).is_some_and(|age| window.contains(&age))
+                let window = suspect_after..failover.local.timing.early_election_max();
+                failover.local.leader() == Some(leader)
+                    && failover.local.heard.since(leader).is_some_and(|age| window.contains(&age))
             };
-            let is_silent = is_unanswered(core, leader).await && is_suspect();
-            set_silent(core, is_silent.then_some(leader).into_iter().collect());
+            let is_silent = is_unanswered(&failover.local, leader).await && is_suspect();
+            set_silent(failover, is_silent.then_some(leader).into_iter().collect());
             // The other voters may notice later than this one.
             while is_silent && is_suspect() {
-                core.replace_leader(leader).await;
+                failover.replace_leader(leader).await;
                 sleep(RETRY_PAUSE).await;
             }
         }
         _ => {}
     }
-    core.beat.next(POLL_INTERVAL).await;
+    failover.local.beat.next(POLL_INTERVAL).await;
 }
 
 /// Probes the members that miss heartbeats, for as long as this replica is the leader.
-async fn watch_members(core: &ReplicaCore) {
+async fn watch_members(failover: &Failover) {
     let (mut probes, mut probed) = (FuturesUnordered::new(), BTreeSet::new());
-    while leads(core).is_some() {
-        let suspects = suspects(core);
+    while leads(&failover.local).is_some() {
+        let suspects = suspects(&failover.local);
         let still_silent =
-            core.silent.borrow().iter().copied().filter(|id| suspects.contains_key(id)).collect();
-        set_silent(core, still_silent);
+            failover.silent.borrow().iter().copied().filter(|id| suspects.contains_key(id)).collect();
+        set_silent(failover, still_silent);
         let due = suspects.into_iter().filter(|(id, _)| probed.insert(*id));
-        probes.extend(due.map(|(id, answered)| probe_member(core, id, answered)));
-        let tick_at = core.beat.upcoming(POLL_INTERVAL);
+        probes.extend(due.map(|(id, answered)| probe_member(failover, id, answered)));
+        let tick_at = failover.local.beat.upcoming(POLL_INTERVAL);
         while let Ok(Some(id)) = timeout_at(tick_at, probes.next()).await {
             probed.remove(&id);
         }
@@ -100,26 +102,27 @@ async fn watch_members(core: &ReplicaCore) {
 
 /// Records whether a member is unresponsive, and returns its id when it may be probed again. A distant member can miss
 /// the probe's timeout, but it answers heartbeats meanwhile.
-async fn probe_member(core: &ReplicaCore, id: ReplicaId, answered: LastAnswer) -> ReplicaId {
-    let is_silent = is_unanswered(core, id).await && suspects(core).get(&id) == Some(&answered);
-    core.silent.send_if_modified(|silent| if is_silent { silent.insert(id) } else { silent.remove(&id) });
+async fn probe_member(failover: &Failover, id: ReplicaId, answered: LastAnswer) -> ReplicaId {
+    let is_silent =
+        is_unanswered(&failover.local, id).await && suspects(&failover.local).get(&id) == Some(&answered);
+    failover.silent.send_if_modified(|silent| if is_silent { silent.insert(id) } else { silent.remove(&id) });
     if is_silent {
         sleep(ASK_AGAIN).await;
     }
     id
 }
 
-fn set_silent(core: &ReplicaCore, silent: BTreeSet<ReplicaId>) {
-    core.silent.send_if_modified(|current| std::mem::replace(current, silent) != *current);
+fn set_silent(failover: &Failover, silent: BTreeSet<ReplicaId>) {
+    failover.silent.send_if_modified(|current| std::mem::replace(current, silent) != *current);
 }
 
 /// Probes a replica. A timeout that fires late proves nothing, because this process may have been the one that stalled.
-async fn is_unanswered(core: &ReplicaCore, id: ReplicaId) -> bool {
-    let Some(address) = core.address_of(id) else { return false };
-    let limit = core.timing.probe_timeout();
+async fn is_unanswered(local: &LocalReplica, id: ReplicaId) -> bool {
+    let Some(address) = local.address_of(id) else { return false };
+    let limit = local.timing.probe_timeout();
     loop {
         let began = Instant::now();
-        match timeout(limit, clock_of(core, id, &address)).await {
+        match timeout(limit, clock_of(local, id, &address)).await {
             Ok(clock) => return clock.is_none(),
             Err(_) if began.elapsed() < limit * 5 / 4 => return true,
             Err(_) => {}
@@ -128,11 +131,11 @@ async fn is_unanswered(core: &ReplicaCore, id: ReplicaId) -> bool {
 }
 
 /// Returns the members that have not responded to a heartbeat recently.
-fn suspects(core: &ReplicaCore) -> BTreeMap<ReplicaId, LastAnswer> {
-    let suspect_after = core.timing.suspect_after();
-    core.with_metrics(|metrics| {
+fn suspects(local: &LocalReplica) -> BTreeMap<ReplicaId, LastAnswer> {
+    let suspect_after = local.timing.suspect_after();
+    local.with_metrics(|metrics| {
         let answered = |id: &ReplicaId| metrics.heartbeat.as_ref()?.get(id)?.map(|sent| *sent);
-        let others = metrics.membership_config.nodes().filter(|(id, _)| **id != core.id);
+        let others = metrics.membership_config.nodes().filter(|(id, _)| **id != local.id);
         others
             .map(|(id, _)| (*id, answered(id)))
             .filter(|(_, answered)| answered.is_none_or(|sent| sent.elapsed() >= suspect_after))

@@ -4,9 +4,9 @@
 //! respond at the address in the Raft log, its peers try the configured address and the one that the member advertises
 //! when it calls them. The leader then writes the new address to the Raft log.
 
-use super::{ChangeOutcome, PAUSE, bounded};
+use super::{ChangeOutcome, Membership, PAUSE, bounded};
 use crate::members::not_there;
-use crate::replica::core::ReplicaCore;
+use crate::replica::peer_status::status_at;
 use crate::types::ReplicaId;
 use futures::future::join_all;
 use mux_proto::mux::raft::v1 as pb;
@@ -39,31 +39,31 @@ impl AdvertisedAddresses {
 }
 
 /// Probes alternative addresses of unreachable members. On the leader, also writes changed addresses to the Raft log.
-pub(crate) async fn follow_addresses(core: Arc<ReplicaCore>) {
+pub(crate) async fn follow_addresses(membership: Arc<Membership>) {
     let mut tried: BTreeMap<(ReplicaId, String), Instant> = BTreeMap::new();
     loop {
-        core.beat.next(POLL_INTERVAL).await;
-        let connected = core.detector.connected().borrow().clone();
-        let away = core.other_members().into_iter().filter(|(id, _)| !connected.contains(id));
-        join_all(away.map(|(id, logged)| core.look_for(id, logged))).await;
+        membership.local.beat.next(POLL_INTERVAL).await;
+        let connected = membership.detector.connected().borrow().clone();
+        let away = membership.local.other_members().into_iter().filter(|(id, _)| !connected.contains(id));
+        join_all(away.map(|(id, logged)| membership.look_for(id, logged))).await;
         tried.retain(|_, when| when.elapsed() < TRY_AGAIN);
-        for (id, address) in core.moved() {
+        for (id, address) in membership.moved() {
             let key = (id, address);
             if tried.contains_key(&key) {
                 continue;
             }
-            let outcome = core.follow_member(id, &key.1).await;
+            let outcome = membership.follow_member(id, &key.1).await;
             tracing::debug!(replica = id, address = key.1, ?outcome, "a member advertises a new address");
             tried.insert(key, Instant::now());
         }
     }
 }
 
-impl ReplicaCore {
+impl Membership {
     /// Returns the addresses at which a member may be listening, each with where this replica learned it.
     pub(crate) fn places(&self, id: ReplicaId, logged: Option<&str>) -> Vec<(String, &'static str)> {
         let advertised = self.advertised_address(id);
-        let configured = self.configured().remove(&id);
+        let configured = self.local.configured().remove(&id);
         let all = [
             (logged.map(str::to_owned), "from the Raft log"),
             (configured, "from cluster.initial_members"),
@@ -94,10 +94,10 @@ impl ReplicaCore {
         if places.len() < 2 {
             return;
         }
-        let answers = join_all(places.iter().map(|(address, _)| self.status_at(id, address))).await;
+        let answers = join_all(places.iter().map(|(address, _)| status_at(&self.local, id, address))).await;
         let found = places.iter().zip(answers).find(|(_, answer)| answer.is_ok());
         if let Some(((address, source), _)) = found
-            && self.peers.set_found(id, address)
+            && self.local.peers.set_found(id, address)
         {
             tracing::info!(
                 replica = id,
@@ -108,13 +108,14 @@ impl ReplicaCore {
 
     /// Returns the members that advertise a different address than the Raft log lists. Empty on a follower.
     fn moved(&self) -> Vec<(ReplicaId, String)> {
-        if !self.status.borrow().leads {
+        if !self.local.status.borrow().leads {
             return Vec::new();
         }
-        let own = self.initial_members.get(&self.seat).map(|address| (self.id, address.clone()));
+        let own =
+            self.local.initial_members.get(&self.local.seat).map(|address| (self.local.id, address.clone()));
         let advertised: BTreeMap<ReplicaId, String> =
             self.addresses.advertised.lock().clone().into_iter().chain(own).collect();
-        let membership = self.metrics().membership_config;
+        let membership = self.local.metrics().membership_config;
         let elsewhere = |(id, address): &(ReplicaId, String)| {
             membership.get_node(id).is_some_and(|node| node.addr != *address)
         };
@@ -136,14 +137,14 @@ impl ReplicaCore {
         patience: Duration,
     ) -> Result<(), ChangeOutcome> {
         let deadline = Instant::now() + patience;
-        while let Err(status) = self.status_at(id, address).await {
+        while let Err(status) = status_at(&self.local, id, address).await {
             if Instant::now() >= deadline {
                 return Err(not_there(&self.member_list(), id, address, status.message()).into());
             }
             sleep(PAUSE).await;
         }
         let nodes = BTreeMap::from([(id, BasicNode::new(address))]);
-        bounded(self.raft.change_membership(ChangeMembers::SetNodes(nodes), true)).await?;
+        bounded(self.local.raft.change_membership(ChangeMembers::SetNodes(nodes), true)).await?;
         tracing::info!(replica = id, address, "recorded a member's new address in the Raft log");
         Ok(())
     }

@@ -3,10 +3,10 @@
 //! The leader adds a replica whose name is a desired member as soon as it knows its address, and promotes it once it
 //! has caught up. The same rules apply as for a manual change. The leader never removes a member automatically.
 
-use super::{ChangeOutcome, PAUSE, another_change};
+use super::{ChangeOutcome, Membership, PAUSE, another_change};
 use crate::machine::{Command, level};
 use crate::members::{MemberChange, MemberError, PROMOTE_LAG_MAX, Refusal, RefusalKind};
-use crate::replica::core::ReplicaCore;
+use crate::replica::peer_status::{peer_status, status_at};
 use crate::types::ReplicaId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,18 +15,19 @@ use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-impl ReplicaCore {
+impl Membership {
     /// Records the desired members in the Raft log. The caller has checked that all other members can be removed.
     pub(super) async fn want(
         &self,
         names: &BTreeMap<ReplicaId, String>,
     ) -> Result<Option<String>, ChangeOutcome> {
-        let (known, feature_level) = self.cell.read(|state| (state.wanted() == names, state.feature_level()));
+        let (known, feature_level) =
+            self.local.cell.read(|state| (state.wanted() == names, state.feature_level()));
         if known {
             return Ok(None);
         }
         if feature_level >= level::WANTED {
-            self.propose(Command::WantReplicas { names: names.clone() }, None).await?;
+            self.proposer.propose(Command::WantReplicas { names: names.clone() }, None).await?;
             return Ok(None);
         }
         let list = self.member_list();
@@ -45,7 +46,7 @@ impl ReplicaCore {
     /// Performs the next step (add as a learner, or promote) for each desired member that is not a voter yet. A
     /// rejected change does not block the others. Runs on the leader.
     async fn advance_desired_members(&self) -> Result<(), ChangeOutcome> {
-        let awaited: Vec<ReplicaId> = self.cell.read(|state| {
+        let awaited: Vec<ReplicaId> = self.local.cell.read(|state| {
             if state.wanted().is_empty() {
                 // No desired members are listed, so add only the replacements for replicas that lost their disks, even
                 // if the replaced replica has since been removed.
@@ -56,8 +57,8 @@ impl ReplicaCore {
         });
         let mut outcome = Ok(());
         for id in awaited {
-            let membership = self.metrics().membership_config;
-            let seat = self.cell.read(|state| state.seat_of(id));
+            let membership = self.local.metrics().membership_config;
+            let seat = self.local.cell.read(|state| state.seat_of(id));
             // Skip a replica that replaces a current member after a disk loss: the `slots` module adds and promotes it.
             let has_former =
                 || membership.nodes().any(|(other, _)| *other != id && self.has_seat(*other, seat));
@@ -84,16 +85,16 @@ impl ReplicaCore {
     /// Returns whether a change is likely to succeed. An attempt blocks all other membership changes while it runs.
     pub(super) async fn is_ready_for(&self, change: &MemberChange) -> bool {
         match change {
-            MemberChange::AddLearner { id, address } => self.status_at(*id, address).await.is_ok(),
+            MemberChange::AddLearner { id, address } => status_at(&self.local, *id, address).await.is_ok(),
             MemberChange::Promote { id } => {
                 let views = self.member_views();
                 let lag = views.iter().find(|view| view.id == *id).and_then(|view| view.lag);
                 let Some(address) =
-                    self.address_of(*id).filter(|_| lag.is_some_and(|lag| lag <= PROMOTE_LAG_MAX))
+                    self.local.address_of(*id).filter(|_| lag.is_some_and(|lag| lag <= PROMOTE_LAG_MAX))
                 else {
                     return false;
                 };
-                self.peer_status(*id, &address).await.is_ok_and(|status| !status.cannot_vote)
+                peer_status(&self.local, *id, &address).await.is_ok_and(|status| !status.cannot_vote)
             }
             MemberChange::Remove { .. } | MemberChange::Want { .. } => false,
         }
@@ -101,12 +102,12 @@ impl ReplicaCore {
 }
 
 /// Adds and promotes desired members while this replica is the leader.
-pub(crate) async fn add_desired_members(core: Arc<ReplicaCore>) {
+pub(crate) async fn add_desired_members(membership: Arc<Membership>) {
     let mut logged = None;
     loop {
-        core.beat.next(POLL_INTERVAL).await;
-        let leads = core.status.borrow().leads;
-        if leads && let Err(outcome) = core.advance_desired_members().await {
+        membership.local.beat.next(POLL_INTERVAL).await;
+        let leads = membership.local.status.borrow().leads;
+        if leads && let Err(outcome) = membership.advance_desired_members().await {
             tracing::debug!(?outcome, "a desired member is not a voter yet");
             // No client receives this rejection, so log it.
             if let ChangeOutcome::Failed(MemberError::Refused(refusal)) = outcome

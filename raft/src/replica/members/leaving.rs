@@ -1,4 +1,4 @@
-use crate::replica::core::ReplicaCore;
+use crate::replica::core::LocalReplica;
 use crate::types::ReplicaId;
 use mux_proto::mux::raft::v1 as pb;
 use parking_lot::Mutex;
@@ -42,15 +42,15 @@ impl LeavingReplicas {
 }
 
 /// Waits until this replica starts leaving, then notifies the leader repeatedly.
-pub(crate) async fn announce_leaving(core: Arc<ReplicaCore>) {
-    let mut leaves = core.leaving.here.subscribe();
+pub(crate) async fn announce_leaving(local: Arc<LocalReplica>, leaving: Arc<LeavingReplicas>) {
+    let mut leaves = leaving.here.subscribe();
     if leaves.wait_for(|leaves| *leaves).await.is_err() {
         return;
     }
     loop {
-        let leader = core.leader().filter(|leader| *leader != core.id);
-        if let Some(Ok(mut client)) = leader.map(|leader| core.gateway_of(leader)) {
-            let message = pb::LeavingRequest { header: leader.map(|leader| core.peers.header(leader)) };
+        let leader = local.leader().filter(|leader| *leader != local.id);
+        if let Some(Ok(mut client)) = leader.map(|leader| local.gateway_of(leader)) {
+            let message = pb::LeavingRequest { header: leader.map(|leader| local.peers.header(leader)) };
             // An older leader does not implement this call. This replica then reassigns its links itself.
             let answer = timeout(ANSWER_TIMEOUT, client.leaving(message)).await;
             tracing::trace!(?answer, "notified the leader that this replica is shutting down");

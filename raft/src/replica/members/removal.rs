@@ -1,6 +1,7 @@
+use super::Membership;
 use crate::blocking::BlockingWork;
-use crate::machine::{State, level};
-use crate::replica::core::ReplicaCore;
+use crate::machine::level;
+use crate::replica::core::LocalReplica;
 use crate::replica::peer_status::{PeerStatus, ask};
 use crate::replica::quarantine::set_aside_at_start;
 use crate::types::LogIndex;
@@ -18,19 +19,20 @@ const SILENCE: Duration = Duration::from_secs(2);
 ///
 /// An initial member that was never contacted also queries its peers. A peer may reply that its id is registered to
 /// another data directory, which stops the replica.
-pub(crate) async fn notice_removal(core: Arc<ReplicaCore>) {
+pub(crate) async fn notice_removal(membership: Arc<Membership>) {
+    let local = &membership.local;
     let (mut heard, mut was_member) = (Instant::now(), false);
-    let is_founder = core.initial_members.contains_key(&core.seat);
+    let is_founder = local.initial_members.contains_key(&local.seat);
     loop {
-        core.beat.next(POLL_INTERVAL).await;
+        local.beat.next(POLL_INTERVAL).await;
         // A replica that lags behind can still receive the membership that no longer lists it.
-        was_member |= core.with_metrics(|metrics| metrics.membership_config.get_node(&core.id).is_some())
-            || core.cell.read(|state| state.retired_replicas().contains(&core.id));
-        if core.status.borrow().quorum || !(was_member || is_founder) {
+        was_member |= local.is_member(local.id)
+            || local.cell.read(|state| state.retired_replicas().contains(&local.id));
+        if local.status.borrow().quorum || !(was_member || is_founder) {
             heard = Instant::now();
         } else if heard.elapsed() >= SILENCE {
-            match ask_about_removal(&core).await {
-                RemovalStatus::Replaced => return core.restart_empty().await,
+            match ask_about_removal(local).await {
+                RemovalStatus::Replaced => return membership.restart_empty().await,
                 // A replica that never was a member cannot have been removed.
                 RemovalStatus::Removed if was_member => break,
                 RemovalStatus::Removed | RemovalStatus::Nothing => heard = Instant::now(),
@@ -40,12 +42,12 @@ pub(crate) async fn notice_removal(core: Arc<ReplicaCore>) {
     let reason = format!(
         "replica {} was removed from the cluster: it no longer participates; its data directory is obsolete, \
          and its id must never be used again",
-        core.id
+        local.id
     );
     tracing::error!("{reason}");
-    core.raft.runtime_config().elect(false);
+    local.raft.runtime_config().elect(false);
     // Cannot fail: this is the only place that sets the value.
-    let _ = core.removed.set(reason);
+    let _ = local.removed.set(reason);
 }
 
 /// The peers' response to a removal check by a replica without a leader.
@@ -57,11 +59,12 @@ enum RemovalStatus {
     Replaced,
 }
 
-impl ReplicaCore {
+impl Membership {
     /// Marks the data directory for quarantine at the next start and stops the replica. Nothing is deleted.
     async fn restart_empty(&self) {
-        let (dir, id) = (self.data_dir.clone(), self.id);
-        let noted = self.peers.blocking().run(BlockingWork::Open, move || set_aside_at_start(&dir, id)).await;
+        let (dir, id) = (self.local.data_dir.clone(), self.local.id);
+        let noted =
+            self.local.peers.blocking().run(BlockingWork::Open, move || set_aside_at_start(&dir, id)).await;
         let reason = match noted.map_err(std::io::Error::other).flatten() {
             Ok(()) => {
                 // Cannot fail: this is the only place that sets the value.
@@ -72,23 +75,23 @@ impl ReplicaCore {
             }
             Err(error) => format!("failed to mark the data directory for quarantine: {error}"),
         };
-        self.latch.trip(reason);
+        self.local.latch.trip(reason);
     }
 }
 
 /// Queries the peers whether this replica was removed. Only a peer whose term and log are at least as recent is
 /// trusted.
-async fn ask_about_removal(core: &ReplicaCore) -> RemovalStatus {
-    let metrics = core.metrics();
-    let mut known: BTreeMap<_, _> = core.configured();
+async fn ask_about_removal(local: &LocalReplica) -> RemovalStatus {
+    let metrics = local.metrics();
+    let mut known: BTreeMap<_, _> = local.configured();
     known.extend(metrics.membership_config.nodes().map(|(id, node)| (*id, node.addr.clone())));
-    let statuses = ask(core, known.iter().filter(|(id, _)| **id != core.id)).await;
+    let statuses = ask(local, known.iter().filter(|(id, _)| **id != local.id)).await;
     let last = metrics.last_log_index.unwrap_or(0);
     // From feature level 2 on, the Raft log records removals. This distinguishes a removed replica from a new one that
     // is not a member because the entry that added it was never committed.
-    let announced = core.cell.read(State::feature_level) >= level::ARCHIVE;
+    let announced = local.feature_level() >= level::ARCHIVE;
     let here = LocalLogProgress { term: metrics.current_term, last_log_index: last, announced };
-    if core.comes_back && statuses.iter().any(|(_, status)| here.confirms_replacement(status)) {
+    if local.comes_back && statuses.iter().any(|(_, status)| here.confirms_replacement(status)) {
         return RemovalStatus::Replaced;
     }
     let removed = statuses.iter().any(|(_, status)| here.confirms_removal(status));

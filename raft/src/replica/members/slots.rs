@@ -4,10 +4,10 @@
 //! from the leader without an id, and one Raft entry assigns it an unused id. It then joins as a learner, and takes
 //! over its predecessor's vote once it has every entry that existed when it joined.
 
-use super::{ChangeOutcome, PAUSE, bounded, leads_with_quorum};
+use super::{ChangeOutcome, Membership, PAUSE, bounded, leads_with_quorum};
+use crate::blocking::BlockingWork;
 use crate::machine::{Command, Reply, State, level};
 use crate::members::MemberChange;
-use crate::replica::core::ReplicaCore;
 use crate::replica::directory::give_id;
 use crate::replica::peer_status::{PeerStatuses, leaders_named};
 use crate::replica::propose::ProposalOutcome;
@@ -26,7 +26,7 @@ const SILENCE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-impl ReplicaCore {
+impl Membership {
     /// Asks the leader to let this replica, whose disk is empty, replace the earlier replica with the same name.
     /// Returns `None` if no peer knows of such a replica, and otherwise the reason for waiting.
     ///
@@ -34,7 +34,7 @@ impl ReplicaCore {
     /// The leader assigned a new id, and the process must restart to use it. Also fails if the id cannot be stored.
     pub(crate) async fn ask_for_seat(&self, statuses: &PeerStatuses) -> io::Result<Option<String>> {
         if let Some((_, status)) =
-            statuses.iter().find(|(_, status)| ![0, self.seat].contains(&status.seat_given))
+            statuses.iter().find(|(_, status)| ![0, self.local.seat].contains(&status.seat_given))
         {
             return Err(self.restart_as(status.seat_given).await);
         }
@@ -48,11 +48,11 @@ impl ReplicaCore {
         };
         // A leader that joined later is not in this replica's configuration.
         let reported = leaders_named(statuses).find(|(id, _)| id == leader).map(|(_, address)| address);
-        let address = self.address_of(*leader).or(reported);
-        let Some(Ok(mut client)) = address.map(|address| self.gateway_at(*leader, &address)) else {
+        let address = self.local.address_of(*leader).or(reported);
+        let Some(Ok(mut client)) = address.map(|address| self.local.gateway_at(*leader, &address)) else {
             return Ok(Some("the leader is unreachable".into()));
         };
-        let message = pb::TakeSeatRequest { header: Some(self.peers.header(*leader)) };
+        let message = pb::TakeSeatRequest { header: Some(self.local.peers.header(*leader)) };
         Ok(Some(match timeout(ANSWER_MAX, client.take_seat(message)).await {
             Ok(Ok(answer)) => match answer.into_inner().outcome {
                 Some(Outcome::Id(id)) => return Err(self.restart_as(id).await),
@@ -67,9 +67,8 @@ impl ReplicaCore {
     }
 
     async fn restart_as(&self, id: ReplicaId) -> io::Error {
-        let dir = self.data_dir.clone();
-        let given =
-            self.peers.blocking().run(crate::blocking::BlockingWork::Open, move || give_id(&dir, id)).await;
+        let dir = self.local.data_dir.clone();
+        let given = self.local.peers.blocking().run(BlockingWork::Open, move || give_id(&dir, id)).await;
         match given.map_err(io::Error::other).flatten() {
             Ok(()) => {
                 // Cannot fail: this is the only place that sets the value.
@@ -87,16 +86,16 @@ impl ReplicaCore {
     /// Assigns the member slot of a dead replica to its replacement, whose data directory has the id `store`. Returns
     /// the new replica id. Runs on the leader.
     pub(crate) async fn take_seat_here(&self, seat: ReplicaId, store: StoreId) -> Result<ReplicaId, String> {
-        let holder = self.cell.read(|state| state.holder_of(seat));
-        let former = self.cell.read(|state| state.store_of(holder));
+        let holder = self.local.cell.read(|state| state.holder_of(seat));
+        let former = self.local.cell.read(|state| state.store_of(holder));
         if former == Some(store) {
             return Ok(holder);
         }
-        let level = self.feature_level();
+        let level = self.local.feature_level();
         if level < level::SEATS {
             return Err(format!("the cluster is at feature level {level}: upgrade all replicas first"));
         }
-        if !leads_with_quorum(self.status.subscribe(), self.id).await || !self.knows_the_log() {
+        if !leads_with_quorum(self.local.status.subscribe(), self.local.id).await || !self.knows_the_log() {
             return Err("the leader has no quorum or was only just elected: retrying".into());
         }
         // Record when the replacement first asked, before taking the lock. The `SILENCE` period that it must wait then
@@ -109,11 +108,11 @@ impl ReplicaCore {
         let voters: BTreeSet<ReplicaId> =
             members.iter().filter(|member| member.voter).map(|member| member.id).collect();
         let gone = members.iter().find(|member| member.id == holder);
-        let successors = self.cell.read(State::successors);
+        let successors = self.local.cell.read(State::successors);
         // The slot's holder may not be a member yet: it may be an earlier replacement that lost its disk before it was
         // added.
         if gone.is_none() && !successors.contains_key(&holder) {
-            if self.cell.read(|state| state.wanted().contains_key(&seat)) {
+            if self.local.cell.read(|state| state.wanted().contains_key(&seat)) {
                 // The slot is for a desired member and has no current member, so it can be assigned immediately.
                 return self.give_seat((seat, former), store).await;
             }
@@ -157,7 +156,7 @@ impl ReplicaCore {
 
     /// Returns whether replica `id` holds or has held this member slot.
     pub(super) fn has_seat(&self, id: ReplicaId, seat: ReplicaId) -> bool {
-        self.cell.read(|state| state.seat_of(id)) == seat
+        self.local.cell.read(|state| state.seat_of(id)) == seat
     }
 
     async fn give_seat(
@@ -165,9 +164,10 @@ impl ReplicaCore {
         (seat, former): (ReplicaId, Option<StoreId>),
         store: StoreId,
     ) -> Result<ReplicaId, String> {
-        let (holder, replica) = self.cell.read(|state| (state.holder_of(seat), state.unused_replica_id()));
+        let (holder, replica) =
+            self.local.cell.read(|state| (state.holder_of(seat), state.unused_replica_id()));
         let command = Command::TakeSeat { seat, former, replica, store };
-        match self.propose_here(&command, None, Instant::now() + self.timing.propose).await {
+        match self.proposer.propose_here(&command, None, Instant::now() + self.local.timing.propose).await {
             ProposalOutcome::Committed(committed) if committed.reply == Reply::Done => {
                 tracing::warn!(replica, %store, "replica {holder} lost its data and is rejoining under a new id");
                 Ok(replica)
@@ -182,23 +182,23 @@ impl ReplicaCore {
         if !self.knows_the_log() {
             return Ok(());
         }
-        let metrics = self.metrics();
+        let metrics = self.local.metrics();
         let membership = metrics.membership_config.membership();
         let is_former = |id: &ReplicaId, new: ReplicaId, seat| *id != new && self.has_seat(*id, seat);
-        for (new, seat) in self.cell.read(State::successors) {
+        for (new, seat) in self.local.cell.read(State::successors) {
             let former: BTreeSet<ReplicaId> =
                 membership.nodes().map(|(id, _)| *id).filter(|id| is_former(id, new, seat)).collect();
             let is_member = membership.get_node(&new).is_some();
             // Skip a replica that would replace the leader itself, which evidently still has its disk. A request to
             // that replica would reach the leader, which would then mistake itself for a duplicate.
-            if former.is_empty() || former.contains(&self.id) {
+            if former.is_empty() || former.contains(&self.local.id) {
                 continue;
             }
             let change = if is_member {
                 MemberChange::Promote { id: new }
             } else {
                 let address = self.places(new, None).pop().map(|(address, _)| address);
-                let at_former = || former.first().and_then(|id| self.address_of(*id));
+                let at_former = || former.first().and_then(|id| self.local.address_of(*id));
                 let Some(address) = address.or_else(at_former) else { continue };
                 MemberChange::AddLearner { id: new, address }
             };
@@ -213,14 +213,16 @@ impl ReplicaCore {
                 return self.add_learner(id, &address).await;
             }
             self.check_may_vote(new).await?;
-            let before: BTreeSet<ReplicaId> = self.metrics().membership_config.voter_ids().collect();
+            let before: BTreeSet<ReplicaId> = self.local.metrics().membership_config.voter_ids().collect();
             let voters = before.difference(&former).copied().chain([new]).collect();
             let learners: BTreeSet<ReplicaId> =
                 former.iter().copied().filter(|id| !before.contains(id)).collect();
-            bounded(self.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false)).await?;
+            bounded(self.local.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false))
+                .await?;
             if !learners.is_empty() {
                 // Remove earlier replacements, which lost their disks too while they were still learners.
-                bounded(self.raft.change_membership(ChangeMembers::RemoveNodes(learners), false)).await?;
+                bounded(self.local.raft.change_membership(ChangeMembers::RemoveNodes(learners), false))
+                    .await?;
             }
             tracing::info!(replica = new, former = ?former, "a rejoined replica has replaced its predecessor as a voter");
         }
@@ -229,16 +231,16 @@ impl ReplicaCore {
 }
 
 /// Promotes rejoining replicas while this replica is the leader.
-pub(crate) async fn promote_replacements(core: Arc<ReplicaCore>) {
+pub(crate) async fn promote_replacements(membership: Arc<Membership>) {
     loop {
-        core.beat.next(POLL_INTERVAL).await;
-        if core.leader() != Some(core.id) {
-            core.missed.lock().clear();
+        membership.local.beat.next(POLL_INTERVAL).await;
+        if membership.local.leader() != Some(membership.local.id) {
+            membership.missed.lock().clear();
         }
         // Losing contact with a quorum does not clear `missed`, so that a replacement replica does not have to start
         // its wait again.
-        let leads = core.status.borrow().leads;
-        if leads && let Err(outcome) = core.seat_next().await {
+        let leads = membership.local.status.borrow().leads;
+        if leads && let Err(outcome) = membership.seat_next().await {
             tracing::debug!(?outcome, "a rejoining replica is not a voter yet");
             sleep(PAUSE).await;
         }

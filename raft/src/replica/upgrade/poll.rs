@@ -1,6 +1,6 @@
 use crate::consensus::SoftwareVersion;
-use crate::replica::core::ReplicaCore;
-use crate::replica::peer_status::program;
+use crate::replica::core::LocalReplica;
+use crate::replica::peer_status::{peer_status_within, program};
 use crate::types::{ReplicaId, StoreId};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use std::collections::BTreeMap;
@@ -55,37 +55,35 @@ impl VersionPollResult {
     }
 }
 
-impl ReplicaCore {
-    /// Queries the status of all members, for at most `limit`. No returned response is older than [`FRESH`] plus its
-    /// transit time: while one member is slow, the others are queried again.
-    pub(super) async fn poll_members(&self, limit: Duration) -> VersionReports {
-        let members = self.other_members();
-        let (mut poll, mut questions) = (VersionPoll::default(), FuturesUnordered::new());
-        let mut next = Instant::now();
-        let (end, mut question) = (next + limit, 0_u32);
-        while !poll.is_complete(&members, Instant::now()) {
-            tokio::select! {
-                biased;
-                Some((id, heard)) = questions.next() => poll.hear(id, heard),
-                () = sleep_until(end) => break,
-                () = sleep_until(next) => {
-                    questions.extend(members.iter().map(|(id, address)| async move {
-                        let sent_at = Instant::now();
-                        let status = self.peer_status_within(limit, *id, address).await.ok();
-                        // Discard a late response: if this process was stalled, the response may be arbitrarily old.
-                        let in_time = status.filter(|_| sent_at.elapsed() <= limit);
-                        let answer = in_time.map(|status| {
-                            (program(&status), StoreId::try_from(status.store.as_ref()).ok())
-                        });
-                        (*id, VersionPollResult { question, at: Instant::now(), answer })
-                    }));
-                    question += 1;
-                    next += ASK_AGAIN;
-                }
+/// Queries the status of all members, for at most `limit`. No returned response is older than [`FRESH`] plus its
+/// transit time: while one member is slow, the others are queried again.
+pub(super) async fn poll_members(local: &LocalReplica, limit: Duration) -> VersionReports {
+    let members = local.other_members();
+    let (mut poll, mut questions) = (VersionPoll::default(), FuturesUnordered::new());
+    let mut next = Instant::now();
+    let (end, mut question) = (next + limit, 0_u32);
+    while !poll.is_complete(&members, Instant::now()) {
+        tokio::select! {
+            biased;
+            Some((id, heard)) = questions.next() => poll.hear(id, heard),
+            () = sleep_until(end) => break,
+            () = sleep_until(next) => {
+                questions.extend(members.iter().map(|(id, address)| async move {
+                    let sent_at = Instant::now();
+                    let status = peer_status_within(local, limit, *id, address).await.ok();
+                    // Discard a late response: if this process was stalled, the response may be arbitrarily old.
+                    let in_time = status.filter(|_| sent_at.elapsed() <= limit);
+                    let answer = in_time.map(|status| {
+                        (program(&status), StoreId::try_from(status.store.as_ref()).ok())
+                    });
+                    (*id, VersionPollResult { question, at: Instant::now(), answer })
+                }));
+                question += 1;
+                next += ASK_AGAIN;
             }
         }
-        poll.fresh(Instant::now())
     }
+    poll.fresh(Instant::now())
 }
 
 #[cfg(test)]
