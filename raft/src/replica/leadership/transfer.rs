@@ -21,6 +21,13 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// A guard that blocks new proposals during a leadership transfer, until it is dropped.
 struct LeaderTransferGuard<'a>(&'a AtomicBool);
 
+impl<'a> LeaderTransferGuard<'a> {
+    /// Marks the start of a leadership transfer. Returns `None` if one is already in progress.
+    fn take(handing_over: &'a AtomicBool) -> Option<Self> {
+        if handing_over.swap(true, Ordering::AcqRel) { None } else { Some(Self(handing_over)) }
+    }
+}
+
 impl Drop for LeaderTransferGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
@@ -41,12 +48,6 @@ impl LeaderTransfer {
 
     pub(crate) fn is_handing_over(&self) -> bool {
         self.handing_over.load(Ordering::Acquire)
-    }
-
-    /// Marks the start of a leadership transfer. Returns `None` if one is already in progress.
-    fn hand_over(&self) -> Option<LeaderTransferGuard<'_>> {
-        let busy = self.handing_over.swap(true, Ordering::AcqRel);
-        (!busy).then_some(LeaderTransferGuard(&self.handing_over))
     }
 
     /// Transfers leadership, forwarding the request to the leader if necessary.
@@ -96,8 +97,7 @@ impl LeaderTransfer {
         {
             return Err(unavailable(format!("replica {target} is not a voter")));
         }
-        let _no_proposals = self
-            .hand_over()
+        let _no_proposals = LeaderTransferGuard::take(&self.handing_over)
             .ok_or_else(|| unavailable("a leadership transfer is already in progress".into()))?;
         let chosen = self.wait_for_tip(target, &voters).await?;
         self.local
@@ -181,5 +181,20 @@ impl LeaderTransfer {
                 return Err(ProposeError::Unavailable(reason));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_second_transfer_does_not_end_the_first() {
+        let handing_over = AtomicBool::new(false);
+        let first = LeaderTransferGuard::take(&handing_over).unwrap();
+        assert!(LeaderTransferGuard::take(&handing_over).is_none());
+        assert!(handing_over.load(Ordering::Acquire));
+        drop(first);
+        assert!(!handing_over.load(Ordering::Acquire));
     }
 }
