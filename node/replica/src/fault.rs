@@ -36,7 +36,9 @@ mod tests {
     #[test]
     fn the_list_of_points_is_that_of_the_sources() {
         let mut found = BTreeSet::new();
-        collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut found);
+        for dir in ["src", "../api/src", "../server/src"] {
+            collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), &mut found);
+        }
         let listed: BTreeSet<String> = POINTS.iter().map(|(name, _)| (*name).to_owned()).collect();
         assert_eq!(found, listed);
         let others = mux_raft::fault::POINTS.map(|(name, _)| name);

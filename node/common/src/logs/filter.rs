@@ -46,10 +46,21 @@ pub(super) fn build(text: &str) -> Result<EnvFilter, String> {
     // Translate old module paths to the current ones. The most specific directive comes last, so that it wins if two
     // directives map to the same current path.
     let mut originals: Vec<&String> = directives.iter().collect();
-    originals.sort_by_key(|directive| target(directive).len());
+    originals.sort_by_key(|directive| (target(directive).matches("::").count(), target(directive).len()));
+    // A directive for a whole crate does not override one that names a crate which was split from it.
+    let is_named = |old: &str, new: &str| {
+        !old.contains("::")
+            && directives
+                .iter()
+                .map(|other| target(other))
+                .any(|other| new.starts_with(other) && !old.starts_with(other))
+    };
     let translated = originals.into_iter().flat_map(|directive| {
         let (old, rest) = directive.split_at(target(directive).len());
-        moved::current_targets(old).into_iter().map(move |new| format!("{new}{rest}"))
+        moved::current_targets(old)
+            .into_iter()
+            .filter(move |new| !is_named(old, new))
+            .map(move |new| format!("{new}{rest}"))
     });
     // Only a directive for the audit log itself, or `off`, disables the audit log.
     let sets_audit = |directive: &String| target(directive) == AUDIT || directive.eq_ignore_ascii_case("off");
@@ -180,6 +191,8 @@ mod tests {
             "muxd_api::handlers::lnd",
             Level::INFO
         ));
+        assert!(is_enabled!("muxd_replica=warn,muxd::api=debug", "muxd_api::handlers", Level::DEBUG));
+        assert!(is_enabled!("muxd_replica=warn,muxd_api=debug", "muxd_api::handlers", Level::DEBUG));
         assert!(is_enabled!("warn,mux_raft::network=debug", "mux_raft_io::inbound", Level::DEBUG));
         assert!(!is_enabled!("debug,muxd::link=warn", "muxd_replica::link::core", Level::INFO));
         assert!(!is_enabled!("muxd::link=warn,muxd::l=debug", "muxd_replica::link", Level::INFO));

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 /// Minimum number of metric names expected in the sources. Finding fewer means that the search is broken.
 const NAMES_MIN: usize = 30;
 
-/// A log target that looks like a metric name.
-const CRATE: &str = "mux_raft";
+/// The log targets that look like metric names.
+const CRATES: [&str; 2] = ["mux_raft", "mux_raft_io"];
 
 /// Returns the source files of all crates that emit metrics, except the catalogue and the readers of metrics.
 fn sources() -> Vec<PathBuf> {
@@ -66,7 +66,7 @@ fn emitted() -> BTreeMap<String, BTreeSet<PathBuf>> {
     for path in sources() {
         let source = std::fs::read_to_string(&path).unwrap();
         for name in names(&source) {
-            if name == CRATE {
+            if CRATES.contains(&name.as_str()) {
                 continue;
             }
             emitted.entry(name).or_default().insert(path.clone());
