@@ -2,9 +2,6 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers")]
 
-// The slowest tests. Tests start in alphabetical order, so the `a_` prefix makes them start first.
-#[path = "link_stream.rs"]
-mod a_link_stream;
 mod api_calls;
 mod certificates;
 mod cli_output;
@@ -14,8 +11,6 @@ mod config_layers;
 mod documented_commands;
 mod foreign_invoice;
 mod invoice_bolt11;
-mod link_support;
-mod link_takeover;
 mod onion_bolt4;
 mod onion_ldk;
 #[path = "../../../chaos/testbed/src/cluster/ports.rs"]

@@ -104,6 +104,7 @@ async fn serve(arguments: Arguments) -> anyhow::Result<()> {
         max_accepted_htlcs: arguments.max_accepted_htlcs,
         ping_interval: Duration::from_millis(arguments.ping_interval_ms),
         ping_timeout: Duration::from_millis(arguments.ping_timeout_ms),
+        stream_window_bytes: None,
         standby: arguments.standby,
         ephemeral: arguments.ephemeral,
         no_macaroons: false,

@@ -153,7 +153,7 @@ impl Core {
         core.db.live =
             keys.iter().copied().filter(|key| !core.db.htlcs[key].progress.stage.is_over()).collect();
         keys.iter().for_each(|key| core.index_forward(*key));
-        keys.iter().for_each(|key| core.trim(*key));
+        keys.iter().for_each(|key| core.free_onion(*key));
         core
     }
 
@@ -233,7 +233,7 @@ impl Core {
             Input::AddInvoice(hash) => self.add_invoice(hash)?,
             Input::SendPayment(send) => return self.send_payment(&send),
             Input::CancelPayment(hash, index) => self.cancel_payment(hash, index),
-            Input::BlocksAsked => self.blocks_asked(),
+            Input::MissedBlocksRequested => self.missed_blocks_requested(),
             Input::Store(key, value) => {
                 self.db.datastore.insert(key.clone(), value.clone());
                 self.dirty.records.push(Record::Datastore(key, value));
@@ -308,7 +308,7 @@ impl Core {
     }
 
     /// Returns a channel's unresolved HTLCs, ordered by index.
-    fn live_of(&self, chan_id: u64) -> Vec<HtlcKey> {
+    fn pending_htlcs(&self, chan_id: u64) -> Vec<HtlcKey> {
         let first = HtlcKey { chan_id, htlc_id: 0 };
         let last = HtlcKey { chan_id, htlc_id: u64::MAX };
         self.db.live.range(first..=last).copied().collect()
@@ -340,7 +340,7 @@ impl Core {
     }
 
     /// Frees a resolved HTLC's onion once the HTLC can no longer be replayed.
-    fn trim(&mut self, key: HtlcKey) {
+    fn free_onion(&mut self, key: HtlcKey) {
         if self.mem.held.contains_key(&key) {
             return;
         }

@@ -37,7 +37,7 @@ async fn half_open(config: Config) -> (RunningNode, InterceptorStream, TcpRelay)
 }
 
 #[tokio::test]
-async fn a_half_open_death_holds_the_slot_until_keepalive_frees_it() {
+async fn a_half_open_connection_holds_the_slot_until_keepalive_frees_it() {
     let (node, _stream, _relay) = half_open(no_pings()).await;
     let refused = intercept(&connect(&node).await).next().await.unwrap_err();
     assert_eq!(refused.message(), "interceptor already exists");
@@ -49,7 +49,7 @@ async fn a_half_open_death_holds_the_slot_until_keepalive_frees_it() {
 }
 
 #[tokio::test]
-async fn a_living_client_that_says_nothing_keeps_the_slot() {
+async fn an_idle_client_keeps_the_slot() {
     let (node, mut stream) = start_intercepted(quick_pings()).await;
     // Wait longer than the keepalive takes to drop a dead client. The HTTP/2 layer answers the pings.
     tokio::time::sleep(Duration::from_millis(3_500)).await;

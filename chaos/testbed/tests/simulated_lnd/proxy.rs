@@ -96,7 +96,7 @@ fn dialer(node: &RunningNode, proxy: &Proxy, met: &VerifiedNodes) -> Dialer {
     Dialer::new(front, "regtest", NodeWiring::default().lnd, met.clone())
 }
 
-async fn to(proxy: &Proxy, node: &RunningNode, listener: usize) -> AuthenticatedChannel {
+async fn connect_to(proxy: &Proxy, node: &RunningNode, listener: usize) -> AuthenticatedChannel {
     connect_via(proxy.addresses()[listener], node).await
 }
 
@@ -107,7 +107,7 @@ struct InterceptorClient {
 
 impl InterceptorClient {
     /// Opens an interceptor stream, retrying until the proxy holds LND's interceptor slot.
-    async fn sit(channel: &AuthenticatedChannel) -> Result<Self, Status> {
+    async fn open(channel: &AuthenticatedChannel) -> Result<Self, Status> {
         loop {
             let (answers, queued) = mpsc::channel(64);
             let mut router = RouterClient::new(channel.clone());
@@ -151,7 +151,7 @@ struct ReplicaStream {
 }
 
 impl ReplicaStream {
-    async fn sit(channel: AuthenticatedChannel) -> Self {
+    async fn open(channel: AuthenticatedChannel) -> Self {
         let (requests, queued) = mpsc::channel(64);
         let call = SeatServiceClient::new(channel).sit(ReceiverStream::new(queued)).await;
         Self { requests, responses: call.unwrap().into_inner() }
@@ -180,15 +180,15 @@ impl ReplicaStream {
     }
 }
 
-fn ours(n: u8, height: u32) -> ctl::AddHtlcRequest {
+fn virtual_htlc(n: u8, height: u32) -> ctl::AddHtlcRequest {
     ctl::AddHtlcRequest { outgoing_requested_chan_id: VIRTUAL, ..htlc(n, height) }
 }
 
 #[tokio::test]
-async fn everything_but_the_seat_is_lnds_own() {
+async fn the_proxy_passes_calls_other_than_the_interceptor_to_lnd() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let proxy = start(&node).await;
-    let (direct, through) = (connect(&node).await, to(&proxy, &node, 1).await);
+    let (direct, through) = (connect(&node).await, connect_to(&proxy, &node, 1).await);
     let info =
         async |channel: AuthenticatedChannel| LightningClient::new(channel).get_info(GetInfoRequest {}).await;
     let height = info(direct.clone()).await.unwrap().into_inner().block_height;
@@ -209,10 +209,10 @@ async fn everything_but_the_seat_is_lnds_own() {
         WithMacaroon(None),
     ));
     assert_eq!((refused.code(), refused.message()), (Code::Unknown, same.await.unwrap_err().message()));
-    let refused = InterceptorClient::sit(&with(None)).await.err().unwrap();
+    let refused = InterceptorClient::open(&with(None)).await.err().unwrap();
     assert_eq!(refused.message(), "expected 1 macaroon, got 0");
     let strange = macaroon(&node).replace('a', "b");
-    let refused = InterceptorClient::sit(&with(Some(&strange))).await.err().unwrap();
+    let refused = InterceptorClient::open(&with(Some(&strange))).await.err().unwrap();
     assert_eq!(refused.message(), "verification failed: signature mismatch after caveat verification");
     let bound = macaroon(&node) + &hex::encode("ipaddr 127.0.0.1");
     let refused = info(with(Some(&bound))).await.unwrap_err();
@@ -221,15 +221,15 @@ async fn everything_but_the_seat_is_lnds_own() {
 }
 
 #[tokio::test]
-async fn interceptors_share_the_seat_and_replicas_take_over_at_once() {
+async fn interceptors_share_the_slot_and_replicas_take_over_at_once() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let proxy = start(&node).await;
     let mut control = control(&node).await;
-    let (cluster, opener) = (to(&proxy, &node, 0).await, to(&proxy, &node, 1).await);
-    let firewall = to(&proxy, &node, 2).await;
-    let mut opener = InterceptorClient::sit(&opener).await.unwrap();
-    let mut firewall = InterceptorClient::sit(&firewall).await.unwrap();
-    let mut first = ReplicaStream::sit(cluster).await;
+    let (cluster, opener) = (connect_to(&proxy, &node, 0).await, connect_to(&proxy, &node, 1).await);
+    let firewall = connect_to(&proxy, &node, 2).await;
+    let mut opener = InterceptorClient::open(&opener).await.unwrap();
+    let mut firewall = InterceptorClient::open(&firewall).await.unwrap();
+    let mut first = ReplicaStream::open(cluster).await;
     assert_eq!(
         first.hear().await.unwrap(),
         sit_response::Word::IsServed(true),
@@ -243,9 +243,9 @@ async fn interceptors_share_the_seat_and_replicas_take_over_at_once() {
     firewall.answer(&offer, ResolveHoldForwardAction::Settle, 1).await;
     wait(&node, |state| state.last_outcome_seq == 1).await;
 
-    control.add_htlc(ours(2, 800)).await.unwrap();
+    control.add_htlc(virtual_htlc(2, 800)).await.unwrap();
     let offer = first.offer().await;
-    let mut second = ReplicaStream::sit(to(&proxy, &node, 0).await).await;
+    let mut second = ReplicaStream::open(connect_to(&proxy, &node, 0).await).await;
     second.say(sit_request::Word::Claim(9)).await;
     assert_eq!(second.hear().await.unwrap(), sit_response::Word::IsServed(true));
     assert_eq!(second.offer().await, offer, "the HTLC should be replayed to the new replica");
@@ -254,7 +254,7 @@ async fn interceptors_share_the_seat_and_replicas_take_over_at_once() {
     wait(&node, |state| state.last_outcome_seq == 2).await;
     drop(second);
     assert_eq!(first.hear().await.unwrap(), sit_response::Word::IsServed(true));
-    control.add_htlc(ours(3, 800)).await.unwrap();
+    control.add_htlc(virtual_htlc(3, 800)).await.unwrap();
     let offer = first.offer().await;
     first.settle(&offer, 3).await;
     wait(&node, |state| state.last_outcome_seq == 3).await;
@@ -269,7 +269,7 @@ async fn interceptors_share_the_seat_and_replicas_take_over_at_once() {
 }
 
 #[tokio::test]
-async fn an_lnd_that_asks_for_no_macaroons_is_open_to_nobody_through_the_proxy() {
+async fn the_proxy_refuses_all_clients_of_an_lnd_without_macaroons() {
     let node = Server::start(Config { no_macaroons: true, ..Config::new("alice") }).await.unwrap();
     let proxy = launch(&node).await;
     let page = loop {
@@ -280,7 +280,7 @@ async fn an_lnd_that_asks_for_no_macaroons_is_open_to_nobody_through_the_proxy()
         sleep(Duration::from_millis(5)).await;
     };
     assert!(page.starts_with("HTTP/1.1 503"), "{page}");
-    let mut lightning = LightningClient::new(to(&proxy, &node, 1).await);
+    let mut lightning = LightningClient::new(connect_to(&proxy, &node, 1).await);
     let refused = lightning.get_info(GetInfoRequest {}).await.unwrap_err();
     assert!(refused.message().contains("--no-macaroons"), "{refused}");
     assert_eq!(node.state().streams_accepted, 0);
@@ -288,21 +288,21 @@ async fn an_lnd_that_asks_for_no_macaroons_is_open_to_nobody_through_the_proxy()
 }
 
 #[tokio::test]
-async fn an_lnd_without_records_of_htlcs_is_shared_by_all_but_replicas() {
+async fn the_proxy_refuses_only_replicas_if_lnd_stores_no_resolutions() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let mut control = control(&node).await;
     let flags =
         ctl::SetFlagsRequest { store_final_htlc_resolutions: Some(false), ..ctl::SetFlagsRequest::default() };
     control.set_flags(flags).await.unwrap();
     let proxy = start(&node).await;
-    let mut opener = InterceptorClient::sit(&to(&proxy, &node, 1).await).await.unwrap();
+    let mut opener = InterceptorClient::open(&connect_to(&proxy, &node, 1).await).await.unwrap();
     control.add_htlc(htlc(1, 800)).await.unwrap();
     let offer = opener.next().await.unwrap();
     opener.answer(&offer, ResolveHoldForwardAction::Settle, 1).await;
     wait(&node, |state| state.last_outcome_seq == 1).await;
 
     let (_words, queued) = mpsc::channel(1);
-    let mut seat = SeatServiceClient::new(to(&proxy, &node, 0).await);
+    let mut seat = SeatServiceClient::new(connect_to(&proxy, &node, 0).await);
     let refused = seat.sit(ReceiverStream::new(queued)).await.unwrap_err();
     assert!(refused.message().contains("--store-final-htlc-resolutions"), "{refused}");
     let refused = dialer(&node, &proxy, &VerifiedNodes::default()).attach().await.err();
@@ -322,7 +322,7 @@ async fn an_lnd_without_records_of_htlcs_is_shared_by_all_but_replicas() {
 }
 
 #[tokio::test]
-async fn where_others_intercept_a_replica_that_has_met_the_proxy_never_passes_it_over() {
+async fn a_replica_never_bypasses_a_known_proxy_that_has_other_interceptors() {
     let node = Server::start(Config::new("alice")).await.unwrap();
     let proxy = start(&node).await;
     let met = VerifiedNodes::default();

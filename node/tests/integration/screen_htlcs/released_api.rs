@@ -1,5 +1,5 @@
-//! Checks that the stable API functions with LND's protobuf types keep their signatures. `link_support` also implements
-//! [`Screener`], as an external crate would.
+//! Checks that the stable API functions with LND's protobuf types keep their signatures. The testbed's link tests also
+//! implement [`Screener`], as an external crate would.
 
 use mux_proto::lnrpc::failure::FailureCode;
 use mux_proto::routerrpc::ForwardHtlcInterceptRequest as Request;

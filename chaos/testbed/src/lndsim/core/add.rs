@@ -87,7 +87,7 @@ impl Core {
         self.db.live.insert(key);
         self.committed(key.chan_id);
         match own_preimage {
-            Some(preimage) => self.pay_itself(key, place, preimage),
+            Some(preimage) => self.settle_own_invoice(key, place, preimage),
             None => self.mem.queue.push_back(EventLoopInput::Intercept { key, replay: false, place }),
         }
     }
@@ -105,13 +105,20 @@ impl Core {
             return Err(Rejected::Precondition("no matching channel is active".to_owned()));
         }
         channels.retain(|channel| {
-            let pending = self.live_of(channel.chan_id).len().saturating_add(htlcs);
+            let pending = self.pending_htlcs(channel.chan_id).len().saturating_add(htlcs);
             channel.receivable_msat() >= amount_msat && pending <= channel.max_accepted_htlcs as usize
         });
         let best = channels.iter().max_by_key(|channel| channel.remote_msat);
         best.map(|channel| channel.chan_id).ok_or_else(|| {
             Rejected::Exhausted("no channel has enough inbound liquidity and free HTLC slots".to_owned())
         })
+    }
+
+    pub(super) fn replay_htlc(&mut self, key: HtlcKey) -> Result<(), Rejected> {
+        let htlc = self.db.htlcs.get(&key).ok_or_else(|| Rejected::NotFound(format!("no HTLC {key}")))?;
+        self.mem.mailbox.remove(&key);
+        self.mem.queue.push_back(EventLoopInput::Intercept { key, replay: true, place: htlc.terms.place });
+        Ok(())
     }
 
     pub(super) fn fail_htlc(&mut self, request: &ctl::FailHtlcRequest) -> Result<Reply, Rejected> {

@@ -23,11 +23,12 @@ pub enum BlockingQuery {
     BlocksSince,
     /// `ListChannels`, which needs only LND's database. The database may be busy.
     Channels,
+    /// `LookupHtlcResolution`, which also needs only the database.
+    Resolutions,
 }
 
 impl Core {
-    /// Returns whether this kind of query completes without blocking. `GetChanInfo`, `ClosedChannels` and
-    /// `LookupHtlcResolution` are not covered, because they never block.
+    /// Returns whether this kind of query completes without blocking. `GetChanInfo` and `ClosedChannels` never block.
     #[must_use]
     pub fn answers(&self, query: BlockingQuery) -> bool {
         let stopped = self.db.chain.backend_stopped;
@@ -35,11 +36,12 @@ impl Core {
             BlockingQuery::BestBlock | BlockingQuery::BlocksSince => !stopped,
             BlockingQuery::Blocks => !stopped || !self.mem.notifier_waits,
             BlockingQuery::Channels => !self.db.settings.lists_wait,
+            BlockingQuery::Resolutions => !self.mem.lookups_wait,
         }
     }
 
     /// Handles a block subscription with a starting block. If the backend is stalled, later subscriptions hang too.
-    pub(super) fn blocks_asked(&mut self) {
+    pub(super) fn missed_blocks_requested(&mut self) {
         self.mem.notifier_waits |= self.db.chain.backend_stopped;
     }
 

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_synced_with_all_blocks_and_a_young_one_among_them() {
+    fn a_node_is_synced_if_it_has_all_blocks_and_the_tip_is_recent() {
         let mut chain = Chain::new("regtest", 100);
         chain.mine(1, 5_000);
         assert!(!chain.is_synced(5_000), "the node has not seen the newest block yet");

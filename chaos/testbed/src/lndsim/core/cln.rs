@@ -101,7 +101,7 @@ impl Core {
             InterceptorAction::Fail(failure) => self.store_answer(key, Resolution::Fail(failure)),
             InterceptorAction::Resume(amounts) => self.forward(key, place, amounts),
         }
-        self.trim(key);
+        self.free_onion(key);
     }
 
     fn store_answer(&mut self, key: HtlcKey, resolution: Resolution) {

@@ -115,7 +115,7 @@ impl Core {
         let chan_id = channel.chan_id;
         // CLN keeps the HTLCs of a closed channel until it forgets the channel.
         let keys = if channel.status == ChannelStatus::Open {
-            self.live_of(chan_id)
+            self.pending_htlcs(chan_id)
         } else {
             let all = HtlcKey { chan_id, htlc_id: 0 }..=HtlcKey { chan_id, htlc_id: u64::MAX };
             self.db.htlcs.range(all).map(|(key, _)| *key).collect()

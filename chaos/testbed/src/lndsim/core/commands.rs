@@ -5,7 +5,7 @@ use super::{
     channel::{Channel, ChannelStatus, Commitment, DownstreamBehavior, StageLimit},
     htlc::HtlcKey,
     input::Command,
-    output::Output,
+    output::{Output, StreamError},
 };
 use mux_proto::lndsim::{
     lnrpc::{PendingUpdate, channel_event_update as event},
@@ -21,6 +21,7 @@ impl Core {
             Command::AddHtlcOnce(id, request) => return self.add_htlc_once(id, request),
             Command::AddHtlcs(request) => return self.add_htlcs(request),
             Command::FailHtlc(request) => return self.fail_htlc(&request),
+            Command::ReplayHtlc(key) => self.replay_htlc(key)?,
             Command::OpenChannel(request) => return self.open_channel(request),
             Command::PeerDisconnect(request) => self.peers(&request, true, false)?,
             Command::PeerReconnect(request) => self.peers(&request, false, true)?,
@@ -48,6 +49,11 @@ impl Core {
             Command::SetWalletState(request) => return self.set_power(request.power()),
             Command::Restart(request) => return self.restart(&request),
             Command::CutStreams(request) => self.cut_streams(&request),
+            Command::EndStream => {
+                let slot = self.mem.slot.ok_or_else(|| Rejected::Precondition("no stream is open".into()))?;
+                self.end_stream(slot.stream, StreamError::unknown("forward does not exist"));
+            }
+            Command::BlockLookups(block) => self.mem.lookups_wait = block,
             Command::FreezeReads(request) => {
                 self.db.settings.reads_frozen = request.frozen;
                 self.dirty.settings = true;
@@ -159,7 +165,7 @@ impl Core {
                 channel.limit = limit;
                 channel.limit_release_ms = request.release_after_ms;
             }
-            self.live_of(chan_id).into_iter().for_each(|key| self.advance(key));
+            self.pending_htlcs(chan_id).into_iter().for_each(|key| self.advance(key));
         }
         Ok(())
     }

@@ -62,9 +62,9 @@ pub(super) enum LinkFailure {
     /// The requested channel does not exist, or its peer is offline.
     UnknownChannel,
     /// The node's balance on the outgoing channel is too low.
-    TooLittle,
+    InsufficientBalance,
     /// The peer on the incoming channel is offline.
-    PayerAway,
+    IncomingPeerOffline,
     /// The incoming amount is below the outgoing amount.
     FeeInsufficient,
 }
@@ -76,7 +76,9 @@ impl LinkFailure {
             Self::UnknownChannel => Code::UnknownNextPeer,
             // For `FeeInsufficient`, real LND sends `fee_insufficient` instead. The simulated payers retry after either
             // code.
-            Self::FeeInsufficient | Self::TooLittle | Self::PayerAway => Code::TemporaryChannelFailure,
+            Self::FeeInsufficient | Self::InsufficientBalance | Self::IncomingPeerOffline => {
+                Code::TemporaryChannelFailure
+            }
         }
     }
 
@@ -91,12 +93,12 @@ impl LinkFailure {
             Self::FeeInsufficient => {
                 (FailureCode::FeeInsufficient, FailureDetail::NoDetail, "FeeInsufficient")
             }
-            Self::TooLittle => (
+            Self::InsufficientBalance => (
                 FailureCode::TemporaryChannelFailure,
                 FailureDetail::InsufficientBalance,
                 "insufficient bandwidth to route htlc",
             ),
-            Self::PayerAway => {
+            Self::IncomingPeerOffline => {
                 (FailureCode::TemporaryChannelFailure, FailureDetail::NoDetail, "TemporaryChannelFailure")
             }
         };

@@ -36,10 +36,10 @@ impl Core {
         let incoming_active = self.is_active(key.chan_id);
         let Some(channel) = self.channel_mut(chan_id) else { return };
         let Some(left) = channel.local_msat.checked_sub(amount_msat) else {
-            return self.fail_forward(key, place, LinkFailure::TooLittle);
+            return self.fail_forward(key, place, LinkFailure::InsufficientBalance);
         };
         if !incoming_active {
-            return self.fail_forward(key, place, LinkFailure::PayerAway);
+            return self.fail_forward(key, place, LinkFailure::IncomingPeerOffline);
         }
         channel.local_msat = left;
         let htlc_id = channel.next_outgoing_id;

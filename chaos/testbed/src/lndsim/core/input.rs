@@ -1,3 +1,4 @@
+use super::HtlcKey;
 use mux_proto::lndsim::{lnrpc, routerrpc, v1 as ctl};
 use mux_raft::types::PaymentHash;
 
@@ -25,7 +26,7 @@ pub enum Input {
     /// The caller of the cancelable payment with this hash and payment index has left.
     CancelPayment(PaymentHash, u64),
     /// A client subscribed to block notifications from a given starting block.
-    BlocksAsked,
+    MissedBlocksRequested,
     /// A plugin wrote this value, in hexadecimal, to CLN's datastore.
     Store(Vec<String>, String),
     /// A plugin did something that real CLN does not survive.
@@ -47,7 +48,7 @@ pub struct SendPayment {
     pub caller_is_gone: bool,
 }
 
-/// A command of the control API, `lndsim.v1.Control`.
+/// A control command. The control API, `lndsim.v1.Control`, serves most of them.
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant)] // boxed as a whole
 pub enum Command {
@@ -59,6 +60,8 @@ pub enum Command {
     AddHtlcs(ctl::AddHtlcsRequest),
     /// The node fails an HTLC without notifying the interceptor client.
     FailHtlc(ctl::FailHtlcRequest),
+    /// The node forgets an HTLC's unsent response and delivers the HTLC again, even if it is resolved.
+    ReplayHtlc(HtlcKey),
     /// Opens a channel.
     OpenChannel(ctl::OpenChannelRequest),
     /// The peer disconnects.
@@ -97,6 +100,10 @@ pub enum Command {
     Restart(ctl::RestartRequest),
     /// Resets or stalls client connections.
     CutStreams(ctl::CutStreamsRequest),
+    /// Ends the interceptor stream as an invalid response does, and leaves its connection open.
+    EndStream,
+    /// Blocks or unblocks `LookupHtlcResolution`, as a busy database does.
+    BlockLookups(bool),
     /// Stops or resumes reading interceptor responses, to create back-pressure.
     FreezeReads(ctl::FreezeReadsRequest),
     /// Stops or resumes sending final HTLC events.

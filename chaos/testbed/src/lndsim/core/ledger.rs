@@ -116,7 +116,7 @@ impl Core {
             local_msat: channel.local_msat,
             remote_msat: channel.remote_msat,
             next_htlc_id: channel.next_htlc_id,
-            pending_htlcs: u32::try_from(self.live_of(chan_id).len()).unwrap_or(u32::MAX),
+            pending_htlcs: u32::try_from(self.pending_htlcs(chan_id).len()).unwrap_or(u32::MAX),
             stage_limit: limit.into(),
         })
     }

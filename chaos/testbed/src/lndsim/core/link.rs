@@ -221,7 +221,7 @@ impl Core {
         self.mem.mailbox.remove(&key);
         self.mem.waiting.remove(&key);
         self.mem.released.remove(&key);
-        self.trim(key);
+        self.free_onion(key);
     }
 
     /// Handles a peer disconnect. Resolutions that were sent but not signed return to the mailbox.
@@ -231,13 +231,13 @@ impl Core {
             return;
         }
         let point = channel.point_message();
-        self.unsend(chan_id);
+        self.roll_back_unsigned(chan_id);
         self.channel_event(event::UpdateType::InactiveChannel, event::Channel::InactiveChannel(point));
     }
 
     /// Rolls back the channel's HTLC removals that were sent but not signed.
-    pub(super) fn unsend(&mut self, chan_id: u64) {
-        for key in self.live_of(chan_id) {
+    pub(super) fn roll_back_unsigned(&mut self, chan_id: u64) {
+        for key in self.pending_htlcs(chan_id) {
             if matches!(self.db.htlcs[&key].progress.stage, HtlcStage::Sent(_))
                 && let Some(htlc) = self.htlc_mut(key)
             {
@@ -260,7 +260,7 @@ impl Core {
         self.resolve_packages(chan_id);
         let (first, last) = (HtlcKey { chan_id, htlc_id: 0 }, HtlcKey { chan_id, htlc_id: u64::MAX });
         let answered = self.mem.mailbox.range(first..=last).map(|(key, _)| *key);
-        let keys: std::collections::BTreeSet<HtlcKey> = answered.chain(self.live_of(chan_id)).collect();
+        let keys: std::collections::BTreeSet<HtlcKey> = answered.chain(self.pending_htlcs(chan_id)).collect();
         keys.into_iter().for_each(|key| self.advance(key));
     }
 

@@ -88,6 +88,8 @@ pub(super) struct VolatileState {
     pub(super) catching_up: bool,
     /// Whether new block subscriptions block until the chain backend resumes.
     pub(super) notifier_waits: bool,
+    /// Whether `LookupHtlcResolution` blocks.
+    pub(super) lookups_wait: bool,
     /// The time at which the chain backend last stalled.
     pub(super) backend_stopped_ms: u64,
     /// The remaining phases of a restart.

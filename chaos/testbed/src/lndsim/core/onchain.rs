@@ -41,7 +41,7 @@ impl Core {
                         .to_owned(),
                 );
             }
-            (false, _) => match self.live_of(chan_id).len() {
+            (false, _) => match self.pending_htlcs(chan_id).len() {
                 0 => self.resolve_channel(chan_id, CloseType::Cooperative),
                 active => {
                     return refused(format!(
@@ -65,14 +65,14 @@ impl Core {
 
     /// Broadcasts a commitment. This stops the link, so later off-chain resolutions have no effect.
     pub(super) fn broadcast(&mut self, chan_id: u64, commitment: Commitment) {
-        for key in self.live_of(chan_id) {
+        for key in self.pending_htlcs(chan_id) {
             if self.db.htlcs.get(&key).is_some_and(|htlc| self.is_dust(htlc) && self.is_forgotten(htlc))
                 && let Some(htlc) = self.htlc_mut(key)
             {
                 htlc.progress.forgotten = true;
             }
         }
-        self.unsend(chan_id);
+        self.roll_back_unsigned(chan_id);
         let closing_unix_ms = self.now_ms;
         if let Some(channel) = self.channel_mut(chan_id) {
             channel.status = ChannelStatus::Closing(commitment);
@@ -111,7 +111,7 @@ impl Core {
         if let Some(summary) = self.close_summary(chan_id) {
             self.channel_event(event::UpdateType::ClosedChannel, event::Channel::ClosedChannel(summary));
         }
-        for key in self.live_of(chan_id) {
+        for key in self.pending_htlcs(chan_id) {
             self.put_on_chain(key, commitment, height);
         }
         self.resolve_if_empty(chan_id, commitment);
@@ -259,7 +259,7 @@ impl Core {
     }
 
     fn resolve_if_empty(&mut self, chan_id: u64, commitment: Commitment) {
-        if self.live_of(chan_id).is_empty() {
+        if self.pending_htlcs(chan_id).is_empty() {
             self.resolve_channel(chan_id, commitment.into());
         }
     }

@@ -44,7 +44,7 @@ impl Package {
     }
 
     /// Returns each unacknowledged HTLC's ID and the package position that LND assigns to it when replaying it.
-    fn left(&self, miscounts: bool) -> Vec<(u64, u16)> {
+    fn unacknowledged(&self, miscounts: bool) -> Vec<(u64, u16)> {
         let positions = (0_u16..).zip(self.adds.iter().copied());
         let left = positions.filter(|(position, _)| !self.acknowledged.contains(position));
         let counted = (0_u16..).zip(left);
@@ -114,7 +114,7 @@ impl Core {
     fn drop_package(&mut self, chan_id: u64, package: u64) {
         self.dirty.packages.insert((chan_id, package));
         let gone = self.db.packages.remove(&(chan_id, package)).unwrap_or_default();
-        gone.adds.into_iter().for_each(|htlc_id| self.trim(HtlcKey { chan_id, htlc_id }));
+        gone.adds.into_iter().for_each(|htlc_id| self.free_onion(HtlcKey { chan_id, htlc_id }));
     }
 
     pub(super) fn drop_packages(&mut self, chan_id: u64) {
@@ -134,7 +134,7 @@ impl Core {
         let miscounts = self.db.settings.miscounts;
         let mut found = Vec::new();
         for ((_, number), package) in self.db.packages.range((chan_id, 0)..=(chan_id, u64::MAX)) {
-            for (htlc_id, position) in package.left(miscounts) {
+            for (htlc_id, position) in package.unacknowledged(miscounts) {
                 let place = PackageRef { package: *number, position };
                 found.push((HtlcKey { chan_id, htlc_id }, place, package.forwarded.contains(&position)));
             }
@@ -147,7 +147,7 @@ impl Core {
             match htlc.terms.own_preimage.clone() {
                 // LND replays a payment to the node's own invoice regardless of the package's `FwdFilter`.
                 Some(preimage) if htlc.progress.stage == HtlcStage::Locked => {
-                    self.pay_itself(key, place, preimage);
+                    self.settle_own_invoice(key, place, preimage);
                 }
                 Some(_) => {}
                 None if forwarded && !self.is_cln() => {
@@ -159,7 +159,7 @@ impl Core {
     }
 
     /// Settles an invoice of the node itself.
-    pub(super) fn pay_itself(
+    pub(super) fn settle_own_invoice(
         &mut self,
         key: HtlcKey,
         place: PackageRef,
@@ -181,9 +181,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_counted_from_0() {
+    fn unacknowledged_htlcs_are_renumbered_from_0() {
         let package = package(4, &[0, 2]);
-        assert_eq!(package.left(true), [(11, 0), (13, 1)]);
-        assert_eq!(package.left(false), [(11, 1), (13, 3)]);
+        assert_eq!(package.unacknowledged(true), [(11, 0), (13, 1)]);
+        assert_eq!(package.unacknowledged(false), [(11, 1), (13, 3)]);
     }
 }

@@ -107,7 +107,7 @@ impl Core {
     fn crash(&mut self, gracefully: bool) {
         let ids: Vec<u64> = self.db.channels.keys().copied().collect();
         for chan_id in ids {
-            self.unsend(chan_id);
+            self.roll_back_unsigned(chan_id);
             if let Some(channel) = self.channel_mut(chan_id) {
                 channel.online = false;
             }
@@ -133,7 +133,7 @@ impl Core {
             if let Some(channel) = self.channel_mut(chan_id) {
                 channel.online = false;
             }
-            self.unsend(chan_id);
+            self.roll_back_unsigned(chan_id);
             self.peer_online(chan_id);
         }
         self.counters.starts += 1;

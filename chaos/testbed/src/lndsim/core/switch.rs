@@ -107,7 +107,7 @@ impl Core {
             EventLoopInput::Detach(stream) => self.detach(stream),
             EventLoopInput::Intercept { key, replay, place } => self.intercept(key, replay, place),
             EventLoopInput::InterceptOnChain(key) => self.intercept_on_chain(key),
-            EventLoopInput::Block(height) => self.loop_block(height),
+            EventLoopInput::Block(height) => self.handle_block(height),
             EventLoopInput::Answer(stream, response) => self.answer(stream, &response),
         }
     }
@@ -136,7 +136,7 @@ impl Core {
         for (key, place) in off_chain.map(|(key, held)| (*key, held.place)).collect::<Vec<_>>() {
             self.mem.held.remove(&key);
             self.forward(key, place, AmountOverrides::default());
-            self.trim(key);
+            self.free_onion(key);
         }
     }
 
@@ -192,7 +192,7 @@ impl Core {
 
     /// Handles a new block: silently fails held HTLCs that are too close to expiry, and drops those that expired on
     /// chain.
-    fn loop_block(&mut self, height: u32) {
+    fn handle_block(&mut self, height: u32) {
         self.mem.loop_height = height;
         if self.is_cln() {
             return;
@@ -206,7 +206,7 @@ impl Core {
         let due: Vec<(HtlcKey, HeldHtlc)> = self.mem.held.iter().filter_map(due).collect();
         for (key, HeldHtlc { on_chain, place }) in due {
             let failure = Failure::FrontNode(Code::TemporaryChannelFailure);
-            if !on_chain && self.needs_update(key, &failure).is_err() {
+            if !on_chain && self.require_channel_update(key, &failure).is_err() {
                 // LND cannot build the failure message without a `channel_update`. It retries at the next block.
                 continue;
             }
@@ -214,7 +214,7 @@ impl Core {
             if !on_chain {
                 self.fail_locally(key, place, Code::TemporaryChannelFailure);
             }
-            self.trim(key);
+            self.free_onion(key);
         }
     }
 
@@ -247,13 +247,15 @@ impl Core {
         }
         match result {
             Ok(()) => self.outputs.push(Output::AnswerTaken(stream)),
-            Err(error) => {
-                self.counters.killed = self.counters.killed.saturating_add(1);
-                self.last_kill.clone_from(&error.text);
-                self.outputs.push(Output::CloseStream(stream, error));
-                self.break_slot(stream);
-            }
+            Err(error) => self.end_stream(stream, error),
         }
+    }
+
+    pub(super) fn end_stream(&mut self, stream: StreamId, error: StreamError) {
+        self.counters.killed = self.counters.killed.saturating_add(1);
+        self.last_kill.clone_from(&error.text);
+        self.outputs.push(Output::CloseStream(stream, error));
+        self.break_slot(stream);
     }
 
     fn resolve(&mut self, key: HtlcKey, action: InterceptorAction) -> Result<(), StreamError> {
@@ -282,7 +284,7 @@ impl Core {
                 return Err(StreamError::unknown("cannot fail held htlc in the on-chain flow"));
             }
             InterceptorAction::Fail(failure) => {
-                self.needs_update(key, &failure)?;
+                self.require_channel_update(key, &failure)?;
                 self.mailbox_add(key, ResolutionPacket::new(Resolution::Fail(failure), place))?;
             }
             InterceptorAction::Resume(_) if on_chain => {
@@ -291,13 +293,13 @@ impl Core {
             InterceptorAction::Resume(amounts) => self.forward(key, place, amounts),
         }
         self.mem.held.remove(&key);
-        self.trim(key);
+        self.free_onion(key);
         Ok(())
     }
 
     /// Checks that LND can build the failure message. A `temporary_channel_failure` must include the incoming channel's
     /// latest `channel_update`, which the graph keeps only until the funding output is spent (`FailWithCode`).
-    fn needs_update(&self, key: HtlcKey, failure: &Failure) -> Result<(), StreamError> {
+    fn require_channel_update(&self, key: HtlcKey, failure: &Failure) -> Result<(), StreamError> {
         let in_graph = self.db.channels.get(&key.chan_id).is_some_and(Channel::in_graph);
         if *failure == Failure::FrontNode(Code::TemporaryChannelFailure) && !in_graph {
             return Err(StreamError::unknown("edge not found"));

@@ -82,7 +82,7 @@ impl Core {
     pub(super) fn lnrpc_channel(&self, chan_id: u64) -> Option<lnrpc::Channel> {
         let channel = self.db.channels.get(&chan_id)?;
         let mut pending: Vec<lnrpc::Htlc> = self
-            .live_of(chan_id)
+            .pending_htlcs(chan_id)
             .into_iter()
             .filter_map(|key| self.db.htlcs.get(&key))
             .filter(|htlc| htlc.progress.stage.in_local_commitment())

@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 impl ChainKit for NodeService {
     async fn get_block_hash(&self, request: Request<GetBlockHashRequest>) -> RpcResult<GetBlockHashResponse> {
         guard::check(&self.node, &request, "/chainrpc.ChainKit/GetBlockHash")?;
-        self.node.can_answer(BlockingQuery::BestBlock).await;
+        self.node.until_unblocked(BlockingQuery::BestBlock).await;
         let height = u32::try_from(request.get_ref().block_height).ok();
         let hash = self.node.read(|core| core.block_hash(height?));
         let hash = hash.ok_or_else(|| Status::unknown("-1: Block number out of range"))?;
@@ -18,7 +18,7 @@ impl ChainKit for NodeService {
 
     async fn get_block(&self, request: Request<GetBlockRequest>) -> RpcResult<GetBlockResponse> {
         guard::check(&self.node, &request, "/chainrpc.ChainKit/GetBlock")?;
-        self.node.can_answer(BlockingQuery::BestBlock).await;
+        self.node.until_unblocked(BlockingQuery::BestBlock).await;
         let hash = <[u8; 32]>::try_from(&request.get_ref().block_hash[..]).ok();
         let block = self.node.read(|core| core.raw_block(&hash?));
         let block = block.ok_or_else(|| Status::unknown("-5: Block not found"))?;

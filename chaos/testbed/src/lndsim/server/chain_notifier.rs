@@ -30,10 +30,10 @@ impl ChainNotifier for NodeService {
         // LND uses the starting block only if both hash and height are set (lnrpc/chainrpc/chain_server.go).
         let knows = known.hash.iter().any(|byte| *byte != 0) && known.height != 0;
         if knows {
-            drop(self.node.apply(Input::BlocksAsked));
+            drop(self.node.apply(Input::MissedBlocksRequested));
         }
         let query = if knows { BlockingQuery::BlocksSince } else { BlockingQuery::Blocks };
-        self.node.can_answer(query).await;
+        self.node.until_unblocked(query).await;
         let (blocks, backlog) = self.node.watch_blocks(|core| {
             if knows { core.epochs_above(known.height) } else { vec![core.tip_epoch()] }
         });

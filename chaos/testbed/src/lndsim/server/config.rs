@@ -27,6 +27,8 @@ pub struct Config {
     pub ping_interval: Duration,
     /// `--grpc.server-ping-timeout`: a connection that does not respond to a ping within this time is closed.
     pub ping_timeout: Duration,
+    /// The HTTP/2 flow-control window of each stream. `None` uses the default.
+    pub stream_window_bytes: Option<u32>,
     /// Whether the node stays in WAITING_TO_START until a control command changes its state.
     pub standby: bool,
     /// Whether to skip the journal, for load tests. A killed node then loses its channels and HTLCs.
@@ -56,6 +58,7 @@ impl Config {
             max_accepted_htlcs: 483,
             ping_interval: Duration::from_secs(5),
             ping_timeout: Duration::from_secs(5),
+            stream_window_bytes: None,
             standby: false,
             ephemeral: false,
             no_macaroons: false,

@@ -68,7 +68,7 @@ impl Connections {
     }
 
     /// Creates a simulated connection for a call that has no connection ID.
-    pub(super) fn lone(&self) -> (ConnId, Arc<ConnHandle>) {
+    pub(super) fn add_anonymous(&self) -> (ConnId, Arc<ConnHandle>) {
         // Count down from the maximum to avoid IDs that callers choose.
         let id = ConnId(u64::MAX - self.total.fetch_add(1, Ordering::Relaxed));
         (id, self.join(id))
@@ -79,7 +79,7 @@ impl Connections {
     }
 
     /// Returns a closure that resets connection `which` (`None`: all). Connections opened later are not affected.
-    pub(super) fn cutter(&self, which: Option<ConnId>) -> impl FnOnce() + Send + use<> {
+    pub(super) fn deferred_reset(&self, which: Option<ConnId>) -> impl FnOnce() + Send + use<> {
         let mut tokens = Vec::new();
         self.each(which, |handle| tokens.push(handle.cut.clone()));
         move || tokens.iter().for_each(CancellationToken::cancel)

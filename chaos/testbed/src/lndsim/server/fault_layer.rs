@@ -51,23 +51,23 @@ where
         let given = request.extensions().get::<ConnId>().copied();
         let handle = given.map(|id| self.node.connections.join(id));
         let handle = handle.unwrap_or_else(|| {
-            let (id, handle) = self.node.connections.lone();
+            let (id, handle) = self.node.connections.add_anonymous();
             request.extensions_mut().insert(id);
             handle
         });
         if handle.is_stalled() {
             // On a stalled connection the call never reaches the service. It fails when the connection is reset.
-            return Box::pin(async move { reset_of(&handle).await });
+            return Box::pin(async move { until_reset(&handle).await });
         }
         let answer =
             self.inner.call(request.map(|body| Body::new(FaultyBody::new(Body::new(body), &handle))));
         Box::pin(async move {
             tokio::select! {
                 biased;
-                reset = reset_of(&handle) => reset,
+                reset = until_reset(&handle) => reset,
                 answer = answer => {
                     if handle.is_stalled() {
-                        return reset_of(&handle).await;
+                        return until_reset(&handle).await;
                     }
                     answer.map(|answer| answer.map(|body| Body::new(FaultyBody::new(Body::new(body), &handle))))
                 }
@@ -81,7 +81,7 @@ fn reset() -> Status {
 }
 
 /// Waits until the connection is reset, and returns the error response.
-async fn reset_of(handle: &ConnHandle) -> Result<http::Response<Body>, Infallible> {
+async fn until_reset(handle: &ConnHandle) -> Result<http::Response<Body>, Infallible> {
     handle.cut.cancelled().await;
     Ok(reset().into_http())
 }

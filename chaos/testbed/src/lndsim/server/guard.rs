@@ -20,5 +20,8 @@ pub(super) fn check<T>(node: &NodeRuntime, request: &Request<T>, uri: &str) -> R
         }
         Power::RpcActive | Power::ServerActive => {}
     }
-    node.macaroons.check(request.metadata(), uri, node.now_ms())
+    let mut admitted = node.admitted_calls.lock();
+    node.macaroons.check(request.metadata(), uri, node.now_ms())?;
+    *admitted.entry(uri.to_owned()).or_default() += 1;
+    Ok(())
 }

@@ -21,7 +21,7 @@ use super::{
     identity,
     journal::{Journal, JournalLocation, MemoryJournal},
     macaroon::Macaroons,
-    node::{EVENTS_FEW, EVENTS_MAX, NodeRuntime},
+    node::{EVENTS_MAX, EVENTS_MAX_IN_PROCESS, NodeRuntime},
     running::StartError,
     tls::TlsIdentity,
 };
@@ -80,7 +80,7 @@ impl InProcessNode {
         let core = Core::start(settings, config.height, records, seed);
         let journal = if config.ephemeral { Journal::None } else { place.create(core.dump())? };
         let on_ports = tls.is_some();
-        let events_max = if on_ports { EVENTS_MAX } else { EVENTS_FEW };
+        let events_max = if on_ports { EVENTS_MAX } else { EVENTS_MAX_IN_PROCESS };
         macaroons.are_off = config.no_macaroons;
         let node = NodeRuntime::new(core, journal, macaroons, tls, started, events_max);
         let node =

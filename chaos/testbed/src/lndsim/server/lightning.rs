@@ -33,13 +33,13 @@ impl Lightning for NodeService {
 
     async fn get_info(&self, request: Request<GetInfoRequest>) -> RpcResult<GetInfoResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/GetInfo")?;
-        self.node.can_answer(BlockingQuery::BestBlock).await;
+        self.node.until_unblocked(BlockingQuery::BestBlock).await;
         Ok(Response::new(self.node.read(|core| core.get_info())))
     }
 
     async fn list_channels(&self, request: Request<ListChannelsRequest>) -> RpcResult<ListChannelsResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/ListChannels")?;
-        self.node.can_answer(BlockingQuery::Channels).await;
+        self.node.until_unblocked(BlockingQuery::Channels).await;
         Ok(Response::new(self.node.read(|core| core.list_channels(request.get_ref()))))
     }
 
@@ -78,6 +78,7 @@ impl Lightning for NodeService {
         request: Request<LookupHtlcResolutionRequest>,
     ) -> RpcResult<LookupHtlcResolutionResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/LookupHtlcResolution")?;
+        self.node.until_unblocked(BlockingQuery::Resolutions).await;
         let found = self.node.read(|core| core.lookup_resolution(*request.get_ref()));
         found.map(Response::new).map_err(|missing| match missing {
             ResolutionLookupError::NotStored => Status::unavailable(missing.to_string()),
@@ -90,7 +91,7 @@ impl Lightning for NodeService {
         request: Request<PendingChannelsRequest>,
     ) -> RpcResult<PendingChannelsResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/PendingChannels")?;
-        self.node.can_answer(BlockingQuery::BestBlock).await;
+        self.node.until_unblocked(BlockingQuery::BestBlock).await;
         Ok(Response::new(self.node.read(|core| core.pending_channels())))
     }
 
@@ -153,7 +154,7 @@ impl Lightning for NodeService {
         request: Request<CloseChannelRequest>,
     ) -> RpcResult<Self::CloseChannelStream> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/CloseChannel")?;
-        self.node.can_answer(BlockingQuery::BestBlock).await;
+        self.node.until_unblocked(BlockingQuery::BestBlock).await;
         let reply = self.node.apply(Input::CloseChannel(request.into_inner()));
         let reply = reply.map_err(|rejected| Status::unknown(rejected.to_string()))?;
         let Reply::Closing(chan_id, txid) = reply else {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use hex::FromHexError;
+use parking_lot::Mutex;
 use rand::{Rng, SeedableRng as _, rngs::StdRng};
 use tonic::{Status, metadata::MetadataMap};
 
@@ -25,6 +26,8 @@ pub(super) struct Macaroons {
     limited: Vec<u8>,
     /// `--no-macaroons`: authentication is disabled.
     pub(super) are_off: bool,
+    /// The URI prefix of the calls for which the admin macaroon is refused, and the error text.
+    pub(super) admin_refusal: Mutex<Option<(&'static str, &'static str)>>,
 }
 
 impl Macaroons {
@@ -43,12 +46,19 @@ impl Macaroons {
             limited: load(LIMITED_FILE)?,
             paying: load(PAYING_FILE)?,
             are_off: false,
+            admin_refusal: Mutex::default(),
         })
     }
 
     pub(super) fn of_seed(seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        Self { admin: new(&mut random), limited: new(&mut random), paying: new(&mut random), are_off: false }
+        Self {
+            admin: new(&mut random),
+            limited: new(&mut random),
+            paying: new(&mut random),
+            are_off: false,
+            admin_refusal: Mutex::default(),
+        }
     }
 
     /// Checks a request's macaroon as LND does (macaroons/service.go and its libraries). The errors are plain Go
@@ -69,6 +79,12 @@ impl Macaroons {
     /// Checks that a macaroon permits a call. Returns LND's error text if it does not.
     pub(super) fn verify(&self, bytes: &[u8], uri: &str, now_ms: u64) -> Result<(), String> {
         if let Some(text) = unreadable(bytes) {
+            return Err(text.to_owned());
+        }
+        if let Some((prefix, text)) = *self.admin_refusal.lock()
+            && uri.starts_with(prefix)
+            && bytes == self.admin
+        {
             return Err(text.to_owned());
         }
         let pays = PAYING_ONLY.contains(&uri);

@@ -34,7 +34,7 @@ use super::{
 /// Maximum number of events that a subscriber may lag behind. LND's queue is unbounded.
 pub(super) const EVENTS_MAX: usize = 65_536;
 /// A smaller event limit for in-process nodes, which simulations start in large numbers.
-pub(super) const EVENTS_FEW: usize = 2_048;
+pub(super) const EVENTS_MAX_IN_PROCESS: usize = 2_048;
 /// Capacity of a stream's outbound queue. The core sends at most one HTLC and one error before it waits.
 const STREAM_CAPACITY: usize = 4;
 /// Delay between a graceful stop and resetting the connections.
@@ -84,6 +84,8 @@ pub(super) struct NodeRuntime {
     pub(super) delayed_sends: AtomicU32,
     /// The number of `SendPaymentV2` requests that the macaroon check has refused.
     pub(super) refused_sends: AtomicU32,
+    /// The number of calls that passed the macaroon check, by URI.
+    pub(super) admitted_calls: Mutex<HashMap<String, u64>>,
     pub(super) wallet: watch::Sender<WalletState>,
     pub(super) listening: watch::Sender<bool>,
     /// Incremented after every input to the core, to wake the tasks that wait for a state change.
@@ -129,6 +131,7 @@ impl NodeRuntime {
             payment_updates: broadcast::channel(events_max).0,
             delayed_sends: AtomicU32::new(0),
             refused_sends: AtomicU32::new(0),
+            admitted_calls: Mutex::default(),
             wallet: watch::channel(WalletState::WaitingToStart).0,
             listening: watch::channel(false).0,
             changed: watch::channel(0).0,
@@ -287,7 +290,7 @@ impl NodeRuntime {
 
     /// Resets the selected connections that are open now, after a delay.
     fn reset_after(&self, which: Option<ConnId>, pause: Duration) {
-        let now_open = self.connections.cutter(which);
+        let now_open = self.connections.deferred_reset(which);
         tokio::spawn(async move {
             tokio::time::sleep(pause).await;
             now_open();
@@ -334,7 +337,7 @@ impl NodeRuntime {
     }
 
     /// Waits until this kind of query no longer blocks.
-    pub(super) async fn can_answer(&self, query: BlockingQuery) {
+    pub(super) async fn until_unblocked(&self, query: BlockingQuery) {
         self.wait_for(|core| core.answers(query)).await;
     }
 

@@ -48,7 +48,7 @@ impl Router for NodeService {
 
     async fn estimate_route_fee(&self, request: Request<RouteFeeRequest>) -> RpcResult<RouteFeeResponse> {
         guard::check(&self.node, &request, "/routerrpc.Router/EstimateRouteFee")?;
-        self.node.can_answer(BlockingQuery::BestBlock).await;
+        self.node.until_unblocked(BlockingQuery::BestBlock).await;
         let estimate = self.node.read(|core| core.estimate_route_fee(request.get_ref()));
         estimate.map(Response::new).map_err(|rejected| Status::unknown(rejected.to_string()))
     }

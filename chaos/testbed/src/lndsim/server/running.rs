@@ -154,6 +154,7 @@ fn spawn(
     tasks.spawn(listener::accept(Arc::clone(&hosted.node), Arc::clone(tls), listener, sender));
     let stop = || hosted.node.stop.clone().cancelled_owned();
     let lnd = tonic::transport::Server::builder()
+        .initial_stream_window_size(config.stream_window_bytes)
         .http2_keepalive_interval(Some(config.ping_interval))
         .http2_keepalive_timeout(Some(config.ping_timeout))
         .add_routes(hosted.services())
@@ -238,6 +239,17 @@ impl RunningNode {
     #[must_use]
     pub fn ledger(&self) -> ctl::GetLedgerResponse {
         self.node.ledger()
+    }
+
+    /// Returns how many calls of the RPC with this URI have passed the macaroon check.
+    #[must_use]
+    pub fn admitted_calls(&self, uri: &str) -> u64 {
+        self.node.node.admitted_calls.lock().get(uri).copied().unwrap_or(0)
+    }
+
+    /// Refuses the admin macaroon with `error` in all later calls whose URI starts with `uri_prefix`.
+    pub fn refuse_admin_macaroon(&self, uri_prefix: &'static str, error: &'static str) {
+        *self.node.node.macaroons.admin_refusal.lock() = Some((uri_prefix, error));
     }
 
     /// Waits until the condition holds for the core.

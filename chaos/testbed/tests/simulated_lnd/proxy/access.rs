@@ -1,6 +1,6 @@
 //! The proxy gives a client no more access than LND would.
 
-use super::{InterceptorClient, launch, start, to};
+use super::{InterceptorClient, connect_to, launch, start};
 use crate::support::{AuthenticatedChannel, SOON, WithMacaroon, channel_to, macaroon};
 use mux_proto::lnrpc::{GetInfoRequest, lightning_client::LightningClient};
 use mux_testbed::cluster::until;
@@ -28,7 +28,7 @@ async fn get_info(channel: &AuthenticatedChannel) -> Result<(), Status> {
 async fn the_first_call_to_an_lnd_without_macaroons_is_refused() {
     let node = Server::start(Config { no_macaroons: true, ..Config::new("alice") }).await.unwrap();
     let proxy = launch(&node).await;
-    let refused = get_info(&to(&proxy, &node, 1).await).await.unwrap_err();
+    let refused = get_info(&connect_to(&proxy, &node, 1).await).await.unwrap_err();
     assert!(refused.message().contains("--no-macaroons"), "{refused}");
 }
 
@@ -38,7 +38,7 @@ async fn a_connected_client_is_refused_after_lnd_restarts_without_macaroons() {
     let config = Config { dir: Some(dir.path().into()), ..Config::new("alice") };
     let node = Server::start(config.clone()).await.unwrap();
     let proxy = start(&node).await;
-    let client = to(&proxy, &node, 1).await;
+    let client = connect_to(&proxy, &node, 1).await;
     get_info(&client).await.unwrap();
 
     node.kill().await;
@@ -58,7 +58,7 @@ async fn a_macaroon_with_a_custom_caveat_cannot_intercept() {
     let restricted = macaroon(&node) + &hex::encode("lnd-custom account 1");
     let channel = channel_to(proxy.addresses()[1], &node.tls_cert_pem()).await;
     let client = InterceptedService::new(channel, WithMacaroon(Some(restricted)));
-    let refused = InterceptorClient::sit(&client).await.err().unwrap();
+    let refused = InterceptorClient::open(&client).await.err().unwrap();
     assert!(refused.message().contains("lnd-custom caveat"), "{refused}");
 }
 

@@ -1,7 +1,7 @@
 //! The receipt journal of real proxy processes.
 
 use super::standby::{TIMEOUT, start};
-use super::{InterceptorClient, ReplicaStream, answer_to, ours};
+use super::{InterceptorClient, ReplicaStream, answer_to, virtual_htlc};
 use crate::support::{AuthenticatedChannel, WithMacaroon, channel_to, connect_via, control, macaroon, wait};
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
 use mux_proto::mux::proxy::v1::journal_service_client::JournalServiceClient;
@@ -32,9 +32,9 @@ async fn connect(proxy: &ProxyProcess, node: &RunningNode) -> AuthenticatedChann
 
 /// Attaches a replica, and lets it send a settle for a new HTLC.
 async fn settle(proxy: &ProxyProcess, node: &RunningNode, n: u8) -> ReplicaStream {
-    let mut replica = ReplicaStream::sit(connect(proxy, node).await).await;
+    let mut replica = ReplicaStream::open(connect(proxy, node).await).await;
     replica.hear().await.unwrap();
-    control(node).await.add_htlc(ours(n, 800)).await.unwrap();
+    control(node).await.add_htlc(virtual_htlc(n, 800)).await.unwrap();
     let word = Some(sit_request::Word::Answer(answer_to(&replica.offer().await, Settle, n)));
     replica
         .requests
@@ -83,7 +83,7 @@ async fn receipts_survive_a_reload_a_takeover_and_a_replica_that_leaves() {
 #[tokio::test]
 async fn a_link_owner_that_writes_no_receipts_opens_a_gap_before_its_first_settle() {
     let (node, proxy) = start().await;
-    let mut replica = ReplicaStream::sit(connect(&proxy, &node).await).await;
+    let mut replica = ReplicaStream::open(connect(&proxy, &node).await).await;
     replica.hear().await.unwrap();
     let claim = |at, writes_receipts| SitRequest {
         word: Some(sit_request::Word::Claim(at)),
@@ -93,7 +93,7 @@ async fn a_link_owner_that_writes_no_receipts_opens_a_gap_before_its_first_settl
     for request in [claim(0, false), claim(7, true)] {
         replica.requests.send(request).await.unwrap();
     }
-    control(&node).await.add_htlc(ours(1, 800)).await.unwrap();
+    control(&node).await.add_htlc(virtual_htlc(1, 800)).await.unwrap();
     let word = Some(sit_request::Word::Answer(answer_to(&replica.offer().await, Settle, 1)));
     replica
         .requests
@@ -111,9 +111,9 @@ async fn a_link_owner_that_writes_no_receipts_opens_a_gap_before_its_first_settl
 async fn only_a_settle_on_the_clusters_listener_needs_a_receipt() {
     let (node, proxy) = start().await;
     for (n, listener, htlc) in
-        [(1, proxy.interceptors[0], crate::support::htlc(1, 800)), (2, proxy.address, ours(2, 800))]
+        [(1, proxy.interceptors[0], crate::support::htlc(1, 800)), (2, proxy.address, virtual_htlc(2, 800))]
     {
-        let mut client = InterceptorClient::sit(&connect_via(listener, &node).await).await.unwrap();
+        let mut client = InterceptorClient::open(&connect_via(listener, &node).await).await.unwrap();
         control(&node).await.add_htlc(htlc).await.unwrap();
         let offer = client.next().await.unwrap();
         client.answer(&offer, Settle, n).await;

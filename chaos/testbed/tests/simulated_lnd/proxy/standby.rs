@@ -76,7 +76,7 @@ async fn a_held_htlc_survives_repeated_kills_and_a_reload() {
     wait_for_processes(&proxy, 2).await;
 
     let channel = connect_via(proxy.interceptors[0], &node).await;
-    let mut client = InterceptorClient::sit(&channel).await.unwrap();
+    let mut client = InterceptorClient::open(&channel).await.unwrap();
     let replayed = client.next().await.unwrap();
     client.answer(&replayed, ResolveHoldForwardAction::Settle, 1).await;
     wait(&node, |state| state.last_outcome_seq == 1).await;
@@ -165,10 +165,10 @@ async fn both_processes_switch_to_a_rotated_macaroon_without_a_reload() {
         page.contains("\nmux_proxy_standbys 0\n").then_some(())
     });
     cold.await.unwrap();
-    assert!(InterceptorClient::sit(&channel).await.is_err(), "the proxy cannot check a client's macaroon");
+    assert!(InterceptorClient::open(&channel).await.is_err(), "the proxy cannot check a client's macaroon");
 
     std::fs::copy(&node.ready().macaroon, macaroon_file(&node)).unwrap();
-    until("a client is admitted", TIMEOUT, || async { InterceptorClient::sit(&channel).await.ok() })
+    until("a client is admitted", TIMEOUT, || async { InterceptorClient::open(&channel).await.ok() })
         .await
         .unwrap();
     assert_eq!(node.state().streams_accepted, 1, "the proxy kept its stream");

@@ -8,7 +8,7 @@ fn stop(fixture: &mut Fixture, stop: bool, amid_block: bool) {
 }
 
 #[test]
-fn htlcs_go_on_while_questions_for_the_best_block_wait() {
+fn a_stalled_backend_blocks_best_block_queries_but_not_htlcs() {
     let (mut fixture, stream) = Fixture::connected();
     stop(&mut fixture, true, false);
     assert!(!fixture.core.answers(BlockingQuery::BestBlock));
@@ -24,11 +24,11 @@ fn htlcs_go_on_while_questions_for_the_best_block_wait() {
 }
 
 #[test]
-fn whoever_asks_for_blocks_waits_if_lnd_itself_does() {
+fn block_subscriptions_hang_while_the_notifier_waits_for_the_backend() {
     let mut fixture = Fixture::new();
     stop(&mut fixture, true, false);
     assert!(fixture.core.answers(BlockingQuery::Blocks) && !fixture.core.answers(BlockingQuery::BlocksSince));
-    fixture.apply(Input::BlocksAsked).unwrap();
+    fixture.apply(Input::MissedBlocksRequested).unwrap();
     assert!(
         !fixture.core.answers(BlockingQuery::Blocks),
         "a subscription with a starting block should stall later ones"
@@ -40,7 +40,7 @@ fn whoever_asks_for_blocks_waits_if_lnd_itself_does() {
 }
 
 #[test]
-fn lnd_loses_patience_and_waits_for_the_backend_at_its_start() {
+fn a_failed_health_check_restarts_lnd_which_then_waits_for_the_backend() {
     let (mut fixture, _) = Fixture::connected();
     stop(&mut fixture, true, false);
     fixture.advance(389_999);

@@ -72,7 +72,7 @@ fn after_two_hours_without_a_block_the_node_is_not_synced_and_goes_on() {
 
 /// Mirrors "Waiting for chain backend to finish sync" in LND's lnd.go.
 #[test]
-fn a_node_that_is_behind_starts_its_links_once_it_is_not() {
+fn a_node_starts_its_links_only_after_it_has_caught_up() {
     let (mut fixture, _, key) = Fixture::with_held_htlc();
     fixture.take_offers();
     view(&mut fixture, ctl::SetChainViewRequest { blocks_per_second: Some(100), ..Default::default() });

@@ -107,7 +107,7 @@ fn between_revocation_and_finality_the_htlc_is_pending_and_not_locked_in() {
 }
 
 #[test]
-fn an_answer_waits_at_the_limit_for_its_time() {
+fn a_response_pauses_at_the_stage_limit_until_its_delay_expires() {
     let mut fixture = Fixture::new();
     let limit = ctl::Stage::Mailbox.into();
     let request = ctl::SetStageLimitRequest { chan_id: CHAN, limit, release_after_ms: 300 };

@@ -89,7 +89,7 @@ fn one_preimage_claims_every_output_of_its_hash() {
 }
 
 #[test]
-fn a_known_preimage_claims_without_asking() {
+fn a_known_preimage_claims_an_output_without_the_interceptor() {
     let mut fixture = Fixture::new();
     fixture.open(OUT_CHAN, 0);
     let stream = fixture.connect();
@@ -266,7 +266,7 @@ fn lnd_0_20_acts_on_a_close_with_its_first_block() {
 
 /// Mirrors `FailWithCode` in LND's htlcswitch/interceptable_switch.go.
 #[test]
-fn a_failure_by_code_needs_the_channels_update_which_a_spent_channel_has_not() {
+fn a_failure_that_needs_a_channel_update_is_rejected_on_a_spent_channel() {
     let (mut fixture, stream) = Fixture::connected();
     let (key, other) = (fixture.add(1), fixture.add(2));
     fixture.close_channel(true).unwrap();

@@ -69,7 +69,7 @@ fn htlcs_that_ended_are_offered_again_at_every_start() {
 }
 
 #[test]
-fn a_ghost_has_all_that_an_offer_has_until_its_last_blocks() {
+fn a_resolved_htlc_is_replayed_unchanged_until_it_nears_expiry() {
     let mut fixture = miscounting(true);
     let stream = fixture.connect();
     let keys = add_together(&mut fixture, (0..2).map(Fixture::request).collect());
@@ -107,7 +107,7 @@ fn pending_htlcs_behind_the_nodes_own_payments_are_never_offered_again() {
 }
 
 #[test]
-fn an_answer_can_cost_a_neighbour_its_next_offer() {
+fn a_response_can_stop_the_replay_of_another_htlc_in_its_package() {
     let mut fixture = miscounting(true);
     let stream = fixture.connect();
     let keys = add_together(&mut fixture, (0..3).map(Fixture::request).collect());
@@ -138,7 +138,7 @@ fn with_foreign_ghost() -> (Fixture, StreamId, HtlcKey) {
 
 /// Mirrors `CommitCircuits` in LND's htlcswitch/circuit_map.go.
 #[test]
-fn a_foreign_ghost_that_is_resumed_is_paid_on_a_second_time() {
+fn resuming_a_resolved_forward_pays_it_out_twice() {
     let (mut fixture, stream, foreign) = with_foreign_ghost();
     fixture.resume(stream, foreign);
     assert_eq!((fixture.entry(foreign).paid_on, fixture.entry(foreign).node_paid), (1, true));
@@ -151,7 +151,7 @@ fn a_foreign_ghost_that_is_resumed_is_paid_on_a_second_time() {
 }
 
 #[test]
-fn counted_right_only_what_is_pending_is_offered_again() {
+fn without_the_renumbering_bug_only_pending_htlcs_are_replayed() {
     let mut fixture = miscounting(false);
     let stream = fixture.connect();
     let mut htlcs = vec![own(0)];
@@ -202,7 +202,7 @@ fn a_killed_process_remembers_its_packages() {
 /// The circuit is deleted when the node signs (`DeleteCircuits`), but the HTLC stays in `pending_htlcs` until the
 /// peer signs.
 #[test]
-fn a_foreign_ghost_is_listed_and_paid_on_a_second_time_while_its_peer_has_not_signed() {
+fn a_settled_forward_stays_listed_and_can_be_paid_out_twice_until_the_peer_signs() {
     for (limit, locked_in) in [(ctl::Stage::Signed, true), (ctl::Stage::Revoked, false)] {
         let (mut fixture, stream, foreign) = with_foreign_ghost();
         fixture.limit(limit);

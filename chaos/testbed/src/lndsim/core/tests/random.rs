@@ -170,7 +170,7 @@ fn check(fixture: &Fixture) {
 
 proptest! {
     #[test]
-    fn money_is_kept_and_payers_are_told_once(
+    fn money_is_conserved_and_each_outcome_is_reported_once(
         steps in prop::collection::vec(step(), 1..120),
         miscounts in any::<bool>(),
     ) {

@@ -30,7 +30,7 @@ fn nothing_is_sent_on_a_fresh_stream_until_an_htlc() {
 }
 
 #[test]
-fn the_slot_is_held_after_a_half_open_death_until_the_node_notices() {
+fn a_half_open_connection_holds_the_slot_until_the_node_notices() {
     let (mut fixture, stream) = Fixture::connected();
     let cut = ctl::CutStreamsRequest { hold_slot_ms: 5_000, ..Default::default() };
     fixture.command(Command::CutStreams(cut));
@@ -169,7 +169,7 @@ fn a_failure_message_of_292_bytes_reaches_the_payer_in_the_virtual_nodes_name() 
 }
 
 #[test]
-fn failure_codes_are_lnds_and_spoken_by_the_front_node() {
+fn a_failure_code_reaches_the_payer_as_the_front_nodes_failure() {
     let codes = [
         (15, Code::TemporaryChannelFailure, 0x1007),
         (8, Code::InvalidOnionVersion, 0xc004),
@@ -285,7 +285,7 @@ fn resume_of_a_virtual_channel_is_unknown_next_peer() {
 }
 
 #[test]
-fn a_forward_without_the_money_for_it_is_explained_to_subscribers() {
+fn a_forward_with_insufficient_balance_emits_a_link_failure() {
     let mut fixture = Fixture::new();
     fixture.open(OUT_CHAN, 0);
     let stream = fixture.connect();
@@ -335,7 +335,7 @@ fn a_resumed_htlc_comes_again_after_a_link_flap_and_may_be_resumed_again() {
 }
 
 #[test]
-fn a_client_that_takes_back_an_answer_is_complained_about() {
+fn a_contradictory_response_is_recorded_as_a_client_error() {
     let (mut fixture, stream) = Fixture::connected();
     fixture.limit(ctl::Stage::Mailbox);
     let (settled, failed) = (fixture.add(1), fixture.add(2));
@@ -350,7 +350,7 @@ fn a_client_that_takes_back_an_answer_is_complained_about() {
 }
 
 #[test]
-fn settling_on_chain_what_was_failed_off_chain_is_complained_about() {
+fn settling_a_failed_htlc_on_chain_is_recorded_as_a_client_error() {
     let mut fixture = Fixture::new();
     fixture.limit(ctl::Stage::Signed);
     let stream = fixture.connect();

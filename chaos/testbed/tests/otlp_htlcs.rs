@@ -1,15 +1,18 @@
 //! Checks that each HTLC is exported as a span from interception to resolution, and that the HTLCs of one payment share
-//! a trace.
+//! a trace. This is a separate program because it installs a global tracing subscriber.
 
 #![allow(clippy::unwrap_used, reason = "a test's support may panic like a test")]
 
-#[path = "integration/link_support/mod.rs"]
-mod link_support;
+#[path = "simulated_lnd/link/lnd.rs"]
+#[allow(dead_code, reason = "shared with the link tests")]
+mod lnd;
+#[path = "../../../node/tests/otlp_support/mod.rs"]
 mod otlp_support;
+#[path = "simulated_lnd/link/payments.rs"]
+#[allow(dead_code, reason = "shared with the link tests")]
+mod payments;
 
-use link_support::payments::{AMOUNT, CHANNEL, HEIGHT, TIME, TestScreener, hash, request};
-use link_support::{FakeLnd, PATIENCE, links_config, until};
-use mux_proto::lnrpc::Channel;
+use lnd::{TIMEOUT, TestLnd, until};
 use mux_raft::local::LocalConsensus;
 use muxd::config::Config;
 use muxd::init::{ClusterPlan, write_cluster};
@@ -17,6 +20,7 @@ use muxd::link::{LinkPhase, Links};
 use muxd::telemetry::init_logs;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use otlp_support::collect;
+use payments::{AMOUNT, TIME, TestScreener, hash, htlc};
 use std::sync::Arc;
 
 /// The byte that fills the preimage of the two-part payment.
@@ -38,24 +42,17 @@ async fn the_htlcs_of_a_payment_are_spans_of_its_trace_from_the_offer_to_the_ans
         "log.filter=warn".to_owned(),
     ];
     let telemetry = init_logs(&Config::parse(&files.replicas[0].config, &settings).unwrap()).unwrap();
-    let lnd = FakeLnd::new(HEIGHT);
-    // A multi-part payment settles only if all its channels are active.
-    let active = Channel { active: true, chan_id: CHANNEL, ..Channel::default() };
-    lnd.script.lock().channels = vec![active];
-    let listener = lnd.listen(dir.path(), "tls.cert").await;
-    let (config, log) = (links_config(dir.path(), &[&listener]), Arc::new(LocalConsensus::new(1, TIME)));
+    let lnd = TestLnd::start().await;
+    let (config, log) = (lnd.links_config(), Arc::new(LocalConsensus::new(1, TIME)));
     let links = Links::start(config, log, Arc::new(TestScreener::default()));
-    until("the link is up", || links.status()[0].phase == LinkPhase::Up).await;
+    until("the link is up", || links.status()[0].phase == LinkPhase::Up && lnd.has_interceptor()).await;
 
-    let part = |index| {
-        let mut part = request(SPLIT, index);
-        (part.outgoing_amount_msat, part.incoming_amount_msat) = (AMOUNT / 2, AMOUNT / 2);
-        part
-    };
-    lnd.offer(part(0));
-    lnd.offer(request(WHOLE, 1));
+    let mut part = htlc(SPLIT);
+    (part.outgoing_amount_msat, part.incoming_amount_msat) = (AMOUNT / 2, AMOUNT / 2);
+    lnd.add(part.clone());
+    lnd.add(htlc(WHOLE));
     until("the single-part payment is settled", || lnd.actions().len() == 1).await;
-    lnd.offer(part(2));
+    lnd.add(part);
     until("all are settled", || lnd.actions().len() == 3).await;
     links.stop().await;
     tokio::task::spawn_blocking(|| telemetry.end()).await.unwrap();
@@ -66,7 +63,7 @@ async fn the_htlcs_of_a_payment_are_spans_of_its_trace_from_the_offer_to_the_ans
             all.push(spans.recv().await.unwrap());
         }
     };
-    tokio::time::timeout(PATIENCE, ended).await.unwrap();
+    tokio::time::timeout(TIMEOUT, ended).await.unwrap();
     while let Ok(span) = spans.try_recv() {
         all.push(span);
     }

@@ -1,45 +1,47 @@
-//! Test HTLCs for the scripted LND, and a screener that accepts them all. The first byte of the onion identifies the
-//! payment.
+//! Test HTLCs, and a screener that accepts them all. A payment is identified by the byte that fills its preimage.
 
-use mux_proto::routerrpc::{CircuitKey, ForwardHtlcInterceptRequest};
+use mux_proto::lndsim::v1::AddHtlcRequest;
+use mux_proto::routerrpc::ForwardHtlcInterceptRequest;
 use mux_raft::machine::command::HtlcOffer;
-use mux_raft::machine::model::{FailReason, InvoiceKind, InvoiceTerms};
+use mux_raft::machine::model::{FailReason, FrontNodePolicy, InvoiceKind, InvoiceTerms};
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret, Preimage};
 use muxd::screen::{Failure, FrontNodeCode, ScreenContext, Screened, Screener};
 use parking_lot::{Condvar, Mutex};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-pub const HEIGHT: u32 = 800_000;
-pub const SCID: u64 = 9_000_000 << 40;
-pub const CHANNEL: u64 = 77;
-pub const AMOUNT: u64 = 10_000;
-pub const TIME: u64 = 1_700_000_000_000;
+pub(super) const HEIGHT: u32 = 800;
+const SCID: u64 = 9_000_000 << 40;
+pub(super) const POLICY: FrontNodePolicy =
+    FrontNodePolicy { scid: SCID, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
+pub(super) const CHANNEL: u64 = 77;
+pub(super) const AMOUNT: u64 = 10_000;
+pub(super) const TIME: u64 = 1_700_000_000_000;
 
-pub fn hash(payment: u8) -> PaymentHash {
+pub(super) fn hash(payment: u8) -> PaymentHash {
     Preimage([payment; 32]).payment_hash()
 }
 
 #[derive(Default)]
-pub struct TestScreener {
-    held_up: Mutex<bool>,
-    let_go: Condvar,
+pub(super) struct TestScreener {
+    blocked: Mutex<bool>,
+    unblocked: Condvar,
     asked: AtomicBool,
 }
 
 impl TestScreener {
     /// Makes every preimage request block, which stalls the link.
-    pub fn hold_up(&self) {
-        *self.held_up.lock() = true;
+    pub(super) fn block(&self) {
+        *self.blocked.lock() = true;
     }
 
     /// Unblocks the requests for a preimage.
-    pub fn let_go(&self) {
-        *self.held_up.lock() = false;
-        self.let_go.notify_all();
+    pub(super) fn unblock(&self) {
+        *self.blocked.lock() = false;
+        self.unblocked.notify_all();
     }
 
     /// Returns whether a preimage has been requested.
-    pub fn was_asked(&self) -> bool {
+    pub(super) fn was_asked(&self) -> bool {
         self.asked.load(Ordering::SeqCst)
     }
 }
@@ -51,7 +53,7 @@ impl Screener for TestScreener {
 
     fn screen(&self, request: &ForwardHtlcInterceptRequest, _: &ScreenContext) -> Screened {
         let key = request.incoming_circuit_key.unwrap();
-        let payment = request.onion_blob[0];
+        let payment = (0..=u8::MAX).find(|payment| request.payment_hash == hash(*payment).0[..]).unwrap();
         Screened::Offer(Box::new(HtlcOffer {
             chan_id: key.chan_id,
             htlc_id: key.htlc_id,
@@ -80,28 +82,31 @@ impl Screener for TestScreener {
 
     fn preimage(&self, _: &PaymentHash, secret: &PaymentSecret) -> Option<Preimage> {
         self.asked.store(true, Ordering::SeqCst);
-        let mut held_up = self.held_up.lock();
-        self.let_go.wait_while(&mut held_up, |held_up| *held_up);
+        let mut blocked = self.blocked.lock();
+        while *blocked {
+            // The simulated LND shares the runtime, and must keep running.
+            tokio::task::block_in_place(|| self.unblocked.wait(&mut blocked));
+        }
         Some(Preimage(secret.0))
     }
 }
 
-pub fn request(payment: u8, index: u64) -> ForwardHtlcInterceptRequest {
-    let expiry = HEIGHT + 200;
-    ForwardHtlcInterceptRequest {
-        incoming_circuit_key: Some(CircuitKey { chan_id: CHANNEL, htlc_id: index }),
+/// Returns an HTLC that pays the virtual node.
+pub(super) fn htlc(payment: u8) -> AddHtlcRequest {
+    AddHtlcRequest {
+        chan_id: CHANNEL,
         payment_hash: hash(payment).0.to_vec().into(),
         outgoing_amount_msat: AMOUNT,
-        outgoing_expiry: expiry - 80,
+        outgoing_expiry: HEIGHT + 120,
         incoming_amount_msat: AMOUNT,
-        incoming_expiry: expiry,
+        incoming_expiry: HEIGHT + 200,
         outgoing_requested_chan_id: SCID,
         onion_blob: vec![payment; 1366].into(),
-        auto_fail_height: i32::try_from(expiry).unwrap() - 19,
-        ..ForwardHtlcInterceptRequest::default()
+        ..AddHtlcRequest::default()
     }
 }
 
-pub fn foreign(index: u64) -> ForwardHtlcInterceptRequest {
-    ForwardHtlcInterceptRequest { outgoing_requested_chan_id: 5, ..request(9, index) }
+/// Returns an HTLC for another node.
+pub(super) fn forward() -> AddHtlcRequest {
+    AddHtlcRequest { outgoing_requested_chan_id: 5, ..htlc(9) }
 }

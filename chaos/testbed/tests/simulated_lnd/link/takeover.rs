@@ -1,7 +1,7 @@
 //! Tests the handover of a front node's interceptor stream between two replicas.
 
-use crate::link_support::payments::{HEIGHT, TIME, TestScreener, request};
-use crate::link_support::{FakeLnd, Listener, NODE, PATIENCE, links_config, until};
+use super::lnd::{TIMEOUT, TestLnd, until};
+use super::payments::{TIME, TestScreener, htlc};
 use mux_proto::routerrpc::ResolveHoldForwardAction::Settle;
 use mux_raft::consensus::{
     Committed, Consensus, Member, ProposeError, RaftStatus, StateCell, TakeoverRequests,
@@ -10,7 +10,8 @@ use mux_raft::local::LocalConsensus;
 use mux_raft::machine::{Command, RequestId};
 use mux_raft::members::{MemberChange, MemberChanged, MemberError, MemberView};
 use mux_raft::types::{LogIndex, NodePubkey, ReplicaId};
-use muxd::link::{LinkPhase, Links, LinksConfig};
+use mux_testbed::lndsim::core::Command as LndCommand;
+use muxd::link::{LinkPhase, Links};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -156,22 +157,15 @@ impl ManualClock {
 }
 
 struct TakeoverFixture {
-    lnd: FakeLnd,
+    lnd: TestLnd,
     log: Arc<LocalConsensus>,
     links: BTreeMap<ReplicaId, Links>,
-    config: LinksConfig,
-    _listener: Listener,
-    _dir: tempfile::TempDir,
 }
 
 impl TakeoverFixture {
     async fn new() -> Self {
-        let lnd = FakeLnd::new(HEIGHT);
-        let dir = tempfile::tempdir().unwrap();
-        let listener = lnd.listen(dir.path(), "tls.cert").await;
-        let config = links_config(dir.path(), &[&listener]);
         let log = Arc::new(LocalConsensus::new(1, TIME));
-        Self { lnd, log, links: BTreeMap::new(), config, _listener: listener, _dir: dir }
+        Self { lnd: TestLnd::start().await, log, links: BTreeMap::new() }
     }
 
     fn start(&mut self, id: ReplicaId) -> Arc<ReplicaView> {
@@ -193,7 +187,7 @@ impl TakeoverFixture {
     }
 
     fn start_as(&mut self, id: ReplicaId, view: Arc<ReplicaView>) {
-        let links = Links::start(self.config.clone(), view, Arc::new(TestScreener::default()));
+        let links = Links::start(self.lnd.links_config(), view, Arc::new(TestScreener::default()));
         self.links.insert(id, links);
     }
 
@@ -212,7 +206,7 @@ impl TakeoverFixture {
     }
 
     fn assign(&self, id: ReplicaId) {
-        self.log.commit(Command::AssignLink { node: NODE, replica: Some(id) }, None);
+        self.log.commit(Command::AssignLink { node: self.lnd.pubkey(), replica: Some(id) }, None);
     }
 }
 
@@ -225,13 +219,13 @@ async fn the_former_owner_closes_at_once_and_the_warm_standby_takes_over() {
     // No time passes for the owner, so it must release the stream without waiting for a timeout.
     rig.assign(2);
     rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
-    assert!(rig.lnd.is_held());
+    assert!(rig.lnd.has_interceptor());
 }
 
 /// The next link owner may learn of its assignment late, or be unable to reach LND. If the current owner released the
 /// interceptor slot before then, LND would fail every HTLC.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_is_kept_until_the_successor_knocks() {
+async fn a_stream_is_kept_until_the_successor_requests_it() {
     let mut rig = TakeoverFixture::new().await;
     rig.log.commit(Command::raise_feature_level(), None);
     let (owner, clock) = rig.start_owner_with_stopped_clock().await;
@@ -240,7 +234,7 @@ async fn a_stream_is_kept_until_the_successor_knocks() {
     });
     rig.assign(2);
     clock.advance(500).await;
-    assert!(rig.lnd.is_held());
+    assert!(rig.lnd.has_interceptor());
     let next = ReplicaView::new(&rig.log, 2);
     next.holder.set(owner).ok().unwrap();
     // The owner's clock stays stopped, so only the successor's takeover request can make it release the stream.
@@ -260,18 +254,18 @@ async fn a_stream_is_kept_while_its_successor_cannot_take_it() {
     owner.gone.send_replace(BTreeSet::from([2]));
     rig.assign(2);
     clock.advance(300).await;
-    assert!(rig.lnd.is_held());
+    assert!(rig.lnd.has_interceptor());
     owner.gone.send_replace(BTreeSet::new());
     owner.status.send_modify(|status| (status.leads, status.quorum) = (false, false));
     clock.advance(300).await;
-    assert!(rig.lnd.is_held());
+    assert!(rig.lnd.has_interceptor());
     owner.status.send_modify(|status| status.quorum = true);
     clock.advance(100).await;
     let next = ReplicaView::new(&rig.log, 2);
     next.holder.set(owner).ok().unwrap();
     rig.start_as(2, next);
     rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
-    assert_eq!(rig.lnd.script.lock().streams_opened, 2);
+    assert_eq!(rig.lnd.streams_accepted(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -287,7 +281,7 @@ async fn a_handover_gives_the_link_away_and_ends_when_its_stream_is_closed() {
     // If the link is assigned back to a draining replica, it must be reassigned to the other replica.
     rig.assign(1);
     rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
-    let owner = || rig.log.state().read(|state| state.front_node(&NODE).unwrap().assigned);
+    let owner = || rig.log.state().read(|state| state.front_node(&rig.lnd.pubkey()).unwrap().assigned);
     until("assigned away", || owner() == Some(2)).await;
 }
 
@@ -298,27 +292,27 @@ async fn a_replayed_settled_htlc_is_settled_by_the_one_that_drains_and_by_its_su
     until("up", || rig.phase(1) == LinkPhase::Up).await;
     rig.start(2);
     rig.until_phases(LinkPhase::Up, LinkPhase::Standby).await;
-    rig.lnd.offer(request(1, 0));
+    rig.lnd.add(htlc(1));
     rig.until_settles(1).await;
     // Delay the handover. The draining replica must serve the link for as long as it holds it.
     view.stays.store(true, Ordering::SeqCst);
     let draining = rig.links[&1].clone();
-    let handover = tokio::spawn(async move { draining.handover_within(PATIENCE * 2).await });
+    let handover = tokio::spawn(async move { draining.handover_within(TIMEOUT * 2).await });
     until("draining", || rig.links[&1].is_draining()).await;
-    rig.lnd.offer(request(1, 0));
+    rig.lnd.replay(0);
     rig.until_settles(2).await;
     let held_by_the_other = || rig.phase(2) != LinkPhase::Standby;
     assert!(!handover.is_finished() && !held_by_the_other(), "the draining replica answered");
     // LND also replays the HTLC after the stream is lost.
-    rig.lnd.kill_stream();
-    until("held again", || rig.lnd.is_held() && rig.phase(1) == LinkPhase::Up).await;
-    rig.lnd.offer(request(1, 0));
+    rig.lnd.run(LndCommand::EndStream);
+    until("held again", || rig.lnd.has_interceptor() && rig.phase(1) == LinkPhase::Up).await;
+    rig.lnd.replay(0);
     rig.until_settles(3).await;
     assert!(!handover.is_finished() && !held_by_the_other(), "the draining replica answered");
     view.stays.store(false, Ordering::SeqCst);
     rig.until_phases(LinkPhase::Standby, LinkPhase::Up).await;
     handover.await.unwrap();
-    rig.lnd.offer(request(1, 0));
+    rig.lnd.replay(0);
     rig.until_settles(4).await;
     rig.links[&1].stop().await;
 }
@@ -330,12 +324,14 @@ async fn a_replica_that_comes_back_opens_nothing_before_it_has_caught_up() {
     view.behind.store(true, Ordering::SeqCst);
     rig.start_as(1, Arc::clone(&view));
     until("assigned", || {
-        rig.log.state().read(|state| state.front_node(&NODE).is_some_and(|front| front.assigned.is_some()))
+        rig.log
+            .state()
+            .read(|state| state.front_node(&rig.lnd.pubkey()).is_some_and(|front| front.assigned.is_some()))
     })
     .await;
     until("connected", || rig.phase(1) == LinkPhase::Standby).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert_eq!(rig.lnd.script.lock().streams_opened, 0);
+    assert_eq!(rig.lnd.streams_accepted(), 0);
     view.behind.store(false, Ordering::SeqCst);
-    until("held", || rig.lnd.is_held()).await;
+    until("held", || rig.lnd.has_interceptor()).await;
 }

@@ -1,0 +1,6 @@
+//! A replica's links, connected to the simulated LND over gRPC and TLS.
+
+mod lnd;
+mod payments;
+mod stream;
+mod takeover;
