@@ -2,8 +2,9 @@
 //!
 //! Import from this crate. The `muxd_*` crates are internal; docs/architecture.md lists them.
 
+mod formats;
+
 pub use muxd_api::{handlers as api, rest};
-pub use muxd_cli::{cli, muxcli};
 pub use muxd_lightning::{onion, secrets};
 pub use muxd_replica::{NodeWiring, fault, init, link, lnurl, macaroon, shutdown, telemetry, webhook};
 pub use muxd_server::restore;
@@ -11,6 +12,43 @@ pub use muxd_server::restore;
 /// Core Lightning as a front node. Public only for this project's programs and tests.
 #[doc(hidden)]
 pub use muxd_cln as cln;
+
+/// The command line of `muxd`. Exit codes: 0 success, 64 invalid configuration or command line, 70 fatal error.
+pub mod cli {
+    use crate::formats::AllFormats;
+    pub use muxd_cli::cli::{Disguise, TestOverrides, definition};
+    use std::{ffi::OsString, process::ExitCode};
+
+    /// Runs `muxd` with `arguments`, which start with the program name. `--version` prints `version`.
+    #[must_use]
+    pub fn main(arguments: impl IntoIterator<Item = OsString>, version: &'static str) -> ExitCode {
+        muxd_cli::cli::main(arguments.into_iter().collect(), version, TestOverrides::default(), &AllFormats)
+    }
+
+    /// Runs `muxd` like [`main`]. `disguise` lets a test override the replica's feature level and clock.
+    #[must_use]
+    pub fn main_as(arguments: impl IntoIterator<Item = OsString>, disguise: TestOverrides) -> ExitCode {
+        muxd_cli::cli::main(arguments.into_iter().collect(), env!("CARGO_PKG_VERSION"), disguise, &AllFormats)
+    }
+}
+
+/// `muxcli`: the command-line client of the API, for operators and shell scripts.
+pub mod muxcli {
+    use crate::formats::AllFormats;
+    pub use muxd_cli::muxcli::{Cli, Failure, format_amount, parse_amount};
+    use std::{ffi::OsString, process::ExitCode};
+
+    /// Runs `muxcli` with `arguments`, which start with the program name. `--version` prints `version`.
+    #[must_use]
+    pub fn main(arguments: Vec<OsString>, version: &'static str) -> ExitCode {
+        muxd_cli::muxcli::main(arguments, version, &AllFormats)
+    }
+
+    /// Runs one command and writes its result to standard output.
+    pub async fn run(cli: Cli) -> Result<(), Failure> {
+        Box::pin(muxd_cli::muxcli::run(cli, &AllFormats)).await
+    }
+}
 
 /// The configuration of a replica.
 pub mod config {

@@ -2,17 +2,20 @@
 //! own executable, so their binaries need not be built.
 
 use crate::{cluster::die_with_parent, lndsim};
-use muxd::cli::TestOverrides;
-use std::{ffi::OsString, process::ExitCode};
+use muxd_cli::cli::TestOverrides;
+use muxd_cli::formats::{Formats, LimitRow, Recipients};
+use std::{ffi::OsString, io::Write, path::Path, process::ExitCode};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Runs `muxd` for `<executable> __muxd ...`, optionally emulating an older version or clock skew.
 pub fn muxd(arguments: Vec<OsString>, disguise: TestOverrides) -> ExitCode {
-    child("muxd", arguments, |arguments| muxd::cli::main_as(arguments, disguise))
+    child("muxd", arguments, |arguments| muxd_cli::cli::main(arguments, VERSION, disguise, &NoFormats))
 }
 
 /// Runs `muxcli` for `<executable> __muxcli ...`.
 pub fn muxcli(arguments: Vec<OsString>) -> ExitCode {
-    child("muxcli", arguments, |arguments| muxd::muxcli::main(arguments, env!("CARGO_PKG_VERSION")))
+    child("muxcli", arguments, |arguments| muxd_cli::muxcli::main(arguments, VERSION, &NoFormats))
 }
 
 /// Runs `lndsim` for `<executable> __lndsim ...`.
@@ -26,4 +29,25 @@ fn child(name: &str, arguments: Vec<OsString>, main: impl FnOnce(Vec<OsString>) 
         return ExitCode::FAILURE;
     }
     main(std::iter::once(name.into()).chain(arguments).collect())
+}
+
+/// Refuses the commands whose libraries the demo does not compile.
+struct NoFormats;
+
+fn unsupported<T>(action: &str) -> Result<T, String> {
+    Err(format!("this test program cannot {action}: use `cargo run --bin muxcli` or `cargo run --bin muxd`"))
+}
+
+impl Formats for NoFormats {
+    fn recipients(&self, _: &[String]) -> Result<Box<dyn Recipients>, String> {
+        unsupported("encrypt backups")
+    }
+
+    fn decrypt(&self, _: &Path, _: Option<&Path>, _: &mut dyn Write) -> Result<(), String> {
+        unsupported("decrypt backups")
+    }
+
+    fn circuitbreaker_limits(&self, _: &Path, _: usize) -> Result<Vec<LimitRow>, String> {
+        unsupported("read SQLite databases")
+    }
 }

@@ -41,7 +41,7 @@ pub use site::{Host, LoopbackEnvironment, ProcessEnvironment, ProcessPlacement};
 pub use wait::{WaitError, until};
 
 use crate::payer::PeerError;
-use muxd::{
+use muxd_replica::{
     config::{Endpoint, FrontNode},
     init::{ClusterPlan, InitError, ReplicaPlan, write_cluster},
     macaroon::Standard,

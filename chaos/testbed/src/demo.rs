@@ -26,7 +26,7 @@ use crate::{
 };
 use console::ConsoleServer;
 use futures::{FutureExt as _, future::LocalBoxFuture};
-use muxd::cli::TestOverrides;
+use muxd_cli::cli::TestOverrides;
 use sending::SendingExample;
 use std::{process::ExitCode, time::Duration};
 use tokio::signal::unix::{SignalKind, signal};

@@ -11,6 +11,7 @@ mod kubernetes;
 mod proxy;
 
 use crate::backup_encryption::{decrypt_into_memory, is_encrypted, path_of};
+use crate::formats::Formats;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use futures::FutureExt as _;
 use muxd_common::config::{TILDE_REMEDY, is_in_tilde};
@@ -225,8 +226,13 @@ pub fn definition() -> clap::Command {
 
 /// Runs `muxd` with `arguments`, which start with the program name. `--version` prints `version`.
 #[must_use]
-pub fn main(arguments: impl IntoIterator<Item = OsString>, version: &'static str) -> ExitCode {
-    dispatch(parse(arguments, version), TestOverrides::default())
+pub fn main(
+    arguments: Vec<OsString>,
+    version: &'static str,
+    disguise: TestOverrides,
+    formats: &dyn Formats,
+) -> ExitCode {
+    dispatch(parse(arguments, version), disguise, formats)
 }
 
 /// Parses a command line like [`Parser::try_parse_from`], with a version string that the caller supplies.
@@ -238,13 +244,7 @@ pub(crate) fn parse<Program: Parser>(
     Program::from_arg_matches_mut(&mut found).map_err(|error| error.format(&mut Program::command()))
 }
 
-/// Runs `muxd` like [`main`]. `disguise` lets a test override the replica's feature level and clock.
-#[must_use]
-pub fn main_as(arguments: impl IntoIterator<Item = OsString>, disguise: TestOverrides) -> ExitCode {
-    dispatch(Cli::try_parse_from(arguments), disguise)
-}
-
-fn dispatch(cli: Result<Cli, clap::Error>, disguise: TestOverrides) -> ExitCode {
+fn dispatch(cli: Result<Cli, clap::Error>, disguise: TestOverrides, formats: &dyn Formats) -> ExitCode {
     let cli = match cli {
         Ok(cli) => cli,
         Err(error) => {
@@ -264,7 +264,7 @@ fn dispatch(cli: Result<Cli, clap::Error>, disguise: TestOverrides) -> ExitCode 
         Command::KubernetesSecret(args) => kubernetes::print_secret(&args),
         Command::BakeBudgetAdmin(args) => budget_admin::bake(&args),
         Command::CheckConfig(args) => check(&args.config, args.before_deployment),
-        Command::Restore(args) => restore(args),
+        Command::Restore(args) => restore(args, formats),
         Command::Run(args) if args.print_config => check(&args, false),
         Command::Run(args) => return run(&args, disguise),
         Command::Proxy(args) => return proxy::run(&args),
@@ -358,11 +358,11 @@ fn check(args: &ConfigArgs, before_deployment: bool) -> Result<(), String> {
     Ok(())
 }
 
-fn restore(args: RestoreArgs) -> Result<(), String> {
+fn restore(args: RestoreArgs, formats: &dyn Formats) -> Result<(), String> {
     let ConfigArgs { config: path, overrides, .. } = args.config;
     let loaded = Config::examine(&path, &overrides).and_then(CheckedConfig::into_parts);
     let (config, security) = loaded.map_err(|error| error.to_string())?;
-    let decrypt = || decrypt_into_memory(&args.backup, args.identity.as_deref());
+    let decrypt = || decrypt_into_memory(&args.backup, args.identity.as_deref(), formats);
     let decrypted = is_encrypted(&args.backup).then(decrypt).transpose()?;
     let source = decrypted.as_ref().map_or_else(|| args.backup.clone(), path_of);
     let named = |why: String| why.replace(&*source.to_string_lossy(), &args.backup.to_string_lossy());

@@ -2,5 +2,6 @@
 
 mod backup_encryption;
 pub mod cli;
+pub mod formats;
 mod macaroon_file;
 pub mod muxcli;

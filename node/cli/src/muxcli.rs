@@ -42,6 +42,7 @@ pub use args::Cli;
 pub use failure::Failure;
 pub use muxd_common::input::amount::{format_amount, parse_amount};
 
+use crate::formats::Formats;
 use args::{ClusterCommand, Command, MemberCommand, RestoreCommand};
 use connect::Client;
 use futures::FutureExt as _;
@@ -50,7 +51,7 @@ use std::process::ExitCode;
 
 /// Runs `muxcli` with `arguments`, which start with the program name. `--version` prints `version`.
 #[must_use]
-pub fn main(arguments: Vec<OsString>, version: &'static str) -> ExitCode {
+pub fn main(arguments: Vec<OsString>, version: &'static str, formats: &dyn Formats) -> ExitCode {
     let cli: Cli = match crate::cli::parse(arguments, version) {
         Ok(cli) => cli,
         // clap exits with code 2 on a usage error, which matches `Failure::Usage`.
@@ -59,7 +60,7 @@ pub fn main(arguments: Vec<OsString>, version: &'static str) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let outcome = match runtime {
         // The future is boxed because `block_on` compiles a future of a concrete type three times.
-        Ok(runtime) => runtime.block_on(run(cli).boxed_local()),
+        Ok(runtime) => runtime.block_on(run(cli, formats).boxed_local()),
         Err(error) => Err(Failure::Refused(error.to_string())),
     };
     match outcome {
@@ -72,7 +73,7 @@ pub fn main(arguments: Vec<OsString>, version: &'static str) -> ExitCode {
 }
 
 /// Runs one command and writes its result to standard output.
-pub async fn run(cli: Cli) -> Result<(), Failure> {
+pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
     let json = cli.json;
     // These commands work offline.
     match &cli.command {
@@ -83,10 +84,10 @@ pub async fn run(cli: Cli) -> Result<(), Failure> {
     }
     // These commands connect only if they need to.
     if let Command::Backup(command) = &cli.command {
-        return output::print(&backup::run(command, &cli.target, json).await?);
+        return output::print(&backup::run(command, &cli.target, json, formats).await?);
     }
     if let Command::Firewall(args) = &cli.command {
-        return output::print(&firewall::run(args, &cli.target, json).await?);
+        return output::print(&firewall::run(args, &cli.target, json, formats).await?);
     }
     if let Command::Member(MemberCommand::Want(args)) = &cli.command
         && let Some(former) = &args.former

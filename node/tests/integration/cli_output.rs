@@ -7,6 +7,7 @@ mod books;
 mod exits;
 mod golden_files;
 mod hold;
+mod import;
 mod macaroons;
 mod offline;
 mod paying;

@@ -7,7 +7,7 @@ use std::{path::Path, process::ExitCode};
 fn main() -> ExitCode {
     // Core Lightning starts a plugin without arguments, so tests link this executable under the plugin's name.
     if std::env::args_os().next().is_some_and(|name| Path::new(&name).ends_with("mux-cln-plugin")) {
-        return muxd::cln::plugin::main(env!("CARGO_PKG_VERSION"));
+        return muxd_cln::plugin::main(env!("CARGO_PKG_VERSION"));
     }
     demo::main(demo::Arguments::parse())
 }

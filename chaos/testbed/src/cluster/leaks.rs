@@ -10,8 +10,8 @@ use crate::{
     payer::{PeerError, invoice::PayableInvoice},
 };
 use mux_proto::lndsim::v1::{SubscribeOutcomesRequest, outcome};
-use muxd::keys::{ClusterKeys, ClusterSeed};
-use muxd::macaroon::Standard;
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_replica::macaroon::Standard;
 use std::{net::SocketAddr, path::Path, time::Duration};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

@@ -4,7 +4,7 @@ use super::{
     ClusterError, Executable, Host, Process, ProcessEnvironment, ProcessError, ProcessPlacement,
     ReplicaClient,
 };
-use muxd::init::{ReplicaFiles, ReplicaPlan};
+use muxd_replica::init::{ReplicaFiles, ReplicaPlan};
 use std::{
     ffi::OsString,
     net::SocketAddr,

@@ -2,10 +2,8 @@
 
 use super::{CallError, Cluster, ClusterError, Lnd};
 use mux_proto::mux::v1::{BakeSpendingMacaroonRequest, BudgetLimits, SetBudgetRequest};
-use muxd::{
-    keys::{ClusterKeys, ClusterSeed},
-    macaroon::Bakery,
-};
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
+use muxd_replica::macaroon::Bakery;
 use std::{
     fs::OpenOptions,
     io::Write as _,

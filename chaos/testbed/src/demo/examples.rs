@@ -3,7 +3,7 @@
 use super::{DemoError, InvoiceOptions, PayOptions, sending::SendingExample, shop::connect_payer};
 use crate::lndsim::payee::{ForeignInvoice, PayeeBehavior};
 use crate::{cluster::Cluster, ledger::PaymentOutcome, payer::PaymentPlan, progress::ProgressLog};
-use muxd::macaroon::Standard;
+use muxd_replica::macaroon::Standard;
 use std::process::ExitCode;
 
 pub(super) fn commands(progress: &ProgressLog, cluster: &Cluster, sending: &SendingExample) {

@@ -3,7 +3,7 @@
 use super::{DemoResult, percentile, sending::SendingExample};
 use crate::{cluster::Cluster, progress::ProgressLog};
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
-use muxd::macaroon::Standard;
+use muxd_replica::macaroon::Standard;
 use serde_json::{Value, json};
 
 /// Maximum number of violations in the summary. The JSON output has all of them.

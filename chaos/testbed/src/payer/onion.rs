@@ -1,4 +1,5 @@
-//! Builds onions as a real payer does: LDK creates the packet for the route through the front node to the virtual node.
+//! Builds onions as a real payer does, for the route through the front node to the virtual node. A test checks that
+//! LDK builds the same bytes; LDK itself would add much to the build time of the demo.
 //!
 //! The simulated front node does not implement Sphinx, so this module removes its layer, as LND does before it delivers
 //! an HTLC to the interceptor. The payer knows the session key, so it can derive every hop's shared secret without any
@@ -10,17 +11,9 @@ use chacha20::{
     cipher::{KeyIvInit as _, StreamCipher as _},
 };
 use hmac::{Hmac, Mac as _};
-use lightning::{
-    ln::{channelmanager::RecipientOnionFields, msgs::OnionPacket, onion_utils::create_payment_onion},
-    routing::router::{Path, RouteHop},
-    types::{
-        features::{ChannelFeatures, NodeFeatures},
-        payment,
-    },
-    util::ser::Writeable as _,
-};
-use mux_raft::types::{BlockHeight, NodePubkey, PaymentHash, PaymentSecret};
-use secp256k1::{PublicKey, SECP256K1, Scalar, SecretKey, ecdh::SharedSecret};
+use mux_raft::types::{BlockHeight, Msat, NodePubkey, PaymentHash, PaymentSecret};
+use muxd_lightning::onion::payer::{Onion, PayloadBuilder, build_onion};
+use secp256k1::{PublicKey, SECP256K1, Scalar, SecretKey};
 use sha2::{Digest as _, Sha256};
 
 const HOP_DATA_LEN: usize = 1300;
@@ -32,9 +25,12 @@ const PACKET_LEN: usize = 1 + 33 + HOP_DATA_LEN + HMAC_LEN;
 /// The payer could not build a valid onion. This is never the cluster's fault.
 #[derive(Debug, thiserror::Error)]
 pub enum OnionError {
-    /// LDK rejected the route or the amounts.
-    #[error("LDK cannot build the onion: {0}")]
-    Build(String),
+    /// The route cannot be encoded.
+    #[error("cannot build the onion: {0}")]
+    Build(#[from] muxd_lightning::onion::payer::OnionError),
+    /// An amount or an expiry is out of range.
+    #[error("cannot build the onion: an amount or an expiry is too large")]
+    Overflow,
     /// A key in the invoice is not a valid curve point.
     #[error("not a public key: {0}")]
     Key(#[from] secp256k1::Error),
@@ -97,21 +93,14 @@ pub struct BuiltOnion {
 #[derive(Clone)]
 pub struct HopSecrets(pub [[u8; 32]; 2]);
 
-/// Builds the onion of one part with LDK and removes the front node's layer.
+/// Builds the onion of one part and removes the front node's layer.
 ///
 /// # Errors
 /// [`OnionError`] if the route or the amounts cannot be encoded in an onion.
 pub fn build(hop: &HintedHop, terms: &PartTerms) -> Result<BuiltOnion, OnionError> {
-    let front = PublicKey::from_slice(&hop.front.0)?;
-    let payee = PublicKey::from_slice(&hop.payee.0)?;
-    let session_key = SecretKey::new(&mut secp256k1::rand::thread_rng());
-    let hops = vec![
-        route_hop(front, 0, hop.fee_msat, u32::from(hop.cltv_delta)),
-        route_hop(payee, hop.scid, terms.amount_msat, terms.final_cltv),
-    ];
-    let (packet, incoming_amount_msat, incoming_expiry) = ldk_onion(hops, &session_key, terms)?;
-    let layer =
-        take_layer_off(&packet, &SharedSecret::new(&front, &session_key).secret_bytes(), &terms.hash)?;
+    let (Onion { packet, shared_secrets }, incoming_amount_msat, incoming_expiry) =
+        two_hops(hop, terms, &session_key()?)?;
+    let layer = take_layer_off(&packet, &shared_secrets[0], &terms.hash)?;
     let order = ForwardPayload::parse(&layer.payload)?;
     Ok(BuiltOnion {
         packet: layer.next_packet,
@@ -120,7 +109,7 @@ pub fn build(hop: &HintedHop, terms: &PartTerms) -> Result<BuiltOnion, OnionErro
         outgoing_amount_msat: order.amount_msat,
         outgoing_expiry: order.expiry,
         outgoing_scid: order.scid,
-        secrets: hop_secrets(&session_key, front, payee)?,
+        secrets: HopSecrets([shared_secrets[0], shared_secrets[1]]),
     })
 }
 
@@ -130,32 +119,39 @@ pub fn build(hop: &HintedHop, terms: &PartTerms) -> Result<BuiltOnion, OnionErro
 /// # Errors
 /// [`OnionError`] if the route or the amounts cannot be encoded in an onion.
 pub fn build_last_hop(hop: &HintedHop, terms: &PartTerms) -> Result<LastHopOnion, OnionError> {
-    let payee = PublicKey::from_slice(&hop.payee.0)?;
-    let session_key = SecretKey::new(&mut secp256k1::rand::thread_rng());
-    let hops = vec![route_hop(payee, hop.scid, terms.amount_msat, terms.final_cltv)];
-    let (packet, amount_msat, expiry) = ldk_onion(hops, &session_key, terms)?;
-    Ok(LastHopOnion { packet: packet.encode(), amount_msat, expiry })
+    let (payee, expiry) = last_hop(hop, terms)?;
+    let onion = build_onion(&session_key()?, &[payee], &terms.hash)?;
+    Ok(LastHopOnion { packet: onion.packet.to_vec(), amount_msat: terms.amount_msat, expiry })
 }
 
-/// Returns the onion for a route, with the amount and expiry of the first HTLC.
-fn ldk_onion(
-    hops: Vec<RouteHop>,
-    session_key: &SecretKey,
+fn session_key() -> Result<SecretKey, secp256k1::Error> {
+    SecretKey::from_slice(&rand::random::<[u8; 32]>())
+}
+
+/// A node's key and its payload.
+type Hop = (PublicKey, Vec<u8>);
+
+/// Returns the hop of the virtual node, and the expiry of its HTLC.
+fn last_hop(hop: &HintedHop, terms: &PartTerms) -> Result<(Hop, BlockHeight), OnionError> {
+    let expiry = terms.height.checked_add(terms.final_cltv).ok_or(OnionError::Overflow)?;
+    let payload = PayloadBuilder::new(Msat(terms.amount_msat), expiry)
+        .payment_data(&terms.secret, Msat(terms.total_msat));
+    Ok(((PublicKey::from_slice(&hop.payee.0)?, payload.framed()), expiry))
+}
+
+/// Returns the onion for the front node, with the amount and expiry of its HTLC.
+fn two_hops(
+    hop: &HintedHop,
     terms: &PartTerms,
-) -> Result<(OnionPacket, u64, BlockHeight), OnionError> {
-    create_payment_onion(
-        SECP256K1,
-        &Path { hops, blinded_tail: None },
-        session_key,
-        terms.total_msat,
-        &RecipientOnionFields::secret_only(payment::PaymentSecret(terms.secret.0)),
-        terms.height,
-        &payment::PaymentHash(terms.hash.0),
-        &None,
-        None,
-        rand::random(),
-    )
-    .map_err(|error| OnionError::Build(format!("{error:?}")))
+    session_key: &SecretKey,
+) -> Result<(Onion, u64, BlockHeight), OnionError> {
+    let (payee, expiry) = last_hop(hop, terms)?;
+    let forward = PayloadBuilder::new(Msat(terms.amount_msat), expiry).scid(hop.scid).framed();
+    Ok((
+        build_onion(session_key, &[(PublicKey::from_slice(&hop.front.0)?, forward), payee], &terms.hash)?,
+        terms.amount_msat.checked_add(hop.fee_msat).ok_or(OnionError::Overflow)?,
+        expiry.checked_add(hop.cltv_delta.into()).ok_or(OnionError::Overflow)?,
+    ))
 }
 
 /// The result of [`build_last_hop`].
@@ -166,29 +162,6 @@ pub struct LastHopOnion {
     pub amount_msat: u64,
     /// The expiry height in the onion's payload.
     pub expiry: BlockHeight,
-}
-
-fn route_hop(pubkey: PublicKey, short_channel_id: u64, fee_msat: u64, cltv_expiry_delta: u32) -> RouteHop {
-    RouteHop {
-        pubkey,
-        node_features: NodeFeatures::empty(),
-        short_channel_id,
-        channel_features: ChannelFeatures::empty(),
-        fee_msat,
-        cltv_expiry_delta,
-        maybe_announced_channel: true,
-    }
-}
-
-fn hop_secrets(
-    session_key: &SecretKey,
-    front: PublicKey,
-    payee: PublicKey,
-) -> Result<HopSecrets, OnionError> {
-    let first = SharedSecret::new(&front, session_key).secret_bytes();
-    let blinding = blinding_factor(&session_key.public_key(SECP256K1), &first);
-    let next_key = session_key.mul_tweak(&blinding)?;
-    Ok(HopSecrets([first, SharedSecret::new(&payee, &next_key).secret_bytes()]))
 }
 
 fn blinding_factor(ephemeral: &PublicKey, secret: &[u8; 32]) -> Scalar {
@@ -225,20 +198,16 @@ struct PeeledLayer {
     is_final: bool,
 }
 
-fn take_layer_off(
-    packet: &OnionPacket,
-    secret: &[u8; 32],
-    hash: &PaymentHash,
-) -> Result<PeeledLayer, OnionError> {
-    let bytes = packet.encode();
-    if bytes.len() != PACKET_LEN {
+fn take_layer_off(packet: &[u8], secret: &[u8; 32], hash: &PaymentHash) -> Result<PeeledLayer, OnionError> {
+    if packet.len() != PACKET_LEN {
         return Err(OnionError::Layer("the packet is not 1366 bytes long"));
     }
-    if mac(&sub_key(b"mu", secret), &[&packet.hop_data, &hash.0]) != packet.hmac {
+    let (hop_data, hmac) = packet[34..].split_at(HOP_DATA_LEN);
+    if mac(&sub_key(b"mu", secret), &[hop_data, &hash.0]) != hmac {
         return Err(OnionError::Layer("MAC does not verify"));
     }
     let mut data = [0_u8; HOP_DATA_LEN * 2];
-    data[..HOP_DATA_LEN].copy_from_slice(&packet.hop_data);
+    data[..HOP_DATA_LEN].copy_from_slice(hop_data);
     ChaCha20::new(&sub_key(b"rho", secret).into(), &[0; 12].into()).apply_keystream(&mut data);
     let (payload_len, prefix) = big_size(&data)?;
     let payload_len = usize::try_from(payload_len).map_err(|_| OnionError::Layer("payload too long"))?;
@@ -246,7 +215,7 @@ fn take_layer_off(
     if end + HMAC_LEN > HOP_DATA_LEN {
         return Err(OnionError::Layer("payload too long"));
     }
-    let ephemeral = packet.public_key.map_err(OnionError::Key)?;
+    let ephemeral = PublicKey::from_slice(&packet[1..34])?;
     let next = ephemeral.mul_tweak(SECP256K1, &blinding_factor(&ephemeral, secret))?;
     let next_hmac = &data[end..end + HMAC_LEN];
     let mut next_packet = Vec::with_capacity(PACKET_LEN);
@@ -320,7 +289,17 @@ impl ForwardPayload {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lightning::util::ser::Readable as _;
+    use lightning::{
+        ln::{channelmanager::RecipientOnionFields, onion_utils::create_payment_onion},
+        routing::router::{Path, RouteHop},
+        types::{
+            features::{ChannelFeatures, NodeFeatures},
+            payment,
+        },
+        util::ser::Writeable as _,
+    };
+    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+    use secp256k1::ecdh::SharedSecret;
 
     fn key(byte: u8) -> (SecretKey, NodePubkey) {
         let secret = SecretKey::from_slice(&[byte; 32]).unwrap();
@@ -335,6 +314,69 @@ mod tests {
             final_cltv: 83,
             hash: PaymentHash([9; 32]),
             secret: PaymentSecret([5; 32]),
+        }
+    }
+
+    fn route_hop(
+        pubkey: PublicKey,
+        short_channel_id: u64,
+        fee_msat: u64,
+        cltv_expiry_delta: u32,
+    ) -> RouteHop {
+        RouteHop {
+            pubkey,
+            node_features: NodeFeatures::empty(),
+            short_channel_id,
+            channel_features: ChannelFeatures::empty(),
+            fee_msat,
+            cltv_expiry_delta,
+            maybe_announced_channel: true,
+        }
+    }
+
+    #[test]
+    fn ldk_builds_the_same_onions() {
+        let mut random = StdRng::seed_from_u64(1);
+        for _ in 0..200 {
+            // The numbers have every length, because their encoding depends on it.
+            let [amount_msat, total_msat, fee_msat, scid, height] = [59, 60, 59, 63, 28].map(|bits| {
+                let most = 1_u64 << random.random_range(0..=bits);
+                random.random_range(1..=most)
+            });
+            let [front, payee, (session_key, _)] = [(); 3].map(|()| key(random.random_range(1..255)));
+            let hop =
+                HintedHop { front: front.1, payee: payee.1, scid, fee_msat, cltv_delta: random.random() };
+            let terms = PartTerms {
+                amount_msat,
+                total_msat,
+                height: height.try_into().unwrap(),
+                final_cltv: random.random_range(1..2_016),
+                hash: PaymentHash(random.random()),
+                secret: PaymentSecret(random.random()),
+            };
+            let hops = vec![
+                route_hop(front.0.public_key(SECP256K1), 0, fee_msat, hop.cltv_delta.into()),
+                route_hop(payee.0.public_key(SECP256K1), scid, amount_msat, terms.final_cltv),
+            ];
+            let ldk = create_payment_onion(
+                SECP256K1,
+                &Path { hops, blinded_tail: None },
+                &session_key,
+                total_msat,
+                &RecipientOnionFields::secret_only(payment::PaymentSecret(terms.secret.0)),
+                terms.height,
+                &payment::PaymentHash(terms.hash.0),
+                &None,
+                None,
+                sub_key(b"pad", &session_key.secret_bytes()),
+            )
+            .unwrap();
+            let own = two_hops(&hop, &terms, &session_key).unwrap();
+            assert_eq!(
+                (own.0.packet.to_vec(), own.1, own.2),
+                (ldk.0.encode(), ldk.1, ldk.2),
+                "{hop:?} {terms:?}"
+            );
         }
     }
 
@@ -358,8 +400,9 @@ mod tests {
         let (payee_key, payee) = key(2);
         let hop = HintedHop { front, payee, scid: 9_000_000 << 40, fee_msat: 0, cltv_delta: 80 };
         let built = build(&hop, &terms()).unwrap();
-        let packet = OnionPacket::read(&mut built.packet.as_slice()).unwrap();
-        let secret = SharedSecret::new(&packet.public_key.unwrap(), &payee_key).secret_bytes();
+        let packet = built.packet;
+        let secret =
+            SharedSecret::new(&PublicKey::from_slice(&packet[1..34]).unwrap(), &payee_key).secret_bytes();
         assert_eq!(secret, built.secrets.0[1], "payer and payee derive the same secret");
         let layer = take_layer_off(&packet, &secret, &terms().hash).unwrap();
         assert!(layer.is_final);
@@ -372,9 +415,9 @@ mod tests {
         let (payee_key, payee) = key(2);
         let hop = HintedHop { front, payee, scid: 9_000_000 << 40, fee_msat: 7, cltv_delta: 80 };
         let open = |packet: &[u8]| {
-            let packet = OnionPacket::read(&mut &*packet).unwrap();
-            let secret = SharedSecret::new(&packet.public_key.unwrap(), &payee_key).secret_bytes();
-            take_layer_off(&packet, &secret, &terms().hash).unwrap()
+            let secret =
+                SharedSecret::new(&PublicKey::from_slice(&packet[1..34]).unwrap(), &payee_key).secret_bytes();
+            take_layer_off(packet, &secret, &terms().hash).unwrap()
         };
         let (whole, last) = (build(&hop, &terms()).unwrap(), build_last_hop(&hop, &terms()).unwrap());
         assert_eq!(open(&whole.packet).payload, open(&last.packet).payload);
@@ -389,8 +432,9 @@ mod tests {
         let hop = HintedHop { front, payee, scid: 9_000_000 << 40, fee_msat: 0, cltv_delta: 80 };
         let mut built = build(&hop, &terms()).unwrap();
         built.packet[100] ^= 1;
-        let packet = OnionPacket::read(&mut built.packet.as_slice()).unwrap();
-        let secret = SharedSecret::new(&packet.public_key.unwrap(), &payee_key).secret_bytes();
+        let packet = built.packet;
+        let secret =
+            SharedSecret::new(&PublicKey::from_slice(&packet[1..34]).unwrap(), &payee_key).secret_bytes();
         assert!(matches!(take_layer_off(&packet, &secret, &terms().hash), Err(OnionError::Layer(_))));
     }
 }

@@ -135,3 +135,16 @@ async fn no_process_outlives_a_killed_demo() {
     kept.wait_gone().await;
     std::fs::remove_dir_all(kept.dir()).unwrap();
 }
+
+#[test]
+fn the_demo_refuses_to_encrypt_a_backup_and_names_the_program_that_can() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = demo();
+    command.args(["__muxcli", "backup", "save", "--recipient", "age1"]).arg(dir.path().join("backup"));
+    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // The child exits when its input closes.
+    let _input = child.stdin.take();
+    let output = child.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("cargo run --bin muxcli"), "{output:?}");
+}

@@ -7,6 +7,7 @@
 mod begin_first {
     mod readme;
     mod replays;
+    mod rolling;
     mod sending;
 }
 mod backend_contract;
@@ -29,7 +30,6 @@ mod proxy;
 mod readme_support;
 mod receipts;
 mod restore;
-mod rolling;
 mod security;
 mod support;
 mod webhooks;

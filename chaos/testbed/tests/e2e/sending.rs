@@ -338,6 +338,7 @@ async fn a_restored_cluster_sends_only_after_it_has_adopted_the_payments_that_it
     world.world.cluster.wait_ready(SOON).await.unwrap();
     world.wait_connected(0).await;
     assert_paid(&world.wait_final(0, &before).await, &before);
+    world.world.release_permit();
     let spender = || world.spender(0);
     for answer in [track(spender(), &after).await, track(spender(), &new).await, send(spender(), &new).await]
     {

@@ -6,8 +6,11 @@ use super::forward_script::Step::{Cancel, FromHub, FromMallory, Settle, Wait};
 use super::forward_script::{Script, ScriptedForwards};
 use super::hub::HubNetwork;
 use super::jammer::{Attack, Jammer};
+use clap::Parser as _;
 use futures::{StreamExt as _, stream};
+use muxd::muxcli::{self, Cli};
 use serde_json::json;
+use std::path::Path;
 
 /// The payments to the cluster in each scenario, with our firewall and for comparison.
 const PAYMENTS: usize = 100;
@@ -233,7 +236,7 @@ async fn imported_limits_give_the_same_verdicts_as_circuitbreaker(backend: Backe
         forwards.clear().await;
         let database = circuitbreaker.stop().await;
 
-        net.change_rules(&format!("import {}", database.display())).await;
+        import(&net, &database).await;
         net.change_rules("settings --enforce true").await;
         forwards.run(&net, script).await;
         net.network.step(&format!("{name}: the same verdicts on {} forwards", forwards.clear().await));
@@ -244,4 +247,14 @@ async fn imported_limits_give_the_same_verdicts_as_circuitbreaker(backend: Backe
         }
     }
     net.network.end().await;
+}
+
+/// Runs `muxcli firewall import` in this process, because the demo's executable cannot read SQLite databases.
+async fn import(net: &HubNetwork, database: &Path) {
+    let before = net.status().await["revision"].as_u64();
+    let config = net.network.cluster.replicas[0].dir.join("muxd.toml");
+    let line =
+        ["muxcli", "--config", config.to_str().unwrap(), "firewall", "import", database.to_str().unwrap()];
+    muxcli::run(Cli::try_parse_from(line).unwrap()).await.unwrap();
+    net.wait_status(|status| status["revision"].as_u64() > before).await;
 }

@@ -8,7 +8,8 @@ use super::connect::Client;
 use super::failure::Failure;
 use super::gaps;
 use super::output::{json, pairs, render};
-use crate::backup_encryption::{Recipients, decrypt, is_encrypted};
+use crate::backup_encryption::is_encrypted;
+use crate::formats::{Formats, Recipients};
 use mux_proto::mux::v1::{
     AcceptRestorationRequest, ConfirmBackupRequest, GetStatusRequest, SaveBackupRequest,
 };
@@ -30,10 +31,12 @@ pub(super) async fn run(
     command: &BackupCommand,
     target: &ConnectionArgs,
     as_json: bool,
+    formats: &dyn Formats,
 ) -> Result<String, Failure> {
     match command {
         BackupCommand::Save { file, without_quorum, recipients, receipt } => {
-            let recipients = Recipients::parse(recipients).map_err(Failure::Usage)?;
+            let recipients = (!recipients.is_empty()).then(|| formats.recipients(recipients));
+            let recipients = recipients.transpose().map_err(Failure::Usage)?;
             if receipt.as_ref() == Some(file) {
                 return Err(Failure::Usage(
                     "--receipt would overwrite the backup: choose another file name".into(),
@@ -44,7 +47,7 @@ pub(super) async fn run(
             if receipt.is_some() {
                 request.metadata_mut().insert(UNCONFIRMED_BACKUP, MetadataValue::from_static("true"));
             }
-            let summary = save(&client, request, file, recipients.as_ref()).await?;
+            let summary = save(&client, request, file, recipients.as_deref()).await?;
             match receipt {
                 Some(receipt) => Receipt::of(file, confirmation(&summary))?.write(receipt)?,
                 // The backup is saved, so a failure to report it does not fail the command.
@@ -53,7 +56,7 @@ pub(super) async fn run(
             Ok(show(&summary, as_json))
         }
         BackupCommand::Inspect { file, identity, receipt: None } => {
-            Ok(show(&inspect(file, identity.as_deref())?, as_json))
+            Ok(show(&inspect(file, identity.as_deref(), formats)?, as_json))
         }
         BackupCommand::Inspect { file, identity, receipt: Some(receipt) } => {
             let Receipt { sha256, bytes, mut backup } = Receipt::check(receipt, file)?;
@@ -61,7 +64,7 @@ pub(super) async fn run(
                 let text = pairs([("Size", format!("{bytes} bytes, encrypted, matches the receipt"))]);
                 render(as_json, &value!({ "bytes": bytes, "sha256": sha256 }), &text)
             } else {
-                let summary = inspect(file, identity.as_deref())?;
+                let summary = inspect(file, identity.as_deref(), formats)?;
                 backup = confirmation(&summary);
                 show(&summary, as_json)
             };
@@ -88,7 +91,7 @@ async fn save(
     client: &Client,
     request: tonic::Request<SaveBackupRequest>,
     file: &Path,
-    recipients: Option<&Recipients>,
+    recipients: Option<&dyn Recipients>,
 ) -> Result<BackupSummary, Failure> {
     if file.exists() {
         return Err(Failure::Refused(format!("{} already exists: choose another file name", file.display())));
@@ -109,7 +112,7 @@ async fn write(
     client: &Client,
     request: tonic::Request<SaveBackupRequest>,
     path: &Path,
-    recipients: Option<&Recipients>,
+    recipients: Option<&dyn Recipients>,
 ) -> Result<BackupSummary, Failure> {
     let failed = |error| local(path, &error);
     let mut file =
@@ -117,7 +120,7 @@ async fn write(
     let Some(recipients) = recipients else {
         download(client, request, |data| file.write_all(data).map_err(failed)).await?;
         file.sync_all().map_err(failed)?;
-        return inspect(path, None);
+        return inspect_plain(path);
     };
     // The file cannot be read back without a private key, so verify the backup before it is encrypted.
     let mut verifier = StreamVerifier::start().map_err(failed)?;
@@ -143,12 +146,16 @@ async fn download(
     Ok(())
 }
 
-fn inspect(file: &Path, identity: Option<&Path>) -> Result<BackupSummary, Failure> {
+fn inspect_plain(file: &Path) -> Result<BackupSummary, Failure> {
+    backup::inspect(file).map_err(|error| Failure::Refused(error.to_string()))
+}
+
+fn inspect(file: &Path, identity: Option<&Path>, formats: &dyn Formats) -> Result<BackupSummary, Failure> {
     if !is_encrypted(file) {
-        return backup::inspect(file).map_err(|error| Failure::Refused(error.to_string()));
+        return inspect_plain(file);
     }
     let mut verifier = StreamVerifier::start().map_err(|error| local(file, &error))?;
-    decrypt(file, identity, &mut verifier).map_err(Failure::Refused)?;
+    formats.decrypt(file, identity, &mut verifier).map_err(Failure::Refused)?;
     verifier.finish(file)
 }
 

@@ -15,6 +15,7 @@ pub(super) use args::FirewallArgs;
 use super::args::ConnectionArgs;
 use super::failure::Failure;
 use super::output::note;
+use crate::formats::Formats;
 use args::{FirewallCommand, HistoryArgs, LimitArgs};
 use mux_proto::mux::v1::{FirewallRules, ListForwardsRequest, ListedPeer, UpdateFirewallRulesRequest};
 use mux_raft::types::NodePubkey;
@@ -31,6 +32,7 @@ pub(super) async fn run(
     args: &FirewallArgs,
     target: &ConnectionArgs,
     as_json: bool,
+    formats: &dyn Formats,
 ) -> Result<String, Failure> {
     let connect = || Source::connect(args.proxy_config.as_deref(), target);
     let (mut source, updates);
@@ -66,9 +68,11 @@ pub(super) async fn run(
             (source, updates) = (connect().await?, list_peers(peers, Some(false)))
         }
         FirewallCommand::Unlist { peers } => (source, updates) = (connect().await?, list_peers(peers, None)),
-        FirewallCommand::Import { file, toml: true } => return Ok(import::to_toml(&import::read(file)?)),
+        FirewallCommand::Import { file, toml: true } => {
+            return Ok(import::to_toml(&import::read(file, formats)?));
+        }
         FirewallCommand::Import { file, toml: false } => {
-            updates = set_limits(import::read(file)?);
+            updates = set_limits(import::read(file, formats)?);
             source = connect().await?;
         }
     }

@@ -156,15 +156,16 @@ impl DocCommandRunner {
     }
 
     /// Runs a command line unchanged and returns its standard output. Repeats a `muxcli` command that found the cluster
-    /// unavailable, as its exit code advises.
+    /// unavailable, as its exit code advises, unless no replica runs.
     ///
     /// # Errors
     /// The command failed or timed out.
     pub async fn run(&self, line: &str, dir: &Path) -> Result<String, String> {
         let began = std::time::Instant::now();
+        let may_recover = || !self.services.is_empty() && began.elapsed() < COMMAND_MAX;
         loop {
             match self.run_once(line, dir).await {
-                Err(why) if why.contains("muxcli: unavailable") && began.elapsed() < COMMAND_MAX => {
+                Err(why) if why.contains("muxcli: unavailable") && may_recover() => {
                     tokio::time::sleep(Duration::from_millis(200)).await;
                 }
                 outcome => return outcome,

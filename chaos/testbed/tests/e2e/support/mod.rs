@@ -3,6 +3,9 @@
 #![allow(dead_code, unreachable_pub)] // shared test code
 
 pub mod payments;
+mod permit;
+
+pub use permit::cluster_permit;
 
 use mux_proto::{
     lndsim::v1::{HtlcEntry, MineBlocksRequest, SetStageLimitRequest, Stage},
@@ -18,14 +21,8 @@ use mux_testbed::{
     },
     payer::{PaymentPlan, RetryPolicy},
 };
-use std::{
-    sync::{Arc, LazyLock},
-    time::Duration,
-};
-use tokio::{
-    sync::{Semaphore, SemaphorePermit},
-    task::JoinHandle,
-};
+use std::{sync::Arc, time::Duration};
+use tokio::{sync::SemaphorePermit, task::JoinHandle};
 
 /// Default timeout when waiting for a condition.
 pub const SOON: Duration = Duration::from_secs(20);
@@ -41,15 +38,6 @@ pub const ALICE: usize = 0;
 /// Index of the second LND node.
 pub const BOB: usize = 1;
 
-/// Waits until the machine has room for another cluster. Hold the permit while the cluster runs.
-pub async fn cluster_permit() -> SemaphorePermit<'static> {
-    static PERMITS: LazyLock<Semaphore> = LazyLock::new(|| {
-        // With more than one cluster per core, replicas miss their heartbeats when the machine has other work.
-        Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))
-    });
-    PERMITS.acquire().await.unwrap()
-}
-
 /// Lengthens the election timeouts, so that the leader stays in place on a busy machine.
 pub fn slow_elections(options: &mut ClusterOptions) {
     let timeouts = [("raft.election_min_ms", "1200"), ("raft.election_max_ms", "1500")];
@@ -62,7 +50,7 @@ pub struct TestCluster {
     pub load: LoadGenerator,
     pub ledger: Arc<Ledger>,
     began: std::time::Instant,
-    _permit: SemaphorePermit<'static>,
+    permit: Option<SemaphorePermit<'static>>,
 }
 
 impl TestCluster {
@@ -79,7 +67,12 @@ impl TestCluster {
         }
         let ledger = Arc::new(Ledger::default());
         let load = LoadGenerator::new(&cluster, ledger.clone(), RetryPolicy::default(), 1).await.unwrap();
-        Self { cluster, load, ledger, began, _permit: permit }
+        Self { cluster, load, ledger, began, permit: Some(permit) }
+    }
+
+    /// Lets another test start its cluster, because this one is nearly idle from now on.
+    pub fn release_permit(&mut self) {
+        self.permit = None;
     }
 
     /// Reconnects the load generator to the current set of replicas.

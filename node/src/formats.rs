@@ -1,0 +1,31 @@
+//! Supplies the command lines with the libraries for `age` and SQLite files.
+
+mod encryption;
+
+use muxd_cli::formats::{Formats, LimitRow, Recipients};
+use rusqlite::{Connection, OpenFlags};
+use std::io::Write;
+use std::path::Path;
+
+pub(crate) struct AllFormats;
+
+impl Formats for AllFormats {
+    fn recipients(&self, texts: &[String]) -> Result<Box<dyn Recipients>, String> {
+        Ok(Box::new(encryption::PublicKeys::parse(texts)?))
+    }
+
+    fn decrypt(&self, file: &Path, identity: Option<&Path>, output: &mut dyn Write) -> Result<(), String> {
+        encryption::decrypt(file, identity, output)
+    }
+
+    fn circuitbreaker_limits(&self, database: &Path, most: usize) -> Result<Vec<LimitRow>, String> {
+        limit_rows(database, most)
+            .map_err(|error| format!("{error}: pass circuitbreaker's circuitbreaker.db"))
+    }
+}
+
+fn limit_rows(path: &Path, most: usize) -> rusqlite::Result<Vec<LimitRow>> {
+    let database = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    let query = "SELECT peer, htlc_max_pending, htlc_max_hourly_rate, mode FROM limits ORDER BY peer";
+    database.prepare(query)?.query_map([], |row| row.try_into())?.take(most).collect()
+}

@@ -1,0 +1,95 @@
+//! Encrypts and decrypts backups in the format of `age` (age-encryption.org), with X25519 keys.
+
+use age::stream::StreamWriter;
+use age::x25519::{Identity, Recipient};
+use age::{DecryptError, Decryptor, Encryptor};
+use muxd_cli::formats::{EncryptedFile, Recipients};
+use muxd_common::input::mask;
+use std::fs::File;
+use std::io::{self, BufReader, Write};
+use std::path::Path;
+use zeroize::Zeroizing;
+
+/// The start of an identity, which is a private key.
+const IDENTITY_PREFIX: &str = "AGE-SECRET-KEY-";
+
+pub(super) struct PublicKeys(Vec<Recipient>);
+
+impl PublicKeys {
+    /// Parses the values of `--recipient`. An error does not quote the value, which may be a private key.
+    pub(super) fn parse(texts: &[String]) -> Result<Self, String> {
+        let parse = |(text, number): (&String, u32)| {
+            text.trim().parse().map_err(|_| {
+                format!(
+                    "--recipient: value {number} is not an X25519 recipient of age: pass the public key (age1…) that \
+                     `age-keygen -y` prints"
+                )
+            })
+        };
+        texts.iter().zip(1..).map(parse).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+impl Recipients for PublicKeys {
+    fn encrypt(&self, output: File) -> io::Result<Box<dyn EncryptedFile>> {
+        let recipients = self.0.iter().map(|recipient| recipient as &dyn age::Recipient);
+        let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
+        Ok(Box::new(AgeFile(encryptor.wrap_output(output)?)))
+    }
+}
+
+struct AgeFile(StreamWriter<File>);
+
+impl Write for AgeFile {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.0.write(data)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+impl EncryptedFile for AgeFile {
+    fn finish(self: Box<Self>) -> io::Result<File> {
+        self.0.finish()
+    }
+}
+
+/// Decrypts `file` into `output` with a key from the identity file.
+pub(super) fn decrypt(file: &Path, identity: Option<&Path>, output: &mut dyn Write) -> Result<(), String> {
+    let name = file.display();
+    let identity = identity.ok_or_else(|| {
+        format!("{name} is encrypted: pass --identity with the age identity file of one of its recipients")
+    })?;
+    let keys = read_identities(identity)?;
+    let input = File::open(file).map_err(|error| format!("{name}: {error}"))?;
+    let plain = Decryptor::new_buffered(BufReader::new(input))
+        .and_then(|decryptor| decryptor.decrypt(keys.iter().map(|key| key as &dyn age::Identity)));
+    let failed = |why: &dyn std::fmt::Display| {
+        format!("cannot decrypt {name}: {why}; use another copy if it is damaged")
+    };
+    let mut plain = plain.map_err(|error| match error {
+        DecryptError::NoMatchingKeys => format!(
+            "{name} is not encrypted to a key in {}: pass the identity file of one of its recipients",
+            identity.display()
+        ),
+        error => failed(&error),
+    })?;
+    io::copy(&mut plain, output).map(drop).map_err(|error| failed(&error))
+}
+
+fn read_identities(path: &Path) -> Result<Vec<Identity>, String> {
+    if path.to_string_lossy().contains(IDENTITY_PREFIX) {
+        return Err("--identity: pass the path of the identity file, not the key itself".into());
+    }
+    let wrong = |why: &dyn std::fmt::Display| format!("--identity {}: {why}", mask::path(path));
+    let text = Zeroizing::new(std::fs::read_to_string(path).map_err(|error| wrong(&error))?);
+    let keys: Vec<Identity> = text.lines().filter_map(|line| line.trim().parse().ok()).collect();
+    if keys.is_empty() {
+        return Err(wrong(&format!(
+            "no line is a valid {IDENTITY_PREFIX}1… key: pass the file that `age-keygen` wrote"
+        )));
+    }
+    Ok(keys)
+}
