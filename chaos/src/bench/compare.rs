@@ -7,12 +7,12 @@ use super::{
     BenchOptions, invoices,
     onions::PaymentShape,
     setup,
-    shop::{CALLS, LoadPoint, Shop},
+    shop::{CALLS, LoadPoint, MerchantLoad},
 };
 use crate::progress::ProgressLog;
 use anyhow::Result;
 use serde::Serialize;
-use server::OtherServer;
+use server::ComparedServer;
 
 /// The number of payments in flight that the summary reports. It runs for longer than the others.
 pub(super) const MAIN_LOAD: usize = 64;
@@ -50,15 +50,15 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     for round in 1..=if options.quick { 1 } else { options.rounds.get() } {
         if let Some(program) = &options.server {
             progress.say(format!("compare: round {round}, {}.", program.display()));
-            let mut server = OtherServer::start(program, options, round).await?;
-            let shop = Shop::open(vec![server.client.clone()], &server.lnds).await;
+            let mut server = ComparedServer::start(program, options, round).await?;
+            let shop = MerchantLoad::open(vec![server.client.clone()], &server.lnds).await;
             others.push(async { run(shop?, options).await }.await.map_err(|error| server.explain(&error))?);
             server.stop().await?;
         }
         progress.say(format!("compare: round {round}, the cluster."));
         let mut cluster = setup::start(options, &format!("compare-{round}")).await?;
         setup::give_first_link_to_leader(&mut cluster).await?;
-        let result = run(Shop::open(setup::clients(&cluster), &cluster.lnds).await?, options).await?;
+        let result = run(MerchantLoad::open(setup::clients(&cluster), &cluster.lnds).await?, options).await?;
         let stateless =
             invoices::make_with(&cluster, (invoice_count(options), CALLS), || invoices::request(true));
         own.push(ServerRound { stateless_per_s: Some(stateless.await?.per_s), ..result });
@@ -77,7 +77,7 @@ const fn invoice_count(options: &BenchOptions) -> usize {
 }
 
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a small positive count")]
-async fn run(mut shop: Shop, options: &BenchOptions) -> Result<ServerRound> {
+async fn run(mut shop: MerchantLoad, options: &BenchOptions) -> Result<ServerRound> {
     let invoices_per_s = shop.stock(invoice_count(options)).await?;
     let samples = if options.quick { 20 } else { options.samples / 2 };
     // The first payments are a warm-up.

@@ -18,7 +18,7 @@ use crate::{
     cluster::{Cluster, Replica},
     progress::ProgressLog,
 };
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use mux_proto::lndsim::v1::{Verdict, verdict::Kind};
 use serde::Serialize;
 use std::{
@@ -125,9 +125,7 @@ async fn end(replica: &mut Replica, abruptly: bool) -> Result<()> {
         return Ok(replica.process.kill().await?);
     }
     let status = replica.process.terminate(SHUTDOWN_TIMEOUT).await?;
-    if !status.success() {
-        bail!("graceful shutdown of {} failed: {status}", replica.name);
-    }
+    ensure!(status.success(), "graceful shutdown of {} failed: {status}", replica.name);
     Ok(())
 }
 

@@ -31,14 +31,14 @@ pub struct LoadPoint {
     pub p99_ms: f64,
 }
 
-pub(super) struct Shop {
+pub(super) struct MerchantLoad {
     clients: Vec<ReplicaClient>,
     onions: OnionBuilder,
     driver: LoadDriver,
     unpaid: Vec<String>,
 }
 
-impl Shop {
+impl MerchantLoad {
     /// Connects to the nodes. The calls are spread over `clients`.
     pub(super) async fn open(clients: Vec<ReplicaClient>, lnds: &[Lnd]) -> Result<Self> {
         // An invoice may name only some of the nodes.

@@ -7,7 +7,7 @@ use super::{
     onions::PaymentShape,
     quantiles::Quantiles,
     setup,
-    shop::{LoadPoint, Shop},
+    shop::{LoadPoint, MerchantLoad},
 };
 use crate::{cluster::Cluster, progress::ProgressLog};
 use anyhow::{Context as _, Result};
@@ -48,7 +48,7 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
             setup::layout(options, &format!("zones-{round_trip_ms}-{replicas}"), (replicas, lnds))?;
         layout.site = Arc::new(DelayedNetwork::new(Duration::from_millis(round_trip_ms) / 2));
         let mut cluster = Cluster::start(layout).await?;
-        let mut shop = Shop::open(setup::clients(&cluster), &cluster.lnds).await?;
+        let mut shop = MerchantLoad::open(setup::clients(&cluster), &cluster.lnds).await?;
         shop.pay(samples, 4).await?;
         let [at_leader, at_follower] = lanes(&mut cluster).await?.map(PaymentShape::SingleAt);
         all.push(ZoneResults {

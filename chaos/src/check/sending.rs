@@ -57,12 +57,12 @@ pub struct PaymentReport {
     /// The `payment_index` in the answer, or 0 if it has none.
     pub index: u64,
     /// The answer.
-    pub answer: Answer,
+    pub answer: ReportedStatus,
 }
 
 /// What a replica reported about a payment hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum ReportedStatus {
     /// IN_FLIGHT.
     InFlight,
     /// SUCCEEDED, with the preimage and the fee in msat.
@@ -118,7 +118,8 @@ impl SendHistory {
 
     /// Returns the answers for a hash on which an application refunds its user.
     pub fn refunds_for(&self, hash: PaymentHash) -> impl Iterator<Item = &PaymentReport> {
-        let is_refund = |answer: &Answer| matches!(answer, Answer::Failed | Answer::NotFound);
+        let is_refund =
+            |answer: &ReportedStatus| matches!(answer, ReportedStatus::Failed | ReportedStatus::NotFound);
         self.reports.iter().filter(move |report| report.hash == hash && is_refund(&report.answer))
     }
 
@@ -127,7 +128,8 @@ impl SendHistory {
             let Some(handled) = call.handled_ms.as_ref().filter(|_| refund.call != Some(at)) else {
                 return false;
             };
-            let bound_from = if refund.answer == Answer::NotFound { handled.start() } else { handled.end() };
+            let bound_from =
+                if refund.answer == ReportedStatus::NotFound { handled.start() } else { handled.end() };
             bound_from >= refund.time_ms.start() && *handled.start() <= payout.sent_ms
         };
         let is_wrong =
@@ -186,12 +188,12 @@ fn check_success(
     payout: Option<&Payout>,
 ) -> Option<String> {
     let is_true = match answer {
-        Answer::Succeeded(preimage, fee_msat) => {
+        ReportedStatus::Succeeded(preimage, fee_msat) => {
             let is_proof = preimage.as_ref().is_some_and(|preimage| preimage.payment_hash() == *hash);
             is_proof && payout.is_some_and(|payout| payout.fee_msat == *fee_msat)
         }
-        Answer::AlreadyPaid => payout.is_some(),
-        Answer::InFlight | Answer::Failed | Answer::NotFound => true,
+        ReportedStatus::AlreadyPaid => payout.is_some(),
+        ReportedStatus::InFlight | ReportedStatus::Failed | ReportedStatus::NotFound => true,
     };
     (!is_true).then(|| format!("{hash} was reported as {answer:?}, but its payout is {payout:?}"))
 }

@@ -10,7 +10,7 @@ mod application;
 mod trap;
 mod withdrawals;
 
-pub use trap::SenderTrap;
+pub use trap::SendRequestHold;
 
 use super::coverage::Coverage;
 use super::host::HostClock;
@@ -28,7 +28,7 @@ pub struct SendingWorkload {
     coverage: Coverage,
     state: Arc<Mutex<WorkloadState>>,
     /// The trap on every replica's connections to LND.
-    pub trap: SenderTrap,
+    pub trap: SendRequestHold,
 }
 
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl SendingWorkload {
     /// Creates the workload for a cluster with these keys.
     #[must_use]
     pub fn new(seed: u64, keys: Arc<ClusterKeys>, coverage: Coverage) -> Self {
-        Self { seed, keys, coverage, state: Arc::default(), trap: SenderTrap::default() }
+        Self { seed, keys, coverage, state: Arc::default(), trap: SendRequestHold::default() }
     }
 
     /// Sets the time for the history. Call it at the start of every tick.

@@ -114,7 +114,7 @@ use faults::ActiveFaults;
 use firewall_rules::FirewallOperator;
 use ghost_htlcs::GhostHtlcs;
 use graceful_shutdown::GracefulShutdown;
-use health::Health;
+use health::ClusterHealth;
 use invariants::InvariantChecker;
 use leader_stability::LeaderStability;
 use link_balance::LinkImbalance;
@@ -127,7 +127,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use schedule::FaultSchedule;
 use settlements::SettlementChecker;
-use stale_replicas::StaleTail;
+use stale_replicas::StaleLogTailFault;
 use stalling_peers::StallingPeers;
 use std::path::Path;
 use std::time::Duration;
@@ -156,7 +156,7 @@ pub struct World {
     points: FaultPoints,
     replacing: ReplacementQueue,
     latecomer: LateInitialMember,
-    tail: StaleTail,
+    tail: StaleLogTailFault,
     checker: InvariantChecker,
     availability: AvailabilityTracker,
     stability: LeaderStability,
@@ -179,7 +179,7 @@ impl World {
             points: FaultPoints::default(),
             replacing: ReplacementQueue::default(),
             latecomer: LateInitialMember::default(),
-            tail: StaleTail::default(),
+            tail: StaleLogTailFault::default(),
             checker: InvariantChecker::new(env.hosts.len(), election_max, env.violations.clone()),
             blocks: BlockSchedule::new(&env.swarm),
             backends: BackendFaults::default(),
@@ -253,7 +253,7 @@ impl World {
         sending_faults::stop_caught_sender(&mut supervisor!(self));
         if self.env.now.is_multiple_of(CHECK_INTERVAL) {
             self.owners.update(&self.env);
-            let health = Health { env: &self.env, checker: &self.checker, replacing: &self.replacing };
+            let health = ClusterHealth { env: &self.env, checker: &self.checker, replacing: &self.replacing };
             let majority = health.working_majority();
             self.stability.check(&self.env, &majority);
             self.availability.sample(&self.env, &majority);

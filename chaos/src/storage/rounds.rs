@@ -5,7 +5,7 @@ use super::point_schedule::FaultPointSchedule;
 use super::report::StorageReport;
 use super::writer::log_of;
 use crate::provenance::Provenance;
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde::Serialize;
@@ -446,9 +446,7 @@ impl WriterProcess {
     }
 
     fn take(&mut self, known: &mut Acknowledgements, line: String) -> anyhow::Result<()> {
-        if line.starts_with("refused") {
-            bail!("the writer failed to start: {line}");
-        }
+        anyhow::ensure!(!line.starts_with("refused"), "the writer failed to start: {line}");
         if let Ok(line) = line.parse() {
             known.take(line);
         }

@@ -155,10 +155,8 @@ impl Dialer {
         if self.cache.knows(&one) {
             return Ok(EndpointConnection { client, is_checked: true });
         }
-        let is_checked = match timeout(GET_INFO_TIMEOUT, client.checked_info()).await {
-            Ok(info) => info.map(|_| true)?,
-            Err(_) => false,
-        };
+        let info = timeout(GET_INFO_TIMEOUT, client.checked_info()).await.ok().transpose()?;
+        let is_checked = info.is_some();
         if is_checked {
             self.cache.insert(one);
         }

@@ -150,10 +150,13 @@ pub const NO_RECORDS: &str = "--store-final-htlc-resolutions=false";
 /// also match the error for a channel that is being force-closed.
 const STARTING: &str = "in the process of starting";
 
+/// The prefix of LND's error for a call without a macaroon.
+const NO_MACAROON: &str = "expected 1 macaroon";
+
 /// The prefixes of LND's errors for rejected macaroons, which have the code `Unknown`. They come from LND's packages
 /// `macaroons` and `rpcperms`, and from the libraries `macaroon` and `macaroon-bakery`.
 const BAD_MACAROON: [&str; 10] = [
-    "expected 1 macaroon",
+    NO_MACAROON,
     // The data is not a macaroon, or is truncated.
     "cannot determine data format of binary-encoded macaroon",
     "unmarshal v1: ",
@@ -203,11 +206,39 @@ impl LndError {
         matches!(self, Self::Rpc { message, .. } if CLOSING_ALREADY.contains(&message.as_str()))
     }
 
+    /// Returns whether `AddInvoice` failed because LND has an invoice with that hash.
+    pub(crate) fn is_duplicate_invoice(&self) -> bool {
+        matches!(self, Self::Rpc { message, .. } if message.contains("already exists"))
+    }
+
     /// Returns whether LND responded with `NOT_FOUND`.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Rpc { code: Code::NotFound, .. })
     }
+}
+
+/// Returns whether LND rejected a call because it carried no macaroon.
+pub fn is_macaroon_missing(status: &Status) -> bool {
+    status.message().starts_with(NO_MACAROON)
+}
+
+/// Returns whether a call about macaroons failed because LND runs with `--no-macaroons`.
+pub fn are_macaroons_disabled(status: &Status) -> bool {
+    status.message().contains("macaroon authentication disabled")
+}
+
+/// Returns whether LND finished a search for a route without finding one.
+pub fn is_no_route(status: &Status) -> bool {
+    let errors = ["unable to find a path to destination", "insufficient local balance"];
+    errors.iter().any(|error| status.message().contains(error))
+}
+
+/// A proxy before 0.8.0 passes the call on to its node. litd has its own errors for a method that it does not know.
+pub(crate) fn is_unknown_method(status: &Status) -> bool {
+    let errors_of_litd = ["unknown request", "UpdateJournal: unknown permissions required for method"];
+    status.code() == Code::Unimplemented
+        || errors_of_litd.iter().any(|error| status.message().ends_with(error))
 }
 
 #[cfg(test)]

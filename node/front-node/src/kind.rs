@@ -68,6 +68,12 @@ pub struct BackendProperties {
     pub proves_claims: bool,
 }
 
+impl Default for BackendProperties {
+    fn default() -> Self {
+        NodeKind::default().properties()
+    }
+}
+
 /// The order in which a node delivers a channel's new HTLCs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DeliveryOrder {

@@ -68,9 +68,9 @@ enum Component {
 
 /// The state that the firewall's API and background tasks share. Clones refer to the same state.
 #[derive(Clone)]
-pub(super) struct FirewallHandle(Arc<Shared>);
+pub(super) struct FirewallHandle(Arc<SharedFirewallState>);
 
-struct Shared {
+struct SharedFirewallState {
     slot: InterceptorSlotHandle,
     has_cluster: bool,
     store: Option<Store>,
@@ -89,7 +89,7 @@ impl FirewallHandle {
         has_cluster: bool,
         stop: CancellationToken,
     ) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedFirewallState {
             slot,
             has_cluster,
             store: setup.store,
@@ -107,7 +107,7 @@ impl FirewallHandle {
     }
 }
 
-impl Shared {
+impl SharedFirewallState {
     /// Sets or clears a component's warning. A new warning is also logged.
     fn report(&self, component: Component, warning: Option<String>) {
         let mut warnings = self.warnings.lock();

@@ -37,13 +37,13 @@ fn liveness<S: Clone + Send + Sync + 'static>() -> Router<S> {
 
 /// Reports ready while the proxy holds the interceptor slot, even if no client is connected.
 async fn ready(State(slot_status): State<watch::Receiver<InterceptorSlotStatus>>) -> (StatusCode, String) {
+    let failed = |why: String| (StatusCode::SERVICE_UNAVAILABLE, format!("[-]seat failed: {why}\n"));
     match slot_status.borrow().clone() {
         InterceptorSlotStatus::Held => (StatusCode::OK, "ok\n".into()),
         InterceptorSlotStatus::HeldWithoutCluster(why) => {
             (StatusCode::OK, format!("ok, but replicas cannot use this LND: {why}\n"))
         }
-        InterceptorSlotStatus::NotHeld(why) | InterceptorSlotStatus::Refused(why) => {
-            (StatusCode::SERVICE_UNAVAILABLE, format!("[-]seat failed: {why}\n"))
-        }
+        InterceptorSlotStatus::NotHeld(why) => failed(why),
+        InterceptorSlotStatus::Refused(refusal) => failed(refusal.to_string()),
     }
 }

@@ -18,7 +18,7 @@ use http::{HeaderValue, Request, Response};
 use mux_proto::mux::proxy::v1::{SitRequest, SitResponse};
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
 use mux_raft_io::{ChannelError, InboundConnectionInfo};
-use muxd_front_node::{ALONE, LndError, LndListener, NO_CLUSTER, OTHERS, PROXY, REFUSED, Refusal};
+use muxd_front_node::{ALONE, LndListener, NO_CLUSTER, OTHERS, PROXY, REFUSED, Refusal};
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
@@ -94,10 +94,8 @@ impl Passthrough {
 
     async fn pass(&self, mut request: Request<Body>) -> Result<Response<Body>, Status> {
         access::refuse_bound(request.headers())?;
-        if let InterceptorSlotStatus::Refused(why) = &*self.slot_status.borrow()
-            && *why == LndError::from(Refusal::NoMacaroons).to_string()
-        {
-            return Err(Status::failed_precondition(why));
+        if let InterceptorSlotStatus::Refused(why @ Refusal::NoMacaroons) = &*self.slot_status.borrow() {
+            return Err(Status::failed_precondition(why.to_string()));
         }
         if request.headers_mut().insert(PROXY, HeaderValue::from_static("passed")).is_some() {
             return Err(Status::failed_precondition(

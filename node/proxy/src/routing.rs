@@ -22,7 +22,7 @@ mod validation;
 use failure_guard::HarmfulFailDetector;
 use mux_machine::mutant::{Mutant, planted};
 use muxd_firewall::Firewall;
-use muxd_front_node::{BackendProperties, ForwardRefusal, NewHtlcTracker, NodeKind, guarded_resume};
+use muxd_front_node::{BackendProperties, ForwardRefusal, NewHtlcTracker, guarded_resume};
 use muxd_lightning::htlc::{Failure, HtlcAction, HtlcChanges, HtlcId, HtlcRequest, Resolution};
 use muxd_lightning::keys::is_virtual_scid;
 use muxd_lightning::screen::is_on_chain;
@@ -126,7 +126,7 @@ struct InterceptorChainProgress {
 }
 
 /// The routing state for one LND's interceptor stream. All times are Unix times that never decrease.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct HtlcRouter {
     backend: BackendProperties,
     interceptors: Vec<WaitPolicy>,
@@ -146,20 +146,7 @@ pub(super) struct HtlcRouter {
 
 impl HtlcRouter {
     pub(super) fn new(interceptors: Vec<WaitPolicy>, has_cluster: bool) -> Self {
-        Self {
-            backend: NodeKind::default().properties(),
-            interceptors,
-            has_cluster,
-            clients: BTreeMap::new(),
-            htlcs: BTreeMap::new(),
-            tracker: NewHtlcTracker::default(),
-            list_query: ChannelListQueryState::default(),
-            failure_guard: HarmfulFailDetector::default(),
-            firewall: Firewall::default(),
-            revoked: BTreeSet::new(),
-            height: 0,
-            outputs: Vec::new(),
-        }
+        Self { interceptors, has_cluster, ..Self::default() }
     }
 
     /// Sets the node's behaviour. Call this before a stream opens.

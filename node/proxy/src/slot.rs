@@ -15,7 +15,7 @@ use mux_machine::types::LogIndex;
 use mux_proto::mux::proxy::v1::SealedRecord;
 use muxd_firewall::Firewall;
 use muxd_firewall::rules::Rules;
-use muxd_front_node::{LndClient, LocalLnd, LoggedErrors};
+use muxd_front_node::{LndClient, LocalLnd, LoggedErrors, Refusal};
 use muxd_lightning::htlc::Resolution;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
@@ -76,7 +76,7 @@ pub(super) enum InterceptorSlotStatus {
     /// The proxy does not hold the slot, for this reason.
     NotHeld(String),
     /// The proxy cannot take the slot until LND's settings or the proxy's macaroon are corrected.
-    Refused(String),
+    Refused(Refusal),
     /// The proxy holds the slot.
     Held,
     /// The proxy holds the slot, but replicas cannot use this LND. The string says why.

@@ -86,7 +86,7 @@ impl SendingConfig {
 
 /// What a request may cost.
 #[derive(Debug, PartialEq, Eq)]
-struct Claim {
+struct PaymentCost {
     hash: PaymentHash,
     tag: Vec<u8>,
     cost_msat: u64,
@@ -238,7 +238,7 @@ fn frame_header(message: &[u8]) -> [u8; 5] {
 }
 
 /// Returns the most that a request can cost.
-fn claim(request: &SendPaymentRequest) -> Result<Claim, String> {
+fn claim(request: &SendPaymentRequest) -> Result<PaymentCost, String> {
     let tag = request.first_hop_custom_records.get(&TAG_RECORD).filter(|tag| tag.len() == 16);
     let tag = tag.ok_or("the request has no tag")?.to_vec();
     let invoice: SignedRawBolt11Invoice =
@@ -260,7 +260,7 @@ fn claim(request: &SendPaymentRequest) -> Result<Claim, String> {
         .try_fold(invoice.amount_pico_btc().unwrap_or(0).div_ceil(10), |sum, (value, unit)| {
             sum.checked_add(u64::try_from(value).ok()?.checked_mul(unit)?)
         });
-    Ok(Claim {
+    Ok(PaymentCost {
         hash: hash.ok_or("the payment request has no payment hash")?,
         tag,
         cost_msat: cost_msat.ok_or("an amount is out of range")?,

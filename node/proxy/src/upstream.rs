@@ -3,7 +3,7 @@
 use mux_proto::lnrpc::ListMacaroonIDsRequest;
 use mux_proto::lnrpc::lightning_client::LightningClient;
 use mux_raft_io::PeerChannel;
-use muxd_front_node::{LndError, LndListener, PROXY, Refusal};
+use muxd_front_node::{LndListener, PROXY, Refusal, are_macaroons_disabled, is_macaroon_missing};
 use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,11 +44,11 @@ impl UpstreamConnection {
         request.metadata_mut().insert(PROXY, MetadataValue::from_static("passed"));
         let mut client = LightningClient::new(self.channel.clone());
         match timeout(PROBE_TIMEOUT, client.list_macaroon_i_ds(request)).await.map_err(unreachable)? {
-            Err(status) if status.message().starts_with("expected 1 macaroon") => Ok(()),
+            Err(status) if is_macaroon_missing(&status) => Ok(()),
             Err(status) if status.source().is_some() => Err(unreachable(status.message())),
             // LND is locked or starting. Return its error, which the client's own call would get too.
-            Err(status) if !status.message().contains("macaroon authentication disabled") => Err(status),
-            _ => Err(Status::failed_precondition(LndError::from(Refusal::NoMacaroons).to_string())),
+            Err(status) if !are_macaroons_disabled(&status) => Err(status),
+            _ => Err(Status::failed_precondition(Refusal::NoMacaroons.to_string())),
         }
     }
 }

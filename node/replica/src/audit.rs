@@ -113,11 +113,11 @@ pub fn path(given: &str) -> String {
 
 /// A request extension through which a handler describes its action.
 #[derive(Clone, Default)]
-struct Detail(Arc<OnceLock<String>>);
+struct ActionDetail(Arc<OnceLock<String>>);
 
 /// Adds the arguments of an action to its audit line. The text must contain no secret, and so no webhook URL.
 pub fn describe<T>(request: &tonic::Request<T>, text: impl FnOnce(&T) -> String) {
-    if let Some(Detail(detail)) = request.extensions().get() {
+    if let Some(ActionDetail(detail)) = request.extensions().get() {
         detail.get_or_init(|| text(request.get_ref()));
     }
 }
@@ -125,7 +125,7 @@ pub fn describe<T>(request: &tonic::Request<T>, text: impl FnOnce(&T) -> String)
 /// An action in progress. It is logged on drop, because an action can take effect after its caller has disconnected.
 struct Action {
     call: CallRecord,
-    detail: Detail,
+    detail: ActionDetail,
     code: Option<Code>,
 }
 
@@ -142,7 +142,7 @@ pub async fn log_action(mut request: Request, next: Next) -> Response {
     if !rpc::find(request.uri().path()).is_some_and(|rpc| rpc.is_audited(is_from_console)) {
         return next.run(request).await;
     }
-    let mut action = Action { call: CallRecord::of(&request), detail: Detail::default(), code: None };
+    let mut action = Action { call: CallRecord::of(&request), detail: ActionDetail::default(), code: None };
     request.extensions_mut().insert(action.detail.clone());
     let response = next.run(request).await;
     action.code = Some(Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code()));

@@ -15,29 +15,15 @@ pub const POINTS: [(&str, &str); 4] = [
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mux_raft::testing::collect_fault_points;
     use std::collections::BTreeSet;
-    use std::fs;
     use std::path::Path;
-
-    fn collect(dir: &Path, found: &mut BTreeSet<String>) {
-        for entry in fs::read_dir(dir).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                collect(&path, found);
-            } else if path.extension().is_some_and(|extension| extension == "rs") {
-                let text = fs::read_to_string(&path).unwrap();
-                let calls = text.split("fault::point(\"").skip(1);
-                found
-                    .extend(calls.filter_map(|rest| rest.split_once("\")")).map(|(name, _)| name.to_owned()));
-            }
-        }
-    }
 
     #[test]
     fn the_list_of_points_is_that_of_the_sources() {
         let mut found = BTreeSet::new();
         for dir in ["src", "../api/src", "../server/src"] {
-            collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), &mut found);
+            collect_fault_points(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), &mut found).unwrap();
         }
         let listed: BTreeSet<String> = POINTS.iter().map(|(name, _)| (*name).to_owned()).collect();
         assert_eq!(found, listed);

@@ -201,14 +201,7 @@ pub struct Rpc {
 
 /// Declares an RPC that requires a macaroon with all of `permissions`.
 const fn rpc(path: &'static str, permissions: &'static [RequiredPermission]) -> Rpc {
-    Rpc {
-        path,
-        permissions: Some(permissions),
-        needs_quorum: true,
-        is_long_lived: false,
-        is_about_sending: false,
-        rest: None,
-    }
+    Rpc { permissions: Some(permissions), needs_quorum: true, ..open(path) }
 }
 
 /// Declares one of LND's RPCs about outgoing payments.

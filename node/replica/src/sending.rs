@@ -64,7 +64,7 @@ pub struct Sender {
     stop: CancellationToken,
     /// Unset if sending is off on this replica.
     nodes: OnceLock<PayingNodes>,
-    watches: Mutex<watch::Watches>,
+    watches: Mutex<watch::TrackedAttempts>,
     permits: draining::SendPermits,
 }
 

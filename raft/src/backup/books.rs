@@ -1,7 +1,7 @@
 //! Merges the records of all journals into the latest version of each invoice.
 
 use super::restore::RestoreError;
-use super::scratch::{Map, Scratch};
+use super::scratch::{Map, ScratchDatabase};
 use crate::machine::State;
 use crate::machine::model::{Invoice, InvoiceState};
 use crate::machine::receipt::{ClusterRecord, JournalRecord, Receipt, RecordOrigin};
@@ -18,7 +18,7 @@ const OVERLAP_MS: LogTimeMs = 600_000;
 
 /// What the journals add to a backup. Records can be added in any order, and more than once.
 pub struct RecoveredBooks {
-    pub(super) scratch: Scratch,
+    pub(super) scratch: ScratchDatabase,
     pub(super) backup: RecordOrigin,
     /// Every front node that the backup or a later record names, with its alias.
     pub(super) front_nodes: BTreeMap<NodePubkey, String>,
@@ -43,7 +43,7 @@ impl RecoveredBooks {
     pub fn new(backup: &State, dir: Option<&Path>) -> Result<Self, RestoreError> {
         let ClusterRecord { origin, front_nodes, .. } = backup.cluster_record();
         Ok(Self {
-            scratch: Scratch::create(dir)?,
+            scratch: ScratchDatabase::create(dir)?,
             backup: origin,
             front_nodes,
             cursors: BTreeMap::new(),

@@ -2,7 +2,7 @@
 
 use super::books::{RECEIPTS, RecoveredBooks, is_same_payment};
 use super::restore::{RestoreError, failed, void_open};
-use super::scratch::{Map, Scratch};
+use super::scratch::{Map, ScratchDatabase};
 use crate::archive::Archive;
 use crate::machine::model::{Event, EventKind, Invoice, InvoiceState};
 use crate::machine::receipt::{Receipt, RecordOrigin};
@@ -151,7 +151,7 @@ impl RecoveredBooks {
 struct Installer<'a> {
     state: &'a mut State,
     archive: &'a dyn Archive,
-    scratch: &'a Scratch,
+    scratch: &'a ScratchDatabase,
     backup: RecordOrigin,
     backup_numbers: InvoiceNumbers,
     backup_event: u64,

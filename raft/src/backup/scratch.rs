@@ -12,12 +12,12 @@ const CACHE_BYTES: usize = 96 << 20;
 pub(super) type Map = TableDefinition<'static, &'static [u8], &'static [u8]>;
 
 /// The maps, in one transaction that is never committed.
-pub(super) struct Scratch {
+pub(super) struct ScratchDatabase {
     transaction: WriteTransaction,
     _database: Database,
 }
 
-impl Scratch {
+impl ScratchDatabase {
     /// Creates the database in an unlinked file in `dir`, or else in memory.
     pub(super) fn create(dir: Option<&Path>) -> Result<Self, RestoreError> {
         let mut builder = Database::builder();

@@ -212,10 +212,8 @@ impl LogWriter {
             };
             let mut stopped = self.take(job).await?;
             while stopped.is_none() && self.batch.has_room() {
-                match self.jobs.try_recv() {
-                    Ok(job) => stopped = self.take(job).await?,
-                    Err(_) => break,
-                }
+                let Ok(job) = self.jobs.try_recv() else { break };
+                stopped = self.take(job).await?;
             }
             // Do not sync just for the commit position. It is written with the next entries or at shutdown.
             if stopped.is_some() || !self.batch.changes.is_empty() {

@@ -5,7 +5,7 @@ use super::leadership::{Failover, LeaderTransfer, LogTimeKeeper};
 use super::members::{LeavingReplicas, Membership};
 use super::peer_status::KnownPeers;
 use super::propose::Proposer;
-use super::read_rounds::Reader;
+use super::read_rounds::LinearizableReader;
 use crate::beat::Ticker;
 use crate::consensus::{RaftStatus, RelayHandler, StateCell, TakeoverRequests};
 use crate::latch::FatalErrorLatch;
@@ -33,7 +33,7 @@ pub(super) type GatewayClient = LeaderGatewayClient<PeerChannel>;
 pub(crate) struct ReplicaCore {
     pub(crate) local: Arc<LocalReplica>,
     pub(crate) proposer: Arc<Proposer>,
-    pub(crate) reader: Arc<Reader>,
+    pub(crate) reader: Arc<LinearizableReader>,
     pub(crate) transfer: Arc<LeaderTransfer>,
     pub(crate) failover: Arc<Failover>,
     pub(crate) membership: Arc<Membership>,
@@ -68,7 +68,7 @@ impl ReplicaCore {
             detector.clone(),
         );
         Self {
-            reader: Arc::new(Reader::new(local.clone())),
+            reader: Arc::new(LinearizableReader::new(local.clone())),
             failover: Arc::new(Failover::new(local.clone(), detector.clone())),
             membership: Arc::new(membership),
             local,

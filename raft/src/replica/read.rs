@@ -1,4 +1,4 @@
-use super::read_rounds::{self, Reader};
+use super::read_rounds::{self, LinearizableReader};
 use crate::consensus::ProposeError;
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogIndex, ReplicaId};
@@ -19,7 +19,7 @@ pub(crate) struct ReadIndexError {
     pub(crate) reason: String,
 }
 
-impl Reader {
+impl LinearizableReader {
     /// Waits until everything committed before the call is applied on this replica. Sends a ReadIndex request to the
     /// leader, which checks with a quorum. Does not rely on a lease.
     pub(crate) async fn read_barrier(self: &Arc<Self>) -> Result<LogIndex, ProposeError> {

@@ -91,7 +91,7 @@ impl<E: Clone + Send + Sync + 'static> ReadBatcher<E> {
 }
 
 /// Serves linearizable reads.
-pub(crate) struct Reader {
+pub(crate) struct LinearizableReader {
     pub(super) local: Arc<LocalReplica>,
     /// This replica's batched read barrier requests to the leader.
     barriers: ReadBatcher<ProposeError>,
@@ -101,15 +101,15 @@ pub(crate) struct Reader {
     pub(super) last_read_index: AtomicU64,
 }
 
-impl Reader {
+impl LinearizableReader {
     pub(crate) fn new(local: Arc<LocalReplica>) -> Self {
         let (barriers, read_indices) = Default::default();
         Self { local, barriers, read_indices, last_read_index: AtomicU64::new(0) }
     }
 }
 
-/// Runs [`Reader::read_barrier`], batched with concurrent callers.
-pub(crate) async fn read_barrier(reader: &Arc<Reader>) -> Result<LogIndex, ProposeError> {
+/// Runs [`LinearizableReader::read_barrier`], batched with concurrent callers.
+pub(crate) async fn read_barrier(reader: &Arc<LinearizableReader>) -> Result<LogIndex, ProposeError> {
     let deadline = Instant::now() + reader.local.timing.propose;
     let weak = Arc::downgrade(reader);
     let round = reader.barriers.join(|turn| {
@@ -124,8 +124,8 @@ pub(crate) async fn read_barrier(reader: &Arc<Reader>) -> Result<LogIndex, Propo
     timeout_at(deadline, round.answer()).await.unwrap_or_else(|_| late())
 }
 
-/// Runs [`Reader::read_index_here`], batched with concurrent callers.
-pub(crate) async fn read_index(reader: &Arc<Reader>) -> Result<LogIndex, ReadIndexError> {
+/// Runs [`LinearizableReader::read_index_here`], batched with concurrent callers.
+pub(crate) async fn read_index(reader: &Arc<LinearizableReader>) -> Result<LogIndex, ReadIndexError> {
     let weak = Arc::downgrade(reader);
     let round = reader.read_indices.join(|turn| {
         let ended = || ReadIndexError { leader: None, reason: "the replica has shut down".into() };
@@ -143,9 +143,9 @@ pub(crate) async fn read_index(reader: &Arc<Reader>) -> Result<LogIndex, ReadInd
 /// does not keep a stopped replica alive.
 async fn ask<E>(
     turn: Arc<Semaphore>,
-    reader: Weak<Reader>,
+    reader: Weak<LinearizableReader>,
     ended: impl Fn() -> E + Send,
-    question: impl FnOnce(Arc<Reader>) -> BoxFuture<'static, Result<LogIndex, E>> + Send,
+    question: impl FnOnce(Arc<LinearizableReader>) -> BoxFuture<'static, Result<LogIndex, E>> + Send,
 ) -> Result<LogIndex, E> {
     // The semaphore is never closed.
     let turn = turn.acquire().await;

@@ -173,10 +173,8 @@ async fn continue_from_snapshot(
     // Ignore errors here: a damaged snapshot is reported when its state is loaded.
     let last = move || snapshots.current().ok()??.meta(&cluster_id).ok()?.last_log_id;
     let last = blocking.run(BlockingWork::Open, last).await.ok().flatten();
-    match last {
-        Some(last) => log.continue_from(last).await.map_err(|error| StartError::Storage(error.to_string())),
-        None => Ok(()),
-    }
+    let Some(last) = last else { return Ok(()) };
+    log.continue_from(last).await.map_err(|error| StartError::Storage(error.to_string()))
 }
 
 /// Returns the custom network, or else TCP with TLS, together with its method of identifying callers.
@@ -219,10 +217,7 @@ fn check(config: &ReplicaConfig) -> Result<(), StartError> {
 
 fn bind(config: &ReplicaConfig, bound: Option<std::net::TcpListener>) -> Result<TcpListener, StartError> {
     let listen = || {
-        let listener = match bound {
-            Some(listener) => listener,
-            None => std::net::TcpListener::bind(config.listen)?,
-        };
+        let listener = bound.map_or_else(|| std::net::TcpListener::bind(config.listen), Ok)?;
         listener.set_nonblocking(true)?;
         TcpListener::from_std(listener)
     };

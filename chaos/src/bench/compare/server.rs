@@ -16,7 +16,7 @@ use tower::ServiceExt as _;
 /// The number of log lines that an error shows.
 const LOG_LINES: usize = 10;
 
-pub(super) struct OtherServer {
+pub(super) struct ComparedServer {
     pub(super) client: ReplicaClient,
     process: Process,
     pub(super) lnds: Vec<Lnd>,
@@ -24,7 +24,7 @@ pub(super) struct OtherServer {
     _dir: TempDir,
 }
 
-impl OtherServer {
+impl ComparedServer {
     /// Starts `PROGRAM --config FILE run`, and waits until it serves its API and intercepts at every node.
     pub(super) async fn start(program: &Path, options: &BenchOptions, round: usize) -> Result<Self> {
         let mut dir = tempfile::Builder::new()

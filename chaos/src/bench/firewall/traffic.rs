@@ -32,7 +32,7 @@ pub(super) enum NextHops {
 
 /// The decisions and call times of a run.
 #[derive(Debug, Default)]
-pub(super) struct Samples {
+pub(super) struct TrafficSamples {
     pub(super) forwarded: usize,
     pub(super) queued: usize,
     pub(super) refused: usize,
@@ -88,8 +88,8 @@ impl Traffic {
         }
     }
 
-    pub(super) async fn run(&mut self, forwards: u64) -> Samples {
-        let mut samples = Samples::default();
+    pub(super) async fn run(&mut self, forwards: u64) -> TrafficSamples {
+        let mut samples = TrafficSamples::default();
         for _ in 0..forwards {
             self.now += self.interval;
             if self.sent.is_multiple_of(RECONCILIATION_PERIOD) {
@@ -113,7 +113,7 @@ impl Traffic {
         samples
     }
 
-    fn send(&mut self, samples: &mut Samples) {
+    fn send(&mut self, samples: &mut TrafficSamples) {
         self.sent += 1;
         let senders = if self.rng.random_bool(FLOODING_SHARE) { FLOODING_PEERS } else { PEERS };
         let from = self.rng.random_range(1..=senders);
@@ -148,7 +148,7 @@ impl Traffic {
         self.due.insert((self.sent + self.rng.random_range(1..=HOLD_PERIOD_MAX), request.id));
     }
 
-    fn resolve_due(&mut self, samples: &mut Samples) {
+    fn resolve_due(&mut self, samples: &mut TrafficSamples) {
         while let Some((_, id)) = self.due.first().copied().filter(|(due, _)| *due <= self.sent) {
             self.due.pop_first();
             let Some(PendingHtlc { request, .. }) = self.pending.remove(&id) else { continue };
@@ -162,7 +162,7 @@ impl Traffic {
         }
     }
 
-    fn reconcile(&mut self, samples: &mut Samples) {
+    fn reconcile(&mut self, samples: &mut TrafficSamples) {
         let mut channels: Vec<_> = (1..=PEERS).map(node::channel).collect();
         for (id, PendingHtlc { request, is_queued }) in &self.pending {
             channels[id.chan_id as usize - 1].incoming.push(IncomingHtlc {

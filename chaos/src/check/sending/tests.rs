@@ -4,7 +4,7 @@ const PREIMAGE: Preimage = Preimage([1; 32]);
 const LIMITS: BudgetLimits =
     BudgetLimits { payment_max_msat: 1_000, day_max_msat: 5_000, fee_base_msat: 20, fee_ppm: 0 };
 
-fn report(call: Option<usize>, time_ms: RangeInclusive<u64>, answer: Answer) -> PaymentReport {
+fn report(call: Option<usize>, time_ms: RangeInclusive<u64>, answer: ReportedStatus) -> PaymentReport {
     PaymentReport { hash: PREIMAGE.payment_hash(), call, time_ms, index: 0, answer }
 }
 
@@ -42,13 +42,15 @@ fn a_hash_is_paid_at_most_once() {
 
 #[test]
 fn only_another_send_call_explains_a_payout_after_a_refund() {
-    for refund in [report(Some(0), 0..=20, Answer::Failed), report(None, 10..=20, Answer::NotFound)] {
+    for refund in
+        [report(Some(0), 0..=20, ReportedStatus::Failed), report(None, 10..=20, ReportedStatus::NotFound)]
+    {
         assert_finds(&history(&[1..=2], vec![refund.clone()]), &[payout(30)], "without another send call");
         let sent_again = history(&[1..=2, 25..=26], vec![refund]);
         assert_eq!(sent_again.check(&[payout(30)]), [""; 0]);
         assert_finds(&sent_again, &[payout(5)], "without another send call");
     }
-    let not_found = |handled| history(&[handled], vec![report(None, 10..=20, Answer::NotFound)]);
+    let not_found = |handled| history(&[handled], vec![report(None, 10..=20, ReportedStatus::NotFound)]);
     assert_eq!(not_found(12..=15).check(&[payout(30)]), [""; 0]);
     assert_finds(&not_found(1..=15), &[payout(30)], "without another send call");
 }
@@ -56,17 +58,22 @@ fn only_another_send_call_explains_a_payout_after_a_refund() {
 #[test]
 fn a_success_needs_a_payout_with_its_preimage_and_fee() {
     let told = |answer| history(&[0..=1], vec![report(Some(0), 0..=9, answer)]);
-    assert_eq!(told(Answer::Succeeded(Some(PREIMAGE), 10)).check(&[payout(5)]), [""; 0]);
-    assert_finds(&told(Answer::Succeeded(Some(PREIMAGE), 10)), &[], "its payout is None");
-    assert_finds(&told(Answer::AlreadyPaid), &[], "its payout is None");
-    assert_finds(&told(Answer::Succeeded(Some(PREIMAGE), 11)), &[payout(5)], "its payout is Some");
-    assert_finds(&told(Answer::Succeeded(Some(Preimage([2; 32])), 10)), &[payout(5)], "its payout is Some");
+    assert_eq!(told(ReportedStatus::Succeeded(Some(PREIMAGE), 10)).check(&[payout(5)]), [""; 0]);
+    assert_finds(&told(ReportedStatus::Succeeded(Some(PREIMAGE), 10)), &[], "its payout is None");
+    assert_finds(&told(ReportedStatus::AlreadyPaid), &[], "its payout is None");
+    assert_finds(&told(ReportedStatus::Succeeded(Some(PREIMAGE), 11)), &[payout(5)], "its payout is Some");
+    assert_finds(
+        &told(ReportedStatus::Succeeded(Some(Preimage([2; 32])), 10)),
+        &[payout(5)],
+        "its payout is Some",
+    );
 }
 
 #[test]
 fn a_track_call_sees_every_payment_that_was_reported_before_it() {
-    let started = PaymentReport { index: 3, ..report(Some(0), 0..=10, Answer::InFlight) };
-    let tracked = |time_ms| history(&[1..=2], vec![started.clone(), report(None, time_ms, Answer::NotFound)]);
+    let started = PaymentReport { index: 3, ..report(Some(0), 0..=10, ReportedStatus::InFlight) };
+    let tracked =
+        |time_ms| history(&[1..=2], vec![started.clone(), report(None, time_ms, ReportedStatus::NotFound)]);
     assert_eq!(tracked(9..=20).check(&[]), [""; 0]);
     assert_finds(&tracked(10..=20), &[], "after it had been reported");
 }

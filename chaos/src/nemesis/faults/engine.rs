@@ -356,10 +356,7 @@ impl FaultEngine {
 
     /// Starts a replica again, unless it was removed meanwhile.
     pub(super) fn start(&mut self, id: u64) -> Result<(), ClusterError> {
-        match self.place(id) {
-            Some(at) => self.cluster.restart_replica(at),
-            None => Ok(()),
-        }
+        self.place(id).map_or(Ok(()), |at| self.cluster.restart_replica(at))
     }
 
     pub(super) async fn restart_with_offset(

@@ -1,6 +1,6 @@
 use crate::sim::host::HostId;
 use crate::sim::net::{ChannelSettings, KeepAlive, NetEndpoint, SimChannel};
-use crate::sim::sending::SenderTrap;
+use crate::sim::sending::SendRequestHold;
 use async_trait::async_trait;
 use mux_raft::network::PeerChannel;
 use muxd::lnd::{EndpointConfig, LndError, LndListener, LndNet};
@@ -22,7 +22,7 @@ const SETTINGS: ChannelSettings = ChannelSettings {
 pub struct SimLndConnector {
     port: NetEndpoint,
     macaroons: Arc<BTreeMap<PathBuf, Vec<u8>>>,
-    trap: Option<(HostId, SenderTrap)>,
+    trap: Option<(HostId, SendRequestHold)>,
 }
 
 impl SimLndConnector {
@@ -34,7 +34,7 @@ impl SimLndConnector {
 
     /// Installs a trap, if there is one, on all connections of this host.
     #[must_use]
-    pub fn with_trap(self, host: HostId, trap: Option<SenderTrap>) -> Self {
+    pub fn with_trap(self, host: HostId, trap: Option<SendRequestHold>) -> Self {
         Self { trap: trap.map(|trap| (host, trap)), ..self }
     }
 }
@@ -57,7 +57,7 @@ impl LndNet for SimLndConnector {
 struct Listener {
     port: NetEndpoint,
     address: String,
-    trap: Option<(HostId, SenderTrap)>,
+    trap: Option<(HostId, SendRequestHold)>,
 }
 
 #[async_trait]

@@ -27,17 +27,17 @@ async fn observe(
 ) -> Response {
     request.headers_mut().entry(METADATA_KEY).or_insert(token);
     let call = request.headers().get(CALL_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
-    let _handling = call.map(|call| Handling::begin(workload, call));
+    let _handling = call.map(|call| SendCallInProgress::begin(workload, call));
     next.run(request).await
 }
 
 /// A send call that a replica is handling. It is dropped when the replica answers, notices a cancellation or crashes.
-struct Handling {
+struct SendCallInProgress {
     workload: SendingWorkload,
     call: usize,
 }
 
-impl Handling {
+impl SendCallInProgress {
     fn begin(workload: SendingWorkload, call: usize) -> Self {
         let now_ms = workload.now_ms();
         workload.state.lock().history.calls[call].handled_ms = Some(now_ms..=now_ms + STARTS_WITHIN_MS);
@@ -45,7 +45,7 @@ impl Handling {
     }
 }
 
-impl Drop for Handling {
+impl Drop for SendCallInProgress {
     fn drop(&mut self) {
         let now_ms = self.workload.now_ms();
         if let Some(handled) = &mut self.workload.state.lock().history.calls[self.call].handled_ms {

@@ -1,6 +1,6 @@
 use super::SendingWorkload;
 use super::api::CALL_HEADER;
-use crate::check::sending::{Answer, PaymentReport, SendCall};
+use crate::check::sending::{PaymentReport, ReportedStatus, SendCall};
 use crate::sim::coverage::Condition;
 use crate::sim::random;
 use mux_proto::lndapi::lnrpc::{Payment, payment::PaymentStatus};
@@ -44,7 +44,8 @@ impl Application {
             // A fee limit of 0 fails at every node, and leaves FAILED records there for the next try to find.
             let fee_limit_msat =
                 if self.rng.random_bool(0.3) { 0 } else { self.rng.random_range(2_000..5_000) };
-            let is_refunded = matches!(self.pay(fee_limit_msat).await, Answer::Failed | Answer::NotFound);
+            let is_refunded =
+                matches!(self.pay(fee_limit_msat).await, ReportedStatus::Failed | ReportedStatus::NotFound);
             if !is_refunded || self.workload.is_stopped() || self.rng.random_bool(0.25) {
                 break;
             }
@@ -55,7 +56,7 @@ impl Application {
     }
 
     /// Sends the payment, and tracks it until a replica reports a final state.
-    pub(super) async fn pay(&mut self, fee_limit_msat: u64) -> Answer {
+    pub(super) async fn pay(&mut self, fee_limit_msat: u64) -> ReportedStatus {
         let mut answer = self.send(fee_limit_msat).await;
         if answer.is_none() && self.rng.random_bool(0.2) {
             // Some applications repeat the call, and rely on ALREADY_EXISTS.
@@ -67,15 +68,15 @@ impl Application {
             }
             answer = self.track().await;
             let coverage = &self.workload.coverage;
-            coverage.met_if(Condition::SendTracked, matches!(answer, Some(Answer::Succeeded(..))));
-            coverage.met_if(Condition::SendNotFound, answer == Some(Answer::NotFound));
+            coverage.met_if(Condition::SendTracked, matches!(answer, Some(ReportedStatus::Succeeded(..))));
+            coverage.met_if(Condition::SendNotFound, answer == Some(ReportedStatus::NotFound));
             if answer.is_none() {
                 self.pause(1_000).await;
             }
         }
     }
 
-    async fn send(&mut self, fee_limit_msat: u64) -> Option<Answer> {
+    async fn send(&mut self, fee_limit_msat: u64) -> Option<ReportedStatus> {
         let call = {
             let calls = &mut self.workload.state.lock().history.calls;
             calls.push(SendCall { hash: self.hash, fee_limit_msat, handled_ms: None });
@@ -97,7 +98,7 @@ impl Application {
         timeout(patience, self.follow(Some(call), updates, hangs_up)).await.ok()?
     }
 
-    async fn track(&mut self) -> Option<Answer> {
+    async fn track(&mut self) -> Option<ReportedStatus> {
         let message =
             TrackPaymentRequest { payment_hash: self.hash.0.to_vec().into(), no_inflight_updates: false };
         let mut client = self.any_replica();
@@ -111,9 +112,9 @@ impl Application {
         call: Option<usize>,
         updates: impl Future<Output = Updates>,
         hangs_up: bool,
-    ) -> Option<Answer> {
+    ) -> Option<ReportedStatus> {
         let began_ms = self.workload.now_ms();
-        let record = |index, answer: Answer| {
+        let record = |index, answer: ReportedStatus| {
             let mut state = self.workload.state.lock();
             let time_ms = began_ms..=state.now_ms;
             state.history.reports.push(PaymentReport {
@@ -132,8 +133,8 @@ impl Application {
         loop {
             let payment = updates.message().await.ok()??;
             match record(payment.payment_index, answer_of(&payment)) {
-                Answer::InFlight if hangs_up => return None,
-                Answer::InFlight => {}
+                ReportedStatus::InFlight if hangs_up => return None,
+                ReportedStatus::InFlight => {}
                 answer => return Some(answer),
             }
         }
@@ -156,23 +157,25 @@ pub(super) fn authorized<T>(message: T, macaroon: &Macaroon) -> Request<T> {
     request
 }
 
-fn answer_of(payment: &Payment) -> Answer {
+fn answer_of(payment: &Payment) -> ReportedStatus {
     match payment.status() {
         PaymentStatus::Succeeded => {
             let preimage =
                 hex::decode(&payment.payment_preimage).ok().and_then(|bytes| bytes.try_into().ok());
-            Answer::Succeeded(preimage.map(Preimage), payment.fee_msat.unsigned_abs())
+            ReportedStatus::Succeeded(preimage.map(Preimage), payment.fee_msat.unsigned_abs())
         }
-        PaymentStatus::Failed => Answer::Failed,
-        PaymentStatus::InFlight | PaymentStatus::Initiated | PaymentStatus::Unknown => Answer::InFlight,
+        PaymentStatus::Failed => ReportedStatus::Failed,
+        PaymentStatus::InFlight | PaymentStatus::Initiated | PaymentStatus::Unknown => {
+            ReportedStatus::InFlight
+        }
     }
 }
 
 /// Returns what an error says about the payment. Most errors say nothing.
-fn answer_in(status: &Status) -> Option<Answer> {
+fn answer_in(status: &Status) -> Option<ReportedStatus> {
     match (status.code(), status.message()) {
-        (Code::NotFound, _) => Some(Answer::NotFound),
-        (Code::AlreadyExists, "invoice is already paid") => Some(Answer::AlreadyPaid),
+        (Code::NotFound, _) => Some(ReportedStatus::NotFound),
+        (Code::AlreadyExists, "invoice is already paid") => Some(ReportedStatus::AlreadyPaid),
         _ => None,
     }
 }

@@ -14,29 +14,29 @@ const HOLD: Duration = Duration::from_millis(25);
 
 /// Holds back the next `SendPaymentV2` request of any replica, so that the driver can pause or kill that replica.
 #[derive(Clone, Debug, Default)]
-pub struct SenderTrap {
-    state: Arc<Mutex<TrapState>>,
+pub struct SendRequestHold {
+    state: Arc<Mutex<SendHoldState>>,
     requests: Arc<AtomicUsize>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum TrapState {
+enum SendHoldState {
     #[default]
     Idle,
     Armed,
     Caught(HostId),
 }
 
-impl SenderTrap {
+impl SendRequestHold {
     /// Arms or disarms the trap.
     pub fn set_armed(&self, is_armed: bool) {
-        *self.state.lock() = if is_armed { TrapState::Armed } else { TrapState::Idle };
+        *self.state.lock() = if is_armed { SendHoldState::Armed } else { SendHoldState::Idle };
     }
 
     /// Returns the host that is about to send a request, if the trap has caught one since the last call.
     #[must_use]
     pub fn take_caught(&self) -> Option<HostId> {
-        let TrapState::Caught(host) = *self.state.lock() else { return None };
+        let SendHoldState::Caught(host) = *self.state.lock() else { return None };
         self.set_armed(false);
         Some(host)
     }
@@ -66,9 +66,9 @@ impl SenderTrap {
     fn catch(&self, host: HostId) -> bool {
         self.requests.fetch_add(1, Ordering::Relaxed);
         let mut state = self.state.lock();
-        let is_armed = *state == TrapState::Armed;
+        let is_armed = *state == SendHoldState::Armed;
         if is_armed {
-            *state = TrapState::Caught(host);
+            *state = SendHoldState::Caught(host);
         }
         is_armed
     }

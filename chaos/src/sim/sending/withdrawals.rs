@@ -1,6 +1,6 @@
 use super::SendingWorkload;
 use super::application::{Application, authorized};
-use crate::check::sending::{Answer, Withdrawal};
+use crate::check::sending::{ReportedStatus, Withdrawal};
 use crate::lndsim::payee::{ForeignInvoice, PayeeBehavior, RouteResult};
 use crate::sim::random;
 use mux_proto::mux::v1::sending_service_client::SendingServiceClient;
@@ -72,7 +72,7 @@ impl SendingWorkload {
         loop {
             let invoice = ForeignInvoice::new(rng.random(), 10_000, self.now_ms() / 1_000);
             let mut application = self.application(&invoice, 0, &replicas, rng);
-            if let Answer::Succeeded(..) = Box::pin(application.pay(WIDE.fee_base_msat)).await {
+            if let ReportedStatus::Succeeded(..) = Box::pin(application.pay(WIDE.fee_base_msat)).await {
                 return self.state.lock().has_paid_after_faults = true;
             }
             sleep(PAUSE).await;

@@ -32,7 +32,7 @@ use mux_raft::types::ReplicaId;
 use operator::Backup;
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use shop::Shop;
+use shop::MerchantWorkload;
 use std::fmt::Arguments;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -67,7 +67,7 @@ pub struct Disaster {
     /// The host of the applications, the payers and the operator.
     clients: Host,
     port: NetEndpoint,
-    shop: Shop,
+    shop: MerchantWorkload,
     faults: FaultPlan,
     backups: Vec<Backup>,
     /// The gaps that were reported by the restores from which the cluster descends.
@@ -107,8 +107,13 @@ impl Disaster {
         let port = clients.port().expect("the host was just started").clone();
         let (replicas, coverage) =
             (FIRST_MEMBERS.map(|id| payments::client(&port, &api_of(id))), Coverage::default());
-        let shop =
-            Shop::new(&clients, replicas.into(), &lnds, (trace.clone(), coverage.clone()), rng.random());
+        let shop = MerchantWorkload::new(
+            &clients,
+            replicas.into(),
+            &lnds,
+            (trace.clone(), coverage.clone()),
+            rng.random(),
+        );
         Self {
             config,
             dir: dir.to_owned(),

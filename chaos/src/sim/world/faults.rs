@@ -1,5 +1,5 @@
 use super::replica_host::{ReplicaHost, RunningReplica};
-use super::stale_replicas::{self, StaleTail};
+use super::stale_replicas::{self, StaleLogTailFault};
 use super::{World, environment::Environment, leader_stability::LeaderStability, lnd_faults::LndFaultStep};
 use super::{rolling_upgrade, sending_faults};
 use crate::sim::disk::{DiskHealth, DiskLatency};
@@ -299,7 +299,7 @@ impl World {
         self.points.disarm();
         sending_faults::arm_sender_trap(&self.env, false);
         self.replacing.calm();
-        self.tail = StaleTail::default();
+        self.tail = StaleLogTailFault::default();
         rolling_upgrade::upgrade_all(&mut supervisor!(self));
         self.shutdown.abort(&mut supervisor!(self));
         for end in std::mem::take(&mut self.faults.ends).into_values() {

@@ -3,7 +3,7 @@
 //! the next node.
 
 use super::environment::{Environment, LeaderAndTerm};
-use super::{health::Health, member_replacement::ReplacementQueue, supervisor::Supervisor};
+use super::{health::ClusterHealth, member_replacement::ReplacementQueue, supervisor::Supervisor};
 use crate::sim::{coverage::Condition, host::CrashKind, time::SimTime};
 use mux_raft::types::{NodePubkey, ReplicaId};
 use std::collections::BTreeSet;
@@ -81,7 +81,7 @@ impl GracefulShutdown {
             return;
         }
         let (links, leader) = (links_of(supervisor.env, leaver.id), supervisor.env.leader_and_term());
-        let health = Health { env: supervisor.env, checker: supervisor.checker, replacing };
+        let health = ClusterHealth { env: supervisor.env, checker: supervisor.checker, replacing };
         // A replica that appears unreachable legitimately loses all its links at once.
         if leaver.moved_too_fast(supervisor.env.now, links, leader) && health.all_seem_up() {
             let text = format!("replica {} lost several links at once during graceful shutdown", leaver.id);

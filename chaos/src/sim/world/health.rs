@@ -11,13 +11,13 @@ use std::time::Duration;
 const SEEMS_GONE_AFTER: Duration = Duration::from_millis(450);
 
 /// A read-only view of the hosts and of the cluster's membership.
-pub(super) struct Health<'a> {
+pub(super) struct ClusterHealth<'a> {
     pub(super) env: &'a Environment,
     pub(super) checker: &'a InvariantChecker,
     pub(super) replacing: &'a ReplacementQueue,
 }
 
-impl Health<'_> {
+impl ClusterHealth<'_> {
     /// Returns a majority of healthy replicas that can reach each other, or no replicas if there is none.
     pub(super) fn working_majority(&self) -> Vec<HostId> {
         let well = |(at, host): &(usize, &ReplicaHost)| {

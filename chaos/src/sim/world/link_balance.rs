@@ -1,6 +1,6 @@
 //! Checks that links stay evenly spread over the replicas, so that losing one replica affects few links.
 
-use super::{environment::LeaderAndTerm, health::Health, replica_host::ReplicaHost};
+use super::{environment::LeaderAndTerm, health::ClusterHealth, replica_host::ReplicaHost};
 use crate::sim::time::SimTime;
 use mux_raft::machine::State;
 use mux_raft::types::{NodePubkey, ReplicaId};
@@ -39,7 +39,7 @@ impl LinkImbalance {
         (now.since(since) > EVENED_WITHIN).then_some(since)
     }
 
-    pub(super) fn check(&mut self, health: &Health<'_>) {
+    pub(super) fn check(&mut self, health: &ClusterHealth<'_>) {
         let leader = health.env.leader_and_term().filter(|_| health.all_seem_up());
         let owners = |state: &State| state.front_nodes().map(|front| (front.node, front.assigned)).collect();
         let owners = health.env.ahead().map(|ahead| ahead.read(owners)).unwrap_or_default();

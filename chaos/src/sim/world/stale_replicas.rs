@@ -20,7 +20,7 @@ const REPLACED_WITHIN: Duration = Duration::from_secs(3);
 
 /// The progress of the fault that isolates a leader so that its uncommitted entries are overwritten, if it is active.
 #[derive(Debug, Default)]
-pub(super) struct StaleTail(Option<StaleTailProgress>);
+pub(super) struct StaleLogTailFault(Option<StaleTailProgress>);
 
 #[derive(Debug)]
 struct StaleTailProgress {
@@ -50,7 +50,7 @@ fn proposal(number: u8) -> Command {
     Command::CancelInvoice { hash: PaymentHash(hash), scope: CancelScope::Invoice }
 }
 
-impl StaleTail {
+impl StaleLogTailFault {
     /// Isolates the leader and proposes many commands to it.
     pub(super) fn begin(&mut self, env: &Environment, faults: &mut ActiveFaults) -> bool {
         let Some(at) = env.leader().filter(|_| self.0.is_none()) else { return false };

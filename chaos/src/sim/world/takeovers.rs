@@ -1,7 +1,7 @@
 //! Checks that a front node's stream is taken over immediately when its owner crashes, and that a healthy stream is
 //! never dropped. A node rejects all HTLCs while its stream has no client.
 
-use super::{environment::Environment, health::Health};
+use super::{environment::Environment, health::ClusterHealth};
 use crate::sim::{coverage::Condition, host::HostId, time::SimTime};
 use mux_raft::types::NodePubkey;
 use muxd::link::LinkPhase;
@@ -80,7 +80,7 @@ impl TakeoverChecker {
     }
 
     /// Checks whether the streams of crashed owners were taken over in time.
-    pub(super) fn check(&mut self, health: &Health<'_>) {
+    pub(super) fn check(&mut self, health: &ClusterHealth<'_>) {
         let network = &health.env.swarm.network;
         let delay = Duration::from_millis(*network.delay_ms.end());
         let by_chance = network.slow > 0.0 || network.lose > 0.0 || network.stray > 0.0;
@@ -121,7 +121,7 @@ impl TakeoverChecker {
 
     /// Checks that every stream keeps a client while the cluster is healthy and no delay can make a replica appear
     /// down. A stalled chain backend is no reason to drop a stream.
-    fn check_stable_streams(&mut self, health: &Health<'_>, moved_within: Duration) {
+    fn check_stable_streams(&mut self, health: &ClusterHealth<'_>, moved_within: Duration) {
         if health.env.leader().is_none() || !health.all_seem_up() {
             self.kept.clear();
             return;

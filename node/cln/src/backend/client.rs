@@ -34,9 +34,9 @@ pub(super) struct PluginClient {
 }
 
 /// The messages from the plugin other than responses.
-pub(super) struct Inbox(mpsc::Receiver<FromPlugin>);
+pub(super) struct PluginMessages(mpsc::Receiver<FromPlugin>);
 
-impl Inbox {
+impl PluginMessages {
     pub(super) async fn next_event(&mut self) -> Option<Event> {
         loop {
             if let FromPlugin::Event(event) = self.0.recv().await? {
@@ -56,7 +56,7 @@ impl Inbox {
 }
 
 impl PluginClient {
-    pub(super) async fn open(socket: Socket) -> Result<(Self, Inbox), Status> {
+    pub(super) async fn open(socket: Socket) -> Result<(Self, PluginMessages), Status> {
         let ((frames, unsent), (received, inbox)) = (mpsc::channel(QUEUED_MAX), mpsc::channel(QUEUED_MAX));
         let (waiters, closed) = (Waiters::default(), CancellationToken::new());
         let transfer = transfer(socket, (frames.clone(), unsent), received, Arc::clone(&waiters));
@@ -66,7 +66,7 @@ impl PluginClient {
             token.cancel();
         });
         let (client, mut inbox) =
-            (Self { frames, waiters, last_request: AtomicU64::new(0), closed }, Inbox(inbox));
+            (Self { frames, waiters, last_request: AtomicU64::new(0), closed }, PluginMessages(inbox));
         match inbox.handshake().await? {
             FromPlugin::Hello { version: VERSION } => Ok((client, inbox)),
             _ => Err(Status::failed_precondition("mux-cln-plugin is too new for this proxy: upgrade muxd")),
@@ -74,7 +74,7 @@ impl PluginClient {
     }
 
     /// Asks for the plugin's hook calls. The error for a second proxy is LND's, which the proxy knows.
-    pub(super) async fn intercept(&self, inbox: &mut Inbox) -> Result<(), Status> {
+    pub(super) async fn intercept(&self, inbox: &mut PluginMessages) -> Result<(), Status> {
         self.send(&ToPlugin::Intercept);
         self.send(&ToPlugin::NamePeers);
         match inbox.handshake().await? {

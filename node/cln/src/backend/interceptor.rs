@@ -1,7 +1,7 @@
 //! Turns the plugin's hook calls into LND's interceptor requests and events, and the proxy's responses into answers.
 
-use super::client::{Inbox, lost};
-use super::ledger::{Intent, Revision};
+use super::client::{PluginMessages, lost};
+use super::ledger::{IntendedResolution, LedgerRevision};
 use super::session::Session;
 use crate::protocol::{Answer, CallId, Event};
 use crate::rpc::{Forward, HookCall, HookHtlc, PeerChannel, PeerChannels};
@@ -30,7 +30,7 @@ pub(super) struct HeldHtlc {
     hook: Box<HookCall>,
     is_on_chain: bool,
     /// The revision from which the ledger has the HTLC. `None` for a forward, which the ledger does not follow.
-    recorded: Option<Revision>,
+    recorded: Option<LedgerRevision>,
 }
 
 /// The HTLCs that wait for the proxy's response.
@@ -72,7 +72,7 @@ fn answer_for(action: HtlcAction) -> Answer {
 }
 
 impl Session {
-    pub(super) async fn follow_plugin(&self, mut inbox: Inbox) -> Result<Infallible, Status> {
+    pub(super) async fn follow_plugin(&self, mut inbox: PluginMessages) -> Result<Infallible, Status> {
         loop {
             match inbox.next_event().await.ok_or_else(lost)? {
                 Event::Htlc(call, hook) => self.offer(call, hook).await?,
@@ -185,7 +185,7 @@ impl Session {
     fn expired(&self, call: CallId) {
         let expired = self.held.lock().extract_if(.., |_, held| held.call == call).next();
         if let Some((id, _)) = expired {
-            self.ledger.lock().answer(id, Intent::Refuse);
+            self.ledger.lock().answer(id, IntendedResolution::Refuse);
             self.publish(id, 0, HtlcEventKind::ForwardFailEvent(ForwardFailEvent {}));
         }
     }
@@ -238,11 +238,15 @@ impl Session {
 
     async fn answer(&self, id: HtlcId, held: HeldHtlc, answer: Answer) -> Result<(), Status> {
         if let Some(recorded) = held.recorded {
-            let intent = if matches!(answer, Answer::Settle(_)) { Intent::Settle } else { Intent::Refuse };
+            let intent = if matches!(answer, Answer::Settle(_)) {
+                IntendedResolution::Settle
+            } else {
+                IntendedResolution::Refuse
+            };
             let answered = self.ledger.lock().answer(id, intent);
             // The HTLC's record is saved while the cluster decides. Another write would get ahead of the settle.
             match intent {
-                Intent::Settle => self.wait_saved(recorded).await?,
+                IntendedResolution::Settle => self.wait_saved(recorded).await?,
                 _ => self.save(answered).await?,
             }
         }

@@ -50,7 +50,7 @@ impl Outcome {
 
 /// What the proxy told CLN to do with an HTLC. Settled HTLCs sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Intent {
+pub(super) enum IntendedResolution {
     Settle,
     /// There was no answer, or a crash lost the note of a settle. A refusal is saved before it is sent.
     Unknown,
@@ -61,14 +61,14 @@ pub(super) enum Intent {
 pub(super) struct OpenHtlc {
     pub(super) hash: PaymentHash,
     pub(super) amount_msat: u64,
-    intent: Intent,
+    intent: IntendedResolution,
     /// Whether the channel went on chain while the HTLC was in every commitment, so only a claim can settle it.
     needs_claim: bool,
 }
 
 impl OpenHtlc {
     /// Orders equal HTLCs by their claim to a movement. One that needs no claim may have been paid by the commitment.
-    const fn rank(&self) -> (Intent, bool) {
+    const fn rank(&self) -> (IntendedResolution, bool) {
         (self.intent, !self.needs_claim)
     }
 }
@@ -100,7 +100,7 @@ pub(super) struct Cursors {
 
 /// The number of a change to the ledger within one session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Revision(u64);
+pub(super) struct LedgerRevision(u64);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Ledger {
@@ -110,7 +110,7 @@ pub(super) struct Ledger {
     /// The outcomes that have not moved to the store's pages yet.
     ended: BTreeMap<Key, Outcome>,
     #[serde(skip)]
-    revision: Revision,
+    revision: LedgerRevision,
 }
 
 impl Ledger {
@@ -122,7 +122,7 @@ impl Ledger {
         postcard::to_extend(self, vec![FORMAT]).expect("the ledger should be serializable")
     }
 
-    pub(super) const fn revision(&self) -> Revision {
+    pub(super) const fn revision(&self) -> LedgerRevision {
         self.revision
     }
 
@@ -145,14 +145,16 @@ impl Ledger {
 
     /// Records an HTLC that the plugin holds, so no earlier answer took effect. Returns the revision that must be saved
     /// before the HTLC is settled.
-    pub(super) fn hold(&mut self, htlc: HtlcId, hash: PaymentHash, amount_msat: u64) -> Revision {
-        self.open
-            .insert(key(htlc), OpenHtlc { hash, amount_msat, intent: Intent::Unknown, needs_claim: false });
+    pub(super) fn hold(&mut self, htlc: HtlcId, hash: PaymentHash, amount_msat: u64) -> LedgerRevision {
+        self.open.insert(
+            key(htlc),
+            OpenHtlc { hash, amount_msat, intent: IntendedResolution::Unknown, needs_claim: false },
+        );
         self.change()
     }
 
     /// Records an answer, and returns the revision that contains it.
-    pub(super) fn answer(&mut self, htlc: HtlcId, intent: Intent) -> Revision {
+    pub(super) fn answer(&mut self, htlc: HtlcId, intent: IntendedResolution) -> LedgerRevision {
         self.open.entry(key(htlc)).and_modify(|open| open.intent = intent);
         self.change()
     }
@@ -216,7 +218,7 @@ impl Ledger {
         }
         let htlc = self.open.get(&key)?;
         let is_contested = self.credits.iter().any(|credit| !credit.is_on_chain && credit.fits(key, htlc));
-        (htlc.intent == Intent::Refuse || !is_contested).then_some(Outcome::Failed)
+        (htlc.intent == IntendedResolution::Refuse || !is_contested).then_some(Outcome::Failed)
     }
 
     fn conclude_on_chain(&mut self, key: Key, channel: &PeerChannel, listed: &ListedHtlc) -> Option<Outcome> {
@@ -225,7 +227,7 @@ impl Ledger {
         }
         // With a preimage, CLN claims all outputs of that payment hash, including those of refused HTLCs.
         let is_refused = |other: &ListedHtlc| match self.open.get(&(key.0, other.id)) {
-            Some(open) => open.intent == Intent::Refuse,
+            Some(open) => open.intent == IntendedResolution::Refuse,
             None => self.ended.get(&(key.0, other.id)) == Some(&Outcome::FailedOnChain),
         };
         let mut parts = channel
@@ -245,12 +247,13 @@ impl Ledger {
             return Some(Outcome::SettledOnChain);
         }
         let htlc = self.open.get(&key)?;
-        (htlc.needs_claim || htlc.intent == Intent::Refuse).then_some(Outcome::FailedOnChain)
+        (htlc.needs_claim || htlc.intent == IntendedResolution::Refuse).then_some(Outcome::FailedOnChain)
     }
 
     /// Uses up a movement for this HTLC, if there is one that no HTLC with a better claim needs.
     fn take_credit(&mut self, key: Key, is_on_chain: bool) -> bool {
-        let Some(htlc) = self.open.get(&key).filter(|htlc| is_on_chain || htlc.intent != Intent::Refuse)
+        let Some(htlc) =
+            self.open.get(&key).filter(|htlc| is_on_chain || htlc.intent != IntendedResolution::Refuse)
         else {
             return false;
         };
@@ -276,7 +279,7 @@ impl Ledger {
         self.open.range((chan_id, 0)..=(chan_id, u64::MAX))
     }
 
-    const fn change(&mut self) -> Revision {
+    const fn change(&mut self) -> LedgerRevision {
         self.revision.0 += 1;
         self.revision
     }

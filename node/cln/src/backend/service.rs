@@ -2,7 +2,7 @@
 
 use super::Connect;
 use super::block_age::UnixClock;
-use super::client::{Inbox, PluginClient, lost};
+use super::client::{PluginClient, PluginMessages, lost};
 use super::session::{Info, Session};
 use crate::protocol::{Answer, CallId};
 use futures::future::BoxFuture;
@@ -108,7 +108,7 @@ impl Backend {
         self.session.lock().upgrade().filter(|session| !session.plugin.closed.is_cancelled())
     }
 
-    async fn open(&self) -> Result<(PluginClient, Inbox, Info), Status> {
+    async fn open(&self) -> Result<(PluginClient, PluginMessages, Info), Status> {
         let socket = (self.connect)().await.map_err(|error| {
             Status::unavailable(format!(
                 "cannot reach Core Lightning's plugin ({error}): start lightningd with important-plugin=PATH/mux-cln-plugin"

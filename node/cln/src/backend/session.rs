@@ -4,7 +4,7 @@ use super::block_age::{BlockTime, UnixClock};
 use super::channel_ids::ChannelIds;
 use super::client::{PluginClient, lost};
 use super::interceptor::{HeldHtlcs, RequestSender};
-use super::ledger::{Ledger, Revision};
+use super::ledger::{Ledger, LedgerRevision};
 use super::polling::AwaitedChanges;
 use super::store::Store;
 use crate::rpc::{Block, PeerChannel, PeerChannels, Scid};
@@ -59,7 +59,7 @@ pub(super) struct Session {
     pub(super) held: Mutex<HeldHtlcs>,
     pub(super) ledger: Mutex<Ledger>,
     /// The last revision of the ledger that CLN has stored.
-    pub(super) saved: watch::Sender<Revision>,
+    pub(super) saved: watch::Sender<LedgerRevision>,
     pub(super) needs_save: Notify,
     pub(super) needs_check: Notify,
     pub(super) awaited: Mutex<AwaitedChanges>,
@@ -122,7 +122,7 @@ impl Session {
     }
 
     /// Requests a save if necessary, and returns when CLN has stored this revision of the ledger.
-    pub(super) async fn save(&self, revision: Revision) -> Result<(), Status> {
+    pub(super) async fn save(&self, revision: LedgerRevision) -> Result<(), Status> {
         if *self.saved.borrow() < revision {
             self.needs_save.notify_one();
         }
@@ -130,7 +130,7 @@ impl Session {
     }
 
     /// Waits for a save that has already been requested.
-    pub(super) async fn wait_saved(&self, revision: Revision) -> Result<(), Status> {
+    pub(super) async fn wait_saved(&self, revision: LedgerRevision) -> Result<(), Status> {
         let mut saved = self.saved.subscribe();
         let saved = self.plugin.closed.run_until_cancelled(saved.wait_for(|saved| *saved >= revision)).await;
         saved.map(drop).ok_or_else(lost)

@@ -117,7 +117,7 @@ impl OpenCall {
 
 /// The purpose of an RPC request in flight.
 #[derive(Debug)]
-enum Requester {
+enum RequestPurpose {
     Proxy(ClientId, u64),
     /// A proxy's `getinfo`.
     Info(ClientId, u64),
@@ -138,7 +138,7 @@ struct RpcResponse {
 #[derive(Debug, Default)]
 pub(super) struct Plugin {
     calls: BTreeMap<CallId, OpenCall>,
-    requests: BTreeMap<u64, Requester>,
+    requests: BTreeMap<u64, RequestPurpose>,
     interceptor: Option<ClientId>,
     /// Whether the interceptor has sent [`ToPlugin::NamePeers`].
     names_peers: bool,
@@ -229,7 +229,8 @@ impl Plugin {
             Ok(ToPlugin::Intercept) => self.intercept(client),
             Ok(ToPlugin::NamePeers) => self.names_peers |= self.interceptor == Some(client),
             Ok(ToPlugin::Request { id, method, params }) if is_permitted(&method, &params) => {
-                let requester = if method == "getinfo" { Requester::Info } else { Requester::Proxy };
+                let requester =
+                    if method == "getinfo" { RequestPurpose::Info } else { RequestPurpose::Proxy };
                 self.request(requester(client, id), &method, &params);
             }
             Ok(ToPlugin::Request { id, method, params }) if method == BLOCK_METHOD => {
@@ -250,8 +251,8 @@ impl Plugin {
     fn request_block(&mut self, client: ClientId, id: u64, height: &Value) {
         let tip = self.reported_height.max(self.height().into());
         let is_recent = tip > 0 && height.as_u64() > Some(tip.saturating_sub(UNPRUNED_BLOCKS));
-        if is_recent && !self.requests.values().any(|request| matches!(request, Requester::Block(..))) {
-            self.request(Requester::Block(client, id), BLOCK_METHOD, &json!({ "height": height }));
+        if is_recent && !self.requests.values().any(|request| matches!(request, RequestPurpose::Block(..))) {
+            self.request(RequestPurpose::Block(client, id), BLOCK_METHOD, &json!({ "height": height }));
         } else {
             let why = "the block is old, or an earlier request is pending";
             self.send(client, &FromPlugin::Response(id, Err(why.to_owned())));
@@ -272,18 +273,20 @@ impl Plugin {
     /// Handles a message on the RPC connection.
     pub(super) fn handle_response(&mut self, response: &str) {
         let Ok(RpcResponse { id, result, error }) = serde_json::from_str(response) else { return };
-        if let (Some(Requester::Info(..)), Some(info)) = (self.requests.get(&id), &result) {
+        if let (Some(RequestPurpose::Info(..)), Some(info)) = (self.requests.get(&id), &result) {
             let info: Value = serde_json::from_str(info.get()).unwrap_or_default();
             self.reported_height = info["blockheight"].as_u64().unwrap_or(0);
         }
         match self.requests.remove(&id) {
             Some(
-                Requester::Proxy(client, id) | Requester::Info(client, id) | Requester::Block(client, id),
+                RequestPurpose::Proxy(client, id)
+                | RequestPurpose::Info(client, id)
+                | RequestPurpose::Block(client, id),
             ) => {
                 let result = result.ok_or_else(|| error["message"].as_str().unwrap_or_default().to_owned());
                 self.send(client, &FromPlugin::Response(id, result));
             }
-            Some(Requester::Deadlines(last)) => {
+            Some(RequestPurpose::Deadlines(last)) => {
                 self.apply_deadlines(
                     last,
                     result.and_then(|list| serde_json::from_str(list.get()).ok()).as_ref(),
@@ -298,10 +301,10 @@ impl Plugin {
 
     /// Asks for the channels, because an HTLC's deadline depends on whether its channel is on chain.
     fn check_deadlines(&mut self) {
-        let is_asked = self.requests.values().any(|request| matches!(request, Requester::Deadlines(_)));
+        let is_asked = self.requests.values().any(|request| matches!(request, RequestPurpose::Deadlines(_)));
         self.is_check_due = is_asked;
         if let Some(last) = self.calls.keys().next_back().filter(|_| !is_asked) {
-            self.request(Requester::Deadlines(*last), "listpeerchannels", &json!({}));
+            self.request(RequestPurpose::Deadlines(*last), "listpeerchannels", &json!({}));
         }
     }
 
@@ -343,7 +346,7 @@ impl Plugin {
             .push(Output::Lightningd(frame(&json!({ "jsonrpc": "2.0", "id": id, "result": result }))));
     }
 
-    fn request(&mut self, requester: Requester, method: &str, params: &Value) {
+    fn request(&mut self, requester: RequestPurpose, method: &str, params: &Value) {
         let id = self.next_number();
         self.requests.insert(id, requester);
         let request = json!({ "jsonrpc": "2.0", "id": id, "method": method, "params": params });

@@ -65,11 +65,16 @@ impl<'a> ConfigReader<'a> {
     pub fn tables<T: DeserializeOwned>(&mut self, given: &mut Dict, name: &str) -> Vec<T> {
         let models = self.example.get(name).and_then(Value::as_array).and_then(|all| all.first());
         let model = models.and_then(Value::as_dict).cloned().unwrap_or_default();
+        self.blocks(name, given.remove(name), &model)
+    }
+
+    /// Deserializes each table of the list at `path`.
+    pub fn blocks<T: DeserializeOwned>(&mut self, path: &str, list: Option<Value>, model: &Dict) -> Vec<T> {
         let mut read = Vec::new();
-        for (at, one) in self.list(name, given.remove(name)).into_iter().enumerate() {
-            let path = format!("{name}[{at}]");
+        for (at, one) in self.list(path, list).into_iter().enumerate() {
+            let path = format!("{path}[{at}]");
             let one = self.dict(&path, one);
-            read.push(self.table(&path, one, &model));
+            read.push(self.table(&path, one, model));
         }
         read
     }

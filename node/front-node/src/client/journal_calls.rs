@@ -1,12 +1,13 @@
 //! The calls from a replica or a restore to a proxy's receipt journal.
 
 use super::{ANSWER_BYTES_MAX, LndClient, LndError};
+use crate::error::is_unknown_method;
 use mux_proto::mux::proxy::v1::journal_service_client::JournalServiceClient;
 use mux_proto::mux::proxy::v1::{
     JournalStatus, ReadJournalRequest, ReadJournalResponse, UpdateJournalRequest,
 };
 use std::time::Duration;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
 /// The timeout for each message of a journal.
 const READ_DEADLINE: Duration = Duration::from_secs(60);
@@ -38,13 +39,6 @@ impl LndClient {
             self.subscribe("ReadJournal", client.read_journal(ReadJournalRequest { since_ms })).await?;
         Ok(JournalReader { client: self.clone(), stream })
     }
-}
-
-/// A proxy before 0.8.0 passes the call on to its node. litd has its own errors for a method that it does not know.
-fn is_unknown_method(status: &Status) -> bool {
-    let errors_of_litd = ["unknown request", "UpdateJournal: unknown permissions required for method"];
-    status.code() == Code::Unimplemented
-        || errors_of_litd.iter().any(|error| status.message().ends_with(error))
 }
 
 /// A running `ReadJournal` call.

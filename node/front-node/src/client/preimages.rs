@@ -19,7 +19,7 @@ impl LndClient {
     /// Adds an invoice with this preimage, unless LND already has one. Its payment request is discarded.
     pub async fn store_preimage(&self, preimage: &Preimage) -> Result<(), LndError> {
         match self.add_invoice(&preimage.0).await {
-            Err(LndError::Rpc { message, .. }) if message.contains("already exists") => Ok(()),
+            Err(error) if error.is_duplicate_invoice() => Ok(()),
             result => result,
         }
     }

@@ -1,5 +1,5 @@
 use super::{CALL_DEADLINE, LndClient, LndError, Macaroon};
-use crate::Refusal;
+use crate::{Refusal, are_macaroons_disabled};
 use mux_proto::lnrpc::{
     CheckMacPermRequest, ListMacaroonIDsRequest, LookupHtlcResolutionRequest, MacaroonPermission,
 };
@@ -35,9 +35,7 @@ impl LndClient {
         let refused = self.any_answer("ListMacaroonIDs", call).await?;
         // A permission error also shows that LND checks macaroons.
         match refused {
-            Some(status) if status.message().contains("macaroon authentication disabled") => {
-                Err(Refusal::NoMacaroons.into())
-            }
+            Some(status) if are_macaroons_disabled(&status) => Err(Refusal::NoMacaroons.into()),
             _ => Ok(()),
         }
     }

@@ -1,6 +1,6 @@
 //! Answers LND's `ChannelAcceptor` stream while the channel acceptance policy is on.
 
-use super::{Component, Shared};
+use super::{Component, SharedFirewallState};
 use crate::slot::PERMISSION_RETRY;
 use metrics::counter;
 use mux_machine::types::NodePubkey;
@@ -20,7 +20,7 @@ const REFUSED_WITHIN: Duration = Duration::from_secs(2);
 const LACKS_PERMISSION: &str = "the channel acceptance policy has no effect, because the proxy's macaroon does not permit \
      it: add uri:/lnrpc.Lightning/ChannelAcceptor to lnd.macaroon";
 
-pub(super) async fn run(shared: &Shared) {
+pub(super) async fn run(shared: &SharedFirewallState) {
     for result in ["accepted", "rejected"] {
         counter!("mux_firewall_channels_total", "result" => result).increment(0);
     }
@@ -33,7 +33,7 @@ pub(super) async fn run(shared: &Shared) {
     }
 }
 
-async fn keep_open(shared: &Shared) {
+async fn keep_open(shared: &SharedFirewallState) {
     loop {
         if let Ok(lnd) = shared.slot.lnd() {
             let confirm = async {
@@ -59,7 +59,7 @@ async fn keep_open(shared: &Shared) {
 }
 
 /// Answers requests until the stream ends. Returns an error only if LND did not accept the stream.
-async fn answer(shared: &Shared, lnd: &LndClient) -> Result<(), LndError> {
+async fn answer(shared: &SharedFirewallState, lnd: &LndClient) -> Result<(), LndError> {
     let (answers, unsent) = mpsc::channel(1);
     let mut requests = lnd.accept_channels(ReceiverStream::new(unsent)).await?;
     while let Ok(Some(request)) = requests.message().await {
@@ -70,7 +70,10 @@ async fn answer(shared: &Shared, lnd: &LndClient) -> Result<(), LndError> {
     Ok(())
 }
 
-async fn decide(shared: &Shared, request: ChannelAcceptRequest) -> Option<ChannelAcceptResponse> {
+async fn decide(
+    shared: &SharedFirewallState,
+    request: ChannelAcceptRequest,
+) -> Option<ChannelAcceptResponse> {
     let (peer, size_sat) = (NodePubkey::try_from(&*request.node_pubkey).ok()?, request.funding_amt);
     let check = shared.slot.with_firewall(move |firewall, now| {
         firewall.check_channel(now, peer, size_sat).map(|()| firewall.rules().channel_min_htlc_msat)

@@ -34,35 +34,35 @@ pub struct FirewallConfig {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Section {
-    listen: Option<Typed<SocketAddr>>,
+    listen: Option<ParsedValue<SocketAddr>>,
     state_dir: Option<PathBuf>,
     history_max: Option<usize>,
     enforce: Option<bool>,
     reserved_slots_percent: Option<u32>,
     reserved_liquidity_percent: Option<u32>,
-    queue_max_secs: Option<Typed<Seconds>>,
+    queue_max_secs: Option<ParsedValue<Seconds>>,
     queue_max_htlcs: Option<u32>,
     channel_policy: Option<bool>,
-    channel_min_size: Option<Typed<Millisat>>,
-    channel_min_htlc: Option<Typed<Millisat>>,
+    channel_min_size: Option<ParsedValue<Millisat>>,
+    channel_min_htlc: Option<ParsedValue<Millisat>>,
     channel_min_score: Option<u32>,
     channel_allow_list_only: Option<bool>,
     #[serde(default)]
-    channel_allow: Vec<Typed<NodePubkey>>,
+    channel_allow: Vec<ParsedValue<NodePubkey>>,
     #[serde(default)]
-    channel_deny: Vec<Typed<NodePubkey>>,
+    channel_deny: Vec<ParsedValue<NodePubkey>>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct LimitBlock {
-    from: Option<Typed<PeerChoice>>,
-    to: Option<Typed<PeerChoice>>,
-    mode: Option<Typed<Mode>>,
-    max_pending: Option<Typed<Maximum>>,
-    max_hourly_rate: Option<Typed<Maximum>>,
-    max_pending_amount: Option<Typed<MaxAmount>>,
-    max_htlc_amount: Option<Typed<MaxAmount>>,
+    from: Option<ParsedValue<PeerChoice>>,
+    to: Option<ParsedValue<PeerChoice>>,
+    mode: Option<ParsedValue<Mode>>,
+    max_pending: Option<ParsedValue<Maximum>>,
+    max_hourly_rate: Option<ParsedValue<Maximum>>,
+    max_pending_amount: Option<ParsedValue<MaxAmount>>,
+    max_htlc_amount: Option<ParsedValue<MaxAmount>>,
 }
 
 impl FirewallConfig {
@@ -169,13 +169,15 @@ impl Section {
             channel_min_score: self.channel_min_score,
             channel_allow_list_only: self.channel_allow_list_only,
         };
-        if let Some(Typed(peer)) = self.channel_deny.iter().find(|peer| self.channel_allow.contains(peer)) {
+        if let Some(ParsedValue(peer)) =
+            self.channel_deny.iter().find(|peer| self.channel_allow.contains(peer))
+        {
             let wrong = format!("{peer} is also in channel_allow");
             problems.push(Problem::new("firewall.channel_deny", wrong, "remove it from one of the lists"));
         }
         let lists = [(&self.channel_allow, true), (&self.channel_deny, false)].into_iter();
         let listed = lists.flat_map(|(peers, allowed)| {
-            peers.iter().map(move |Typed(peer)| ListedPeer { peer: peer.0.to_vec().into(), allowed })
+            peers.iter().map(move |ParsedValue(peer)| ListedPeer { peer: peer.0.to_vec().into(), allowed })
         });
         FirewallRules { settings: Some(settings), limits: Vec::new(), listed_peers: listed.collect() }
     }
@@ -195,10 +197,10 @@ impl LimitBlock {
 
 /// A string or number in the file, parsed like the same value on a command line.
 #[derive(Clone, Copy, PartialEq)]
-struct Typed<T>(T);
+struct ParsedValue<T>(T);
 
-fn value<T>(typed: Option<Typed<T>>) -> Option<T> {
-    typed.map(|Typed(value)| value)
+fn value<T>(typed: Option<ParsedValue<T>>) -> Option<T> {
+    typed.map(|ParsedValue(value)| value)
 }
 
 #[derive(Clone, Copy)]
@@ -210,10 +212,10 @@ struct MaxAmount(Maximum);
 
 macro_rules! parsed_by {
     ($($type:ty => $parse:expr,)*) => {$(
-        impl<'de> Deserialize<'de> for Typed<$type> {
+        impl<'de> Deserialize<'de> for ParsedValue<$type> {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 let text = deserializer.deserialize_any(TextVisitor)?;
-                $parse(text.as_str()).map(Typed).map_err(D::Error::custom)
+                $parse(text.as_str()).map(ParsedValue).map_err(D::Error::custom)
             }
         }
     )*};

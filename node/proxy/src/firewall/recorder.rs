@@ -1,6 +1,6 @@
 //! Restores the counts and scores from the forwarding history, and then writes the history and the metrics.
 
-use super::{Component, Shared};
+use super::{Component, SharedFirewallState};
 use metrics::{counter, gauge};
 use muxd_firewall::{Action, Cause, Firewall};
 use std::time::Duration;
@@ -14,7 +14,7 @@ const RESTORED_AT_ONCE: usize = 500;
 const ACTIONS: [(Action, &str); 3] =
     [(Action::Rejected, "rejected"), (Action::Queued, "queued"), (Action::WouldReject, "would_reject")];
 
-pub(super) async fn run(shared: &Shared, history_max: usize) {
+pub(super) async fn run(shared: &SharedFirewallState, history_max: usize) {
     let mut count = restore(shared).await;
     loop {
         let collect =
@@ -39,7 +39,7 @@ pub(super) async fn run(shared: &Shared, history_max: usize) {
 }
 
 /// Returns the number of forwards in the current file of the history.
-async fn restore(shared: &Shared) -> usize {
+async fn restore(shared: &SharedFirewallState) -> usize {
     let read = shared.with_store(|store| {
         let mut forwards = Vec::new();
         store.scan_history(|forward| forwards.push(forward)).map(|count| (count, forwards))

@@ -83,13 +83,13 @@ impl Segment {
 
 /// The segments and the cursor at one moment. It is cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Index {
+pub(super) struct SegmentIndex {
     pub(super) finished: Arc<Vec<Segment>>,
     pub(super) current: Segment,
     pub(super) cursor: Bytes,
 }
 
-impl Index {
+impl SegmentIndex {
     /// Returns the segments, oldest first.
     pub(super) fn segments(&self) -> impl Iterator<Item = Segment> {
         self.finished.iter().copied().chain([self.current])

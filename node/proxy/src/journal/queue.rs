@@ -5,7 +5,7 @@
 
 use super::disk::Disk;
 use super::gaps::{Gaps, open_gap};
-use super::manifest::{Index, Segment};
+use super::manifest::{Segment, SegmentIndex};
 use super::retention::Limits;
 use super::segment::{RECORD_BYTES_MAX, put_record};
 use super::store::{Batch, BatchOutcome};
@@ -54,7 +54,7 @@ pub(super) struct WriteQueue {
     waiters: Waiters,
     in_flight: Option<BatchInFlight>,
     gaps: Gaps,
-    index: Option<Index>,
+    index: Option<SegmentIndex>,
     backup_time_ms: u64,
     attached_replicas: u32,
     write_error: Option<String>,
@@ -169,7 +169,7 @@ impl WriteQueue {
 
     /// Records that a reader found a segment damaged, unless it was pruned meanwhile.
     pub(super) fn add_damage(&mut self, segment: &Segment) {
-        if self.index.iter().flat_map(Index::segments).any(|kept| kept.number == segment.number) {
+        if self.index.iter().flat_map(SegmentIndex::segments).any(|kept| kept.number == segment.number) {
             self.next.save |= self.gaps.add(segment.gap(Kind::Damaged));
         }
     }
@@ -266,7 +266,7 @@ impl WriteQueue {
         self.next.save |= self.gaps.add(open_gap(kind, now_ms, now_ms));
     }
 
-    pub(super) fn index(&self) -> Option<Index> {
+    pub(super) fn index(&self) -> Option<SegmentIndex> {
         self.index.clone()
     }
 

@@ -3,7 +3,7 @@
 use super::Journal;
 use super::disk::{Directory, Disk, run_blocking};
 use super::gaps::Gaps;
-use super::manifest::{Index, Segment};
+use super::manifest::{Segment, SegmentIndex};
 use super::segment::{self, FRAME_HEADER_BYTES, file_name};
 use super::startup::{self, StoredJournal};
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
@@ -95,7 +95,7 @@ pub(crate) async fn send_records(
     Ok(JournalStatus { cursor: index.cursor, ..status })
 }
 
-fn segments_since(index: &Index, since_ms: u64) -> Vec<Segment> {
+fn segments_since(index: &SegmentIndex, since_ms: u64) -> Vec<Segment> {
     index.segments().filter(|segment| segment.bytes > 0 && segment.highest_time_ms >= since_ms).collect()
 }
 

@@ -1,6 +1,6 @@
 //! The limits on the journal's age and size.
 
-use super::manifest::{Index, Segment};
+use super::manifest::{Segment, SegmentIndex};
 use mux_proto::mux::proxy::v1::JournalGap;
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
 
@@ -31,7 +31,7 @@ impl Limits {
 
     /// Returns how many of the oldest segments must go. Nothing expires while the journal is idle, because the cluster
     /// may be lost and about to be restored.
-    pub(super) fn excess(self, index: &Index, now_ms: u64, is_idle: bool) -> usize {
+    pub(super) fn excess(self, index: &SegmentIndex, now_ms: u64, is_idle: bool) -> usize {
         let mut size = index.size_bytes();
         let must_go = |segment: &&Segment| {
             let is_too_large = size > self.bytes;
@@ -44,7 +44,7 @@ impl Limits {
     /// Returns whether the records since the backup have reached half of a limit, or some of them were removed.
     pub(super) fn needs_backup(
         self,
-        index: &Index,
+        index: &SegmentIndex,
         gaps: &[JournalGap],
         backup_time_ms: u64,
         now_ms: u64,

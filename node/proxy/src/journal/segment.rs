@@ -45,7 +45,7 @@ fn put_frame(out: &mut Vec<u8>, kind: u8, time_ms: u64, body: &[u8]) {
 
 /// The readable part of a segment.
 #[derive(Debug, Default)]
-pub(super) struct Contents {
+pub(super) struct SegmentContents {
     pub(super) records: Vec<SealedRecord>,
     /// The last cursor before any damage.
     pub(super) cursor: Option<Bytes>,
@@ -56,8 +56,8 @@ pub(super) struct Contents {
 
 /// Parses a segment of which `known_bytes` were completely written. Invalid bytes after both that offset and the last
 /// valid frame are a torn write. All others are damage.
-pub(super) fn parse(file: &Bytes, known_bytes: u64) -> Contents {
-    let mut contents = Contents::default();
+pub(super) fn parse(file: &Bytes, known_bytes: u64) -> SegmentContents {
+    let mut contents = SegmentContents::default();
     let mut end = if file.starts_with(HEADER) { HEADER.len() } else { 0 };
     let mut at = HEADER.len();
     while let Some(header) = file.get(at..at + FRAME_HEADER_BYTES) {

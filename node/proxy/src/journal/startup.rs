@@ -2,7 +2,7 @@
 
 use super::disk::Disk;
 use super::gaps::open_gap;
-use super::manifest::{Index, MANIFEST, MARKER, Manifest, Segment};
+use super::manifest::{MANIFEST, MARKER, Manifest, Segment, SegmentIndex};
 use super::segment::{self, file_name, number_of};
 use mux_proto::mux::proxy::v1::JournalGap;
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
@@ -19,7 +19,7 @@ const RESTART_MAX_MS: u64 = 3_000;
 
 #[derive(Default)]
 pub(super) struct StoredJournal {
-    pub(super) index: Index,
+    pub(super) index: SegmentIndex,
     /// The stored gaps, and those that follow from how the last process ended.
     pub(super) gaps: Vec<JournalGap>,
     pub(super) backup_time_ms: u64,
@@ -42,7 +42,7 @@ pub(super) fn load(disk: &dyn Disk) -> io::Result<Option<StoredJournal>> {
     gaps.iter_mut().filter(|gap| gap.covered_after_ms == 0).for_each(|gap| gap.to_ms = now_ms);
 
     let current = segments.pop().unwrap_or_default();
-    let mut index = Index { finished: Arc::new(segments), current, cursor };
+    let mut index = SegmentIndex { finished: Arc::new(segments), current, cursor };
     let mut is_damaged = scan_current(disk, &mut index, saved_ms)?;
     is_damaged |= !files.contains_key(&file_name(current.number));
     for number in written.into_iter().filter(|number| *number > current.number) {
@@ -83,7 +83,7 @@ pub(super) fn is_cut(segment: &Segment, files: &BTreeMap<String, u64>) -> bool {
 }
 
 /// Adds what was written to the current segment after `saved_ms` to the index. Returns whether the segment is damaged.
-fn scan_current(disk: &dyn Disk, index: &mut Index, saved_ms: u64) -> io::Result<bool> {
+fn scan_current(disk: &dyn Disk, index: &mut SegmentIndex, saved_ms: u64) -> io::Result<bool> {
     let current = &mut index.current;
     let contents = segment::parse(&disk.read(&file_name(current.number))?, current.bytes);
     let times = contents.records.iter().map(|record| record.time_ms);

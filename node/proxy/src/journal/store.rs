@@ -2,7 +2,7 @@
 
 use super::disk::Disk;
 use super::gaps::{Gaps, open_gap};
-use super::manifest::{Index, MANIFEST, MARKER, Manifest};
+use super::manifest::{MANIFEST, MARKER, Manifest, SegmentIndex};
 use super::retention::Limits;
 use super::segment::{self, file_name, number_of};
 use super::startup::{self, IDLE_SAVE_INTERVAL_MS, StoredJournal, is_cut};
@@ -34,7 +34,7 @@ pub(super) struct BatchOutcome {
     /// Whether the error also undid earlier batches, which were not synced.
     pub(super) is_rolled_back: bool,
     /// `None` until the directory has been read.
-    pub(super) index: Option<Index>,
+    pub(super) index: Option<SegmentIndex>,
     /// The gaps that the store found or caused.
     pub(super) gaps: Vec<JournalGap>,
     pub(super) backup_time_ms: u64,
@@ -44,9 +44,9 @@ pub(super) struct BatchOutcome {
 pub(super) struct Store {
     disk: Arc<dyn Disk>,
     limits: Limits,
-    index: Index,
+    index: SegmentIndex,
     /// The index at the last sync.
-    synced: Index,
+    synced: SegmentIndex,
     is_loaded: bool,
     /// Whether the last batch succeeded, so that the files match the index.
     is_open: bool,

@@ -232,7 +232,7 @@ impl SlotTask {
         self.report_slot(false);
         self.settles_since = None;
         let why = match error {
-            LndError::Refused(_) => InterceptorSlotStatus::Refused(error.to_string()),
+            LndError::Refused(refusal) => InterceptorSlotStatus::Refused(refusal.clone()),
             _ => InterceptorSlotStatus::NotHeld(error.to_string()),
         };
         self.status_sender.send_replace(why);

@@ -1,6 +1,6 @@
 //! Deserializes a replica's [`Config`] from the merged values of the file, the environment and the flags.
 
-use super::sections::{Config, Endpoint, FrontNode, Lnurl, Telemetry};
+use super::sections::{Config, FrontNode, Lnurl, Telemetry};
 use super::security::Security;
 use figment::value::{Dict, Value};
 use muxd_common::config::{ConfigReader, Problem};
@@ -67,12 +67,7 @@ fn lnurl(reader: &mut ConfigReader<'_>, given: &mut Dict) -> Lnurl {
     let name_model = models.and_then(Value::as_dict).cloned().unwrap_or_default();
     let value = given.remove("lnurl").unwrap_or_else(|| Dict::new().into());
     let mut section = reader.dict("lnurl", value);
-    let mut names = Vec::new();
-    for (at, one) in reader.list("lnurl.names", section.remove("names")).into_iter().enumerate() {
-        let path = format!("lnurl.names[{at}]");
-        let one = reader.dict(&path, one);
-        names.push(reader.table(&path, one, &name_model));
-    }
+    let names = reader.blocks("lnurl.names", section.remove("names"), &name_model);
     Lnurl { names, ..reader.table("lnurl", section, &model) }
 }
 
@@ -87,17 +82,10 @@ fn front_nodes(reader: &mut ConfigReader<'_>, nodes: Option<Value>) -> Vec<Front
         let mut given = reader.dict(&path, node);
         let mut endpoints = Vec::new();
         if let Some(list) = given.remove("endpoints") {
-            let list_path = format!("{path}.endpoints");
-            for (at, endpoint) in reader.list(&list_path, Some(list)).into_iter().enumerate() {
-                let path = format!("{list_path}[{at}]");
-                let endpoint = reader.dict(&path, endpoint);
-                endpoints.push(reader.table::<Endpoint>(&path, endpoint, &endpoint_model));
-            }
+            endpoints = reader.blocks(&format!("{path}.endpoints"), Some(list), &endpoint_model);
             given.insert("endpoints".into(), Vec::<Value>::new().into());
         }
-        let mut node = reader.table::<FrontNode>(&path, given, &model);
-        node.endpoints = endpoints;
-        read.push(node);
+        read.push(FrontNode { endpoints, ..reader.table(&path, given, &model) });
     }
     read
 }

@@ -39,10 +39,7 @@ pub struct AddedReplica {
 pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
     let AddReplica { dir, replica, hosts, .. } = plan;
     let own = dir.join(replica.dir_name());
-    let like = match &plan.like {
-        Some(like) => like.clone(),
-        None => first_config(dir)?,
-    };
+    let like = plan.like.clone().map_or_else(|| first_config(dir), Ok)?;
     let template = read(&like)?;
     let table: toml::Table =
         template.parse().map_err(|error| InitError::Plan(format!("{}: {error}", like.display())))?;

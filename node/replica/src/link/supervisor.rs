@@ -576,10 +576,7 @@ impl Supervisor {
 async fn next_findings(
     findings: &mut Option<(mpsc::Receiver<HtlcUpdate>, AbortOnDropHandle<()>)>,
 ) -> Option<Vec<HtlcUpdate>> {
-    let (from, _) = match findings {
-        Some(findings) => findings,
-        None => return std::future::pending().await,
-    };
+    let Some((from, _)) = findings else { return std::future::pending().await };
     let mut found = Vec::new();
     let taken = from.recv_many(&mut found, EVENTS_PER_TURN).await;
     (taken > 0).then_some(found)

@@ -101,10 +101,8 @@ pub fn router(payees: Payees, issuer: Arc<dyn Issuer>, clock: Arc<dyn Clock>) ->
 }
 
 async fn describe(State(shared): State<Arc<EndpointState>>, Path(name): Path<String>) -> Response {
-    match shared.payees.find(&name) {
-        Some(payee) => answer("described", StatusCode::OK, payee.described()),
-        None => unknown_address(),
-    }
+    let Some(payee) = shared.payees.find(&name) else { return unknown_address() };
+    answer("described", StatusCode::OK, payee.described())
 }
 
 #[derive(Deserialize)]

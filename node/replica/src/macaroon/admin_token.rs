@@ -4,9 +4,8 @@
 //! The token is derived from the cluster seed, so every replica accepts it without storing it. See [`crate::macaroon`]
 //! for credentials with fewer permissions.
 
-use hmac::{Hmac, Mac as _};
+use muxd_common::macaroon::keyed;
 use muxd_lightning::keys::ClusterKeys;
-use sha2::Sha256;
 use std::fmt;
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
@@ -22,10 +21,7 @@ impl AdminToken {
     /// Derives the cluster's token from its keys.
     #[must_use]
     pub fn derive(keys: &ClusterKeys) -> Self {
-        let mut mac =
-            Hmac::<Sha256>::new_from_slice(keys.macaroon_root()).expect("HMAC should accept any key");
-        mac.update(b"admin token v1");
-        Self(Zeroizing::new(mac.finalize().into_bytes().into()))
+        Self(keyed(keys.macaroon_root(), b"admin token v1"))
     }
 
     /// Returns the contents of `admin.macaroon`. Clients send these bytes in hexadecimal.

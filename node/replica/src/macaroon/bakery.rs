@@ -179,9 +179,7 @@ impl Bakery {
                     hex::encode(&caveat.condition)
                 )));
             }
-            caveat::check(&caveat.condition, caller).map_err(|wrong| {
-                if wrong.is_expired { Refusal::Expired(wrong.text) } else { Refusal::Caveat(wrong.text) }
-            })?;
+            caveat::check(&caveat.condition, caller)?;
         }
         Ok(Grant::These { root_key: id, purpose, permissions: identifier.permissions })
     }

@@ -1,5 +1,6 @@
 //! Checks LND's macaroon caveats: `time-before`, `ipaddr` and `iprange`. The error messages mirror LND's.
 
+use super::refusal::Refusal;
 use ipnet::IpNet;
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -13,14 +14,6 @@ pub struct Caller {
     pub address: Option<IpAddr>,
     /// The current time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct CaveatError {
-    /// LND's error message.
-    pub(super) text: String,
-    /// True if the caveat is a `time-before` whose time has passed.
-    pub(super) is_expired: bool,
 }
 
 /// Returns a caveat that makes a macaroon expire at `at_ms`, in milliseconds since the Unix epoch.
@@ -37,20 +30,20 @@ pub fn ip_caveat(address: IpAddr) -> String {
 }
 
 /// Checks a caveat's condition. An unknown condition always fails.
-pub(super) fn check(condition: &[u8], caller: &Caller) -> Result<(), CaveatError> {
-    let wrong = |why: String| CaveatError {
-        text: format!("caveat {} not satisfied: {why}", quoted(condition)),
-        is_expired: why == EXPIRED,
-    };
+pub(super) fn check(condition: &[u8], caller: &Caller) -> Result<(), Refusal> {
+    let unsatisfied = |why: &str| format!("caveat {} not satisfied: {why}", quoted(condition));
+    let wrong = |why: String| Refusal::Caveat(unsatisfied(&why));
     let Ok(text) = std::str::from_utf8(condition) else { return Err(wrong(UNKNOWN.into())) };
     if text.is_empty() || text.starts_with(' ') {
         let why = if text.is_empty() { "empty caveat" } else { "caveat starts with space character" };
-        let text = format!("cannot parse caveat {}: {why}", quoted(condition));
-        return Err(CaveatError { text, is_expired: false });
+        return Err(Refusal::Caveat(format!("cannot parse caveat {}: {why}", quoted(condition))));
     }
     let (name, argument) = text.split_once(' ').unwrap_or((text, ""));
     let result = match name {
-        "time-before" => time_before(argument, caller.now_ms),
+        "time-before" if has_passed(argument, caller.now_ms).map_err(wrong)? => {
+            return Err(Refusal::Expired(unsatisfied("macaroon has expired")));
+        }
+        "time-before" => Ok(()),
         "ipaddr" => address(argument, caller.address),
         "iprange" => range(argument, caller.address),
         "lnd-custom" => custom(argument),
@@ -60,13 +53,11 @@ pub(super) fn check(condition: &[u8], caller: &Caller) -> Result<(), CaveatError
 }
 
 const UNKNOWN: &str = "caveat not recognized";
-const EXPIRED: &str = "macaroon has expired";
 
-fn time_before(end: &str, now_ms: u64) -> Result<(), String> {
+fn has_passed(end: &str, now_ms: u64) -> Result<bool, String> {
     let end =
         OffsetDateTime::parse(end, &Rfc3339).map_err(|error| format!("parsing time {end:?}: {error}"))?;
-    let is_over = i128::from(now_ms) * 1_000_000 >= end.unix_timestamp_nanos();
-    if is_over { Err(EXPIRED.into()) } else { Ok(()) }
+    Ok(i128::from(now_ms) * 1_000_000 >= end.unix_timestamp_nanos())
 }
 
 fn address(only: &str, caller: Option<IpAddr>) -> Result<(), String> {

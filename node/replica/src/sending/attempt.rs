@@ -1,6 +1,6 @@
 //! Sends and tracks one attempt, commits its end, and continues with the next attempt.
 
-use super::core::{self, RequestFate, Verdict};
+use super::core::{self, RequestDelivery, Verdict};
 use super::draining::SendPermit;
 use super::nodes::describe;
 use super::quotes::Destination;
@@ -29,11 +29,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of one attempt on this replica.
-struct Tracker<'a> {
+struct AttemptTracker<'a> {
     sender: &'a Sender,
     hash: PaymentHash,
     request: AttemptRequest,
-    fate: RequestFate,
+    fate: RequestDelivery,
 }
 
 impl Sender {
@@ -47,7 +47,7 @@ impl Sender {
     ) {
         loop {
             let closed = self.watches.lock().track(hash, request.tag);
-            let tracker = Tracker { sender: self, hash, request, fate: RequestFate::Pending };
+            let tracker = AttemptTracker { sender: self, hash, request, fate: RequestDelivery::Pending };
             let Some(outcome) = closed.run_until_cancelled(Box::pin(tracker.run(permit))).await else {
                 return;
             };
@@ -132,7 +132,7 @@ pub(super) async fn has_clock_reached(client: &PaymentClient, time_ms: u64) -> b
     matches!(answer, Ok(Err(status)) if status.message().contains(&expired))
 }
 
-impl Tracker<'_> {
+impl AttemptTracker<'_> {
     /// Returns the attempt's outcome as soon as it is proven.
     async fn run(mut self, permit: Option<SendPermit>) -> Outcome {
         if let Some(permit) = permit
@@ -151,7 +151,7 @@ impl Tracker<'_> {
                 }
                 Ok(Verdict::NeedsFence) if self.is_fenced().await => {
                     // Only a record that is read after this proof counts.
-                    self.fate = RequestFate::Fenced;
+                    self.fate = RequestDelivery::Fenced;
                     continue;
                 }
                 Ok(Verdict::NeedsFence) => {
@@ -193,7 +193,7 @@ impl Tracker<'_> {
             }
             Err(status) if is_refusal(&status) => {
                 // Only this process knows of the refusal.
-                self.fate = RequestFate::Refused(describe(&status));
+                self.fate = RequestDelivery::Refused(describe(&status));
                 if let Ok(Ok(Verdict::Ended(outcome))) = timeout(CALL_TIMEOUT, self.track()).await {
                     return Some(outcome);
                 }

@@ -41,7 +41,7 @@ pub(super) fn deadline(request: &AttemptRequest) -> Duration {
 
 /// What was known about an attempt's request before LND's record was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum RequestFate {
+pub(super) enum RequestDelivery {
     /// The request may still reach LND.
     Pending,
     /// LND answered the request with this error.
@@ -52,7 +52,7 @@ pub(super) enum RequestFate {
 
 /// LND's record of a payment hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Record {
+pub(super) struct PaymentRecord {
     /// `None` if the cluster did not send the payment.
     pub(super) tag: Option<AttemptTag>,
     pub(super) status: RecordStatus,
@@ -86,8 +86,8 @@ pub(super) enum Verdict {
 pub(super) fn judge(
     (hash, tag): (&PaymentHash, AttemptTag),
     is_seen: bool,
-    fate: &RequestFate,
-    record: Option<Record>,
+    fate: &RequestDelivery,
+    record: Option<PaymentRecord>,
 ) -> Verdict {
     let is_own = record.as_ref().is_some_and(|record| record.tag == Some(tag));
     let is_cluster = record.as_ref().is_some_and(|record| record.tag.is_some());
@@ -113,9 +113,9 @@ pub(super) fn judge(
             Verdict::Unclear("LND's record of the payment was deleted or replaced")
         }
         Some(RecordStatus::Failed(_)) | None => match fate {
-            RequestFate::Refused(why) => failed(FailureReason::Refused, why),
-            RequestFate::Pending if !planted(Mutant::SendSkipsFence) => Verdict::NeedsFence,
-            RequestFate::Pending | RequestFate::Fenced => {
+            RequestDelivery::Refused(why) => failed(FailureReason::Refused, why),
+            RequestDelivery::Pending if !planted(Mutant::SendSkipsFence) => Verdict::NeedsFence,
+            RequestDelivery::Pending | RequestDelivery::Fenced => {
                 failed(FailureReason::Fenced, "the request did not reach the front node")
             }
         },

@@ -59,16 +59,16 @@ impl Destination {
     }
 
     /// Returns the keys of a node's estimates, each with the fee to add. LND ignores a hint that starts at itself.
-    fn keys(&self, node: NodePubkey) -> impl Iterator<Item = (Key, u64)> {
+    fn keys(&self, node: NodePubkey) -> impl Iterator<Item = (EstimateKey, u64)> {
         let size = self.amount_msat.checked_ilog2().unwrap_or(0);
         let targets = self.targets.iter().filter(move |(target, _)| *target != node);
-        targets.map(move |(target, fee_msat)| (Key { node, target: *target, size }, *fee_msat))
+        targets.map(move |(target, fee_msat)| (EstimateKey { node, target: *target, size }, *fee_msat))
     }
 }
 
 /// Amounts that differ by less than a factor of two can share an estimate.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
+struct EstimateKey {
     node: NodePubkey,
     target: NodePubkey,
     size: u32,
@@ -82,7 +82,7 @@ struct Estimate {
 
 #[derive(Default)]
 struct Cache {
-    estimates: BTreeMap<Key, Estimate>,
+    estimates: BTreeMap<EstimateKey, Estimate>,
     calls: BTreeMap<NodePubkey, usize>,
 }
 
@@ -128,7 +128,7 @@ impl Quotes {
 
 impl Cache {
     /// Returns whether to request this estimate now.
-    fn begin(&mut self, key: Key) -> bool {
+    fn begin(&mut self, key: EstimateKey) -> bool {
         let known = self.estimates.get(&key).filter(|one| one.requested_at.elapsed() < USABLE);
         let calls = self.calls.entry(key.node).or_default();
         if *calls >= CALLS_MAX || known.is_some_and(|one| one.requested_at.elapsed() < FRESH) {
@@ -145,7 +145,7 @@ impl Cache {
         true
     }
 
-    fn finish(&mut self, key: Key, fee_msat: Option<u64>) {
+    fn finish(&mut self, key: EstimateKey, fee_msat: Option<u64>) {
         self.calls.entry(key.node).and_modify(|calls| *calls -= 1);
         self.estimates.entry(key).and_modify(|estimate| estimate.fee_msat = fee_msat);
     }

@@ -1,7 +1,7 @@
 //! After a restore, adopts the payments that the original cluster sent since the backup.
 
 use super::attempt::has_clock_reached;
-use super::core::{FENCE_MS_MAX, Record, RecordStatus};
+use super::core::{FENCE_MS_MAX, PaymentRecord, RecordStatus};
 use super::nodes::describe;
 use super::{SendError, Sender, records};
 use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, Payment};
@@ -22,13 +22,13 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CLOCK_LAG_MAX: Duration = Duration::from_secs(120);
 
 /// A front node's record of an attempt.
-struct Found {
+struct FoundAttempt {
     node: NodePubkey,
     payment: NewPayment,
     status: RecordStatus,
 }
 
-impl Found {
+impl FoundAttempt {
     /// Orders the records of one hash. At most one of them has not failed.
     fn weight(&self) -> u8 {
         match self.status {
@@ -103,7 +103,11 @@ impl Sender {
 
     /// Adds a node's records that have a tag, unless the hash is known as paid or another node's record weighs more.
     /// Reads the whole history, because the backup may be of a cluster that was itself restored and not reconciled.
-    async fn collect(&self, node: &NodePubkey, all: &mut BTreeMap<PaymentHash, Found>) -> Result<(), String> {
+    async fn collect(
+        &self,
+        node: &NodePubkey,
+        all: &mut BTreeMap<PaymentHash, FoundAttempt>,
+    ) -> Result<(), String> {
         let mut offset = 0;
         loop {
             let page = self.list(node, offset).await?;
@@ -120,8 +124,8 @@ impl Sender {
                 {
                     continue;
                 }
-                let Record { status, .. } = records::record(payment);
-                let found = Found { node: *node, payment: new, status };
+                let PaymentRecord { status, .. } = records::record(payment);
+                let found = FoundAttempt { node: *node, payment: new, status };
                 if all.get(&found.payment.hash).is_none_or(|other| other.weight() < found.weight()) {
                     all.insert(found.payment.hash, found);
                 }
@@ -130,7 +134,7 @@ impl Sender {
     }
 
     /// Records a payment unless the state already agrees with it, and returns whether it did.
-    async fn adopt(&self, Found { node, payment, status }: Found) -> Result<bool, SendError> {
+    async fn adopt(&self, FoundAttempt { node, payment, status }: FoundAttempt) -> Result<bool, SendError> {
         let (hash, tag) = (payment.hash, payment.id);
         let known = self.find(hash).await?;
         let is_open = known.as_ref().is_some_and(|known| known.end.is_none());

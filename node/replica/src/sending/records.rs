@@ -1,6 +1,6 @@
 //! Converts between LND's payment messages and the cluster's records.
 
-use super::core::{Record, RecordStatus};
+use super::core::{PaymentRecord, RecordStatus};
 use bytes::Bytes;
 use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
@@ -40,7 +40,7 @@ pub fn tag_of(payment: &Payment) -> Option<AttemptTag> {
     payment.first_hop_custom_records.get(&TAG_RECORD)?.as_ref().try_into().ok().map(AttemptTag)
 }
 
-pub(super) fn record(payment: Payment) -> Record {
+pub(super) fn record(payment: Payment) -> PaymentRecord {
     let tag = tag_of(&payment);
     let status = match payment.status() {
         PaymentStatus::InFlight | PaymentStatus::Initiated => RecordStatus::InFlight {
@@ -50,7 +50,7 @@ pub(super) fn record(payment: Payment) -> Record {
         PaymentStatus::Failed => RecordStatus::Failed(failure_of(payment.failure_reason())),
         PaymentStatus::Unknown => RecordStatus::Invalid,
     };
-    Record { tag, status }
+    PaymentRecord { tag, status }
 }
 
 fn success(payment: Payment) -> Option<Success> {

@@ -8,7 +8,7 @@ use super::draining::SendPermit;
 use super::nodes::{NodeRecord, STALLED};
 use super::quotes::Destination;
 use super::records::failure;
-use super::survey::Survey;
+use super::survey::NodeSurvey;
 use super::{RETRY_PAUSE, SendError, Sender, not_reconciled};
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
@@ -102,7 +102,7 @@ impl Sender {
             barrier.map_err(|error| SendError::Unavailable(error.to_string()))?;
             self.find(hash).await
         };
-        let (latest, Survey { records, candidates }) =
+        let (latest, NodeSurvey { records, candidates }) =
             tokio::join!(latest, self.survey(&hash, &order.destination, &[]));
         let latest = latest?;
         if let Some(blocked) =

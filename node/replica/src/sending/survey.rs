@@ -11,7 +11,7 @@ use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::routerrpc::RouteFeeRequest;
 use mux_raft::machine::sending::Attempt;
 use mux_raft::types::{NodePubkey, PaymentHash};
-use muxd_front_node::PaymentClient;
+use muxd_front_node::{PaymentClient, is_no_route};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -35,7 +35,7 @@ const FIRST_CHAIN_TIMEOUT: Duration = Duration::from_millis(1_500);
 const QUOTE_TIMEOUT: Duration = Duration::from_millis(15);
 
 #[derive(Default)]
-pub(super) struct Survey {
+pub(super) struct NodeSurvey {
     pub(super) records: Vec<(NodePubkey, NodeRecord)>,
     /// The nodes that may get an attempt.
     pub(super) candidates: Vec<Candidate>,
@@ -55,8 +55,8 @@ impl Sender {
         hash: &PaymentHash,
         destination: &Destination,
         failed: &[Attempt],
-    ) -> Survey {
-        let (Some(nodes), started) = (self.nodes(), Instant::now()) else { return Survey::default() };
+    ) -> NodeSurvey {
+        let (Some(nodes), started) = (self.nodes(), Instant::now()) else { return NodeSurvey::default() };
         loop {
             let left = PROBE_TIMEOUT.saturating_sub(started.elapsed());
             let survey = Box::pin(self.survey_once(nodes, hash, destination, left)).await;
@@ -75,7 +75,7 @@ impl Sender {
         hash: &PaymentHash,
         destination: &Destination,
         within: Duration,
-    ) -> Survey {
+    ) -> NodeSurvey {
         let states = nodes.states(self.consensus.state());
         let usable: Vec<_> = states.iter().filter(|one| one.is_enabled && one.is_connected).collect();
         let healthy: Vec<_> = usable.iter().copied().filter(|one| !one.is_stalled).collect();
@@ -120,7 +120,7 @@ impl Sender {
             let is_healthy = candidate.is_confirmed || !state.is_stalled;
             (candidate.has_payment || (state.is_enabled && is_healthy)).then_some(candidate)
         };
-        Survey { candidates: records.iter().filter_map(candidate).collect(), records }
+        NodeSurvey { candidates: records.iter().filter_map(candidate).collect(), records }
     }
 }
 
@@ -141,12 +141,7 @@ async fn confirmations<T>(
 /// to an unknown node then ends at once.
 async fn has_chain_backend(client: &PaymentClient) -> bool {
     let request = RouteFeeRequest { dest: vec![2; 33].into(), amt_sat: 1, ..Default::default() };
-    let ends = ["unable to find a path to destination", "insufficient local balance"];
-    client
-        .estimate(request)
-        .await
-        .err()
-        .is_none_or(|status| ends.iter().any(|end| status.message().contains(end)))
+    client.estimate(request).await.err().is_none_or(|status| is_no_route(&status))
 }
 
 #[cfg(test)]

@@ -26,8 +26,8 @@ const PAUSE_AFTERMATH: Duration = Duration::from_secs(1);
 
 /// The attempts that this replica tracks.
 #[derive(Default)]
-pub(super) struct Watches {
-    tracked: BTreeMap<AttemptTag, Watch>,
+pub(super) struct TrackedAttempts {
+    tracked: BTreeMap<AttemptTag, TrackedAttempt>,
     /// The attempts that were open and untracked at the last tick.
     new: BTreeSet<AttemptTag>,
     last_tick: Option<Instant>,
@@ -36,28 +36,28 @@ pub(super) struct Watches {
     version: u64,
 }
 
-struct Watch {
+struct TrackedAttempt {
     hash: PaymentHash,
     closed: CancellationToken,
     has_record: bool,
     /// Since when, and why, LND has not confirmed that an HTLC is in flight.
     unconfirmed: Option<(Instant, String)>,
     is_reported: bool,
-    /// The HTLCs in LND's record, and [`Watches::version`] at their last change.
+    /// The HTLCs in LND's record, and [`TrackedAttempts::version`] at their last change.
     htlcs: Vec<HtlcAttempt>,
     version: u64,
 }
 
-impl Watch {
+impl TrackedAttempt {
     fn doubt(&self) -> Option<&String> {
         self.unconfirmed.as_ref().filter(|(since, _)| since.elapsed() >= DOUBT_AFTER).map(|(_, why)| why)
     }
 }
 
-impl Watches {
+impl TrackedAttempts {
     /// Registers an attempt, and returns a token that is cancelled once the attempt has ended.
     pub(super) fn track(&mut self, hash: PaymentHash, tag: AttemptTag) -> CancellationToken {
-        let watch = self.tracked.entry(tag).or_insert_with(|| Watch {
+        let watch = self.tracked.entry(tag).or_insert_with(|| TrackedAttempt {
             hash,
             closed: CancellationToken::new(),
             has_record: false,
@@ -144,7 +144,7 @@ impl Sender {
         self.export_metrics();
     }
 
-    fn check(&self, watch: &mut Watch, request: &AttemptRequest, is_seen: bool) {
+    fn check(&self, watch: &mut TrackedAttempt, request: &AttemptRequest, is_seen: bool) {
         if watch.has_record && !is_seen {
             let command =
                 Command::Sending(Box::new(SendingCommand::NoteSeen { hash: watch.hash, tag: request.tag }));

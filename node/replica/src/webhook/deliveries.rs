@@ -130,7 +130,7 @@ struct AttemptHistory {
 }
 
 /// The delivery schedule of one webhook. Times come from any monotonic clock.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Deliveries {
     rules: DeliveryPolicy,
     /// All events up to this sequence number have been read or are done, except those in `unread`.
@@ -165,17 +165,8 @@ impl Deliveries {
             rules,
             read: told.until,
             unread: told.open.clone(),
-            waiting: BTreeMap::new(),
-            lines: BTreeMap::new(),
-            fresh: BTreeSet::new(),
-            again: BTreeSet::new(),
-            under_way: 0,
-            repeated: 0,
-            taken: 0,
-            newest_done: 0,
-            dead: BTreeMap::new(),
             noted: told.without_gap(),
-            is_worth_noting: false,
+            ..Self::default()
         }
     }
 

@@ -401,10 +401,7 @@ impl StoreReader {
         match lookup {
             InvoiceLookup::Hash(digest, runs) => {
                 let table = self.transaction.open_table(HASHES)?;
-                let runs = match runs {
-                    Some(runs) => runs.clone(),
-                    None => all_runs(&table)?,
-                };
+                let runs = runs.clone().map_or_else(|| all_runs(&table), Ok)?;
                 let mut found = Vec::new();
                 for run in runs {
                     let (first, last) = (run_key(run, digest, 0), run_key(run, digest, u64::MAX));

@@ -9,13 +9,13 @@ use tempfile::TempDir;
 
 /// Runs the test `rule` three times: on the in-memory archive, on the disk archive with syncs, and on the disk archive
 /// without syncs. The callback passed to `rule` performs the sync, if any.
-fn on_both(rule: impl Fn(&dyn Archive, &dyn Fn(u64))) {
-    rule(&MemoryArchive::default(), &|_| {});
+fn on_both(rule: impl Fn(&dyn Archive, RecordGenerator, &dyn Fn(u64))) {
+    rule(&MemoryArchive::default(), RecordGenerator::default(), &|_| {});
     for write_out in [false, true] {
         let dir = TempDir::new().unwrap();
         let latch = FatalErrorLatch::new();
         let archive = DiskArchive::open(&dir.path().join("archive"), &[7; 32], latch.clone()).unwrap();
-        rule(&archive, &|next| {
+        rule(&archive, RecordGenerator::default(), &|next| {
             if write_out {
                 archive.sync(next).unwrap();
             }
@@ -30,8 +30,7 @@ fn numbers_of(found: &[crate::machine::archive::ArchivedInvoice]) -> Vec<u64> {
 
 #[test]
 fn what_is_appended_is_found_at_once_by_everything_that_names_it() {
-    on_both(|archive, settle| {
-        let mut maker = RecordGenerator::default();
+    on_both(|archive, mut maker, settle| {
         archive.append(maker.make(30)).unwrap();
         settle(30);
         archive.append(maker.make(20)).unwrap();
@@ -64,8 +63,7 @@ fn what_is_appended_is_found_at_once_by_everything_that_names_it() {
 
 #[test]
 fn the_tip_decides_what_is_seen() {
-    on_both(|archive, settle| {
-        let mut maker = RecordGenerator::default();
+    on_both(|archive, mut maker, settle| {
         archive.append(maker.make(15)).unwrap();
         let mut tip = maker.tip;
         archive.append(maker.make(15)).unwrap();
@@ -82,8 +80,7 @@ fn the_tip_decides_what_is_seen() {
 
 #[test]
 fn an_invoice_that_rested_is_as_the_last_record_says_that_the_tip_contains() {
-    on_both(|archive, settle| {
-        let mut maker = RecordGenerator::default();
+    on_both(|archive, mut maker, settle| {
         let ended = invoice(1);
         let mut resting = ended.clone();
         resting.invoice.state = InvoiceState::Open;
@@ -110,7 +107,7 @@ fn an_invoice_that_rested_is_as_the_last_record_says_that_the_tip_contains() {
 #[test]
 fn an_outgoing_payment_is_separate_from_the_invoice_and_survives_its_move_to_a_new_record() {
     use crate::machine::sending::*;
-    on_both(|archive, settle| {
+    on_both(|archive, mut maker, settle| {
         let failure = Failure { reason: FailureReason::NoRoute, detail: String::new() };
         let payment = |archived_at_ms| OutgoingPayment {
             hash: hash(1),
@@ -130,7 +127,6 @@ fn an_outgoing_payment_is_separate_from_the_invoice_and_survives_its_move_to_a_n
                 outcome: Outcome::Failed(failure.clone()),
             }),
         };
-        let mut maker = RecordGenerator::default();
         let mut append = |record| {
             archive.append(vec![maker.record(record)]).unwrap();
             maker.tip
@@ -165,7 +161,7 @@ fn an_outgoing_payment_is_separate_from_the_invoice_and_survives_its_move_to_a_n
 #[test]
 fn the_parts_of_an_invoice_are_found_by_its_add_index() {
     use crate::machine::parts::{CustomRecords, Part};
-    on_both(|archive, settle| {
+    on_both(|archive, mut maker, settle| {
         let parts = vec![Part {
             key: invoice(1).htlcs[0].key,
             amount_msat: Default::default(),
@@ -176,7 +172,6 @@ fn the_parts_of_an_invoice_are_found_by_its_add_index() {
             failed_at_ms: None,
             custom_records: CustomRecords(vec![(65_537, vec![4])]),
         }];
-        let mut maker = RecordGenerator::default();
         let earlier = maker.tip;
         archive
             .append(vec![maker.record(ArchiveRecord::Parts { add_index: 7, parts: parts.clone() })])
@@ -194,8 +189,7 @@ fn the_parts_of_an_invoice_are_found_by_its_add_index() {
 
 #[test]
 fn the_same_record_again_is_skipped_and_anything_else_is_refused() {
-    on_both(|archive, settle| {
-        let mut maker = RecordGenerator::default();
+    on_both(|archive, mut maker, settle| {
         let records = maker.make(20);
         archive.append(records.clone()).unwrap();
         settle(20);
@@ -212,8 +206,7 @@ fn the_same_record_again_is_skipped_and_anything_else_is_refused() {
 
 #[test]
 fn chunks_give_the_records_on_without_a_hole_and_within_their_size() {
-    on_both(|archive, settle| {
-        let mut maker = RecordGenerator::default();
+    on_both(|archive, mut maker, settle| {
         let records = maker.make(40);
         archive.append(records[..25].to_vec()).unwrap();
         settle(25);
@@ -238,8 +231,7 @@ fn chunks_give_the_records_on_without_a_hole_and_within_their_size() {
 
 #[test]
 fn an_archive_that_is_not_the_states_is_told() {
-    on_both(|archive, settle| {
-        let mut maker = RecordGenerator::default();
+    on_both(|archive, mut maker, settle| {
         archive.append(maker.make(20)).unwrap();
         let tip = maker.tip;
         archive.append(maker.make(5)).unwrap();
@@ -258,8 +250,7 @@ fn an_archive_that_is_not_the_states_is_told() {
 
 #[test]
 fn who_was_away_while_others_forgot_goes_on_after_the_hole_and_may_still_fill_it() {
-    on_both(|archive, settle| {
-        let mut maker = RecordGenerator::default();
+    on_both(|archive, mut maker, settle| {
         archive.append(maker.make(5)).unwrap();
         let away = maker.tip;
         let hole = maker.make(10);
@@ -286,8 +277,7 @@ fn who_was_away_while_others_forgot_goes_on_after_the_hole_and_may_still_fill_it
 
 #[test]
 fn what_is_forgotten_is_freed_in_the_end_and_what_follows_is_found() {
-    on_both(|archive, settle| {
-        let mut maker = RecordGenerator::default();
+    on_both(|archive, mut maker, settle| {
         archive.append(maker.make(1_500)).unwrap();
         settle(1_500);
         let mut tip = maker.tip;

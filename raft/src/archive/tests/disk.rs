@@ -17,6 +17,14 @@ fn open(dir: &Path) -> Result<DiskArchive, ArchiveOpenError> {
     DiskArchive::open(dir, &CLUSTER_ID, FatalErrorLatch::new())
 }
 
+fn archive_with(records: u64) -> (TempDir, DiskArchive, RecordGenerator) {
+    let dir = TempDir::new().unwrap();
+    let archive = open(dir.path()).unwrap();
+    let mut maker = RecordGenerator::default();
+    archive.append(maker.make(records)).unwrap();
+    (dir, archive, maker)
+}
+
 fn file(dir: &Path) -> PathBuf {
     dir.join("records.redb")
 }
@@ -49,10 +57,7 @@ fn a_crash_leaves_what_was_synced_and_the_log_brings_the_rest_again() {
 
 #[test]
 fn closing_keeps_everything_and_nothing_works_afterwards() {
-    let dir = TempDir::new().unwrap();
-    let archive = open(dir.path()).unwrap();
-    let mut maker = RecordGenerator::default();
-    archive.append(maker.make(20_000)).unwrap();
+    let (dir, archive, mut maker) = archive_with(20_000);
     archive.close();
     archive.close();
     assert!(archive.append(maker.make(1)).is_err());
@@ -67,10 +72,7 @@ fn closing_keeps_everything_and_nothing_works_afterwards() {
 
 #[test]
 fn a_hole_and_where_it_ends_survive_a_restart() {
-    let dir = TempDir::new().unwrap();
-    let mut maker = RecordGenerator::default();
-    let archive = open(dir.path()).unwrap();
-    archive.append(maker.make(5)).unwrap();
+    let (dir, archive, mut maker) = archive_with(5);
     let away = maker.tip;
     let hole = maker.make(10);
     let mut tip = maker.tip;
@@ -109,10 +111,7 @@ fn a_file_that_is_no_archive_is_refused_and_the_message_says_what_to_do() {
 
 #[test]
 fn a_damaged_record_is_noticed_when_it_is_read_and_stops_the_replica() {
-    let dir = TempDir::new().unwrap();
-    let archive = open(dir.path()).unwrap();
-    let mut maker = RecordGenerator::default();
-    archive.append(maker.make(9)).unwrap();
+    let (dir, archive, mut maker) = archive_with(9);
     drop(archive);
     let mut bytes = fs::read(file(dir.path())).unwrap();
     let text = b"lnbc1lnbc1";
@@ -139,10 +138,7 @@ fn a_damaged_record_is_noticed_when_it_is_read_and_stops_the_replica() {
 /// Applies `change` to an archive file, reopens the archive, and returns the reason with which the archive stops the
 /// replica.
 fn noticed(change: impl FnOnce(&redb::WriteTransaction)) -> String {
-    let dir = TempDir::new().unwrap();
-    let archive = open(dir.path()).unwrap();
-    let mut maker = RecordGenerator::default();
-    archive.append(maker.make(1_000)).unwrap();
+    let (dir, archive, mut maker) = archive_with(1_000);
     drop(archive);
     let database = redb::Database::open(file(dir.path())).unwrap();
     let transaction = database.begin_write().unwrap();
@@ -223,10 +219,7 @@ fn a_table_that_is_gone_or_another_one_is_damage_and_stops_the_replica() {
 
 #[test]
 fn what_is_whole_passes_the_check_also_while_it_is_written_and_forgotten() {
-    let dir = TempDir::new().unwrap();
-    let archive = open(dir.path()).unwrap();
-    let mut maker = RecordGenerator::default();
-    archive.append(maker.make(5_000)).unwrap();
+    let (dir, archive, mut maker) = archive_with(5_000);
     drop(archive);
     let latch = FatalErrorLatch::new();
     let archive = DiskArchive::open(dir.path(), &CLUSTER_ID, latch.clone()).unwrap();

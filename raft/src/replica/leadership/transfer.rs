@@ -156,10 +156,7 @@ impl LeaderTransfer {
 
     async fn answers(&self, id: ReplicaId) -> Result<(), String> {
         let address = self.local.address_of(id).ok_or("its address is unknown")?;
-        match peer_status(&self.local, id, &address).await {
-            Ok(_) => Ok(()),
-            Err(status) => Err(status.message().to_owned()),
-        }
+        peer_status(&self.local, id, &address).await.map(drop).map_err(|status| status.message().to_owned())
     }
 
     /// Returns whether a follower has responded recently. A dead follower can still appear to be up to date.

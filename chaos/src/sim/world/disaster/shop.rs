@@ -50,7 +50,7 @@ struct Order {
     payment_request: String,
 }
 
-struct ShopState {
+struct MerchantState {
     rng: StdRng,
     history: DisasterHistory,
     orders: Vec<Order>,
@@ -63,8 +63,8 @@ struct ShopState {
 
 /// The application and its payers. Clones share all state.
 #[derive(Clone)]
-pub(super) struct Shop {
-    state: Arc<Mutex<ShopState>>,
+pub(super) struct MerchantWorkload {
+    state: Arc<Mutex<MerchantState>>,
     replicas: Arc<[ReplicaClient]>,
     payer: Payer,
     clock: HostClock,
@@ -73,7 +73,7 @@ pub(super) struct Shop {
     coverage: Coverage,
 }
 
-impl Shop {
+impl MerchantWorkload {
     pub(super) fn new(
         host: &Host,
         replicas: Arc<[ReplicaClient]>,
@@ -91,7 +91,7 @@ impl Shop {
             ..RetryPolicy::default()
         };
         let payer = Payer::new(lnds.iter().map(LndHost::peer).collect(), ledger, retries, seed);
-        let state = ShopState {
+        let state = MerchantState {
             rng: random::stream(seed, "shop"),
             history: DisasterHistory::default(),
             orders: Vec::new(),
@@ -229,7 +229,7 @@ impl Shop {
             9 => self.issue(CanceledHold).await,
             10 => self.issue(OwnPreimage).await,
             _ => {
-                let ShopState { orders, rng, .. } = &mut *self.state.lock();
+                let MerchantState { orders, rng, .. } = &mut *self.state.lock();
                 Some(orders[rng.random_range(0..orders.len())].clone())
             }
         };
@@ -261,7 +261,7 @@ impl Shop {
         let hash = PaymentHash::try_from(&*added.hash).ok()?;
         self.log(format_args!("{hash} is issued: {kind:?}, expires at {}", added.expires_at_ms));
         let order = Order { kind, hash, preimage, payment_request: added.payment_request };
-        let ShopState { history, orders, .. } = &mut *self.state.lock();
+        let MerchantState { history, orders, .. } = &mut *self.state.lock();
         history.note_number("add_index", added.add_index, &hash);
         history
             .invoices
@@ -288,7 +288,7 @@ impl Shop {
         let ends = paid.map(|id| self.ledger().payment(id).ends).unwrap_or_default();
         self.log(format_args!("{hash}: the payment in {parts} parts ends with {ends:?}"));
         let is_settled = ends == [PaymentOutcome::Settled];
-        let ShopState { history, in_flight, paid, .. } = &mut *self.state.lock();
+        let MerchantState { history, in_flight, paid, .. } = &mut *self.state.lock();
         in_flight.remove(&hash);
         if let Some(invoice) = history.invoices.get_mut(&hash) {
             let is_repeat = paid.contains(&hash) && invoice.restores < restores;

@@ -1,6 +1,6 @@
 //! Subscribers that store their position and resume from it, without knowing about restores.
 
-use super::shop::Shop;
+use super::shop::MerchantWorkload;
 use crate::check::disaster::Subscription;
 use crate::cluster::CallError;
 use mux_proto::lndapi::lnrpc::{InvoiceSubscription, invoice::InvoiceState};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use tonic::Code;
 
 #[derive(Clone, Copy, Debug)]
-enum Feed {
+enum SubscriptionKind {
     /// LND's `SubscribeInvoices`, by `settle_index`.
     Invoices,
     /// `SubscribeEvents`, by sequence number.
@@ -18,14 +18,14 @@ enum Feed {
 }
 
 struct Subscriber {
-    shop: Shop,
+    shop: MerchantWorkload,
     name: String,
     position: u64,
 }
 
 /// Starts two subscribers for each feed: one that stays connected, and one that connects only now and then.
-pub(super) fn start_all(shop: &Shop) {
-    for feed in [Feed::Invoices, Feed::Events] {
+pub(super) fn start_all(shop: &MerchantWorkload) {
+    for feed in [SubscriptionKind::Invoices, SubscriptionKind::Events] {
         for (habit, stay_secs, away_ms) in [("steady", 10, 600), ("occasional", 1, 12_000)] {
             let name = format!("{habit} subscriber of {feed:?}");
             shop.history().subscriptions.insert(name.clone(), Subscription::default());
@@ -36,11 +36,11 @@ pub(super) fn start_all(shop: &Shop) {
 }
 
 impl Subscriber {
-    async fn run(mut self, feed: Feed, stay: Duration, away_ms: u64) {
+    async fn run(mut self, feed: SubscriptionKind, stay: Duration, away_ms: u64) {
         loop {
             let ended = match feed {
-                Feed::Invoices => tokio::time::timeout(stay, self.follow_invoices()).await,
-                Feed::Events => tokio::time::timeout(stay, self.follow_events()).await,
+                SubscriptionKind::Invoices => tokio::time::timeout(stay, self.follow_invoices()).await,
+                SubscriptionKind::Events => tokio::time::timeout(stay, self.follow_events()).await,
             };
             let restores = self.shop.history().restores;
             if let Ok(Err(error)) = ended

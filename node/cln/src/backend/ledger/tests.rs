@@ -1,4 +1,4 @@
-use super::Intent::{Refuse, Settle, Unknown};
+use super::IntendedResolution::{Refuse, Settle, Unknown};
 use super::Outcome::{Failed, FailedOnChain, Settled, SettledOnChain};
 use super::*;
 
@@ -8,7 +8,7 @@ const IN_CHANNEL: Credit = Credit { chan_id: CHANNEL, hash: HASH, amount_msat: 5
 const CLAIM: Credit = Credit { amount_msat: 5_000, is_on_chain: true, ..IN_CHANNEL };
 
 /// Returns a ledger with equal HTLCs.
-fn ledger(intents: &[Intent], credits: &[Credit]) -> Ledger {
+fn ledger(intents: &[IntendedResolution], credits: &[Credit]) -> Ledger {
     let mut ledger = Ledger::default();
     for (htlc_id, intent) in (0..).zip(intents) {
         ledger.hold(id((CHANNEL, htlc_id)), HASH, 5_500);

@@ -183,10 +183,7 @@ impl LinkCore {
     pub(super) fn may_offer(&self, state: &State) -> bool {
         let up = self.stream.as_ref().and_then(|stream| stream.up);
         let Some(up) = up.filter(|up| state.applied().index >= up.index) else { return false };
-        if !self.stall.is_over() {
-            return false;
-        }
-        up.reported || self.report_is_redundant(state)
+        self.stall.is_over() && (up.reported || self.report_is_redundant(state))
     }
 
     fn report_is_redundant(&self, state: &State) -> bool {

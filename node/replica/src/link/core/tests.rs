@@ -224,6 +224,13 @@ impl CoreFixture {
         rig
     }
 
+    /// Creates a fixture in which LND has offered HTLC 0 of payment 1.
+    fn offered(amount_msat: u64) -> Self {
+        let mut rig = Self::up();
+        rig.offer(request(1, 0, amount_msat));
+        rig
+    }
+
     fn tell(&mut self, what: impl FnOnce(&mut LinkCore, &State, MonotonicMs)) {
         let (core, now) = (&mut self.core, self.now);
         self.log.state().read(|state| what(core, state, now));

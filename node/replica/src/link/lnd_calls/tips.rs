@@ -32,7 +32,7 @@ const OLD_TEST_BLOCK: Duration = Duration::from_secs(24 * 3_600);
 const ON_DEMAND_NETWORKS: [&str; 2] = ["regtest", "simnet"];
 
 /// Tracks a node's chain tip and whether it is current. Pure; the caller passes the time since the link started.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct TipTracker {
     /// Block age above which the tip counts as outdated. `None` means no limit.
     old_after: Option<Duration>,
@@ -54,15 +54,7 @@ impl TipTracker {
             "mainnet" => Some(OLD_BLOCK),
             network => (!ON_DEMAND_NETWORKS.contains(&network)).then_some(OLD_TEST_BLOCK),
         };
-        Self {
-            old_after,
-            tip: None,
-            is_synced: true,
-            is_old: false,
-            recent_until: Duration::ZERO,
-            blocks: VecDeque::new(),
-            blocks_since_info: 0,
-        }
+        Self { old_after, is_synced: true, ..Self::default() }
     }
 
     /// Handles a block notification. The first notification of a subscription is the current tip.

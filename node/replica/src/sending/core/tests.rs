@@ -6,8 +6,17 @@ const OWN: AttemptTag = AttemptTag([1; 16]);
 const EARLIER: AttemptTag = AttemptTag([2; 16]);
 const PREIMAGE: Preimage = Preimage([7; 32]);
 
-fn verdict(is_seen: bool, fate: &RequestFate, record: Option<(Option<AttemptTag>, RecordStatus)>) -> Verdict {
-    judge((&PREIMAGE.payment_hash(), OWN), is_seen, fate, record.map(|(tag, status)| Record { tag, status }))
+fn verdict(
+    is_seen: bool,
+    fate: &RequestDelivery,
+    record: Option<(Option<AttemptTag>, RecordStatus)>,
+) -> Verdict {
+    judge(
+        (&PREIMAGE.payment_hash(), OWN),
+        is_seen,
+        fate,
+        record.map(|(tag, status)| PaymentRecord { tag, status }),
+    )
 }
 
 fn reason(verdict: Verdict) -> Option<FailureReason> {
@@ -25,8 +34,8 @@ fn paid(preimage: Preimage) -> RecordStatus {
     RecordStatus::Succeeded(Success { preimage, fee_msat: Msat(5), htlcs: Vec::new(), is_foreign: false })
 }
 
-fn fates() -> [RequestFate; 3] {
-    [RequestFate::Pending, RequestFate::Refused("no".into()), RequestFate::Fenced]
+fn fates() -> [RequestDelivery; 3] {
+    [RequestDelivery::Pending, RequestDelivery::Refused("no".into()), RequestDelivery::Fenced]
 }
 
 #[test]
@@ -47,7 +56,7 @@ fn a_missing_or_older_record_ends_an_attempt_only_after_a_refusal_or_the_fence()
 
 #[test]
 fn a_failure_with_the_own_tag_needs_no_fence() {
-    let failed = verdict(true, &RequestFate::Pending, Some((Some(OWN), no_route())));
+    let failed = verdict(true, &RequestDelivery::Pending, Some((Some(OWN), no_route())));
     assert_eq!(reason(failed), Some(FailureReason::NoRoute));
 }
 
@@ -64,11 +73,11 @@ fn a_record_in_flight_keeps_the_attempt_open_whatever_its_tag() {
 
 #[test]
 fn a_success_needs_the_preimage_and_is_foreign_without_a_tag() {
-    let is_foreign = |tag, preimage| match verdict(false, &RequestFate::Pending, Some((tag, paid(preimage))))
-    {
-        Verdict::Ended(Outcome::Succeeded(success)) => Some(success.is_foreign),
-        _ => None,
-    };
+    let is_foreign =
+        |tag, preimage| match verdict(false, &RequestDelivery::Pending, Some((tag, paid(preimage)))) {
+            Verdict::Ended(Outcome::Succeeded(success)) => Some(success.is_foreign),
+            _ => None,
+        };
     assert_eq!(is_foreign(Some(OWN), PREIMAGE), Some(false));
     assert_eq!(is_foreign(None, PREIMAGE), Some(true));
     assert_eq!(is_foreign(Some(OWN), Preimage([8; 32])), None);

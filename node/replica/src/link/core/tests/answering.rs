@@ -15,8 +15,7 @@ fn a_payment_is_settled_once_its_offer_is_applied() {
 
 #[test]
 fn at_most_one_answer_per_offer_and_stream() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT));
+    let mut rig = CoreFixture::offered(AMOUNT);
     for _ in 0..5 {
         rig.pass(1_000);
         rig.tell(LinkCore::state_changed);
@@ -29,8 +28,7 @@ fn at_most_one_answer_per_offer_and_stream() {
 
 #[test]
 fn an_htlc_of_a_finished_invoice_gets_its_settle_without_being_judged() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT));
+    let mut rig = CoreFixture::offered(AMOUNT);
     let finals = vec![HtlcFinal { chan_id: CHANNEL, htlc_id: 0, outcome: FinalOutcome::Settled }];
     rig.apply(Command::HtlcFinals { node: NODE, finals });
     assert!(rig.log.state().read(|state| state.htlc(&key(0)).is_none()), "it is in the archive");
@@ -100,8 +98,7 @@ fn a_virtual_scid_that_was_never_announced_is_resumed_but_only_once_that_is_cert
 
 #[test]
 fn nothing_of_ours_is_answered_before_the_barrier() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT));
+    let mut rig = CoreFixture::offered(AMOUNT);
     rig.offer(request(2, 1, 3 * AMOUNT));
     assert_eq!(rig.sent, [(htlc(0), "settle"), (htlc(1), "fail")]);
     rig.close();
@@ -123,8 +120,7 @@ fn nothing_of_ours_is_answered_before_the_barrier() {
 #[test]
 fn a_lagging_replica_does_not_misjudge_the_replay_of_a_settled_htlc() {
     // This replica lags behind: the HTLC was offered and settled through another replica.
-    let mut ahead = CoreFixture::up();
-    ahead.offer(request(1, 0, AMOUNT));
+    let ahead = CoreFixture::offered(AMOUNT);
     let mut rig = CoreFixture::with(LocalConsensus::new(ME, TIME), true);
     rig.keep_barriers = true;
     rig.keep_proposals = true;
@@ -264,8 +260,7 @@ fn degraded_settles_what_is_decided_and_holds_the_rest() {
 
 #[test]
 fn the_replay_of_a_settled_htlc_needs_no_quorum_once_the_barrier_has_passed() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT));
+    let mut rig = CoreFixture::offered(AMOUNT);
     rig.set_quorum(false);
     rig.offer(request(1, 0, AMOUNT));
     assert_eq!(rig.sent, [(htlc(0), "settle"), (htlc(0), "settle")]);
@@ -285,8 +280,7 @@ fn an_undecided_htlc_that_goes_on_chain_fails_its_set_in_silence() {
 
 #[test]
 fn a_decided_htlc_that_goes_on_chain_is_settled_there() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT));
+    let mut rig = CoreFixture::offered(AMOUNT);
     rig.offer(on_chain(request(1, 0, AMOUNT)));
     assert_eq!(rig.sent, [(htlc(0), "settle"), (htlc(0), "settle")]);
 }

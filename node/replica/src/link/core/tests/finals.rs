@@ -38,8 +38,7 @@ fn finals(rig: &CoreFixture) -> Vec<FinalOutcome> {
 
 #[test]
 fn only_the_final_event_makes_it_settled() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT));
+    let mut rig = CoreFixture::offered(AMOUNT);
     tell(&mut rig, &event(0, HtlcEventKind::Other));
     assert_eq!(final_state(&rig, 0), FinalState::Open, "a settle event is no proof");
     tell(&mut rig, &final_event(0, true));
@@ -48,8 +47,7 @@ fn only_the_final_event_makes_it_settled() {
 
 #[test]
 fn an_on_chain_result_is_not_proposed_before_it_is_verified() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT));
+    let mut rig = CoreFixture::offered(AMOUNT);
     rig.offer(request(2, 1, AMOUNT / 2));
     for htlc_id in 0..2 {
         let spent = HtlcEventKind::Final { settled: true, offchain: false };
@@ -76,8 +74,7 @@ fn finals_of_foreign_htlcs_are_not_proposed() {
 
 #[test]
 fn an_undecided_htlc_that_lnd_failed_leaves_its_set() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT / 2));
+    let mut rig = CoreFixture::offered(AMOUNT / 2);
     tell(&mut rig, &forward_fail(0));
     assert_eq!(finals(&rig), [FinalOutcome::FailedByLnd]);
     rig.offer(request(1, 1, AMOUNT / 2));
@@ -111,8 +108,7 @@ fn an_end_does_not_overtake_the_offer_that_it_ends() {
 
 #[test]
 fn an_end_that_is_not_committed_is_told_again() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT));
+    let mut rig = CoreFixture::offered(AMOUNT);
     rig.keep_proposals = true;
     tell(&mut rig, &final_event(0, true));
     rig.fail_kept(&unavailable());
@@ -141,8 +137,7 @@ fn the_end_of_a_key_that_the_log_does_not_know_yet_is_retried() {
 
 #[test]
 fn look_ups_of_what_is_final_are_no_news() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT));
+    let mut rig = CoreFixture::offered(AMOUNT);
     for _ in 0..3 {
         rig.tell(|core, state, now| core.final_known(htlc(0), FinalOutcome::Settled, state, now));
     }
@@ -164,8 +159,7 @@ fn no_channel_is_closed_for_dust_which_that_would_lose() {
 /// If the link report came first, it could decide a set that contains a part that LND has failed.
 #[test]
 fn an_end_is_in_the_log_before_a_report_confirms_the_session_in_a_new_term() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT / 2));
+    let mut rig = CoreFixture::offered(AMOUNT / 2);
     rig.keep_proposals = true;
     tell(&mut rig, &forward_fail(0));
     rig.log.next_term();
@@ -184,8 +178,7 @@ fn an_end_is_in_the_log_before_a_report_confirms_the_session_in_a_new_term() {
 /// Resolutions also precede the report when the quorum returns without a leader change.
 #[test]
 fn an_end_is_in_the_log_before_a_report_that_comes_after_a_time_without_quorum() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT / 2));
+    let mut rig = CoreFixture::offered(AMOUNT / 2);
     rig.set_quorum(false);
     tell(&mut rig, &forward_fail(0));
     for _ in 0..100 {
@@ -203,8 +196,7 @@ fn an_end_is_in_the_log_before_a_report_that_comes_after_a_time_without_quorum()
 /// LND failed a part while this process was stopped. The event is still unread in the socket when the process resumes.
 #[test]
 fn after_a_standstill_nothing_is_vouched_for_before_lnd_was_heard() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT / 2));
+    let mut rig = CoreFixture::offered(AMOUNT / 2);
     rig.keep_round_trips = true;
     let before = rig.proposed.len();
     rig.pass(4_000);

@@ -95,8 +95,7 @@ fn a_ghost_is_answered_once_nothing_else_waits_in_its_channel() {
 
 #[test]
 fn a_ghost_gets_its_recorded_verdict_also_when_its_invoice_is_finished() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT));
+    let mut rig = CoreFixture::offered(AMOUNT);
     assert_eq!(rig.sent, [(htlc(0), "settle")]);
     rig.tell(|core, state, now| core.final_known(htlc(0), FinalOutcome::Settled, state, now));
     for _ in 0..2 {
@@ -311,8 +310,7 @@ fn what_was_offered_to_the_log_is_not_given_back_however_long_that_takes() {
 /// The watcher's `ListChannels` call has a shorter timeout than the lookup's.
 #[test]
 fn channels_that_nobody_told_are_taken_from_a_late_list() {
-    let mut rig = CoreFixture::up();
-    rig.offer(request(1, 0, AMOUNT));
+    let mut rig = CoreFixture::offered(AMOUNT);
     let lists = rig.lists;
     rig.keep_look_ups = true;
     rig.pass(300_000);

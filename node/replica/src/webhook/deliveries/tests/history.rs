@@ -51,6 +51,7 @@ struct Leader {
     under_way: Vec<u64>,
 }
 
+#[derive(Default)]
 struct DeliverySimulation {
     events: Vec<Option<Change>>,
     rules: DeliveryPolicy,
@@ -75,16 +76,7 @@ impl DeliverySimulation {
             ..DeliveryPolicy::default()
         };
         let events = (1..).zip(invoices).map(|(at, invoice)| invoice.map(|of| change(at, of))).collect();
-        let mut world = Self {
-            events,
-            rules,
-            now: SECOND,
-            log: DeliveryCursor::default(),
-            dead: BTreeSet::new(),
-            leaders: Vec::new(),
-            unconfirmed: Vec::new(),
-            got: Vec::new(),
-        };
+        let mut world = Self { events, rules, now: SECOND, ..Self::default() };
         world.elect();
         world
     }
