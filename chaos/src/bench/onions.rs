@@ -1,4 +1,4 @@
-//! Builds the HTLCs of a payment, with real onions from LDK, so that during a measurement the payers only have to send
+//! Builds the HTLCs of a payment, with real onions, so that during a measurement the payers only have to send
 //! them.
 
 use crate::{

@@ -59,7 +59,10 @@ pub(super) fn settings(options: &BenchOptions) -> Vec<(&'static str, String)> {
             "election timeout",
             format!("{}–{} ms", timing.election_min.as_millis(), timing.election_max.as_millis()),
         ),
-        ("invoices", "auto-settled and issued in advance: stored in compare and zones, otherwise stateless; onions by LDK".into()),
+        (
+            "invoices",
+            "auto-settled and issued in advance: stored in compare and zones, otherwise stateless".into(),
+        ),
         ("everything else", "defaults".into()),
     ]
 }

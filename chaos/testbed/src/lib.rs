@@ -14,7 +14,3 @@ pub mod payer;
 pub mod receiver;
 
 pub mod progress;
-
-// `lndsim` imports this crate by its released path, `muxd::cln`.
-extern crate self as muxd;
-use muxd_cln as cln;

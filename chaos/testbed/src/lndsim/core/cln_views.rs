@@ -6,7 +6,7 @@ use super::{
     htlc::{FinalResolution, Htlc, HtlcKey, HtlcStage},
 };
 use mux_proto::lndsim::routerrpc::ForwardHtlcInterceptRequest;
-use muxd::cln::Scid;
+use muxd_cln::Scid;
 use serde_json::{Value, json};
 
 /// A channel is spliced, which changes its scid, once in this many blocks.

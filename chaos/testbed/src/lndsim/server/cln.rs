@@ -19,8 +19,8 @@ use mux_proto::lndsim::{
     },
     v1::Power,
 };
-use muxd::cln::frames::{FrameReader, Socket, frame, write_frames};
-use muxd::cln::plugin::{self, Sockets};
+use muxd_cln::frames::{FrameReader, Socket, frame, write_frames};
+use muxd_cln::plugin::{self, Sockets};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, io, pin::pin, sync::Arc, time::Duration};
 use tokio::{

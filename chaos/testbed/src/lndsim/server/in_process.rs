@@ -7,7 +7,7 @@ use mux_proto::lndsim::{
     routerrpc::router_server::RouterServer,
     v1::{self as ctl, Power, control_server::ControlServer},
 };
-use muxd::cln::backend::ClnNet;
+use muxd_cln::backend::ClnNet;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::service::Routes;
