@@ -4,9 +4,7 @@ use mux_raft::backup::{BackupFrames, BackupLabel, inspect};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::Command;
-use mux_raft::machine::command::NewInvoice;
-use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
-use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
+use mux_raft::testing::add_invoice;
 
 const MAGIC_BYTES: usize = 8;
 /// The size of a frame's kind and length.
@@ -28,22 +26,7 @@ pub fn run(data: &[u8]) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let cluster = LocalConsensus::new(1, 1_000);
     cluster.commit(Command::raise_feature_level(), None);
-    let kind = InvoiceKind::Stored;
-    let invoice = NewInvoice {
-        hash: PaymentHash([7; 32]),
-        secret: PaymentSecret([1; 32]),
-        terms: InvoiceTerms {
-            kind,
-            amount_msat: Msat(1),
-            expires_at_ms: 60_000,
-            min_final_cltv: 80,
-            key_epoch: 0,
-        },
-        payment_request: "lnbc1".into(),
-        description: "tea".into(),
-        description_hash: None,
-    };
-    cluster.commit(Command::AddInvoice(Box::new(invoice)), None);
+    cluster.commit(add_invoice(7, 5, 60_000), None);
     let frames = BackupFrames::of(cluster.state(), [9; 32], BackupLabel::default(), 1, 1_000);
     vec![frames.flat_map(|frame| frame.expect("reading an in-memory archive should not fail")).collect()]
 }

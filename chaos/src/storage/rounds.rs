@@ -1,4 +1,4 @@
-use super::damage::{copy, inflict};
+use super::damage::inflict;
 use super::disk::LoopDisk;
 use super::ledger::Acknowledgements;
 use super::point_schedule::FaultPointSchedule;
@@ -6,6 +6,7 @@ use super::report::StorageReport;
 use super::writer::log_of;
 use crate::provenance::Provenance;
 use anyhow::Context as _;
+use mux_raft::testing::copy_dir;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde::Serialize;
@@ -265,7 +266,7 @@ impl StorageRun {
     fn broken(&mut self) -> anyhow::Result<String> {
         let mut disk = LoopDisk::breakable()?;
         if self.disk.path().join("data").exists() {
-            copy(&self.disk.path().join("data"), &disk.path().join("data"))?;
+            copy_dir(&self.disk.path().join("data"), &disk.path().join("data"))?;
         }
         // Flush the copy before the disk fails.
         disk.power_on()?;
@@ -289,13 +290,13 @@ impl StorageRun {
             // Write first, so that there is acknowledged data that the corruption could destroy.
             self.write_some()?;
         }
-        copy(&data, &sound)?;
+        copy_dir(&data, &sound)?;
         let mut summary = String::new();
         for _ in 0..DAMAGED_MAX {
             let what = inflict(&data, &mut self.random)?;
             let reply = self.read()?;
             // Restore the intact copy. This also discards the entries that the reader's replica wrote as leader.
-            copy(&sound, &data)?;
+            copy_dir(&sound, &data)?;
             summary = format!("{what}: {}", reply.chars().take(150).collect::<String>());
             if reply != "good" {
                 match reply.split_once(' ') {

@@ -8,11 +8,14 @@ use mux_proto::mux::raft::v1::TransferLeaderRequest;
 use std::time::Duration;
 
 /// Starts a call that the server never answers, and records how it fails.
-fn hang(bench: &Harness) {
+fn hanging_until(ms: u64) -> Harness {
+    let mut bench = Harness::new(1, fixed(5));
     bench.at_client(|mut client| async move {
         let status = client.transfer_leader(TransferLeaderRequest::default()).await.unwrap_err();
         format!("{:?}, {}", status.code(), status.message())
     });
+    bench.run_until(ms);
+    bench
 }
 
 fn was_dropped(bench: &Harness) -> bool {
@@ -21,9 +24,7 @@ fn was_dropped(bench: &Harness) -> bool {
 
 /// Blocks these directions during a hanging call, and checks that the keep-alive detects it at both ends.
 fn held(directions: &[(HostId, HostId)]) {
-    let mut bench = Harness::new(1, fixed(5));
-    hang(&bench);
-    bench.run_until(1_000);
+    let mut bench = hanging_until(1_000);
     for (from, to) in directions {
         bench.network.hold(*from, *to);
         assert!(!bench.network.passes(*from, *to));
@@ -147,9 +148,7 @@ fn a_killed_server_ends_its_calls_at_once_and_refuses_until_it_is_back() {
 
 #[test]
 fn a_server_without_power_sends_no_reset() {
-    let mut bench = Harness::new(1, fixed(5));
-    hang(&bench);
-    bench.run_until(500);
+    let mut bench = hanging_until(500);
     bench.server.crash(CrashKind::PowerCut);
     bench.run_until(2_400);
     assert!(bench.results().is_empty());
@@ -162,9 +161,7 @@ fn a_server_without_power_sends_no_reset() {
 
 #[test]
 fn a_restarted_server_resets_old_connections() {
-    let mut bench = Harness::new(1, fixed(5));
-    hang(&bench);
-    bench.run_until(500);
+    let mut bench = hanging_until(500);
     bench.server.crash(CrashKind::PowerCut);
     bench.run_until(600);
     bench.start_server();
@@ -175,9 +172,7 @@ fn a_restarted_server_resets_old_connections() {
 
 #[test]
 fn a_killed_client_ends_its_calls_at_the_server() {
-    let mut bench = Harness::new(1, fixed(5));
-    hang(&bench);
-    bench.run_until(500);
+    let mut bench = hanging_until(500);
     bench.client.crash(CrashKind::Killed);
     bench.run_until(500 + 15);
     assert!(was_dropped(&bench));
@@ -186,9 +181,7 @@ fn a_killed_client_ends_its_calls_at_the_server() {
 
 #[test]
 fn the_server_eventually_detects_a_client_without_power() {
-    let mut bench = Harness::new(1, fixed(5));
-    hang(&bench);
-    bench.run_until(500);
+    let mut bench = hanging_until(500);
     bench.client.crash(CrashKind::PowerCut);
     bench.run_until(4_400);
     assert!(!was_dropped(&bench));
@@ -213,9 +206,7 @@ fn a_canceled_call_is_dropped_at_the_server() {
 
 #[test]
 fn connections_to_a_paused_server_time_out() {
-    let mut bench = Harness::new(1, fixed(5));
-    hang(&bench);
-    bench.run_until(500);
+    let mut bench = hanging_until(500);
     bench.server.pause();
     bench.run_until(5_000);
     let (at, text) = bench.only();

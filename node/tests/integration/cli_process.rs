@@ -4,7 +4,7 @@ use crate::process_support::{DEADLINE, PrintOnFailure, Process, plan, until};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::Command as LogCommand;
 use mux_raft::machine::command::COMMAND_FORMAT;
-use mux_raft::replica::{BootstrapPolicy, Replica, ReplicaConfig, SnapshotConfig, Timing, TlsPaths};
+use mux_raft::replica::{Replica, ReplicaConfig};
 use muxd::config::Config;
 use muxd::init::{ClusterPlan, write_cluster};
 use muxd::keys::{ClusterKeys, ClusterSeed};
@@ -190,25 +190,7 @@ fn a_port_that_is_taken_is_a_mistake_of_configuration() {
 /// Builds the Raft configuration that `muxd run` would use.
 fn consensus_of(config: &Config) -> ReplicaConfig {
     let keys = ClusterKeys::derive(&ClusterSeed::load(&config.cluster.seed_file).unwrap());
-    let (cluster, raft) = (&config.cluster, &config.raft);
-    ReplicaConfig {
-        cluster_id: keys.cluster_id(&cluster.name, cluster.network),
-        id: cluster.replica_id,
-        data_dir: raft.data_dir.clone(),
-        listen: raft.listen,
-        initial_members: cluster.initial_members.clone(),
-        founding: BootstrapPolicy::default(),
-        comes_back: false,
-        tls: TlsPaths {
-            ca: raft.tls_ca.clone(),
-            cert: raft.tls_cert.clone(),
-            key: raft.tls_key.clone(),
-            domain: TlsPaths::DEFAULT_DOMAIN.into(),
-        },
-        timing: Timing::default(),
-        snapshot: SnapshotConfig::default(),
-        wall_offset_ms: 0,
-    }
+    muxd::server::replica_config(config, &keys)
 }
 
 #[tokio::test(flavor = "multi_thread")]

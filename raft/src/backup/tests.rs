@@ -4,21 +4,14 @@ use crate::consensus::{Consensus as _, StateCell};
 use crate::latch::FatalErrorLatch;
 use crate::local::LocalConsensus;
 use crate::machine::archive::{ArchiveTip, NewRecord};
-use crate::machine::command::{CancelScope, NewInvoice};
-use crate::machine::model::{InvoiceKind, InvoiceTerms};
+use crate::machine::command::CancelScope;
 use crate::machine::{Command, State};
-use crate::types::{Msat, PaymentHash, PaymentSecret};
+use crate::testing::{add_invoice, hash};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const TIME: u64 = 1_700_000_000_000;
-
-fn hash(number: u16) -> PaymentHash {
-    let mut bytes = [7; 32];
-    bytes[..2].copy_from_slice(&number.to_be_bytes());
-    PaymentHash(bytes)
-}
 
 /// Returns a cluster with this many archived invoices, every second one canceled.
 fn log(invoices: u16) -> LocalConsensus {
@@ -29,23 +22,8 @@ fn log(invoices: u16) -> LocalConsensus {
 fn log_of(invoices: u16, text: usize) -> LocalConsensus {
     let log = LocalConsensus::new(1, TIME);
     log.commit(Command::raise_feature_level(), None);
-    for number in 0..invoices {
-        let terms = InvoiceTerms {
-            kind: InvoiceKind::Stored,
-            amount_msat: Msat(1_000),
-            expires_at_ms: TIME + 3_600_000,
-            min_final_cltv: 80,
-            key_epoch: 0,
-        };
-        let new = NewInvoice {
-            hash: hash(number),
-            secret: PaymentSecret([1; 32]),
-            terms,
-            payment_request: "x".repeat(text),
-            description: String::new(),
-            description_hash: None,
-        };
-        log.commit(Command::AddInvoice(Box::new(new)), None);
+    for number in 0..u64::from(invoices) {
+        log.commit(add_invoice(number, text, TIME + 3_600_000), None);
         if number % 2 == 0 {
             log.commit(Command::CancelInvoice { hash: hash(number), scope: CancelScope::Invoice }, None);
         }

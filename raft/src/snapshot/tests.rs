@@ -4,12 +4,13 @@ use super::machine::StateMachineAdapter;
 use crate::blocking::BlockingRunner;
 use crate::consensus::StateCell;
 use crate::latch::FatalErrorLatch;
-use crate::machine::command::{COMMAND_FORMAT, ChainTip, HtlcOffer};
-use crate::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms, Verdict};
+use crate::machine::command::{COMMAND_FORMAT, ChainTip};
+use crate::machine::model::{FrontNodePolicy, Verdict};
 use crate::machine::{Command, Envelope, RequestId};
 use crate::raft_types::LoggedCommand;
 use crate::raft_types::{Entry, SnapshotMeta, StoredMembership, TypeConfig, log_id};
-use crate::types::{CircuitKey, Msat, NodePubkey, PaymentSecret, Preimage};
+use crate::testing;
+use crate::types::{CircuitKey, NodePubkey};
 use openraft::storage::{EntryResponder, RaftStateMachine as _};
 use openraft::{BasicNode, EntryPayload, Membership, RaftSnapshotBuilder as _};
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,27 +125,7 @@ const NODE: NodePubkey = NodePubkey([2; 33]);
 
 /// Builds one of the two HTLCs of a 1000 msat payment.
 fn part(htlc_id: u64) -> Command {
-    let offer = HtlcOffer {
-        chan_id: 7,
-        htlc_id,
-        hash: Preimage([5; 32]).payment_hash(),
-        secret: PaymentSecret([6; 32]),
-        terms: InvoiceTerms {
-            kind: InvoiceKind::Stateless,
-            amount_msat: Msat(1_000),
-            expires_at_ms: 3_600_000,
-            min_final_cltv: 80,
-            key_epoch: 0,
-        },
-        total_msat: Msat(1_000),
-        outgoing_amount_msat: Msat(500),
-        incoming_amount_msat: Msat(500),
-        outgoing_expiry: 1_080,
-        incoming_expiry: 1_160,
-        auto_fail_height: 1_141,
-        on_chain: false,
-    };
-    Command::OfferHtlcs { node: NODE, session: 1, offers: vec![offer] }
+    Command::OfferHtlcs { node: NODE, session: 1, offers: vec![testing::part(htlc_id)] }
 }
 
 /// Builds entries that set up a front node with a live session and add the payment's first HTLC.

@@ -30,8 +30,7 @@ async fn a_replica_with_another_port_tells_the_others() {
     // The remaining replica needs the moved one for a quorum, although its configuration has the old address.
     let other = (1..=3).find(|id| *id != moved).unwrap();
     cluster.stop(other).await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    cluster.working_leader().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -41,9 +40,7 @@ async fn a_cluster_whose_ports_have_all_changed_goes_on() {
     let committed = cluster.commit(1).await.at.index;
     cluster.stop_all().await;
     let addresses: BTreeMap<u64, String> = (1..=3).map(|id| (id, cluster.move_elsewhere(id))).collect();
-    for config in cluster.configs.values_mut() {
-        config.initial_members.clone_from(&addresses);
-    }
+    cluster.configure(|config| config.initial_members.clone_from(&addresses));
     cluster.start_all().await;
     let leader = cluster.leader().await;
     assert!(cluster.commit(leader).await.at.index > committed);
@@ -58,15 +55,13 @@ async fn a_cluster_whose_ports_have_all_changed_goes_on() {
 async fn an_operator_gives_a_member_another_address() {
     let mut cluster = Cluster::founded(3, 4).await;
     let leader = cluster.leader().await;
-    cluster.start_one(4).await;
-    cluster.join(leader, 4).await;
+    cluster.start_and_join(leader, 4).await;
     let nowhere = MemberChange::AddLearner { id: 4, address: "127.0.0.1:1".into() };
     let refused = cluster.replica(leader).change_members(nowhere).await.unwrap_err();
     assert!(refused.to_string().contains("does not answer at 127.0.0.1:1"), "{refused}");
     cluster.stop(4).await;
     let address = cluster.move_elsewhere(4);
-    cluster.start_one(4).await;
-    cluster.join(leader, 4).await;
+    cluster.start_and_join(leader, 4).await;
     all_know(&cluster, 4, &address).await;
     assert!(cluster.status(leader).members[&4].voter, "it still votes");
     cluster.commit(4).await;

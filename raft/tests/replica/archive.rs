@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 pub(crate) const HOUR_MS: i64 = 3_600_000;
 
 pub(crate) fn frequent(cluster: &mut Cluster) {
-    for config in cluster.configs.values_mut() {
-        config.snapshot = SnapshotConfig { logs_since_last: 50, keep_logs: 10, purge_batch: 1 };
-    }
+    cluster.configure(|config| {
+        config.snapshot = SnapshotConfig { logs_since_last: 50, keep_logs: 10, purge_batch: 1 }
+    });
 }
 
 pub(crate) fn tip(cluster: &Cluster, id: u64) -> ArchiveTip {
@@ -52,20 +52,11 @@ fn archive_dir(cluster: &Cluster, id: u64) -> PathBuf {
 async fn three_and_one() -> (Cluster, u64) {
     let mut cluster = Cluster::prepare(4);
     frequent(&mut cluster);
-    for config in cluster.configs.values_mut() {
-        config.initial_members.remove(&4);
-    }
-    for id in 1..=3 {
-        cluster.start_one(id).await;
-    }
+    cluster.configure(|config| config.initial_members.retain(|id, _| *id != 4));
+    cluster.start_each(1..=3).await;
     let leader = cluster.leader().await;
     raise(&cluster, leader).await;
     (cluster, leader)
-}
-
-/// Adds replica 4, with retries because leadership may change in between.
-async fn join(cluster: &Cluster, leader: u64) {
-    cluster.join(leader, 4).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,8 +65,7 @@ async fn a_new_replica_gets_the_archive_of_the_others_and_answers_from_it() {
     pay(&cluster, leader, 0..3_000).await;
     let all = only_in_snapshots(&cluster, 1..=3).await;
     assert!(all >= 3_000);
-    cluster.start_one(4).await;
-    join(&cluster, leader).await;
+    cluster.start_and_join(leader, 4).await;
     cluster.commit(leader).await;
     cluster.converged().await;
     assert_eq!(tip(&cluster, 4), tip(&cluster, leader));
@@ -111,7 +101,7 @@ async fn a_transfer_that_breaks_off_goes_on_where_it_was_also_after_a_restart() 
     let (mut cluster, leader, all) = a_transfer_held_open().await;
     let replica = Arc::clone(&cluster.running[&4]);
     // The join cannot complete while the transfer is stalled.
-    let joining = async { tokio::time::timeout(WAIT_TIMEOUT, join(&cluster, leader)).await.ok() };
+    let joining = async { tokio::time::timeout(WAIT_TIMEOUT, cluster.join(leader, 4)).await.ok() };
     let cutting = eventually("some records have arrived", || replica.archive_records_fetched() > 0);
     tokio::select! {
         _ = joining => panic!("the transfer did not stall"),
@@ -126,11 +116,10 @@ async fn a_transfer_that_breaks_off_goes_on_where_it_was_also_after_a_restart() 
     assert_eq!(came, here);
     assert_eq!(tip(&cluster, 4).next, 0, "nothing of it is seen yet");
     assert_eq!(listed(&cluster, 4), Vec::new());
-    cluster.stop(4).await;
-    cluster.start_one(4).await;
+    cluster.restart(4).await;
     assert_eq!(end(&cluster, 4), here, "fetched records are kept");
     cluster.partitions.heal();
-    join(&cluster, leader).await;
+    cluster.join(leader, 4).await;
     cluster.commit(leader).await;
     cluster.converged().await;
     assert_eq!(listed(&cluster, 4).len(), 120);
@@ -143,14 +132,12 @@ async fn commits_go_on_while_a_newcomer_fetches_the_archive() {
     let (cluster, leader, all) = a_transfer_held_open().await;
     let commits = async {
         eventually("it has begun", || fetched(&cluster, 4) > 0).await;
-        for _ in 0..100 {
-            cluster.commit(leader).await;
-        }
+        cluster.commit_many(leader, 100).await;
         assert!(fetched(&cluster, 4) < all, "and has not ended");
         assert_eq!(tip(&cluster, 4).next, 0);
         cluster.partitions.heal();
     };
-    let both = async { tokio::join!(commits, join(&cluster, leader)) };
+    let both = async { tokio::join!(commits, cluster.join(leader, 4)) };
     tokio::time::timeout(WAIT_TIMEOUT * 2, both).await.expect("commits do not wait for it");
     cluster.commit(leader).await;
     cluster.converged().await;
@@ -168,12 +155,9 @@ async fn a_slow_archive_gets_through_although_the_senders_patience_is_short() {
         cluster.stop(id).await;
         cluster.configs.get_mut(&id).unwrap().timing.install_snapshot = Duration::from_millis(60);
     }
-    for id in 1..=3 {
-        cluster.start_one(id).await;
-    }
+    cluster.start_each(1..=3).await;
     let leader = cluster.leader().await;
-    cluster.start_one(4).await;
-    join(&cluster, leader).await;
+    cluster.start_and_join(leader, 4).await;
     cluster.commit(leader).await;
     cluster.converged().await;
     assert!(tip(&cluster, 4).next >= all);
@@ -225,28 +209,32 @@ async fn what_is_forgotten_leaves_the_disk_and_who_comes_later_starts_after_it()
             .await;
     }
     assert!(listed(&cluster, leader).iter().all(|found| found.invoice.add_index > 300));
-    cluster.start_one(4).await;
-    join(&cluster, leader).await;
+    cluster.start_and_join(leader, 4).await;
     cluster.commit(leader).await;
     cluster.converged().await;
     assert_eq!(listed(&cluster, 4), listed(&cluster, leader));
     assert_eq!(listed(&cluster, 4).len(), 60);
     // The new replica keeps working and restarts like the others.
     add_and_cancel(&cluster, leader, 360..420, 100).await;
-    cluster.stop(4).await;
-    cluster.start_one(4).await;
+    cluster.restart(4).await;
     cluster.commit(4).await;
     cluster.converged().await;
     assert_eq!(listed(&cluster, 4).len(), 120);
 }
 
-/// Returns a stopped single replica whose snapshot refers to archive records.
-async fn stopped_with_an_archive() -> Cluster {
+/// Starts a single replica that takes frequent snapshots, at a feature level that has an archive.
+pub(crate) async fn alone() -> Cluster {
     let mut cluster = Cluster::prepare(1);
     frequent(&mut cluster);
     cluster.start_all().await;
     cluster.leader().await;
     raise(&cluster, 1).await;
+    cluster
+}
+
+/// Returns a stopped single replica whose snapshot refers to archive records.
+async fn stopped_with_an_archive() -> Cluster {
+    let mut cluster = alone().await;
     pay(&cluster, 1, 0..600).await;
     let applied = cluster.status(1).applied;
     cluster.commit(1).await;

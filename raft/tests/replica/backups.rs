@@ -1,8 +1,8 @@
 //! Backups that are saved while the replica keeps running.
 
-use crate::archive::{HOUR_MS, frequent, only_in_snapshots, tip};
+use crate::archive::{HOUR_MS, alone, only_in_snapshots, tip};
 use crate::cluster::{CLUSTER_ID, Cluster, eventually};
-use crate::invoices::{add_and_cancel, add_until, cancel, hash, listed, raise, run};
+use crate::invoices::{add_and_cancel, add_until, cancel, hash, listed, run};
 use crate::restoring::restore;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::backup::{BackupError, BackupFrames, BackupLabel, inspect};
@@ -10,13 +10,12 @@ use mux_raft::consensus::{Consensus as _, StateCell};
 use mux_raft::machine::archive::ArchiveRecord;
 use mux_raft::machine::model::{Event, InvoiceState};
 use mux_raft::machine::{Command, Reply, State};
+use mux_raft::testing::NEVER_MS;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The length of each payment request in bytes, so that a backup has several chunks of one megabyte.
 const TEXT: usize = 20_000;
-/// A log time that is never reached.
-const NEVER_MS: u64 = 9_000_000_000_000;
 
 /// The numbers of the invoices that are archived when the backup begins. Those in `OPEN` are still open then.
 const ARCHIVED: std::ops::Range<u64> = 0..300;
@@ -29,16 +28,6 @@ struct StartedBackup {
     records: Vec<(ArchiveRecord, [u8; 32])>,
     invoices: Vec<FoundInvoice>,
     events: Vec<Event>,
-}
-
-/// Starts a single replica that takes frequent snapshots, at a feature level that has an archive.
-async fn alone() -> Cluster {
-    let mut cluster = Cluster::prepare(1);
-    frequent(&mut cluster);
-    cluster.start_all().await;
-    cluster.leader().await;
-    raise(&cluster, 1).await;
-    cluster
 }
 
 fn begin(cluster: &Cluster) -> StartedBackup {

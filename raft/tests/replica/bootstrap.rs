@@ -18,9 +18,7 @@ pub(crate) fn order(seconds_left: i64) -> BootstrapPolicy {
 
 fn prepare(founding: &BootstrapPolicy) -> Cluster {
     let mut cluster = Cluster::prepare(3);
-    for config in cluster.configs.values_mut() {
-        config.founding = founding.clone();
-    }
+    cluster.configure(|config| config.founding = founding.clone());
     cluster
 }
 
@@ -53,15 +51,13 @@ async fn by_an_order_any_majority_founds_the_cluster_and_the_rest_joins_later() 
     })
     .await;
     cluster.stop(if leader == 2 { 2 } else { 3 }).await;
-    let next = cluster.leader().await;
-    cluster.commit(next).await;
+    cluster.working_leader().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn without_an_order_the_cluster_begins_when_all_first_members_are_there() {
     let mut cluster = prepare(&BootstrapPolicy::WhenAllAnswer);
-    cluster.start_one(1).await;
-    cluster.start_one(2).await;
+    cluster.start_each([1, 2]).await;
     waits(&cluster, 1, "replica 3 does not answer").await;
     tokio::time::sleep(BOOTSTRAP_WAIT).await;
     assert!(!is_founded(&cluster));
@@ -71,7 +67,7 @@ async fn without_an_order_the_cluster_begins_when_all_first_members_are_there() 
 }
 
 /// A second, empty cluster would look healthy, and lose its acknowledged writes when the third replica came back.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn two_that_lost_their_disks_do_not_found_a_second_cluster() {
     // Without a bootstrap marker and with an expired one. Both cases mostly wait, so they run concurrently.
     join_all([BootstrapPolicy::WhenAllAnswer, order(-1)].map(found_no_second_cluster)).await;
@@ -83,7 +79,7 @@ async fn found_no_second_cluster(founding: BootstrapPolicy) {
     let committed = cluster.commit(3).await.at.index;
     cluster.stop_all().await;
     for id in [1, 2] {
-        std::fs::remove_dir_all(&cluster.configs[&id].data_dir).unwrap();
+        cluster.wipe(id);
         cluster.configs.get_mut(&id).unwrap().founding = founding.clone();
         cluster.start_one(id).await;
     }
@@ -97,7 +93,7 @@ async fn found_no_second_cluster(founding: BootstrapPolicy) {
     assert!(cluster.replica(3).state().read(|state| state.applied().index) >= committed, "nothing is lost");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn after_the_order_an_operator_founds_the_cluster() {
     let mut cluster = prepare(&order(-1));
     cluster.start_all().await;
@@ -119,8 +115,7 @@ async fn after_the_order_an_operator_founds_the_cluster() {
 async fn replicas_that_name_different_first_members_found_nothing() {
     let mut cluster = prepare(&order(3_600));
     cluster.configs.get_mut(&2).unwrap().initial_members.remove(&3);
-    cluster.start_one(1).await;
-    cluster.start_one(2).await;
+    cluster.start_each([1, 2]).await;
     waits(&cluster, 1, "replica 2 lists different initial members").await;
     waits(&cluster, 2, "replica 1 lists different initial members").await;
     assert!(!is_founded(&cluster));

@@ -2,12 +2,13 @@
 //! start.
 
 use crate::cluster::{CLUSTER_ID, Cluster, WAIT_TIMEOUT, command, eventually, timing};
-use crate::identity::{connect, copy, header, stops};
+use crate::identity::{connect, header, stops};
 use futures::future::join_all;
 use mux_proto::mux::raft::v1::VoteRequest;
 use mux_proto::mux::raft::v1::raft_transport_client::RaftTransportClient;
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::members::{MemberChange, MemberError, RefusalKind};
+use mux_raft::testing::copy_dir;
 use mux_raft::types::{LogIndex, ReplicaId};
 use std::time::{Duration, Instant};
 
@@ -43,15 +44,11 @@ fn applied(cluster: &Cluster, id: ReplicaId) -> LogIndex {
 /// it, and then stops. Returns the log index that replica 4 must reach before it may vote.
 async fn one_that_votes_late(tail: usize) -> (Cluster, LogIndex) {
     let mut cluster = Cluster::prepare(4);
-    for config in cluster.configs.values_mut() {
-        config.initial_members.retain(|id, _| *id <= 3);
-    }
+    cluster.configure(|config| config.initial_members.retain(|id, _| *id <= 3));
     // Replica 1 must stay the leader without a quorum for the whole setup.
     let patient = &mut cluster.configs.get_mut(&1).unwrap().timing;
     (patient.election_max, patient.propose) = (WAIT_TIMEOUT, Duration::from_secs(2));
-    for id in 1..=3 {
-        cluster.start_one(id).await;
-    }
+    cluster.start_each(1..=3).await;
     let leader = cluster.leader().await;
     cluster.lead(leader, 1).await;
     let committed = cluster.commit(1).await.at.index;
@@ -67,8 +64,7 @@ async fn one_that_votes_late(tail: usize) -> (Cluster, LogIndex) {
     catches_up(&cluster, 4).await;
     cluster.stop(1).await;
     cluster.configs.get_mut(&1).unwrap().timing = timing();
-    cluster.start_one(2).await;
-    cluster.start_one(3).await;
+    cluster.start_each([2, 3]).await;
     (cluster, upto)
 }
 
@@ -118,13 +114,11 @@ async fn an_older_copy_of_its_own_disk_is_refused_also_if_it_was_catching_up_the
     cluster.start_one(4).await;
     catches_up(&cluster, 4).await;
     cluster.stop(4).await;
-    copy(&data, &image);
-    cluster.start_one(4).await;
-    cluster.join(leader, 4).await;
+    copy_dir(&data, &image).unwrap();
+    cluster.start_and_join(leader, 4).await;
     cluster.commit(4).await;
     cluster.stop(4).await;
-    std::fs::remove_dir_all(&data).unwrap();
-    copy(&image, &data);
+    copy_dir(&image, &data).unwrap();
     cluster.start_one(4).await;
     let reason = stops(cluster.replica(4)).await;
     assert!(reason.contains("the data directory is an older copy"), "{reason}");

@@ -50,8 +50,7 @@ async fn certificates_and_their_authority_are_exchanged_while_the_cluster_runs()
     works(&cluster).await;
 
     // A restart forces new connections.
-    cluster.stop(2).await;
-    cluster.start_one(2).await;
+    cluster.restart(2).await;
     works(&cluster).await;
 }
 
@@ -67,8 +66,7 @@ async fn certificates_that_cannot_be_used_change_nothing() {
         assert!(cluster.running[&1].reload_certificates().is_err());
     }
     // Restarting replica 2 forces new connections, for which replica 1 still uses its previous certificate.
-    cluster.stop(2).await;
-    cluster.start_one(2).await;
+    cluster.restart(2).await;
     works(&cluster).await;
     std::fs::write(&tls.cert, sound).unwrap();
     assert_eq!(cluster.running[&1].reload_certificates(), Ok(false));

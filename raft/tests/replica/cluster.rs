@@ -1,9 +1,14 @@
 //! A cluster of replicas in one process, connected over loopback TLS. Each has its own directory and clock, and can be
 //! partitioned.
+//!
+//! A test that waits out a timeout uses `#[tokio::test(start_paused = true)]`. Paused time does not wait for sockets or
+//! threads, so its replicas use an in-memory network and run their blocking work inline.
 
-use mux_raft::clock::{OffsetClock, SystemClock};
+use mux_raft::archive::MemoryArchive;
+use mux_raft::blocking::{BlockingRunner, BlockingWork};
+use mux_raft::clock::OffsetClock;
 use mux_raft::consensus::{Committed, Consensus as _, ProposeError, RaftStatus};
-use mux_raft::machine::{Command, Reply, RequestId};
+use mux_raft::machine::{Command, Reply, RequestId, State};
 use mux_raft::members::{MemberChange, MemberError, RefusalKind};
 use mux_raft::network::Partitions;
 use mux_raft::replica::{
@@ -11,6 +16,7 @@ use mux_raft::replica::{
     TlsPaths,
 };
 use mux_raft::store::OpenEngine;
+use mux_raft::testing::{MemoryNetwork, TokioClock};
 use mux_raft::types::{NodePubkey, ReplicaId};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
@@ -21,12 +27,15 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 use tokio::runtime::{self, Runtime};
+use tokio::time::Instant;
 
-/// The timeout for waiting on a condition. It is reached only if something is broken.
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) use mux_raft::testing::{WAIT_TIMEOUT, eventually};
+
+/// The simulated duration of a sync of the Raft log.
+const SYNC: Duration = Duration::from_millis(2);
 pub(crate) const CLUSTER_ID: [u8; 32] = [0xc1; 32];
 
 /// A certificate authority.
@@ -88,6 +97,12 @@ fn reserve_port() -> TcpListener {
     (0..COUNT).map(next).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap()
 }
 
+fn is_time_paused() -> bool {
+    let before = Instant::now();
+    std::thread::sleep(Duration::from_millis(1));
+    before.elapsed().is_zero()
+}
+
 pub(crate) struct Cluster {
     pub(crate) dir: TempDir,
     pub(crate) authority: CertificateAuthority,
@@ -96,6 +111,12 @@ pub(crate) struct Cluster {
     /// Overrides of the highest feature level that a replica supports, to simulate older versions.
     pub(crate) levels: BTreeMap<ReplicaId, u16>,
     pub(crate) engines: BTreeMap<ReplicaId, Arc<dyn OpenEngine>>,
+    pub(crate) archives: BTreeMap<ReplicaId, Arc<MemoryArchive>>,
+    /// The network, if `is_simulated`.
+    pub(crate) net: MemoryNetwork,
+    is_simulated: bool,
+    /// The first address of each replica.
+    pub(crate) members: BTreeMap<ReplicaId, String>,
     pub(crate) configs: BTreeMap<ReplicaId, ReplicaConfig>,
     pub(crate) running: BTreeMap<ReplicaId, Arc<Replica>>,
     reserved: BTreeMap<ReplicaId, TcpListener>,
@@ -109,9 +130,14 @@ impl Cluster {
             .with_test_writer()
             .try_init();
         let (dir, authority) = (TempDir::new().unwrap(), CertificateAuthority::new());
-        let reserved: BTreeMap<ReplicaId, TcpListener> = (1..=count).map(|id| (id, reserve_port())).collect();
-        let members: BTreeMap<ReplicaId, String> =
-            reserved.iter().map(|(id, listener)| (*id, listener.local_addr().unwrap().to_string())).collect();
+        let is_simulated = is_time_paused();
+        let reserved: BTreeMap<ReplicaId, TcpListener> =
+            (1..=count).filter(|_| !is_simulated).map(|id| (id, reserve_port())).collect();
+        let address = |id: ReplicaId| match reserved.get(&id) {
+            Some(listener) => listener.local_addr().unwrap().to_string(),
+            None => format!("127.0.0.1:{id}"),
+        };
+        let members: BTreeMap<ReplicaId, String> = (1..=count).map(|id| (id, address(id))).collect();
         let configs = members
             .iter()
             .map(|(id, address)| {
@@ -132,7 +158,7 @@ impl Cluster {
                 (*id, config)
             })
             .collect();
-        let clock = || OffsetClock::new(Arc::new(SystemClock::new()), 0);
+        let clock = || OffsetClock::new(Arc::new(TokioClock::new()), 0);
         Self {
             dir,
             authority,
@@ -140,6 +166,10 @@ impl Cluster {
             clocks: members.keys().map(|id| (*id, clock())).collect(),
             levels: BTreeMap::new(),
             engines: BTreeMap::new(),
+            archives: BTreeMap::new(),
+            net: MemoryNetwork::default(),
+            is_simulated,
+            members,
             configs,
             running: BTreeMap::new(),
             reserved,
@@ -156,12 +186,8 @@ impl Cluster {
     /// Starts replicas 1..=founders as the initial members, and prepares the rest up to `count` for joining later.
     pub(crate) async fn founded(founders: u64, count: u64) -> Self {
         let mut cluster = Self::prepare(count);
-        for config in cluster.configs.values_mut() {
-            config.initial_members.retain(|id, _| *id <= founders);
-        }
-        for id in 1..=founders {
-            cluster.start_one(id).await;
-        }
+        cluster.configure(|config| config.initial_members.retain(|id, _| *id <= founders));
+        cluster.start_each(1..=founders).await;
         cluster
     }
 
@@ -192,7 +218,47 @@ impl Cluster {
 
     pub(crate) async fn start_one(&mut self, id: ReplicaId) {
         let replica = self.try_start(id).await.unwrap();
+        if self.is_simulated {
+            self.net.listen(&self.members[&id], replica.routes());
+        }
         self.running.insert(id, replica);
+    }
+
+    pub(crate) async fn start_each(&mut self, ids: impl IntoIterator<Item = ReplicaId>) {
+        for id in ids {
+            self.start_one(id).await;
+        }
+    }
+
+    pub(crate) async fn start_and_join(&mut self, asked: ReplicaId, id: ReplicaId) {
+        self.start_one(id).await;
+        self.join(asked, id).await;
+    }
+
+    pub(crate) async fn restart(&mut self, id: ReplicaId) {
+        self.stop(id).await;
+        self.start_one(id).await;
+    }
+
+    /// Restarts a replica with an empty disk.
+    pub(crate) async fn restart_empty(&mut self, id: ReplicaId) {
+        self.stop(id).await;
+        self.wipe(id);
+        self.start_one(id).await;
+    }
+
+    pub(crate) fn wipe(&self, id: ReplicaId) {
+        std::fs::remove_dir_all(&self.configs[&id].data_dir).unwrap();
+    }
+
+    pub(crate) fn configure(&mut self, change: impl FnMut(&mut ReplicaConfig)) {
+        self.configs.values_mut().for_each(change);
+    }
+
+    /// Returns the configuration of a second replica with this id, but its own directory and port.
+    pub(crate) fn twin_of(&self, id: ReplicaId) -> ReplicaConfig {
+        let (data_dir, listen) = (self.dir.path().join("twin"), "127.0.0.1:0".parse().unwrap());
+        ReplicaConfig { data_dir, listen, ..self.configs[&id].clone() }
     }
 
     /// Starts a replica on its own runtime. Shutting that runtime down closes the replica's connections, as if its
@@ -224,6 +290,15 @@ impl Cluster {
             partitions: self.partitions.clone(),
             ..ReplicaDependencies::default()
         };
+        if self.is_simulated {
+            self.net.revive(id);
+            wiring.net = Some(self.net.net_of(id));
+            let takes = |work| if work == BlockingWork::LogSync { SYNC } else { Duration::ZERO };
+            wiring.blocking = BlockingRunner::inline(takes);
+        }
+        if let Some(archive) = self.archives.get(&id) {
+            wiring.archive = Arc::new(Arc::clone(archive));
+        }
         if let Some(engine) = self.engines.get(&id) {
             wiring.engine = Arc::clone(engine);
         }
@@ -243,6 +318,7 @@ impl Cluster {
     }
 
     pub(crate) async fn stop(&mut self, id: ReplicaId) {
+        self.net.hang_up(&self.members[&id]);
         self.running.remove(&id).unwrap().shutdown().await;
     }
 
@@ -308,13 +384,25 @@ impl Cluster {
 
     /// Proposes a command and retries until it is committed, for example during an election.
     pub(crate) async fn commit(&self, id: ReplicaId) -> Committed {
-        let started = Instant::now();
-        loop {
-            match self.propose(id).await {
-                Ok(committed) => return committed,
-                Err(error) => assert!(started.elapsed() < WAIT_TIMEOUT, "{error}"),
-            }
+        self.ask_as(id, command(), None).await
+    }
+
+    pub(crate) async fn commit_many(&self, id: ReplicaId, count: usize) {
+        for _ in 0..count {
+            self.commit(id).await;
         }
+    }
+
+    /// Waits for a leader, and commits a command through it.
+    pub(crate) async fn working_leader(&self) -> ReplicaId {
+        let leader = self.leader().await;
+        self.commit(leader).await;
+        leader
+    }
+
+    /// Waits until a condition holds for the state of every running replica.
+    pub(crate) async fn until_all(&self, what: &str, holds: impl Fn(&State) -> bool) {
+        eventually(what, || self.running.values().all(|replica| replica.state().read(&holds))).await;
     }
 
     /// Proposes a command until it is committed, and returns the reply. The request id ensures that it is applied only
@@ -351,15 +439,6 @@ impl Cluster {
             assert!(started.elapsed() < WAIT_TIMEOUT, "{positions:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-    }
-}
-
-/// Waits until a condition holds.
-pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out waiting until: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 

@@ -2,21 +2,9 @@
 
 use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use mux_raft::replica::{SnapshotConfig, StartError};
+use mux_raft::testing::copy_dir;
 use mux_raft::types::ReplicaId;
 use std::path::Path;
-
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
-        }
-    }
-}
 
 /// Returns the reason why a replica refuses to start, or stops after it has contacted the others.
 async fn refusal(cluster: &mut Cluster, id: ReplicaId) -> String {
@@ -47,24 +35,21 @@ fn find(dir: &Path, ending: &str) -> Option<std::path::PathBuf> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_or_cut_file_of_the_data_directory_stops_the_replica_and_says_what_to_do() {
     let mut cluster = Cluster::prepare(3);
-    for config in cluster.configs.values_mut() {
-        config.snapshot = SnapshotConfig { logs_since_last: 50, keep_logs: 20, purge_batch: 10 };
-    }
+    cluster.configure(|config| {
+        config.snapshot = SnapshotConfig { logs_since_last: 50, keep_logs: 20, purge_batch: 10 }
+    });
     cluster.start_all().await;
     let leader = cluster.leader().await;
-    for _ in 0..120 {
-        cluster.commit(leader).await;
-    }
+    cluster.commit_many(leader, 120).await;
     let victim = cluster.follower().await;
     eventually("it has a snapshot", || cluster.status(victim).snapshot > 0).await;
     cluster.stop(victim).await;
     let data = cluster.configs[&victim].data_dir.clone();
     let sound = data.with_extension("sound");
-    copy(&data, &sound);
+    copy_dir(&data, &sound).unwrap();
     for ending in ["log/db", "log/conf", ".snap", "records.redb"] {
         for cut in [true, false] {
-            std::fs::remove_dir_all(&data).unwrap();
-            copy(&sound, &data);
+            copy_dir(&sound, &data).unwrap();
             let file = find(&data, ending).unwrap();
             let mut bytes = std::fs::read(&file).unwrap();
             if cut {
@@ -85,8 +70,7 @@ async fn a_damaged_or_cut_file_of_the_data_directory_stops_the_replica_and_says_
             assert!(named, "{ending} {cut}: {told}");
         }
     }
-    std::fs::remove_dir_all(&data).unwrap();
-    copy(&sound, &data);
+    copy_dir(&sound, &data).unwrap();
     cluster.start_one(victim).await;
     cluster.commit(leader).await;
     cluster.converged().await;

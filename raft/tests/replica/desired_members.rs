@@ -4,6 +4,7 @@ use crate::a_member_slots::comes_back;
 use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use crate::invoices;
 use mux_raft::consensus::Consensus as _;
+use mux_raft::machine::State;
 use mux_raft::machine::level;
 use mux_raft::members::{MemberChange, MemberChanged, MemberError, RefusalKind};
 use mux_raft::types::ReplicaId;
@@ -19,18 +20,12 @@ async fn start() -> Cluster {
             config.initial_members.remove(&4);
         }
     }
-    for id in 1..=3 {
-        cluster.start_one(id).await;
-    }
+    cluster.start_each(1..=3).await;
     cluster.leader().await;
-    eventually("the cluster supports desired members and has recorded all stores", || {
-        cluster.running.values().all(|replica| {
-            replica.state().read(|state| {
-                state.feature_level() >= level::WANTED && (1..=3).all(|id| state.store_of(id).is_some())
-            })
-        })
-    })
-    .await;
+    let is_known = |state: &State| {
+        state.feature_level() >= level::WANTED && (1..=3).all(|id| state.store_of(id).is_some())
+    };
+    cluster.until_all("the cluster supports desired members and has recorded all stores", is_known).await;
     cluster
 }
 
@@ -67,8 +62,7 @@ async fn supervise(cluster: &mut Cluster, what: &str, come_about: impl Fn(&Clust
     while !come_about(cluster) {
         let anew = cluster.running.iter().find(|(_, replica)| replica.starts_anew()).map(|(seat, _)| *seat);
         if let Some(seat) = anew {
-            cluster.stop(seat).await;
-            cluster.start_one(seat).await;
+            cluster.restart(seat).await;
         }
         assert!(started.elapsed() < WAIT_TIMEOUT * 2, "timed out waiting until: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;

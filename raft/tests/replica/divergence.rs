@@ -96,8 +96,7 @@ async fn a_follower_that_differs_stops_and_the_others_go_on() {
     let follower = cluster.follower().await;
     cluster.commit(follower).await;
     damage(&cluster, follower);
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    let leader = cluster.working_leader().await;
     let reason = stops(&cluster, follower).await;
     assert!(reason.contains("that of the leader") && reason.contains("under a new id"), "{reason}");
     cluster.stop(follower).await;
@@ -112,15 +111,13 @@ async fn a_follower_that_differs_stops_and_the_others_go_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_differs_from_all_others_is_the_one_to_stop() {
     let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    let leader = cluster.working_leader().await;
     damage(&cluster, leader);
     cluster.commit(leader).await;
     let reason = stops(&cluster, leader).await;
     assert!(reason.contains("that of a majority"), "{reason}");
     cluster.stop(leader).await;
-    let next = cluster.leader().await;
-    cluster.commit(next).await;
+    cluster.working_leader().await;
     cluster.converged().await;
     assert!(cluster.running.values().all(|replica| replica.status().borrow().fatal.is_none()));
 }
@@ -187,8 +184,7 @@ async fn an_invoice_that_differs_on_a_follower_is_found_when_an_entry_finishes_i
 
     // The others keep running. The next leader has found no divergence, so the alarm clears.
     cluster.stop(follower).await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    let leader = cluster.working_leader().await;
     cluster.converged().await;
     let transferred = async {
         while cluster.replica(leader).transfer_leader(None).await.is_err() {
@@ -249,8 +245,7 @@ async fn an_invoice_that_differs_on_the_leader_is_found_by_what_it_answers_and_t
     let stopped = lines.with(STOPS);
     assert!(stopped.len() == 1 && stopped[0].contains(&reason), "{stopped:?}");
     cluster.stop(leader).await;
-    let next = cluster.leader().await;
-    cluster.commit(next).await;
+    cluster.working_leader().await;
     cluster.converged().await;
     for replica in cluster.running.values() {
         let found = replica.state().find_invoice(&hash(1)).unwrap().unwrap();

@@ -5,8 +5,7 @@ use mux_raft::consensus::Consensus as _;
 async fn a_single_replica_commits_and_recovers() {
     let mut cluster = Cluster::start(1).await;
     let first = cluster.commit(1).await;
-    cluster.stop(1).await;
-    cluster.start_one(1).await;
+    cluster.restart(1).await;
     assert_eq!(cluster.leader().await, 1);
     let second = cluster.commit(1).await;
     assert!(second.at.index > first.at.index && second.at.term > first.at.term, "{first:?} {second:?}");
@@ -29,9 +28,7 @@ async fn three_replicas_elect_and_take_proposals_anywhere() {
 async fn the_others_go_on_without_the_leader_and_it_catches_up() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    for _ in 0..20 {
-        cluster.commit(leader).await;
-    }
+    cluster.commit_many(leader, 20).await;
     cluster.stop(leader).await;
     let next = cluster.leader().await;
     assert_ne!(next, leader);
@@ -61,7 +58,7 @@ async fn a_restart_of_all_recovers_the_same_state() {
     cluster.converged().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_partitioned_replica_does_not_depose_the_leader_when_it_returns() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -142,16 +139,11 @@ async fn no_status_says_that_more_is_applied_than_committed() {
         })
     };
     let mut watches: Vec<_> = (1..=3).map(|id| watch(&cluster, id)).collect();
-    for _ in 0..100 {
-        cluster.commit(leader).await;
-    }
-    cluster.stop(leader).await;
-    cluster.start_one(leader).await;
+    cluster.commit_many(leader, 100).await;
+    cluster.restart(leader).await;
     watches.push(watch(&cluster, leader));
     let next = cluster.leader().await;
-    for _ in 0..100 {
-        cluster.commit(next).await;
-    }
+    cluster.commit_many(next, 100).await;
     cluster.stop_all().await;
     drop(cluster);
     for watch in watches {

@@ -15,9 +15,7 @@ fn with_faults(cluster: &mut Cluster) -> Vec<FaultInjector> {
 /// Starts three replicas whose proposals and reads time out sooner than usual.
 async fn start_with_short_timeout() -> Cluster {
     let mut cluster = Cluster::prepare(3);
-    for config in cluster.configs.values_mut() {
-        config.timing.propose = Duration::from_millis(1_500);
-    }
+    cluster.configure(|config| config.timing.propose = Duration::from_millis(1_500));
     cluster.start_all().await;
     cluster
 }
@@ -70,8 +68,7 @@ async fn an_io_error_stops_the_replica_and_the_others_go_on() {
     let mut cluster = Cluster::prepare(3);
     let faults = with_faults(&mut cluster);
     cluster.start_all().await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    let leader = cluster.working_leader().await;
     // A replica that started late votes only once it has caught up, and the next election needs both followers.
     cluster.converged().await;
     faults[usize::try_from(leader).unwrap() - 1].fail();
@@ -84,8 +81,7 @@ async fn an_io_error_stops_the_replica_and_the_others_go_on() {
     let refused = cluster.propose(leader).await;
     assert!(matches!(refused, Err(ProposeError::Fatal(_))), "{refused:?}");
     cluster.stop(leader).await;
-    let next = cluster.leader().await;
-    cluster.commit(next).await;
+    cluster.working_leader().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

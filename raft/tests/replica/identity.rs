@@ -5,9 +5,9 @@ use mux_proto::mux::raft::v1::{AppendRequest, ClockRequest, Header, Vote, VoteRe
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
 use mux_raft::replica::{Replica, StartError, TlsPaths};
+use mux_raft::testing::copy_dir;
 use mux_raft::types::ReplicaId;
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Status};
@@ -136,22 +136,14 @@ async fn a_data_directory_serves_one_replica_of_one_cluster_at_a_time() {
 /// Waits until the Raft log has recorded the store id of every replica.
 async fn stores_are_known(cluster: &Cluster) {
     let knows = |state: &State| (1..=3).all(|id| state.store_of(id).is_some());
-    eventually("the stores are known", || {
-        cluster.running.values().all(|replica| replica.state().read(knows))
-    })
-    .await;
+    cluster.until_all("the stores are known", knows).await;
 }
 
 /// Waits until the Raft log has recorded the store id and the log position of every replica, which takes 5 s.
 async fn known_to_all(cluster: &Cluster) {
-    eventually("the log positions are known", || {
-        cluster.running.values().all(|replica| {
-            replica.state().read(|state| {
-                (1..=3).all(|id| state.store_of(id).is_some() && state.log_end_of(id).is_some())
-            })
-        })
-    })
-    .await;
+    let is_known =
+        |state: &State| (1..=3).all(|id| state.store_of(id).is_some() && state.log_end_of(id).is_some());
+    cluster.until_all("the log positions are known", is_known).await;
 }
 
 /// Waits until a replica stops, and returns the reason.
@@ -160,27 +152,12 @@ pub(crate) async fn stops(replica: &Replica) -> String {
     tokio::time::timeout(WAIT_TIMEOUT * 2, replica.stopped()).await.expect("the replica kept running")
 }
 
-pub(crate) fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_replica_with_the_same_id_and_a_store_of_its_own_is_refused_and_stops() {
     let mut cluster = Cluster::start(3).await;
     cluster.leader().await;
     stores_are_known(&cluster).await;
-    let mut second = cluster.configs[&2].clone();
-    second.data_dir = cluster.dir.path().join("second");
-    second.listen = "127.0.0.1:0".parse().unwrap();
+    let second = cluster.twin_of(2);
     let reason = stops(&Replica::start(second).await.unwrap()).await;
     assert!(
         reason.contains("replica id 2 is already used by another store")
@@ -189,8 +166,7 @@ async fn a_second_replica_with_the_same_id_and_a_store_of_its_own_is_refused_and
     );
     // The real replica 2 is unaffected.
     cluster.commit(2).await;
-    cluster.stop(2).await;
-    cluster.start_one(2).await;
+    cluster.restart(2).await;
     cluster.leader().await;
     cluster.commit(2).await;
     assert!((1..=3).all(|id| cluster.status(id).fatal.is_none()));
@@ -199,15 +175,12 @@ async fn a_second_replica_with_the_same_id_and_a_store_of_its_own_is_refused_and
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_new_replicas_with_one_id_the_cluster_takes_one_and_the_other_stops() {
     let mut cluster = Cluster::prepare(3);
-    let mut second = cluster.configs[&2].clone();
-    second.data_dir = cluster.dir.path().join("second");
-    second.listen = "127.0.0.1:0".parse().unwrap();
+    let second = cluster.twin_of(2);
     // Both start before the cluster is bootstrapped, so neither is known to it yet.
     cluster.start_one(2).await;
     let second = Replica::start(second).await.unwrap();
     tokio::time::sleep(Duration::from_millis(300)).await;
-    cluster.start_one(1).await;
-    cluster.start_one(3).await;
+    cluster.start_each([1, 3]).await;
     let reason = stops(&second).await;
     // The second replica may still be verifying its identity when the cluster binds the id to the first.
     let refused = ["replica id 2 is already used by another store", "lost its disk"];
@@ -227,11 +200,8 @@ async fn of_two_new_replicas_with_one_id_the_cluster_takes_one_and_the_other_sto
 async fn of_two_new_replicas_at_one_address_the_one_that_was_there_when_ids_were_bound_is_taken() {
     let mut cluster = Cluster::prepare(3);
     // The first replica 2 may have voted, and loses its disk before its store id is recorded.
-    cluster.start_one(1).await;
-    cluster.start_one(2).await;
-    cluster.stop(2).await;
-    std::fs::remove_dir_all(&cluster.configs[&2].data_dir).unwrap();
-    cluster.start_one(2).await;
+    cluster.start_each([1, 2]).await;
+    cluster.restart_empty(2).await;
     cluster.start_one(3).await;
     let accepted = async {
         tokio::time::sleep(Duration::from_secs(3)).await;
@@ -279,10 +249,8 @@ async fn two_processes_with_copies_of_one_data_directory_are_both_refused() {
     stores_are_known(&cluster).await;
     let victim = cluster.follower().await;
     cluster.stop(victim).await;
-    let mut second = cluster.configs[&victim].clone();
-    second.data_dir = cluster.dir.path().join("second");
-    second.listen = "127.0.0.1:0".parse().unwrap();
-    copy(&cluster.configs[&victim].data_dir, &second.data_dir);
+    let second = cluster.twin_of(victim);
+    copy_dir(&cluster.configs[&victim].data_dir, &second.data_dir).unwrap();
     // Start the copy first. Otherwise the original could receive new entries and make the copy outdated.
     let other = Replica::start(second).await.unwrap();
     cluster.start_one(victim).await;
@@ -291,8 +259,7 @@ async fn two_processes_with_copies_of_one_data_directory_are_both_refused() {
         assert!(reason.contains(&format!("two processes run as replica {victim}")), "{reason}");
     }
     other.shutdown().await;
-    cluster.stop(victim).await;
-    cluster.start_one(victim).await;
+    cluster.restart(victim).await;
     cluster.commit(victim).await;
     cluster.leader().await;
 }
@@ -306,14 +273,10 @@ async fn a_stale_copy_that_is_refused_does_no_harm_to_the_replica_itself() {
     let victim = cluster.follower().await;
     cluster.commit(victim).await;
     cluster.stop(victim).await;
-    let mut stale = cluster.configs[&victim].clone();
-    stale.data_dir = cluster.dir.path().join("stale");
-    stale.listen = "127.0.0.1:0".parse().unwrap();
-    copy(&cluster.configs[&victim].data_dir, &stale.data_dir);
+    let stale = cluster.twin_of(victim);
+    copy_dir(&cluster.configs[&victim].data_dir, &stale.data_dir).unwrap();
     cluster.start_one(victim).await;
-    for _ in 0..20 {
-        cluster.commit(victim).await;
-    }
+    cluster.commit_many(victim, 20).await;
     let copy = Replica::start(stale).await.unwrap();
     let reason = stops(&copy).await;
     assert!(!reason.contains("two processes"), "{reason}");
@@ -332,15 +295,12 @@ async fn a_stale_copy_that_is_refused_does_no_harm_to_the_replica_itself() {
 async fn restored(cluster: &mut Cluster, victim: u64, meanwhile: impl AsyncFnOnce(&mut Cluster)) -> String {
     let (data, image) = (cluster.configs[&victim].data_dir.clone(), cluster.dir.path().join("image"));
     cluster.stop(victim).await;
-    copy(&data, &image);
+    copy_dir(&data, &image).unwrap();
     cluster.start_one(victim).await;
-    for _ in 0..5 {
-        cluster.commit(victim).await;
-    }
+    cluster.commit_many(victim, 5).await;
     meanwhile(cluster).await;
     cluster.stop(victim).await;
-    std::fs::remove_dir_all(&data).unwrap();
-    copy(&image, &data);
+    copy_dir(&image, &data).unwrap();
     cluster.start_one(victim).await;
     stops(cluster.replica(victim)).await
 }
@@ -392,14 +352,13 @@ async fn an_older_copy_of_its_own_disk_is_refused_after_a_restart_of_all() {
         })
         .await;
         cluster.stop_all().await;
-        cluster.start_one(2).await;
-        cluster.start_one(3).await;
+        cluster.start_each([2, 3]).await;
     })
     .await;
     assert!(reason.contains("the data directory is an older copy"), "{reason}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_restart_of_the_whole_cluster_is_not_held_up() {
     let mut cluster = Cluster::start(3).await;
     cluster.leader().await;
@@ -409,6 +368,5 @@ async fn a_restart_of_the_whole_cluster_is_not_held_up() {
     cluster.start_one(3).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
     cluster.start_one(1).await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    cluster.working_leader().await;
 }

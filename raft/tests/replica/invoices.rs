@@ -5,27 +5,20 @@ use futures::StreamExt as _;
 use mux_raft::archive::{FoundInvoice, InvoicePage};
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::machine::command::{
-    CancelScope, ChainTip, FinalOutcome, HtlcFinal, HtlcOffer, NewInvoice, OFFERS_PER_ENTRY_MAX,
+    CancelScope, ChainTip, FinalOutcome, HtlcFinal, HtlcOffer, OFFERS_PER_ENTRY_MAX,
 };
-use mux_raft::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms, Verdict};
+use mux_raft::machine::model::{FrontNodePolicy, Verdict};
 use mux_raft::machine::reply::OfferReply;
 use mux_raft::machine::{Command, Reply};
-use mux_raft::types::{CircuitKey, Msat, NodePubkey, PaymentHash, PaymentSecret, ReplicaId};
+use mux_raft::testing::{add_invoice, part};
+use mux_raft::types::{CircuitKey, Msat, NodePubkey, ReplicaId};
+
+pub(crate) use mux_raft::testing::hash;
 
 const NODE: NodePubkey = NodePubkey([4; 33]);
 
-pub(crate) fn hash(number: u64) -> PaymentHash {
-    let mut bytes = [0xa4; 32];
-    bytes[..8].copy_from_slice(&number.to_be_bytes());
-    PaymentHash(bytes)
-}
-
 pub(crate) fn key(number: u64) -> CircuitKey {
     CircuitKey { node: NODE, chan_id: 7, htlc_id: number }
-}
-
-fn terms(kind: InvoiceKind, expires_at_ms: u64) -> InvoiceTerms {
-    InvoiceTerms { kind, amount_msat: Msat(1_000), expires_at_ms, min_final_cltv: 80, key_epoch: 0 }
 }
 
 /// Commits a command through a replica and returns the reply.
@@ -46,7 +39,7 @@ pub(crate) async fn add_and_cancel(
     text: usize,
 ) {
     let each = futures::stream::iter(numbers).for_each_concurrent(16, |number| async move {
-        let added = run(cluster, id, new(number, text, in_a_minute(cluster, id))).await;
+        let added = run(cluster, id, add_invoice(number, text, in_a_minute(cluster, id))).await;
         assert!(matches!(added, Reply::InvoiceAdded { .. }), "{added:?}");
         // Ignore the reply: the invoice may have expired in the meantime.
         run(cluster, id, cancelling(number)).await;
@@ -69,17 +62,6 @@ fn in_a_minute(cluster: &Cluster, id: ReplicaId) -> u64 {
     cluster.replica(id).state().read(|state| state.time_ms()) + 60_000
 }
 
-fn new(number: u64, text: usize, expires_at_ms: u64) -> Command {
-    Command::AddInvoice(Box::new(NewInvoice {
-        hash: hash(number),
-        secret: PaymentSecret([9; 32]),
-        terms: terms(InvoiceKind::Stored, expires_at_ms),
-        payment_request: "x".repeat(text),
-        description: String::new(),
-        description_hash: None,
-    }))
-}
-
 fn cancelling(number: u64) -> Command {
     Command::CancelInvoice { hash: hash(number), scope: CancelScope::Invoice }
 }
@@ -92,7 +74,7 @@ pub(crate) async fn add_until(
     text: usize,
     expires_at_ms: u64,
 ) -> Result<(), ProposeError> {
-    let added = cluster.replica(id).propose(new(number, text, expires_at_ms), None).await?.reply;
+    let added = cluster.replica(id).propose(add_invoice(number, text, expires_at_ms), None).await?.reply;
     assert!(matches!(added, Reply::InvoiceAdded { .. }), "{added:?}");
     Ok(())
 }
@@ -135,20 +117,8 @@ pub(crate) async fn pay(cluster: &Cluster, id: ReplicaId, numbers: std::ops::Ran
 }
 
 fn offer(number: u64) -> HtlcOffer {
-    HtlcOffer {
-        chan_id: 7,
-        htlc_id: number,
-        hash: hash(number),
-        secret: PaymentSecret([6; 32]),
-        terms: terms(InvoiceKind::Stateless, 9_000_000_000_000),
-        total_msat: Msat(1_000),
-        outgoing_amount_msat: Msat(1_000),
-        incoming_amount_msat: Msat(1_000),
-        outgoing_expiry: 1_080,
-        incoming_expiry: 1_160,
-        auto_fail_height: 1_141,
-        on_chain: false,
-    }
+    let whole = Msat(1_000);
+    HtlcOffer { hash: hash(number), outgoing_amount_msat: whole, incoming_amount_msat: whole, ..part(number) }
 }
 
 /// Replays the HTLC of an archived invoice on the existing link, and returns the response.

@@ -7,20 +7,14 @@ use mux_raft::members::MemberChange;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-fn wipe(cluster: &Cluster, id: u64) {
-    std::fs::remove_dir_all(&cluster.configs[&id].data_dir).unwrap();
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_replica_finds_a_leader_that_its_configuration_does_not_name() {
     let mut cluster = Cluster::founded(3, 5).await;
     let founder = cluster.leader().await;
-    cluster.start_one(4).await;
-    cluster.join(founder, 4).await;
+    cluster.start_and_join(founder, 4).await;
     cluster.lead(founder, 4).await;
     assert!(!cluster.configs[&5].initial_members.contains_key(&4));
-    cluster.start_one(5).await;
-    cluster.join(4, 5).await;
+    cluster.start_and_join(4, 5).await;
     eventually("the fifth has a vote", || {
         cluster.status(5).members.get(&5).is_some_and(|member| member.voter)
     })
@@ -34,16 +28,14 @@ async fn a_replica_that_lost_its_disk_stops_and_says_why() {
     let leader = cluster.leader().await;
     let lost = cluster.follower().await;
     cluster.commit(lost).await;
-    cluster.stop(lost).await;
-    wipe(&cluster, lost);
-    cluster.start_one(lost).await;
+    cluster.restart_empty(lost).await;
     let reason = tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(lost).stopped()).await.unwrap();
     assert!(reason.contains("must join under a new id"), "{reason}");
     assert_eq!(cluster.status(leader).fatal, None, "the leader is not disrupted");
     cluster.commit(leader).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_lost_its_disk_does_not_vote_away_what_was_committed() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -54,9 +46,8 @@ async fn a_replica_that_lost_its_disk_does_not_vote_away_what_was_committed() {
     let committed = cluster.commit(leader).await;
     cluster.stop(leader).await;
     cluster.stop(lost).await;
-    wipe(&cluster, lost);
-    cluster.start_one(behind).await;
-    cluster.start_one(lost).await;
+    cluster.wipe(lost);
+    cluster.start_each([behind, lost]).await;
     // These two are a majority, but one has lost the committed entry and the other never had it.
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(!cluster.status(behind).leads && !cluster.status(lost).leads);
@@ -72,8 +63,7 @@ async fn a_replica_that_lost_its_disk_does_not_vote_away_what_was_committed() {
 async fn a_lost_replica_is_replaced_by_one_with_a_new_id() {
     // Replica 4 is not an initial member. It starts and joins later.
     let mut cluster = Cluster::founded(3, 4).await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    let leader = cluster.working_leader().await;
     let lost = cluster.follower().await;
     cluster.stop(lost).await;
     cluster.start_one(4).await;
@@ -99,12 +89,9 @@ async fn a_lost_replica_is_replaced_by_one_with_a_new_id() {
 async fn a_replica_that_joined_later_and_lost_its_disk_does_not_vote_again() {
     let mut cluster = Cluster::founded(3, 4).await;
     let leader = cluster.leader().await;
-    cluster.start_one(4).await;
-    cluster.join(leader, 4).await;
+    cluster.start_and_join(leader, 4).await;
     cluster.commit(4).await;
-    cluster.stop(4).await;
-    wipe(&cluster, 4);
-    cluster.start_one(4).await;
+    cluster.restart_empty(4).await;
     let reason = tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(4).stopped()).await.unwrap();
     assert!(reason.contains("must join under a new id"), "{reason}");
 }
@@ -113,9 +100,7 @@ async fn a_replica_that_joined_later_and_lost_its_disk_does_not_vote_again() {
 async fn a_replica_of_another_seed_hears_why_nobody_speaks_with_it() {
     let mut cluster = Cluster::prepare(3);
     cluster.configs.get_mut(&3).unwrap().cluster_id = [0xc2; 32];
-    for config in cluster.configs.values_mut() {
-        config.founding = order(3_600);
-    }
+    cluster.configure(|config| config.founding = order(3_600));
     cluster.start_all().await;
     cluster.leader_among(&[1, 2]).await;
     let why = "which has another seed";
@@ -127,7 +112,7 @@ async fn a_replica_of_another_seed_hears_why_nobody_speaks_with_it() {
     eventually("and so do they", || cluster.status(1).refusals.contains_key(&3)).await;
     cluster.stop(3).await;
     // The data directory has been bound to the other cluster since the first start.
-    std::fs::remove_dir_all(&cluster.configs[&3].data_dir).unwrap();
+    cluster.wipe(3);
     cluster.configs.get_mut(&3).unwrap().cluster_id = crate::cluster::CLUSTER_ID;
     cluster.start_one(3).await;
     cluster.leader().await;
@@ -137,16 +122,14 @@ async fn a_replica_of_another_seed_hears_why_nobody_speaks_with_it() {
 
 /// A Helm scale-up rewrites every configuration, so the new replicas are listed as initial members before they are
 /// added.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_all_configurations_name_waits_to_be_added() {
     let mut cluster = Cluster::founded(3, 5).await;
     let leader = cluster.leader().await;
     eventually("the level rises", || cluster.status(leader).feature_level == COMMAND_FORMAT).await;
     let everybody: BTreeMap<_, _> =
         cluster.configs.iter().map(|(id, config)| (*id, config.listen.to_string())).collect();
-    for config in cluster.configs.values_mut() {
-        config.initial_members.clone_from(&everybody);
-    }
+    cluster.configure(|config| config.initial_members.clone_from(&everybody));
     // All replicas start at once, and the members have to recover their state first.
     cluster.stop_all().await;
     cluster.start_all().await;
@@ -158,8 +141,7 @@ async fn a_replica_that_all_configurations_name_waits_to_be_added() {
         assert!(!cluster.status(asked).members.contains_key(&id));
     }
     // A waiting replica keeps waiting after a restart.
-    cluster.stop(5).await;
-    cluster.start_one(5).await;
+    cluster.restart(5).await;
     for id in [4, 5] {
         cluster.join(asked, id).await;
     }
@@ -177,9 +159,7 @@ async fn a_replica_that_all_configurations_name_waits_to_be_added() {
     let address = everybody[&leaver].clone();
     let again = cluster.replica(other).change_members(MemberChange::AddLearner { id: leaver, address }).await;
     assert!(again.unwrap_err().to_string().contains("was removed"));
-    cluster.stop(leaver).await;
-    wipe(&cluster, leaver);
-    cluster.start_one(leaver).await;
+    cluster.restart_empty(leaver).await;
     tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(leaver).stopped()).await.unwrap();
 }
 
@@ -206,8 +186,7 @@ async fn at_the_first_level_a_first_member_that_is_none_is_taken_for_a_removed_o
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_was_away_while_members_changed_votes_for_one_that_it_does_not_know() {
     let (mut cluster, leader, away, gone) = without_one(4).await;
-    cluster.start_one(4).await;
-    cluster.join(leader, 4).await;
+    cluster.start_and_join(leader, 4).await;
     cluster.replica(leader).change_members(MemberChange::Remove { id: gone, force: true }).await.unwrap();
     let committed = cluster.commit(4).await;
     cluster.stop(gone).await;
@@ -225,8 +204,7 @@ async fn a_replica_that_was_away_while_members_changed_votes_for_one_that_it_doe
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_was_away_finds_a_leader_in_office_that_it_does_not_know() {
     let (mut cluster, founder, away, gone) = without_one(4).await;
-    cluster.start_one(4).await;
-    cluster.join(founder, 4).await;
+    cluster.start_and_join(founder, 4).await;
     cluster.lead(founder, 4).await;
     cluster.replica(4).change_members(MemberChange::Remove { id: gone, force: true }).await.unwrap();
     let committed = cluster.commit(4).await;
@@ -244,8 +222,7 @@ async fn a_replica_that_was_away_finds_a_leader_in_office_that_it_does_not_know(
 async fn a_replica_that_was_away_asks_whomever_the_others_name() {
     let (mut cluster, founder, away, gone) = without_one(5).await;
     for id in [4, 5] {
-        cluster.start_one(id).await;
-        cluster.join(founder, id).await;
+        cluster.start_and_join(founder, id).await;
     }
     cluster.lead(founder, 4).await;
     cluster.commit(4).await;
@@ -261,14 +238,11 @@ async fn a_replica_that_was_away_asks_whomever_the_others_name() {
 async fn a_replica_that_was_away_does_not_take_all_that_it_knows_for_a_majority() {
     let (mut cluster, founder, away, third) = without_one(6).await;
     for id in [4, 5, 6] {
-        cluster.start_one(id).await;
-        cluster.join(founder, id).await;
+        cluster.start_and_join(founder, id).await;
     }
     cluster.converged().await;
     cluster.stop_all().await;
-    for id in [founder, third, away] {
-        cluster.start_one(id).await;
-    }
+    cluster.start_each([founder, third, away]).await;
     // Only the three voters that the returning replica knows are running, out of six.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let told = turned_away(&cluster, away).await;

@@ -11,8 +11,7 @@ const JUMP_MS: u64 = 3_600_000;
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_moves_to_the_voter_that_was_asked_for() {
     let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    let leader = cluster.working_leader().await;
     let target = cluster.follower().await;
     let moved = cluster.replica(leader).transfer_leader(Some(target)).await.unwrap();
     assert_eq!(moved, target);
@@ -29,13 +28,10 @@ async fn leadership_moves_to_the_voter_that_was_asked_for() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_not_handed_to_itself_a_stranger_or_one_that_is_gone() {
     let mut cluster = Cluster::prepare(3);
-    for config in cluster.configs.values_mut() {
-        // Lengthen the time for which the leader still considers an unreachable replica to be responsive.
-        config.timing.election_max = Duration::from_secs(4);
-    }
+    // Lengthen the time for which the leader still considers an unreachable replica to be responsive.
+    cluster.configure(|config| config.timing.election_max = Duration::from_secs(4));
     cluster.start_all().await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    let leader = cluster.working_leader().await;
     let gone = cluster.follower().await;
     cluster.converged().await;
     cluster.isolate(gone);
@@ -66,8 +62,7 @@ async fn a_transfer_to_one_that_cannot_lead_ends_with_an_error_and_with_a_leader
     let faults: BTreeMap<u64, FaultInjector> = (1..=3).map(|id| (id, FaultInjector::default())).collect();
     cluster.engines = faults.iter().map(|(id, one)| (*id, Arc::new(one.clone()) as _)).collect();
     cluster.start_all().await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    cluster.working_leader().await;
     let target = cluster.follower().await;
     let started = Instant::now();
     let message = loop {
@@ -99,38 +94,21 @@ async fn a_transfer_to_one_that_cannot_lead_ends_with_an_error_and_with_a_leader
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_clock_five_hours_ahead_moves_no_timer_and_costs_it_the_lead() {
-    let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
-    let log_time = || cluster.replica(1).state().read(|state| state.time_ms());
-    let before = log_time();
-    assert!(before > 1_700_000_000_000, "log time is wall time: {before}");
-    cluster.clocks[&leader].set_offset_ms(5 * 3_600_000);
-    tokio::time::timeout(WAIT_TIMEOUT, async {
-        loop {
-            let _ = cluster.propose(leader).await;
-            let advanced = log_time() - before;
-            assert!(advanced < JUMP_MS, "log time jumped by {advanced} ms");
-            if cluster.status(leader).leader.is_some_and(|now| now != leader) {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await
-    .expect("the leader transfers leadership");
-    cluster.commit(leader).await;
-    assert!(log_time() - before < JUMP_MS);
+    shift_the_leaders_clock(5).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_clock_hours_behind_never_turns_log_time_back_and_costs_it_the_lead() {
+    shift_the_leaders_clock(-7).await;
+}
+
+async fn shift_the_leaders_clock(hours: i64) {
     let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    let leader = cluster.working_leader().await;
     let log_time = || cluster.replica(1).state().read(|state| state.time_ms());
     let before = log_time();
-    cluster.clocks[&leader].set_offset_ms(-7 * 3_600_000);
+    assert!(before > 1_700_000_000_000, "log time is wall time: {before}");
+    cluster.clocks[&leader].set_offset_ms(hours * 3_600_000);
     let mut last = before;
     tokio::time::timeout(WAIT_TIMEOUT, async {
         while cluster.status(leader).leader.is_none_or(|now| now == leader) {
@@ -147,11 +125,10 @@ async fn a_leader_clock_hours_behind_never_turns_log_time_back_and_costs_it_the_
     assert!(log_time() >= last && log_time() - before < JUMP_MS);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_follower_clock_that_jumps_by_hours_changes_nothing_and_the_leader_stays() {
     let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    let leader = cluster.working_leader().await;
     let log_time = || cluster.replica(leader).state().read(|state| state.time_ms());
     let (before, term) = (log_time(), cluster.status(leader).term);
     let follower = cluster.follower().await;
@@ -166,11 +143,10 @@ async fn a_follower_clock_that_jumps_by_hours_changes_nothing_and_the_leader_sta
     assert_eq!((cluster.status(leader).term, cluster.leader().await), (term, leader));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn log_time_advances_while_nobody_proposes() {
     let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    let leader = cluster.working_leader().await;
     let log_time = || cluster.replica(leader).state().read(|state| state.time_ms());
     let before = log_time();
     eventually("ticks", || log_time() >= before + 2_000).await;

@@ -4,6 +4,7 @@ use crate::cluster::{Cluster, eventually};
 use crate::desired_members::change;
 use crate::identity::stops;
 use mux_raft::consensus::Consensus as _;
+use mux_raft::machine::State;
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::members::MemberChange;
 use mux_raft::replica::Replica;
@@ -15,31 +16,19 @@ const REASSIGNMENT_WAIT: Duration = Duration::from_secs(7);
 
 async fn start(count: u64) -> Cluster {
     let mut cluster = Cluster::prepare(count);
-    for config in cluster.configs.values_mut() {
-        config.comes_back = true;
-    }
+    cluster.configure(|config| config.comes_back = true);
     cluster.start_all().await;
     cluster.leader().await;
-    eventually("all are known", || {
-        cluster.running.values().all(|replica| {
-            replica.state().read(|state| {
-                state.feature_level() == COMMAND_FORMAT && (1..=count).all(|id| state.store_of(id).is_some())
-            })
-        })
-    })
-    .await;
+    let is_known = |state: &State| {
+        state.feature_level() == COMMAND_FORMAT && (1..=count).all(|id| state.store_of(id).is_some())
+    };
+    cluster.until_all("all are known", is_known).await;
     cluster
-}
-
-fn wipe(cluster: &Cluster, seat: ReplicaId) {
-    std::fs::remove_dir_all(&cluster.configs[&seat].data_dir).unwrap();
 }
 
 /// Wipes a replica's disk and starts it. Waits until it exits after it is assigned a new id, and returns that id.
 async fn is_given_an_id(cluster: &mut Cluster, seat: ReplicaId) -> ReplicaId {
-    cluster.stop(seat).await;
-    wipe(cluster, seat);
-    cluster.start_one(seat).await;
+    cluster.restart_empty(seat).await;
     let reason = stops(cluster.replica(seat)).await;
     assert!(
         cluster.running[&seat].state().read(|state| state.applied().index) == 0,
@@ -52,8 +41,7 @@ async fn is_given_an_id(cluster: &mut Cluster, seat: ReplicaId) -> ReplicaId {
 pub(crate) async fn comes_back(cluster: &mut Cluster, seat: ReplicaId) -> ReplicaId {
     let former = cluster.status(seat).id;
     let id = is_given_an_id(cluster, seat).await;
-    cluster.stop(seat).await;
-    cluster.start_one(seat).await;
+    cluster.restart(seat).await;
     eventually("the replica votes in its former member slot", || {
         cluster.running.values().all(|replica| {
             let members = replica.status().borrow().members.clone();
@@ -98,8 +86,7 @@ async fn a_disk_that_is_lost_again_before_its_replica_votes_is_no_hindrance() {
     let first = is_given_an_id(&mut cluster, 2).await;
     let second = is_given_an_id(&mut cluster, 2).await;
     assert!(second > first);
-    cluster.stop(2).await;
-    cluster.start_one(2).await;
+    cluster.restart(2).await;
     eventually("the replica is admitted", || cluster.status(1).members.contains_key(&second)).await;
     // The disk is lost once more, usually before the replica has caught up.
     cluster.partitions.isolate(second, [1, 3]);
@@ -126,9 +113,7 @@ async fn who_comes_back_votes_though_somebody_has_removed_its_former_self() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_replica_with_the_same_name_is_refused_while_the_first_one_answers() {
     let cluster = start(3).await;
-    let mut second = cluster.configs[&2].clone();
-    second.data_dir = cluster.dir.path().join("second");
-    second.listen = "127.0.0.1:0".parse().unwrap();
+    let second = cluster.twin_of(2);
     let second = Replica::start(second).await.unwrap();
     let told = "two replicas have the same name";
     eventually(told, || second.status().borrow().waits.as_ref().is_some_and(|waits| waits.contains(told)))
@@ -140,12 +125,12 @@ async fn a_second_replica_with_the_same_name_is_refused_while_the_first_one_answ
     second.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn where_a_majority_of_the_disks_is_lost_the_replicas_wait_for_a_person() {
     let mut cluster = start(3).await;
     cluster.stop_all().await;
     for seat in [1, 2] {
-        wipe(&cluster, seat);
+        cluster.wipe(seat);
     }
     cluster.start_all().await;
     for seat in [1, 2] {

@@ -23,8 +23,7 @@ async fn refused(cluster: &Cluster, asked: u64, change: MemberChange) -> (Refusa
 }
 
 async fn raised(cluster: &Cluster) {
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    let leader = cluster.working_leader().await;
     let level = || cluster.status(leader).feature_level;
     eventually("the level rises", || level() >= Command::RetireReplica { replica: 1 }.level()).await;
 }
@@ -85,9 +84,7 @@ async fn a_learner_that_is_behind_or_gone_is_not_promoted() {
     missed(&cluster, leader, 4).await;
     let (kind, text) = refused(&cluster, leader, MemberChange::Promote { id: 4 }).await;
     assert!(kind == RefusalKind::NotYet && text.contains("replica 4 does not answer"), "{text}");
-    for _ in 0..150 {
-        cluster.commit(leader).await;
-    }
+    cluster.commit_many(leader, 150).await;
     let list = cluster.replica(leader).members().await.unwrap();
     let view = list.iter().find(|view| view.id == 4).unwrap();
     assert!(!view.reachable && view.lag.is_some_and(|lag| lag >= 150), "{view:?}");
@@ -111,8 +108,7 @@ async fn a_dead_replica_is_replaced_under_a_new_id_while_load_goes_on() {
         })
     };
     cluster.stop(dead).await;
-    cluster.start_one(4).await;
-    cluster.join(asked, 4).await;
+    cluster.start_and_join(asked, 4).await;
     let before = done.load(Ordering::Relaxed);
     assert!(before > 0);
     cluster.replica(asked).change_members(remove(dead)).await.unwrap();
@@ -133,7 +129,7 @@ async fn a_dead_replica_is_replaced_under_a_new_id_while_load_goes_on() {
     cluster.converged().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_is_removed_hands_over_first_and_stays_quiet_afterwards() {
     let mut cluster = Cluster::founded(4, 4).await;
     raised(&cluster).await;
@@ -148,15 +144,12 @@ async fn a_leader_that_is_removed_hands_over_first_and_stays_quiet_afterwards() 
     assert!(!cluster.status(leader).quorum && !cluster.status(leader).leads);
     assert_eq!(cluster.status(leader).fatal, None);
     // After a restart, the replica detects its removal again and does not disrupt the cluster.
-    cluster.stop(leader).await;
-    cluster.start_one(leader).await;
+    cluster.restart(leader).await;
     eventually("it notices again", || cluster.status(leader).removed.is_some()).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!((cluster.status(next).term, cluster.status(next).leader), (term, Some(next)));
     // The replica is also refused with an empty disk.
-    cluster.stop(leader).await;
-    std::fs::remove_dir_all(&cluster.configs[&leader].data_dir).unwrap();
-    cluster.start_one(leader).await;
+    cluster.restart_empty(leader).await;
     let reason = tokio::time::timeout(WAIT_TIMEOUT, cluster.replica(leader).stopped()).await.unwrap();
     assert!(reason.contains("join under a new"), "{reason}");
     cluster.commit(next).await;
@@ -165,8 +158,7 @@ async fn a_leader_that_is_removed_hands_over_first_and_stays_quiet_afterwards() 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_would_cost_the_quorum_is_refused_even_with_force() {
     let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    cluster.commit(leader).await;
+    let leader = cluster.working_leader().await;
     let down = cluster.follower().await;
     let healthy = (1..=3).find(|id| ![leader, down].contains(id)).unwrap();
     let (kind, text) = refused(&cluster, leader, remove(down)).await;
@@ -194,8 +186,7 @@ async fn what_would_cost_the_quorum_is_refused_even_with_force() {
 async fn one_change_at_a_time() {
     let mut cluster = Cluster::founded(3, 5).await;
     let leader = cluster.leader().await;
-    cluster.start_one(4).await;
-    cluster.start_one(5).await;
+    cluster.start_each([4, 5]).await;
     let change = |id: u64| {
         let (replica, address) =
             (Arc::clone(&cluster.running[&leader]), cluster.configs[&id].listen.to_string());

@@ -1,12 +1,10 @@
 //! A complete replica that runs on a data directory restored from a backup.
 
 use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually};
+use crate::invoices::{add_until, hash};
 use mux_raft::backup::{BackupFrames, BackupLabel, RestorePlan, RestoreSummary, restore_new_cluster};
 use mux_raft::consensus::Consensus as _;
-use mux_raft::machine::command::NewInvoice;
-use mux_raft::machine::model::{InvoiceKind, InvoiceState, InvoiceTerms};
-use mux_raft::machine::{Command, Reply};
-use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
+use mux_raft::machine::model::InvoiceState;
 use std::path::PathBuf;
 
 /// Restores a backup into the data directory from which replica 1 starts a new cluster.
@@ -32,26 +30,9 @@ async fn a_backup_of_a_later_term_becomes_a_cluster_that_elects_a_leader_and_com
     let mut cluster = Cluster::start(1).await;
     for _ in 0..3 {
         cluster.commit(1).await;
-        cluster.stop(1).await;
-        cluster.start_one(1).await;
+        cluster.restart(1).await;
     }
-    let terms = InvoiceTerms {
-        kind: InvoiceKind::Stored,
-        amount_msat: Msat(1_000),
-        expires_at_ms: u64::MAX,
-        min_final_cltv: 80,
-        key_epoch: 0,
-    };
-    let open = NewInvoice {
-        hash: PaymentHash([7; 32]),
-        secret: PaymentSecret([1; 32]),
-        terms,
-        payment_request: "lnbc1".into(),
-        description: String::new(),
-        description_hash: None,
-    };
-    let added = cluster.replica(1).propose(Command::AddInvoice(Box::new(open)), None).await.unwrap().reply;
-    assert!(matches!(added, Reply::InvoiceAdded { .. }), "{added:?}");
+    add_until(&cluster, 1, 7, 5, u64::MAX).await.unwrap();
     let last = cluster.commit(1).await.at;
     assert!(last.term > 2, "every start is an election: {}", last.term);
     let backup = cluster.dir.path().join("backup");
@@ -66,9 +47,8 @@ async fn a_backup_of_a_later_term_becomes_a_cluster_that_elects_a_leader_and_com
     eventually("it leads", || cluster.status(1).leads).await;
     let first = tokio::time::timeout(WAIT_TIMEOUT, cluster.commit(1)).await.unwrap().at;
     assert!(first.term > last.term && first.index > last.index, "{first:?} after {last:?}");
-    let voided = cluster.replica(1).state().find_invoice(&PaymentHash([7; 32])).unwrap().unwrap();
+    let voided = cluster.replica(1).state().find_invoice(&hash(7)).unwrap().unwrap();
     assert_eq!(voided.invoice.state, InvoiceState::Canceled);
-    cluster.stop(1).await;
-    cluster.start_one(1).await;
+    cluster.restart(1).await;
     cluster.commit(1).await;
 }

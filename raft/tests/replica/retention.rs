@@ -1,10 +1,8 @@
 use crate::cluster::{Cluster, eventually};
 use mux_raft::consensus::{Consensus as _, ProposeError};
-use mux_raft::machine::command::NewInvoice;
-use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
-use mux_raft::machine::{Command, Reply, RequestId};
+use mux_raft::machine::{Reply, RequestId};
 use mux_raft::replica::{Replica, SnapshotConfig};
-use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
+use mux_raft::testing::{NEVER_MS, add_invoice, hash};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -15,29 +13,6 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const WRITERS: u64 = 6;
-
-fn hash(number: u64) -> PaymentHash {
-    let mut bytes = [0; 32];
-    bytes[..8].copy_from_slice(&number.to_be_bytes());
-    PaymentHash(bytes)
-}
-
-fn invoice(number: u64) -> Command {
-    Command::AddInvoice(Box::new(NewInvoice {
-        hash: hash(number),
-        secret: PaymentSecret([9; 32]),
-        terms: InvoiceTerms {
-            kind: InvoiceKind::Stored,
-            amount_msat: Msat(1_000),
-            expires_at_ms: 9_000_000_000_000,
-            min_final_cltv: 80,
-            key_epoch: 0,
-        },
-        payment_request: "lnbc…".into(),
-        description: String::new(),
-        description_hash: None,
-    }))
-}
 
 #[derive(Default)]
 struct Workload {
@@ -60,7 +35,7 @@ async fn write(shared: Arc<Workload>, seed: u64) {
                 let running = shared.running.lock();
                 Arc::clone(&running[random.random_range(0..running.len())])
             };
-            match replica.propose(invoice(number), Some(RequestId(id))).await {
+            match replica.propose(add_invoice(number, 7, NEVER_MS), Some(RequestId(id))).await {
                 Ok(committed) => {
                     let Reply::InvoiceAdded { add_index } = committed.reply else {
                         panic!("{:?}", committed.reply)
@@ -159,9 +134,7 @@ async fn what_is_acknowledged_is_kept_once_whatever_happens_to_a_minority() {
 async fn the_log_stays_bounded_while_a_follower_is_gone_and_it_catches_up_afterwards() {
     let mut cluster = Cluster::prepare(3);
     let snapshot = SnapshotConfig { logs_since_last: 100, keep_logs: 50, purge_batch: 10 };
-    for config in cluster.configs.values_mut() {
-        config.snapshot = snapshot;
-    }
+    cluster.configure(|config| config.snapshot = snapshot);
     cluster.start_all().await;
     let leader = cluster.leader().await;
     let gone = cluster.configs.keys().copied().find(|id| *id != leader).unwrap();
@@ -178,7 +151,7 @@ async fn the_log_stays_bounded_while_a_follower_is_gone_and_it_catches_up_afterw
     let mut greatest = 0;
     for number in 0..2 * bound {
         let replica = cluster.running.values().next().unwrap();
-        while let Err(error) = replica.propose(invoice(number), None).await {
+        while let Err(error) = replica.propose(add_invoice(number, 7, NEVER_MS), None).await {
             assert!(!matches!(error, ProposeError::Fatal(_)), "{error}");
         }
         greatest = greatest.max(kept(&cluster));

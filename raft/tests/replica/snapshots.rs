@@ -1,22 +1,18 @@
+use crate::archive::frequent;
 use crate::cluster::{Cluster, WAIT_TIMEOUT, command, eventually};
+use crate::invoices::run;
 use futures::future::join_all;
 use mux_raft::consensus::Consensus as _;
-use mux_raft::machine::command::{ChainTip, HtlcOffer};
-use mux_raft::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms, Verdict};
+use mux_raft::machine::command::ChainTip;
+use mux_raft::machine::model::{FrontNodePolicy, Verdict};
 use mux_raft::machine::reply::OfferReply;
 use mux_raft::machine::{Command, Reply, RequestId};
-use mux_raft::replica::SnapshotConfig;
-use mux_raft::types::{CircuitKey, Msat, NodePubkey, PaymentSecret, Preimage};
+use mux_raft::testing::part;
+use mux_raft::types::{CircuitKey, NodePubkey};
 use std::path::PathBuf;
 use std::time::Duration;
 
 const NODE: NodePubkey = NodePubkey([3; 33]);
-
-fn frequent(cluster: &mut Cluster) {
-    for config in cluster.configs.values_mut() {
-        config.snapshot = SnapshotConfig { logs_since_last: 50, keep_logs: 10, purge_batch: 1 };
-    }
-}
 
 fn snapshot_files(cluster: &Cluster, id: u64) -> Vec<PathBuf> {
     let dir = cluster.configs[&id].data_dir.join("snapshots");
@@ -44,35 +40,6 @@ async fn a_replica_that_lags_behind_the_purged_log_catches_up_by_snapshot() {
     eventually("the replica caught up from a snapshot", || cluster.status(lagging).snapshot > behind).await;
     cluster.converged().await;
     eventually("one snapshot is kept", || snapshot_files(&cluster, lagging).len() == 1).await;
-}
-
-/// Returns one of the two parts of a payment of 1000 msat.
-fn part(htlc_id: u64) -> HtlcOffer {
-    HtlcOffer {
-        chan_id: 7,
-        htlc_id,
-        hash: Preimage([5; 32]).payment_hash(),
-        secret: PaymentSecret([6; 32]),
-        terms: InvoiceTerms {
-            kind: InvoiceKind::Stateless,
-            amount_msat: Msat(1_000),
-            expires_at_ms: 9_000_000_000_000,
-            min_final_cltv: 80,
-            key_epoch: 0,
-        },
-        total_msat: Msat(1_000),
-        outgoing_amount_msat: Msat(500),
-        incoming_amount_msat: Msat(500),
-        outgoing_expiry: 1_080,
-        incoming_expiry: 1_160,
-        auto_fail_height: 1_141,
-        on_chain: false,
-    }
-}
-
-/// Commits a command at the leader and returns the reply.
-async fn run(cluster: &Cluster, leader: u64, command: Command) -> Reply {
-    cluster.ask(leader, command).await
 }
 
 /// Reports the link as alive, and then proposes an intercepted HTLC.

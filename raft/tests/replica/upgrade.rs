@@ -62,9 +62,7 @@ async fn one_old_member_keeps_the_level_down_until_it_is_upgraded() {
         );
     };
     refused(&cluster).await;
-    for _ in 0..3 {
-        cluster.commit(leader).await;
-    }
+    cluster.commit_many(leader, 3).await;
     let other = if leader == 3 { 1 } else { 3 };
     cluster.replica(leader).transfer_leader(Some(other)).await.unwrap();
     cluster.leader().await;
@@ -88,11 +86,7 @@ async fn one_old_member_keeps_the_level_down_until_it_is_upgraded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_is_too_old_for_the_cluster_is_not_added() {
-    let mut cluster = Cluster::prepare(2);
-    for config in cluster.configs.values_mut() {
-        config.initial_members.remove(&2);
-    }
-    cluster.start_one(1).await;
+    let mut cluster = Cluster::founded(1, 2).await;
     eventually("the level rises", || level(&cluster, 1) == COMMAND_FORMAT).await;
     let address = cluster.configs[&2].listen.to_string();
     let add = MemberChange::AddLearner { id: 2, address };
@@ -105,8 +99,7 @@ async fn a_replica_that_is_too_old_for_the_cluster_is_not_added() {
     assert_eq!(cluster.status(1).members.len(), 1);
     cluster.stop(2).await;
     cluster.levels.clear();
-    cluster.start_one(2).await;
-    cluster.join(1, 2).await;
+    cluster.start_and_join(1, 2).await;
     cluster.commit(2).await;
 }
 
@@ -132,9 +125,7 @@ async fn a_replica_that_is_too_old_stops_and_names_the_version_needed_and_does_s
 /// durable. Returns false if the level rose before the disk could be blocked.
 async fn an_old_one_is_added_while_the_level_rises() -> bool {
     let (mut cluster, disk) = (Cluster::prepare(2), FaultInjector::default());
-    for config in cluster.configs.values_mut() {
-        config.initial_members.remove(&2);
-    }
+    cluster.configure(|config| config.initial_members.retain(|id, _| *id != 2));
     cluster.engines.insert(1, Arc::new(disk.clone()));
     cluster.levels = BTreeMap::from([(1, 1), (2, 1)]);
     cluster.start_one(1).await;
@@ -182,11 +173,8 @@ async fn a_replica_that_is_too_old_is_not_added_either_while_the_level_rises() {
 async fn two_of_three(levels: &[(u64, u16)]) -> Cluster {
     let mut cluster = Cluster::prepare(3);
     cluster.levels.extend(levels.iter().copied());
-    for config in cluster.configs.values_mut() {
-        config.founding = crate::bootstrap::order(3_600);
-    }
-    cluster.start_one(1).await;
-    cluster.start_one(2).await;
+    cluster.configure(|config| config.founding = crate::bootstrap::order(3_600));
+    cluster.start_each([1, 2]).await;
     cluster.leader().await;
     cluster
 }

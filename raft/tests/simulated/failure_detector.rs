@@ -1,6 +1,6 @@
 //! Detection of replicas whose process has exited.
 
-use crate::cluster::{CONNECT_TIME, Cluster, eventually, simulate};
+use crate::cluster::{CONNECT_TIME, Cluster, eventually, simulate, with_cluster};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::replica::{BootstrapMarker, BootstrapPolicy};
 use mux_raft::types::ReplicaId;
@@ -14,8 +14,7 @@ fn gone(cluster: &Cluster, id: ReplicaId) -> Vec<ReplicaId> {
 
 #[test]
 fn a_replica_whose_process_dies_is_gone_at_once_and_back_when_it_runs_again() {
-    simulate(async {
-        let mut cluster = Cluster::start(3).await;
+    with_cluster(3, async |cluster| {
         sleep(CONNECT_TIME).await;
         let mut missed: Vec<_> = [1, 2].map(|id| cluster.running[&id].gone()).into();
         let dies = Instant::now();
@@ -26,20 +25,18 @@ fn a_replica_whose_process_dies_is_gone_at_once_and_back_when_it_runs_again() {
         assert!(dies.elapsed() <= Duration::from_millis(1), "{:?}", dies.elapsed());
         ended.await;
         sleep(CONNECT_TIME).await;
-        assert_eq!([gone(&cluster, 1), gone(&cluster, 2)], [[3], [3]], "as long as the replica is down");
+        assert_eq!([gone(cluster, 1), gone(cluster, 2)], [[3], [3]], "as long as the replica is down");
         cluster.start_one(3).await;
-        eventually("replica 3 is up again", || [1, 2].iter().all(|id| gone(&cluster, *id).is_empty())).await;
+        eventually("replica 3 is up again", || [1, 2].iter().all(|id| gone(cluster, *id).is_empty())).await;
         cluster.stop(3).await;
-        eventually("a replica that shuts down gracefully is detected as down", || gone(&cluster, 1) == [3])
+        eventually("a replica that shuts down gracefully is detected as down", || gone(cluster, 1) == [3])
             .await;
-        cluster.stop_all().await;
     });
 }
 
 #[test]
 fn a_connection_that_breaks_is_made_again_at_once_and_nobody_else_notices() {
-    simulate(async {
-        let mut cluster = Cluster::start(3).await;
+    with_cluster(3, async |cluster| {
         sleep(CONNECT_TIME).await;
         let (mut here, elsewhere) = (cluster.running[&1].gone(), cluster.running[&2].gone());
         let breaks = Instant::now();
@@ -48,7 +45,6 @@ fn a_connection_that_breaks_is_made_again_at_once_and_nobody_else_notices() {
         here.wait_for(BTreeSet::is_empty).await.unwrap();
         assert!(breaks.elapsed() <= Duration::from_millis(10), "{:?}", breaks.elapsed());
         assert!(!elsewhere.has_changed().unwrap());
-        cluster.stop_all().await;
     });
 }
 
@@ -56,8 +52,8 @@ fn a_connection_that_breaks_is_made_again_at_once_and_nobody_else_notices() {
 fn nobody_is_missed_who_was_never_there_or_whose_program_is_too_old_to_stay() {
     simulate(async {
         let mut cluster = Cluster::prepare(3);
-        cluster.founding =
-            BootstrapPolicy::Ordered(BootstrapMarker { id: [1; 16], valid_until_ms: u64::MAX });
+        let founding = BootstrapPolicy::Ordered(BootstrapMarker { id: [1; 16], valid_until_ms: u64::MAX });
+        cluster.configure(|config| config.founding = founding.clone());
         for id in [1, 2] {
             cluster.start_one(id).await;
         }

@@ -1,6 +1,6 @@
 //! Concurrent proposals on the leader.
 
-use crate::cluster::{Cluster, command, simulate};
+use crate::cluster::{command, with_cluster};
 use futures::future::join_all;
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::machine::{Command, Reply};
@@ -11,8 +11,7 @@ use tokio::time::{Instant, sleep};
 
 #[test]
 fn each_concurrent_proposal_gets_the_reply_to_its_own_entry() {
-    simulate(async {
-        let mut cluster = Cluster::start(3).await;
+    with_cluster(3, async |cluster| {
         let leader = cluster.leader().await;
         // The state machine rejects `command()`, because its front node is unknown.
         let commands = (0..300).map(|number| if number % 7 == 0 { Command::Tick } else { command() });
@@ -21,14 +20,12 @@ fn each_concurrent_proposal_gets_the_reply_to_its_own_entry() {
             assert_eq!(entry.reply == Reply::Done, number % 7 == 0, "proposal {number}");
         }
         assert_eq!(committed.iter().map(|entry| entry.at.index).collect::<BTreeSet<_>>().len(), 300);
-        cluster.stop_all().await;
     });
 }
 
 #[test]
 fn proposals_wait_for_uncommitted_entries_but_only_for_a_limited_time() {
-    simulate(async {
-        let mut cluster = Cluster::start(3).await;
+    with_cluster(3, async |cluster| {
         cluster.at_the_highest_level().await;
         let leader = cluster.leader().await;
         cluster.commit(leader, command()).await;
@@ -44,14 +41,12 @@ fn proposals_wait_for_uncommitted_entries_but_only_for_a_limited_time() {
         let syncs = cluster.disks[&leader].syncs() - syncs;
         assert!(syncs <= 10, "{syncs} syncs");
         cluster.kill(leader).await;
-        cluster.stop_all().await;
     });
 }
 
 #[test]
 fn an_uncommitted_entry_delays_no_append_at_low_load_and_its_outcome_is_unknown_after_a_shutdown() {
-    simulate(async {
-        let mut cluster = Cluster::start(3).await;
+    with_cluster(3, async |cluster| {
         cluster.at_the_highest_level().await;
         let leader = cluster.leader().await;
         cluster.commit(leader, command()).await;
@@ -67,7 +62,9 @@ fn an_uncommitted_entry_delays_no_append_at_low_load_and_its_outcome_is_unknown_
         for outcome in join_all(proposals).await {
             assert!(matches!(outcome, Ok(Err(ProposeError::Unknown(_)))), "{outcome:?}");
         }
-        assert!(began.elapsed() < cluster.timing.propose, "the callers waited for their deadline");
-        cluster.stop_all().await;
+        assert!(
+            began.elapsed() < cluster.configs[&leader].timing.propose,
+            "the callers waited for their deadline"
+        );
     });
 }

@@ -9,5 +9,8 @@ mod failure_detector;
 mod group_commit;
 mod points;
 mod removal;
+#[allow(dead_code, reason = "shared with the tests over sockets")]
+#[path = "../replica/cluster.rs"]
+mod replicas;
 mod rules;
 mod speed;

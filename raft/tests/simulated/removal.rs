@@ -1,6 +1,6 @@
 //! How a replica learns that it was removed.
 
-use crate::cluster::{Cluster, eventually, simulate};
+use crate::cluster::{eventually, with_cluster};
 use mux_raft::consensus::Consensus as _;
 use mux_raft::members::MemberChange;
 use mux_raft::store::{Change, Engine as _, Mark};
@@ -16,8 +16,7 @@ fn copy_log(from: &MemoryEngine, mut to: MemoryEngine) {
 
 #[test]
 fn a_replica_that_receives_the_membership_without_itself_notices_its_removal() {
-    simulate(async {
-        let mut cluster = Cluster::start(4).await;
+    with_cluster(4, async |cluster| {
         cluster.at_the_highest_level().await;
         let (leader, id) = (cluster.leader().await, cluster.follower().await);
         cluster.running[&leader].change_members(MemberChange::Remove { id, force: false }).await.unwrap();
@@ -27,6 +26,5 @@ fn a_replica_that_receives_the_membership_without_itself_notices_its_removal() {
         cluster.start_one(id).await;
         eventually("it notices its removal", || cluster.status(id).removed.is_some()).await;
         assert_eq!(cluster.status(id).members.len(), 3);
-        cluster.stop_all().await;
     });
 }

@@ -1,10 +1,9 @@
-use crate::cluster::{Cluster, WAIT_TIMEOUT, command, eventually, simulate};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, command, eventually, simulate, with_cluster};
 use futures::future::join_all;
 use mux_raft::consensus::{Consensus as _, ProposeError};
 use mux_raft::members::{MemberChange, MemberError, RefusalKind};
 use mux_raft::replica::{SnapshotConfig, Timing};
-use mux_raft::testing::{EngineCall, MemoryEngine};
-use std::sync::Arc;
+use mux_raft::testing::EngineCall;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -49,8 +48,7 @@ fn three_replicas_on_one_thread_commit_what_leader_and_follower_propose() {
 
 #[test]
 fn the_feature_level_rises_although_members_answer_late() {
-    simulate(async {
-        let mut cluster = Cluster::start(3).await;
+    with_cluster(3, async |cluster| {
         for address in cluster.members.values() {
             cluster.net.slow_standings(address, Duration::from_secs(2));
         }
@@ -59,7 +57,6 @@ fn the_feature_level_rises_although_members_answer_late() {
             "the level rose too early for this test"
         );
         cluster.at_the_highest_level().await;
-        cluster.stop_all().await;
     });
 }
 
@@ -67,8 +64,7 @@ fn the_feature_level_rises_although_members_answer_late() {
 /// its earlier response must not count towards raising the level.
 #[test]
 fn nobody_who_goes_back_to_an_older_program_while_others_are_waited_for_is_left_behind() {
-    simulate(async {
-        let mut cluster = Cluster::start(3).await;
+    with_cluster(3, async |cluster| {
         let leader = cluster.leader().await;
         let others: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
         let (late, back) = (others[0], others[1]);
@@ -76,7 +72,7 @@ fn nobody_who_goes_back_to_an_older_program_while_others_are_waited_for_is_left_
         sleep(Duration::from_millis(1_500)).await;
         assert_eq!(cluster.status(leader).feature_level, 1, "the level rose too early for this test");
         cluster.stop(back).await;
-        cluster.older.insert(back, 1);
+        cluster.levels.insert(back, 1);
         cluster.start_one(back).await;
         let until = Instant::now() + Duration::from_secs(20);
         while Instant::now() < until {
@@ -85,18 +81,16 @@ fn nobody_who_goes_back_to_an_older_program_while_others_are_waited_for_is_left_
             sleep(Duration::from_millis(50)).await;
         }
         cluster.stop(back).await;
-        cluster.older.clear();
+        cluster.levels.clear();
         cluster.start_one(back).await;
         cluster.at_the_highest_level().await;
-        cluster.stop_all().await;
     });
 }
 
 /// If the new replica is unreachable, the caller must get a refusal before its deadline, not an unknown outcome.
 #[test]
 fn a_newcomer_that_is_not_there_is_refused_in_time_however_late_that_is_known() {
-    simulate(async {
-        let mut cluster = Cluster::start(3).await;
+    with_cluster(3, async |cluster| {
         cluster.at_the_highest_level().await;
         let (leader, address) = (cluster.leader().await, "nobody:1");
         for late in [Duration::ZERO, Duration::from_millis(2_900), Duration::from_secs(60)] {
@@ -112,7 +106,6 @@ fn a_newcomer_that_is_not_there_is_refused_in_time_however_late_that_is_known() 
                 started.elapsed()
             );
         }
-        cluster.stop_all().await;
     });
 }
 
@@ -121,7 +114,7 @@ fn a_newcomer_that_is_not_there_is_refused_in_time_however_late_that_is_known() 
 fn a_proposal_whose_time_is_over_is_not_written() {
     simulate(async {
         let mut cluster = Cluster::prepare(3);
-        cluster.timing.propose = Duration::ZERO;
+        cluster.configure(|config| config.timing.propose = Duration::ZERO);
         cluster.start_all().await;
         // Wait for the leader's first entry, so that it is not mistaken for the proposal.
         eventually("the leader's first entry is applied", || {
@@ -142,16 +135,17 @@ fn a_proposal_whose_time_is_over_is_not_written() {
 #[test]
 fn a_newcomer_catches_up_by_a_snapshot_that_names_nobody_who_is_still_there() {
     simulate(async {
-        let mut cluster = Cluster::prepare(1);
-        cluster.snapshot = SnapshotConfig { logs_since_last: 100, keep_logs: 1, purge_batch: 1 };
-        cluster.start_all().await;
+        let mut cluster = Cluster::prepare(3);
+        // Each replica knows only itself and the one that it replaces.
+        cluster.configure(|config| config.initial_members.retain(|id, _| [*id, id + 1].contains(&config.id)));
+        let snapshot = SnapshotConfig { logs_since_last: 100, keep_logs: 1, purge_batch: 1 };
+        cluster.configure(|config| config.snapshot = snapshot);
+        cluster.start_one(1).await;
+        cluster.leader().await;
         cluster.at_the_highest_level().await;
         cluster.archive(1, 0..60).await;
         eventually("the Raft log is purged after a snapshot", || cluster.status(1).purged > 50).await;
         for (leaving, joining) in [(1, 2), (2, 3)] {
-            cluster.members.insert(joining, format!("replica-{joining}:1"));
-            cluster.disks.insert(joining, MemoryEngine::new(u8::try_from(joining).unwrap()));
-            cluster.archives.insert(joining, Arc::default());
             cluster.start_one(joining).await;
             let address = cluster.members[&joining].clone();
             for (via, change) in [
@@ -168,7 +162,6 @@ fn a_newcomer_catches_up_by_a_snapshot_that_names_nobody_who_is_still_there() {
             let made = cluster.status(leaving).snapshot;
             assert_eq!(cluster.status(joining).snapshot, made, "a newer snapshot lists the current members");
             cluster.stop(leaving).await;
-            cluster.members.remove(&leaving);
         }
         assert!(cluster.running[&3].archive_records_fetched() >= 20, "the archive was fetched too");
         cluster.stop_all().await;
@@ -177,14 +170,13 @@ fn a_newcomer_catches_up_by_a_snapshot_that_names_nobody_who_is_still_there() {
 
 #[test]
 fn a_replica_that_is_restarted_has_what_it_had_and_catches_up() {
-    simulate(async {
-        let mut cluster = Cluster::start(3).await;
-        commit(&cluster, 100).await;
+    with_cluster(3, async |cluster| {
+        commit(cluster, 100).await;
         cluster.converged().await;
         let restarted = cluster.follower().await;
         let before = cluster.status(restarted).applied;
         cluster.stop(restarted).await;
-        commit(&cluster, 100).await;
+        commit(cluster, 100).await;
         cluster.start_one(restarted).await;
         // The replica learns the latest commit index from the leader again, so it may start slightly behind.
         let state = cluster.running[&restarted].cell();
@@ -192,15 +184,13 @@ fn a_replica_that_is_restarted_has_what_it_had_and_catches_up() {
         cluster.leader().await;
         let (index, _) = cluster.converged().await;
         assert!(index >= before + 100);
-        cluster.stop_all().await;
     });
 }
 
 #[test]
 fn the_whole_cluster_comes_back_after_all_were_stopped() {
-    simulate(async {
-        let mut cluster = Cluster::start(3).await;
-        commit(&cluster, 100).await;
+    with_cluster(3, async |cluster| {
+        commit(cluster, 100).await;
         let before = cluster.converged().await;
         cluster.stop_all().await;
         cluster.start_all().await;
@@ -211,7 +201,6 @@ fn the_whole_cluster_comes_back_after_all_were_stopped() {
         })
         .await;
         cluster.converged().await;
-        cluster.stop_all().await;
     });
 }
 
@@ -221,9 +210,11 @@ fn the_whole_cluster_comes_back_after_all_were_stopped() {
 fn a_replica_comes_back_with_an_empty_disk_though_the_leader_has_no_quorum_half_of_the_time() {
     simulate(async {
         let mut cluster = Cluster::prepare(3);
-        cluster.named = true;
+        cluster.configure(|config| config.comes_back = true);
         let (least, most) = (Duration::from_secs(3), Duration::from_millis(3_200));
-        cluster.timing = Timing { election_min: least, election_max: most, ..cluster.timing };
+        cluster.configure(|config| {
+            config.timing = Timing { election_min: least, election_max: most, ..config.timing }
+        });
         cluster.start_all().await;
         cluster.at_the_highest_level().await;
         let leader = cluster.leader().await;
@@ -231,8 +222,7 @@ fn a_replica_comes_back_with_an_empty_disk_though_the_leader_has_no_quorum_half_
         eventually("the Raft log has recorded all store ids", || (1..=3).all(known)).await;
         let [lost, other] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
         cluster.kill(lost).await;
-        cluster.disks.insert(lost, MemoryEngine::new(9));
-        cluster.archives.insert(lost, Arc::default());
+        cluster.give_empty_disk(lost, 9);
         cluster.start_one(lost).await;
         let (started, address) = (Instant::now(), cluster.members[&other].clone());
         while cluster.running[&lost].comes_back_as().is_none() {
@@ -254,7 +244,8 @@ fn a_replica_comes_back_with_an_empty_disk_though_the_leader_has_no_quorum_half_
 /// it and checks that it catches up completely.
 pub(crate) async fn come_back_by_snapshot() {
     let mut cluster = Cluster::prepare(3);
-    cluster.snapshot = SnapshotConfig { logs_since_last: 50, keep_logs: 10, purge_batch: 1 };
+    let snapshot = SnapshotConfig { logs_since_last: 50, keep_logs: 10, purge_batch: 1 };
+    cluster.configure(|config| config.snapshot = snapshot);
     cluster.start_all().await;
     cluster.at_the_highest_level().await;
     let lagging = cluster.follower().await;
@@ -283,12 +274,10 @@ fn a_replica_that_lags_behind_the_purged_log_catches_up_by_snapshot_and_archive(
 
 #[test]
 fn a_leader_that_stops_is_replaced() {
-    simulate(async {
-        let mut cluster = Cluster::start(3).await;
+    with_cluster(3, async |cluster| {
         let leader = cluster.leader().await;
         cluster.stop(leader).await;
         assert_ne!(cluster.leader().await, leader);
-        commit(&cluster, 20).await;
-        cluster.stop_all().await;
+        commit(cluster, 20).await;
     });
 }

@@ -3,6 +3,7 @@
 
 use crate::support::{ALICE, BOB, SOON, TestCluster, slow_elections};
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
+use mux_raft::testing::copy_dir;
 use mux_raft::types::PaymentHash;
 use mux_testbed::{
     cluster::{Executable, Process, RelayState, fetch, until},
@@ -11,7 +12,7 @@ use mux_testbed::{
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use std::{
     collections::BTreeMap,
-    path::{Path, PathBuf},
+    path::PathBuf,
     time::{Duration, SystemTime},
 };
 use tokio::net::{TcpListener, TcpStream};
@@ -127,19 +128,6 @@ impl TestCluster {
     }
 }
 
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_is_full_or_damaged_stops_its_replica_with_the_reason_and_costs_nothing_acknowledged() {
     let mut world = TestCluster::start(|_| {}).await;
@@ -182,7 +170,7 @@ async fn a_disk_that_is_full_or_damaged_stops_its_replica_with_the_reason_and_co
     world.step("damaged files: the replica refuses to start, and logs the directory and how to recover");
     world.stop(at).await;
     let sound = data.with_extension("sound");
-    copy(&data, &sound);
+    copy_dir(&data, &sound).unwrap();
     for file in ["log/conf", "archive/records.redb"] {
         let path = data.join(file);
         let bytes = std::fs::read(&path).unwrap();
@@ -199,8 +187,7 @@ async fn a_disk_that_is_full_or_damaged_stops_its_replica_with_the_reason_and_co
     assert!(said.contains("raft.data_dir") && said.contains("/proc"), "{said}");
 
     world.step("with its files restored, the replica rejoins");
-    std::fs::remove_dir_all(&data).unwrap();
-    copy(&sound, &data);
+    copy_dir(&sound, &data).unwrap();
     world.cluster.restart_replica(at).unwrap();
     world.knows(at, hash).await;
     world.check_ledger().await;

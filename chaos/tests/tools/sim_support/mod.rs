@@ -5,7 +5,7 @@
 
 use async_trait::async_trait;
 use mux_chaos::lndsim::ConnId;
-use mux_raft::{clock::Clock, network::PeerChannel, testing::MemoryNetwork, types::ReplicaId};
+use mux_raft::{network::PeerChannel, testing::MemoryNetwork, types::ReplicaId};
 use muxd::lnd::{EndpointConfig, LndError, LndListener, LndNet};
 use parking_lot::Mutex;
 use std::{
@@ -14,44 +14,15 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
-/// The time limit for any wait, in simulated time.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub use mux_raft::testing::{TokioClock, WAIT_TIMEOUT as PATIENCE, eventually, simulate};
 
 /// The replica from which all connections originate.
 pub const REPLICA: ReplicaId = 1;
-
-/// Runs a future on one thread, with a clock that advances only when all tasks are idle. Panics if the runtime started
-/// a thread.
-pub fn simulate<T>(body: impl Future<Output = T>) -> T {
-    let threads = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&threads);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .on_thread_start(move || {
-            counted.fetch_add(1, Ordering::Relaxed);
-        })
-        .build()
-        .unwrap();
-    let result = runtime.block_on(body);
-    assert_eq!(threads.load(Ordering::Relaxed), 0, "threads were started");
-    result
-}
-
-/// Waits until a condition holds.
-pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(started.elapsed() < PATIENCE, "never: {what}");
-        sleep(Duration::from_millis(10)).await;
-    }
-}
 
 /// Awaits a future, and fails the test if it times out.
 pub async fn soon<T>(what: impl Future<Output = T>) -> T {
@@ -99,25 +70,5 @@ struct MemoryListener {
 impl LndListener for MemoryListener {
     async fn connect(&self) -> Result<PeerChannel, LndError> {
         Ok(self.wires.channel(&self.address))
-    }
-}
-
-/// A clock that follows tokio's time.
-#[derive(Clone, Copy)]
-pub struct TokioClock(Instant);
-
-impl TokioClock {
-    pub fn new() -> Self {
-        Self(Instant::now())
-    }
-}
-
-impl Clock for TokioClock {
-    fn wall_ms(&self) -> u64 {
-        1_700_000_000_000 + u64::try_from(self.0.elapsed().as_millis()).unwrap()
-    }
-
-    fn monotonic(&self) -> Duration {
-        self.0.elapsed()
     }
 }

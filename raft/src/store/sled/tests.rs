@@ -1,4 +1,5 @@
 use super::*;
+use crate::testing::copy_dir;
 use tempfile::TempDir;
 
 /// sled's segment size in bytes (0.34, `Config::segment_size`).
@@ -95,20 +96,8 @@ fn killed_with(entries: u64) -> (TempDir, TempDir) {
         engine.write(&[put(index, 100)]).unwrap();
         engine.sync().unwrap();
     }
-    copy(&dir.path().join("log"), &left.path().join("log"));
+    copy_dir(&dir.path().join("log"), &left.path().join("log")).unwrap();
     (dir, left)
-}
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), target).unwrap();
-        }
-    }
 }
 
 fn change(dir: &TempDir, name: &str, change: impl FnOnce(&mut Vec<u8>)) {

@@ -12,7 +12,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Timeout for every wait in a test.
+pub(super) use mux_raft::testing::eventually as until;
+
+/// Timeout for a call in a test.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 /// The flow-control window of a stream. It is smaller than LND's 64 KiB, so that a few responses fill it.
 pub(super) const WINDOW_BYTES: u32 = 1_024;
@@ -145,14 +147,5 @@ impl TestLnd {
     pub(super) async fn until_channels_are_listed(&self) {
         self.add(AddHtlcRequest { chan_id: PROBE_CHANNEL, ..forward() });
         until("the probe is answered", || !self.node.ledger().htlcs.last().unwrap().answers.is_empty()).await;
-    }
-}
-
-/// Waits until `condition` is true, and panics after [`TIMEOUT`].
-pub(super) async fn until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "timed out: {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

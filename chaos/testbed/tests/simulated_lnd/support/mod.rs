@@ -10,12 +10,8 @@ use mux_proto::{
     routerrpc::{self, ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse},
 };
 use mux_testbed::lndsim::{Config, RunningNode, Server};
-use rustls::{
-    DigitallySignedStruct, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
-};
+use muxd_front_node::PinnedCertificates;
+use rustls::pki_types::ServerName;
 use sha2::{Digest as _, Sha256};
 use tokio::{net::TcpStream, sync::mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,67 +25,13 @@ use tonic::{
 /// Default timeout when waiting for a condition.
 pub const SOON: Duration = Duration::from_secs(10);
 
-#[derive(Debug)]
-struct PinnedCertVerifier {
-    cert: CertificateDer<'static>,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for PinnedCertVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if *end_entity == self.cert {
-            Ok(ServerCertVerified::assertion())
-        } else {
-            Err(rustls::Error::General("not the pinned certificate".to_owned()))
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
-}
-
 /// Opens a TLS channel to `addr` that trusts only the given certificate.
 pub async fn channel_to(addr: SocketAddr, cert_pem: &str) -> Channel {
     try_channel_to(addr, cert_pem).await.unwrap()
 }
 
 pub async fn try_channel_to(addr: SocketAddr, cert_pem: &str) -> Result<Channel, tonic::transport::Error> {
-    let provider = Arc::new(ring::default_provider());
-    let cert = CertificateDer::from_pem_slice(cert_pem.as_bytes()).unwrap();
-    let verifier = Arc::new(PinnedCertVerifier { cert, provider: Arc::clone(&provider) });
-    let mut config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth();
-    config.alpn_protocols = vec![b"h2".to_vec()];
+    let config = PinnedCertificates::from_pem(cert_pem.as_bytes()).unwrap().client_config().unwrap();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let dial = tower::service_fn(move |_: http::Uri| {
         let connector = connector.clone();
