@@ -1,6 +1,5 @@
 //! Simulated time.
 
-use std::fmt;
 use std::ops::Add;
 use std::time::Duration;
 
@@ -9,7 +8,8 @@ use std::time::Duration;
 pub const TICK: Duration = Duration::from_millis(5);
 
 /// A simulated time, in whole milliseconds since the start of the run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{}.{:03}", self.0 / 1000, self.0 % 1000)]
 pub struct SimTime(u64);
 
 impl SimTime {
@@ -52,11 +52,5 @@ impl Add<Duration> for SimTime {
 
     fn add(self, time: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))
-    }
-}
-
-impl fmt::Display for SimTime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{:03}", self.0 / 1000, self.0 % 1000)
     }
 }

@@ -22,6 +22,8 @@ pub struct Trace {
     inner: Arc<Mutex<TraceState>>,
 }
 
+#[derive(derive_more::Debug)]
+#[debug("Trace {{ events: {:?}, .. }}", self.events)]
 struct TraceState {
     hasher: Sha256,
     events: u64,
@@ -29,12 +31,6 @@ struct TraceState {
     lines: VecDeque<TraceLine>,
     /// The maximum number of lines kept.
     keep: usize,
-}
-
-impl fmt::Debug for TraceState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Trace").field("events", &self.events).finish_non_exhaustive()
-    }
 }
 
 #[derive(Debug)]

@@ -1,7 +1,6 @@
 use anyhow::bail;
 use mux_raft::types::PaymentHash;
 use std::collections::BTreeSet;
-use std::fmt;
 
 /// Everything that the replica has acknowledged so far, collected from the writer processes' output.
 #[derive(Clone, Debug, Default)]
@@ -13,10 +12,13 @@ pub(super) struct Acknowledgements {
 }
 
 /// One acknowledgement, printed as one line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub(super) enum AckLine {
+    #[display("added {_0}")]
     Added(u64),
+    #[display("canceled {_0}")]
     Canceled(u64),
+    #[display("leads {term}")]
     Leads { term: u64 },
 }
 
@@ -37,16 +39,6 @@ impl Acknowledgements {
 
     pub(super) fn count(&self) -> usize {
         self.added.len() + self.canceled.len()
-    }
-}
-
-impl fmt::Display for AckLine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Added(number) => write!(f, "added {number}"),
-            Self::Canceled(number) => write!(f, "canceled {number}"),
-            Self::Leads { term } => write!(f, "leads {term}"),
-        }
     }
 }
 

@@ -15,7 +15,6 @@ use crate::bolt4::INCORRECT_DETAILS;
 use mux_raft::types::{NodePubkey, PaymentHash};
 use parking_lot::Mutex;
 use serde::Serialize;
-use std::fmt;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -189,6 +188,8 @@ impl PaymentRecord {
 }
 
 /// The payer's record of all payments; see the [module](self).
+#[derive(derive_more::Debug)]
+#[debug("Ledger {{ payments: {:?}, .. }}", self.payments)]
 pub struct Ledger {
     payments: Mutex<Vec<PaymentRecord>>,
     clock: UnixClock,
@@ -197,12 +198,6 @@ pub struct Ledger {
 impl Default for Ledger {
     fn default() -> Self {
         Self::by_clock(Arc::new(unix_ms))
-    }
-}
-
-impl fmt::Debug for Ledger {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ledger").field("payments", &self.payments).finish_non_exhaustive()
     }
 }
 

@@ -26,17 +26,18 @@ use futures::future::BoxFuture;
 use mux_raft_io::{ChannelError, PeerChannel};
 use muxd_front_node::{EndpointConfig, LndError, LndListener, LndNet};
 use service::Backend;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
-use std::{fmt, io};
 use tokio::net::UnixStream;
 
 /// A function that connects to the plugin.
 type Connect = Box<dyn Fn() -> BoxFuture<'static, io::Result<Socket>> + Send + Sync>;
 
 /// The transport from a proxy to its CLN. Clones share one backend.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("ClnNet")]
 pub struct ClnNet(Arc<Backend>);
 
 impl ClnNet {
@@ -61,12 +62,6 @@ impl ClnNet {
         F: Future<Output = io::Result<Socket>> + Send + 'static,
     {
         Self(Arc::new(Backend::new(Box::new(move || Box::pin(connect())), macaroon, || 0)))
-    }
-}
-
-impl fmt::Debug for ClnNet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClnNet")
     }
 }
 

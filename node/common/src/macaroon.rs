@@ -6,7 +6,6 @@
 
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
-use std::fmt;
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
@@ -48,7 +47,8 @@ pub enum Malformed {
 }
 
 /// A macaroon. Its signature is a secret: it is wiped from memory, and never printed.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Macaroon({} caveats, …)", self.caveats.len())]
 pub struct Macaroon {
     location: Vec<u8>,
     identifier: Vec<u8>,
@@ -167,12 +167,6 @@ impl Macaroon {
         let signature = bytes.try_into().map_err(|_| "signature has unexpected length")?;
         let (location, identifier) = (location.to_vec(), identifier.to_vec());
         Ok(Self { location, identifier, caveats, signature: Zeroizing::new(signature) })
-    }
-}
-
-impl fmt::Debug for Macaroon {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Macaroon({} caveats, …)", self.caveats.len())
     }
 }
 

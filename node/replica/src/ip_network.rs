@@ -2,12 +2,11 @@
 
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
 /// An IP address range in CIDR notation, such as `10.0.0.0/8`, or a single address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub struct Network(IpNet);
 
 /// The error for a string that is not a valid [`Network`].
@@ -38,12 +37,6 @@ impl FromStr for Network {
             IpNet::new(address, prefix.trim().parse().ok()?).ok()
         };
         parse().map(|network| Self(network.trunc())).ok_or_else(|| IpRangeParseError(text.to_owned()))
-    }
-}
-
-impl fmt::Display for Network {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

@@ -12,7 +12,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use std::collections::VecDeque;
-use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,15 +34,10 @@ const PENDING_KEPT: usize = 256;
 const FIRST_CALL: Duration = Duration::from_millis(100);
 
 /// A listener's TLS configuration: its certificate and its requirements for clients. Clones share it.
-#[derive(Clone)]
+// `Debug` omits the private key.
+#[derive(Clone, derive_more::Debug)]
+#[debug("ServerTls")]
 pub struct ServerTls(Arc<RwLock<Arc<ServerConfig>>>);
-
-impl fmt::Debug for ServerTls {
-    /// Omits the private key.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ServerTls")
-    }
-}
 
 impl ServerTls {
     /// Builds the configuration from PEM data: a certificate chain, its key and, to require client certificates, their

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 /// A clock that adds an offset to wall-clock time, for testing clock skew. Clones share the offset.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("OffsetClock {{ offset_ms: {:?}, .. }}", self.offset_ms)]
 pub struct OffsetClock {
     inner: Arc<dyn Clock>,
     offset_ms: Arc<AtomicI64>,
@@ -30,11 +31,5 @@ impl Clock for OffsetClock {
 
     fn monotonic(&self) -> Duration {
         self.inner.monotonic()
-    }
-}
-
-impl std::fmt::Debug for OffsetClock {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("OffsetClock").field("offset_ms", &self.offset_ms).finish_non_exhaustive()
     }
 }

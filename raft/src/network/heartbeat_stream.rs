@@ -10,13 +10,14 @@ use mux_proto::mux::raft::v1::raft_transport_client::RaftTransportClient;
 use mux_raft_io::PeerChannel;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
-use std::fmt;
 use tokio::sync::mpsc;
 use tonic::Status;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
 /// An open append stream for heartbeats, with at most one request in flight.
+#[derive(derive_more::Debug)]
+#[debug("HeartbeatStream")]
 pub(super) struct HeartbeatStream {
     requests: mpsc::Sender<Request>,
     /// The response stream. The mutex is never locked; it only makes this type `Sync`.
@@ -43,11 +44,5 @@ impl HeartbeatStream {
         let ended = || Status::unavailable("the peer closed the heartbeat stream");
         self.requests.send(request).await.map_err(|_| ended())?;
         self.answers.get_mut().next().await.ok_or_else(ended)?
-    }
-}
-
-impl fmt::Debug for HeartbeatStream {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("HeartbeatStream")
     }
 }

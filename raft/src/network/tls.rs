@@ -14,6 +14,9 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// This replica's certificate and key, and the CA that it trusts. They can be reloaded while in use.
+// `Debug` omits the private key.
+#[derive(derive_more::Debug)]
+#[debug("TlsMaterial {{ paths: {:?}, .. }}", self.paths)]
 pub(crate) struct TlsMaterial {
     paths: TlsPaths,
     id: ReplicaId,
@@ -31,13 +34,6 @@ struct PemFiles {
     ca: Vec<u8>,
     cert: Vec<u8>,
     key: Vec<u8>,
-}
-
-impl std::fmt::Debug for TlsMaterial {
-    /// Omits the private key.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("TlsMaterial").field("paths", &self.paths).finish_non_exhaustive()
-    }
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 /// A command as Raft carries it: opaque bytes that are decoded only when the command is applied. A replica can
 /// therefore store and forward an unknown command, and stops only when it would have to apply it.
-#[derive(Clone)]
+// `Debug` prints only the size, because commands may contain secrets.
+#[derive(Clone, derive_more::Debug)]
+#[debug("command of {} bytes", self.bytes.len())]
 pub(crate) struct LoggedCommand {
     bytes: Bytes,
     decoded: Option<Arc<Envelope>>,
@@ -48,13 +50,6 @@ impl LoggedCommand {
 impl PartialEq for LoggedCommand {
     fn eq(&self, other: &Self) -> bool {
         self.bytes == other.bytes
-    }
-}
-
-impl fmt::Debug for LoggedCommand {
-    /// Prints only the size, because commands may contain secrets.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "command of {} bytes", self.bytes.len())
     }
 }
 

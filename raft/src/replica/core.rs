@@ -30,6 +30,8 @@ use tonic::Status;
 pub(super) type GatewayClient = LeaderGatewayClient<PeerChannel>;
 
 /// The topics of a running replica. A topic owns its state and can reach only what its constructor is given.
+#[derive(derive_more::Debug)]
+#[debug("Core {{ id: {:?}, .. }}", self.local.id)]
 pub(crate) struct ReplicaCore {
     pub(crate) local: Arc<LocalReplica>,
     pub(crate) proposer: Arc<Proposer>,
@@ -47,12 +49,6 @@ pub(crate) struct ReplicaCore {
     pub(crate) relay_handler: OnceLock<Weak<dyn RelayHandler>>,
     /// Number of archive records fetched from other replicas since startup.
     pub(crate) archive_fetched: Arc<AtomicU64>,
-}
-
-impl std::fmt::Debug for ReplicaCore {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Core").field("id", &self.local.id).finish_non_exhaustive()
-    }
 }
 
 impl ReplicaCore {

@@ -4,7 +4,8 @@ use crate::mutant::{Mutant, planted};
 use std::sync::Arc;
 
 /// Extra state that the state machine mutants need.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("ApplyMutantState {{ .. }}")]
 pub(crate) struct ApplyMutantState {
     clock: Option<Arc<dyn Clock>>,
     before_last_entry: Option<State>,
@@ -35,11 +36,5 @@ impl ApplyMutantState {
     /// Returns the state to snapshot: the saved older state if [`Mutant::SnapshotLacksLast`] is active.
     pub(crate) fn in_snapshot(&mut self, state: Arc<State>) -> Arc<State> {
         self.before_last_entry.take().map_or(state, Arc::new)
-    }
-}
-
-impl std::fmt::Debug for ApplyMutantState {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ApplyMutantState").finish_non_exhaustive()
     }
 }

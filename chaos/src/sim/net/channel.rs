@@ -5,7 +5,6 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use mux_raft::network::ChannelError;
 use parking_lot::Mutex;
-use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -35,7 +34,8 @@ impl ChannelSettings {
 
 /// A connection for tonic's generated clients. It connects on first use and reconnects after a loss. Clones share the
 /// connection.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("SimChannel {{ address: {:?}, .. }}", self.shared.address)]
 pub struct SimChannel {
     shared: Arc<SimChannelInner>,
 }
@@ -53,12 +53,6 @@ enum ConnectionState {
     Idle,
     UnderWay(ConnectAttempt),
     Made(ConnectionId),
-}
-
-impl fmt::Debug for SimChannel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SimChannel").field("address", &self.shared.address).finish_non_exhaustive()
-    }
 }
 
 impl SimChannel {

@@ -10,7 +10,6 @@ use http_body::{Body as _, Frame};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{mpsc, oneshot};
@@ -23,7 +22,8 @@ use tower::Service as _;
 pub type CallerIdentityHook = Arc<dyn Fn(HostId, &mut http::Extensions) + Send + Sync>;
 
 /// A host's network endpoint, which lives as long as its process. Clones share the same endpoint.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Port {{ host: {:?}, .. }}", self.shared.host)]
 pub struct NetEndpoint {
     shared: Arc<NetEndpointInner>,
 }
@@ -58,12 +58,6 @@ pub(super) struct ConnectionLost(#[source] pub(super) Status);
 struct Listener {
     routes: Routes,
     admit: CallerIdentityHook,
-}
-
-impl fmt::Debug for NetEndpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Port").field("host", &self.shared.host).finish_non_exhaustive()
-    }
 }
 
 impl NetEndpoint {

@@ -10,21 +10,14 @@ use std::{
 };
 
 /// Identifies a process of the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub enum Host {
     /// A replica, by its ID.
+    #[display("replica-{_0}")]
     Replica(u64),
     /// A simulated LND, numbered from 1.
+    #[display("lnd-{_0}")]
     Lnd(u32),
-}
-
-impl fmt::Display for Host {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Replica(id) => write!(f, "replica-{id}"),
-            Self::Lnd(number) => write!(f, "lnd-{number}"),
-        }
-    }
 }
 
 /// Where one process runs.

@@ -18,7 +18,7 @@ use mux_testbed::{
     lndsim::payee::{DEFAULT_FEE_MSAT, ForeignInvoice, PayeeBehavior, RouteResult},
 };
 use muxd::macaroon::Standard;
-use std::{ops::Deref, path::PathBuf};
+use std::path::PathBuf;
 use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};
 
@@ -27,17 +27,11 @@ const LIMITS: BudgetLimits =
     BudgetLimits { payment_max_msat: 1_000_000, day_max_msat: 10_000_000, fee_base_msat: 5_000, fee_ppm: 0 };
 
 /// A cluster with one budget.
+#[derive(derive_more::Deref)]
 struct SendingCluster {
+    #[deref]
     world: TestCluster,
     spending_macaroon: PathBuf,
-}
-
-impl Deref for SendingCluster {
-    type Target = TestCluster;
-
-    fn deref(&self) -> &TestCluster {
-        &self.world
-    }
 }
 
 impl SendingCluster {

@@ -12,7 +12,9 @@ use std::{
 use tokio::{io::AsyncWriteExt as _, net::UnixStream};
 
 /// A running `lightningd`.
+#[derive(derive_more::Deref)]
 pub struct Cln {
+    #[deref]
     peer: Peer,
     pub client: ClnClient,
     pub process: Process,
@@ -41,14 +43,6 @@ impl ClnClient {
 
     pub async fn channels(&self) -> Vec<Value> {
         self.call("listpeerchannels", json!({})).await["channels"].as_array().unwrap().clone()
-    }
-}
-
-impl std::ops::Deref for Cln {
-    type Target = Peer;
-
-    fn deref(&self) -> &Peer {
-        &self.peer
     }
 }
 

@@ -21,7 +21,9 @@ pub const FRONT_NODE: &[&str] = &[
 ];
 
 /// A running LND.
+#[derive(derive_more::Deref)]
 pub struct Lnd {
+    #[deref]
     pub peer: Peer,
     pub grpc: SocketAddr,
     pub tls_cert: PathBuf,
@@ -32,14 +34,6 @@ pub struct Lnd {
     arguments: Vec<OsString>,
     dir: PathBuf,
     network: &'static str,
-}
-
-impl std::ops::Deref for Lnd {
-    type Target = Peer;
-
-    fn deref(&self) -> &Peer {
-        &self.peer
-    }
 }
 
 impl Lnd {

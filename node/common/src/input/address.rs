@@ -22,7 +22,8 @@ const NAME_LENGTH_MAX: usize = 253;
 const PART_LENGTH_MAX: usize = 63;
 
 /// A host and port to connect to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{}:{}", self.host, self.port)]
 pub struct Address {
     /// A host name or an IP address. An IPv6 address is in brackets.
     host: String,
@@ -210,12 +211,6 @@ pub fn listener_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketA
         }
     }
     deserializer.deserialize_any(Listener)
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.host, self.port)
-    }
 }
 
 fn is_transport(scheme: &str) -> bool {

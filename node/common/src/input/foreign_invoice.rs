@@ -10,7 +10,6 @@ use lightning_invoice::{Bolt11ParseError, RawBolt11Invoice, RawTaggedField, Sign
 use mux_machine::types::PaymentHash;
 use mux_proto::lndapi::lnrpc::{BlindedHop, BlindedPath, BlindedPaymentPath};
 use sha2::{Digest as _, Sha256};
-use std::ops::Deref;
 use std::str::FromStr;
 
 /// The number of characters of the signature and the checksum.
@@ -34,9 +33,10 @@ pub enum ForeignInvoiceError {
 }
 
 /// An invoice with a valid signature. It dereferences to its other fields.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, derive_more::Deref)]
 pub struct ForeignInvoice {
     text: String,
+    #[deref]
     raw: RawBolt11Invoice,
     /// The payment hash.
     pub hash: PaymentHash,
@@ -46,14 +46,6 @@ pub struct ForeignInvoice {
     pub amount_msat: Option<u64>,
     /// The blinded paths.
     pub blinded_paths: Vec<BlindedPaymentPath>,
-}
-
-impl Deref for ForeignInvoice {
-    type Target = RawBolt11Invoice;
-
-    fn deref(&self) -> &RawBolt11Invoice {
-        &self.raw
-    }
 }
 
 impl ForeignInvoice {

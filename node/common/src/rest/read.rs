@@ -213,23 +213,13 @@ impl Visitor<'_> for SingleValue<'_> {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, derive_more::Display)]
 enum Scalar<'a> {
     Bool(bool),
     Integer(i128),
     Float(f64),
+    #[display("{_0:?}")]
     Text(&'a str),
-}
-
-impl fmt::Display for Scalar<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Bool(value) => write!(f, "{value}"),
-            Self::Integer(value) => write!(f, "{value}"),
-            Self::Float(value) => write!(f, "{value}"),
-            Self::Text(value) => write!(f, "{value:?}"),
-        }
-    }
 }
 
 fn value_of(kind: &Kind, scalar: Scalar<'_>) -> Option<Value> {

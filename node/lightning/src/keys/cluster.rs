@@ -25,7 +25,8 @@ impl fmt::Debug for Fingerprint {
 }
 
 /// The keys derived from a cluster's seed. They are zeroized on drop and never printed.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("ClusterKeys(node {}, seed {})", self.node_id, self.fingerprint)]
 pub struct ClusterKeys {
     node: SecretKey,
     node_id: PublicKey,
@@ -145,12 +146,6 @@ impl ClusterKeys {
 impl Drop for ClusterKeys {
     fn drop(&mut self) {
         self.node.non_secure_erase();
-    }
-}
-
-impl fmt::Debug for ClusterKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ClusterKeys(node {}, seed {})", self.node_id, self.fingerprint)
     }
 }
 

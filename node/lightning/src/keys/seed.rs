@@ -8,14 +8,15 @@ use std::fs;
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 use zeroize::{ZeroizeOnDrop, Zeroizing};
 
 /// Maximum number of bytes read from a seed file: enough for 64 hexadecimal digits and some whitespace.
 const SEED_FILE_BYTES_MAX: u64 = 256;
 
 /// The root secret of a cluster. It is zeroized on drop.
-#[derive(Clone, ZeroizeOnDrop)]
+#[derive(Clone, ZeroizeOnDrop, derive_more::Debug)]
+#[debug("ClusterSeed(…)")]
 pub struct ClusterSeed([u8; 32]);
 
 /// The reason why a seed could not be loaded. Each case needs operator action.
@@ -124,12 +125,6 @@ impl FromStr for ClusterSeed {
         let is_cut = |seed: &[u8; 32]| seed.iter().all(u8::is_ascii_hexdigit);
         let seed = seed.filter(|seed| *seed != [0; 32] && !is_cut(seed)).map(Self);
         seed.ok_or_else(|| SeedError::Format("this text".into()))
-    }
-}
-
-impl fmt::Debug for ClusterSeed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClusterSeed(…)")
     }
 }
 

@@ -1,6 +1,5 @@
 use super::cipher::{self, KeyType, OnionSecret};
 use super::failure::FailureMessage;
-use std::fmt;
 
 /// Length of a failure packet in bytes: the HMAC, the message and padding (256 bytes together), and their two length
 /// fields. LND's interceptor accepts only this length.
@@ -10,7 +9,8 @@ const MESSAGE_AND_PAD_BYTES: usize = 256;
 
 /// The secret shared with a payer, which encrypts the failures returned to that payer (BOLT 4, "Returning Errors"). It
 /// is zeroized on drop and never printed.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("FailureKey(…)")]
 pub struct FailureKey(OnionSecret);
 
 impl FailureKey {
@@ -46,10 +46,4 @@ fn put(target: &mut [u8], at: usize, bytes: &[u8]) {
 fn length(bytes: usize) -> [u8; 2] {
     let [.., high, low] = bytes.to_be_bytes();
     [high, low]
-}
-
-impl fmt::Debug for FailureKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("FailureKey(…)")
-    }
 }
