@@ -1,6 +1,8 @@
 //! Tests of a whole replica (consensus, links, API) and two simulated LND nodes in one thread, without sockets or real
 //! time.
 
+mod reconciliation;
+
 use crate::sim_support::{LndNetwork, REPLICA, TokioClock, eventually, simulate, soon};
 use mux_chaos::{
     ledger::{Ledger, PaymentId, PaymentOutcome},
@@ -17,6 +19,7 @@ use mux_proto::{
 };
 use mux_raft::{
     archive::MemoryArchive,
+    backup::{RestorePlan, restore_to_storage},
     blocking::{BlockingRunner, BlockingWork},
     clock::Clock as _,
     consensus::Consensus,
@@ -26,7 +29,7 @@ use mux_raft::{
 };
 use muxd::{
     NodeWiring,
-    config::Config,
+    config::{ApiAuth, Config, Security},
     keys::{ClusterKeys, ClusterSeed},
     link::LinkPhase,
     lnd::VerifiedNodes,
@@ -73,6 +76,7 @@ impl Lnd {
         wires.net.listen(&format!("{alias}:10009"), self.running.routes());
         wires.net.listen(&format!("{alias}:control"), self.running.control_routes());
         wires.give_macaroon(&format!("{alias}.macaroon"), self.running.macaroon());
+        wires.give_macaroon(&format!("{alias}.paying"), &InProcessNode::paying_macaroon(&self.config));
     }
 
     fn htlcs(&self) -> Vec<HtlcEntry> {
@@ -94,10 +98,24 @@ struct SingleReplicaFixture {
 
 impl SingleReplicaFixture {
     async fn start() -> Self {
-        let (wires, clock, dir) = (LndNetwork::default(), TokioClock::new(), TempDir::new().unwrap());
-        let lnds: Vec<Lnd> = ALIASES.iter().map(|alias| Lnd::start(alias, (&wires, clock))).collect();
-        let keys = Arc::new(ClusterKeys::derive(&ClusterSeed::from_bytes([9; 32])));
-        let config = configuration(&lnds, dir.path());
+        Self::start_with(Security::default()).await
+    }
+
+    async fn start_with(security: Security) -> Self {
+        let (wires, clock) = (LndNetwork::default(), TokioClock::new());
+        let lnds = ALIASES.iter().map(|alias| Lnd::start(alias, (&wires, clock))).collect();
+        Box::pin(Self::start_replica((wires, clock), lnds, security, None)).await
+    }
+
+    /// Starts a new cluster in front of running nodes, optionally from a backup.
+    async fn start_replica(
+        (wires, clock): (LndNetwork, TokioClock),
+        lnds: Vec<Lnd>,
+        security: Security,
+        backup: Option<&Path>,
+    ) -> Self {
+        let (keys, dir) = (Arc::new(keys()), TempDir::new().unwrap());
+        let mut config = configuration(&lnds, dir.path());
         let takes = |work| if work == BlockingWork::LogSync { SYNC } else { Duration::ZERO };
         let blocking = BlockingRunner::inline(takes);
         let wiring = ReplicaDependencies {
@@ -108,6 +126,23 @@ impl SingleReplicaFixture {
             archive: Arc::new(Arc::new(MemoryArchive::default())),
             ..ReplicaDependencies::default()
         };
+        if let Some(backup) = backup {
+            config.cluster.name = "restored".into();
+            let plan = RestorePlan {
+                backup: backup.into(),
+                data_dir: dir.path().into(),
+                cluster_id: replica_config(&config, &keys).cluster_id,
+                replica: REPLICA,
+                address: config.cluster.initial_members[&REPLICA].clone(),
+                void_open: false,
+            };
+            let restored =
+                restore_to_storage(&plan, (&*wiring.engine, &*wiring.archive), &mut |state, _, _| {
+                    state.begin_anew();
+                    Ok(0)
+                });
+            restored.unwrap();
+        }
         let replica = Replica::start_with(replica_config(&config, &keys), wiring).await.unwrap();
         let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;
         let (lnd, clock_of_node) = (Arc::new(wires.clone()), Arc::new(clock));
@@ -118,8 +153,12 @@ impl SingleReplicaFixture {
             clock: clock_of_node,
             webhooks: Default::default(),
         };
-        let of_node = NodeConfig::of(&config, &keys);
-        let node = Node::start(of_node, keys, consensus, Arc::new(Readiness::default()), wiring);
+        let mut of_node = NodeConfig::of(&config, &keys);
+        if !security.paying_nodes.is_empty() {
+            of_node.auth = ApiAuth::Macaroon;
+        }
+        let node =
+            Node::start_with(of_node, security, keys, consensus, Arc::new(Readiness::default()), wiring);
         let node = Box::pin(node).await.unwrap();
         wires.net.listen("api", node.routes());
         let mut peers: Vec<Arc<dyn FrontPeer>> = Vec::new();
@@ -190,6 +229,10 @@ impl SingleReplicaFixture {
         self.node.stop().await;
         self.replica.shutdown().await;
     }
+}
+
+fn keys() -> ClusterKeys {
+    ClusterKeys::derive(&ClusterSeed::from_bytes([9; 32]))
 }
 
 /// Builds the configuration of a single-replica cluster. The files that it names do not exist.

@@ -316,9 +316,9 @@ async fn without_paying_nodes_even_a_macaroon_with_a_budget_does_not_pay() {
     }
 }
 
-/// This test takes 90 seconds, because the reconciliation waits for the fences of the original cluster's requests.
+/// `chaos/tests/tools/sim_node/reconciliation.rs` tests the reconciliation itself, in simulated time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_cluster_sends_only_after_it_has_adopted_the_payments_that_its_backup_lacks() {
+async fn a_restored_cluster_does_not_send_before_its_payments_are_reconciled() {
     let mut world = SendingCluster::start(|_| {}).await;
     let [before, after, new] = [(); 3].map(|()| ForeignInvoice::fresh(AMOUNT_MSAT));
     assert_paid(&send(world.spender(0), &before).await.unwrap(), &before);
@@ -332,7 +332,6 @@ async fn a_restored_cluster_sends_only_after_it_has_adopted_the_payments_that_it
     world.world.cluster.wait_ready(SOON).await.unwrap();
     world.wait_connected(0).await;
     assert_paid(&world.wait_final(0, &before).await, &before);
-    world.world.release_permit();
     let spender = || world.spender(0);
     for answer in [track(spender(), &after).await, track(spender(), &new).await, send(spender(), &new).await]
     {
@@ -340,19 +339,9 @@ async fn a_restored_cluster_sends_only_after_it_has_adopted_the_payments_that_it
         assert!(status.code() == Code::Unavailable && status.message().contains("reconcile"), "{status:?}");
     }
 
-    world.step("the operator reconciles the payments");
+    world.step("the operator must confirm that the original cluster is stopped");
     let mut admin = spender().with_macaroon(&world.cluster.budget_admin_macaroon().unwrap()).unwrap().sending;
     let unconfirmed =
         admin.reconcile_payments(ReconcilePaymentsRequest { former_replicas_stopped: false }).await;
     assert_eq!(unconfirmed.unwrap_err().code(), Code::FailedPrecondition);
-    let reconciled =
-        admin.reconcile_payments(ReconcilePaymentsRequest { former_replicas_stopped: true }).await;
-    assert_eq!(reconciled.unwrap().get_ref().adopted, 1);
-
-    assert_paid(&track(spender(), &after).await.unwrap(), &after);
-    assert_eq!(send(spender(), &after).await.unwrap_err().code(), Code::AlreadyExists);
-    assert_paid(&send(spender(), &new).await.unwrap(), &new);
-    for invoice in [&before, &after, &new] {
-        assert_eq!(world.payers_of(invoice).await.len(), 1);
-    }
 }

@@ -50,7 +50,7 @@ pub struct TestCluster {
     pub load: LoadGenerator,
     pub ledger: Arc<Ledger>,
     began: std::time::Instant,
-    permit: Option<SemaphorePermit<'static>>,
+    _permit: SemaphorePermit<'static>,
 }
 
 impl TestCluster {
@@ -67,12 +67,7 @@ impl TestCluster {
         }
         let ledger = Arc::new(Ledger::default());
         let load = LoadGenerator::new(&cluster, ledger.clone(), RetryPolicy::default(), 1).await.unwrap();
-        Self { cluster, load, ledger, began, permit: Some(permit) }
-    }
-
-    /// Lets another test start its cluster, because this one is nearly idle from now on.
-    pub fn release_permit(&mut self) {
-        self.permit = None;
+        Self { cluster, load, ledger, began, _permit: permit }
     }
 
     /// Reconnects the load generator to the current set of replicas.
