@@ -8,16 +8,24 @@ use mux_raft::machine::archive::{ArchiveLookup as _, ArchivedInvoice};
 use mux_raft::machine::model::*;
 use mux_raft::types::*;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::sync::Arc;
 
 /// A state with its archive. The shared archive keeps growing, but only the records up to the state's archive tip are
 /// visible.
-// `Deref` exposes the queries that do not involve the archive. The methods below shadow those that do.
-#[derive(Clone, Debug, Default, derive_more::Deref)]
+#[derive(Clone, Debug, Default)]
 pub struct StateView {
-    #[deref]
     pub state: State,
     pub archive: Arc<MemoryArchive>,
+}
+
+impl Deref for StateView {
+    type Target = State;
+
+    /// Exposes the queries that do not involve the archive. The methods below shadow those that do.
+    fn deref(&self) -> &State {
+        &self.state
+    }
 }
 
 impl StateView {

@@ -2,9 +2,11 @@
 
 use super::{ALIASES, SingleReplicaFixture, keys};
 use crate::sim_support::{PATIENCE, REPLICA, simulate, soon};
+use mux_chaos::lndsim::core::Command;
 use mux_chaos::lndsim::payee::{DEFAULT_FEE_MSAT, ForeignInvoice};
 use mux_proto::lndapi::lnrpc::{Payment, payment::PaymentStatus};
 use mux_proto::lndapi::routerrpc::{SendPaymentRequest, TrackPaymentRequest, router_client::RouterClient};
+use mux_proto::lndsim::v1::OpenChannelRequest;
 use mux_proto::mux::v1::sending_service_client::SendingServiceClient;
 use mux_proto::mux::v1::{BudgetLimits, ReconcilePaymentsRequest, SetBudgetRequest};
 use mux_raft::backup::{BackupFrames, BackupLabel};
@@ -51,7 +53,12 @@ fn a_restored_cluster_sends_only_after_it_has_adopted_the_payments_that_its_back
             RouterClient::new(api.clone()).send_payment_v2(authorized(request, &spender)).await
         };
         let mut sending = SendingServiceClient::new(api.clone());
-        // The feature level rises in this time.
+        for lnd in &world.lnds {
+            let funds =
+                OpenChannelRequest { capacity_sat: 1_000_000, local_sat: 1_000_000, ..Default::default() };
+            lnd.running.command(Command::OpenChannel(funds)).unwrap();
+        }
+        // In this time, the feature level rises and the replica learns of the funds.
         sleep(PATIENCE).await;
         let budget = SetBudgetRequest { root_key_id: BUDGET_KEY, name: "shop".into(), limits: Some(LIMITS) };
         sending.set_budget(authorized(budget, &admin)).await.unwrap();
