@@ -16,6 +16,8 @@ use super::{
 /// Maximum number of outcomes buffered for one subscriber.
 const OUTCOME_CAPACITY: usize = 256;
 
+const WRONG_REPLY: &str = "the simulated node returned a reply of the wrong type for this command";
+
 impl NodeService {
     #[allow(clippy::result_large_err)] // tonic's own error type
     fn run(&self, command: Command) -> Result<Reply, Status> {
@@ -40,9 +42,7 @@ impl NodeService {
     fn chain(&self, command: Command) -> RpcResult<ctl::ChainView> {
         match self.run(command)? {
             Reply::Chain(view) => Ok(Response::new(view)),
-            _ => Err(Status::internal(
-                "the simulated node returned a reply of the wrong type for this command",
-            )),
+            _ => Err(Status::internal(WRONG_REPLY)),
         }
     }
 }
@@ -90,9 +90,7 @@ impl Control for NodeService {
             Reply::Added(key) => {
                 Ok(Response::new(ctl::AddHtlcResponse { chan_id: key.chan_id, htlc_id: key.htlc_id }))
             }
-            _ => Err(Status::internal(
-                "the simulated node returned a reply of the wrong type for this command",
-            )),
+            _ => Err(Status::internal(WRONG_REPLY)),
         }
     }
 
@@ -103,9 +101,7 @@ impl Control for NodeService {
                     |key: HtlcKey| ctl::AddHtlcResponse { chan_id: key.chan_id, htlc_id: key.htlc_id };
                 Ok(Response::new(ctl::AddHtlcsResponse { htlcs: keys.into_iter().map(added).collect() }))
             }
-            _ => Err(Status::internal(
-                "the simulated node returned a reply of the wrong type for this command",
-            )),
+            _ => Err(Status::internal(WRONG_REPLY)),
         }
     }
 
@@ -149,9 +145,7 @@ impl Control for NodeService {
             Reply::Opened(chan_id, channel_point) => {
                 Ok(Response::new(ctl::OpenChannelResponse { chan_id, channel_point }))
             }
-            _ => Err(Status::internal(
-                "the simulated node returned a reply of the wrong type for this command",
-            )),
+            _ => Err(Status::internal(WRONG_REPLY)),
         }
     }
 

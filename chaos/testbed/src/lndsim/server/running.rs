@@ -18,7 +18,7 @@ use tokio::{
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 
 use super::{
-    super::core::{Command, Core, Rejected, Reply},
+    super::core::{Command, Rejected},
     cln,
     config::Config,
     in_process::InProcessNode,
@@ -175,7 +175,9 @@ fn spawn(
 type ServerFuture = std::pin::Pin<Box<dyn Future<Output = Result<(), tonic::transport::Error>> + Send>>;
 
 /// A node that serves on real ports. Dropping it kills it like [`Self::kill`]; the journal survives.
+#[derive(derive_more::Deref)]
 pub struct RunningNode {
+    #[deref]
     node: InProcessNode,
     ready: ReadyInfo,
     dir: PathBuf,
@@ -203,12 +205,6 @@ impl RunningNode {
         format!("http://{}", self.ready.control)
     }
 
-    /// Returns the node's public key, in hex.
-    #[must_use]
-    pub fn identity_pubkey(&self) -> &str {
-        &self.ready.identity_pubkey
-    }
-
     /// Returns the current certificate.
     #[must_use]
     pub fn tls_cert_pem(&self) -> String {
@@ -221,26 +217,6 @@ impl RunningNode {
         &self.dir
     }
 
-    /// Executes a control command directly, without gRPC.
-    ///
-    /// # Errors
-    /// The node rejected the command.
-    pub fn command(&self, command: Command) -> Result<Reply, Rejected> {
-        self.node.command(command)
-    }
-
-    /// Returns the node's state, like the control API's `GetState` but without gRPC.
-    #[must_use]
-    pub fn state(&self) -> ctl::GetStateResponse {
-        self.node.state()
-    }
-
-    /// Returns the history of every HTLC, like the control API's `GetLedger` but without gRPC.
-    #[must_use]
-    pub fn ledger(&self) -> ctl::GetLedgerResponse {
-        self.node.ledger()
-    }
-
     /// Returns how many calls of the RPC with this URI have passed the macaroon check.
     #[must_use]
     pub fn admitted_calls(&self, uri: &str) -> u64 {
@@ -250,11 +226,6 @@ impl RunningNode {
     /// Refuses the admin macaroon with `error` in all later calls whose URI starts with `uri_prefix`.
     pub fn refuse_admin_macaroon(&self, uri_prefix: &'static str, error: &'static str) {
         *self.node.node.macaroons.admin_refusal.lock() = Some((uri_prefix, error));
-    }
-
-    /// Waits until the condition holds for the core.
-    pub async fn wait_for(&self, condition: impl FnMut(&Core) -> bool) {
-        self.node.wait_for(condition).await;
     }
 
     /// Waits until the server stops on its own because its journal cannot be written.
