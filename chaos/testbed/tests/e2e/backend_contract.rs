@@ -1,7 +1,7 @@
 //! What the proxy and the replicas rely on in a front node. Each test runs against the simulated LND, and against the
 //! real plugin and backend in a simulated Core Lightning.
 
-use crate::support::SOON;
+use crate::support::{SOON, wait_until};
 use mux_proto::lndsim::v1::{
     self as ctl, AddHtlcRequest, CutStreamsRequest, ForceCloseRequest, MineBlocksRequest, RestartRequest,
     SetStageLimitRequest, Stage,
@@ -86,7 +86,7 @@ impl Node {
             let mut stream = Stream::open(calls.clone(), ());
             matches!(stream.items.recv().await?, StreamItem::Held).then_some(Client { calls, stream })
         };
-        until("the client intercepts", SOON, open).await.unwrap()
+        wait_until("the client intercepts", open).await
     }
 
     fn run(&self, command: Command) -> Reply {
@@ -175,7 +175,7 @@ impl Client {
     /// Waits for the final resolution, and returns whether it is a settlement and whether it is off chain.
     async fn outcome(&self, id: HtlcId) -> (bool, bool) {
         let found = || async { self.calls.lookup_htlc(id.chan_id, id.htlc_id).await.unwrap() };
-        let record = until("the HTLC has a final resolution", SOON, found).await.unwrap();
+        let record = wait_until("the HTLC has a final resolution", found).await;
         (record.settled, record.offchain)
     }
 }

@@ -1,6 +1,6 @@
 //! Changes to front nodes and certificates that a running cluster applies without a restart.
 
-use crate::support::{ALICE, BOB, SOON, TestCluster};
+use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
 use clap::Parser as _;
 use mux_proto::mux::v1::{FrontNodeStatus, InvoiceState, Settings};
 use mux_raft::types::NodePubkey;
@@ -42,9 +42,8 @@ async fn front_nodes_come_rest_and_go_without_a_restart() {
     world.step("every replica connects to an added node, and invoices include it as a route hint");
     let address = world.cluster.lnds[CAROL].grpc.to_string();
     // Adding a node requires a feature level that a new cluster reaches automatically.
-    until("the feature level allows adding a node", SOON, || async { add(&world, &address, &[]).await.ok() })
-        .await
-        .unwrap();
+    wait_until("the feature level allows adding a node", || async { add(&world, &address, &[]).await.ok() })
+        .await;
     everywhere(&mut world, carol, |front| {
         front.is_some_and(|front| front.healthy && !front.link_state.starts_with("disconnected"))
     })
@@ -63,11 +62,10 @@ async fn front_nodes_come_rest_and_go_without_a_restart() {
     world.pay_settled(PaymentPlan::new("older, over carol", older, 1).only_through(carol)).await;
 
     world.step("a removed node disappears from every replica, even after a replica restarts");
-    until("carol's HTLCs are resolved", SOON, || async {
+    wait_until("carol's HTLCs are resolved", || async {
         cli(&world, &["front-node", "remove", "carol"]).await.ok()
     })
-    .await
-    .unwrap();
+    .await;
     everywhere(&mut world, carol, |front| front.is_none()).await;
     world.cluster.replicas[0].process.kill().await.unwrap();
     world.cluster.restart_replica(0).unwrap();
@@ -159,7 +157,7 @@ async fn a_forced_removal_refuses_the_payment_that_waits_there_as_a_whole() {
 /// Adds the front node carol. Waits until its link is healthy and every replica monitors its certificate.
 async fn carol_joins(world: &mut TestCluster) {
     let (address, carol) = (world.cluster.lnds[CAROL].grpc.to_string(), world.cluster.lnds[CAROL].node);
-    until("carol is added", SOON, || async { add(world, &address, &[]).await.ok() }).await.unwrap();
+    wait_until("carol is added", || async { add(world, &address, &[]).await.ok() }).await;
     everywhere(world, carol, |front| front.is_some_and(|front| front.healthy)).await;
     until("every replica watches carol's certificate", RELOAD_TIMEOUT, || async {
         reload_files(world);
@@ -208,11 +206,10 @@ async fn certificates_are_exchanged_without_a_restart() {
     std::fs::write(&cert, new_cert.pem()).unwrap();
     std::fs::write(&key, new_key.serialize_pem()).unwrap();
     // No SIGHUP this time: the replica polls the files.
-    until("the new certificate is served", SOON, || async {
+    wait_until("the new certificate is served", || async {
         answers(address, &replica.dir).await.then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     assert!(!answers(address, &old).await, "new connections do not get the old one");
     assert!(replica.client.status().await.is_ok(), "a connection that was up goes on");
 }
@@ -269,11 +266,10 @@ async fn an_lnds_certificate_and_macaroon_are_exchanged_by_swapped_symlinks_and_
     world.cluster.wait_ready(RELOAD_TIMEOUT).await.unwrap();
     // A replica would not detect a change that is made before its first poll of the files.
     let all = world.cluster.replicas.len();
-    until("every replica has polled the files once", SOON, || async {
+    wait_until("every replica has polled the files once", || async {
         (certificates_ends(&world, "alice").await.len() == all).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     let pids = world.cluster.replicas.iter().map(|replica| replica.process.pid()).collect::<Vec<_>>();
 
     world.step("the macaroon is replaced: every replica reloads it, and the link stays up");
@@ -354,7 +350,7 @@ fn hang_up(pid: u32) {
 
 async fn logged(log: &Path, text: &str) {
     let found = || std::fs::read_to_string(log).unwrap().contains(text).then_some(());
-    until(text, SOON, || std::future::ready(found())).await.unwrap();
+    wait_until(text, || std::future::ready(found())).await;
 }
 
 async fn add(world: &TestCluster, address: &str, further: &[&str]) -> Result<(), Failure> {
@@ -381,7 +377,7 @@ async fn everywhere(
     fits: impl Fn(Option<&FrontNodeStatus>) -> bool,
 ) {
     let clients: Vec<_> = world.cluster.replicas.iter().map(|replica| replica.client.clone()).collect();
-    until("every replica reports the expected front node status", SOON, || async {
+    wait_until("every replica reports the expected front node status", || async {
         for client in &clients {
             let status = client.status().await.ok()?;
             if !fits(status.front_nodes.iter().find(|front| front.pub_key.as_ref() == node.0)) {
@@ -390,6 +386,5 @@ async fn everywhere(
         }
         Some(())
     })
-    .await
-    .unwrap();
+    .await;
 }

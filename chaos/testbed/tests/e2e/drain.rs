@@ -1,12 +1,9 @@
 //! Graceful shutdown of a replica with `muxcli drain`, while payments continue and HTLCs are held.
 
-use crate::support::{ALICE, SOON, TestCluster, UNAVAILABLE, payments::BackgroundPayments};
+use crate::support::{ALICE, SOON, TestCluster, UNAVAILABLE, payments::BackgroundPayments, wait_until};
 use mux_proto::mux::v1::InvoiceState;
 use mux_raft::types::PaymentHash;
-use mux_testbed::{
-    cluster::{fetch, until},
-    payer::PaymentPlan,
-};
+use mux_testbed::{cluster::fetch, payer::PaymentPlan};
 use std::{
     net::SocketAddr,
     time::{Duration, Instant},
@@ -99,11 +96,10 @@ async fn a_drain_that_runs_out_of_time_says_what_is_left_ends_and_loses_nothing(
     for other in others {
         world.cluster.replicas[other].process.pause().unwrap();
     }
-    until("the leader reports that it has no quorum", SOON, || async {
+    wait_until("the leader reports that it has no quorum", || async {
         (world.json(leader, &["status"]).await["quorum"] == false).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     let short = SHORT.to_string();
     let refused = world.try_cli(leader, &["drain", "--timeout", &short]).await;
     assert!(refused.code == UNAVAILABLE && refused.err.contains("--force"), "{refused:?}");

@@ -1,15 +1,11 @@
 //! Failover when a replica is killed, is cut off from LND, or shuts down gracefully.
 
-use crate::support::{ALICE, BOB, SOON, TestCluster};
+use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
 use mux_proto::{
     lndsim::v1::{RestartRequest, Stage},
     mux::v1::InvoiceState,
 };
-use mux_testbed::{
-    cluster::{RelayState, until},
-    demo::LoadPaymentKind,
-    payer::PaymentPlan,
-};
+use mux_testbed::{cluster::RelayState, demo::LoadPaymentKind, payer::PaymentPlan};
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -87,7 +83,7 @@ async fn orderly(world: &mut TestCluster, at: usize, lnd: usize) {
     // A replica that overruns `shutdown.grace_secs` exits with 70.
     let status = world.cluster.replicas[at].process.terminate(SOON).await.unwrap();
     assert!(status.success(), "{status}");
-    until("another replica owns the link", SOON, || {
+    wait_until("another replica owns the link", || {
         let node = world.cluster.lnds[lnd].node;
         let asked = (0..world.cluster.replicas.len()).filter(|other| *other != at);
         let clients: Vec<_> = asked.map(|other| world.cluster.replicas[other].client.clone()).collect();
@@ -98,8 +94,7 @@ async fn orderly(world: &mut TestCluster, at: usize, lnd: usize) {
             (front.assigned_replica != left && front.session_confirmed).then_some(())
         }
     })
-    .await
-    .unwrap();
+    .await;
     pay_through(world, lnd).await;
     for paying in paying {
         paying.await.unwrap();

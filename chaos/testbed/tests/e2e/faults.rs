@@ -1,7 +1,7 @@
 //! Faults of disks, files, LND nodes, DNS names, certificates and clocks. Real replica processes must report each fault
 //! clearly and stay safe.
 
-use crate::support::{ALICE, BOB, SOON, TestCluster, slow_elections};
+use crate::support::{ALICE, BOB, SOON, TestCluster, slow_elections, wait_until};
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
 use mux_raft::testing::copy_dir;
 use mux_raft::types::PaymentHash;
@@ -109,22 +109,19 @@ impl TestCluster {
 
     async fn link_of(&self, lnd: usize, state: &str) {
         let alias = self.cluster.lnds[lnd].alias.clone();
-        until(&format!("{alias} is {state}"), SOON, || async {
+        wait_until(&format!("{alias} is {state}"), || async {
             let status = self.cluster.replicas[0].client.status().await.ok()?;
             let node = status.front_nodes.iter().find(|node| node.alias == alias)?;
             let healthy = if node.healthy { "healthy" } else { "unhealthy" };
             (healthy == state).then_some(())
         })
-        .await
-        .unwrap();
+        .await;
     }
 
     /// Waits until a replica has the invoice with this hash.
     async fn knows(&self, at: usize, hash: PaymentHash) {
         let client = self.cluster.replicas[at].client.clone();
-        let known =
-            until("the replica has caught up", SOON, || async { client.invoice(hash).await.ok().flatten() });
-        known.await.unwrap();
+        wait_until("the replica has caught up", || async { client.invoice(hash).await.ok().flatten() }).await;
     }
 }
 
@@ -204,12 +201,11 @@ async fn an_lnd_that_is_gone_for_long_costs_its_link_only_and_a_few_lines() {
         ways[BOB].set(RelayState::Cut);
     }
     world.link_of(BOB, "unhealthy").await;
-    until("every replica logs which node it lost, and why", SOON, || async {
+    wait_until("every replica logs which node it lost, and why", || async {
         let told = |at| world.reasons_for_losing(at, &alias).keys().any(|why| why.contains("cannot reach"));
         (0..3).all(told).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     let before = lines(&world);
 
     world.step("payments continue through the other LND, and the status shows the error");
@@ -339,7 +335,7 @@ async fn an_expired_certificate_of_a_replica_is_named_on_both_sides_and_the_othe
 
     world.step("the replica warns at startup, and its peers log whose certificate expired");
     world.cluster.restart_replica(at).unwrap();
-    until("both sides log the expired certificate", SOON, || async {
+    wait_until("both sides log the expired certificate", || async {
         let own = world.log(at);
         let (own, ended) = (own.contains("raft.tls_cert"), own.contains("raft.pem has expired"));
         let others = [0, 2].iter().any(|other| {
@@ -350,8 +346,7 @@ async fn an_expired_certificate_of_a_replica_is_named_on_both_sides_and_the_othe
         });
         (own && ended && others).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     let told = world.log(0).lines().filter(|line| line.contains("certificate expired")).count();
     assert!(told <= 4, "{told} lines");
 
@@ -429,10 +424,10 @@ async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
     world.step("the followers' clocks agree: the leader logs that its own is wrong, and hands over");
     let (from, from_one, from_two) = (world.log_bytes(leader), world.log_bytes(one), world.log_bytes(two));
     world.with_clock(two, OFF_MS).await;
-    let outvoted = until("the leader shows that it is outvoted", SOON, || async {
+    wait_until("the leader shows that it is outvoted", || async {
         world.gauge(leader, OUTVOTED).await.filter(|times| *times > 0.5)
-    });
-    outvoted.await.unwrap();
+    })
+    .await;
     let handed_over = until("another replica is the leader", SOON, || async {
         let status = world.cluster.replicas[one].client.status().await.ok()?;
         (status.leader != 0 && status.leader != id(leader)).then_some(status.leader)

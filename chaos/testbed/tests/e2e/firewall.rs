@@ -1,9 +1,9 @@
 //! The firewall and the route hints, as an operator uses them through `muxcli`.
 
-use crate::support::{ALICE, SOON, TestCluster};
+use crate::support::{ALICE, SOON, TestCluster, wait_until};
 use mux_proto::lndsim::v1::set_downstream_request::Behaviour;
 use mux_proto::lndsim::v1::{AddHtlcRequest, GetHtlcRequest, OpenChannelRequest, SetDownstreamRequest};
-use mux_testbed::cluster::{fetch, until};
+use mux_testbed::cluster::fetch;
 use serde_json::{Value, json};
 
 /// The peers of the incoming and the outgoing channel.
@@ -48,30 +48,30 @@ async fn forward(world: &TestCluster) -> bool {
         ..Default::default()
     };
     let htlc_id = lnd.control().add_htlc(request).await.unwrap().into_inner().htlc_id;
-    let decided = until("the forward is resumed or failed", SOON, || async {
+    wait_until("the forward is resumed or failed", || async {
         let htlc =
             lnd.control().get_htlc(GetHtlcRequest { chan_id: INCOMING, htlc_id }).await.unwrap().into_inner();
         (htlc.forwarded_chan_id != 0 || htlc.outcome.is_some()).then_some(htlc.forwarded_chan_id != 0)
-    });
-    decided.await.unwrap()
+    })
+    .await
 }
 
 /// Repeats a `muxcli` command until Alice's status meets the condition, and returns that status.
 async fn wait_status(world: &TestCluster, command: &[&str], is_met: impl Fn(&Value) -> bool) -> Value {
-    let met = until("the firewall reports the expected status", SOON, || async {
+    wait_until("the firewall reports the expected status", || async {
         let status = world.json(0, command).await["front_nodes"][0].take();
         is_met(&status).then_some(status)
-    });
-    met.await.unwrap()
+    })
+    .await
 }
 
 async fn wait_metric(world: &TestCluster, line: &str) {
     let address = world.cluster.lnds[ALICE].proxy.as_ref().unwrap().metrics;
-    let shown = until(line, SOON, || async {
+    wait_until(line, || async {
         let page = String::from_utf8(fetch(address, "/metrics").await.ok()?).ok()?;
         page.lines().any(|found| found == line).then_some(())
-    });
-    shown.await.unwrap();
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -110,10 +110,10 @@ async fn limits_are_observed_then_enforced_and_hold_without_the_cluster() {
     (0..3).for_each(|at| world.cluster.restart_replica(at).unwrap());
     world.cluster.wait_ready(SOON).await.unwrap();
     let history = ["firewall", "history", "--front-node", "alice", "--peer", TO, "--since", "1h"];
-    let listed = until("the forward is in the history", SOON, || async {
+    let listed = wait_until("the forward is in the history", || async {
         world.json(0, &history).await["forwards"].as_array()?.first().cloned()
-    });
-    let listed = listed.await.unwrap();
+    })
+    .await;
     assert_eq!([&listed["incoming_peer"], &listed["result"]], [FROM, "failed"]);
     assert!(world.cli(0, &["firewall", "peers"]).await.contains(FROM));
     let ambiguous = world.try_cli(0, &["firewall", "history"]).await;

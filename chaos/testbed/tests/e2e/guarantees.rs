@@ -1,12 +1,12 @@
 //! A guarantee that does not hold is shown by `muxcli status`, by a metric, and in the warnings of a hold invoice.
 
-use crate::support::{ALICE, SOON, TestCluster};
-use mux_testbed::cluster::{fetch, until};
+use crate::support::{ALICE, SOON, TestCluster, wait_until};
+use mux_testbed::cluster::fetch;
 use serde_json::json;
 
 /// Waits until the first replica's gauge is 1 for exactly these causes.
 async fn wait_causes(world: &TestCluster, expected: &[&str]) {
-    until("the gauge shows the expected causes", SOON, || async {
+    wait_until("the gauge shows the expected causes", || async {
         let page =
             String::from_utf8(fetch(world.cluster.replicas[0].metrics, "/metrics").await.ok()?).unwrap();
         let has = |cause: &&str| {
@@ -18,8 +18,7 @@ async fn wait_causes(world: &TestCluster, expected: &[&str]) {
             .all(has)
             .then_some(())
     })
-    .await
-    .unwrap();
+    .await;
 }
 
 async fn hold_warnings(world: &TestCluster) -> String {
@@ -49,17 +48,16 @@ async fn a_narrow_macaroon_and_a_stopped_replica_are_shown() {
     wait_causes(&world, &["permission"]).await;
     let summary = "Hold invoices are unprotected at alice: the macaroon of replica 1";
     assert!(hold_warnings(&world).await.contains(summary));
-    until("another replica's status shows it", SOON, || async {
+    wait_until("another replica's status shows it", || async {
         let status = world.cli(1, &["status"]).await;
         (status.contains(summary) && status.contains("uri:/lnrpc.Lightning/CloseChannel")).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
 
     world.step("the macaroon is corrected, and replica 3 stops");
     restart_with(&mut world, &text).await;
     world.cluster.replicas[2].process.kill().await.unwrap();
-    until("the status shows only that replica 3 is unreachable", SOON, || async {
+    wait_until("the status shows only that replica 3 is unreachable", || async {
         let status = world.json(0, &["status"]).await;
         let reachable = [0, 1, 2].map(|at| status["members"][at]["reachable"].as_bool());
         let is_listed = world
@@ -72,8 +70,7 @@ async fn a_narrow_macaroon_and_a_stopped_replica_are_shown() {
             && status["disabled_guarantees"] == json!([]))
         .then_some(())
     })
-    .await
-    .unwrap();
+    .await;
 
     world.step("a proxy's journal is turned off");
     let config = &world.cluster.lnds[ALICE].proxy.as_ref().unwrap().config;

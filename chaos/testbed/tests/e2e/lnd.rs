@@ -1,6 +1,6 @@
 //! Effects of LND restarts, lost HTLC resolutions and force-closes on a payment.
 
-use crate::support::{ALICE, BOB, SOON, TestCluster};
+use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
 use mux_proto::{
     lndsim::v1::{
         ForceCloseRequest, OpenChannelRequest, RestartRequest, SetChainViewRequest, Stage,
@@ -10,7 +10,7 @@ use mux_proto::{
 };
 use mux_raft::{machine::model::SESSION_FRESH_MS, types::PaymentHash};
 use mux_testbed::{
-    cluster::{RelayState, until},
+    cluster::RelayState,
     ledger::{ExpectedOutcome, PaymentRecord},
     payer::PaymentPlan,
 };
@@ -124,12 +124,11 @@ async fn dust_lost_under_way(world: &mut TestCluster) {
     world.cluster.replicas[owner].client.settle(hash).await.unwrap();
     close(world, world.htlcs(ALICE, hash).await[0].chan_id).await;
     world.cluster.ways[owner][ALICE].set(RelayState::Cut);
-    until("alice detects the disconnect", SOON, || async {
+    wait_until("alice detects the disconnect", || async {
         let state = world.cluster.lnds[ALICE].state().await.unwrap();
         (!state.interceptor_connected).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     world.cluster.ways[owner][ALICE].set(RelayState::Open);
     let invoice = world.wait_state(hash, InvoiceState::Partial).await;
     assert_eq!(invoice.amount_received_msat, 0);

@@ -1,6 +1,6 @@
 //! Uses the LND-compatible API of a whole cluster, as an application written for LND would.
 
-use crate::support::{SOON, TestCluster};
+use crate::support::{SOON, TestCluster, wait_until};
 use mux_proto::lndapi::invoicesrpc::{
     AddHoldInvoiceRequest, CancelInvoiceMsg, SettleInvoiceMsg, SubscribeSingleInvoiceRequest,
 };
@@ -9,7 +9,7 @@ use mux_proto::lndapi::lnrpc::{Invoice, InvoiceSubscription};
 use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::types::Preimage;
 use mux_testbed::{
-    cluster::{ReplicaClient, until},
+    cluster::ReplicaClient,
     ledger::ExpectedOutcome,
     payer::{INCORRECT_DETAILS, PaymentPlan},
 };
@@ -65,7 +65,7 @@ async fn revocations_and_subscriptions_follow_the_quorum() {
     world.cluster.replicas[2].process.kill().await.unwrap();
     let key = Standard::ReadOnly.root_key_id().to_string();
     let revoke = || async { world.try_cli(0, &["macaroon", "revoke", &key]).await.done().then_some(()) };
-    until("the revocation is committed", SOON, revoke).await.unwrap();
+    wait_until("the revocation is committed", revoke).await;
     world.cluster.restart_replica(2).unwrap();
     let refused =
         async { while revoked.status().await.unwrap_err().said() != Some(Code::Unauthenticated) {} };
@@ -81,9 +81,8 @@ async fn revocations_and_subscriptions_follow_the_quorum() {
         shop.lightning.subscribe_invoices(InvoiceSubscription::default()).await.unwrap().into_inner();
     world.cluster.replicas[leader].process.kill().await.unwrap();
     let request = AddInvoiceRequest { amount_msat: 1_000, ..Default::default() };
-    until("a new leader stores an invoice", SOON, || async { shop.add_invoice(request.clone()).await.ok() })
-        .await
-        .unwrap();
+    wait_until("a new leader stores an invoice", || async { shop.add_invoice(request.clone()).await.ok() })
+        .await;
     assert_eq!(next(&mut stream).await.state(), Open);
 
     world.step("without a quorum the subscription closes, and stateless invoices still work");
@@ -139,13 +138,12 @@ async fn subscriber(world: &mut TestCluster) {
     world.cluster.replicas[0].process.kill().await.unwrap();
     assert!(stream.message().await.is_err());
     // Create and pay an invoice while no subscriber is connected.
-    let third = until("an invoice can be created", SOON, || async {
+    let third = wait_until("an invoice can be created", || async {
         let mut lightning = world.cluster.replicas[1].client.lightning.clone();
         let made = lightning.add_invoice(Invoice { value: 10, ..Default::default() }).await;
         made.ok().map(|made| made.into_inner().payment_request)
     })
-    .await
-    .unwrap();
+    .await;
     world.pay_settled(PaymentPlan::new("meanwhile", third, 1)).await;
     let mut lightning = world.cluster.replicas[2].client.lightning.clone();
     let mut stream = lightning.subscribe_invoices(from(4, 1)).await.unwrap().into_inner();

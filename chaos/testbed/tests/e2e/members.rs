@@ -1,6 +1,6 @@
 //! Adds and removes replicas with `muxcli member` while payments continue.
 
-use crate::support::{SOON, TestCluster, payments::BackgroundPayments, slow_elections};
+use crate::support::{SOON, TestCluster, payments::BackgroundPayments, slow_elections, wait_until};
 use mux_testbed::{cluster::until, payer::PaymentPlan};
 use std::path::Path;
 
@@ -18,11 +18,10 @@ async fn a_cluster_grows_and_shrinks_while_payments_go_on() {
     assert_eq!(said, "replica 4 was added as a learner\n");
     let members = world.cli(2, &["member", "list"]).await;
     assert!(row(&members, "4").contains(&"learner".to_owned()), "{members}");
-    until("replica 4 is promoted", SOON, || async {
+    wait_until("replica 4 is promoted", || async {
         world.try_cli(3, &["member", "promote", "4"]).await.done().then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     load.wait_for_more(3).await;
     world.wait_members(3, 4).await;
 
@@ -57,15 +56,14 @@ async fn a_cluster_grows_and_shrinks_while_payments_go_on() {
     world.step("removing one of three replicas requires --force");
     // Target the leader, because a follower that briefly looks unreachable could be removed without --force. Retry,
     // because the cluster refuses with a different error while a follower looks unreachable.
-    until("the removal of the leader is refused as a risk", SOON, || async {
+    wait_until("the removal of the leader is refused as a risk", || async {
         let status =
             world.cluster.replicas[1].client.status().await.ok().filter(|status| status.leader != 0)?;
         let said = world.try_cli(1, &["member", "remove", &status.leader.to_string()]).await;
         assert!(!said.done(), "{said:?}");
         (said.code == REFUSED && said.err.contains("the next failure stops the cluster")).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     world.check_ledger().await;
 }
 
@@ -91,11 +89,10 @@ async fn a_replica_that_every_configuration_names_says_how_to_add_it_and_joins()
     world.step("replica 4 keeps running and logs the command that adds it");
     let add = format!("muxcli member add 4 {address}");
     let log = world.cluster.replicas[3].process.log().to_owned();
-    until("replica 4 logs the command", SOON, || async {
+    wait_until("replica 4 logs the command", || async {
         std::fs::read_to_string(&log).ok()?.contains(&add).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     let typed: Vec<_> = add.split(' ').skip(1).collect();
     world.cli(0, &typed).await;
     world.wait_members(3, 4).await;
@@ -103,11 +100,10 @@ async fn a_replica_that_every_configuration_names_says_how_to_add_it_and_joins()
 
     world.step("a removed replica stays removed, even if the configurations list it");
     // Retry, because the removal is refused while another replica appears unreachable.
-    until("replica 4 is removed", SOON, || async {
+    wait_until("replica 4 is removed", || async {
         (world.try_cli(0, &["member", "remove", "4"]).await.code == Some(0)).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     let status = world.cluster.replicas[3].process.ended(SOON).await.unwrap();
     assert!(status.success(), "{status}");
     world.cluster.forget(3);
@@ -189,12 +185,11 @@ async fn cannot_shrink_with_two_silent(world: &mut TestCluster, want: &[&str]) {
     for at in [1, 2] {
         world.cluster.replicas[at].process.terminate(SOON).await.unwrap();
     }
-    until("two replicas are unreachable", SOON, || async {
+    wait_until("two replicas are unreachable", || async {
         let said = world.try_cli(0, &["member", "list"]).await;
         (said.done() && said.out.matches("UNREACHABLE").count() == 2).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     let refused = world.try_cli(0, &[want, &["--force"]].concat()).await;
     assert!(refused.code == REFUSED && refused.err.contains("nothing was changed"), "{refused:?}");
     assert!(refused.err.contains("first bring back"), "{refused:?}");

@@ -3,13 +3,13 @@
 #[path = "../../../../node/tests/otlp_support/mod.rs"]
 mod otlp_support;
 
-use crate::support::{SOON, TestCluster, slow_elections};
+use crate::support::{SOON, TestCluster, slow_elections, wait_until};
 use mux_proto::mux::v1::{
     AddInvoiceRequest, InvoiceState, Settings, SettleInvoiceRequest,
     invoice_service_client::InvoiceServiceClient,
 };
 use mux_testbed::{
-    cluster::{fetch, until},
+    cluster::fetch,
     demo::LoadPaymentKind,
     ledger::ExpectedOutcome,
     payer::{PaymentDefect, PaymentPlan},
@@ -87,12 +87,12 @@ async fn one_call_is_found_in_the_logs_of_the_replicas_that_served_it_and_a_paym
 
     world.step("a call's trace id is logged by the replica that was called and by the leader");
     world.add_traced(follower, format!("00-{TRACE_ID}-{SPAN_ID}-01")).await;
-    let told = until("both replicas log the call", SOON, || async {
+    let (own, forwarded) = wait_until("both replicas log the call", || async {
         let own = world.lines(follower, &[TRACE_ID, "call answered"]);
         let forwarded = world.lines(leader, &[TRACE_ID, "committed a proposal of another replica"]);
         (!own.is_empty() && !forwarded.is_empty()).then_some((own, forwarded))
-    });
-    let (own, forwarded) = told.await.unwrap();
+    })
+    .await;
     assert!(own[0].contains("InvoiceService/AddInvoice") && own[0].contains("payment_hash="), "{own:?}");
     assert!(forwarded[0].contains("term=") && forwarded[0].contains("index="), "{forwarded:?}");
     assert!(world.lines(3 - leader - follower, &[TRACE_ID]).is_empty(), "the third replica is not involved");
@@ -115,26 +115,24 @@ async fn one_call_is_found_in_the_logs_of_the_replicas_that_served_it_and_a_paym
     }
 
     world.step("the exported metrics and their labels match the catalogue");
-    until("every metric is exported", SOON, || async {
+    wait_until("every metric is exported", || async {
         let seen = world.shown().await;
         let mut asked =
             CATALOGUE.iter().filter(|metric| metric.kind != MetricKind::Counter).map(|metric| metric.name);
         let silent = |name: &str| SILENT.iter().any(|silent| name.starts_with(silent));
         asked.all(|name| seen.contains(name) || silent(name)).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     let known = |name: &str| CATALOGUE.iter().any(|metric| metric.name == name);
     let unknown: Vec<_> = world.shown().await.into_iter().filter(|name| !known(name)).collect();
     assert!(unknown.is_empty(), "{unknown:?}");
     for replica in &world.cluster.replicas {
-        until("the replica is ready", SOON, || async {
+        wait_until("the replica is ready", || async {
             let page = fetch(replica.metrics, "/readyz?verbose").await.ok()?;
             let page = String::from_utf8(page).ok()?;
             (page.contains("[+]quorum ok") && page.ends_with("ready\n")).then_some(())
         })
-        .await
-        .unwrap();
+        .await;
     }
     world.check_ledger().await;
 }

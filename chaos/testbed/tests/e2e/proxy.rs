@@ -1,7 +1,7 @@
 //! With a proxy next to each LND, no HTLC fails when replicas stop and restart.
 
-use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments};
-use mux_testbed::cluster::{fetch, until};
+use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments, wait_until};
+use mux_testbed::cluster::fetch;
 use muxd::keys::is_virtual_scid;
 
 /// Number of payments that must complete to show that the cluster is making progress.
@@ -99,11 +99,10 @@ async fn replicas_call_lnd_itself_while_its_proxy_is_away() {
     for at in [ALICE, BOB] {
         world.cluster.restart_proxy(at).await.unwrap();
         let metrics = world.cluster.lnds[at].proxy.as_ref().unwrap().metrics;
-        until("the replicas release LND's interceptor slot to the proxy", SOON, || async {
+        wait_until("the replicas release LND's interceptor slot to the proxy", || async {
             fetch(metrics, "/readyz").await.ok()?.starts_with(b"HTTP/1.1 200").then_some(())
         })
-        .await
-        .unwrap();
+        .await;
     }
     load.wait_for_more(SOME).await;
     load.stop().await;
@@ -126,12 +125,11 @@ async fn one_proxy_takes_over_from_another_or_leaves_it_alone() {
     let right = std::fs::read_to_string(&proxy.config).unwrap();
     std::fs::write(&proxy.config, right.replace("[lnd]", "[lnds]")).unwrap();
     proxy.process.hang_up().unwrap();
-    until("the old proxy logs that it keeps running", SOON, || async {
+    wait_until("the old proxy logs that it keeps running", || async {
         let said = std::fs::read_to_string(proxy.process.log()).ok()?;
         (said.contains("this proxy keeps running") && said.contains("lnds")).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     assert!(proxy.process.is_running());
     load.wait_for_more(SOME).await;
     std::fs::write(&proxy.config, right).unwrap();

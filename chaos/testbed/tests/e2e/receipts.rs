@@ -1,11 +1,11 @@
 //! Loses every replica, and recovers the payments after the backup from the proxies' journals.
 
-use crate::support::{ALICE, BOB, SOON, TestCluster};
+use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
 use mux_proto::lndapi::lnrpc::{Invoice, InvoiceSubscription};
 use mux_proto::lndsim::v1::Stage;
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
 use mux_raft::types::{PaymentHash, Preimage};
-use mux_testbed::cluster::{ports, until};
+use mux_testbed::cluster::ports;
 use mux_testbed::ledger::{PaymentOutcome, PaymentRecord};
 use mux_testbed::payer::{PaymentDefect, PaymentPlan};
 use mux_testbed::receiver::{DeliveryFault, Receiver};
@@ -158,7 +158,7 @@ async fn wait_delivered(world: &TestCluster) {
     let is_idle = || async {
         (world.json(0, &["webhook", "list"]).await["webhooks"][0]["pending_events"] == 0).then_some(())
     };
-    until("all events are delivered", SOON, is_idle).await.unwrap();
+    wait_until("all events are delivered", is_idle).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -216,11 +216,11 @@ async fn one_journal_recovers_all_parts_and_a_copy_of_the_other_covers_the_time_
 
     world.step("a proxy without this journal may have run since");
     let (copy, data) = (format!("bob={}", journal.display()), world.cluster.replicas[0].dir.join("data"));
-    let output = until("the copy is older than a restart", SOON, || async {
+    let output = wait_until("the copy is older than a restart", || async {
         std::fs::remove_dir_all(&data).unwrap();
         Some(restore(&world, &["--journal", &copy]).await.out).filter(|output| output.contains("GAP "))
-    });
-    let output = output.await.unwrap();
+    })
+    .await;
     let gaps: Vec<_> = output.lines().filter(|line| line.contains("GAP ")).collect();
     assert!(
         matches!(gaps[..], [gap] if gap.contains("GAP bob, ") && gap.contains("no proxy used")),
@@ -295,8 +295,7 @@ async fn a_restore_that_starts_after_another_one_has_run_keeps_its_hold_invoices
     std::fs::rename(&unused, &data).unwrap();
     world.cluster.lnds.iter_mut().for_each(|lnd| lnd.process.pause().unwrap());
     world.cluster.restart_replica(0).unwrap();
-    let mut stream =
-        until("the replica serves", SOON, || async { world.resume(seen).await.ok() }).await.unwrap();
+    let mut stream = wait_until("the replica serves", || async { world.resume(seen).await.ok() }).await;
     world.cluster.lnds.iter_mut().for_each(|lnd| lnd.process.resume().unwrap());
     let ended = tokio::time::timeout(SOON, stream.message()).await.unwrap();
     assert_eq!(ended.unwrap_err().code(), Code::OutOfRange);
@@ -318,7 +317,7 @@ async fn replicas_that_bootstrap_again_with_empty_disks_leave_the_payments_to_a_
             |alias| status.contains(&format!("journal at {alias} has invoices that this cluster lacks"));
         (says("alice") && says("bob")).then_some(())
     };
-    until("the cluster refuses both nodes", SOON, is_refused).await.unwrap();
+    wait_until("the cluster refuses both nodes", is_refused).await;
 
     world.cluster.lose_replicas().await.unwrap();
     let output = world.restore_and_wait(&backup, &[]).await;

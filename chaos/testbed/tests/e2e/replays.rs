@@ -1,7 +1,7 @@
 //! Link behaviour when LND or a replica loses state, reports a wrong block height or stops responding. No HTLC may be
 //! answered twice, every final resolution must be detected, and no secret may be logged.
 
-use crate::support::{ALICE, BOB, SOON, TestCluster, slow_elections};
+use crate::support::{ALICE, BOB, SOON, TestCluster, slow_elections, wait_until};
 use mux_proto::{
     lndsim::v1::{
         DropFinalEventsRequest, ForceCloseRequest, GetStateResponse, HtlcEntry, OpenChannelRequest,
@@ -190,20 +190,18 @@ async fn replay_of_nothing(world: &mut TestCluster) {
     let streams = state(world, ALICE).await.streams_accepted;
     world.cluster.replicas[owner].process.kill().await.unwrap();
     world.cluster.restart_replica(owner).unwrap();
-    until("a replica has the stream again", SOON, || async {
+    wait_until("a replica has the stream again", || async {
         let state = state(world, ALICE).await;
         (state.interceptor_connected && state.streams_accepted > streams).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     // Send a new forward as a marker. LND delivers it after any replayed HTLCs, so once the new link owner has resumed
     // it, all replays have been answered.
     let resumed = resumed(world).await;
     let load = world.load.clone();
     let forward = tokio::spawn(async move { load.forward_through(ALICE).await });
-    until("a forward is resumed", SOON, || async { (self::resumed(world).await > resumed).then_some(()) })
-        .await
-        .unwrap();
+    wait_until("a forward is resumed", || async { (self::resumed(world).await > resumed).then_some(()) })
+        .await;
     let htlc = world.htlcs(ALICE, hash).await.remove(0);
     assert_eq!((htlc.offers, htlc.answers.len()), (1, 1), "{htlc:?}");
     world.limit(ALICE, Stage::Final).await;
@@ -254,7 +252,7 @@ async fn replay_of_everything(world: &mut TestCluster) {
 /// Waits until the front node's status satisfies `fits` on every replica.
 async fn wait_front(world: &TestCluster, lnd: usize, what: &str, fits: impl Fn(&FrontNodeStatus) -> bool) {
     let node = world.cluster.lnds[lnd].node;
-    until(what, SOON, || async {
+    wait_until(what, || async {
         for replica in &world.cluster.replicas {
             let status = replica.client.status().await.ok()?;
             let front = status.front_nodes.iter().find(|front| front.pub_key.as_ref() == node.0)?;
@@ -264,8 +262,7 @@ async fn wait_front(world: &TestCluster, lnd: usize, what: &str, fits: impl Fn(&
         }
         Some(())
     })
-    .await
-    .unwrap();
+    .await;
 }
 
 async fn set_height(world: &TestCluster, lnd: usize, height: u32) {

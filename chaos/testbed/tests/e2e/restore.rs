@@ -1,6 +1,6 @@
 //! Restores a lost cluster from a backup that does not contain its most recent changes.
 
-use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments};
+use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments, wait_until};
 use mux_proto::{
     lndsim::v1::{RestartRequest, Stage},
     mux::v1::{GetStatusResponse, InvoiceState},
@@ -110,11 +110,10 @@ async fn an_operator_ends_the_wait_for_a_node_that_stays_away_after_a_restoratio
 
     world.step("the node comes back after all, and the payment is settled in full");
     world.cluster.restart_lnd(BOB).await.unwrap();
-    until("the application settles", SOON, || async {
+    wait_until("the application settles", || async {
         world.try_cli(0, &["invoice", "settle", &held.to_string()]).await.done().then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     let record = paying.await.unwrap();
     assert_eq!(record.ends, [PaymentOutcome::Settled], "{record:?}");
     world.wait_state(held, InvoiceState::Settled).await;
@@ -171,11 +170,10 @@ async fn a_cluster_restored_in_a_later_term_grows_back_and_outlives_the_replica_
     world.cli(0, &["member", "add", "4", &address]).await;
     let (_, address) = world.cluster.start_another(5, &like).await.unwrap();
     world.cli(0, &["member", "add", "5", &address, "--learner"]).await;
-    until("replica 5 is promoted", SOON, || async {
+    wait_until("replica 5 is promoted", || async {
         world.try_cli(1, &["member", "promote", "5"]).await.done().then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     world.wait_members(2, 3).await;
     world.cluster.wait_ready(SOON).await.unwrap();
 

@@ -1,6 +1,6 @@
 //! Rolling restarts and rolling upgrades while payments continue.
 
-use crate::support::{ALICE, BOB, SOON, TestCluster, UNAVAILABLE, payments::BackgroundPayments};
+use crate::support::{ALICE, BOB, SOON, TestCluster, UNAVAILABLE, payments::BackgroundPayments, wait_until};
 use mux_proto::lndsim::v1::{ChannelRef, ForceCloseRequest, OpenChannelRequest};
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, Settings};
 use mux_raft::machine::{
@@ -102,14 +102,13 @@ async fn replicas_and_proxies_of_the_previous_release_are_upgraded_in_any_order(
     }
     rises_to(&world, COMMAND_FORMAT).await;
     let second = world.accept_hold(&preimages[1]).await;
-    until("the status reports the old proxy", SOON, || async {
+    wait_until("the status reports the old proxy", || async {
         world.json(0, &["status"]).await["disabled_guarantees"]
             .to_string()
             .contains("no receipt journal at alice")
             .then_some(())
     })
-    .await
-    .unwrap();
+    .await;
 
     world.step("the old proxy's program is replaced, and it hands over");
     std::fs::remove_file(&installed).unwrap();
@@ -155,7 +154,7 @@ async fn the_cln_plugin_of_the_previous_release_works_and_is_reported() {
             let off = world.json(0, &["status"]).await["disabled_guarantees"].to_string();
             (off.contains("at bob cannot read the time of a block") == expected).then_some(())
         };
-        until(&format!("the old plugin is reported: {expected}"), SOON, is_expected).await.unwrap();
+        wait_until(&format!("the old plugin is reported: {expected}"), is_expected).await;
     };
     wait_reported(&world, true).await;
     world.cluster.restart_proxy(BOB).await.unwrap();
@@ -291,14 +290,13 @@ async fn upgrade(old: u16) {
 /// Waits until every replica is at this feature level.
 async fn rises_to(world: &TestCluster, level: u16) {
     let clients: Vec<_> = world.cluster.replicas.iter().map(|replica| replica.client.clone()).collect();
-    until("the level rises everywhere", SOON, || async {
+    wait_until("the level rises everywhere", || async {
         for client in &clients {
             (client.status().await.ok()?.feature_level == u32::from(level)).then_some(())?;
         }
         Some(())
     })
-    .await
-    .unwrap();
+    .await;
 }
 
 /// Sends SIGTERM to a replica and checks that it exits with 0.

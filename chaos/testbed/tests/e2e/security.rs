@@ -1,7 +1,6 @@
 //! Client certificates on the proxy, and the runbook for a leaked seed.
 
-use crate::support::{ALICE, SOON, TestCluster};
-use mux_testbed::cluster::until;
+use crate::support::{ALICE, SOON, TestCluster, wait_until};
 use mux_testbed::ledger::PaymentOutcome;
 use mux_testbed::payer::PaymentPlan;
 use muxd::NodeWiring;
@@ -100,13 +99,12 @@ async fn the_runbook_for_a_leaked_seed_moves_the_front_nodes_to_a_new_cluster() 
     world.cluster.restart_replica(0).unwrap();
 
     world.step("6. new invoices are paid, and nothing that the old seed yields is accepted");
-    until("the front nodes are linked", SOON, || async {
+    wait_until("the front nodes are linked", || async {
         let linked = async |lnd: usize| world.cluster.lnds[lnd].state().await.unwrap().interceptor_connected;
         let can_invoice = world.try_cli(0, &["invoice", "add", "1sat"]).await.done();
         (can_invoice && linked(0).await && linked(1).await).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     let [text, _] = add(&world).await;
     world.pay_settled(PaymentPlan::new("an invoice of the new cluster", text, 1)).await;
     let late = world.pay(PaymentPlan::new("an invoice of the old cluster", unpaid, 1)).await;
@@ -118,7 +116,7 @@ async fn the_runbook_for_a_leaked_seed_moves_the_front_nodes_to_a_new_cluster() 
 async fn await_accepted(world: &TestCluster, invoice: &serde_json::Value) {
     let list = async || world.cli(0, &["invoice", "list", "--state", "accepted", "--json"]).await;
     let hash = invoice["hash"].as_str().unwrap();
-    until("the payment is held", SOON, || async { list().await.contains(hash).then_some(()) }).await.unwrap();
+    wait_until("the payment is held", || async { list().await.contains(hash).then_some(()) }).await;
 }
 
 async fn finish_payments(world: &TestCluster, open_hash: &str, held: &serde_json::Value) {
@@ -129,9 +127,8 @@ async fn finish_payments(world: &TestCluster, open_hash: &str, held: &serde_json
     let [held_hash, preimage] = ["hash", "preimage"].map(|field| held[field].as_str().unwrap());
     world.cli(0, &["invoice", "settle", held_hash, "--preimage", preimage]).await;
     let unresolved = async || world.json(0, &["htlc", "list", "--unresolved"]).await["htlcs"].clone();
-    until("no HTLC is unresolved", SOON, || async {
+    wait_until("no HTLC is unresolved", || async {
         (unresolved().await == serde_json::json!([])).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
 }

@@ -1,7 +1,7 @@
 //! Outgoing payments through real processes, checked against the money that left the simulated LND nodes.
 
 use crate::restore::{kill_all, restore};
-use crate::support::{ALICE, BOB, SOON, TestCluster};
+use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
 use mux_proto::{
     lndapi::{
         lnrpc::{Payment, payment::PaymentStatus},
@@ -14,7 +14,7 @@ use mux_proto::{
     },
 };
 use mux_testbed::{
-    cluster::{ClusterOptions, ReplicaClient, until},
+    cluster::{ClusterOptions, ReplicaClient},
     lndsim::payee::{DEFAULT_FEE_MSAT, ForeignInvoice, PayeeBehavior, RouteResult},
 };
 use muxd::macaroon::Standard;
@@ -51,12 +51,12 @@ impl SendingCluster {
 
     /// Waits until a replica is connected to all its paying nodes.
     async fn wait_connected(&self, at: usize) {
-        let connected = until("the replica reaches its paying nodes", SOON, || async {
+        wait_until("the replica reaches its paying nodes", || async {
             let status =
                 self.spender(at).sending.get_sending_status(GetSendingStatusRequest {}).await.ok()?;
             status.get_ref().nodes.iter().all(|node| node.connected).then_some(())
-        });
-        connected.await.unwrap();
+        })
+        .await;
     }
 
     /// Returns a client of this replica that pays from the budget.
@@ -84,7 +84,7 @@ impl SendingCluster {
     /// Tracks a payment until the replica reports its final state.
     async fn wait_final(&self, at: usize, invoice: &ForeignInvoice) -> Payment {
         let tracked = || async { track(self.spender(at), invoice).await.ok() };
-        until("the replica reports the payment's final state", SOON, tracked).await.unwrap()
+        wait_until("the replica reports the payment's final state", tracked).await
     }
 }
 
@@ -157,11 +157,11 @@ async fn another_front_node_pays_if_one_has_no_route_or_is_down() {
         assert_paid(&send(world.spender(0), &invoice).await.unwrap(), &invoice);
         world.world.cluster.restart_lnd(down).await.unwrap();
         assert_eq!(world.payers_of(&invoice).await, [payer]);
-        let reconnected = until("the restarted node answers", SOON, || async {
+        wait_until("the restarted node answers", || async {
             let unknown = track(world.spender(0), &ForeignInvoice::fresh(AMOUNT_MSAT)).await;
             unknown.is_err_and(|status| status.code() == Code::NotFound).then_some(())
-        });
-        reconnected.await.unwrap();
+        })
+        .await;
     }
 }
 
@@ -170,14 +170,14 @@ async fn the_payments_of_a_killed_replica_end_at_another_one() {
     let mut world = SendingCluster::start(|_| {}).await;
     let (held, delayed) = (ForeignInvoice::fresh(AMOUNT_MSAT), ForeignInvoice::fresh(AMOUNT_MSAT));
     let wait_for = async |world: &SendingCluster, expected: (u32, u32)| {
-        let reached = until("the nodes have the expected HTLCs and delayed requests", SOON, || async {
+        wait_until("the nodes have the expected HTLCs and delayed requests", || async {
             let (alice, bob) = (world.cluster.lnds[ALICE].payouts(), world.cluster.lnds[BOB].payouts());
             let (alice, bob) = (alice.await.ok()?, bob.await.ok()?);
             let found =
                 (alice.htlcs_in_flight + bob.htlcs_in_flight, alice.delayed_requests + bob.delayed_requests);
             (found == expected).then_some(())
-        });
-        reached.await.unwrap();
+        })
+        .await;
     };
 
     world.step("one payment has an HTLC in flight, and the request of another has not reached LND");
@@ -252,7 +252,7 @@ async fn a_node_with_a_stalled_chain_backend_gets_no_payment_and_is_reported() {
         let alarms = world.json(0, &["status"]).await["sending_alarms"].to_string();
         alarms.contains("alice gets no new outgoing payments, because its chain backend").then_some(())
     };
-    until("the status names the cause", SOON, is_reported).await.unwrap();
+    wait_until("the status names the cause", is_reported).await;
     let status = world.json(0, &["payment", "status"]).await;
     let bob = status["nodes"].as_array().unwrap().iter().find(|node| node["alias"] == "bob").unwrap();
     assert!(status["largest_payment_msat"] == bob["sendable_msat"] && bob["sendable_msat"] != 0, "{status}");

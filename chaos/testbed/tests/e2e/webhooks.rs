@@ -1,11 +1,8 @@
 //! Webhook delivery from a real cluster to a local receiver, while the replica that delivers them is killed.
 
-use crate::support::{SOON, TestCluster, payments::BackgroundPayments};
+use crate::support::{TestCluster, payments::BackgroundPayments, wait_until};
 use mux_proto::mux::v1::InvoiceState;
-use mux_testbed::{
-    cluster::until,
-    receiver::{DeliveryFault, Receiver},
-};
+use mux_testbed::receiver::{DeliveryFault, Receiver};
 use std::collections::BTreeMap;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -18,11 +15,10 @@ async fn every_change_is_told_in_order_although_the_leader_is_killed() {
     receiver.expect("/", added["secret"].as_str().unwrap()).unwrap();
     let load = BackgroundPayments::start(&world);
     load.wait_for_more(5).await;
-    until("the first events are delivered", SOON, || async {
+    wait_until("the first events are delivered", || async {
         (receiver.notes().told.len() >= 3).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
 
     world.step("the leader is killed, and the new leader continues the deliveries");
     let leader = world.cluster.leader().await.unwrap();
@@ -30,13 +26,12 @@ async fn every_change_is_told_in_order_although_the_leader_is_killed() {
     load.wait_for_more(5).await;
     load.stop().await;
     let other = world.any();
-    until("all events are delivered", SOON, || async {
+    wait_until("all events are delivered", || async {
         let said = world.try_cli(other, &["webhook", "list", "--json"]).await;
         let list: serde_json::Value = serde_json::from_str(&said.out).ok()?;
         (list["webhooks"][0]["pending_events"] == 0).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
 
     let invoices = world.cluster.replicas[other].client.list_invoices().await.unwrap();
     let notes = receiver.notes();

@@ -1,8 +1,8 @@
 //! A btcd node that mines blocks on request.
 
-use super::{Backend, TIMEOUT, free_ports, on_path, rpc::tls};
+use super::{Backend, TIMEOUT, free_ports, on_path, rpc::tls, wait_until};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use mux_testbed::cluster::{Executable, Process, until};
+use mux_testbed::cluster::{Executable, Process};
 use serde_json::{Value, json};
 use std::{
     ffi::OsString,
@@ -56,7 +56,7 @@ impl Chain {
     }
 
     async fn serves(&self) {
-        until("btcd answers", TIMEOUT, || async { self.height().await.ok() }).await.unwrap();
+        wait_until("btcd answers", || async { self.height().await.ok() }).await;
     }
 
     pub async fn height(&self) -> io::Result<u64> {

@@ -1,7 +1,7 @@
 //! The real circuitbreaker, as an interceptor behind alice's proxy.
 
-use super::{TIMEOUT, free_ports, hub::HubNetwork, on_path};
-use mux_testbed::cluster::{Executable, Process, until};
+use super::{TIMEOUT, free_ports, hub::HubNetwork, on_path, wait_until};
+use mux_testbed::cluster::{Executable, Process};
 use serde_json::Value;
 use std::{ffi::OsString, io, net::SocketAddr, path::PathBuf};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -33,7 +33,7 @@ impl Circuitbreaker {
         // It lists the peers after it has opened the interceptor stream.
         let has_peers =
             || async { started.request("GET", "limits", "").await.ok()?["limits"].get(0).map(drop) };
-        until("circuitbreaker lists the peers", TIMEOUT, has_peers).await.unwrap();
+        wait_until("circuitbreaker lists the peers", has_peers).await;
         started
     }
 

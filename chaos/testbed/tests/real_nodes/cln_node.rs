@@ -1,7 +1,7 @@
 //! A real Core Lightning process and its RPC client.
 
-use super::{Backend, Peer, TIMEOUT, chain::Chain, free_ports};
-use mux_testbed::cluster::{Executable, Process, until};
+use super::{Backend, Peer, chain::Chain, free_ports, wait_until};
+use mux_testbed::cluster::{Executable, Process};
 use muxd::cln::frames::{FrameReader, frame};
 use serde_json::{Value, json};
 use std::{
@@ -129,7 +129,7 @@ impl Cln {
 
     async fn wait_info(&self, fits: impl Fn(&Value) -> bool) -> Value {
         let info = || async { self.client.try_call("getinfo", json!({})).await.ok().filter(&fits) };
-        until(&format!("{} is ready", self.name), TIMEOUT, info).await.unwrap()
+        wait_until(&format!("{} is ready", self.name), info).await
     }
 
     /// Waits until the node has this many active channels.
@@ -139,7 +139,7 @@ impl Cln {
         let active = || async {
             (self.client.channels().await.iter().filter(is_active).count() == count).then_some(())
         };
-        until(&format!("{} has {count} active channels", self.name), TIMEOUT, active).await.unwrap();
+        wait_until(&format!("{} has {count} active channels", self.name), active).await;
     }
 
     /// Returns the ids of the plugin's two processes: the one that CLN started, and its worker.

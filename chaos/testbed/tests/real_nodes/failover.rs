@@ -1,11 +1,12 @@
 //! Payments through two front nodes while replicas and proxies are killed.
 
 use super::payments::{front_nodes_of, hash_of};
-use super::{Backend, BackgroundPayments, CAPACITY, Network, Payment, SendPayment, TIMEOUT, invoice};
+use super::{
+    Backend, BackgroundPayments, CAPACITY, Network, Payment, SendPayment, TIMEOUT, invoice, wait_until,
+};
 use crate::MEANWHILE;
 use futures::future::join_all;
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
-use mux_testbed::cluster::until;
 
 scenario!(all: no_payment_fails_when_a_replica_or_a_proxy_is_killed);
 async fn no_payment_fails_when_a_replica_or_a_proxy_is_killed(backend: Backend) {
@@ -52,7 +53,7 @@ async fn no_payment_fails_when_a_replica_or_a_proxy_is_killed(backend: Backend) 
                 .ok()
                 .filter(|said| !said.out.contains("Unavailable"))
         };
-        until("the status shows no error", TIMEOUT, is_clear).await.unwrap();
+        wait_until("the status shows no error", is_clear).await;
     }
     network.end().await;
 }
@@ -81,7 +82,7 @@ async fn decide_across_nodes(network: &Network) {
     for is_settled in [false, true] {
         let is_idle =
             || async { payer.channels().await.iter().all(|one| one.pending_htlcs.is_empty()).then_some(()) };
-        until("earlier HTLCs are resolved", TIMEOUT, is_idle).await.unwrap();
+        wait_until("earlier HTLCs are resolved", is_idle).await;
         network
             .wait_output("hints", |hints| hints["receivable_msat"].as_i64() > Some(CAPACITY * 1_500))
             .await;

@@ -1,7 +1,7 @@
 //! The behaviour of LND on which the fence of outgoing payments relies, and a sender that is paused before it sends.
 
 use crate::network::payouts::{Order, Payouts, SEND, payments, succeeded};
-use crate::network::{Backend, Lnd, TIMEOUT, tls};
+use crate::network::{Backend, Lnd, TIMEOUT, tls, wait_until};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -139,7 +139,7 @@ async fn a_sender_that_wakes_after_the_takeover_pays_nothing(backend: Backend) {
             .await;
         status.ok().filter(|status: &GetSendingStatusResponse| status.in_flight == 1)
     };
-    until("the payment is committed", TIMEOUT, is_committed).await.unwrap();
+    wait_until("the payment is committed", is_committed).await;
     // Opening the pipe for writing waits until the replica reads it.
     let mut pipe = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
     setup.network.cluster.replicas[0].process.pause().unwrap();
@@ -163,7 +163,7 @@ async fn a_sender_that_wakes_after_the_takeover_pays_nothing(backend: Backend) {
     setup.network.cluster.replicas[0].process.resume().unwrap();
     assert!(!call.await.unwrap().is_ok_and(|payment| succeeded(&payment)), "the first call's payment failed");
     let caught_up = || async { order.track(&setup.clients[0]).await.ok() };
-    assert!(succeeded(&until("the sender has caught up", TIMEOUT, caught_up).await.unwrap()));
+    assert!(succeeded(&wait_until("the sender has caught up", caught_up).await));
     assert_eq!(payments(&setup.network.fronts[0].client).await, []);
     setup.network.end().await;
 }

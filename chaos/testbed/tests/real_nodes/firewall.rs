@@ -3,7 +3,7 @@
 use super::forward_script::ScriptedForwards;
 use super::forward_script::Step::{Cancel, FromHub, Settle, Wait};
 use super::hub::{FORWARD_MSAT, HOP_FEE_MSAT, HtlcOutcome, HubNetwork};
-use super::{Backend, Lnd, Network, Peer, TIMEOUT, rpc};
+use super::{Backend, Lnd, Network, Peer, TIMEOUT, rpc, wait_until};
 use mux_testbed::cluster::until;
 use serde_json::{Value, json};
 use std::time::Instant;
@@ -66,7 +66,7 @@ async fn the_firewall_observes_enforces_and_keeps_count(backend: Backend) {
     forwards.run(&net, &[(FromHub(1), "FPPRQ")]).await;
     net.network.disconnect(net.hub()).await;
     let is_active = || async { net.hub().channel_with(net.alice()).await.active.then_some(()) };
-    until("the hub has reconnected", TIMEOUT, is_active).await.unwrap();
+    wait_until("the hub has reconnected", is_active).await;
     forwards.run(&net, &[(FromHub(1), "FPPRQQ"), (Cancel(1), "FFPRPQ")]).await;
     net.reconfigure_proxy(|config| config).await;
     forwards.run(&net, &[(Wait, if backend.is_cln() { "FFPRPP" } else { "FFPRPR" })]).await;
@@ -277,5 +277,5 @@ async fn open(network: &Network, size_sat: i64) -> u64 {
         .await;
     network.mine(6).await;
     let opened = || async { peer.channels().await.into_iter().find(|channel| channel.capacity == size_sat) };
-    until("the channel is open", TIMEOUT, opened).await.unwrap().local_constraints.unwrap().min_htlc_msat
+    wait_until("the channel is open", opened).await.local_constraints.unwrap().min_htlc_msat
 }

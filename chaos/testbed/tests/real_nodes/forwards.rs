@@ -1,13 +1,12 @@
 //! Tests that one incoming HTLC causes at most one outgoing HTLC. The route is payer → alice (the front node) → carol's
 //! hold invoice.
 
-use super::{Backend, Firewall, Lnd, Network, Payment, SendPayment, TIMEOUT, rpc};
+use super::{Backend, Firewall, Lnd, Network, Payment, SendPayment, rpc, wait_until};
 use mux_proto::lndapi::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SettleInvoiceMsg};
 use mux_proto::lndapi::lnrpc::{HopHint, RouteHint};
 use mux_proto::lnrpc::Htlc;
 use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::types::Preimage;
-use mux_testbed::cluster::until;
 use prost::Message;
 use tokio::task::JoinHandle;
 
@@ -50,7 +49,7 @@ struct InboundFee {
 /// Repeats a call until LND accepts it.
 async fn call<T: Message + Default + Clone + 'static>(lnd: &Lnd, method: &'static str, request: T) {
     let accepted = || async { lnd.client.call::<T, rpc::EmptyMessage>(method, request.clone()).await.ok() };
-    until(method, TIMEOUT, accepted).await.unwrap();
+    wait_until(method, accepted).await;
 }
 
 struct ForwardingTest {
@@ -102,17 +101,16 @@ impl ForwardingTest {
     }
 
     async fn wait_logged(&self, text: &str, before: usize) {
-        until(text, TIMEOUT, || async { (self.logged(text) > before).then_some(()) }).await.unwrap();
+        wait_until(text, || async { (self.logged(text) > before).then_some(()) }).await;
     }
 
     async fn wait_htlcs(&self, what: &str, fits: impl Fn(&[Htlc]) -> bool) -> Vec<Htlc> {
-        until(what, TIMEOUT, || async {
+        wait_until(what, || async {
             let channels = self.network.fronts[0].channels().await;
             let htlcs: Vec<_> = channels.into_iter().flat_map(|channel| channel.pending_htlcs).collect();
             fits(&htlcs).then_some(htlcs)
         })
         .await
-        .unwrap()
     }
 
     async fn pay(&self, value_msat: i64) -> (Preimage, JoinHandle<Payment>) {

@@ -1,6 +1,6 @@
 //! What scenarios do with a front node of either implementation.
 
-use super::{Lnd, Network, PERMISSIONS, Peer, TIMEOUT, proxy, rpc};
+use super::{Lnd, Network, PERMISSIONS, Peer, TIMEOUT, proxy, rpc, wait_until};
 use mux_proto::lndapi::lnrpc::{ChannelBalanceRequest, ChannelBalanceResponse};
 use mux_proto::mux::v1::Settings;
 use mux_testbed::cluster::{CommandOutput, until};
@@ -63,7 +63,7 @@ impl Network {
         if let Some(cln) = self.cln_fronts.first() {
             let open = json!({ "id": to.pubkey, "amount": size_sat, "push_msat": size_sat * 500 });
             let opened = || async { cln.client.try_call("fundchannel", open.clone()).await.ok() };
-            until("CLN has funded a channel", TIMEOUT, opened).await.unwrap();
+            wait_until("CLN has funded a channel", opened).await;
             self.wait_mempool().await;
         } else {
             let open =

@@ -1,7 +1,7 @@
 //! Helpers for hold invoice payments in which the payer goes offline, comes back or force-closes.
 
 use super::rpc::{EmptyMessage, PaymentStatus};
-use super::{Lnd, Network, Payment, SendPayment, TIMEOUT};
+use super::{Lnd, Network, Payment, SendPayment, TIMEOUT, wait_until};
 use mux_proto::lndapi::invoicesrpc::{AddHoldInvoiceRequest, AddHoldInvoiceResp, SettleInvoiceMsg};
 use mux_proto::lndapi::lnrpc::{self as api, invoice::InvoiceState};
 use mux_proto::lnrpc::{ChannelPoint, CloseChannelRequest, channel_point::FundingTxid};
@@ -90,7 +90,7 @@ impl HoldInvoice {
 
     pub async fn wait(&self, network: &Network, state: InvoiceState) -> api::Invoice {
         let reached = || async { self.look_up(network).await.filter(|invoice| invoice.state() == state) };
-        until(&format!("the invoice of {:?} is {state:?}", self.payee), TIMEOUT, reached).await.unwrap()
+        wait_until(&format!("the invoice of {:?} is {state:?}", self.payee), reached).await
     }
 
     pub async fn wait_on_chain(&self, network: &Network) {
@@ -98,7 +98,7 @@ impl HoldInvoice {
             let invoice = network.clients()[0].invoice(self.hash).await.ok()??;
             invoice.htlcs.iter().all(|htlc| htlc.on_chain).then_some(())
         };
-        until("the cluster sees the HTLC on chain", TIMEOUT, on_chain).await.unwrap();
+        wait_until("the cluster sees the HTLC on chain", on_chain).await;
     }
 
     pub async fn settle(&self, network: &Network) {
@@ -159,7 +159,7 @@ impl Lnd {
         let (client, before) = (self.client.clone(), self.all_payments().await.len());
         tokio::spawn(async move { client.pay(request).await });
         let sent = || async { self.all_payments().await.get(before)?.attempts.first().map(|_| ()) };
-        until("the payment has an attempt", TIMEOUT, sent).await.unwrap();
+        wait_until("the payment has an attempt", sent).await;
     }
 
     /// Returns whether this node's payment succeeded, or `None` while an HTLC is in flight.

@@ -4,7 +4,7 @@
 //! For comparison, the tests also pay a hold invoice of the front node itself, whose payer behaves in the same way.
 //! That payer has a separate channel, so that a force-close by LND cannot save the cluster's HTLCs.
 
-use crate::network::{Backend, HELD_MSAT, HoldInvoice, Network, Payee, SendPayment, TIMEOUT};
+use crate::network::{Backend, HELD_MSAT, HoldInvoice, Network, Payee, SendPayment, TIMEOUT, wait_until};
 use mux_proto::lndapi::lnrpc::{
     self as api,
     invoice::InvoiceState::{Accepted, Settled},
@@ -42,11 +42,10 @@ impl HoldInvoicePair {
         for payer in &mut self.network.payers {
             payer.stop().await;
         }
-        until("the channels are inactive", TIMEOUT, || async {
+        wait_until("the channels are inactive", || async {
             self.network.fronts[0].channels().await.iter().all(|channel| !channel.active).then_some(())
         })
-        .await
-        .unwrap();
+        .await;
     }
 
     async fn restart_payers(&mut self) {
@@ -112,7 +111,7 @@ async fn payer_returns_when_the_restarted_front_node_would_fail_the_replay(backe
     test.network.mine_to(test.expiry - 21).await;
     test.restart_payers().await;
     let reference = || test.network.payers[REFERENCE_PAYER].has_paid(test.reference.hash);
-    until("the payers have reconnected", TIMEOUT, reference).await.unwrap();
+    wait_until("the payers have reconnected", reference).await;
     test.assert_both_collected().await;
     assert!(is_closed, "the protective force-close came late");
     assert!(
@@ -128,12 +127,11 @@ async fn application_settles_13_blocks_before_the_reported_expiry(backend: Backe
     let late = HoldInvoice::accepted(&network, Payee::Cluster, PAYER, 1).await;
     let reported = u32::try_from(in_time.wait(&network, Accepted).await.htlcs[0].expiry_height).unwrap();
     network.mine_to(reported - 13).await;
-    until("the cluster knows the height", TIMEOUT, || async {
+    wait_until("the cluster knows the height", || async {
         let status = network.clients()[0].status().await.ok()?;
         (status.front_nodes[0].block_height == reported - 13).then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     in_time.settle(&network).await;
     in_time.wait(&network, Settled).await;
 
@@ -171,7 +169,7 @@ async fn front_node_does_not_replay_a_part_after_its_restart(backend: Backend) {
     }
     let only_ours =
         || async { (network.payers[PAYER].channels().await[0].pending_htlcs.len() == 2).then_some(()) };
-    until("the payments to the node itself are settled", TIMEOUT, only_ours).await.unwrap();
+    wait_until("the payments to the node itself are settled", only_ours).await;
     network.fronts[0].restart().await;
     network.wait_channels().await;
     network.wait_ready().await;

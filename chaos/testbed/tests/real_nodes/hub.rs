@@ -8,7 +8,7 @@
 //!
 //! Each arrow starts at the node that opened the channel. Alice is the front node, and has a proxy.
 
-use super::{Backend, CAPACITY, Lnd, Network, Payment, Peer, SendPayment, TIMEOUT, proxy, rpc};
+use super::{Backend, CAPACITY, Lnd, Network, Payment, Peer, SendPayment, TIMEOUT, proxy, rpc, wait_until};
 use lightning_invoice::Bolt11Invoice;
 use mux_proto::lndapi::invoicesrpc::{
     AddHoldInvoiceRequest, AddHoldInvoiceResp, CancelInvoiceMsg, SettleInvoiceMsg,
@@ -151,7 +151,7 @@ impl HubNetwork {
     pub async fn invoice(&self) -> AddInvoiceResponse {
         let request = AddInvoiceRequest { amount_msat: PAYMENT_MSAT, ..AddInvoiceRequest::default() };
         let added = || async { self.network.clients()[0].add_invoice(request.clone()).await.ok() };
-        until("the cluster has created an invoice", TIMEOUT, added).await.unwrap()
+        wait_until("the cluster has created an invoice", added).await
     }
 
     pub async fn cancel(&self, invoice: &AddInvoiceResponse) {
@@ -295,7 +295,7 @@ impl SentHtlc {
     }
 
     pub async fn wait(&self) -> HtlcOutcome {
-        until("the HTLC is resolved", TIMEOUT, || async { self.outcome() }).await.unwrap()
+        wait_until("the HTLC is resolved", || async { self.outcome() }).await
     }
 }
 

@@ -1,7 +1,7 @@
 //! Slow jamming of the channel from the hub to alice.
 
-use super::TIMEOUT;
 use super::hub::{HeldForward, HubNetwork, PAYMENT_MSAT, Path, SentHtlc};
+use super::{TIMEOUT, wait_until};
 use futures::{StreamExt as _, future::join_all, stream};
 use mux_proto::mux::v1::AddInvoiceResponse;
 use mux_testbed::cluster::until;
@@ -70,7 +70,7 @@ impl<'a> Jammer<'a> {
     /// Waits until each HTLC has reached alice or failed, and returns the number that alice has.
     async fn wait_arrived(&self) -> usize {
         let arrived = || async { Some(self.net.used_slots().await).filter(|used| *used == self.in_flight()) };
-        until("the attacker's HTLCs have arrived", TIMEOUT, arrived).await.unwrap()
+        wait_until("the attacker's HTLCs have arrived", arrived).await
     }
 
     /// Sends batches of HTLCs until a batch gains no slot.

@@ -1,12 +1,12 @@
 //! Tests that unpaid parts do not keep payers from paying the cluster.
 
 use super::Backend;
-use super::TIMEOUT;
 use super::hub::{HtlcOutcome, HubNetwork, PAYMENT_MSAT, SentHtlc};
 use super::jammer::{Attack, Jammer};
+use super::wait_until;
 use mux_proto::mux::v1::InvoiceState;
 use mux_raft::types::PaymentHash;
-use mux_testbed::cluster::{fetch, until};
+use mux_testbed::cluster::fetch;
 
 const SLOTS: usize = 30;
 
@@ -29,7 +29,7 @@ async fn junk_parts_block_neither_an_invoice_nor_a_channel(backend: Backend) {
         Some(junk.iter().filter_map(SentHtlc::outcome).collect::<Vec<_>>())
             .filter(|all| all.len() >= SLOTS / 2)
     };
-    let failed = until("half of the parts have failed", TIMEOUT, failed).await.unwrap();
+    let failed = wait_until("half of the parts have failed", failed).await;
     assert_eq!(failed, [HtlcOutcome::Failed { code: MPP_TIMEOUT, hops_left: 0 }; SLOTS / 2]);
     net.wait_used_slots(SLOTS / 2).await;
     assert!(net.pay_cluster(&invoice, 3).await, "the jammed invoice itself is payable");
@@ -46,7 +46,7 @@ async fn junk_parts_block_neither_an_invoice_nor_a_channel(backend: Backend) {
             .any(|line| line.starts_with("mux_channels_under_pressure") && line.ends_with(" 1"))
             .then_some(())
     };
-    until("the metrics show the channel", TIMEOUT, under_pressure).await.unwrap();
+    wait_until("the metrics show the channel", under_pressure).await;
     let payments = async {
         for parts in [1, 2, 3, 6, 1, 6] {
             assert!(net.pay_cluster(&net.invoice().await, parts).await, "{parts} parts");
@@ -65,7 +65,7 @@ async fn pay_after_a_junk_part(net: &HubNetwork, total_msat: u64, parts: u64) {
     let hash = PaymentHash::try_from(invoice.hash.as_ref()).unwrap();
     let junk = net.send_junk_part(&invoice, total_msat);
     let is_held = || async { net.network.clients()[0].invoice(hash).await.ok()??.htlcs.first().map(drop) };
-    until("the cluster holds the junk part", TIMEOUT, is_held).await.unwrap();
+    wait_until("the cluster holds the junk part", is_held).await;
     assert_eq!(junk.outcome(), None);
     assert!(net.pay_cluster(&invoice, parts).await);
     assert!(matches!(junk.wait().await, HtlcOutcome::Failed { hops_left: 0, .. }));

@@ -4,7 +4,7 @@ mod figures;
 mod setup;
 
 use super::payments::{front_nodes_of, hash_of};
-use super::{Backend, CAPACITY, SendPayment, TIMEOUT, rpc};
+use super::{Backend, CAPACITY, SendPayment, TIMEOUT, rpc, wait_until};
 use mux_proto::lnrpc::{ChannelEventUpdate, GetInfoResponse, channel_event_update::UpdateType};
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, Invoice, InvoiceState};
 use mux_raft::types::PaymentHash;
@@ -36,7 +36,7 @@ impl MixedNetwork {
         let is_answered = || async {
             json!(self.carol.client.channels().await).to_string().contains("SENT_REMOVE_HTLC").then_some(())
         };
-        until("CLN has the preimage", TIMEOUT, is_answered).await.unwrap();
+        wait_until("CLN has the preimage", is_answered).await;
         (hash, expiry)
     }
 
@@ -51,7 +51,7 @@ impl MixedNetwork {
                 let connect = json!({ "id": format!("{}@{}", stranger.pubkey, stranger.peers) });
                 let connected =
                     || async { self.carol.client.try_call("connect", connect.clone()).await.ok() };
-                until("the stranger is connected", TIMEOUT, connected).await.unwrap();
+                wait_until("the stranger is connected", connected).await;
                 self.carol.client.call("disconnect", json!({ "id": stranger.pubkey })).await;
             }
             // An HTLC causes an event too, which marks the end.
@@ -82,7 +82,7 @@ async fn payments_arrive_through_both_kinds_of_node(backend: Backend) {
         let info: GetInfoResponse = net.proxy_client().call("/lnrpc.Lightning/GetInfo", ()).await.ok()?;
         (info.best_header_timestamp == net.network.chain.block_time().await).then_some(())
     };
-    until("the block's time is reported", TIMEOUT, is_reported).await.unwrap();
+    wait_until("the block's time is reported", is_reported).await;
 
     net.network.step("a hold invoice names only the LND front node");
     let request =
@@ -171,7 +171,7 @@ async fn held_htlcs_survive_crashes_and_a_force_close_is_claimed_on_chain(backen
     net.mine(expiry - 17 - u32::try_from(net.network.chain.height().await.unwrap()).unwrap()).await;
     for _ in 0..2 {
         let is_broadcast = || async { net.network.chain.has_transactions().await.then_some(()) };
-        until("CLN has broadcast the commitment, and then its claim", TIMEOUT, is_broadcast).await.unwrap();
+        wait_until("CLN has broadcast the commitment, and then its claim", is_broadcast).await;
         net.network.wait_state(claimed, InvoiceState::Settling).await;
         // A planned restart need not wait for the claim.
         net.network.muxcli("front-node disable carol --wait --timeout=90").await;
@@ -234,14 +234,14 @@ async fn a_payer_gains_nothing_by_closing_its_channel_around_a_restart_of_cln(ba
     let is_closing = || async {
         json!(net.carol.client.channels().await).to_string().contains("SHUTTING_DOWN").then_some(())
     };
-    until("the channel is closing", TIMEOUT, is_closing).await.unwrap();
+    wait_until("the channel is closing", is_closing).await;
     net.mine(1).await;
     let height = net.network.chain.height().await.unwrap();
     let is_reported = || async {
         let status = client.status().await.unwrap();
         status.front_nodes.iter().all(|front| u64::from(front.block_height) == height).then_some(())
     };
-    until("the Raft log has a later report from each node", TIMEOUT, is_reported).await.unwrap();
+    wait_until("the Raft log has a later report from each node", is_reported).await;
     let settle = ["invoice", "settle", &hash_of(&undecided).to_string(), "--timeout=2"];
     let refused = net.network.cluster.muxcli(0, &settle).await.unwrap();
     assert!(refused.err.contains("the channel is not active"), "{refused:?}");
@@ -255,7 +255,7 @@ async fn a_payer_gains_nothing_by_closing_its_channel_around_a_restart_of_cln(ba
     net.network.step("CLN dies before it reads the settle response, and the payer force-closes meanwhile");
     let payer = net.network.payers[0].client.clone();
     let usable = || async { (net.network.payers[0].usable_channels().await == 2).then_some(()) };
-    until("the payer's channels are usable", TIMEOUT, usable).await.unwrap();
+    wait_until("the payer's channels are usable", usable).await;
     net.wait_ready().await;
     let decided = net.invoice(CAPACITY * 9 / 8).await;
     let request = SendPayment::to(&decided);
@@ -277,7 +277,7 @@ async fn a_payer_gains_nothing_by_closing_its_channel_around_a_restart_of_cln(ba
         let invoice = client.invoice(hash_of(&decided)).await.unwrap().unwrap();
         (invoice.state() == InvoiceState::Settled).then_some(())
     };
-    until("CLN has claimed its parts", TIMEOUT, is_settled).await.unwrap();
+    wait_until("CLN has claimed its parts", is_settled).await;
     assert_eq!(front_nodes_of(&net.wait_settled(&decided).await), 2);
     paying.abort();
     net.end().await;
@@ -322,7 +322,7 @@ async fn the_firewall_sees_forwards_and_openings_and_the_plugin_keeps_the_deadli
             .err()
             .filter(|why| why.contains("1000000") || why.contains("1,000,000"))
     };
-    until("a small channel is refused", TIMEOUT, is_refused).await.unwrap();
+    wait_until("a small channel is refused", is_refused).await;
     let failure = forward(&net, "second").await.attempts.remove(0).failure.unwrap();
     assert_eq!((failure.code, failure.failure_source_index), (15, 1));
 
@@ -346,7 +346,7 @@ async fn the_firewall_sees_forwards_and_openings_and_the_plugin_keeps_the_deadli
             htlc["payment_hash"] == hex::encode(&invoice.hash) && htlc["state"] == "RCVD_ADD_ACK_REVOCATION"
         })
     };
-    let expiry = until("CLN holds the HTLC", TIMEOUT, held).await.unwrap()["expiry"].as_u64().unwrap();
+    let expiry = wait_until("CLN holds the HTLC", held).await["expiry"].as_u64().unwrap();
     net.mine(u32::try_from(expiry - 20 - net.network.chain.height().await.unwrap()).unwrap()).await;
     assert!(held().await.is_some());
     net.mine(1).await;

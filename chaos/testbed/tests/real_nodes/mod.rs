@@ -180,11 +180,10 @@ impl Network {
         payers[0].restart().await;
         payers.extend(start_all(backend.of_peers(), dir.0.path(), others, &chain, payer_flags).await);
         let fronts_chain = Chain::start(backend, dir.0.path(), "btcd-of-front-nodes", Some(&chain)).await;
-        until("the front nodes' btcd has the blocks", TIMEOUT, || async {
+        wait_until("the front nodes' btcd has the blocks", || async {
             (fronts_chain.height().await.ok()? >= u64::from(BLOCKS_FIRST)).then_some(())
         })
-        .await
-        .unwrap();
+        .await;
         // Copy the executable, so that a concurrent build cannot change what restarted replicas run.
         let executable = dir.0.path().join("demo");
         let source = std::env::var_os(EXECUTABLE).unwrap_or_else(|| env!("CARGO_BIN_EXE_demo").into());
@@ -317,7 +316,7 @@ impl Network {
                 let is_usable = is_open && payer.usable_channels().await == channels.len();
                 channels.iter().map(|channel| channel.chan_id).max().filter(|_| is_usable)
             };
-            newest.push(until("the channels are usable", TIMEOUT, usable).await.unwrap());
+            newest.push(wait_until("the channels are usable", usable).await);
         }
         newest
     }
@@ -340,7 +339,7 @@ impl Network {
 
     async fn wait_mempool(&self) {
         let known = || async { self.chain.has_transactions().await.then_some(()) };
-        until("the transaction is in the mempool", TIMEOUT, known).await.unwrap();
+        wait_until("the transaction is in the mempool", known).await;
     }
 
     /// Writes the macaroon that replicas use for this front node, and returns its path.
@@ -401,12 +400,11 @@ impl Network {
 
     /// Waits until an invoice is in the given state.
     pub async fn wait_state(&self, hash: PaymentHash, state: InvoiceState) -> Invoice {
-        until(&format!("{hash} is {state:?}"), TIMEOUT, || async {
+        wait_until(&format!("{hash} is {state:?}"), || async {
             let invoice = self.cluster.replicas[0].client.invoice(hash).await.ok()??;
             (invoice.state() == state).then_some(invoice)
         })
         .await
-        .unwrap()
     }
 
     /// Asserts that the cluster received the full amount of each successful payment, and nothing for a failed one.
@@ -428,7 +426,7 @@ impl Network {
     }
 
     async fn wait_healthy(&self, front_nodes: usize) {
-        until("the cluster is ready", TIMEOUT, || async {
+        wait_until("the cluster is ready", || async {
             for replica in &self.cluster.replicas {
                 let status = replica.client.status().await.ok()?;
                 let held = status.front_nodes.iter().filter(|front| front.session_confirmed && front.healthy);
@@ -438,8 +436,7 @@ impl Network {
             }
             Some(())
         })
-        .await
-        .unwrap();
+        .await;
     }
 
     /// Kills all processes and waits for them to exit.
@@ -458,7 +455,7 @@ impl Network {
 
     /// Waits until every payer can pay through every front node.
     pub async fn wait_channels(&self) {
-        until("the channels are usable", TIMEOUT, || async {
+        wait_until("the channels are usable", || async {
             for payer in &self.payers {
                 if payer.usable_channels().await != self.front_nodes().count() {
                     return None;
@@ -466,8 +463,7 @@ impl Network {
             }
             Some(())
         })
-        .await
-        .unwrap();
+        .await;
     }
 }
 
@@ -500,4 +496,9 @@ impl Drop for NetworkDir {
 /// Allocates two free ports.
 fn free_ports() -> [SocketAddr; 2] {
     mux_testbed::cluster::ports::free(2).unwrap().try_into().unwrap()
+}
+
+/// Polls `look` until it returns a value, and panics after [`TIMEOUT`].
+pub async fn wait_until<T, F: Future<Output = Option<T>>>(what: &str, look: impl FnMut() -> F) -> T {
+    until(what, TIMEOUT, look).await.unwrap()
 }

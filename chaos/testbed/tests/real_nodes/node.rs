@@ -1,11 +1,11 @@
 //! A real LND process and its RPC client.
 
-use super::{Backend, Peer, SendPayment, TIMEOUT, chain::Chain, free_ports, rpc};
+use super::{Backend, Peer, SendPayment, chain::Chain, free_ports, rpc, wait_until};
 use mux_proto::lnrpc::{
     Channel, GetInfoRequest, GetInfoResponse, GetStateRequest, GetStateResponse, ListChannelsRequest,
     ListChannelsResponse, WalletState,
 };
-use mux_testbed::cluster::{Executable, Process, until};
+use mux_testbed::cluster::{Executable, Process};
 use std::{
     ffi::OsString,
     net::SocketAddr,
@@ -155,13 +155,12 @@ impl Lnd {
     /// Waits until LND has reached at least the given startup state.
     pub async fn wait_state(&self, least: WalletState) {
         let what = format!("{} is {least:?}", self.name);
-        until(&what, TIMEOUT, || async {
+        wait_until(&what, || async {
             let said = self.client.call("/lnrpc.State/GetState", GetStateRequest {}).await;
             let GetStateResponse { state } = said.ok()?;
             (state >= least as i32 && state != WalletState::WaitingToStart as i32).then_some(())
         })
-        .await
-        .unwrap();
+        .await;
     }
 
     pub async fn info(&self) -> GetInfoResponse {
@@ -202,14 +201,14 @@ impl Lnd {
     pub async fn channel_with(&self, peer: &Peer) -> Channel {
         let is_wanted = |channel: &Channel| channel.active && channel.remote_pubkey == peer.pubkey;
         let found = || async { self.channels().await.into_iter().find(is_wanted) };
-        until(&format!("{} has a channel with {}", self.name, peer.name), TIMEOUT, found).await.unwrap()
+        wait_until(&format!("{} has a channel with {}", self.name, peer.name), found).await
     }
 
     /// Waits until this node can route over the channel between two nodes.
     pub async fn wait_in_graph(&self, from: &Lnd, to: &Peer) {
         let chan_id = from.channel_with(to).await.chan_id;
         let what = format!("{} knows the channel from {} to {}", self.name, from.name, to.name);
-        until(&what, TIMEOUT, || async { self.knows_policies(chan_id).await.then_some(()) }).await.unwrap();
+        wait_until(&what, || async { self.knows_policies(chan_id).await.then_some(()) }).await;
     }
 
     pub async fn connect(&self, peer: &Peer) {
@@ -225,11 +224,10 @@ impl Lnd {
     /// Waits until LND has synced to the tip of `chain`.
     pub async fn follow(&self, chain: &Chain) {
         let height = chain.height().await.unwrap();
-        until(&format!("{} is at {height}", self.name), TIMEOUT, || async {
+        wait_until(&format!("{} is at {height}", self.name), || async {
             let info = self.info().await;
             (info.synced_to_chain && u64::from(info.block_height) >= height).then_some(())
         })
-        .await
-        .unwrap();
+        .await;
     }
 }

@@ -1,7 +1,7 @@
 //! Tests that a channel carries hold invoices only if LND can identify its HTLCs after a force-close and a restart.
 
 use crate::holds::{assert_collected, network};
-use crate::network::{Backend, HoldInvoice, Network, Payee, SendPayment, TIMEOUT, invoice};
+use crate::network::{Backend, HoldInvoice, Network, Payee, SendPayment, TIMEOUT, invoice, wait_until};
 use mux_proto::lndapi::lnrpc::invoice::InvoiceState::Accepted;
 use mux_testbed::cluster::{fetch, until};
 
@@ -23,7 +23,7 @@ async fn hold_for(payee: Payee, network: &Network, payer: usize, chan_id: u64) -
         let is_accepted = held.look_up(network).await?.state() == Accepted;
         if is_accepted { Some(true) } else { payer.has_paid(held.hash).await }
     };
-    until("the payment is accepted or has failed", TIMEOUT, outcome).await.unwrap().then_some(held)
+    wait_until("the payment is accepted or has failed", outcome).await.then_some(held)
 }
 
 async fn restart_front_node(network: &mut Network) {
@@ -104,7 +104,7 @@ async fn lnd_loses_its_own_hold_invoice_on_such_a_channel(backend: Backend) {
     network.payers[0].force_close_channel(channel).await;
     network.mine(8).await;
     let is_closed = || async { network.fronts[0].htlc_expiry(held.hash).await.is_none().then_some(()) };
-    until("the front node sees the force-close", TIMEOUT, is_closed).await.unwrap();
+    wait_until("the front node sees the force-close", is_closed).await;
     restart_front_node(&mut network).await;
     network.mine(1).await;
     held.settle(&network).await;

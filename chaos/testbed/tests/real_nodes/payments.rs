@@ -1,6 +1,6 @@
 //! Background payments at a steady rate, with the outcome of each.
 
-use super::{Network, Payment, SendPayment, TIMEOUT};
+use super::{Network, Payment, SendPayment, wait_until};
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, Invoice};
 use mux_raft::types::PaymentHash;
 use mux_testbed::cluster::{ReplicaClient, until};
@@ -60,11 +60,10 @@ impl BackgroundPayments {
     /// Waits until `more` additional payments have completed.
     pub async fn wait_for_more(&self, more: usize) {
         let enough = self.ended.load(Ordering::Relaxed) + more;
-        until(&format!("{enough} payments have completed"), TIMEOUT, || {
+        wait_until(&format!("{enough} payments have completed"), || {
             std::future::ready((self.ended.load(Ordering::Relaxed) >= enough).then_some(()))
         })
-        .await
-        .unwrap();
+        .await;
     }
 
     /// Stops starting payments, waits for those in flight, and returns all results.

@@ -1,9 +1,8 @@
 //! Which front node pays: fees, direct channels, the proxy's cap on the SQL store, and a node that is down.
 
 use super::payouts::{Order, PayingSetup, Payouts, payments, succeeded};
-use super::{Backend, CAPACITY, Lnd, TIMEOUT, rpc};
+use super::{Backend, CAPACITY, Lnd, TIMEOUT, rpc, wait_until};
 use mux_proto::lndapi::lnrpc;
-use mux_testbed::cluster::until;
 use prost::Message;
 use tonic::Code;
 
@@ -40,7 +39,7 @@ async fn wait_fee(setup: &Payouts, at: usize, fits: impl Fn(i64) -> bool) {
             setup.network.fronts[at].client.call("/routerrpc.Router/EstimateRouteFee", request.clone()).await;
         found.ok().filter(|found: &RouteFeeResponse| fits(found.routing_fee_msat))
     };
-    until("the node knows the fee", TIMEOUT, estimate).await.unwrap();
+    wait_until("the node knows the fee", estimate).await;
 }
 
 scenario!(lnd: the_cap_counts_fees);
@@ -82,7 +81,7 @@ async fn the_cheapest_node_pays_and_a_direct_channel_pools_liquidity(backend: Ba
         let payment = invoice_of(shop, 10).await.send(&setup.clients[0]).await.unwrap();
         (succeeded(&payment) && payment.fee_msat == 0).then_some(())
     };
-    until("the payee's direct peer pays", TIMEOUT, is_free).await.unwrap();
+    wait_until("the payee's direct peer pays", is_free).await;
     let status: serde_json::Value =
         serde_json::from_str(&setup.muxcli(true, &["payment", "status"]).await.out).unwrap();
     let largest_sat = status["largest_payment_msat"].as_i64().unwrap() / 1_000;

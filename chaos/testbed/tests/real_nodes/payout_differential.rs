@@ -1,7 +1,7 @@
 //! Sends the same requests to LND and to a replica, each for a new invoice, and compares the answers.
 
 use super::payouts::{Order, Payouts, SEND, TRACK, payments, succeeded};
-use super::{Backend, RpcClient, TIMEOUT, free_ports, rpc};
+use super::{Backend, RpcClient, TIMEOUT, free_ports, rpc, wait_until};
 use bitcoin::bech32::Fe32;
 use bitcoin::secp256k1::{Secp256k1, SecretKey};
 use lightning_invoice::{
@@ -15,7 +15,6 @@ use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::lnrpc::{self, Payment, PaymentFailureReason};
 use mux_proto::lndapi::routerrpc::{SendPaymentRequest, TrackPaymentRequest, TrackPaymentsRequest};
 use mux_raft::types::Preimage;
-use mux_testbed::cluster::until;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -302,7 +301,7 @@ async fn states(setup: &Payouts, (sender, other): (&RpcClient, &RpcClient), sett
         };
         ended.ok()
     };
-    until("the shop has the HTLC", TIMEOUT, end).await.unwrap();
+    wait_until("the shop has the HTLC", end).await;
     for updates in &mut streams {
         seen.push(next_state(updates, &order.hash, true).await);
     }
@@ -349,7 +348,7 @@ async fn every_json_spelling_gets_lnds_answer(backend: Backend) {
     setup.network.fronts[0].restart_with(vec![format!("--restlisten={rest}")]).await;
     setup.network.fronts[0].restart_without("--norest").await;
     let is_back = || async { setup.order(1).await.send(&setup.clients[0]).await.ok().filter(succeeded) };
-    until("alice pays again", TIMEOUT, is_back).await.unwrap();
+    wait_until("alice pays again", is_back).await;
     let (alice, cluster) = (&setup.network.fronts[0], &setup.network.cluster);
     let chan_id = alice.channels().await[0].chan_id;
     let mut spellings: Vec<_> = [

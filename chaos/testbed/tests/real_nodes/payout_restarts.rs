@@ -1,7 +1,7 @@
 //! Payouts through restarts of replicas and proxies and a stalled chain backend.
 
 use super::payouts::{Order, PayingSetup, Payouts, paid, payments, succeeded};
-use super::{Backend, Network, RpcClient, TIMEOUT};
+use super::{Backend, Network, RpcClient, TIMEOUT, wait_until};
 use futures::{StreamExt as _, stream};
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_testbed::cluster::until;
@@ -48,7 +48,7 @@ async fn inject(network: &mut Network, fault: Fault, at: usize) {
         Fault::Drain => {
             let is_drained =
                 || async { network.cluster.muxcli(at, &["drain"]).await.ok().filter(|said| said.done()) };
-            until("the replica is drained", TIMEOUT, is_drained).await.unwrap();
+            wait_until("the replica is drained", is_drained).await;
             assert!(network.cluster.replicas[at].process.ended(TIMEOUT).await.unwrap().success());
         }
         Fault::Terminate => {
@@ -115,9 +115,7 @@ async fn pay_through_a_stall(setup: &mut Payouts, count: usize) -> Vec<Payment> 
     let (early, late) = (orders(setup, count / 2).await, orders(setup, count / 2).await);
     let (clients, started) = (setup.clients.clone(), &Cell::new(0));
     let stall = async {
-        until("alice is paying", TIMEOUT, || async { (started.get() >= 2 * CONCURRENT).then_some(()) })
-            .await
-            .unwrap();
+        wait_until("alice is paying", || async { (started.get() >= 2 * CONCURRENT).then_some(()) }).await;
         setup.network.step("alice's chain backend stalls");
         setup.network.fronts_chain.process.pause().unwrap();
         let stalled_at = UNIX_EPOCH.elapsed().unwrap();
@@ -127,7 +125,7 @@ async fn pay_through_a_stall(setup: &mut Payouts, count: usize) -> Vec<Payment> 
                 let status = setup.network.cluster.muxcli(at, &["status"]).await.ok()?.out;
                 status.contains("alice gets no new outgoing payments, because its chain").then_some(())
             };
-            until("the status names the cause", TIMEOUT, is_reported).await.unwrap();
+            wait_until("the status names the cause", is_reported).await;
         }
         let paid = pay_all(&clients, &late, started).await;
         let records = payments(&setup.network.fronts[0].client).await;

@@ -3,6 +3,7 @@
 
 use crate::network::{
     Backend, CSV_DELAY, HELD_MSAT, HoldInvoice, Network, PERMISSIONS, Payee, SendPayment, TIMEOUT, invoice,
+    wait_until,
 };
 use mux_proto::lnrpc::{LookupHtlcResolutionRequest, LookupHtlcResolutionResponse};
 use mux_proto::mux::v1::{HtlcInfo, InvoiceState};
@@ -28,12 +29,11 @@ async fn lnd_record(network: &Network, htlc: &HtlcInfo) -> Option<LookupHtlcReso
 
 /// Waits for the first final result that the cluster reports for the HTLC.
 async fn result(network: &Network, held: &HoldInvoice) -> String {
-    until("the HTLC has a result", TIMEOUT, || async {
+    wait_until("the HTLC has a result", || async {
         let htlc = network.clients()[0].invoice(held.hash).await.ok()??.htlcs.pop()?;
         Some(htlc.r#final).filter(|result| result != "open")
     })
     .await
-    .unwrap()
 }
 
 /// Makes the replicas forget everything that is not in the Raft log.
@@ -73,17 +73,16 @@ async fn the_payers_timeout_spend_is_not_a_payment(backend: Backend) {
     network.cluster.replicas.iter_mut().for_each(|replica| replica.process.resume().unwrap());
 
     network.step("the front node learns the preimage, and is down until the payer has its refund");
-    until("LND begins its claim", TIMEOUT, || async {
+    wait_until("LND begins its claim", || async {
         let log = std::fs::read_to_string(network.fronts[0].process.log()).ok()?;
         log.contains("waiting for direct-preimage spend").then_some(())
     })
-    .await
-    .unwrap();
+    .await;
     network.fronts[0].stop().await;
     network.mine_to(htlc.incoming_expiry).await;
     assert!(!network.mine_until_resolved(0, held.hash).await);
     network.fronts[0].restart().await;
-    let record = until("LND has a record", TIMEOUT, || lnd_record(&network, &htlc)).await.unwrap();
+    let record = wait_until("LND has a record", || lnd_record(&network, &htlc)).await;
     network.step(&format!("LND reports {record:?}"));
     assert_ne!(result(&network, &held).await, "settled");
 

@@ -1,8 +1,8 @@
 //! Proxies next to real nodes, and a second interceptor that shares a proxy with the cluster.
 
-use super::{Cln, Lnd, TIMEOUT};
+use super::{Cln, Lnd, wait_until};
 use mux_proto::routerrpc::{ForwardHtlcInterceptResponse, ResolveHoldForwardAction};
-use mux_testbed::cluster::{Executable, LndEndpoint, ProcessPlacement, ProxyProcess, fetch, until};
+use mux_testbed::cluster::{Executable, LndEndpoint, ProcessPlacement, ProxyProcess, fetch};
 use std::{
     path::Path,
     sync::{
@@ -33,11 +33,10 @@ pub async fn start_for_cln(executable: &Executable, dir: &Path, cln: &Cln) -> Pr
 }
 
 pub async fn wait_attached(proxy: &ProxyProcess) {
-    until("the proxy is attached to LND", TIMEOUT, || async {
+    wait_until("the proxy is attached to LND", || async {
         fetch(proxy.metrics, "/readyz").await.ok()?.starts_with(b"HTTP/1.1 200").then_some(())
     })
-    .await
-    .unwrap();
+    .await;
 }
 
 /// An interceptor that fails forwarded HTLCs above an amount limit.

@@ -1,7 +1,7 @@
 //! Outgoing payments: the books under faults, the proxy's cap, and the time that the cluster adds.
 
 use crate::network::payouts::{Order, Payouts, paid, succeeded};
-use crate::network::{Backend, Network, RpcClient, TIMEOUT};
+use crate::network::{Backend, Network, RpcClient, wait_until};
 use futures::{StreamExt as _, stream};
 use mux_proto::lndapi::lnrpc::{self, Payment, PaymentFailureReason};
 use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse};
@@ -125,7 +125,7 @@ async fn the_proxy_caps_a_node_and_payments_move_to_the_other(backend: Backend) 
     setup.network.step("the cap outlasts a restart of the proxy");
     setup.network.proxies[0].restart().await.unwrap();
     let is_back = || async { (paid_by(&setup, 1).await == "alice").then_some(()) };
-    until("alice pays again", TIMEOUT, is_back).await.unwrap();
+    wait_until("alice pays again", is_back).await;
     assert_eq!(paid_by(&setup, 4_000).await, "bob");
     assert_eq!(paid_by(&setup, 3_900).await, "alice");
 
@@ -186,7 +186,7 @@ async fn figures_of_the_time_that_the_cluster_adds(backend: Backend) {
                 .all(|one| one.pending_htlcs.is_empty())
                 .then_some(())
         };
-        until("the previous payment has left the channels", TIMEOUT, is_idle).await.unwrap();
+        wait_until("the previous payment has left the channels", is_idle).await;
         sleep(Duration::from_millis(100)).await;
         let started_ns = now_ns();
         assert!(succeeded(&order.send(client).await.unwrap()));

@@ -1,7 +1,7 @@
 //! The databases in which a front node can keep its payments.
 
-use super::{TIMEOUT, free_ports};
-use mux_testbed::cluster::{Executable, Process, until};
+use super::{free_ports, wait_until};
+use mux_testbed::cluster::{Executable, Process};
 use std::ffi::OsString;
 use std::os::unix::fs::chown;
 use std::path::PathBuf;
@@ -76,7 +76,7 @@ impl Postgres {
                     .success()
                     .then_some(())
             };
-            until("Postgres has created a database", TIMEOUT, create).await.unwrap();
+            wait_until("Postgres has created a database", create).await;
         }
         Self { port, _process: process, _dir: dir }
     }

@@ -114,15 +114,14 @@ impl TestCluster {
 
     /// Drains a replica, retrying until the other replicas have a quorum without it.
     pub async fn drain(&self, at: usize) {
-        until("the replica is drained", SOON, || async {
+        wait_until("the replica is drained", || async {
             let said = self.try_cli(at, &["drain"]).await;
             // On a busy machine, a healthy replica can briefly appear unreachable.
             let not_yet = said.code == UNAVAILABLE || said.err.contains("has no quorum");
             assert!(said.done() || not_yet, "{said:?}");
             said.done().then_some(())
         })
-        .await
-        .unwrap();
+        .await;
     }
 
     /// Runs `muxcli` once against a replica, and returns its output and exit code even if it fails.
@@ -186,7 +185,7 @@ impl TestCluster {
             .iter_mut()
             .filter_map(|replica| replica.is_up().then(|| replica.client.clone()));
         let up: Vec<_> = up.collect();
-        until(&format!("{hash} is {state:?}"), SOON, || async {
+        wait_until(&format!("{hash} is {state:?}"), || async {
             for client in &up {
                 if let Ok(Some(invoice)) = client.invoice(hash).await
                     && invoice.state() == state
@@ -197,7 +196,6 @@ impl TestCluster {
             None
         })
         .await
-        .unwrap()
     }
 
     /// Returns the HTLCs with this payment hash that an LND node has recorded.
@@ -213,11 +211,10 @@ impl TestCluster {
         hash: PaymentHash,
         fits: impl Fn(&HtlcEntry) -> bool,
     ) -> HtlcEntry {
-        until("the HTLC reaches the expected state", SOON, || async {
+        wait_until("the HTLC reaches the expected state", || async {
             self.htlcs(lnd, hash).await.into_iter().find(|htlc| fits(htlc))
         })
         .await
-        .unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Stops an LND node from processing HTLC resolutions beyond the stage `limit`.
@@ -253,4 +250,9 @@ impl TestCluster {
             assert!(payment.order.expect != ExpectedOutcome::Settle || settled, "{payment:?}");
         }
     }
+}
+
+/// Polls `look` until it returns a value, and panics after [`SOON`].
+pub async fn wait_until<T, F: Future<Output = Option<T>>>(what: &str, look: impl FnMut() -> F) -> T {
+    until(what, SOON, look).await.unwrap()
 }

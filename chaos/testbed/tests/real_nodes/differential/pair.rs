@@ -3,7 +3,7 @@
 use super::comparison::Comparison;
 use super::exceptions::{HOP_DELTA, WIRE_RECORD};
 use crate::network::rpc::{self, Client, Subscription};
-use crate::network::{Network, TIMEOUT};
+use crate::network::{Network, TIMEOUT, wait_until};
 use bytes::Bytes;
 use mux_proto::lndapi::invoicesrpc::{
     AddHoldInvoiceRequest, AddHoldInvoiceResp, SubscribeSingleInvoiceRequest,
@@ -88,7 +88,7 @@ impl<'a> Pair<'a> {
                 self.clients[1].call("/lnrpc.Lightning/GetInfo", ()).await.ok()?;
             (info.block_height == height).then_some(())
         };
-        until("the cluster knows the block", TIMEOUT, known).await.unwrap();
+        wait_until("the cluster knows the block", known).await;
     }
 
     /// Calls both sides, each with the request for its index.
@@ -273,7 +273,7 @@ impl<'a> Pair<'a> {
                     front.channels().await.into_iter().flat_map(|channel| channel.pending_htlcs);
                 (task.is_finished() || pending.any(|htlc| htlc.htlc_index == index)).then_some(())
             };
-            until("the HTLC has reached the front node", TIMEOUT, arrived).await.unwrap();
+            wait_until("the HTLC has reached the front node", arrived).await;
             sent.push(task);
         }
         self.htlcs += 1;

@@ -1,6 +1,6 @@
 //! A regtest network in which an LND payer and a CLN payer each have a channel to an LND and to a CLN front node.
 
-use super::super::{Backend, CAPACITY, Cln, Network, PAYER, SendPayment, TIMEOUT, proxy, rpc};
+use super::super::{Backend, CAPACITY, Cln, Network, PAYER, SendPayment, TIMEOUT, proxy, rpc, wait_until};
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse};
 use mux_testbed::cluster::{CommandOutput, ProxyProcess, until};
 use muxd::cln::Scid;
@@ -78,7 +78,7 @@ impl MixedNetwork {
     pub async fn wait_channels(&self) {
         tokio::join!(self.carol.wait_channels(2), self.dave.wait_channels(2));
         let usable = || async { (self.network.payers[0].usable_channels().await == 2).then_some(()) };
-        until("the payer's channels are usable", TIMEOUT, usable).await.unwrap();
+        wait_until("the payer's channels are usable", usable).await;
     }
 
     /// Waits until the LND payer can route to dave through carol.
@@ -94,7 +94,7 @@ impl MixedNetwork {
     pub async fn stop_alice(&mut self) {
         self.network.fronts[0].stop().await;
         let usable = || async { (self.network.payers[0].usable_channels().await == 1).then_some(()) };
-        until("the payer has one usable channel", TIMEOUT, usable).await.unwrap();
+        wait_until("the payer has one usable channel", usable).await;
         self.dave.wait_channels(1).await;
     }
 
