@@ -114,12 +114,6 @@ impl HoldInvoice {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct ListPayments {
-    #[prost(bool, tag = "1")]
-    include_incomplete: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
 struct PaymentList {
     #[prost(message, repeated, tag = "1")]
     payments: Vec<Payment>,
@@ -148,8 +142,10 @@ impl Lnd {
     }
 
     async fn all_payments(&self) -> Vec<Payment> {
-        let listed =
-            self.client.call("/lnrpc.Lightning/ListPayments", ListPayments { include_incomplete: true });
+        let listed = self.client.call(
+            "/lnrpc.Lightning/ListPayments",
+            api::ListPaymentsRequest { include_incomplete: true, ..Default::default() },
+        );
         let PaymentList { payments } = listed.await.unwrap();
         payments
     }

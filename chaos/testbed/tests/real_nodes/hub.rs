@@ -202,9 +202,10 @@ impl HubNetwork {
         let last = (decoded.get_payee_pub_key().to_string(), decoded.route_hints()[0].0[0].short_channel_id);
         let mut route = self.route(&[&self.to_alice[..], &[last]].concat(), amount_msat);
         let last = route.hops.last_mut().unwrap();
+        let total_amt_msat = total_amt_msat.cast_signed();
         last.mpp_record =
-            Some(rpc::MppRecord { total_amt_msat, payment_addr: invoice.payment_secret.to_vec() });
-        last.metadata = decoded.payment_metadata().cloned().unwrap_or_default();
+            Some(rpc::MppRecord { total_amt_msat, payment_addr: invoice.payment_secret.clone() });
+        last.metadata = decoded.payment_metadata().cloned().unwrap_or_default().into();
         change(&mut route);
         SentHtlc::send(self.mallory(), invoice.hash.to_vec(), route)
     }
@@ -218,13 +219,15 @@ impl HubNetwork {
         let added: AddHoldInvoiceResp =
             receiver.call("/invoicesrpc.Invoices/AddHoldInvoice", request).await.unwrap();
         let mut route = self.route(path, FORWARD_MSAT);
-        route.hops.last_mut().unwrap().mpp_record =
-            Some(rpc::MppRecord { total_amt_msat: FORWARD_MSAT, payment_addr: added.payment_addr.to_vec() });
+        route.hops.last_mut().unwrap().mpp_record = Some(rpc::MppRecord {
+            total_amt_msat: FORWARD_MSAT.cast_signed(),
+            payment_addr: added.payment_addr,
+        });
         HeldForward { htlc: SentHtlc::send(self.mallory(), hash, route), preimage, receiver }
     }
 
     fn route(&self, path: &[(String, u64)], amount_msat: u64) -> rpc::Route {
-        let amount = |fees: usize| amount_msat + HOP_FEE_MSAT * fees as u64;
+        let amount = |fees: usize| (amount_msat + HOP_FEE_MSAT * fees as u64).cast_signed();
         let expiry = |deltas: usize| self.height + FINAL_DELTA + HOP_DELTA * u32::try_from(deltas).unwrap();
         let hop = |(at, (pub_key, chan_id)): (usize, &(String, u64))| {
             let later_forwards = path.len().saturating_sub(at + 2);
@@ -240,6 +243,7 @@ impl HubNetwork {
             total_time_lock: expiry(path.len() - 1),
             total_amt_msat: amount(path.len() - 1),
             hops: path.iter().enumerate().map(hop).collect(),
+            ..Default::default()
         }
     }
 }

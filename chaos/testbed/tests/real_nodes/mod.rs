@@ -349,11 +349,11 @@ impl Network {
 
     async fn bake_to(&self, file_name: &str, front: &Lnd, calls: &[&str]) -> PathBuf {
         let permission =
-            |call: &&str| rpc::Permission { entity: "uri".to_owned(), action: (*call).to_owned() };
+            |call: &&str| rpc::MacaroonPermission { entity: "uri".to_owned(), action: (*call).to_owned() };
         let permissions = calls.iter().map(permission).collect();
-        let bake = rpc::BakeMacaroon { permissions, allow_external_permissions: true };
+        let bake = rpc::BakeMacaroonRequest { permissions, root_key_id: 0, allow_external_permissions: true };
         let baked = front.client.call("/lnrpc.Lightning/BakeMacaroon", bake).await;
-        let rpc::Macaroon { hex } = baked.unwrap();
+        let rpc::BakeMacaroonResponse { macaroon: hex } = baked.unwrap();
         let macaroon = self.dir.0.path().join(front.name).join(file_name);
         std::fs::write(&macaroon, hex::decode(hex).unwrap()).unwrap();
         macaroon

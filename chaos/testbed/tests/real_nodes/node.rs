@@ -119,9 +119,9 @@ impl Lnd {
             cltv_expiry_delta: 80,
         };
         let route_hints = vec![rpc::RouteHint { hop_hints: vec![hint] }];
-        let ask = rpc::Invoice { value: value_sat, route_hints };
+        let ask = rpc::Invoice { value: value_sat, route_hints, ..Default::default() };
         let made = self.client.call("/lnrpc.Lightning/AddInvoice", ask).await;
-        let rpc::CreatedInvoice { payment_request } = made.unwrap();
+        let rpc::CreatedInvoice { payment_request, .. } = made.unwrap();
         SendPayment::for_request(payment_request)
     }
 
@@ -169,7 +169,7 @@ impl Lnd {
 
     /// Returns a new address of this node's wallet.
     pub async fn address(&self) -> String {
-        let said = self.client.call("/lnrpc.Lightning/NewAddress", rpc::NewAddress {}).await;
+        let said = self.client.call("/lnrpc.Lightning/NewAddress", ()).await;
         let rpc::Address { address } = said.unwrap();
         address
     }
@@ -193,7 +193,8 @@ impl Lnd {
 
     /// Returns whether this node's graph has both policies of a channel.
     pub async fn knows_policies(&self, chan_id: u64) -> bool {
-        let edge = self.client.call("/lnrpc.Lightning/GetChanInfo", rpc::GetChannel { chan_id }).await;
+        let request = rpc::ChanInfoRequest { chan_id, ..Default::default() };
+        let edge = self.client.call("/lnrpc.Lightning/GetChanInfo", request).await;
         edge.is_ok_and(|edge: rpc::ChannelEdge| edge.node1_policy.is_some() && edge.node2_policy.is_some())
     }
 

@@ -23,8 +23,8 @@ async fn set_base_fee(lnd: &Lnd, base_fee_msat: i64) {
 
 /// Returns an order for an invoice without route hints.
 async fn invoice_of(payee: &Lnd, value: i64) -> Order {
-    let request = rpc::Invoice { value, route_hints: Vec::new() };
-    let rpc::CreatedInvoice { payment_request } =
+    let request = rpc::Invoice { value, ..Default::default() };
+    let rpc::CreatedInvoice { payment_request, .. } =
         payee.client.call("/lnrpc.Lightning/AddInvoice", request).await.unwrap();
     Order::of(payment_request)
 }

@@ -55,11 +55,16 @@ async fn refuse_invalid_payments(net: &HubNetwork) {
     net.cancel(&cancelled).await;
     net.network.wait_state(hash_of(&expired), InvoiceState::Expired).await;
     let open = join_all((0..5).map(|_| net.invoice())).await;
-    let wrong_secret =
-        |route: &mut rpc::Route| route.hops[2].mpp_record.as_mut().unwrap().payment_addr[9] ^= 1;
+    let wrong_secret = |route: &mut rpc::Route| {
+        let record = route.hops[2].mpp_record.as_mut().unwrap();
+        let mut secret = record.payment_addr.to_vec();
+        secret[9] ^= 1;
+        record.payment_addr = secret.into();
+    };
     let few_blocks = |route: &mut rpc::Route| route.hops[1..].iter_mut().for_each(|hop| hop.expiry -= 150);
     // The front node receives less than the onion says that it forwards.
-    let underfunded = |route: &mut rpc::Route| route.hops[0].amt_to_forward_msat = PAYMENT_MSAT - 1;
+    let underfunded =
+        |route: &mut rpc::Route| route.hops[0].amt_to_forward_msat = PAYMENT_MSAT.cast_signed() - 1;
     let sent = [
         net.send_part(&expired, WHOLE, |_| {}),
         net.send_part(&cancelled, WHOLE, |_| {}),

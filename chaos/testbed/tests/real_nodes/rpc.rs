@@ -27,11 +27,14 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
+pub use mux_proto::lndapi::lnrpc::{
+    AddInvoiceResponse as CreatedInvoice, BakeMacaroonRequest, BakeMacaroonResponse, ChanInfoRequest,
+    ChannelEdge, Failure, Hop, HopHint, HtlcAttempt as Attempt, Invoice, MacaroonPermission, MppRecord,
+    Route, RouteHint, payment::PaymentStatus,
+};
+
 /// Timeout for a unary call.
 const CALL_DEADLINE: Duration = Duration::from_secs(30);
-
-#[derive(Clone, PartialEq, Message)]
-pub struct NewAddress {}
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Address {
@@ -99,42 +102,6 @@ impl OpenChannel {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct GetChannel {
-    #[prost(uint64, tag = "1")]
-    pub chan_id: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct ChannelEdge {
-    #[prost(message, optional, tag = "7")]
-    pub node1_policy: Option<EmptyMessage>,
-    #[prost(message, optional, tag = "8")]
-    pub node2_policy: Option<EmptyMessage>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct BakeMacaroon {
-    #[prost(message, repeated, tag = "1")]
-    pub permissions: Vec<Permission>,
-    #[prost(bool, tag = "3")]
-    pub allow_external_permissions: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct Permission {
-    #[prost(string, tag = "1")]
-    pub entity: String,
-    #[prost(string, tag = "2")]
-    pub action: String,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct Macaroon {
-    #[prost(string, tag = "1")]
-    pub hex: String,
-}
-
-#[derive(Clone, PartialEq, Message)]
 pub struct SendPayment {
     #[prost(string, tag = "5")]
     pub payment_request: String,
@@ -175,40 +142,6 @@ impl SendPayment {
     }
 }
 
-#[derive(Clone, PartialEq, Message)]
-pub struct Invoice {
-    #[prost(int64, tag = "5")]
-    pub value: i64,
-    #[prost(message, repeated, tag = "14")]
-    pub route_hints: Vec<RouteHint>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct RouteHint {
-    #[prost(message, repeated, tag = "1")]
-    pub hop_hints: Vec<HopHint>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct HopHint {
-    #[prost(string, tag = "1")]
-    pub node_id: String,
-    #[prost(uint64, tag = "2")]
-    pub chan_id: u64,
-    #[prost(uint32, tag = "3")]
-    pub fee_base_msat: u32,
-    #[prost(uint32, tag = "4")]
-    pub fee_proportional_millionths: u32,
-    #[prost(uint32, tag = "5")]
-    pub cltv_expiry_delta: u32,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct CreatedInvoice {
-    #[prost(string, tag = "2")]
-    pub payment_request: String,
-}
-
 /// The state of a payment, as reported by the payer's LND.
 #[derive(Clone, PartialEq, Message)]
 pub struct Payment {
@@ -218,7 +151,9 @@ pub struct Payment {
     pub status: i32,
     #[prost(int64, tag = "13")]
     pub creation_time_ns: i64,
-    /// Every HTLC sent for the payment, including failed ones.
+    /// Every HTLC sent for the payment, including failed ones. The failure codes are 1 for incorrect or unknown payment
+    /// details, 15 for a temporary channel failure, 19 for a temporary node failure and 23 for an MPP timeout. A failure's
+    /// source is 1 for the front node, and 2 for the virtual node.
     #[prost(message, repeated, tag = "14")]
     pub attempts: Vec<Attempt>,
     /// `PaymentFailureReason`: 1 timeout, 2 no route, 3 error, 4 incorrect payment details, 5 insufficient balance.
@@ -244,54 +179,6 @@ impl Payment {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Attempt {
-    #[prost(message, optional, tag = "2")]
-    pub route: Option<Route>,
-    #[prost(int64, tag = "3")]
-    pub attempt_time_ns: i64,
-    #[prost(int64, tag = "4")]
-    pub resolve_time_ns: i64,
-    #[prost(message, optional, tag = "5")]
-    pub failure: Option<Failure>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct Route {
-    #[prost(uint32, tag = "1")]
-    pub total_time_lock: u32,
-    #[prost(message, repeated, tag = "4")]
-    pub hops: Vec<Hop>,
-    #[prost(uint64, tag = "6")]
-    pub total_amt_msat: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct Hop {
-    #[prost(uint64, tag = "1")]
-    pub chan_id: u64,
-    #[prost(uint32, tag = "5")]
-    pub expiry: u32,
-    #[prost(uint64, tag = "6")]
-    pub amt_to_forward_msat: u64,
-    #[prost(string, tag = "8")]
-    pub pub_key: String,
-    #[prost(message, optional, tag = "10")]
-    pub mpp_record: Option<MppRecord>,
-    #[prost(map = "uint64, bytes", tag = "11")]
-    pub custom_records: HashMap<u64, Vec<u8>>,
-    #[prost(bytes = "vec", tag = "13")]
-    pub metadata: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct MppRecord {
-    #[prost(uint64, tag = "10")]
-    pub total_amt_msat: u64,
-    #[prost(bytes = "vec", tag = "11")]
-    pub payment_addr: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, Message)]
 pub struct SendToRoute {
     #[prost(bytes = "vec", tag = "1")]
     pub payment_hash: Vec<u8>,
@@ -302,27 +189,6 @@ pub struct SendToRoute {
     pub skip_temp_err: bool,
     #[prost(map = "uint64, bytes", tag = "4")]
     pub first_hop_custom_records: HashMap<u64, Vec<u8>>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct Failure {
-    /// `FailureCode`: 1 incorrect or unknown payment details, 15 temporary channel failure, 19 temporary node failure,
-    /// 23 MPP timeout.
-    #[prost(int32, tag = "1")]
-    pub code: i32,
-    /// The hop that returned the failure: 1 is the front node, 2 the virtual node.
-    #[prost(uint32, tag = "8")]
-    pub failure_source_index: u32,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
-#[repr(i32)]
-pub enum PaymentStatus {
-    Unknown = 0,
-    InFlight = 1,
-    Succeeded = 2,
-    Failed = 3,
-    Initiated = 4,
 }
 
 /// A message whose fields the tests ignore.

@@ -244,13 +244,16 @@ impl<'a> Pair<'a> {
             let to_front = rpc::Hop {
                 chan_id: self.chan_id,
                 expiry,
-                amt_to_forward_msat: amount_msat,
+                amt_to_forward_msat: amount_msat.cast_signed(),
                 pub_key: front.pubkey.clone(),
                 ..rpc::Hop::default()
             };
-            let mpp_record =
-                Some(rpc::MppRecord { total_amt_msat, payment_addr: invoice.payment_addr.to_vec() });
-            let last = rpc::Hop { mpp_record, custom_records: records.clone(), ..to_front.clone() };
+            let mpp_record = Some(rpc::MppRecord {
+                total_amt_msat: total_amt_msat.cast_signed(),
+                payment_addr: invoice.payment_addr.clone(),
+            });
+            let custom_records = records.iter().map(|(kind, value)| (*kind, value.clone().into())).collect();
+            let last = rpc::Hop { mpp_record, custom_records, ..to_front.clone() };
             let (total_time_lock, hops) = if side == 0 {
                 (expiry, vec![last])
             } else {
@@ -258,7 +261,8 @@ impl<'a> Pair<'a> {
                     (invoice.route_hints[0].hop_hints[0].chan_id, self.virtual_node.clone());
                 (expiry + HOP_DELTA, vec![to_front, rpc::Hop { chan_id, pub_key, ..last }])
             };
-            let route = Some(rpc::Route { total_time_lock, hops, total_amt_msat: amount_msat });
+            let total_amt_msat = amount_msat.cast_signed();
+            let route = Some(rpc::Route { total_time_lock, hops, total_amt_msat, ..Default::default() });
             let request = rpc::SendToRoute {
                 payment_hash: invoice.r_hash.to_vec(),
                 route,
