@@ -11,11 +11,8 @@ use std::time::{Duration, Instant};
 
 pub(crate) const HOUR_MS: i64 = 3_600_000;
 
-pub(crate) fn frequent(cluster: &mut Cluster) {
-    cluster.configure(|config| {
-        config.snapshot = SnapshotConfig { logs_since_last: 50, keep_logs: 10, purge_batch: 1 }
-    });
-}
+pub(crate) const FREQUENT: SnapshotConfig =
+    SnapshotConfig { logs_since_last: 50, keep_logs: 10, purge_batch: 1 };
 
 pub(crate) fn tip(cluster: &Cluster, id: u64) -> ArchiveTip {
     cluster.replica(id).state().read(|state| *state.archive_tip())
@@ -51,7 +48,7 @@ fn archive_dir(cluster: &Cluster, id: u64) -> PathBuf {
 /// Starts three initial members and prepares a fourth replica. Returns the cluster and its leader.
 async fn three_and_one() -> (Cluster, u64) {
     let mut cluster = Cluster::prepare(4);
-    frequent(&mut cluster);
+    cluster.configure(|config| config.snapshot = FREQUENT);
     cluster.configure(|config| config.initial_members.retain(|id, _| *id != 4));
     cluster.start_each(1..=3).await;
     let leader = cluster.leader().await;
@@ -224,9 +221,7 @@ async fn what_is_forgotten_leaves_the_disk_and_who_comes_later_starts_after_it()
 
 /// Starts a single replica that takes frequent snapshots, at a feature level that has an archive.
 pub(crate) async fn alone() -> Cluster {
-    let mut cluster = Cluster::prepare(1);
-    frequent(&mut cluster);
-    cluster.start_all().await;
+    let cluster = Cluster::start_with(1, |config| config.snapshot = FREQUENT).await;
     cluster.leader().await;
     raise(&cluster, 1).await;
     cluster

@@ -178,7 +178,12 @@ impl Cluster {
 
     /// Starts replicas 1..=count.
     pub(crate) async fn start(count: u64) -> Self {
+        Self::start_with(count, |_| {}).await
+    }
+
+    pub(crate) async fn start_with(count: u64, change: impl FnMut(&mut ReplicaConfig)) -> Self {
         let mut cluster = Self::prepare(count);
+        cluster.configure(change);
         cluster.start_all().await;
         cluster
     }

@@ -14,10 +14,7 @@ fn with_faults(cluster: &mut Cluster) -> Vec<FaultInjector> {
 
 /// Starts three replicas whose proposals and reads time out sooner than usual.
 async fn start_with_short_timeout() -> Cluster {
-    let mut cluster = Cluster::prepare(3);
-    cluster.configure(|config| config.timing.propose = Duration::from_millis(1_500));
-    cluster.start_all().await;
-    cluster
+    Cluster::start_with(3, |config| config.timing.propose = Duration::from_millis(1_500)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -27,10 +27,9 @@ async fn leadership_moves_to_the_voter_that_was_asked_for() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_not_handed_to_itself_a_stranger_or_one_that_is_gone() {
-    let mut cluster = Cluster::prepare(3);
     // Lengthen the time for which the leader still considers an unreachable replica to be responsive.
-    cluster.configure(|config| config.timing.election_max = Duration::from_secs(4));
-    cluster.start_all().await;
+    let mut cluster =
+        Cluster::start_with(3, |config| config.timing.election_max = Duration::from_secs(4)).await;
     let leader = cluster.working_leader().await;
     let gone = cluster.follower().await;
     cluster.converged().await;

@@ -15,9 +15,7 @@ use std::time::Duration;
 const REASSIGNMENT_WAIT: Duration = Duration::from_secs(7);
 
 async fn start(count: u64) -> Cluster {
-    let mut cluster = Cluster::prepare(count);
-    cluster.configure(|config| config.comes_back = true);
-    cluster.start_all().await;
+    let cluster = Cluster::start_with(count, |config| config.comes_back = true).await;
     cluster.leader().await;
     let is_known = |state: &State| {
         state.feature_level() == COMMAND_FORMAT && (1..=count).all(|id| state.store_of(id).is_some())

@@ -132,10 +132,8 @@ async fn what_is_acknowledged_is_kept_once_whatever_happens_to_a_minority() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_stays_bounded_while_a_follower_is_gone_and_it_catches_up_afterwards() {
-    let mut cluster = Cluster::prepare(3);
     let snapshot = SnapshotConfig { logs_since_last: 100, keep_logs: 50, purge_batch: 10 };
-    cluster.configure(|config| config.snapshot = snapshot);
-    cluster.start_all().await;
+    let mut cluster = Cluster::start_with(3, |config| config.snapshot = snapshot).await;
     let leader = cluster.leader().await;
     let gone = cluster.configs.keys().copied().find(|id| *id != leader).unwrap();
     cluster.isolate(gone);

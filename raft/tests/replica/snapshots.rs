@@ -1,4 +1,4 @@
-use crate::archive::frequent;
+use crate::archive::FREQUENT;
 use crate::cluster::{Cluster, WAIT_TIMEOUT, command, eventually};
 use crate::invoices::run;
 use futures::future::join_all;
@@ -21,9 +21,7 @@ fn snapshot_files(cluster: &Cluster, id: u64) -> Vec<PathBuf> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_lags_behind_the_purged_log_catches_up_by_snapshot() {
-    let mut cluster = Cluster::prepare(3);
-    frequent(&mut cluster);
-    cluster.start_all().await;
+    let mut cluster = Cluster::start_with(3, |config| config.snapshot = FREQUENT).await;
     let leader = cluster.leader().await;
     let lagging = cluster.follower().await;
     cluster.commit(lagging).await;
@@ -56,9 +54,7 @@ async fn offer(cluster: &Cluster, leader: u64, htlc_id: u64) -> OfferReply {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_holds_a_part_learns_by_snapshot_alone_that_it_is_settled() {
-    let mut cluster = Cluster::prepare(3);
-    frequent(&mut cluster);
-    cluster.start_all().await;
+    let cluster = Cluster::start_with(3, |config| config.snapshot = FREQUENT).await;
     let leader = cluster.leader().await;
     let lagging = cluster.follower().await;
     let policy = FrontNodePolicy { scid: 1, fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 };
@@ -99,9 +95,7 @@ async fn a_replica_that_holds_a_part_learns_by_snapshot_alone_that_it_is_settled
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_goes_on_from_snapshot_and_log_to_the_same_state() {
-    let mut cluster = Cluster::prepare(1);
-    frequent(&mut cluster);
-    cluster.start_all().await;
+    let mut cluster = Cluster::start_with(1, |config| config.snapshot = FREQUENT).await;
     for _ in 0..4 {
         let under_way = (0..40).map(|_| cluster.replica(1).propose(command(), None));
         for result in join_all(under_way).await {
@@ -128,9 +122,7 @@ async fn a_restart_goes_on_from_snapshot_and_log_to_the_same_state() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_snapshot_prevents_the_start() {
-    let mut cluster = Cluster::prepare(1);
-    frequent(&mut cluster);
-    cluster.start_all().await;
+    let mut cluster = Cluster::start_with(1, |config| config.snapshot = FREQUENT).await;
     for result in join_all((0..120).map(|_| cluster.replica(1).propose(command(), None))).await {
         result.unwrap();
     }

@@ -2,9 +2,7 @@
 
 use crate::restore::{kill_all, restore};
 use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments};
-use mux_proto::mux::v1::InvoiceState;
 use mux_testbed::cluster::{ProxyProcess, until};
-use mux_testbed::payer::PaymentPlan;
 use serde_json::{Value, json};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -45,9 +43,7 @@ async fn wait_alarms(world: &TestCluster, expected: &[&str]) -> Value {
 /// Receives a payment with a part at each front node, and returns its hash.
 async fn receive(world: &mut TestCluster) -> String {
     world.cluster.wait_ready(SOON).await.unwrap();
-    let (text, hash) = world.invoice(400_000).await;
-    world.pay_settled(PaymentPlan::new("two parts", text, 2)).await;
-    world.wait_state(hash, InvoiceState::Settled).await;
+    let hash = world.settle_new("two parts", 400_000, 2).await;
     hash.to_string()
 }
 

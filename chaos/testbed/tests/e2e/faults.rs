@@ -156,9 +156,7 @@ async fn a_disk_that_is_full_or_damaged_stops_its_replica_with_the_reason_and_co
     assert!(!acknowledged.is_empty());
 
     world.step("payments settle meanwhile; with free space the replica catches up and has every acknowledged invoice");
-    let (text, hash) = world.invoice(300_000).await;
-    world.pay_settled(PaymentPlan::new("without the third", text, 2)).await;
-    world.wait_state(hash, InvoiceState::Settled).await;
+    let hash = world.settle_new("without the third", 300_000, 2).await;
     world.cluster.restart_replica(at).unwrap();
     for hash in [acknowledged[0], acknowledged[acknowledged.len() - 1], hash] {
         world.knows(at, hash).await;
@@ -351,9 +349,7 @@ async fn an_expired_certificate_of_a_replica_is_named_on_both_sides_and_the_othe
     assert!(told <= 4, "{told} lines");
 
     world.step("the other replicas continue");
-    let (text, hash) = world.invoice(150_000).await;
-    world.pay_settled(PaymentPlan::new("without it", text, 1)).await;
-    world.wait_state(hash, InvoiceState::Settled).await;
+    let hash = world.settle_new("without it", 150_000, 1).await;
 
     world.step("with a valid certificate the replica rejoins");
     world.stop(at).await;
@@ -415,9 +411,7 @@ async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
     let gauges = [(differs(id(one)), 1.0), (differs(id(two)), 1.0), (OUTVOTED.into(), 0.0)];
     assert_eq!(world.tells(leader, from_two, &[NO_MAJORITY, &named(&[one, two])], &gauges).await, 1);
     world.cluster.wait_ready(SOON).await.unwrap();
-    let (text, hash) = world.invoice(150_000).await;
-    world.pay_settled(PaymentPlan::new("while no clocks agree", text, 2)).await;
-    world.wait_state(hash, InvoiceState::Settled).await;
+    world.settle_new("while no clocks agree", 150_000, 2).await;
     let since = world.log(leader)[from..].to_owned();
     assert!(!since.contains(LEADER_WRONG) && !since.contains("log time jumped"), "{since}");
 
@@ -448,8 +442,6 @@ async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
         .tells(next, from_next, &["the replicas' wall clocks agree again"], &[(differs(id(leader)), 0.0)])
         .await;
     world.cluster.wait_ready(SOON).await.unwrap();
-    let (text, hash) = world.invoice(150_000).await;
-    world.pay_settled(PaymentPlan::new("when all agree", text, 2)).await;
-    world.wait_state(hash, InvoiceState::Settled).await;
+    world.settle_new("when all agree", 150_000, 2).await;
     world.check_ledger().await;
 }

@@ -168,6 +168,14 @@ impl TestCluster {
         record
     }
 
+    /// Pays a new invoice, waits until it is settled, and returns its hash.
+    pub async fn settle_new(&mut self, label: &str, amount_msat: u64, parts: usize) -> PaymentHash {
+        let (text, hash) = self.invoice(amount_msat).await;
+        self.pay_settled(PaymentPlan::new(label, text, parts)).await;
+        self.wait_state(hash, InvoiceState::Settled).await;
+        hash
+    }
+
     /// Starts a payment in the background.
     pub fn begin(&self, plan: PaymentPlan) -> JoinHandle<PaymentRecord> {
         let (payer, ledger) = (self.load.payer().clone(), self.ledger.clone());
