@@ -104,8 +104,7 @@ async fn one_call_is_found_in_the_logs_of_the_replicas_that_served_it_and_a_paym
     assert!((0..3).all(|at| world.lines(at, &[&unsampled]).is_empty()));
 
     world.step("a settled payment has one line in all logs together");
-    world.settle_new("three parts", 600_000, 3).await;
-    let hash = hash.to_string();
+    let hash = world.settle_new("three parts", 600_000, 3).await.to_string();
     let lines: Vec<_> = (0..3).flat_map(|at| world.lines(at, &[&hash])).collect();
     assert_eq!(lines.len(), 1, "{lines:#?}");
     for field in ["payment_hash=", "circuit_key=[", "parts=3", "term=", "index=", "payment settles"] {

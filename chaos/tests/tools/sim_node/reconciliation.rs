@@ -71,6 +71,7 @@ fn a_restored_cluster_sends_only_after_it_has_adopted_the_payments_that_its_back
         assert_paid(send(&after).await, &after).await;
         world.node.stop().await;
         world.replica.shutdown().await;
+        drop(world.node);
 
         let (net, backup) = ((world.wires, world.clock), Some(backup.path()));
         let world = Box::pin(SingleReplicaFixture::start_replica(net, world.lnds, security, backup)).await;
