@@ -3,7 +3,7 @@
 use super::{Network, Payment, SendPayment, wait_until};
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, Invoice};
 use mux_raft::types::PaymentHash;
-use mux_testbed::cluster::{ReplicaClient, until};
+use mux_testbed::cluster::ReplicaClient;
 use std::{
     collections::BTreeSet,
     sync::{
