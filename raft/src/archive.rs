@@ -6,17 +6,20 @@
 //! replica.
 //!
 //! * `disk`: the on-disk archive for replicas. `memory`: the in-memory archive for tests.
-//! * `keys`: the index keys of records. `reading`, `payments`: queries that combine the state and the archive.
+//! * `keys`: the index keys of records. `reading`, `events`, `payments`: queries that combine the state and the
+//!   archive. `scoped`: the view of one application.
 //! * `state_cell`: holds both. `recent_hashes`: the state's last hashes.
 
 mod bounds;
 mod disk;
+mod events;
 mod keys;
 mod memory;
 mod payments;
 mod reading;
 pub(crate) mod recent_hashes;
 mod records;
+mod scoped;
 pub(crate) mod state_cell;
 #[cfg(test)]
 mod tests;
@@ -24,18 +27,22 @@ mod tests;
 #[cfg(test)]
 pub(crate) use disk::DiskArchive;
 pub use disk::{ArchiveOpenError, DiskArchives};
+pub use events::EventPage;
 pub use keys::{InvoiceOrder, RecordKeys};
 pub use memory::MemoryArchive;
 pub use reading::{FoundInvoice, InvoicePage};
+pub use scoped::ScopedCell;
 
 use crate::damage::JOIN_ANEW;
 use crate::latch::FatalErrorLatch;
-use crate::machine::archive::{ArchiveLookup, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord};
+use crate::machine::archive::{
+    ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
+};
 use crate::machine::model::Event;
 use crate::machine::parts::Part;
 use crate::machine::sending::OutgoingPayment;
-use crate::types::PaymentHash;
-use std::ops::RangeInclusive;
+use crate::types::{ApplicationId, PaymentHash};
+use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -143,6 +150,20 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
         _limit: usize,
     ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
         Err(ArchiveUnreadable::no_payments())
+    }
+
+    /// Returns a page of an application's records, each with its index value. Only the record numbers in `records`
+    /// count.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    fn owned(
+        &self,
+        _records: Range<u64>,
+        _owner: ApplicationId,
+        _page: InvoicePage,
+    ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable> {
+        Err(ArchiveUnreadable("this implementation cannot look up records by their owner".into()))
     }
 
     /// Returns the recorded parts of the finished invoice with this add index. The default implementation has none.

@@ -36,6 +36,8 @@
 
 #[path = "machine_properties/actions.rs"]
 mod actions;
+#[path = "log_fixtures/applications.rs"]
+mod applications;
 #[path = "replica/cluster.rs"]
 mod cluster;
 #[path = "log_fixtures/files.rs"]

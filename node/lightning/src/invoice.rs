@@ -13,6 +13,7 @@ mod parse;
 mod payable;
 mod selection;
 
+pub use crate::secrets::Issuer;
 pub use create::{
     DEFAULT_EXPIRY_S, DEFAULT_MIN_FINAL_CLTV, DESCRIPTION_BYTES_MAX, EXPIRY_S_MAX, HINTS_MAX, Hint,
     InvoiceDescription, InvoiceError, InvoiceHash, InvoiceSpec, IssuedInvoice, MIN_FINAL_CLTV_RANGE,

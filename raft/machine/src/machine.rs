@@ -27,6 +27,8 @@
 //! * `MemberHandler` (`member_slots`): replacing and retiring replicas. `DesiredMembers` (`desired_members`): the
 //!   desired members. `ReplicaStoreRegistry` (`stores`): the binding of replicas to data directories.
 //! * `Recovery` ([`recovery`]): the numbers and invoices from before a restore. [`receipt`] has the journals' records.
+//! * `ApplicationHandler` ([`applications`], `raised_indexes`): the applications that share the cluster. `Ownership`
+//!   (`ownership`): the indexes and totals of their records. [`ScopedState`] (`scoped`): what one of them sees.
 //! * `ApplicationData` (`clients`): macaroon root keys and deleted invoices. `WebhookRegistry` (`webhooks`,
 //!   `delivery_cursor`): webhooks and their delivery progress. `FirewallRules` (`firewall`): the proxies' rules.
 //!
@@ -34,6 +36,7 @@
 
 #![deny(clippy::arithmetic_side_effects, clippy::indexing_slicing)]
 
+pub mod applications;
 pub mod apply;
 pub mod archive;
 mod archive_reads;
@@ -53,13 +56,16 @@ pub mod level;
 mod links;
 mod member_slots;
 pub mod model;
+mod ownership;
 pub mod parts;
+mod raised_indexes;
 mod readers;
 pub mod receipt;
 mod receiving;
 pub mod recovery;
 pub mod reply;
 pub mod restoring;
+mod scoped;
 pub mod sending;
 mod shared;
 pub mod snapshot;
@@ -79,6 +85,7 @@ pub use firewall::{FIREWALL_BYTES_PER_ENTRY_MAX, FIREWALL_RULES_MAX, FirewallCha
 pub use gate::{GateObstacle, GateReport, ObstacleCause};
 pub use receiving::channel_share::{CHANNEL_SLOTS_MAX, SLOTS_PER_ENTRY_MAX};
 pub use reply::{Alarm, ApplyOutcome, Rejection, Reply};
+pub use scoped::ScopedState;
 pub use snapshot::SnapshotError;
 pub use state::{LogPosition, State};
 pub use webhooks::{

@@ -4,11 +4,13 @@
 //! arithmetic.
 
 mod amount;
+mod application;
 mod circuit_key;
 mod hash;
 mod secret;
 
 pub use amount::Msat;
+pub use application::{ApplicationId, Scope};
 pub use circuit_key::CircuitKey;
 pub use hash::{NodePubkey, ParseHexError, PaymentHash, SetId, StoreId, WrongLength};
 pub use secret::{PaymentSecret, Preimage};

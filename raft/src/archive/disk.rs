@@ -28,9 +28,9 @@ mod store;
 mod writer;
 
 use super::bounds::ArchiveBounds;
-use super::keys::payment_key;
-use super::records::{events_in, invoice_in, parts_in, payment_in};
-use super::{Archive, InvoiceOrder, OpenArchive, missing, other};
+use super::keys::scoped_payment_key;
+use super::records::{events_in, into_invoice, invoice_in, parts_in, payment_in};
+use super::{Archive, InvoiceOrder, InvoicePage, OpenArchive, missing, other};
 use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
@@ -38,14 +38,14 @@ use crate::machine::archive::{
 use crate::machine::model::Event;
 use crate::machine::parts::Part;
 use crate::machine::sending::OutgoingPayment;
-use crate::types::{CircuitKey, PaymentHash};
+use crate::types::{ApplicationId, CircuitKey, PaymentHash, Scope};
 use error::StoreError;
 use filter::KeyFilter;
 use parking_lot::{Mutex, MutexGuard};
 use queue::WriteQueue;
 use record::StoredRecord;
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -175,24 +175,40 @@ impl DiskArchive {
         })
     }
 
+    fn find_payment(
+        &self,
+        tip: &ArchiveTip,
+        scope: Scope,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        let digest = digest_of(&scoped_payment_key(scope, hash));
+        self.find(
+            tip,
+            |queue| queue.waiting.of_payment(tip, scope, hash).cloned(),
+            |queue| queue.lookup_hash(&digest),
+            |record| payment_in(&record).filter(|one| one.hash == *hash && scope.includes(one.owner())),
+        )
+    }
+
     /// Returns up to `limit` records whose index value is in `numbers` and whose record number passes, each with that
     /// value.
     fn numbered(
         &self,
         passes: impl Fn(u64) -> bool,
-        (order, numbers): (InvoiceOrder, RangeInclusive<u64>),
+        (scope, order, numbers): (Scope, InvoiceOrder, RangeInclusive<u64>),
         newest_first: bool,
         limit: usize,
     ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable> {
         let waiting: Vec<_> = {
             let queue = self.queue()?;
-            let found = queue.waiting.numbered(order, &numbers).filter(|(_, record)| passes(record.number));
+            let found =
+                queue.waiting.numbered((scope, order), &numbers).filter(|(_, record)| passes(record.number));
             let found = found.map(|(value, record)| (value, RecordLocation::Waiting(Arc::clone(record))));
             // Applying Raft log entries needs the queue lock too, so copy at most one page of records.
             if newest_first { found.rev().take(limit).collect() } else { found.take(limit).collect() }
         };
         self.read(|reader| {
-            let filed = reader.numbered(order, &numbers, newest_first, (limit, &passes))?;
+            let filed = reader.numbered((scope, order), &numbers, newest_first, (limit, &passes))?;
             let mut found: BTreeMap<u64, RecordLocation> =
                 filed.into_iter().map(|(value, number)| (value, RecordLocation::File(number))).collect();
             found.extend(waiting);
@@ -231,13 +247,6 @@ fn ends_of(store: &ArchiveDatabase) -> Result<(ArchiveBounds, u64), StoreError> 
     Ok((ArchiveBounds::new(end, base, before_base), reader.first()?.unwrap_or(base.0)))
 }
 
-fn into_invoice(record: ArchiveRecord) -> Option<ArchivedInvoice> {
-    match record {
-        ArchiveRecord::Invoice(archived) => Some(*archived),
-        ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) | ArchiveRecord::Parts { .. } => None,
-    }
-}
-
 impl ArchiveLookup for DiskArchive {
     fn invoice(
         &self,
@@ -273,14 +282,16 @@ impl ArchiveLookup for DiskArchive {
         tip: &ArchiveTip,
         hash: &PaymentHash,
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
-        let key = payment_key(hash);
-        let digest = digest_of(&key);
-        self.find(
-            tip,
-            |queue| queue.waiting.of_payment(tip, hash).cloned(),
-            |queue| queue.lookup_hash(&digest),
-            |record| payment_in(&record).filter(|payment| payment.hash == *hash),
-        )
+        self.find_payment(tip, Scope::Cluster, hash)
+    }
+
+    fn owned_payment(
+        &self,
+        tip: &ArchiveTip,
+        owner: ApplicationId,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        self.find_payment(tip, Scope::Application(owner), hash)
     }
 
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable> {
@@ -395,7 +406,12 @@ impl Archive for DiskArchive {
         newest_first: bool,
         limit: usize,
     ) -> Result<Vec<ArchivedInvoice>, ArchiveUnreadable> {
-        let found = self.numbered(|number| tip.contains(number), (order, numbers), newest_first, limit)?;
+        let found = self.numbered(
+            |number| tip.contains(number),
+            (Scope::Cluster, order, numbers),
+            newest_first,
+            limit,
+        )?;
         Ok(found.into_iter().filter_map(|(_, record)| into_invoice(record)).collect())
     }
 
@@ -407,15 +423,26 @@ impl Archive for DiskArchive {
         limit: usize,
     ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
         let passes = |number| number >= first_record;
-        let found = self.numbered(passes, (InvoiceOrder::Payments, numbers), newest_first, limit)?;
+        let found =
+            self.numbered(passes, (Scope::Cluster, InvoiceOrder::Payments, numbers), newest_first, limit)?;
         Ok(found
             .into_iter()
             .filter_map(|(sequence, record)| Some((sequence, payment_in(&record)?)))
             .collect())
     }
 
+    fn owned(
+        &self,
+        records: Range<u64>,
+        owner: ApplicationId,
+        page: InvoicePage,
+    ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable> {
+        let index = (Scope::Application(owner), page.order, page.first..=page.last);
+        self.numbered(|number| records.contains(&number), index, page.newest_first, page.limit)
+    }
+
     fn parts(&self, tip: &ArchiveTip, add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable> {
-        let index = (InvoiceOrder::Parts, add_index..=add_index);
+        let index = (Scope::Cluster, InvoiceOrder::Parts, add_index..=add_index);
         let found = self.numbered(|number| tip.contains(number), index, false, 1)?;
         Ok(found.iter().flat_map(|(_, record)| parts_in(record)).cloned().collect())
     }

@@ -1,6 +1,7 @@
 use crate::machine::archive::ArchiveRecord;
 use crate::machine::model::InvoiceState;
-use crate::types::{CircuitKey, PaymentHash};
+use crate::machine::sending::OutgoingPayment;
+use crate::types::{ApplicationId, CircuitKey, PaymentHash, Scope};
 use sha2::{Digest as _, Sha256};
 
 /// The index by which invoices are listed.
@@ -19,6 +20,8 @@ pub enum InvoiceOrder {
     Payments,
     /// By `add_index`, for the records with the parts of finished invoices. No invoice has this index.
     Parts,
+    /// By the last sequence number in each record of an application's events. No invoice has this index.
+    Events,
 }
 
 /// Returns the key of an outgoing payment in the hash index. It differs from the key of an invoice with the same hash.
@@ -26,7 +29,14 @@ pub(super) fn payment_key(hash: &PaymentHash) -> PaymentHash {
     PaymentHash(Sha256::new_with_prefix(b"outgoing payment").chain_update(hash.0).finalize().into())
 }
 
-/// The index keys of an archive record.
+/// Returns the key in the hash index under which a scope finds its latest payment with this hash.
+pub(super) fn scoped_payment_key(scope: Scope, hash: &PaymentHash) -> PaymentHash {
+    let Scope::Application(owner) = scope else { return payment_key(hash) };
+    let hasher = Sha256::new_with_prefix(b"owned payment").chain_update(owner.get().to_be_bytes());
+    PaymentHash(hasher.chain_update(hash.0).finalize().into())
+}
+
+/// The keys of an archive record in the cluster-wide indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordKeys {
     /// The invoice's payment hash, or a key derived from the hash of an outgoing payment.
@@ -63,16 +73,51 @@ impl RecordKeys {
                 }
             }
             ArchiveRecord::Payment(payment) => {
-                let numbers = [payment.index].into_iter().chain(payment.end.as_ref().map(|end| end.sequence));
-                let numbers = numbers.map(|number| (InvoiceOrder::Payments, number)).collect();
+                let numbers = payment_numbers(payment);
                 Self { hash: Some(payment_key(&payment.hash)), numbers, ..Self::default() }
             }
             ArchiveRecord::Parts { add_index, .. } => {
                 Self { numbers: vec![(InvoiceOrder::Parts, *add_index)], ..Self::default() }
             }
+            ArchiveRecord::OwnedEvents { .. } | ArchiveRecord::RefusedPayment(_) => Self::default(),
             ArchiveRecord::Events(events) => {
                 Self { first_event: events.first().map(|event| event.sequence), ..Self::default() }
             }
+        }
+    }
+}
+
+fn payment_numbers(payment: &OutgoingPayment) -> Vec<(InvoiceOrder, u64)> {
+    let numbers = [payment.index].into_iter().chain(payment.end.as_ref().map(|end| end.sequence));
+    numbers.map(|number| (InvoiceOrder::Payments, number)).collect()
+}
+
+/// The additional keys of a record that an application owns.
+#[derive(Debug, Default)]
+pub(super) struct OwnedKeys {
+    /// A payment's key in the hash index.
+    pub(super) hash: Option<PaymentHash>,
+    pub(super) numbers: Vec<(ApplicationId, InvoiceOrder, u64)>,
+}
+
+impl OwnedKeys {
+    pub(super) fn of(record: &ArchiveRecord) -> Self {
+        let found = match record {
+            ArchiveRecord::Invoice(archived) => {
+                archived.invoice.owner().map(|owner| (owner, None, RecordKeys::of(record).numbers))
+            }
+            ArchiveRecord::Payment(payment) | ArchiveRecord::RefusedPayment(payment) => {
+                payment.owner().map(|owner| (owner, Some(payment.hash), payment_numbers(payment)))
+            }
+            ArchiveRecord::OwnedEvents { owner, events } => {
+                events.last().map(|last| (*owner, None, vec![(InvoiceOrder::Events, last.sequence)]))
+            }
+            ArchiveRecord::Events(_) | ArchiveRecord::Parts { .. } => None,
+        };
+        let Some((owner, hash, numbers)) = found else { return Self::default() };
+        Self {
+            hash: hash.map(|hash| scoped_payment_key(Scope::Application(owner), &hash)),
+            numbers: numbers.into_iter().map(|(order, value)| (owner, order, value)).collect(),
         }
     }
 }

@@ -1,6 +1,6 @@
 use super::bounds::ArchiveBounds;
 use super::records::{RecordMap, events_in, invoice_in, parts_in, payment_in};
-use super::{Archive, ArchiveOpenError, InvoiceOrder, OpenArchive, missing, other};
+use super::{Archive, ArchiveOpenError, InvoiceOrder, InvoicePage, OpenArchive, missing, other};
 use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
@@ -8,9 +8,9 @@ use crate::machine::archive::{
 use crate::machine::model::Event;
 use crate::machine::parts::Part;
 use crate::machine::sending::OutgoingPayment;
-use crate::types::{CircuitKey, PaymentHash};
+use crate::types::{ApplicationId, CircuitKey, PaymentHash, Scope};
 use parking_lot::RwLock;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -97,7 +97,22 @@ impl ArchiveLookup for MemoryArchive {
         tip: &ArchiveTip,
         hash: &PaymentHash,
     ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
-        Ok(self.inner.read().records.of_payment(tip, hash).and_then(|new| payment_in(&new.record)))
+        Ok(self
+            .inner
+            .read()
+            .records
+            .of_payment(tip, Scope::Cluster, hash)
+            .and_then(|new| payment_in(&new.record)))
+    }
+
+    fn owned_payment(
+        &self,
+        tip: &ArchiveTip,
+        owner: ApplicationId,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        let scope = Scope::Application(owner);
+        Ok(self.inner.read().records.of_payment(tip, scope, hash).and_then(|new| payment_in(&new.record)))
     }
 
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable> {
@@ -174,7 +189,7 @@ impl Archive for MemoryArchive {
         limit: usize,
     ) -> Result<Vec<ArchivedInvoice>, ArchiveUnreadable> {
         let inner = self.inner.read();
-        let found = inner.records.numbered(order, &numbers);
+        let found = inner.records.numbered((Scope::Cluster, order), &numbers);
         let invoice = |(_, record): (u64, &Arc<NewRecord>)| ArchiveContents::invoice(tip, Some(record));
         Ok(if newest_first {
             found.rev().filter_map(invoice).take(limit).collect()
@@ -191,16 +206,35 @@ impl Archive for MemoryArchive {
         limit: usize,
     ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
         let inner = self.inner.read();
-        let found = inner.records.numbered(InvoiceOrder::Payments, &numbers);
+        let found = inner.records.numbered((Scope::Cluster, InvoiceOrder::Payments), &numbers);
         let found = found.filter(|(_, new)| new.number >= first_record);
         let found = found.filter_map(|(sequence, new)| Some((sequence, payment_in(&new.record)?)));
         Ok(if newest_first { found.rev().take(limit).collect() } else { found.take(limit).collect() })
     }
 
+    fn owned(
+        &self,
+        records: Range<u64>,
+        owner: ApplicationId,
+        page: InvoicePage,
+    ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable> {
+        let (inner, numbers) = (self.inner.read(), page.first..=page.last);
+        let found = inner.records.numbered((Scope::Application(owner), page.order), &numbers);
+        let found = found.filter(|(_, new)| records.contains(&new.number));
+        let found = found.map(|(value, new)| (value, new.record.clone()));
+        Ok(if page.newest_first {
+            found.rev().take(page.limit).collect()
+        } else {
+            found.take(page.limit).collect()
+        })
+    }
+
     fn parts(&self, tip: &ArchiveTip, add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable> {
         let (inner, numbers) = (self.inner.read(), add_index..=add_index);
-        let found =
-            inner.records.numbered(InvoiceOrder::Parts, &numbers).filter(|(_, new)| tip.contains(new.number));
+        let found = inner
+            .records
+            .numbered((Scope::Cluster, InvoiceOrder::Parts), &numbers)
+            .filter(|(_, new)| tip.contains(new.number));
         Ok(found.flat_map(|(_, new)| parts_in(&new.record)).cloned().collect())
     }
 

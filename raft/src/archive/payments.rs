@@ -1,9 +1,11 @@
 //! Queries for outgoing payments, which are in memory while they are in flight and in the archive afterwards.
 
+use super::records::payment_in;
 use super::state_cell::StateCell;
+use super::{InvoiceOrder, InvoicePage, ScopedCell};
 use crate::machine::archive::ArchiveUnreadable;
 use crate::machine::sending::OutgoingPayment;
-use crate::types::PaymentHash;
+use crate::types::{PaymentHash, Scope};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -38,16 +40,78 @@ impl StateCell {
         newest_first: bool,
         limit: usize,
     ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
+        self.scoped(Scope::Cluster).payment_events(numbers, newest_first, limit)
+    }
+}
+
+impl ScopedCell<'_> {
+    /// Returns the latest payment with this hash. An application gets a payment without an owner if that has not failed,
+    /// because it may be the sender, and otherwise its own latest. May block on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    pub fn find_payment(&self, hash: &PaymentHash) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        let latest = self.cell.find_payment(hash)?;
+        let is_live = latest.as_ref().is_some_and(|one| !one.has_failed() && one.is_trackable_in(self.scope));
+        if is_live || self.scope == Scope::Cluster { Ok(latest) } else { self.owned_payment(hash) }
+    }
+
+    /// Returns the value of `follows` for a command that starts a payment in this scope. May block on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    pub fn payment_to_follow(&self, hash: &PaymentHash) -> Result<u64, ArchiveUnreadable> {
+        let known = [self.cell.find_payment(hash)?, self.owned_payment(hash)?];
+        Ok(known.iter().flatten().map(|payment| payment.index).max().unwrap_or(0))
+    }
+
+    /// Returns the current version of a payment that [`Self::find_payment`] returned earlier, even if it has no owner
+    /// and has failed since. May block on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    pub fn payment_at(&self, index: u64) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        let mut found = self.cell.payment_events(index..=index, false, 1)?;
+        if found.is_empty() {
+            found = self.payment_events(index..=index, false, 1)?;
+        }
+        Ok(found.pop().map(|(_, payment)| payment).filter(|payment| payment.is_trackable_in(self.scope)))
+    }
+
+    fn owned_payment(&self, hash: &PaymentHash) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        let Scope::Application(owner) = self.scope else { return Ok(None) };
+        let tip = self.cell.read(|state| *state.archive_tip());
+        self.cell.archive().owned_payment(&tip, owner, hash)
+    }
+
+    /// Returns the starts and ends of payments like [`StateCell::payment_events`].
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
+    pub fn payment_events(
+        &self,
+        numbers: RangeInclusive<u64>,
+        newest_first: bool,
+        limit: usize,
+    ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
         let (numbers, first_record, in_flight) = self.read(|state| {
-            let numbers = *numbers.start()..=state.payment_sequence().min(*numbers.end());
+            let numbers = *numbers.start()..=state.unscoped().payment_sequence().min(*numbers.end());
             let in_range = state.payments_in_flight().filter(|payment| numbers.contains(&payment.index));
             let in_flight: Vec<_> = in_range.map(|payment| (payment.index, payment.clone())).collect();
-            (numbers, state.archive_tip().first, in_flight)
+            (numbers, state.unscoped().archive_tip().first, in_flight)
         });
         if numbers.is_empty() {
             return Ok(Vec::new());
         }
-        let archived = self.archive().payments(first_record, numbers, newest_first, limit)?;
+        let archived = match self.scope {
+            Scope::Cluster => self.cell.archive().payments(first_record, numbers, newest_first, limit)?,
+            Scope::Application(owner) => {
+                let (first, last) = numbers.into_inner();
+                let page = InvoicePage { order: InvoiceOrder::Payments, first, last, newest_first, limit };
+                let found = self.cell.archive().owned(first_record..u64::MAX, owner, page)?;
+                found.iter().filter_map(|(sequence, record)| Some((*sequence, payment_in(record)?))).collect()
+            }
+        };
         let events = archived.into_iter().chain(in_flight).collect::<BTreeMap<_, _>>().into_iter();
         Ok(if newest_first { events.rev().take(limit).collect() } else { events.take(limit).collect() })
     }

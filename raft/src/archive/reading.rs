@@ -1,13 +1,14 @@
 //! Queries that combine the in-memory state and the archive, so that results do not depend on where a record is stored.
 
-use super::InvoiceOrder;
+use super::records::into_invoice;
 use super::state_cell::StateCell;
-use crate::machine::State;
+use super::{InvoiceOrder, ScopedCell};
 use crate::machine::archive::{ArchiveTip, ArchiveUnreadable, ArchivedInvoice};
-use crate::machine::model::{Event, Htlc, Invoice, InvoiceState};
+use crate::machine::model::{Htlc, Invoice, InvoiceState};
 use crate::machine::parts::Part;
 use crate::machine::receipt::Receipt;
-use crate::types::{BlockHeight, CircuitKey, LogTimeMs, PaymentHash};
+use crate::machine::{ScopedState, State};
+use crate::types::{BlockHeight, CircuitKey, LogTimeMs, PaymentHash, Scope};
 
 /// An invoice together with the HTLCs of its set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,13 +142,23 @@ impl StateCell {
     ///
     /// # Errors
     /// Fails if the archive cannot be read.
+    pub fn list_invoices(&self, page: InvoicePage) -> Result<Vec<FoundInvoice>, ArchiveUnreadable> {
+        self.scoped(Scope::Cluster).list_invoices(page)
+    }
+}
+
+impl ScopedCell<'_> {
+    /// Lists invoices like [`StateCell::list_invoices`].
+    ///
+    /// # Errors
+    /// Fails if the archive cannot be read.
     pub fn list_invoices(&self, mut page: InvoicePage) -> Result<Vec<FoundInvoice>, ArchiveUnreadable> {
         loop {
             let mut found = self.list_all(page)?;
             let Some(last) = found.last().map(|found| number_of(&found.invoice, page.order)) else {
                 return Ok(found);
             };
-            self.read(|state| found.retain(|found| !state.is_deleted(&found.invoice.hash)));
+            self.cell.read(|state| found.retain(|found| !state.is_deleted(&found.invoice.hash)));
             if !found.is_empty() {
                 return Ok(found);
             }
@@ -160,10 +171,9 @@ impl StateCell {
     }
 
     fn list_all(&self, page: InvoicePage) -> Result<Vec<FoundInvoice>, ArchiveUnreadable> {
-        let (mut found, tip) = self.read(|state| (in_memory(state, page), *state.archive_tip()));
+        let (mut found, tip) = self.read(|state| (in_memory(state, page), *state.unscoped().archive_tip()));
         let mut extend = |order| -> Result<(), ArchiveUnreadable> {
-            let numbers = page.first..=page.last;
-            let archived = self.archive().invoices(&tip, order, numbers, page.newest_first, page.limit)?;
+            let archived = self.archived_invoices(&tip, InvoicePage { order, ..page })?;
             found.extend(archived.into_iter().map(FoundInvoice::archived));
             Ok(())
         };
@@ -182,22 +192,17 @@ impl StateCell {
         Ok(found)
     }
 
-    /// Lists the events after a sequence number from memory and the archive, oldest first. May block on disk I/O.
-    ///
-    /// # Errors
-    /// Fails if the archive cannot be read.
-    pub fn list_events(&self, sequence: u64, limit: usize) -> Result<Vec<Event>, ArchiveUnreadable> {
-        let (found, first, tip): (Vec<Event>, u64, ArchiveTip) = self.read(|state| {
-            let events = state.events_after(sequence).take(limit).cloned().collect();
-            (events, state.first_event_in_memory(), *state.archive_tip())
-        });
-        if sequence.saturating_add(1) >= first {
-            return Ok(found);
-        }
-        let mut events = self.archive().events_after(&tip, sequence, limit)?;
-        events.extend(found);
-        events.truncate(limit);
-        Ok(events)
+    fn archived_invoices(
+        &self,
+        tip: &ArchiveTip,
+        page: InvoicePage,
+    ) -> Result<Vec<ArchivedInvoice>, ArchiveUnreadable> {
+        let archive = self.cell.archive();
+        let Scope::Application(owner) = self.scope else {
+            return archive.invoices(tip, page.order, page.first..=page.last, page.newest_first, page.limit);
+        };
+        let found = archive.owned(tip.first..tip.next, owner, page)?;
+        Ok(found.into_iter().filter_map(|(_, record)| into_invoice(record)).collect())
     }
 }
 
@@ -206,28 +211,30 @@ fn number_of(invoice: &Invoice, order: InvoiceOrder) -> u64 {
         InvoiceOrder::Added | InvoiceOrder::Resting => invoice.add_index,
         InvoiceOrder::Decided => invoice.decision_index,
         InvoiceOrder::Settled => invoice.settle_index,
-        InvoiceOrder::Payments | InvoiceOrder::Parts => 0,
+        InvoiceOrder::Payments | InvoiceOrder::Parts | InvoiceOrder::Events => 0,
     }
 }
 
 /// Returns the in-memory invoices of a page. This runs under the state lock, so its cost depends on the page size, not
 /// on the page's position.
-fn in_memory(state: &State, page: InvoicePage) -> Vec<FoundInvoice> {
+fn in_memory(state: ScopedState<'_>, page: InvoicePage) -> Vec<FoundInvoice> {
     let numbers = page.first..=page.last;
     match page.order {
         InvoiceOrder::Added => pick(state, page, state.invoices_added(numbers)),
         InvoiceOrder::Decided => pick(state, page, state.invoices_decided(numbers)),
         InvoiceOrder::Settled => pick(state, page, state.invoices_settled(numbers)),
-        InvoiceOrder::Resting | InvoiceOrder::Payments | InvoiceOrder::Parts => Vec::new(),
+        InvoiceOrder::Resting | InvoiceOrder::Payments | InvoiceOrder::Parts | InvoiceOrder::Events => {
+            Vec::new()
+        }
     }
 }
 
 fn pick<'state>(
-    state: &State,
+    state: ScopedState<'_>,
     page: InvoicePage,
     invoices: impl DoubleEndedIterator<Item = &'state Invoice>,
 ) -> Vec<FoundInvoice> {
-    let found = |invoice| FoundInvoice::in_memory(state, invoice);
+    let found = |invoice| FoundInvoice::in_memory(state.unscoped(), invoice);
     if page.newest_first {
         invoices.rev().take(page.limit).map(found).collect()
     } else {

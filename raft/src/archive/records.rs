@@ -1,10 +1,10 @@
-use super::keys::payment_key;
+use super::keys::{OwnedKeys, scoped_payment_key};
 use super::{InvoiceOrder, RecordKeys};
 use crate::machine::archive::{ArchiveRecord, ArchiveTip, ArchivedInvoice, NewRecord};
 use crate::machine::model::Event;
 use crate::machine::parts::Part;
 use crate::machine::sending::OutgoingPayment;
-use crate::types::{CircuitKey, PaymentHash};
+use crate::types::{CircuitKey, PaymentHash, Scope};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub(super) struct RecordMap {
     records: BTreeMap<u64, Arc<NewRecord>>,
     by_hash: BTreeSet<(PaymentHash, u64)>,
     by_htlc: BTreeMap<CircuitKey, u64>,
-    by_number: BTreeMap<(InvoiceOrder, u64), u64>,
+    by_number: BTreeMap<(Scope, InvoiceOrder, u64), u64>,
     by_event: BTreeMap<u64, u64>,
 }
 
@@ -36,9 +36,10 @@ impl RecordMap {
     pub(super) fn insert(&mut self, record: Arc<NewRecord>) {
         let number = record.number;
         let keys = RecordKeys::of(&record.record);
-        self.by_hash.extend(keys.hash.map(|hash| (hash, number)));
+        let owned = OwnedKeys::of(&record.record);
+        self.by_hash.extend(keys.hash.into_iter().chain(owned.hash).map(|hash| (hash, number)));
         self.by_htlc.extend(keys.htlcs.iter().map(|key| (*key, number)));
-        self.by_number.extend(keys.numbers.iter().map(|key| (*key, number)));
+        self.by_number.extend(number_keys(&keys, &owned).map(|key| (key, number)));
         self.by_event.extend(keys.first_event.map(|sequence| (sequence, number)));
         self.records.insert(number, record);
     }
@@ -47,14 +48,15 @@ impl RecordMap {
     pub(super) fn remove(&mut self, number: u64) {
         let Some(record) = self.records.remove(&number) else { return };
         let keys = RecordKeys::of(&record.record);
-        if let Some(hash) = keys.hash {
+        let owned = OwnedKeys::of(&record.record);
+        for hash in keys.hash.into_iter().chain(owned.hash) {
             self.by_hash.remove(&(hash, number));
         }
         for key in &keys.htlcs {
             remove_if(&mut self.by_htlc, key, number);
         }
-        for key in &keys.numbers {
-            remove_if(&mut self.by_number, key, number);
+        for key in number_keys(&keys, &owned) {
+            remove_if(&mut self.by_number, &key, number);
         }
         if let Some(sequence) = &keys.first_event {
             remove_if(&mut self.by_event, sequence, number);
@@ -74,8 +76,14 @@ impl RecordMap {
     }
 
     /// Returns the latest record of the outgoing payment with this hash among the records `tip.first..tip.next`.
-    pub(super) fn of_payment(&self, tip: &ArchiveTip, hash: &PaymentHash) -> Option<&Arc<NewRecord>> {
-        self.with_key(tip, payment_key(hash)).find(|new| matches!(new.record, ArchiveRecord::Payment(_)))
+    pub(super) fn of_payment(
+        &self,
+        tip: &ArchiveTip,
+        scope: Scope,
+        hash: &PaymentHash,
+    ) -> Option<&Arc<NewRecord>> {
+        self.with_key(tip, scoped_payment_key(scope, hash))
+            .find(|new| matches!(new.record, ArchiveRecord::Payment(_) | ArchiveRecord::RefusedPayment(_)))
     }
 
     /// Returns the records with this key in the hash index, newest first. They can be of both kinds, because a client
@@ -92,17 +100,17 @@ impl RecordMap {
     /// Returns the invoice records whose index value is in the range, in ascending order.
     pub(super) fn numbered(
         &self,
-        order: InvoiceOrder,
+        (scope, order): (Scope, InvoiceOrder),
         numbers: &RangeInclusive<u64>,
     ) -> impl DoubleEndedIterator<Item = (u64, &Arc<NewRecord>)> {
         let end = if numbers.is_empty() {
-            Bound::Excluded((order, *numbers.start()))
+            Bound::Excluded((scope, order, *numbers.start()))
         } else {
-            Bound::Included((order, *numbers.end()))
+            Bound::Included((scope, order, *numbers.end()))
         };
         self.by_number
-            .range((Bound::Included((order, *numbers.start())), end))
-            .filter_map(|((_, key), number)| self.records.get(number).map(|record| (*key, record)))
+            .range((Bound::Included((scope, order, *numbers.start())), end))
+            .filter_map(|((_, _, key), number)| self.records.get(number).map(|record| (*key, record)))
     }
 
     /// Returns event records, each with the sequence number of its first event. The first record is the one that would
@@ -116,37 +124,51 @@ impl RecordMap {
     }
 }
 
+fn number_keys(keys: &RecordKeys, owned: &OwnedKeys) -> impl Iterator<Item = (Scope, InvoiceOrder, u64)> {
+    let owned = owned.numbers.iter().map(|&(owner, order, value)| (Scope::Application(owner), order, value));
+    keys.numbers.iter().map(|&(order, value)| (Scope::Cluster, order, value)).chain(owned)
+}
+
 fn remove_if<K: Ord>(map: &mut BTreeMap<K, u64>, key: &K, number: u64) {
     if map.get(key) == Some(&number) {
         map.remove(key);
     }
 }
 
+pub(super) fn into_invoice(record: ArchiveRecord) -> Option<ArchivedInvoice> {
+    match record {
+        ArchiveRecord::Invoice(archived) => Some(*archived),
+        _ => None,
+    }
+}
+
 pub(super) fn invoice_in(record: &ArchiveRecord) -> Option<ArchivedInvoice> {
     match record {
         ArchiveRecord::Invoice(archived) => Some(ArchivedInvoice::clone(archived)),
-        ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) | ArchiveRecord::Parts { .. } => None,
+        _ => None,
     }
 }
 
 pub(super) fn payment_in(record: &ArchiveRecord) -> Option<OutgoingPayment> {
     match record {
-        ArchiveRecord::Payment(payment) => Some(OutgoingPayment::clone(payment)),
-        ArchiveRecord::Invoice(_) | ArchiveRecord::Events(_) | ArchiveRecord::Parts { .. } => None,
+        ArchiveRecord::Payment(payment) | ArchiveRecord::RefusedPayment(payment) => {
+            Some(OutgoingPayment::clone(payment))
+        }
+        _ => None,
     }
 }
 
 pub(super) fn parts_in(record: &ArchiveRecord) -> &[Part] {
     match record {
         ArchiveRecord::Parts { parts, .. } => parts,
-        ArchiveRecord::Invoice(_) | ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) => &[],
+        _ => &[],
     }
 }
 
 pub(super) fn events_in(record: &ArchiveRecord, sequence: u64) -> impl Iterator<Item = Event> {
     let events = match record {
         ArchiveRecord::Events(events) => events.as_slice(),
-        ArchiveRecord::Invoice(_) | ArchiveRecord::Payment(_) | ArchiveRecord::Parts { .. } => &[],
+        _ => &[],
     };
     events.iter().filter(move |event| event.sequence > sequence).cloned()
 }

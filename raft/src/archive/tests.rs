@@ -5,3 +5,4 @@ mod disk;
 mod engine;
 mod generator;
 mod memory;
+mod owners;

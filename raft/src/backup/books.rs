@@ -29,7 +29,7 @@ pub struct RecoveredBooks {
     pub(super) latest_ms: LogTimeMs,
     /// The highest index, sequence number or generation in any record.
     pub(super) highest_number: u64,
-    /// The highest `settle_index` in the receipts of the backup's own generation.
+    /// The highest `unraised_settle_index` in the receipts of the backup's own generation.
     pub(super) highest_settle_index: u64,
     /// Whether another restore with gaps has run since the backup.
     pub(super) follows_gaps: bool,
@@ -42,6 +42,7 @@ impl RecoveredBooks {
     /// The file cannot be created.
     pub fn new(backup: &State, dir: Option<&Path>) -> Result<Self, RestoreError> {
         let ClusterRecord { origin, front_nodes, .. } = backup.cluster_record();
+        let last_sequence = backup.event_sequence().max(backup.payment_sequence());
         Ok(Self {
             scratch: ScratchDatabase::create(dir)?,
             backup: origin,
@@ -50,7 +51,7 @@ impl RecoveredBooks {
             gaps: Vec::new(),
             conflicts: BTreeSet::new(),
             latest_ms: origin.time_ms,
-            highest_number: backup.event_sequence().max(backup.payment_sequence()),
+            highest_number: backup.last_numbers().into_iter().fold(last_sequence, u64::max),
             highest_settle_index: 0,
             follows_gaps: false,
         })
@@ -109,7 +110,7 @@ impl RecoveredBooks {
         let numbers = receipt.events.keys().copied().chain([add_index, decision_index, settle_index]);
         self.highest_number = numbers.fold(self.highest_number, u64::max);
         if receipt.origin.generation == self.backup.generation {
-            self.highest_settle_index = self.highest_settle_index.max(settle_index);
+            self.highest_settle_index = self.highest_settle_index.max(receipt.unraised_settle_index);
         }
         if let Some(mut other) = self.scratch.get::<Receipt>(RECEIPTS, &hash.0)? {
             if precedence(&other) > precedence(&receipt) {

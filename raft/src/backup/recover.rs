@@ -4,20 +4,21 @@ use super::books::{RECEIPTS, RecoveredBooks, is_same_payment};
 use super::restore::{RestoreError, failed, void_open};
 use super::scratch::{Map, ScratchDatabase};
 use crate::archive::Archive;
-use crate::machine::model::{Event, EventKind, Invoice, InvoiceState};
+use crate::machine::model::{Event, EventKind, Invoice, InvoiceState, InvoiceTerms};
 use crate::machine::receipt::{Receipt, RecordOrigin};
 use crate::machine::recovery::{InvoiceNumbers, RestoreGap, RestoreMark};
 use crate::machine::{NewRecord, State};
 use crate::mutant::{Mutant, planted};
-use crate::types::{LogTimeMs, Msat, PaymentHash};
+use crate::types::{ApplicationId, LogTimeMs, Msat, PaymentHash};
 use rand::Rng;
 use std::collections::BTreeSet;
+use std::num::NonZeroU8;
 
 /// The payment hashes, by the time of the invoice's last change.
 const ORDER: Map = Map::new("order");
 /// The indexes that recovered invoices have taken.
 const NUMBERS: Map = Map::new("numbers");
-/// The recovered events, by sequence number.
+/// The recovered events with their owners, by sequence number.
 const EVENTS: Map = Map::new("events");
 
 /// A generation's numbers start at the time of its restore multiplied by this, which no cluster can outrun. They have
@@ -82,16 +83,18 @@ impl RecoveredBooks {
             scratch.get(RECEIPTS, &hash.0)?.map_or(Ok(()), |receipt| installer.install(receipt, list))
         })?;
         let Installer { backup_numbers, backup_event, last_numbers, unannounced, mut report, .. } = installer;
-        scratch.for_each(EVENTS, |event| append(archive, state.install_event(event)))?;
-        let mark = RestoreMark { key_epoch: rng.random(), prefix: rng.random() };
+        scratch.for_each(EVENTS, |(event, owner)| append(archive, state.install_event(event, owner)))?;
+        let key_epoch = NonZeroU8::new(rng.random::<u8>() & !InvoiceTerms::OWNED).unwrap_or(NonZeroU8::MIN);
+        let mark = RestoreMark { key_epoch, prefix: rng.random() };
         state.begin_generation((base, mark), last_numbers, backup_event, self.start_time_ms(now_ms));
-        for (hash, outcome, kind) in unannounced {
+        for (hash, outcome, kind, owner) in unannounced {
             report.announced_again.insert(hash);
-            append(archive, state.announce(hash, outcome, kind))?;
+            append(archive, state.announce(hash, outcome, kind, owner))?;
         }
         let settling = state.decided_from(1).filter(|invoice| invoice.state == InvoiceState::Settling);
         report.announced_again.extend(settling.map(|invoice| invoice.hash));
-        let settled_since = self.highest_settle_index.saturating_sub(backup_numbers[2]);
+        let settled_since =
+            self.highest_settle_index.saturating_sub(state.unraised_settle_index(backup_numbers[2]));
         let known = report.payments.saturating_add(report.announced_again.len() as u64);
         self.infer_gaps(settled_since.saturating_sub(known), now_ms);
         state.set_gaps(self.gaps, self.cursors);
@@ -158,7 +161,7 @@ struct Installer<'a> {
     /// The last numbers of the new generation.
     last_numbers: InvoiceNumbers,
     /// The finished payments whose final event was not recovered.
-    unannounced: Vec<(PaymentHash, InvoiceState, EventKind)>,
+    unannounced: Vec<(PaymentHash, InvoiceState, EventKind, Option<ApplicationId>)>,
     report: RecoveryReport,
 }
 
@@ -234,13 +237,13 @@ impl Installer<'_> {
     fn keep_events(&mut self, receipt: &Receipt) -> Result<(), RestoreError> {
         let Invoice { hash, state, finalized_at_ms, received_msat, .. } = receipt.invoice;
         let is_outcome = |event: &Event| (event.state, event.time_ms) == (state, finalized_at_ms);
-        let mut is_announced = false;
+        let (owner, mut is_announced) = (receipt.invoice.owner(), false);
         for event in receipt.events.values().filter(|event| event.sequence > self.backup_event) {
             let is_open =
                 matches!(event.state, InvoiceState::Open | InvoiceState::Accepted | InvoiceState::Settling);
             if is_open || is_outcome(event) {
                 is_announced |=
-                    self.scratch.put_new(EVENTS, &event.sequence.to_be_bytes(), event)? && !is_open;
+                    self.scratch.put_new(EVENTS, &event.sequence.to_be_bytes(), &(event, owner))? && !is_open;
             }
         }
         let kind = match state {
@@ -248,7 +251,7 @@ impl Installer<'_> {
             InvoiceState::Partial if !is_announced => EventKind::Partial { received_msat },
             _ => return Ok(()),
         };
-        self.unannounced.push((hash, state, kind));
+        self.unannounced.push((hash, state, kind, owner));
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! Writes the fixtures of the current feature level.
 
 use crate::actions::ScenarioStep;
+use crate::applications::commands_of_applications;
 use crate::cluster::Cluster;
 use crate::files::{Checkpoint, RawEntry, directory, pack, write_log, write_marks};
 use crate::sending::commands_of_sending;
@@ -75,6 +76,7 @@ pub(crate) fn history() -> FixtureReplayer {
         commands_of_jamming(&machine.state),
         commands_of_sending(&machine.state),
         commands_of_recovery(),
+        commands_of_applications(&machine.state),
     ];
     for command in later.concat() {
         // Append the command twice, because `append` gives some entries an earlier request id, and those are not

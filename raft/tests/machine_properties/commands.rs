@@ -45,6 +45,7 @@ impl ReferenceModel {
             | Command::Sending(_)
             | Command::OfferHtlcsWithRecords { .. }
             | Command::Recovery(_)
+            | Command::Application(_)
             | Command::RemoveDeadLetter { .. } => {}
             Command::Configure(settings) => {
                 for part in &mut self.parts {

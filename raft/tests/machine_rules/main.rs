@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod applications;
 mod archive;
 mod channels;
 mod clients;
@@ -16,6 +17,7 @@ mod jamming;
 mod log;
 mod offers;
 mod old_heights;
+mod ownership;
 mod pages;
 mod parts;
 mod payment;

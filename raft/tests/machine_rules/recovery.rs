@@ -1,5 +1,7 @@
 //! A restore with receipts: what is recovered, the new numbers, and the rules for earlier invoices.
 
+mod owners;
+
 use super::*;
 use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::backup::{RecoveredBooks, RecoveryReport};

@@ -1,5 +1,7 @@
 //! Outgoing payments and their budgets.
 
+mod isolation;
+
 use super::*;
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::sending::*;

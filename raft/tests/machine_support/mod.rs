@@ -3,6 +3,7 @@
 #![allow(dead_code, clippy::unwrap_used, clippy::panic, unreachable_pub)]
 
 use mux_raft::archive::{Archive, MemoryArchive};
+use mux_raft::machine::applications::ApplicationCommand;
 use mux_raft::machine::archive::ArchiveLookup as _;
 use mux_raft::machine::command::*;
 use mux_raft::machine::model::*;
@@ -355,4 +356,32 @@ pub const GATE_CLOSED: Reply = Reply::Settle(SettleReply::GateClosed);
 
 pub fn rejected(rejection: Rejection) -> Reply {
     Reply::Rejected(rejection)
+}
+
+pub fn app(number: u8) -> ApplicationId {
+    ApplicationId::new(number.into()).unwrap()
+}
+
+pub fn scope_of(number: u8) -> Scope {
+    Scope::Application(app(number))
+}
+
+pub fn add_application(number: u8) -> ApplicationCommand {
+    ApplicationCommand::Add { id: app(number), name: format!("app{number}"), settings: Default::default() }
+}
+
+fn set_owner(owner: u8, terms: &mut InvoiceTerms, secret: &mut PaymentSecret) {
+    terms.key_epoch |= InvoiceTerms::OWNED;
+    secret.0[InvoiceTerms::OWNER_BYTES].copy_from_slice(&app(owner).get().to_be_bytes());
+}
+
+pub fn owned_offer(owner: u8, mut offer: HtlcOffer) -> HtlcOffer {
+    set_owner(owner, &mut offer.terms, &mut offer.secret);
+    offer
+}
+
+pub fn owned_invoice(owner: u8, invoice: u8, kind: InvoiceKind) -> NewInvoice {
+    let mut new = new_invoice(invoice, kind, 1000);
+    set_owner(owner, &mut new.terms, &mut new.secret);
+    new
 }

@@ -1,5 +1,5 @@
 use super::state::SimDisk;
-use mux_raft::archive::{Archive, ArchiveOpenError, InvoiceOrder, MemoryArchive, OpenArchive};
+use mux_raft::archive::{Archive, ArchiveOpenError, InvoiceOrder, InvoicePage, MemoryArchive, OpenArchive};
 use mux_raft::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
 };
@@ -7,10 +7,10 @@ use mux_raft::machine::model::Event;
 use mux_raft::machine::parts::Part;
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::replica::FatalErrorLatch;
-use mux_raft::types::{CircuitKey, PaymentHash};
+use mux_raft::types::{ApplicationId, CircuitKey, PaymentHash};
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -132,6 +132,15 @@ impl ArchiveLookup for SimArchive {
         self.content.payment(tip, hash)
     }
 
+    fn owned_payment(
+        &self,
+        tip: &ArchiveTip,
+        owner: ApplicationId,
+        hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        self.content.owned_payment(tip, owner, hash)
+    }
+
     fn record(&self, number: u64) -> Result<(ArchiveRecord, [u8; 32]), ArchiveUnreadable> {
         self.content.record(number)
     }
@@ -199,6 +208,15 @@ impl Archive for SimArchive {
         limit: usize,
     ) -> Result<Vec<(u64, OutgoingPayment)>, ArchiveUnreadable> {
         self.content.payments(first_record, numbers, newest_first, limit)
+    }
+
+    fn owned(
+        &self,
+        records: Range<u64>,
+        owner: ApplicationId,
+        page: InvoicePage,
+    ) -> Result<Vec<(u64, ArchiveRecord)>, ArchiveUnreadable> {
+        self.content.owned(records, owner, page)
     }
 
     fn parts(&self, tip: &ArchiveTip, add_index: u64) -> Result<Vec<Part>, ArchiveUnreadable> {

@@ -174,7 +174,7 @@ impl Context {
             &self.keys,
             self.config.network,
             (&spec, &entry_hops),
-            self.read(State::restore_mark),
+            invoice::Issuer { mark: self.read(State::restore_mark), owner: None },
             now_secs,
             &mut rand::rng(),
         )

@@ -5,7 +5,7 @@
 //! | The request is invalid | INVALID_ARGUMENT |
 //! | The requested object does not exist | NOT_FOUND |
 //! | The hash, key or id is already in use | ALREADY_EXISTS |
-//! | The client requested too many items at once | RESOURCE_EXHAUSTED |
+//! | The client requested too many items at once, or reached a limit | RESOURCE_EXHAUSTED |
 //! | The current state does not allow the operation | FAILED_PRECONDITION |
 //! | The call had no effect; retry on this or another replica | UNAVAILABLE |
 //! | The call may have taken effect; repeat it to find out | ABORTED, text "outcome unknown" |
@@ -74,10 +74,13 @@ impl ApiError {
 
 fn rejection_code(rejection: &Rejection) -> Code {
     match rejection {
-        Rejection::InvoiceExists(_) => Code::AlreadyExists,
+        Rejection::InvoiceExists(_) | Rejection::InUse(_) => Code::AlreadyExists,
+        Rejection::LimitReached(_) => Code::ResourceExhausted,
         Rejection::UnknownInvoice(_)
         | Rejection::UnknownSet(_)
         | Rejection::UnknownFrontNode(_)
+        | Rejection::UnknownApplication(_)
+        | Rejection::UnknownAddress(_)
         | Rejection::UnknownWebhook(_) => Code::NotFound,
         Rejection::WrongState(_) | Rejection::NotAssigned | Rejection::Htlc(..) | Rejection::StaleSession => {
             Code::FailedPrecondition

@@ -1,13 +1,12 @@
 use super::{FallbackAddress, currency};
 use crate::keys::{ClusterKeys, Network};
-use crate::secrets::{KEY_EPOCH, Label, TermsError};
+use crate::secrets::{Issuer, KEY_EPOCH, Label, TermsError};
 use bitcoin::hashes::{Hash as _, sha256};
 use lightning_invoice::{
     Bolt11Invoice, Bolt11InvoiceDescription, CreationError, Description, InvoiceBuilder,
     PaymentSecret as WireSecret, RouteHint, RouteHintHop, RoutingFees, Sha256,
 };
 use mux_machine::machine::model::{FrontNodePolicy, InvoiceKind, InvoiceTerms};
-use mux_machine::machine::recovery::RestoreMark;
 use mux_machine::types::{Msat, NodePubkey, PaymentHash, PaymentSecret};
 use rand::CryptoRng;
 use secp256k1::{PublicKey, SECP256K1};
@@ -168,16 +167,16 @@ pub fn create(
     now_s: u64,
     rng: &mut (impl CryptoRng + ?Sized),
 ) -> Result<IssuedInvoice, InvoiceError> {
-    create_with_entry_hops(keys, network, (spec, &BTreeMap::new()), None, now_s, rng)
+    create_with_entry_hops(keys, network, (spec, &BTreeMap::new()), Issuer::default(), now_s, rng)
 }
 
 /// Creates an invoice like [`create`]. The hint of a front node in `entry_hops` gets two hops: the given one, from a
-/// peer over a private channel, and then the hop to the virtual node. A stateless invoice carries `mark`.
+/// peer over a private channel, and then the hop to the virtual node. The payment secret names `issuer`.
 pub fn create_with_entry_hops(
     keys: &ClusterKeys,
     network: Network,
     (spec, entry_hops): (&InvoiceSpec, &BTreeMap<NodePubkey, Hint>),
-    mark: Option<RestoreMark>,
+    issuer: Issuer,
     now_s: u64,
     rng: &mut (impl CryptoRng + ?Sized),
 ) -> Result<IssuedInvoice, InvoiceError> {
@@ -194,12 +193,13 @@ pub fn create_with_entry_hops(
         min_final_cltv: spec.min_final_cltv,
         key_epoch: KEY_EPOCH,
     };
-    let mark = mark.filter(|_| spec.hash == InvoiceHash::Stateless);
     let issued = match spec.hash {
         InvoiceHash::Stored | InvoiceHash::Stateless => {
-            keys.secrets().issue_marked(&terms, spec.label, mark, rng)
+            keys.secrets().issue_as(issuer, &terms, spec.label, rng)
         }
-        InvoiceHash::Hold(hash) => keys.secrets().issue_for_hash(&terms, &hash).map(|secret| (secret, hash)),
+        InvoiceHash::Hold(hash) => {
+            keys.secrets().issue_for_hash_as(issuer, &terms, &hash).map(|secret| (secret, hash))
+        }
     };
     let (secret, hash) = issued.map_err(|error| match error {
         TermsError::Amount(amount) => InvoiceError::AmountTooLarge(amount),
@@ -208,7 +208,7 @@ pub fn create_with_entry_hops(
         }
     })?;
     let payment_request = sign(keys, network, (spec, entry_hops), now_s, (&hash, &secret))?.to_string();
-    let terms = InvoiceTerms { key_epoch: mark.map_or(KEY_EPOCH, |mark| mark.key_epoch.get()), ..terms };
+    let terms = InvoiceTerms { key_epoch: issuer.key_epoch(terms.kind), ..terms };
     Ok(IssuedInvoice { payment_request, hash, secret, terms })
 }
 

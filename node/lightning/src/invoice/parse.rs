@@ -5,7 +5,7 @@ use lightning_invoice::{
     Bolt11Invoice, Bolt11InvoiceDescriptionRef, ParseOrSemanticError, SignedRawBolt11Invoice,
 };
 use mux_machine::machine::model::InvoiceTerms;
-use mux_machine::types::{PaymentHash, PaymentSecret};
+use mux_machine::types::{ApplicationId, PaymentHash, PaymentSecret};
 
 /// A decoded invoice that this cluster issued.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +20,14 @@ pub struct OwnInvoice {
     pub description: String,
     /// The description hash, if the invoice has one.
     pub description_hash: Option<[u8; 32]>,
+}
+
+impl OwnInvoice {
+    /// Returns the application that owns the invoice.
+    #[must_use]
+    pub fn owner(&self) -> Option<ApplicationId> {
+        self.terms.owner(&self.secret)
+    }
 }
 
 /// The reason why a string is not an invoice of this cluster.

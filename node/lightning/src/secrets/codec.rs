@@ -1,10 +1,11 @@
-use super::terms::{TermsError, pack, unpack};
+use super::Issuer;
+use super::terms::{HAS_SHORT_LABEL, TermsError, is_owned, pack, unpack};
 use crate::mac::hmac;
 use mux_machine::machine::model::{InvoiceKind, InvoiceTerms};
-use mux_machine::machine::recovery::RestoreMark;
 use mux_machine::types::{PaymentHash, PaymentSecret, Preimage};
 use rand::CryptoRng;
 use std::fmt;
+use std::ops::Range;
 use subtle::{Choice, ConstantTimeEq as _};
 use zeroize::Zeroizing;
 
@@ -15,11 +16,30 @@ type PackedTerms = Zeroizing<[u8; 16]>;
 /// 9 bytes of the IV are random (7 after a restore), which is enough to distinguish invoices with the same expiry second
 /// and amount.
 const LABEL_BYTES: usize = 7;
+/// Length of an owned invoice's label in bytes. It leaves 7 random bytes (5 after a restore).
+const SHORT_LABEL_BYTES: usize = 5;
+/// What is read from an owned invoice without a label. No shortened label equals it.
+const NO_LABEL: Label = Label([0xff; LABEL_BYTES]);
 
 /// A tag in the payment secret that identifies an invoice's purpose, such as a Lightning address, without any stored
 /// state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Label([u8; LABEL_BYTES]);
+
+impl Label {
+    /// Returns the label as [`SecretCodec::label_of`] reads it from an invoice that an application owns.
+    #[must_use]
+    pub fn shortened(mut self) -> Self {
+        self.0[SHORT_LABEL_BYTES..].fill(0);
+        self
+    }
+}
+
+/// Returns the bytes of the IV that hold the label.
+fn label_place(packed: &[u8; 16]) -> Range<usize> {
+    let owner_at = InvoiceTerms::OWNER_BYTES.start;
+    if is_owned(packed) { owner_at - SHORT_LABEL_BYTES..owner_at } else { 16 - LABEL_BYTES..16 }
+}
 
 /// Creates and verifies payment secrets. Holds three independent keys, which are zeroized on drop.
 #[derive(Clone)]
@@ -54,15 +74,16 @@ impl SecretCodec {
         label: Option<Label>,
         rng: &mut (impl CryptoRng + ?Sized),
     ) -> Result<(PaymentSecret, PaymentHash), TermsError> {
-        self.issue_marked(terms, label, None, rng)
+        self.issue_as(Issuer::default(), terms, label, rng)
     }
 
-    /// Issues a secret like [`Self::issue_labelled`]. `mark` replaces the key epoch and the start of the IV.
-    pub(crate) fn issue_marked(
+    /// Issues a secret like [`Self::issue_labelled`]. `issuer` replaces the key epoch and parts of the IV.
+    #[doc(hidden)]
+    pub fn issue_as(
         &self,
+        issuer: Issuer,
         terms: &InvoiceTerms,
         label: Option<Label>,
-        mark: Option<RestoreMark>,
         rng: &mut (impl CryptoRng + ?Sized),
     ) -> Result<(PaymentSecret, PaymentHash), TermsError> {
         if terms.kind == InvoiceKind::Hold {
@@ -71,13 +92,14 @@ impl SecretCodec {
         let mut packed = pack(terms)?;
         let mut iv = [0; 16];
         rng.fill_bytes(&mut iv);
-        if let Some(RestoreMark { key_epoch, prefix }) = mark {
-            packed[15] = key_epoch.get();
-            iv[..prefix.len()].copy_from_slice(&prefix);
-        }
+        issuer.stamp(terms.kind, &mut iv, &mut packed);
         if let Some(label) = label {
-            let (random, end) = iv.split_at_mut(16 - LABEL_BYTES);
-            end.copy_from_slice(&self.mask(random, label).0);
+            let place = label_place(&packed);
+            let masked = self.mask(&iv[..place.start], label);
+            iv[place.clone()].copy_from_slice(&masked.0[..place.len()]);
+            if is_owned(&packed) {
+                packed[0] |= HAS_SHORT_LABEL;
+            }
         }
         let secret = self.seal(&iv, &packed);
         let hash = self.own_preimage(&secret).payment_hash();
@@ -93,11 +115,23 @@ impl SecretCodec {
         terms: &InvoiceTerms,
         hash: &PaymentHash,
     ) -> Result<PaymentSecret, TermsError> {
+        self.issue_for_hash_as(Issuer::default(), terms, hash)
+    }
+
+    /// Issues a secret like [`Self::issue_for_hash`], which names the owner in `issuer`.
+    #[doc(hidden)]
+    pub fn issue_for_hash_as(
+        &self,
+        issuer: Issuer,
+        terms: &InvoiceTerms,
+        hash: &PaymentHash,
+    ) -> Result<PaymentSecret, TermsError> {
         if terms.kind != InvoiceKind::Hold {
             return Err(TermsError::Kind(terms.kind));
         }
-        let packed = pack(terms)?;
-        Ok(self.seal(&self.external_iv(&packed, hash), &packed))
+        let (mut iv, mut packed) = ([0; 16], pack(terms)?);
+        issuer.stamp(terms.kind, &mut iv, &mut packed);
+        Ok(self.seal(&self.external_iv(&packed, hash, &iv[InvoiceTerms::OWNER_BYTES]), &packed))
     }
 
     /// Returns the terms in a secret if the secret is valid for this hash. Returns `None` for every kind of error.
@@ -107,7 +141,8 @@ impl SecretCodec {
         let terms = unpack(&packed);
         // Always compute both checks and select the result last, so that timing does not reveal the invoice kind.
         let own = self.own_preimage(secret).payment_hash().0.ct_eq(&hash.0);
-        let external = self.external_iv(&packed, hash).ct_eq(&secret.0[..16]);
+        let external =
+            self.external_iv(&packed, hash, &secret.0[InvoiceTerms::OWNER_BYTES]).ct_eq(&secret.0[..16]);
         let is_external = Choice::from(u8::from(terms.is_some_and(|t| t.kind == InvoiceKind::Hold)));
         let genuine = (own & !is_external) | (external & is_external);
         terms.filter(|_| genuine.into())
@@ -130,13 +165,20 @@ impl SecretCodec {
         label
     }
 
-    /// Returns the label in a valid secret of a stored or stateless invoice. An unlabelled secret gives a random label.
+    /// Returns the label in a valid secret of a stored or stateless invoice. An owned invoice gives the
+    /// [shortened](Label::shortened) label, and an unlabelled secret a meaningless one.
     #[must_use]
     pub fn label_of(&self, secret: &PaymentSecret) -> Label {
-        let (random, end) = secret.0[..16].split_at(16 - LABEL_BYTES);
+        let packed = self.packed_terms(secret);
+        let place = label_place(&packed);
         let mut masked = Label([0; LABEL_BYTES]);
-        masked.0.copy_from_slice(end);
-        self.mask(random, masked)
+        masked.0[..place.len()].copy_from_slice(&secret.0[place.clone()]);
+        let label = self.mask(&secret.0[..place.start], masked);
+        match (is_owned(&packed), packed[0] & HAS_SHORT_LABEL != 0) {
+            (false, _) => label,
+            (true, true) => label.shortened(),
+            (true, false) => NO_LABEL,
+        }
     }
 
     /// Returns the payment hash that is derived from this secret, or `None` if the secret is for a hold invoice. A
@@ -189,9 +231,13 @@ impl SecretCodec {
         label
     }
 
-    fn external_iv(&self, packed: &PackedTerms, hash: &PaymentHash) -> [u8; 16] {
-        let tag = mac(&self.authentication, &[b"external hash v1", packed.as_slice(), &hash.0]);
-        let [iv @ .., _, _, _, _, _, _, _, _, _, _, _, _, _, _, _, _] = *tag;
+    /// Returns the IV of a hold invoice. `owner` is ignored unless the terms say that the invoice is owned.
+    fn external_iv(&self, packed: &PackedTerms, hash: &PaymentHash, owner: &[u8]) -> [u8; 16] {
+        let owner: &[u8] = if is_owned(packed) { owner } else { &[] };
+        let tag = mac(&self.authentication, &[b"external hash v1", packed.as_slice(), &hash.0, owner]);
+        let mut iv = [0; 16];
+        iv.copy_from_slice(&tag[..16]);
+        iv[InvoiceTerms::OWNER_BYTES][..owner.len()].copy_from_slice(owner);
         iv
     }
 
@@ -279,7 +325,7 @@ mod tests {
 
         let packed = pack(&terms(InvoiceKind::Stored)).unwrap();
         let hash = PaymentHash([7; 32]);
-        let secret = codec.seal(&codec.external_iv(&packed, &hash), &packed);
+        let secret = codec.seal(&codec.external_iv(&packed, &hash, &[]), &packed);
         assert_eq!(codec.open(&hash, &secret), None);
         assert_eq!(codec.preimage(&hash, &secret), None);
     }

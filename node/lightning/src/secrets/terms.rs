@@ -10,10 +10,14 @@ pub const SECRET_AMOUNT_MSAT_MAX: u64 = (1 << AMOUNT_BITS) - 1;
 /// Latest expiry that a payment secret can encode, in seconds since the Unix epoch (40 bits).
 pub const EXPIRY_S_MAX: u64 = (1 << 40) - 1;
 
-/// The key epoch of new secrets. Only the stateless invoices of a restored cluster have another.
+/// The key epoch of new secrets. Only owned invoices and the stateless invoices of a restored cluster have another.
 pub const KEY_EPOCH: u8 = 0;
 
 const AMOUNT_BITS: u32 = 61;
+
+/// The top bit of the packed kind, which is set if an owned invoice has a label. Such a label is short enough for
+/// random bytes to match it by chance.
+pub(super) const HAS_SHORT_LABEL: u8 = 0x80;
 
 /// The reason why invoice terms cannot be encoded in a payment secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -68,9 +72,11 @@ pub(super) fn unpack(packed: &[u8; 16]) -> Option<InvoiceTerms> {
         1 => InvoiceKind::Stored,
         2 => InvoiceKind::Stateless,
         3 => InvoiceKind::Hold,
+        5 if is_owned(packed) => InvoiceKind::Stored,
+        6 if is_owned(packed) => InvoiceKind::Stateless,
         _ => return None,
     };
-    if key_epoch != KEY_EPOCH && kind != InvoiceKind::Stateless {
+    if key_epoch & !InvoiceTerms::OWNED != KEY_EPOCH && kind != InvoiceKind::Stateless {
         return None;
     }
     Some(InvoiceTerms {
@@ -80,6 +86,10 @@ pub(super) fn unpack(packed: &[u8; 16]) -> Option<InvoiceTerms> {
         min_final_cltv: u16::from_be_bytes([cltv_high, cltv_low]),
         key_epoch,
     })
+}
+
+pub(super) fn is_owned(packed: &[u8; 16]) -> bool {
+    packed[15] & InvoiceTerms::OWNED != 0
 }
 
 /// Returns the code of an invoice kind. Zero is unused, so that an all-zero secret is never valid by accident.

@@ -1,7 +1,8 @@
 use super::*;
 use crate::keys::{ClusterKeys, ClusterSeed};
 use mux_machine::machine::model::{InvoiceKind, InvoiceTerms};
-use mux_machine::types::{Msat, PaymentHash, PaymentSecret, Preimage};
+use mux_machine::machine::recovery::RestoreMark;
+use mux_machine::types::{ApplicationId, Msat, PaymentHash, PaymentSecret, Preimage};
 use proptest::prelude::*;
 use std::collections::HashSet;
 
@@ -19,17 +20,25 @@ fn terms(kind: InvoiceKind) -> InvoiceTerms {
     }
 }
 
-/// Returns a valid secret and its hash for each invoice kind.
+fn shop() -> Issuer {
+    let mark = RestoreMark { key_epoch: std::num::NonZeroU8::MIN, prefix: [1, 2] };
+    Issuer { mark: Some(mark), owner: ApplicationId::new(0x0a0b_0c0d) }
+}
+
+/// Returns a valid secret and its hash for each invoice kind, first without an owner and then with one.
 fn genuine() -> Vec<(InvoiceTerms, PaymentHash, PaymentSecret)> {
     let codec = codec(1);
     let mut all = Vec::new();
-    for kind in [InvoiceKind::Stored, InvoiceKind::Stateless] {
-        let (secret, hash) = codec.issue(&terms(kind), &mut rand::rng()).unwrap();
-        all.push((terms(kind), hash, secret));
+    for (issuer, preimage) in [(Issuer::default(), Preimage([9; 32])), (shop(), Preimage([8; 32]))] {
+        let issued = |kind| InvoiceTerms { key_epoch: issuer.key_epoch(kind), ..terms(kind) };
+        for kind in [InvoiceKind::Stored, InvoiceKind::Stateless] {
+            let (secret, hash) = codec.issue_as(issuer, &terms(kind), None, &mut rand::rng()).unwrap();
+            all.push((issued(kind), hash, secret));
+        }
+        let hash = preimage.payment_hash();
+        let secret = codec.issue_for_hash_as(issuer, &terms(InvoiceKind::Hold), &hash).unwrap();
+        all.push((issued(InvoiceKind::Hold), hash, secret));
     }
-    let hash = Preimage([9; 32]).payment_hash();
-    let hold = terms(InvoiceKind::Hold);
-    all.push((hold, hash, codec.issue_for_hash(&hold, &hash).unwrap()));
     all
 }
 
@@ -198,5 +207,32 @@ fn only_the_cluster_reads_a_label() {
         assert_ne!(self::codec(2).label_of(&secret), label);
         assert!(ends.insert(secret.0[9..16].to_vec()), "the masked label must differ in every secret");
         assert_ne!(codec.label_of(&issue(None).0), label);
+    }
+}
+
+#[test]
+fn every_kind_of_secret_names_its_owner_and_only_a_stateless_one_its_restore() {
+    let read: Vec<_> =
+        genuine().iter().map(|(terms, _, secret)| (terms.owner(secret), terms.restore_epoch())).collect();
+    let owner = shop().owner;
+    assert_eq!(read, [(None, 0), (None, 0), (None, 0), (owner, 0), (owner, 1), (owner, 0)]);
+}
+
+#[test]
+fn an_owned_secret_has_room_for_a_mark_and_a_short_label() {
+    let codec = codec(1);
+    let label = codec.label("shop@pay.example");
+    for kind in [InvoiceKind::Stored, InvoiceKind::Stateless] {
+        let issue = |label| codec.issue_as(shop(), &terms(kind), label, &mut rand::rng()).unwrap();
+        let (secret, hash) = issue(Some(label));
+        let opened = codec.open(&hash, &secret).unwrap();
+        assert_eq!(
+            (InvoiceTerms { key_epoch: KEY_EPOCH, ..opened }, opened.owner(&secret)),
+            (terms(kind), shop().owner)
+        );
+        assert_eq!(codec.label_of(&secret), label.shortened());
+        assert!(kind == InvoiceKind::Stored || secret.0.starts_with(&[1, 2]));
+        let unlabelled = codec.label_of(&issue(None).0);
+        assert_ne!(unlabelled, unlabelled.shortened(), "it must match no shortened label");
     }
 }

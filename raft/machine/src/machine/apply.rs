@@ -16,7 +16,8 @@ use super::level;
 use super::level::{COMMITMENTS, DOUBT_OF_SETS, JAMMING, REMOVAL_FAILS_SETS, RESTING};
 use super::links::unknown;
 use super::model::{Event, FrontNodeExtra, FrontNodeMode, GAP_GRACE_MS, GAP_MS, Settings};
-use super::reply::{Alarm, ApplyOutcome, Reply, invalid};
+use super::ownership::Ownership;
+use super::reply::{Alarm, ApplyOutcome, Rejection, Reply, invalid};
 use super::state::{LogPosition, State};
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
@@ -117,6 +118,10 @@ impl State {
         if self.feature_level() >= level::RESTING {
             self.archiving(&mut step).rest();
         }
+        if self.feature_level() < level::APPLICATIONS {
+            // A stateless invoice of an earlier cluster can have an owner, which snapshots cannot store yet.
+            self.ownership = Ownership::default();
+        }
         self.extend_chain_hash(reply.as_ref(), &step.emitted);
         let nodes = step.nodes.into_iter().collect();
         let ApplyEffects { events, emitted: changes, alarms, archived, .. } = step;
@@ -154,7 +159,9 @@ impl State {
             let reply = self.execute(step, &envelope.command);
             self.receiving(step).run_due();
             self.try_gates(step, &envelope.command);
-            if let Some(id) = envelope.request_id {
+            if let Some(id) = envelope.request_id
+                && !matches!(reply, Reply::Rejected(Rejection::LimitReached(_)))
+            {
                 self.records().keep_request(id, reply.clone());
             }
             reply
@@ -238,7 +245,12 @@ impl State {
                 let state = self.receiving(step).known_invoice(hash).map(|invoice| invoice.state);
                 self.clients.delete_invoice(*hash, state)
             }
-            Command::SetRootKey { id, revoked } => self.clients.set_root_key(*id, *revoked),
+            Command::SetRootKey { id, revoked } => {
+                match self.clients.check_unreserved(self.feature_level(), *id) {
+                    Ok(()) => self.clients.set_root_key(*id, *revoked),
+                    Err(rejection) => Reply::Rejected(rejection),
+                }
+            }
             Command::PutWebhook { id, url, description, active } => self.clients.webhooks.put_webhook(
                 self.core.time_ms,
                 self.core.last_event,
@@ -247,7 +259,10 @@ impl State {
                 description,
                 *active,
             ),
-            Command::RemoveWebhook { id } => self.clients.webhooks.remove_webhook(*id),
+            Command::RemoveWebhook { id } => {
+                self.applications.forget_webhook(*id);
+                self.clients.webhooks.remove_webhook(*id)
+            }
             Command::NoteDeliveries { id, told, dead } => {
                 self.clients.webhooks.note_deliveries(self.core.last_event, *id, told, dead)
             }
@@ -264,6 +279,7 @@ impl State {
             }
             Command::Sending(command) => self.sending(step).execute_sending(command),
             Command::Recovery(command) => self.recovery.execute_recovery(&self.core, &self.extended, command),
+            Command::Application(command) => self.application_handler().execute(command),
         }
     }
 
@@ -313,6 +329,7 @@ impl State {
             | Command::ChangeFirewall { .. }
             | Command::Sending(_)
             | Command::Recovery(_)
+            | Command::Application(_)
             | Command::RemoveDeadLetter { .. } => SetsToRecheck::None,
         };
         match scope {

@@ -8,7 +8,7 @@
 use super::model::{Event, Htlc, Invoice};
 use super::parts::Part;
 use super::sending::OutgoingPayment;
-use crate::types::{CircuitKey, PaymentHash};
+use crate::types::{ApplicationId, CircuitKey, PaymentHash};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::fmt;
@@ -51,6 +51,15 @@ pub enum ArchiveRecord {
         /// The parts, oldest first.
         parts: Vec<Part>,
     },
+    /// A copy of one application's events from the preceding event record. Used from feature level 12 on.
+    OwnedEvents {
+        /// The owner of the events' invoices.
+        owner: ApplicationId,
+        /// The events, oldest first.
+        events: Vec<Event>,
+    },
+    /// A payment that failed because another client sent its hash. Only its owner sees it. Used from feature level 12 on.
+    RefusedPayment(Box<OutgoingPayment>),
 }
 
 impl fmt::Debug for ArchiveRecord {
@@ -61,6 +70,8 @@ impl fmt::Debug for ArchiveRecord {
             Self::Events(events) => f.debug_tuple("Events").field(&events.len()).finish(),
             Self::Parts { add_index, .. } => f.debug_tuple("Parts").field(add_index).finish(),
             Self::Payment(payment) => f.debug_tuple("Payment").field(&payment.hash).finish(),
+            Self::OwnedEvents { owner, .. } => f.debug_tuple("OwnedEvents").field(owner).finish(),
+            Self::RefusedPayment(payment) => f.debug_tuple("RefusedPayment").field(&payment.hash).finish(),
         }
     }
 }
@@ -147,6 +158,19 @@ pub trait ArchiveLookup: fmt::Debug {
         Err(ArchiveUnreadable::no_payments())
     }
 
+    /// Returns an application's latest finished or refused payment with this hash.
+    ///
+    /// # Errors
+    /// As for [`Self::payment`].
+    fn owned_payment(
+        &self,
+        _tip: &ArchiveTip,
+        _owner: ApplicationId,
+        _hash: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        Err(ArchiveUnreadable::no_payments())
+    }
+
     /// Returns a record within the tip's range, and the rolling hash after it.
     ///
     /// # Errors
@@ -176,6 +200,15 @@ impl ArchiveLookup for EmptyArchive {
     }
 
     fn payment(&self, _: &ArchiveTip, _: &PaymentHash) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
+        Ok(None)
+    }
+
+    fn owned_payment(
+        &self,
+        _: &ArchiveTip,
+        _: ApplicationId,
+        _: &PaymentHash,
+    ) -> Result<Option<OutgoingPayment>, ArchiveUnreadable> {
         Ok(None)
     }
 

@@ -8,7 +8,7 @@ use super::archive::{ArchiveLookup, ArchiveTip, ArchiveUnreadable, ArchivedInvoi
 use super::command::{Command, Envelope};
 use super::level;
 use super::model::{Htlc, Invoice, InvoiceState};
-use super::sending::OutgoingPayment;
+use super::sending::{NewPayment, OutgoingPayment};
 use super::state::{StateSinceLevel1, StateSinceLevel2};
 use crate::mutant::{Mutant, planted};
 use crate::types::{CircuitKey, NodePubkey, PaymentHash};
@@ -21,6 +21,8 @@ pub(super) struct LoadedRecords {
     pub(super) htlcs: BTreeMap<CircuitKey, Htlc>,
     /// The latest finished payment with the hash that the entry names.
     pub(super) payment: Option<OutgoingPayment>,
+    /// The sending application's latest finished or refused payment with that hash.
+    pub(super) owned_payment: Option<OutgoingPayment>,
 }
 
 impl LoadedRecords {
@@ -78,8 +80,8 @@ pub(super) fn recall(
             recall.invoice(hash)?;
         }
         Command::Sending(command) => {
-            if let Some(hash) = command.archived_hash() {
-                recall.recalled.payment = archive.payment(&extended.archive, hash)?;
+            if let Some(new) = command.new_payment() {
+                recall.payment(new)?;
             }
         }
         Command::Tick
@@ -110,6 +112,7 @@ pub(super) fn recall(
         | Command::SetChannelSlots { .. }
         | Command::ChangeFirewall { .. }
         | Command::Recovery(_)
+        | Command::Application(_)
         | Command::RemoveDeadLetter { .. } => {}
     }
     Ok(recall.recalled)
@@ -123,6 +126,14 @@ struct RecordLoader<'state> {
 }
 
 impl RecordLoader<'_> {
+    fn payment(&mut self, new: &NewPayment) -> Result<(), ArchiveUnreadable> {
+        self.recalled.payment = self.archive.payment(self.tip, &new.hash)?;
+        if let Some(owner) = new.owner() {
+            self.recalled.owned_payment = self.archive.owned_payment(self.tip, owner, &new.hash)?;
+        }
+        Ok(())
+    }
+
     fn invoice(&mut self, hash: &PaymentHash) -> Result<(), ArchiveUnreadable> {
         if self.core.invoices.contains_key(hash) || self.recalled.invoices.contains_key(hash) {
             return Ok(());

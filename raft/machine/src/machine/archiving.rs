@@ -17,6 +17,7 @@ use super::command::Command;
 use super::heights::HeightView;
 use super::index::{RecordHandler, TOMBSTONE_SLACK_MS};
 use super::model::InvoiceState;
+use super::ownership::Ownership;
 use super::parts::Part;
 use super::recovery::Recovery;
 use super::reply::{Reply, invalid};
@@ -49,6 +50,7 @@ pub(super) struct ArchiveHandler<'a> {
     pub(super) parts: &'a mut BTreeMap<PaymentHash, Vec<Part>>,
     pub(super) deleted: &'a mut BTreeSet<PaymentHash>,
     pub(super) recovery: &'a mut Recovery,
+    pub(super) ownership: &'a mut Ownership,
     pub(super) step: &'a mut ApplyEffects,
 }
 
@@ -73,6 +75,7 @@ impl ArchiveHandler<'_> {
             let htlcs = keys.filter_map(|key| self.records.take_htlc(key)).collect();
             let count = self.extended.archived_counts.entry(invoice.state).or_default();
             *count = count.saturating_add(1);
+            self.ownership.note_finished(&invoice);
             let add_index = invoice.add_index;
             self.extended
                 .archive
@@ -80,8 +83,12 @@ impl ArchiveHandler<'_> {
             self.archive_parts(&hash, add_index);
         }
         while self.records.core.events.len() >= EVENTS_IN_MEMORY.saturating_add(EVENTS_PER_RECORD) {
-            let events = self.records.core.events.drain(..EVENTS_PER_RECORD).collect();
+            let events: Vec<_> = self.records.core.events.drain(..EVENTS_PER_RECORD).collect();
+            let copies = self.ownership.archive_events(&events);
             self.extended.archive.push_record(self.step, ArchiveRecord::Events(events));
+            for copy in copies {
+                self.extended.archive.push_record(self.step, copy);
+            }
         }
     }
 
@@ -122,6 +129,7 @@ impl ArchiveHandler<'_> {
             }
         }
         for record in records {
+            self.ownership.note_pruned(&record);
             if let ArchiveRecord::Events(events) = &record
                 && let Some(last) = events.last()
             {
@@ -146,9 +154,9 @@ impl ArchiveHandler<'_> {
         let kept = |ended_ms: LogTimeMs| ended_ms.saturating_add(keep_ms) > self.records.core.time_ms;
         match record {
             ArchiveRecord::Events(events) => !events.last().is_some_and(|event| kept(event.time_ms)),
-            // The preceding record is the invoice, which has just been pruned.
-            ArchiveRecord::Parts { .. } => true,
-            ArchiveRecord::Payment(payment) => {
+            // These belong to a preceding record, which has just been pruned.
+            ArchiveRecord::Parts { .. } | ArchiveRecord::OwnedEvents { .. } => true,
+            ArchiveRecord::Payment(payment) | ArchiveRecord::RefusedPayment(payment) => {
                 !payment.end.as_ref().is_some_and(|end| kept(end.archived_at_ms))
             }
             ArchiveRecord::Invoice(archived) if archived.invoice.state == InvoiceState::Open => {
@@ -193,6 +201,6 @@ fn state_of(record: &ArchiveRecord) -> Option<InvoiceState> {
     match record {
         ArchiveRecord::Invoice(archived) if archived.invoice.state == InvoiceState::Open => None,
         ArchiveRecord::Invoice(archived) => Some(archived.invoice.state),
-        ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) | ArchiveRecord::Parts { .. } => None,
+        _ => None,
     }
 }

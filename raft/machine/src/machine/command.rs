@@ -3,6 +3,7 @@
 //! These enums are the format of the Raft log. Postcard encodes them by position, so never change an existing variant
 //! or field: append a new variant instead. A replica that reads an unknown variant stops, so that it cannot diverge.
 
+use super::applications::ApplicationCommand;
 use super::delivery_cursor::DeliveryCursor;
 use super::firewall::FirewallChange;
 use super::model::{FrontNodeAccess, FrontNodePolicy, InvoiceTerms, Settings};
@@ -320,6 +321,8 @@ pub enum Command {
     },
     /// Completes a restore. Requires feature level 12.
     Recovery(RecoveryCommand),
+    /// Changes an application or something that can belong to one. Requires feature level 12.
+    Application(Box<ApplicationCommand>),
 }
 
 /// The maximum size of [`Command::PutFrontNodeAccess::access`] in bytes. Keeps an entry below the log store's 7 KB

@@ -1,5 +1,6 @@
 //! Lends each topic the fields of the state that it needs. A view only reads them, and a handler lives for one call.
 
+use super::applications::ApplicationHandler;
 use super::apply::ApplyEffects;
 use super::archiving::ArchiveHandler;
 use super::front_nodes::{FrontNodeHandler, FrontNodeView};
@@ -38,6 +39,17 @@ impl State {
         }
     }
 
+    pub(super) fn application_handler(&mut self) -> ApplicationHandler<'_> {
+        ApplicationHandler {
+            payment_sequence: self.payment_sequence(),
+            core: &mut self.core,
+            applications: &mut self.applications,
+            clients: &mut self.clients,
+            sending: &mut self.sending,
+            raised: &mut self.raised,
+        }
+    }
+
     pub(super) fn links<'a>(&'a mut self, step: &'a mut ApplyEffects) -> FrontNodeHandler<'a> {
         FrontNodeHandler {
             level: self.feature_level(),
@@ -54,11 +66,14 @@ impl State {
 
     pub(super) fn sending<'a>(&'a mut self, step: &'a mut ApplyEffects) -> SendingHandler<'a> {
         SendingHandler {
+            level: self.feature_level(),
+            earlier_sequence: self.payment_sequence(),
             time_ms: self.core.time_ms,
             nodes: FrontNodeView::of(&self.core, &self.extended.front_nodes),
             restored: self.extended.restored.as_ref(),
-            recovery: &self.recovery,
             archived_payment: self.recalled.payment.as_ref(),
+            owned_payment: self.recalled.owned_payment.as_ref(),
+            ownership: &mut self.ownership,
             sending: &mut self.sending,
             exclusive_nodes: &mut self.exclusive_nodes,
             clients: &mut self.clients,
@@ -76,6 +91,7 @@ impl State {
             resting: &mut self.resting,
             parts: &mut self.parts,
             deleted: &mut self.clients.deleted,
+            ownership: &mut self.ownership,
             recovery: &mut self.recovery,
             step,
         }
@@ -86,6 +102,8 @@ impl State {
             recalled: &self.recalled,
             channels: &self.channels,
             slots: &self.slots,
+            applications: &self.applications,
+            ownership: &mut self.ownership,
             core: &mut self.core,
             extended: &mut self.extended,
             index: &mut self.index,

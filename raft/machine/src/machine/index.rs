@@ -9,6 +9,7 @@ use super::command::RequestId;
 use super::model::{
     FAIL_KEPT_BLOCKS, FinalState, Htlc, Invoice, InvoiceState, Settings, UNCONFIRMED_AFTER_BLOCKS, Verdict,
 };
+use super::ownership::OwnedInvoices;
 use super::receiving::competing_sets::CompetingSets;
 use super::receiving::deadlines::PinnedDeadlines;
 use super::shared::CopyOnWrite;
@@ -27,6 +28,7 @@ pub(super) struct StateIndexes {
     pub(super) by_add_index: BTreeMap<u64, PaymentHash>,
     pub(super) by_decision_index: BTreeMap<u64, PaymentHash>,
     pub(super) by_settle_index: BTreeMap<u64, PaymentHash>,
+    pub(super) owned: OwnedInvoices,
     /// Finished invoices (excluding tombstones) that are waiting to be archived.
     pub(super) finished: BTreeSet<PaymentHash>,
     /// The number of invoices in each state. Zero counts are omitted.
@@ -83,6 +85,7 @@ impl StateIndexes {
 
     fn add_invoice(&mut self, invoice: &Invoice, settings: &Settings) {
         let hash = invoice.hash;
+        self.owned.insert(invoice);
         let count = self.counts.entry(invoice.state).or_default();
         *count = count.saturating_add(1);
         for (numbers, number) in [
@@ -118,6 +121,7 @@ impl StateIndexes {
     /// change.
     fn remove_invoice(&mut self, invoice: &Invoice, settings: &Settings) {
         let hash = invoice.hash;
+        self.owned.remove(invoice);
         if let Some(count) = self.counts.get_mut(&invoice.state) {
             *count = count.saturating_sub(1);
             if *count == 0 {

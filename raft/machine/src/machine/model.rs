@@ -10,12 +10,13 @@ pub use front_node::{
 
 use crate::mutant::{Mutant, planted};
 use crate::types::{
-    BlockHeight, CircuitKey, LogIndex, LogTimeMs, Msat, PaymentHash, PaymentSecret, Preimage, SessionId,
-    SetId,
+    ApplicationId, BlockHeight, CircuitKey, LogIndex, LogTimeMs, Msat, PaymentHash, PaymentSecret, Preimage,
+    SessionId, SetId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 
 /// The number of blocks before `incoming_expiry` from which LND fails a replayed HTLC on its own
 /// (`lncfg.DefaultCltvInterceptDelta`). This is the effective deadline for settling.
@@ -83,8 +84,30 @@ pub struct InvoiceTerms {
     pub expires_at_ms: LogTimeMs,
     /// BOLT 11 `min_final_cltv_expiry_delta`.
     pub min_final_cltv: u16,
-    /// 0, or part of the [`RestoreMark`](super::recovery::RestoreMark) of a restored cluster's stateless invoice.
+    /// The bit [`Self::OWNED`], and the [`Self::restore_epoch`].
     pub key_epoch: u8,
+}
+
+impl InvoiceTerms {
+    /// The bit of `key_epoch` that is set if an application owns the invoice.
+    pub const OWNED: u8 = 0x80;
+    /// The bytes of an owned invoice's payment secret that hold the owner's id, unencrypted and big-endian.
+    pub const OWNER_BYTES: Range<usize> = 12..16;
+
+    /// Returns the owner of the invoice with these terms and this secret. The secret must have been verified.
+    #[must_use]
+    pub fn owner(&self, secret: &PaymentSecret) -> Option<ApplicationId> {
+        if self.key_epoch & Self::OWNED == 0 {
+            return None;
+        }
+        ApplicationId::new(u32::from_be_bytes(*secret.0.get(Self::OWNER_BYTES)?.first_chunk::<4>()?))
+    }
+
+    /// Returns 0, or part of the [`RestoreMark`](super::recovery::RestoreMark) of a restored cluster's stateless invoice.
+    #[must_use]
+    pub fn restore_epoch(&self) -> u8 {
+        self.key_epoch & !Self::OWNED
+    }
 }
 
 /// The routing policy of the hop from a front node to the virtual node, as announced in route hints.
@@ -178,11 +201,11 @@ pub struct Invoice {
     pub description: String,
     /// The description hash, used instead of a description text.
     pub description_hash: Option<[u8; 32]>,
-    /// The gap-free sequence number assigned at creation, or at the first HTLC of a stateless invoice.
+    /// The sequence number assigned at creation, or at the first HTLC of a stateless invoice.
     pub add_index: u64,
     /// The gap-free sequence number of the settle decision, or 0 if there is none yet.
     pub decision_index: u64,
-    /// The gap-free sequence number assigned when the invoice becomes SETTLED or PARTIAL, or 0 until then. With
+    /// The sequence number assigned when the invoice becomes SETTLED or PARTIAL, or 0 until then. With
     /// [`super::State::settled_at_decision`], it is assigned at the settle decision.
     pub settle_index: u64,
     /// Log time of creation.
@@ -203,6 +226,12 @@ pub struct Invoice {
 }
 
 impl Invoice {
+    /// Returns the application that owns the invoice.
+    #[must_use]
+    pub fn owner(&self) -> Option<ApplicationId> {
+        self.terms.owner(&self.secret)
+    }
+
     /// Returns whether this is a hold invoice that can only be settled with a preimage from its application.
     #[must_use]
     pub fn needs_preimage(&self) -> bool {

@@ -78,6 +78,8 @@ pub struct Receipt {
     /// For a hold invoice: the HTLCs that the link is about to propose, each with its expiry.
     pub offered: BTreeMap<CircuitKey, BlockHeight>,
     pub(super) settle_mode: Option<SettleModeChange>,
+    /// What the invoice's `settle_index` would be if no operator had raised the indexes.
+    pub unraised_settle_index: u64,
 }
 
 /// Lets a restore learn of the front nodes and the other restores that are newer than its backup.
@@ -128,7 +130,17 @@ impl State {
             .map(|event| (event.sequence, event.clone()))
             .collect();
         let settle_mode = settle_mode_of(&self.settle_modes, &invoice).copied();
-        Receipt { origin, invoice, htlcs, parts, events, offered: BTreeMap::new(), settle_mode }
+        let unraised_settle_index = self.unraised_settle_index(invoice.settle_index);
+        Receipt {
+            origin,
+            invoice,
+            htlcs,
+            parts,
+            events,
+            offered: BTreeMap::new(),
+            settle_mode,
+            unraised_settle_index,
+        }
     }
 
     fn events_at(&self, time_ms: LogTimeMs) -> impl Iterator<Item = &Event> {

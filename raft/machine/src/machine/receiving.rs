@@ -27,6 +27,7 @@ mod settle;
 pub(super) mod settle_index;
 pub(super) mod timers;
 
+use super::applications::Applications;
 use super::apply::ApplyEffects;
 use super::archive_reads::LoadedRecords;
 use super::channels::ChannelsByNode;
@@ -34,6 +35,7 @@ use super::front_nodes::FrontNodeView;
 use super::heights::HeightView;
 use super::index::{RecordHandler, StateIndexes};
 use super::model::{Htlc, Invoice, InvoiceState};
+use super::ownership::Ownership;
 use super::parts::Part;
 use super::recovery::Recovery;
 use super::state::{StateSinceLevel1, StateSinceLevel2};
@@ -44,11 +46,13 @@ use deadlines::PinnedDeadlines;
 use settle_index::SettleModeChange;
 use std::collections::BTreeMap;
 
-/// Applies the rules for invoices and their HTLCs. It has no access to outgoing payments, budgets or application data.
+/// Applies the rules for invoices and their HTLCs. It has no access to outgoing payments, budgets or webhooks.
 pub(super) struct ReceivingHandler<'a> {
     pub(super) recalled: &'a LoadedRecords,
     pub(super) channels: &'a ChannelsByNode,
     pub(super) slots: &'a ChannelSlots,
+    pub(super) applications: &'a Applications,
+    pub(super) ownership: &'a mut Ownership,
     pub(super) core: &'a mut StateSinceLevel1,
     pub(super) extended: &'a mut StateSinceLevel2,
     pub(super) index: &'a mut StateIndexes,

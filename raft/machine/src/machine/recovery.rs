@@ -59,10 +59,10 @@ struct Generation {
     recovered_event: u64,
 }
 
-/// The 24 random bits that identify a generation in the payment secrets of its stateless invoices.
+/// The 23 random bits that identify a generation in the payment secrets of its stateless invoices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreMark {
-    /// The value of [`InvoiceTerms::key_epoch`], which is 0 in a cluster that was never restored.
+    /// The value of [`InvoiceTerms::restore_epoch`], which is below 128, and 0 in a cluster that was never restored.
     pub key_epoch: NonZeroU8,
     /// The first bytes of the payment secret.
     pub prefix: [u8; 2],
@@ -70,7 +70,7 @@ pub struct RestoreMark {
 
 impl RestoreMark {
     fn is_on(self, terms: &InvoiceTerms, secret: &PaymentSecret) -> bool {
-        terms.key_epoch == self.key_epoch.get() && secret.0.starts_with(&self.prefix)
+        terms.restore_epoch() == self.key_epoch.get() && secret.0.starts_with(&self.prefix)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::archive::NewRecord;
 use super::model::{Event, InvoiceState, Verdict};
-use crate::types::{CircuitKey, NodePubkey, PaymentHash, SessionId};
+use crate::types::{ApplicationId, CircuitKey, NodePubkey, PaymentHash, SessionId};
 use serde::{Deserialize, Serialize};
 
 /// The result of a command, which is identical on every replica.
@@ -94,6 +94,18 @@ pub enum Rejection {
     /// No such webhook. Used from feature level 6 on.
     #[error("no webhook {0}")]
     UnknownWebhook(u64),
+    /// The application does not exist or was removed. Used from feature level 12 on.
+    #[error("no application {0}")]
+    UnknownApplication(ApplicationId),
+    /// No such Lightning address was added at run time. Used from feature level 12 on.
+    #[error("no Lightning address {0:?} was added at run time")]
+    UnknownAddress(String),
+    /// The name or id is taken. Used from feature level 12 on.
+    #[error("{0}")]
+    InUse(String),
+    /// A limit leaves no room. The request id stays unused, so a retry can succeed. Used from feature level 12 on.
+    #[error("{0}")]
+    LimitReached(String),
 }
 
 pub(super) fn invalid(why: impl Into<String>) -> Reply {

@@ -6,11 +6,12 @@
 //!
 //! * `model`: the records. `command`: the commands.
 //! * `payments`: the life of a payment. `budgets`: the limits. `restore`: the reconciliation after a restore.
-//! * `exclusive`: the nodes through which only the cluster pays.
+//! * `exclusive`: the nodes through which only the cluster pays. `isolation`: a hash that several applications send.
 
 mod budgets;
 mod command;
 mod exclusive;
+mod isolation;
 mod model;
 mod payments;
 mod restore;
@@ -27,7 +28,7 @@ use super::apply::ApplyEffects;
 use super::archive::ArchiveTip;
 use super::clients::ApplicationData;
 use super::front_nodes::FrontNodeView;
-use super::recovery::Recovery;
+use super::ownership::Ownership;
 use super::reply::Reply;
 use super::restoring::RestoreStatus;
 use super::shared::CopyOnWrite;
@@ -63,19 +64,19 @@ impl Sending {
     fn payments_in_flight(&self) -> impl ExactSizeIterator<Item = &OutgoingPayment> {
         self.in_flight.values().map(Deref::deref)
     }
-
-    fn payment_sequence(&self, recovery: &Recovery) -> u64 {
-        self.last_sequence.max(recovery.generation())
-    }
 }
 
 /// Applies a [`SendingCommand`]. It cannot change invoices, HTLCs or front nodes.
 pub(super) struct SendingHandler<'a> {
+    pub(super) level: u16,
+    /// The [`State::payment_sequence`] before this command.
+    pub(super) earlier_sequence: u64,
     pub(super) time_ms: LogTimeMs,
     pub(super) nodes: FrontNodeView<'a>,
     pub(super) restored: Option<&'a RestoreStatus>,
-    pub(super) recovery: &'a Recovery,
     pub(super) archived_payment: Option<&'a OutgoingPayment>,
+    pub(super) owned_payment: Option<&'a OutgoingPayment>,
+    pub(super) ownership: &'a mut Ownership,
     pub(super) sending: &'a mut Sending,
     pub(super) exclusive_nodes: &'a mut BTreeSet<NodePubkey>,
     pub(super) clients: &'a mut ApplicationData,
@@ -115,10 +116,11 @@ impl State {
         self.sending.payments_in_flight()
     }
 
-    /// Returns the sequence number of the latest start or end of a payment, or else the [`Self::generation`].
+    /// Returns the sequence number of the latest start or end of a payment, or the number to which a restore or an
+    /// operator has raised it.
     #[must_use]
     pub fn payment_sequence(&self) -> u64 {
-        self.sending.payment_sequence(&self.recovery)
+        self.sending.last_sequence.max(self.generation()).max(self.raised.payment_index)
     }
 
     /// Returns the totals of all outgoing payments.

@@ -98,6 +98,12 @@ impl State {
             (self.parts.is_empty(), encode(&self.parts)),
             (self.recovery.is_empty(), encode(&self.recovery)),
             (self.exclusive_nodes.is_empty(), encode(&self.exclusive_nodes)),
+            (self.applications.is_empty(), encode(&self.applications)),
+            (
+                self.ownership.is_empty() || self.feature_level() < level::APPLICATIONS,
+                encode(&self.ownership),
+            ),
+            (self.raised.is_empty(), encode(&self.raised)),
         ];
         let empty = sections.iter().rev().take_while(|(is_empty, _)| *is_empty).count();
         for (_, section) in sections.iter().rev().skip(empty).rev() {
@@ -126,6 +132,9 @@ impl State {
             parts: self.parts.clone(),
             recovery: self.recovery.clone(),
             exclusive_nodes: self.exclusive_nodes.clone(),
+            applications: self.applications.clone(),
+            ownership: self.ownership.clone(),
+            raised: self.raised.clone(),
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }
@@ -195,6 +204,9 @@ impl State {
             parts: later.decode(level::PARTS)?,
             recovery: later.decode(level::RECOVERY)?,
             exclusive_nodes: later.decode(level::EXCLUSIVE_NODES)?,
+            applications: later.decode(level::APPLICATIONS)?,
+            ownership: later.decode(level::APPLICATIONS)?,
+            raised: later.decode(level::APPLICATIONS)?,
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         };

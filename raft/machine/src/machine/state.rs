@@ -3,6 +3,7 @@
 //! `StateSinceLevel1` and the later sections hold the stored data. `StateIndexes` is derived from that data, updated with it,
 //! and rebuilt when a snapshot is decoded.
 
+use super::applications::Applications;
 use super::archive::ArchiveTip;
 use super::archive_reads::LoadedRecords;
 use super::channels::ChannelsByNode;
@@ -17,7 +18,9 @@ use super::model::{
     Event, FrontNode, FrontNodeAccess, FrontNodeExtra, FrontNodeMode, Htlc, Invoice, InvoiceState, Settings,
     Verdict,
 };
+use super::ownership::Ownership;
 use super::parts::Part;
+use super::raised_indexes::RaisedIndexes;
 use super::receiving::channel_share::ChannelSlots;
 use super::receiving::competing_sets::CompetingSets;
 use super::receiving::deadlines::PinnedDeadlines;
@@ -30,7 +33,9 @@ use super::shared::CopyOnWrite;
 use super::stores::ReplicaStoreRegistry;
 use super::unpaid::UnpaidIndex;
 use super::webhooks::Webhook;
-use crate::types::{CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash, Preimage, ReplicaId, StoreId};
+use crate::types::{
+    CircuitKey, LogIndex, LogTimeMs, NodePubkey, PaymentHash, Preimage, ReplicaId, Scope, StoreId,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Deref, RangeInclusive};
@@ -77,6 +82,12 @@ pub struct State {
     pub(super) recovery: Recovery,
     /// The front nodes through which only the cluster pays, from feature level 12 on.
     pub(super) exclusive_nodes: BTreeSet<NodePubkey>,
+    /// The applications that share the cluster, from feature level 12 on.
+    pub(super) applications: Applications,
+    /// The owners of events and the totals of each owner, from feature level 12 on.
+    pub(super) ownership: Ownership,
+    /// The indexes that an operator has skipped, from feature level 12 on.
+    pub(super) raised: RaisedIndexes,
     pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,
@@ -213,7 +224,7 @@ impl State {
 
     /// Returns the in-memory invoices whose `add_index` is in the range, in index order.
     pub fn invoices_added(&self, numbers: RangeInclusive<u64>) -> impl DoubleEndedIterator<Item = &Invoice> {
-        self.numbered(&self.index.by_add_index, numbers)
+        self.scoped(Scope::Cluster).invoices_added(numbers)
     }
 
     /// Returns the in-memory invoices with this or a greater `decision_index`, in index order.
@@ -226,7 +237,7 @@ impl State {
         &self,
         numbers: RangeInclusive<u64>,
     ) -> impl DoubleEndedIterator<Item = &Invoice> {
-        self.numbered(&self.index.by_decision_index, numbers)
+        self.scoped(Scope::Cluster).invoices_decided(numbers)
     }
 
     /// Returns the in-memory invoices with a greater `settle_index`, in index order.
@@ -239,18 +250,7 @@ impl State {
         &self,
         numbers: RangeInclusive<u64>,
     ) -> impl DoubleEndedIterator<Item = &Invoice> {
-        self.numbered(&self.index.by_settle_index, numbers)
-    }
-
-    /// Iterates lazily over a range of an index. The cost depends on the items consumed, not on the size of the range.
-    fn numbered<'state>(
-        &'state self,
-        index: &'state BTreeMap<u64, PaymentHash>,
-        numbers: RangeInclusive<u64>,
-    ) -> impl DoubleEndedIterator<Item = &'state Invoice> {
-        // `BTreeMap::range` panics if the start is greater than the end.
-        let found = (!numbers.is_empty()).then(|| index.range(numbers));
-        found.into_iter().flatten().filter_map(|(_, hash)| self.invoice(hash))
+        self.scoped(Scope::Cluster).invoices_settled(numbers)
     }
 
     /// Returns an HTLC if it is in memory.

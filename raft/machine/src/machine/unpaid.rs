@@ -88,9 +88,7 @@ impl UnpaidIndex {
         due.take(RESTING_AT_ONCE_MAX)
             .map(|place| match archive.record(place.record)?.0 {
                 ArchiveRecord::Invoice(archived) => Ok(archived.invoice),
-                ArchiveRecord::Events(_) | ArchiveRecord::Payment(_) | ArchiveRecord::Parts { .. } => {
-                    Err(ArchiveUnreadable(format!("record {} is not an invoice record", place.record)))
-                }
+                _ => Err(ArchiveUnreadable(format!("record {} is not an invoice record", place.record))),
             })
             .collect()
     }
@@ -250,6 +248,7 @@ impl ArchiveHandler<'_> {
     /// Moves the invoice into memory if it is currently archived as unpaid.
     pub(super) fn wake(&mut self, invoice: Invoice) {
         if self.resting.places.remove((invoice.terms.expires_at_ms, invoice.add_index)).is_some() {
+            self.ownership.archived.uncount(&invoice);
             self.records.insert_invoice(invoice);
         }
     }
@@ -292,6 +291,7 @@ impl ArchiveHandler<'_> {
             record: self.extended.archive.next,
         };
         self.resting.places.insert(place);
+        self.ownership.archived.count(&invoice);
         let archived = ArchivedInvoice { invoice, htlcs: Vec::new() };
         self.extended.archive.push_record(self.step, ArchiveRecord::Invoice(Box::new(archived)));
     }

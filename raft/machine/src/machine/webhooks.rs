@@ -57,6 +57,52 @@ pub struct DeadLetter {
     pub time_ms: LogTimeMs,
 }
 
+/// A leader's report of its delivery progress, within the limits of an entry.
+pub(super) struct DeliveryNote<'a> {
+    told: DeliveryCursor,
+    dead: &'a [DeadLetter],
+}
+
+impl<'a> DeliveryNote<'a> {
+    pub(super) fn new(
+        last_event: u64,
+        told: &DeliveryCursor,
+        dead: &'a [DeadLetter],
+    ) -> Result<Self, Rejection> {
+        if dead.len() > DEAD_LETTERS_PER_ENTRY_MAX
+            || dead.iter().any(|letter| letter.error.len() > WEBHOOK_TEXT_BYTES_MAX)
+        {
+            return Err(Rejection::Invalid(format!(
+                "an entry has at most {DEAD_LETTERS_PER_ENTRY_MAX} dead letters, each with at most \
+                 {WEBHOOK_TEXT_BYTES_MAX} bytes of text"
+            )));
+        }
+        if told.open.len() > OPEN_EVENTS_MAX {
+            return Err(Rejection::Invalid(format!(
+                "an entry names at most {OPEN_EVENTS_MAX} events that are not delivered"
+            )));
+        }
+        Ok(Self { told: DeliveryCursor { until: told.until.min(last_event), open: told.open.clone() }, dead })
+    }
+
+    pub(super) fn merge_into(
+        &self,
+        told: &mut DeliveryCursor,
+        dead: &mut VecDeque<DeadLetter>,
+        total: &mut u64,
+    ) {
+        // Skip events that the cursor already covers: another leader may have delivered or dead-lettered them.
+        for letter in self.dead.iter().filter(|letter| !told.has(letter.sequence)) {
+            dead.push_back(letter.clone());
+            *total = total.saturating_add(1);
+        }
+        while dead.len() > DEAD_LETTERS_KEPT {
+            dead.pop_front();
+        }
+        told.add(&self.told);
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct WebhookRegistry {
     pub(super) all: BTreeMap<u64, Webhook>,
@@ -120,31 +166,14 @@ impl WebhookRegistry {
         told: &DeliveryCursor,
         dead: &[DeadLetter],
     ) -> Reply {
-        if dead.len() > DEAD_LETTERS_PER_ENTRY_MAX
-            || dead.iter().any(|letter| letter.error.len() > WEBHOOK_TEXT_BYTES_MAX)
-        {
-            return invalid(format!(
-                "an entry has at most {DEAD_LETTERS_PER_ENTRY_MAX} dead letters, each with at most \
-                 {WEBHOOK_TEXT_BYTES_MAX} bytes of text"
-            ));
-        }
-        if told.open.len() > OPEN_EVENTS_MAX {
-            return invalid(format!(
-                "an entry names at most {OPEN_EVENTS_MAX} events that are not delivered"
-            ));
-        }
+        let note = match DeliveryNote::new(last_event, told, dead) {
+            Ok(note) => note,
+            Err(rejection) => return Reply::Rejected(rejection),
+        };
         let Some(webhook) = self.all.get_mut(&id) else {
             return Reply::Rejected(Rejection::UnknownWebhook(id));
         };
-        // Skip events that the cursor already covers: another leader may have delivered or dead-lettered them.
-        for letter in dead.iter().filter(|letter| !webhook.told.has(letter.sequence)) {
-            webhook.dead.push_back(letter.clone());
-            webhook.dead_total = webhook.dead_total.saturating_add(1);
-        }
-        while webhook.dead.len() > DEAD_LETTERS_KEPT {
-            webhook.dead.pop_front();
-        }
-        webhook.told.add(&DeliveryCursor { until: told.until.min(last_event), open: told.open.clone() });
+        note.merge_into(&mut webhook.told, &mut webhook.dead, &mut webhook.dead_total);
         Reply::Done
     }
 

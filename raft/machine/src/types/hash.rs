@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected_bytes} bytes in hexadecimal ({} characters)", expected_bytes * 2)]
 pub struct ParseHexError {
-    expected_bytes: usize,
+    pub(super) expected_bytes: usize,
 }
 
 /// The error returned when a byte slice has the wrong length.

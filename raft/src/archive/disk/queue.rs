@@ -2,6 +2,7 @@ use super::filter::KeyFilter;
 use super::store::{HashDigest, InvoiceLookup, channel_of, digest_of};
 use crate::archive::RecordKeys;
 use crate::archive::bounds::ArchiveBounds;
+use crate::archive::keys::OwnedKeys;
 use crate::archive::records::RecordMap;
 use crate::machine::archive::{ArchiveTip, ArchiveUnreadable, NewRecord};
 use crate::types::CircuitKey;
@@ -88,7 +89,9 @@ impl WriteQueue {
     pub(super) fn push(&mut self, record: NewRecord) {
         let record = Arc::new(record);
         let RecordKeys { hash, htlcs, .. } = RecordKeys::of(&record.record);
-        hash.iter().for_each(|hash| self.filter.add_hash(&digest_of(hash), record.number));
+        for hash in hash.into_iter().chain(OwnedKeys::of(&record.record).hash) {
+            self.filter.add_hash(&digest_of(&hash), record.number);
+        }
         htlcs.iter().for_each(|htlc| self.filter.add_htlc(channel_of(htlc), htlc.htlc_id));
         self.bytes = self.bytes.saturating_add(record.bytes.len());
         self.order.push_back(Arc::clone(&record));

@@ -5,9 +5,10 @@ mod tests;
 use super::backend::{self, recorded_damage};
 use super::error::StoreError;
 use super::record::{self, StoredRecord};
+use crate::archive::keys::OwnedKeys;
 use crate::archive::{InvoiceOrder, RecordKeys};
 use crate::machine::archive::NewRecord;
-use crate::types::{CircuitKey, PaymentHash};
+use crate::types::{CircuitKey, PaymentHash, Scope};
 use redb::{
     Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase as _, ReadableTable as _,
     StorageBackend, Table, TableDefinition, WriteTransaction,
@@ -36,6 +37,8 @@ const HASHES: TableDefinition<'_, &[u8; HASH_KEY_LEN], ()> = TableDefinition::ne
 const HTLCS: TableDefinition<'_, &[u8; HTLC_KEY_LEN], ()> = TableDefinition::new("htlcs");
 /// The invoice number index: (tag of the [`InvoiceOrder`], index value) → record number.
 const NUMBERS: TableDefinition<'_, (u8, u64), u64> = TableDefinition::new("numbers");
+/// The index of owned records: [`OwnedKey`] → record number. A file of version 0.7 gets it at its next write.
+const OWNED: TableDefinition<'_, OwnedKey, u64> = TableDefinition::new("owned");
 /// The event index: sequence number of a record's first event → record number.
 const EVENTS: TableDefinition<'_, u64, u64> = TableDefinition::new("events");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
@@ -64,6 +67,9 @@ const HASH_KEY_LEN: usize = 8 + 16 + 8;
 /// adjacent.
 type HtlcKey = [u8; HTLC_KEY_LEN];
 const HTLC_KEY_LEN: usize = 4 + 8 + 8 + 8;
+
+/// A key of the index of owned records: the application, the tag of the [`InvoiceOrder`], and the index value.
+type OwnedKey = (u32, u8, u64);
 
 /// A truncated SHA-256 digest of a payment hash. Hashing again keeps callers from choosing the index key.
 pub(super) type HashDigest = [u8; 16];
@@ -202,10 +208,15 @@ impl ArchiveDatabase {
                 let bytes = record::encode(new.number, &new.hash_after, &new.bytes);
                 tables.records.insert(new.number, bytes.as_slice())?;
                 let keys = RecordKeys::of(&new.record);
-                hashes.extend(keys.hash.map(|hash| hash_key(&digest_of(&hash), new.number)));
+                let owned = OwnedKeys::of(&new.record);
+                let hash_keys = keys.hash.into_iter().chain(owned.hash);
+                hashes.extend(hash_keys.map(|hash| hash_key(&digest_of(&hash), new.number)));
                 htlcs.extend(keys.htlcs.iter().map(|htlc| key_of(htlc, new.number)));
                 for (order, value) in keys.numbers {
                     tables.numbers.insert((tag(order), value), new.number)?;
+                }
+                for (owner, order, value) in owned.numbers {
+                    tables.owned.insert((owner.get(), tag(order), value), new.number)?;
                 }
                 if let Some(first) = keys.first_event {
                     tables.events.insert(first, new.number)?;
@@ -304,6 +315,7 @@ fn tag(order: InvoiceOrder) -> u8 {
         InvoiceOrder::Resting => 4,
         InvoiceOrder::Payments => 5,
         InvoiceOrder::Parts => 6,
+        InvoiceOrder::Events => 7,
     }
 }
 
@@ -312,6 +324,7 @@ struct WriteTables<'txn> {
     hashes: Table<'txn, &'static HashKey, ()>,
     htlcs: Table<'txn, &'static HtlcKey, ()>,
     numbers: Table<'txn, (u8, u64), u64>,
+    owned: Table<'txn, OwnedKey, u64>,
     events: Table<'txn, u64, u64>,
 }
 
@@ -322,13 +335,15 @@ impl<'txn> WriteTables<'txn> {
             hashes: transaction.open_table(HASHES)?,
             htlcs: transaction.open_table(HTLCS)?,
             numbers: transaction.open_table(NUMBERS)?,
+            owned: transaction.open_table(OWNED)?,
             events: transaction.open_table(EVENTS)?,
         })
     }
 
     fn delete(&mut self, stored: &StoredRecord) -> Result<(), StoreError> {
         let keys = RecordKeys::of(&stored.record);
-        if let Some(hash) = &keys.hash {
+        let owned = OwnedKeys::of(&stored.record);
+        for hash in keys.hash.iter().chain(&owned.hash) {
             self.hashes.remove(&hash_key(&digest_of(hash), stored.number))?;
         }
         for htlc in &keys.htlcs {
@@ -338,6 +353,12 @@ impl<'txn> WriteTables<'txn> {
             // A pruned payment has a later record, which has taken over its index entries.
             if self.numbers.get((tag(order), value))?.is_some_and(|found| found.value() == stored.number) {
                 self.numbers.remove((tag(order), value))?;
+            }
+        }
+        for (owner, order, value) in owned.numbers {
+            let key = (owner.get(), tag(order), value);
+            if self.owned.get(key)?.is_some_and(|found| found.value() == stored.number) {
+                self.owned.remove(key)?;
             }
         }
         if let Some(first) = keys.first_event {
@@ -450,7 +471,7 @@ impl StoreReader {
     /// `passes` rejects.
     pub(super) fn numbered(
         &self,
-        order: InvoiceOrder,
+        (scope, order): (Scope, InvoiceOrder),
         values: &RangeInclusive<u64>,
         newest_first: bool,
         (limit, passes): (usize, &dyn Fn(u64) -> bool),
@@ -458,17 +479,17 @@ impl StoreReader {
         if values.is_empty() {
             return Ok(Vec::new());
         }
-        let table = self.transaction.open_table(NUMBERS)?;
-        let mut range = table.range((tag(order), *values.start())..=(tag(order), *values.end()))?;
-        let mut found = Vec::new();
-        while found.len() < limit {
-            let Some(entry) = (if newest_first { range.next_back() } else { range.next() }) else { break };
-            let (key, number) = entry?;
-            if passes(number.value()) {
-                found.push((key.value().1, number.value()));
-            }
-        }
-        Ok(found)
+        let (order, first, last) = (tag(order), *values.start(), *values.end());
+        let Scope::Application(owner) = scope else {
+            let table = self.transaction.open_table(NUMBERS)?;
+            let range = table.range((order, first)..=(order, last))?;
+            let entries = range.map(|entry| entry.map(|(key, number)| (key.value().1, number.value())));
+            return page_of(entries, newest_first, (limit, passes));
+        };
+        let Some(table) = owned_table(&self.transaction)? else { return Ok(Vec::new()) };
+        let range = table.range((owner.get(), order, first)..=(owner.get(), order, last))?;
+        let entries = range.map(|entry| entry.map(|(key, number)| (key.value().2, number.value())));
+        page_of(entries, newest_first, (limit, passes))
     }
 
     /// Calls `more` with each event record, oldest first, until it returns false. The first record is the one that
@@ -514,6 +535,31 @@ impl StoreReader {
         }
         Ok(chunk)
     }
+}
+
+/// Opens the index of owned records, if the file has it.
+fn owned_table(transaction: &ReadTransaction) -> Result<Option<ReadOnlyTable<OwnedKey, u64>>, StoreError> {
+    match transaction.open_table(OWNED) {
+        Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
+        table => Ok(Some(table?)),
+    }
+}
+
+/// Takes up to `limit` pairs of (index value, record number) whose record number passes.
+fn page_of(
+    mut entries: impl DoubleEndedIterator<Item = Result<(u64, u64), redb::StorageError>>,
+    newest_first: bool,
+    (limit, passes): (usize, &dyn Fn(u64) -> bool),
+) -> Result<Vec<(u64, u64)>, StoreError> {
+    let mut found = Vec::new();
+    while found.len() < limit {
+        let Some(entry) = (if newest_first { entries.next_back() } else { entries.next() }) else { break };
+        let (value, number) = entry?;
+        if passes(number) {
+            found.push((value, number));
+        }
+    }
+    Ok(found)
 }
 
 /// Returns all runs (groups of [`RUN_RECORDS`] records) in the payment hash index, newest first.

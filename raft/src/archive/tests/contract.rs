@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 /// Runs the test `rule` three times: on the in-memory archive, on the disk archive with syncs, and on the disk archive
 /// without syncs. The callback passed to `rule` performs the sync, if any.
-fn on_both(rule: impl Fn(&dyn Archive, RecordGenerator, &dyn Fn(u64))) {
+pub(super) fn on_both(rule: impl Fn(&dyn Archive, RecordGenerator, &dyn Fn(u64))) {
     rule(&MemoryArchive::default(), RecordGenerator::default(), &|_| {});
     for write_out in [false, true] {
         let dir = TempDir::new().unwrap();

@@ -54,7 +54,7 @@ impl RecordGenerator {
     }
 }
 
-fn event(sequence: u64) -> Event {
+pub(super) fn event(sequence: u64) -> Event {
     let kind = EventKind::HtlcFinal { key: key(sequence), state: FinalState::Settled };
     Event { sequence, time_ms: sequence, hash: hash(sequence), state: InvoiceState::Settled, kind }
 }

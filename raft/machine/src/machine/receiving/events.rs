@@ -8,9 +8,11 @@ impl ReceivingHandler<'_> {
     /// Appends an event. The invoice must already be in the state that the event announces. Does nothing if the invoice
     /// is unknown.
     pub(in crate::machine) fn emit(&mut self, hash: PaymentHash, kind: EventKind) {
-        let Some(state) = self.known_invoice(&hash).map(|invoice| invoice.state) else { return };
+        let Some(invoice) = self.known_invoice(&hash) else { return };
+        let (state, owner) = (invoice.state, invoice.owner());
         self.core.last_event = self.core.last_event.saturating_add(1);
         let event = Event { sequence: self.core.last_event, time_ms: self.core.time_ms, hash, state, kind };
+        self.ownership.note_event(event.sequence, owner);
         self.step.emitted.push(event.clone());
         self.core.events.push_back(event);
         self.step.events = true;

@@ -9,7 +9,7 @@ use crate::machine::command::{CancelScope, HtlcOffer, NewInvoice};
 use crate::machine::model::{DetailsCause, EventKind, Invoice, InvoiceKind, InvoiceState, InvoiceTerms};
 use crate::machine::reply::{Rejection, Reply, invalid};
 use crate::mutant::{Mutant, planted};
-use crate::types::{Msat, PaymentHash, PaymentSecret, Preimage, SetId};
+use crate::types::{Msat, PaymentHash, PaymentSecret, Preimage, Scope, SetId};
 
 impl ReceivingHandler<'_> {
     /// Stores a new invoice. `preimage` is a caller-supplied preimage with which the cluster settles the invoice.
@@ -26,6 +26,9 @@ impl ReceivingHandler<'_> {
         if self.core.time_ms >= new.terms.expires_at_ms {
             return invalid("the invoice is expired already");
         }
+        if let Err(rejection) = self.check_owner(new) {
+            return Reply::Rejected(rejection);
+        }
         let invoice = Invoice {
             payment_request: new.payment_request.clone(),
             description: new.description.clone(),
@@ -35,6 +38,18 @@ impl ReceivingHandler<'_> {
         };
         self.step.added.push(new.hash);
         Reply::InvoiceAdded { add_index: self.number_and_insert(invoice) }
+    }
+
+    /// Checks that the invoice's owner, if it has one, exists and is below its limit.
+    fn check_owner(&self, new: &NewInvoice) -> Result<(), Rejection> {
+        let Some(owner) = new.terms.owner(&new.secret) else { return Ok(()) };
+        let open = self.ownership.open_stored(&self.index.owned, owner);
+        match self.applications.active(owner)?.settings.open_invoices_max {
+            Some(most) if open >= most => Err(Rejection::LimitReached(format!(
+                "the application has reached its limit of {most} open invoices: cancel some, or let them expire"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Creates the record of a stateless invoice, or of a hold invoice that a restore lost, from its first HTLC.
@@ -83,6 +98,12 @@ impl ReceivingHandler<'_> {
         match (scope, self.known_invoice(&hash)) {
             (CancelScope::Unseen { terms, secret }, None) => self.insert_tombstone(hash, *terms, secret),
             (_, None) => Reply::Rejected(Rejection::UnknownInvoice(hash)),
+            // Another client can use the hash of a stateless invoice for a hold invoice.
+            (CancelScope::Unseen { terms, secret }, Some(invoice))
+                if !Scope::of(terms.owner(secret)).includes(invoice.owner()) =>
+            {
+                Reply::Rejected(Rejection::UnknownInvoice(hash))
+            }
             (CancelScope::Set(set_id), Some(invoice)) => {
                 if let Some(rejection) = set_refusal(invoice, *set_id) {
                     return Reply::Rejected(rejection);

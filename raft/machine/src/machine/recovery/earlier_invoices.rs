@@ -44,7 +44,7 @@ impl Recovery {
         let mut generations = self.generations.iter().rev();
         if offer.terms.kind == InvoiceKind::Stateless {
             let marked = generations.find(|one| one.mark.is_on(&offer.terms, &offer.secret));
-            return marked.map(|one| one.base).or_else(|| (offer.terms.key_epoch == 0).then_some(0));
+            return marked.map(|one| one.base).or_else(|| (offer.terms.restore_epoch() == 0).then_some(0));
         }
         let add_index = invoice.filter(|invoice| !self.revived.contains(&invoice.hash))?.add_index;
         Some(generations.find(|one| one.base < add_index).map_or(0, |one| one.base))

@@ -12,7 +12,7 @@ use crate::machine::receiving::sets::SetFailure;
 use crate::machine::receiving::settle_index::recover_settle_mode;
 use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
-use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
+use crate::types::{ApplicationId, LogTimeMs, NodePubkey, PaymentHash};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 
@@ -90,9 +90,10 @@ impl State {
 
     /// Appends an event whose sequence number is the highest so far. Returns the records to append to the archive.
     #[doc(hidden)]
-    pub fn install_event(&mut self, event: Event) -> Vec<NewRecord> {
+    pub fn install_event(&mut self, event: Event, owner: Option<ApplicationId>) -> Vec<NewRecord> {
         let mut step = ApplyEffects::default();
         self.core.last_event = event.sequence;
+        self.ownership.note_event(event.sequence, owner);
         self.core.events.push_back(event);
         self.archiving(&mut step).archive_finished();
         step.archived
@@ -136,8 +137,14 @@ impl State {
 
     /// Emits the final event of a recovered payment again. Returns the records to append to the archive.
     #[doc(hidden)]
-    pub fn announce(&mut self, hash: PaymentHash, state: InvoiceState, kind: EventKind) -> Vec<NewRecord> {
+    pub fn announce(
+        &mut self,
+        hash: PaymentHash,
+        state: InvoiceState,
+        kind: EventKind,
+        owner: Option<ApplicationId>,
+    ) -> Vec<NewRecord> {
         let sequence = self.core.last_event.saturating_add(1);
-        self.install_event(Event { sequence, time_ms: self.core.time_ms, hash, state, kind })
+        self.install_event(Event { sequence, time_ms: self.core.time_ms, hash, state, kind }, owner)
     }
 }

@@ -6,7 +6,7 @@
 use super::model::{Failure, FailureReason};
 use super::{Sending, SendingHandler};
 use crate::machine::clients::ApplicationData;
-use crate::machine::reply::{Reply, invalid};
+use crate::machine::reply::{Rejection, Reply};
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogTimeMs, Msat};
 use serde::{Deserialize, Serialize};
@@ -80,33 +80,55 @@ impl Sending {
         let is_revoked = clients.root_keys.get(&root_key).is_some_and(|key| key.revoked);
         self.budgets.get(&root_key).filter(|_| !is_revoked)
     }
+
+    /// Checks that a root key may have a budget with this name.
+    pub(in crate::machine) fn check_new_budget(
+        &self,
+        clients: &ApplicationData,
+        root_key: u64,
+        name: &str,
+    ) -> Result<(), Rejection> {
+        let invalid = |why| Err(Rejection::Invalid(why));
+        if name.is_empty() || name.len() > BUDGET_NAME_BYTES_MAX {
+            return invalid(format!("a budget needs a name of 1 to {BUDGET_NAME_BYTES_MAX} bytes"));
+        }
+        let mut others = self.budgets.keys().filter(|id| **id != root_key);
+        if others.any(|id| self.active_budget(clients, *id).is_some_and(|budget| budget.name == name)) {
+            return invalid(format!("another budget is called {name:?}: choose another name"));
+        }
+        if self.budgets.contains_key(&root_key) {
+            return Ok(());
+        }
+        if root_key == 0 || clients.root_keys.contains_key(&root_key) {
+            return invalid(format!("root key {root_key} is in use: only a new root key can get a budget"));
+        }
+        if self.budgets.len() >= BUDGETS_MAX {
+            return invalid(format!("there are {BUDGETS_MAX} budgets already: change one of them"));
+        }
+        Ok(())
+    }
+
+    pub(in crate::machine) fn put_budget(&mut self, root_key: u64, name: &str, limits: BudgetLimits) {
+        let budget = self.budgets.entry(root_key).or_default();
+        (budget.name, budget.limits) = (name.to_owned(), limits);
+    }
+
+    pub(in crate::machine) fn remove_budget(&mut self, root_key: u64) {
+        self.budgets.remove(&root_key);
+    }
 }
 
 impl SendingHandler<'_> {
     pub(super) fn set_budget(&mut self, root_key: u64, name: &str, limits: BudgetLimits) -> Reply {
-        if name.is_empty() || name.len() > BUDGET_NAME_BYTES_MAX {
-            return invalid(format!("a budget needs a name of 1 to {BUDGET_NAME_BYTES_MAX} bytes"));
-        }
-        let mut others = self.sending.budgets.keys().filter(|id| **id != root_key);
-        if others
-            .any(|id| self.sending.active_budget(self.clients, *id).is_some_and(|budget| budget.name == name))
+        let unreserved = self.clients.check_unreserved(self.level, root_key);
+        if let Err(rejection) =
+            unreserved.and_then(|()| self.sending.check_new_budget(self.clients, root_key, name))
         {
-            return invalid(format!("another budget is called {name:?}: choose another name"));
-        }
-        if !self.sending.budgets.contains_key(&root_key) {
-            if root_key == 0 || self.clients.root_keys.contains_key(&root_key) {
-                return invalid(format!(
-                    "root key {root_key} is in use: only a new root key can get a budget"
-                ));
-            }
-            if self.sending.budgets.len() >= BUDGETS_MAX {
-                return invalid(format!("there are {BUDGETS_MAX} budgets already: change one of them"));
-            }
+            return Reply::Rejected(rejection);
         }
         let registered = self.clients.set_root_key(root_key, false);
         if registered == Reply::Done {
-            let budget = self.sending.budgets.entry(root_key).or_default();
-            (budget.name, budget.limits) = (name.to_owned(), limits);
+            self.sending.put_budget(root_key, name, limits);
         }
         registered
     }

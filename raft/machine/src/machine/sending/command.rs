@@ -3,7 +3,7 @@
 use super::budgets::BudgetLimits;
 use super::model::{AttemptRequest, AttemptTag, Failure, Outcome, PaymentOrder};
 use crate::machine::level;
-use crate::types::{Msat, NodePubkey, PaymentHash};
+use crate::types::{ApplicationId, Msat, NodePubkey, PaymentHash};
 use serde::{Deserialize, Serialize};
 
 /// The maximum size of a payment request and its options. Keeps an entry below the log store's 7 KB limit.
@@ -34,6 +34,14 @@ pub struct NewPayment {
     pub timeout_ms: u64,
 }
 
+impl NewPayment {
+    /// Returns the application that sends the payment.
+    #[must_use]
+    pub fn owner(&self) -> Option<ApplicationId> {
+        ApplicationId::of_budget_key(self.root_key)
+    }
+}
+
 /// An operation on outgoing payments. This is a stored format: only append new variants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SendingCommand {
@@ -52,7 +60,8 @@ pub enum SendingCommand {
         /// The payment.
         payment: NewPayment,
         /// The index of the failed payment with this hash, or 0 if there is none. A delayed duplicate of this command
-        /// can therefore not start the payment again after it has failed.
+        /// can therefore not start the payment again after it has failed. An application passes the index of its own
+        /// latest record if that is higher, and gets a failed record if another application has sent the hash.
         follows: u64,
         /// The first attempt, or why there is none.
         attempt: Result<AttemptRequest, Failure>,
@@ -113,12 +122,12 @@ pub enum SendingCommand {
 }
 
 impl SendingCommand {
-    /// Returns the hash whose archived payment the command must know.
-    pub(in crate::machine) fn archived_hash(&self) -> Option<&PaymentHash> {
+    /// Returns the payment whose archived predecessors the command must know.
+    pub(in crate::machine) fn new_payment(&self) -> Option<&NewPayment> {
         match self {
             Self::Start { payment, .. }
             | Self::Adopt { payment, .. }
-            | Self::AdoptForeign { payment, .. } => Some(&payment.hash),
+            | Self::AdoptForeign { payment, .. } => Some(payment),
             Self::SetBudget { .. }
             | Self::NoteSeen { .. }
             | Self::EndAttempt { .. }

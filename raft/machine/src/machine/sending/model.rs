@@ -1,6 +1,6 @@
 //! The records of outgoing payments. They are stored formats: never change a field or a variant.
 
-use crate::types::{LogTimeMs, Msat, NodePubkey, PaymentHash, Preimage};
+use crate::types::{ApplicationId, LogTimeMs, Msat, NodePubkey, PaymentHash, Preimage, Scope};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -146,6 +146,21 @@ pub struct OutgoingPayment {
 }
 
 impl OutgoingPayment {
+    /// Returns the application that sends the payment.
+    #[must_use]
+    pub fn owner(&self) -> Option<ApplicationId> {
+        ApplicationId::of_budget_key(self.root_key)
+    }
+
+    /// Returns whether a caller that knows the hash may learn of this payment. Any application may be the sender of
+    /// a payment without an owner, or of one that another client of a front node made.
+    #[must_use]
+    pub fn is_trackable_in(&self, scope: Scope) -> bool {
+        self.owner().is_none()
+            || scope.includes(self.owner())
+            || self.success().is_some_and(|paid| paid.is_foreign)
+    }
+
     /// Returns the open attempt of a payment in flight.
     #[must_use]
     pub fn open_attempt(&self) -> Option<&Attempt> {

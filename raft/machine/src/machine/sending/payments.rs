@@ -2,10 +2,13 @@
 
 use super::SendingHandler;
 use super::command::{NewPayment, ORDER_BYTES_MAX};
+use super::isolation::StartVerdict;
 use super::model::{
     Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, PaymentEnd,
+    SendingTotals,
 };
 use crate::machine::archive::ArchiveRecord;
+use crate::machine::level;
 use crate::machine::reply::{Reply, invalid};
 use crate::machine::shared::CopyOnWrite;
 use crate::mutant::{Mutant, planted};
@@ -34,9 +37,20 @@ impl SendingHandler<'_> {
         }
         let latest = self.sending.payment_in_flight(&new.hash).or(self.archived_payment);
         let is_next = latest.map_or(0, |latest| latest.index) == follows || planted(Mutant::SendStartsAgain);
-        if !is_next || !latest.is_none_or(OutgoingPayment::has_failed) {
-            return Reply::Done;
+        let verdict = match new.owner().filter(|_| self.level >= level::APPLICATIONS) {
+            Some(owner) => self.judge_owned_start(owner, latest, follows),
+            None if is_next && latest.is_none_or(OutgoingPayment::has_failed) => StartVerdict::Proceed,
+            None => StartVerdict::Ignore,
+        };
+        match verdict {
+            StartVerdict::Proceed => self.begin_payment(new, attempt),
+            StartVerdict::Refuse(why) => self.refuse_payment(new, why),
+            StartVerdict::Ignore => {}
         }
+        Reply::Done
+    }
+
+    fn begin_payment(&mut self, new: &NewPayment, attempt: &Result<AttemptRequest, Failure>) {
         let allowed =
             self.check_budget(new.root_key, new.amount_msat, new.fee_limit_msat).and_then(|limit| {
                 let request = attempt.clone()?;
@@ -50,7 +64,6 @@ impl SendingHandler<'_> {
             }
             Err(failure) => self.finish_payment(payment, Outcome::Failed(failure)),
         }
-        Reply::Done
     }
 
     fn check_capacity(&self, node: &NodePubkey) -> Result<(), Failure> {
@@ -69,6 +82,15 @@ impl SendingHandler<'_> {
         if self.archived_payment.is_some() {
             self.sending.totals.replaced = self.sending.totals.replaced.saturating_add(1);
         }
+        self.numbered_payment(new)
+    }
+
+    /// Creates a record like [`Self::new_payment`], but counts it only in its owner's totals.
+    pub(super) fn numbered_payment(&mut self, new: &NewPayment) -> OutgoingPayment {
+        if let Some(owner) = self.owned_payment.and_then(OutgoingPayment::owner) {
+            let totals = &mut self.ownership.history_mut(owner).sending;
+            totals.replaced = totals.replaced.saturating_add(1);
+        }
         OutgoingPayment {
             hash: new.hash,
             id: new.id,
@@ -85,7 +107,7 @@ impl SendingHandler<'_> {
     }
 
     fn next_payment_sequence(&mut self) -> u64 {
-        self.sending.last_sequence = self.sending.payment_sequence(self.recovery).saturating_add(1);
+        self.sending.last_sequence = self.sending.last_sequence.max(self.earlier_sequence).saturating_add(1);
         self.sending.last_sequence
     }
 
@@ -162,27 +184,42 @@ impl SendingHandler<'_> {
     }
 
     /// Charges the budget, and moves the payment to the archive.
-    fn finish_payment(&mut self, mut payment: OutgoingPayment, outcome: Outcome) {
-        let (time_ms, totals) = (self.time_ms, &mut self.sending.totals);
-        match &outcome {
-            Outcome::Succeeded(success) => {
-                let (Msat(amount), Msat(fee)) = if success.is_foreign {
-                    Default::default()
-                } else {
-                    (payment.amount_msat, success.fee_msat)
-                };
-                totals.succeeded = totals.succeeded.saturating_add(1);
-                totals.sent_msat = totals.sent_msat.saturating_add(amount);
-                totals.fees_msat = totals.fees_msat.saturating_add(fee);
-                if let Some(budget) = self.sending.budgets.get_mut(&payment.root_key) {
-                    budget.charge(time_ms, amount.saturating_add(fee));
-                }
-            }
-            Outcome::Failed(_) => totals.failed = totals.failed.saturating_add(1),
+    fn finish_payment(&mut self, payment: OutgoingPayment, outcome: Outcome) {
+        if let Some(cost_msat) = count(&mut self.sending.totals, &payment, &outcome)
+            && let Some(budget) = self.sending.budgets.get_mut(&payment.root_key)
+        {
+            budget.charge(self.time_ms, cost_msat);
         }
-        payment.order.options = Vec::new();
-        let sequence = self.next_payment_sequence();
-        payment.end = Some(PaymentEnd { sequence, time_ms, archived_at_ms: time_ms, outcome });
+        let payment = self.ended_payment(payment, outcome);
         self.archive.push_record(self.step, ArchiveRecord::Payment(Box::new(payment)));
     }
+
+    /// Gives a payment its end, and counts it in its owner's totals.
+    pub(super) fn ended_payment(
+        &mut self,
+        mut payment: OutgoingPayment,
+        outcome: Outcome,
+    ) -> OutgoingPayment {
+        if let Some(owner) = payment.owner() {
+            count(&mut self.ownership.history_mut(owner).sending, &payment, &outcome);
+        }
+        payment.order.options = Vec::new();
+        let (sequence, time_ms) = (self.next_payment_sequence(), self.time_ms);
+        payment.end = Some(PaymentEnd { sequence, time_ms, archived_at_ms: time_ms, outcome });
+        payment
+    }
+}
+
+/// Adds a payment to the totals. Returns its cost in msat if it succeeded.
+fn count(totals: &mut SendingTotals, payment: &OutgoingPayment, outcome: &Outcome) -> Option<u64> {
+    let Outcome::Succeeded(success) = outcome else {
+        totals.failed = totals.failed.saturating_add(1);
+        return None;
+    };
+    let (Msat(amount), Msat(fee)) =
+        if success.is_foreign { Default::default() } else { (payment.amount_msat, success.fee_msat) };
+    totals.succeeded = totals.succeeded.saturating_add(1);
+    totals.sent_msat = totals.sent_msat.saturating_add(amount);
+    totals.fees_msat = totals.fees_msat.saturating_add(fee);
+    Some(amount.saturating_add(fee))
 }

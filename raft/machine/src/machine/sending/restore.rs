@@ -6,6 +6,7 @@
 use super::command::NewPayment;
 use super::model::{AttemptRequest, Failure, FailureReason};
 use super::{Sending, SendingHandler};
+use crate::machine::level;
 use crate::machine::reply::{Reply, invalid};
 use crate::machine::restoring::RestoreStatus;
 use crate::machine::shared::CopyOnWrite;
@@ -34,6 +35,11 @@ impl SendingHandler<'_> {
             Some(payment) => CopyOnWrite::into_inner(payment),
             None => self.new_payment(new),
         };
+        // Another application may have sent the hash after this payment failed, and must be able to track it.
+        let is_own_attempt = payment.attempts.iter().any(|attempt| attempt.request.tag == new.id);
+        if self.level >= level::APPLICATIONS && payment.owner().is_some() && !is_own_attempt {
+            payment.root_key = new.root_key;
+        }
         if let Some(attempt) = payment.attempts.last_mut() {
             let detail = "the original cluster ended this attempt after the backup".to_owned();
             attempt.failure = Some(Failure { reason: FailureReason::Canceled, detail });

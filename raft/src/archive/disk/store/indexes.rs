@@ -2,9 +2,10 @@
 
 use super::super::check::{IntegrityCheckProgress, lost};
 use super::{
-    EVENTS, HASHES, HTLCS, HashKey, HtlcKey, NUMBERS, StoreError, StoreReader, StoredRecord, digest_of,
-    hash_key, key_of, tag,
+    EVENTS, HASHES, HTLCS, HashKey, HtlcKey, NUMBERS, OwnedKey, StoreError, StoreReader, StoredRecord,
+    digest_of, hash_key, key_of, owned_table, tag,
 };
+use crate::archive::keys::OwnedKeys;
 use crate::archive::{InvoiceOrder, RecordKeys};
 use redb::{ReadOnlyTable, ReadTransaction};
 use std::ops::Range;
@@ -52,6 +53,7 @@ struct IndexTables {
     hashes: ReadOnlyTable<&'static HashKey, ()>,
     htlcs: ReadOnlyTable<&'static HtlcKey, ()>,
     numbers: ReadOnlyTable<(u8, u64), u64>,
+    owned: Option<ReadOnlyTable<OwnedKey, u64>>,
     events: ReadOnlyTable<u64, u64>,
 }
 
@@ -61,6 +63,7 @@ impl IndexTables {
             hashes: transaction.open_table(HASHES)?,
             htlcs: transaction.open_table(HTLCS)?,
             numbers: transaction.open_table(NUMBERS)?,
+            owned: owned_table(transaction)?,
             events: transaction.open_table(EVENTS)?,
         })
     }
@@ -68,18 +71,25 @@ impl IndexTables {
     /// Checks that every index entry of this record exists.
     fn check(&self, stored: &StoredRecord) -> Result<(), StoreError> {
         let (number, keys) = (stored.number, RecordKeys::of(&stored.record));
-        if let Some(hash) = &keys.hash {
+        let owned = OwnedKeys::of(&stored.record);
+        for hash in keys.hash.iter().chain(&owned.hash) {
             self.hashes.get(&hash_key(&digest_of(hash), number))?.ok_or_else(|| lost(number, "its hash"))?;
         }
         for htlc in &keys.htlcs {
             self.htlcs.get(&key_of(htlc, number))?.ok_or_else(|| lost(number, "an HTLC"))?;
         }
+        // A pruned payment has a later record, which takes over its index entries.
+        let is_it = |order: InvoiceOrder, found: u64| {
+            found == number || (order == InvoiceOrder::Payments && found > number)
+        };
         for (order, value) in keys.numbers {
             let found = self.numbers.get((tag(order), value))?.map(|found| found.value());
-            // A pruned payment has a later record, which takes over its index entries.
-            let is_it =
-                |found: &u64| *found == number || (order == InvoiceOrder::Payments && *found > number);
-            found.filter(is_it).ok_or_else(|| lost(number, "an invoice index"))?;
+            found.filter(|found| is_it(order, *found)).ok_or_else(|| lost(number, "an invoice index"))?;
+        }
+        for (owner, order, value) in owned.numbers {
+            let table = self.owned.as_ref().ok_or_else(|| lost(number, "its owner"))?;
+            let found = table.get((owner.get(), tag(order), value))?.map(|found| found.value());
+            found.filter(|found| is_it(order, *found)).ok_or_else(|| lost(number, "its owner"))?;
         }
         if let Some(first) = keys.first_event {
             let found = self.events.get(first)?.map(|found| found.value());

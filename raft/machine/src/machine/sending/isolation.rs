@@ -1,0 +1,48 @@
+//! The rules for a hash that several applications send, from feature level 12 on.
+//!
+//! An application must not take another's payment for its own, so it gets a *refused payment*: a failed record that
+//! only it can see. The cluster's lookups, events and totals omit that record, because the hash may be paid.
+
+use super::SendingHandler;
+use super::command::NewPayment;
+use super::model::{Failure, FailureReason, Outcome, OutgoingPayment};
+use crate::machine::archive::ArchiveRecord;
+use crate::types::{ApplicationId, Scope};
+
+/// The effect of a `Start` command.
+pub(super) enum StartVerdict {
+    Proceed,
+    Ignore,
+    Refuse(&'static str),
+}
+
+impl SendingHandler<'_> {
+    /// Judges an application's `Start`. `latest` is the cluster's latest payment with the hash.
+    pub(super) fn judge_owned_start(
+        &self,
+        owner: ApplicationId,
+        latest: Option<&OutgoingPayment>,
+        follows: u64,
+    ) -> StartVerdict {
+        let own_index = self.owned_payment.map_or(0, |own| own.index);
+        if own_index > follows {
+            return StartVerdict::Ignore;
+        }
+        match latest.filter(|latest| !latest.has_failed()) {
+            Some(live) if live.is_trackable_in(Scope::Application(owner)) => StartVerdict::Ignore,
+            Some(_) => StartVerdict::Refuse("another application has paid this hash or is paying it"),
+            None if follows == own_index.max(latest.map_or(0, |failed| failed.index)) => {
+                StartVerdict::Proceed
+            }
+            // The caller may have tracked the other payment to its failure, and refunded its user.
+            None => StartVerdict::Refuse("another client sent this hash at the same time: send it again"),
+        }
+    }
+
+    pub(super) fn refuse_payment(&mut self, new: &NewPayment, why: &str) {
+        let payment = self.numbered_payment(new);
+        let failure = Failure { reason: FailureReason::Refused, detail: why.to_owned() };
+        let payment = self.ended_payment(payment, Outcome::Failed(failure));
+        self.archive.push_record(self.step, ArchiveRecord::RefusedPayment(Box::new(payment)));
+    }
+}

@@ -1,0 +1,114 @@
+//! The indexes of owned records.
+
+use super::contract::on_both;
+use super::generator::{RecordGenerator, event, hash, invoice};
+use crate::archive::{Archive, DiskArchive, InvoiceOrder, InvoicePage};
+use crate::latch::FatalErrorLatch;
+use crate::machine::archive::ArchiveRecord;
+use crate::machine::model::InvoiceTerms;
+use crate::machine::sending::{AttemptTag, OutgoingPayment};
+use crate::types::{ApplicationId, Msat};
+use std::ops::Range;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+fn app(number: u32) -> ApplicationId {
+    ApplicationId::new(number).unwrap()
+}
+
+fn owned_invoice(owner: u32, number: u64) -> ArchiveRecord {
+    let mut archived = invoice(number);
+    archived.invoice.terms.key_epoch = InvoiceTerms::OWNED;
+    archived.invoice.secret.0[InvoiceTerms::OWNER_BYTES].copy_from_slice(&owner.to_be_bytes());
+    ArchiveRecord::Invoice(Box::new(archived))
+}
+
+fn payment(owner: u32, index: u64) -> OutgoingPayment {
+    OutgoingPayment {
+        hash: hash(1),
+        id: AttemptTag([1; 16]),
+        index,
+        root_key: app(owner).budget_key(),
+        order: Default::default(),
+        amount_msat: Msat(1),
+        fee_limit_msat: Msat(0),
+        created_at_ms: 0,
+        retry_until_ms: 0,
+        attempts: Vec::new(),
+        end: None,
+    }
+}
+
+/// Returns the two highest index values of application 1.
+fn newest(archive: &dyn Archive, records: Range<u64>, order: InvoiceOrder) -> Vec<u64> {
+    let page = InvoicePage { order, first: 1, last: u64::MAX, newest_first: true, limit: 2 };
+    archive.owned(records, app(1), page).unwrap().into_iter().map(|(value, _)| value).collect()
+}
+
+fn wait_until(condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !condition() {
+        assert!(Instant::now() < deadline);
+        std::thread::sleep(Duration::from_millis(2));
+    }
+}
+
+#[test]
+fn an_owner_finds_only_its_records_until_they_are_deleted() {
+    on_both(|archive, mut maker, settle| {
+        let records = [
+            ArchiveRecord::Payment(Box::new(payment(1, 1))),
+            owned_invoice(1, 1),
+            owned_invoice(1, 2),
+            owned_invoice(2, 3),
+            owned_invoice(1, 4),
+            ArchiveRecord::OwnedEvents { owner: app(1), events: vec![event(3), event(8)] },
+            ArchiveRecord::Payment(Box::new(payment(1, 1))),
+            ArchiveRecord::RefusedPayment(Box::new(payment(2, 3))),
+        ];
+        archive.append(records.map(|record| maker.record(record)).into()).unwrap();
+        settle(8);
+        let mut tip = maker.tip;
+        assert_eq!(newest(archive, 0..8, InvoiceOrder::Settled), [4, 2]);
+        assert_eq!(newest(archive, 0..4, InvoiceOrder::Added), [2, 1]);
+        assert_eq!(newest(archive, 0..8, InvoiceOrder::Events), [8]);
+        assert!(archive.events_after(&tip, 0, 9).unwrap().is_empty());
+        assert_eq!(archive.payment(&tip, &hash(1)).unwrap(), Some(payment(1, 1)));
+        let found = [1, 2, 3].map(|owner| archive.owned_payment(&tip, app(owner), &hash(1)).unwrap());
+        assert_eq!(found, [Some(payment(1, 1)), Some(payment(2, 3)), None]);
+
+        (tip.first, tip.first_hash) = (4, archive.hash_before(4).unwrap());
+        archive.sync(8).unwrap();
+        archive.forget(&tip).unwrap();
+        wait_until(|| archive.record(2).is_err());
+        assert_eq!(newest(archive, 0..8, InvoiceOrder::Added), [4]);
+        assert_eq!(newest(archive, 0..8, InvoiceOrder::Payments), [1]);
+    });
+}
+
+fn delete_index(dir: &Path) {
+    let database = redb::Database::open(dir.join("records.redb")).unwrap();
+    let transaction = database.begin_write().unwrap();
+    assert!(transaction.delete_table(redb::TableDefinition::<(u32, u8, u64), u64>::new("owned")).unwrap());
+    transaction.commit().unwrap();
+}
+
+#[test]
+fn a_file_may_lack_the_index_only_while_it_has_no_owned_record() {
+    let (dir, latch) = (TempDir::new().unwrap(), FatalErrorLatch::new());
+    let open = || DiskArchive::open(dir.path(), &[7; 32], latch.clone()).unwrap();
+    let mut maker = RecordGenerator::default();
+    open().append(maker.make(5)).unwrap();
+    delete_index(dir.path());
+    for (number, earlier) in [(6, vec![]), (7, vec![6])] {
+        let archive = open();
+        wait_until(|| archive.is_checked());
+        assert_eq!(newest(&archive, 0..9, InvoiceOrder::Added), earlier);
+        archive.append(vec![maker.record(owned_invoice(1, number))]).unwrap();
+    }
+    delete_index(dir.path());
+    let _archive = open();
+    wait_until(|| latch.reason().is_some());
+    assert!(latch.reason().unwrap().contains("record 5 cannot be looked up by its owner"));
+}

@@ -1,0 +1,82 @@
+//! Owners and raised indexes in backups and restores.
+
+use super::*;
+use crate::applications::{raise_to, shared_cluster};
+use crate::ownership::assert_views_match;
+use mux_raft::backup::{BackupFrames, BackupLabel, inspect};
+
+#[test]
+fn a_backup_file_keeps_applications_and_owners() {
+    let mut world = shared_cluster();
+    world.add_owned(1, 1, InvoiceKind::Stored);
+    pay(&mut world, owned_offer(2, offer(2, 2)));
+    let frames = BackupFrames::of(&cell(&world), [7; 32], BackupLabel::default(), 1, 0);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), frames.flat_map(Result::unwrap).collect::<Vec<u8>>()).unwrap();
+    assert!(inspect(file.path()).unwrap().state == world.state);
+}
+
+#[test]
+fn receipts_bring_back_the_records_of_an_application_that_the_backup_lacks() {
+    let mut old = MachineHarness::auto(2).at_level(level::SENDING);
+    let mut restore = Restore::backup_of(&old);
+    old = old.at_level(level::APPLICATIONS);
+    old.manage(add_application(1));
+    old.add_owned(1, 2, InvoiceKind::Hold);
+    pay(&mut old, owned_offer(1, offer(1, 1)));
+    restore.journal(&old, 1, &[]);
+    restore.journal(&old, 2, &[key(1, 2)]);
+    let (mut new, _) = restore.run();
+    assert_eq!((new.state.application(app(1)), new.state.received_by(app(1))), (None, Msat(1000)));
+    new.hold(1, owned_offer(1, hold_part(2, 2, 1000)));
+    assert_eq!(new.state.scoped(scope_of(1)).accepted_sets().count(), 1);
+    assert_eq!(cell(&new).scoped(scope_of(1)).list_events(0, 99), cell(&new).list_events(0, 99));
+    assert_views_match(&new);
+}
+
+#[test]
+fn a_payment_that_is_announced_again_keeps_its_owner() {
+    let mut old = shared_cluster();
+    old.add_owned(1, 1, InvoiceKind::Stored);
+    let mut restore = Restore::backup_of(&old);
+    pay(&mut old, owned_offer(1, offer(1, 1)));
+    let mut receipt = cell(&old).find_receipt(&hash(1)).unwrap().unwrap();
+    receipt.events.clear();
+    restore.records.push(JournalRecord::Receipt(Box::new(receipt)));
+    let (new, _) = restore.run();
+    let announced = cell(&new).scoped(scope_of(1)).list_events(new.state.generation(), 9).unwrap();
+    assert_eq!((announced.len(), new.state.open_stored_invoices(app(1))), (1, 0));
+    assert_views_match(&new);
+}
+
+#[test]
+fn owned_invoices_are_marked_voided_and_revived_like_others() {
+    let mut old = shared_cluster();
+    old.add_owned(1, 9, InvoiceKind::Stored);
+    for void in [false, true] {
+        let (mut new, _) = Restore { void, read: vec![2], ..Restore::backup_of(&old) }.run();
+        assert_eq!(new.state.open_stored_invoices(app(1)), u64::from(!void));
+        assert_eq!(new.judge(2, owned_offer(1, offer(1, 1))) == Verdict::Settle, !void);
+        let htlc = owned_offer(1, issued_by(&new, offer(2, 2)));
+        pay(&mut new, htlc);
+        new.offer(1, owned_offer(2, on_chain(hold_part(3, 3, 1000))));
+        assert_eq!(new.find(3).owner(), Some(app(2)));
+        assert_views_match(&new);
+    }
+}
+
+#[test]
+fn raised_indexes_are_no_gap_and_hide_none() {
+    let mut old = raised(2);
+    old.manage(raise_to(100));
+    let mut restore = Restore::backup_of(&old);
+    pay(&mut old, offer(1, 1));
+    old.manage(raise_to(mux_raft::machine::applications::RAISED_INDEX_MAX));
+    pay(&mut old, offer(2, 2));
+    restore.journal(&old, 2, &[]);
+    assert_eq!(restore.run().0.state.restore_gaps().len(), 1);
+    restore.journal(&old, 1, &[]);
+    let (new, _) = restore.run();
+    assert!(new.state.restore_gaps().is_empty() && new.state.generation() > old.find(2).settle_index);
+    assert_eq!(new.find(2).settle_index, old.find(2).settle_index);
+}
