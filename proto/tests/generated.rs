@@ -22,6 +22,9 @@ const FILES: &[&str] = &[
     "mux/v1/console.proto",
     "mux/v1/sending.proto",
     "mux/v1/books.proto",
+    "mux/v1/address.proto",
+    "mux/v1/application.proto",
+    "mux/v1/ledger.proto",
     "mux/raft/v1/raft.proto",
     "mux/raft/v1/relay.proto",
     "mux/proxy/v1/proxy.proto",
@@ -51,6 +54,7 @@ const SERVED: &[&str] = &[
     "lndapi/chainnotifier.proto",
     "lndapi/payments.proto",
     "lndapi/router.proto",
+    "lndapi/walletkit.proto",
 ];
 
 /// The methods of the released trait for `lnrpc.Lightning`. Another one would break its implementations.

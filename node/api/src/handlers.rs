@@ -7,6 +7,8 @@
 //! guarantee. The only exception is `lnmux.return_preimage`, which an operator must enable.
 
 mod add_invoice;
+mod addresses;
+mod applications;
 mod backup;
 mod books;
 mod cancel_invoice;
@@ -22,6 +24,7 @@ mod hints;
 mod htlcs;
 mod invoices;
 mod journal_alarms;
+mod ledger;
 mod lnd;
 mod lnmux;
 mod lnurl;
@@ -32,6 +35,7 @@ mod services;
 mod settings;
 mod settle_invoice;
 mod shared_lookup;
+mod spreadsheet;
 mod status;
 mod subscription;
 mod verified_backup;
@@ -39,15 +43,18 @@ mod view;
 mod want_members;
 mod webhooks;
 
+pub(crate) use addresses::AddressApi;
+pub(crate) use applications::ApplicationApi;
 pub use backup::UNCONFIRMED_BACKUP;
 pub(crate) use books::BooksApi;
 pub(crate) use console::ConsoleApi;
-pub use context::{ApiConfig, Context, LinkView};
+pub use context::{ApiConfig, Context, LinkView, SharedContext};
 pub use drain::{DrainOrder, DrainReport};
 pub use error::ApiError;
 pub use events::AFTER_SEQUENCE;
 pub(crate) use firewall::FirewallApi;
 pub(crate) use hints::RouteHints;
+pub(crate) use ledger::LedgerApi;
 pub use lnd::LndServices;
 pub(crate) use lnd::{add_lnd_services, answer_elsewhere};
 pub use lnmux::LnmuxService;

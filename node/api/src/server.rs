@@ -1,18 +1,22 @@
 //! Assembles the client API's gRPC services and runs their listener.
 
+use crate::dispatch::{Dispatcher, dispatch};
 use crate::handlers::{
-    BooksApi, Cluster, ConsoleApi, Context, FirewallApi, Invoices, LnmuxService, RouteHints, SendingApi,
-    Webhooks, add_lnd_services, answer_elsewhere,
+    AddressApi, ApplicationApi, BooksApi, Cluster, ConsoleApi, Context, FirewallApi, Invoices, LedgerApi,
+    LnmuxService, RouteHints, SendingApi, Webhooks, add_lnd_services, answer_elsewhere,
 };
 use crate::instrument::InstrumentLayer;
 use crate::rest::connection::Http1;
 use crate::rest::{Origins, Rest};
 use mux_proto::lnmux::service_server::ServiceServer;
+use mux_proto::mux::v1::address_service_server::AddressServiceServer;
+use mux_proto::mux::v1::application_service_server::ApplicationServiceServer;
 use mux_proto::mux::v1::books_service_server::BooksServiceServer;
 use mux_proto::mux::v1::cluster_service_server::ClusterServiceServer;
 use mux_proto::mux::v1::console_service_server::ConsoleServiceServer;
 use mux_proto::mux::v1::firewall_service_server::FirewallServiceServer;
 use mux_proto::mux::v1::invoice_service_server::InvoiceServiceServer;
+use mux_proto::mux::v1::ledger_service_server::LedgerServiceServer;
 use mux_proto::mux::v1::paying_node_service_server::PayingNodeServiceServer;
 use mux_proto::mux::v1::route_hint_service_server::RouteHintServiceServer;
 use mux_proto::mux::v1::sending_service_server::SendingServiceServer;
@@ -88,11 +92,14 @@ fn reflection() -> Result<Routes, String> {
         .register_encoded_file_descriptor_set(mux_proto::lndapi::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .with_service_name("lnmux.Service")
+        .with_service_name("mux.v1.AddressService")
+        .with_service_name("mux.v1.ApplicationService")
         .with_service_name("mux.v1.BooksService")
         .with_service_name("mux.v1.ClusterService")
         .with_service_name("mux.v1.ConsoleService")
         .with_service_name("mux.v1.FirewallService")
         .with_service_name("mux.v1.InvoiceService")
+        .with_service_name("mux.v1.LedgerService")
         .with_service_name("mux.v1.PayingNodeService")
         .with_service_name("mux.v1.RouteHintService")
         .with_service_name("mux.v1.SendingService")
@@ -103,10 +110,32 @@ fn reflection() -> Result<Routes, String> {
         .with_service_name("chainrpc.ChainNotifier")
         .with_service_name("invoicesrpc.Invoices")
         .with_service_name("routerrpc.Router")
+        .with_service_name("walletrpc.WalletKit")
         .with_service_name("grpc.health.v1.Health")
         .build_v1()
         .map_err(|error| chain(&error))?;
     Ok(MADE.get_or_init(|| Routes::new(service)).clone())
+}
+
+/// Adds the services that answer calls in the scope of `context`.
+fn add_services(routes: Routes, context: Arc<Context>) -> axum::Router {
+    let routes = routes
+        .add_service(AddressServiceServer::new(AddressApi(Arc::clone(&context))))
+        .add_service(ApplicationServiceServer::new(ApplicationApi(Arc::clone(&context))))
+        .add_service(LedgerServiceServer::new(LedgerApi(Arc::clone(&context))))
+        .add_service(ServiceServer::new(LnmuxService(Arc::clone(&context))))
+        .add_service(BooksServiceServer::new(BooksApi(Arc::clone(&context))))
+        .add_service(ClusterServiceServer::new(Cluster(Arc::clone(&context))))
+        .add_service(ConsoleServiceServer::new(ConsoleApi(Arc::clone(&context))))
+        .add_service(WebhookServiceServer::new(Webhooks(Arc::clone(&context))))
+        .add_service(FirewallServiceServer::new(FirewallApi(Arc::clone(&context))))
+        .add_service(RouteHintServiceServer::new(RouteHints(Arc::clone(&context))))
+        .add_service(PayingNodeServiceServer::new(SendingApi(Arc::clone(&context))))
+        .add_service(SendingServiceServer::new(SendingApi(Arc::clone(&context))))
+        .add_service(InvoiceServiceServer::new(Invoices(Arc::clone(&context))));
+    let routes = add_lnd_services(routes, &context).into_axum_router();
+    let routes = routes.layer(axum::middleware::from_fn_with_state(context, answer_elsewhere));
+    routes.layer(axum::middleware::from_fn(audit::log_action))
 }
 
 /// The client API's services with their middleware, independent of the transport.
@@ -124,24 +153,12 @@ impl ApiRoutes {
     pub async fn new(context: Arc<Context>, admission: Admission) -> Result<Self, String> {
         let (health, health_service) = tonic_health::server::health_reporter();
         let stop = context.stop();
-        let services = reflection()?
-            .add_service(health_service)
-            .add_service(ServiceServer::new(LnmuxService(Arc::clone(&context))))
-            .add_service(BooksServiceServer::new(BooksApi(Arc::clone(&context))))
-            .add_service(ClusterServiceServer::new(Cluster(Arc::clone(&context))))
-            .add_service(ConsoleServiceServer::new(ConsoleApi(Arc::clone(&context))))
-            .add_service(WebhookServiceServer::new(Webhooks(Arc::clone(&context))))
-            .add_service(FirewallServiceServer::new(FirewallApi(Arc::clone(&context))))
-            .add_service(RouteHintServiceServer::new(RouteHints(Arc::clone(&context))))
-            .add_service(PayingNodeServiceServer::new(SendingApi(Arc::clone(&context))))
-            .add_service(SendingServiceServer::new(SendingApi(Arc::clone(&context))))
-            .add_service(InvoiceServiceServer::new(Invoices(Arc::clone(&context))));
         let revocations = Arc::new(Revocations::new(context.consensus()));
-        let routes = add_lnd_services(services, &context).into_axum_router();
-        let routes = routes.layer(axum::middleware::from_fn_with_state(context, answer_elsewhere));
-        let routes = routes.layer(axum::middleware::from_fn(audit::log_action));
+        let routes = add_services(reflection()?.add_service(health_service), Arc::clone(&context));
+        let dispatcher = Arc::new(Dispatcher::new(context, |own| add_services(Routes::default(), own)));
+        let routes = routes.layer(axum::middleware::from_fn_with_state(dispatcher, dispatch));
         let routes = routes.layer(axum::middleware::from_fn_with_state(revocations, check_revocation));
-        let routes = routes.layer(admission).layer(InstrumentLayer { stop }).into();
+        let routes = routes.layer(admission.with_applications()).layer(InstrumentLayer { stop }).into();
         let this = Self { routes, health };
         this.set_ready(|_| false).await;
         Ok(this)

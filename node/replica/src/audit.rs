@@ -1,4 +1,5 @@
-//! The audit log: one log line with the target `audit` for each operator action, bake, revocation and refused call.
+//! The audit log: one log line with the target `audit` for each operator action, bake, revocation, invoice
+//! cancellation and refused call.
 //!
 //! Text that a caller chose is logged only as a string field, which both log formats escape.
 
@@ -12,6 +13,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use http::Uri;
 use mux_raft::network::InboundConnectionInfo;
+use mux_raft::types::ApplicationId;
 use muxd_common::input::mask;
 use muxd_common::logs::AUDIT;
 use rustls::pki_types::CertificateDer;
@@ -35,6 +37,8 @@ pub(crate) enum Credential {
     AdminToken,
     /// A macaroon with a valid signature of this root key.
     Macaroon(u64),
+    /// An application's macaroon with a valid signature of this root key.
+    Application(ApplicationId, u64),
 }
 
 impl Credential {
@@ -43,14 +47,22 @@ impl Credential {
             Self::None => "none",
             Self::Invalid => "invalid",
             Self::AdminToken => "admin_token",
-            Self::Macaroon(_) => "macaroon",
+            Self::Macaroon(_) | Self::Application(..) => "macaroon",
         }
     }
 
     fn root_key(self) -> Option<u64> {
-        if let Self::Macaroon(id) = self { Some(id) } else { None }
+        if let Self::Macaroon(id) | Self::Application(_, id) = self { Some(id) } else { None }
+    }
+
+    fn application(self) -> Option<ApplicationId> {
+        if let Self::Application(id, _) = self { Some(id) } else { None }
     }
 }
+
+/// A request extension with the name of the caller's application, once its macaroon is accepted.
+#[derive(Clone)]
+pub(crate) struct ApplicationName(pub(crate) String);
 
 /// A request extension that marks a call with a console token.
 #[derive(Clone, Copy)]
@@ -60,6 +72,7 @@ pub(crate) struct FromConsole;
 pub(crate) struct CallRecord {
     uri: Uri,
     credential: Credential,
+    application: Option<ApplicationName>,
     is_from_console: bool,
     address: Option<SocketAddr>,
     certificates: Option<Arc<Vec<CertificateDer<'static>>>>,
@@ -71,6 +84,7 @@ impl CallRecord {
         Self {
             uri: request.uri().clone(),
             credential: request.extensions().get().copied().unwrap_or(Credential::None),
+            application: request.extensions().get().cloned(),
             is_from_console: request.extensions().get::<FromConsole>().is_some(),
             address: connection.and_then(|connection| connection.get_ref().address),
             certificates: connection.and_then(TlsConnectInfo::peer_certs),
@@ -86,6 +100,8 @@ impl CallRecord {
             reason,
             credential = self.credential.kind(),
             root_key = self.credential.root_key(),
+            application = self.application.as_ref().map(|name| name.0.as_str()),
+            application_id = self.credential.application().map(tracing::field::display),
             console = self.is_from_console.then_some(true),
             address = self.address.map(tracing::field::display),
             client_certificate = self.subject().as_deref().map(shortened),

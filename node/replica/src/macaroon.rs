@@ -9,12 +9,14 @@
 //! * [`methods`]: the permissions that each RPC requires.
 //! * [`Bakery`]: bakes and verifies macaroons.
 //! * [`Admission`]: the authorization layer in front of all services.
+//! * `applications`: the calls that an application may make, and how many.
 //! * [`calls`]: LND's macaroon RPCs.
 //! * `revocations`: keeps a lagging replica from accepting a revoked macaroon, and ends the macaroon's open calls.
 //! * `revoked`: combines the revocations of the Raft log and of the configuration.
 
 mod admin_token;
 mod admission;
+mod applications;
 mod bakery;
 pub mod calls;
 mod caveat;
@@ -28,6 +30,7 @@ mod revoked;
 pub use admin_token::{AdminToken, METADATA_KEY};
 pub use admission::{Admission, CallerAddress};
 pub use admission::{AdmissionKeys, AdmittedCaller, PaymentCaller};
+pub use applications::{ApplicationCaller, ApplicationGate};
 pub use bakery::{Bakery, Nonce, RootKeys};
 pub use caveat::{Caller, expiry_caveat, ip_caveat};
 pub(crate) use identifier::permissions_of;

@@ -1,6 +1,10 @@
 //! The table of all RPCs of the client API.
 //!
 //! Metric labels, macaroon permissions and REST routes are derived from [`RPCS`]. To add an RPC, add one row.
+//! An RPC is closed to applications unless its row opens it.
+
+use mux_raft::machine::applications::Privilege::{self, Administration, Baking, SignMessage, Webhooks};
+use std::collections::BTreeSet;
 
 /// A macaroon permission, as entity and action.
 pub type RequiredPermission = (&'static str, &'static str);
@@ -30,68 +34,76 @@ pub(crate) const GET_SESSION: &str = "/mux.v1.ConsoleService/GetSession";
 /// Every RPC that a replica serves, except gRPC health checks and reflection.
 pub const RPCS: &[Rpc] = &[
     // LND's methods require the same permissions as in LND.
-    rpc("/lnrpc.Lightning/GetInfo", INFO).get("/v1/getinfo").without_quorum(),
-    rpc("/lnrpc.Lightning/ChannelBalance", OFFCHAIN).get("/v1/balance/channels").without_quorum(),
-    rpc("/lnrpc.Lightning/WalletBalance", ONCHAIN).get("/v1/balance/blockchain").without_quorum(),
-    rpc("/lnrpc.Lightning/AddInvoice", WRITE_INVOICES).post("/v1/invoices"),
-    rpc("/lnrpc.Lightning/ListInvoices", READ_INVOICES).get("/v1/invoices"),
-    rpc("/lnrpc.Lightning/LookupInvoice", READ_INVOICES).get("/v1/invoice/{r_hash_str}"),
-    rpc("/lnrpc.Lightning/SubscribeInvoices", READ_INVOICES).get("/v1/invoices/subscribe").long_lived(),
-    rpc("/lnrpc.Lightning/DeleteCanceledInvoice", WRITE_INVOICES).delete("/v1/invoices"),
-    rpc("/lnrpc.Lightning/DecodePayReq", OFFCHAIN).get("/v1/payreq/{pay_req}").without_quorum(),
-    rpc("/lnrpc.Lightning/BakeMacaroon", BAKE_MACAROONS).post("/v1/macaroon"),
-    rpc("/lnrpc.Lightning/ListMacaroonIDs", READ_MACAROONS).get("/v1/macaroon/ids"),
-    rpc("/lnrpc.Lightning/DeleteMacaroonID", WRITE_MACAROONS).delete("/v1/macaroon/{root_key_id}"),
-    rpc("/lnrpc.Lightning/ListPermissions", INFO).get("/v1/macaroon/permissions").without_quorum(),
-    rpc("/lnrpc.Lightning/CheckMacaroonPermissions", READ_MACAROONS).post("/v1/macaroon/checkpermissions"),
-    rpc("/lnrpc.Lightning/ListChannels", OFFCHAIN).get("/v1/channels").without_quorum(),
-    rpc("/lnrpc.Lightning/PendingChannels", OFFCHAIN).get("/v1/channels/pending").without_quorum(),
-    rpc("/lnrpc.Lightning/ClosedChannels", OFFCHAIN).get("/v1/channels/closed").without_quorum(),
-    rpc("/lnrpc.Lightning/SubscribeChannelEvents", OFFCHAIN).get("/v1/channels/subscribe").long_lived(),
-    rpc("/lnrpc.Lightning/ListPeers", PEERS).get("/v1/peers").without_quorum(),
-    rpc("/lnrpc.Lightning/FeeReport", OFFCHAIN).get("/v1/fees").without_quorum(),
-    rpc("/lnrpc.Lightning/EstimateFee", ONCHAIN).get("/v1/transactions/fee").without_quorum(),
-    rpc("/lnrpc.Lightning/GetNodeInfo", INFO).get("/v1/graph/node/{pub_key}").without_quorum(),
-    rpc("/lnrpc.Lightning/GetChanInfo", INFO).get("/v1/graph/edge/{chan_id}").without_quorum(),
-    rpc("/lnrpc.Lightning/GetTransactions", ONCHAIN).get("/v1/transactions").without_quorum(),
-    rpc("/lnrpc.Lightning/ForwardingHistory", OFFCHAIN).post("/v1/switch").without_quorum(),
-    rpc("/lnrpc.Lightning/SignMessage", SIGN_MESSAGES).post("/v1/signmessage"),
-    rpc("/lnrpc.Lightning/VerifyMessage", VERIFY_MESSAGES).post("/v1/verifymessage").without_quorum(),
-    rpc("/chainrpc.ChainNotifier/RegisterBlockEpochNtfn", ONCHAIN)
+    scoped("/lnrpc.Lightning/GetInfo", INFO).get("/v1/getinfo").without_quorum(),
+    scoped("/lnrpc.Lightning/ChannelBalance", OFFCHAIN).get("/v1/balance/channels").without_quorum(),
+    scoped("/lnrpc.Lightning/WalletBalance", ONCHAIN).get("/v1/balance/blockchain").without_quorum(),
+    scoped("/lnrpc.Lightning/AddInvoice", WRITE_INVOICES).post("/v1/invoices"),
+    scoped("/lnrpc.Lightning/ListInvoices", READ_INVOICES).get("/v1/invoices"),
+    scoped("/lnrpc.Lightning/LookupInvoice", READ_INVOICES).get("/v1/invoice/{r_hash_str}"),
+    scoped("/lnrpc.Lightning/SubscribeInvoices", READ_INVOICES).get("/v1/invoices/subscribe").long_lived(),
+    scoped("/lnrpc.Lightning/DeleteCanceledInvoice", WRITE_INVOICES).audited().delete("/v1/invoices"),
+    scoped("/lnrpc.Lightning/DecodePayReq", OFFCHAIN).get("/v1/payreq/{pay_req}").without_quorum(),
+    granted(Baking, "/lnrpc.Lightning/BakeMacaroon", BAKE_MACAROONS).post("/v1/macaroon"),
+    granted(Baking, "/lnrpc.Lightning/ListMacaroonIDs", READ_MACAROONS).get("/v1/macaroon/ids"),
+    granted(Baking, "/lnrpc.Lightning/DeleteMacaroonID", WRITE_MACAROONS)
+        .delete("/v1/macaroon/{root_key_id}"),
+    scoped("/lnrpc.Lightning/ListPermissions", INFO).get("/v1/macaroon/permissions").without_quorum(),
+    scoped("/lnrpc.Lightning/CheckMacaroonPermissions", READ_MACAROONS).post("/v1/macaroon/checkpermissions"),
+    scoped("/lnrpc.Lightning/ListChannels", OFFCHAIN).get("/v1/channels").without_quorum(),
+    scoped("/lnrpc.Lightning/PendingChannels", OFFCHAIN).get("/v1/channels/pending").without_quorum(),
+    scoped("/lnrpc.Lightning/ClosedChannels", OFFCHAIN).get("/v1/channels/closed").without_quorum(),
+    scoped("/lnrpc.Lightning/SubscribeChannelEvents", OFFCHAIN).get("/v1/channels/subscribe").long_lived(),
+    scoped("/lnrpc.Lightning/ListPeers", PEERS).get("/v1/peers").without_quorum(),
+    scoped("/lnrpc.Lightning/FeeReport", OFFCHAIN).get("/v1/fees").without_quorum(),
+    scoped("/lnrpc.Lightning/EstimateFee", ONCHAIN).get("/v1/transactions/fee").without_quorum(),
+    scoped("/lnrpc.Lightning/GetNodeInfo", INFO).get("/v1/graph/node/{pub_key}").without_quorum(),
+    scoped("/lnrpc.Lightning/GetChanInfo", INFO).get("/v1/graph/edge/{chan_id}").without_quorum(),
+    scoped("/lnrpc.Lightning/GetTransactions", ONCHAIN).get("/v1/transactions").without_quorum(),
+    scoped("/lnrpc.Lightning/ForwardingHistory", OFFCHAIN).post("/v1/switch").without_quorum(),
+    granted(SignMessage, "/lnrpc.Lightning/SignMessage", SIGN_MESSAGES).post("/v1/signmessage"),
+    scoped("/lnrpc.Lightning/VerifyMessage", VERIFY_MESSAGES).post("/v1/verifymessage").without_quorum(),
+    scoped("/chainrpc.ChainNotifier/RegisterBlockEpochNtfn", ONCHAIN)
         .post("/v2/chainnotifier/register/blocks")
         .long_lived(),
-    rpc("/verrpc.Versioner/GetVersion", INFO).get("/v2/versioner/version").without_quorum(),
-    rpc("/invoicesrpc.Invoices/SubscribeSingleInvoice", READ_INVOICES)
+    scoped("/walletrpc.WalletKit/ListSweeps", ONCHAIN).get("/v2/wallet/sweeps").without_quorum(),
+    scoped("/verrpc.Versioner/GetVersion", INFO).get("/v2/versioner/version").without_quorum(),
+    scoped("/invoicesrpc.Invoices/SubscribeSingleInvoice", READ_INVOICES)
         .get("/v2/invoices/subscribe/{r_hash}")
         .long_lived(),
-    rpc("/invoicesrpc.Invoices/CancelInvoice", WRITE_INVOICES).post("/v2/invoices/cancel"),
-    rpc("/invoicesrpc.Invoices/AddHoldInvoice", WRITE_INVOICES).post("/v2/invoices/hodl"),
-    rpc("/invoicesrpc.Invoices/SettleInvoice", WRITE_INVOICES).post("/v2/invoices/settle"),
-    rpc("/invoicesrpc.Invoices/LookupInvoiceV2", WRITE_INVOICES).get("/v2/invoices/lookup"),
-    rpc("/lnmux.Service/GetInfo", INFO).without_quorum(),
-    rpc("/lnmux.Service/AddInvoice", WRITE_INVOICES).without_quorum(),
-    rpc("/lnmux.Service/SubscribeInvoiceAccepted", READ_INVOICES).long_lived(),
-    rpc("/lnmux.Service/WaitForInvoiceFinalStatus", READ_INVOICES).long_lived(),
-    rpc("/lnmux.Service/SettleInvoice", WRITE_INVOICES),
-    rpc("/lnmux.Service/CancelInvoice", WRITE_INVOICES),
-    rpc("/lnmux.Service/ListInvoices", READ_INVOICES),
-    rpc("/mux.v1.InvoiceService/AddInvoice", WRITE_INVOICES).post("/mux/v1/invoices").without_quorum(),
-    rpc("/mux.v1.InvoiceService/GetInvoice", READ_INVOICES).get("/mux/v1/invoice").without_quorum(),
-    rpc("/mux.v1.InvoiceService/ListInvoices", READ_INVOICES).get("/mux/v1/invoices").without_quorum(),
-    rpc("/mux.v1.InvoiceService/SubscribeEvents", READ_INVOICES).long_lived(),
-    rpc("/mux.v1.InvoiceService/SettleInvoice", WRITE_INVOICES).post("/mux/v1/invoice/settle"),
-    rpc("/mux.v1.InvoiceService/CancelInvoice", WRITE_INVOICES).post("/mux/v1/invoice/cancel"),
-    rpc("/mux.v1.ClusterService/GetStatus", INFO).get("/mux/v1/status").without_quorum(),
-    rpc("/mux.v1.ClusterService/ListMembers", INFO).without_quorum(),
-    rpc("/mux.v1.ClusterService/ListFrontNodes", INFO).without_quorum(),
-    rpc("/mux.v1.ClusterService/ListHtlcs", OFFCHAIN).get("/mux/v1/htlcs"),
+    scoped("/invoicesrpc.Invoices/CancelInvoice", WRITE_INVOICES)
+        .unlimited()
+        .audited()
+        .post("/v2/invoices/cancel"),
+    scoped("/invoicesrpc.Invoices/AddHoldInvoice", WRITE_INVOICES).post("/v2/invoices/hodl"),
+    scoped("/invoicesrpc.Invoices/SettleInvoice", WRITE_INVOICES).unlimited().post("/v2/invoices/settle"),
+    scoped("/invoicesrpc.Invoices/LookupInvoiceV2", WRITE_INVOICES).get("/v2/invoices/lookup"),
+    scoped("/lnmux.Service/GetInfo", INFO).without_quorum(),
+    scoped("/lnmux.Service/AddInvoice", WRITE_INVOICES).without_quorum(),
+    scoped("/lnmux.Service/SubscribeInvoiceAccepted", READ_INVOICES).long_lived(),
+    scoped("/lnmux.Service/WaitForInvoiceFinalStatus", READ_INVOICES).long_lived(),
+    scoped("/lnmux.Service/SettleInvoice", WRITE_INVOICES).unlimited(),
+    scoped("/lnmux.Service/CancelInvoice", WRITE_INVOICES).unlimited().audited(),
+    scoped("/lnmux.Service/ListInvoices", READ_INVOICES),
+    scoped("/mux.v1.InvoiceService/AddInvoice", WRITE_INVOICES).post("/mux/v1/invoices").without_quorum(),
+    scoped("/mux.v1.InvoiceService/GetInvoice", READ_INVOICES).get("/mux/v1/invoice").without_quorum(),
+    scoped("/mux.v1.InvoiceService/ListInvoices", READ_INVOICES).get("/mux/v1/invoices").without_quorum(),
+    scoped("/mux.v1.InvoiceService/SubscribeEvents", READ_INVOICES).long_lived(),
+    scoped("/mux.v1.InvoiceService/SettleInvoice", WRITE_INVOICES).unlimited().post("/mux/v1/invoice/settle"),
+    scoped("/mux.v1.InvoiceService/CancelInvoice", WRITE_INVOICES)
+        .unlimited()
+        .audited()
+        .post("/mux/v1/invoice/cancel"),
+    scoped("/mux.v1.ClusterService/GetStatus", INFO).get("/mux/v1/status").without_quorum(),
+    granted(Administration, "/mux.v1.ClusterService/ListMembers", INFO).without_quorum(),
+    granted(Administration, "/mux.v1.ClusterService/ListFrontNodes", INFO).without_quorum(),
+    granted(Administration, "/mux.v1.ClusterService/ListHtlcs", OFFCHAIN).get("/mux/v1/htlcs"),
     rpc("/mux.v1.ClusterService/FoundCluster", OPERATE).without_quorum(),
-    rpc("/mux.v1.ClusterService/TransferLeader", OPERATE),
+    granted(Administration, "/mux.v1.ClusterService/TransferLeader", OPERATE),
     rpc("/mux.v1.ClusterService/AddMember", OPERATE),
     rpc("/mux.v1.ClusterService/PromoteMember", OPERATE),
     rpc("/mux.v1.ClusterService/RemoveMember", OPERATE),
     rpc("/mux.v1.ClusterService/WantMembers", OPERATE),
-    rpc("/mux.v1.ClusterService/Drain", OPERATE).without_quorum(),
+    granted(Administration, "/mux.v1.ClusterService/Drain", OPERATE).without_quorum(),
     rpc("/mux.v1.ClusterService/ResolveHtlc", OPERATE),
     rpc("/mux.v1.ClusterService/UpdateSettings", OPERATE),
     // A backup contains the whole state.
@@ -99,44 +111,73 @@ pub const RPCS: &[Rpc] = &[
     rpc("/mux.v1.ClusterService/AcceptRestoration", OPERATE),
     rpc("/mux.v1.ClusterService/ConfirmBackup", OPERATE).without_quorum(),
     rpc("/mux.v1.ClusterService/AddFrontNode", OPERATE),
-    rpc("/mux.v1.ClusterService/SetFrontNodeMode", OPERATE).post("/mux/v1/front-node/mode"),
+    granted(Administration, "/mux.v1.ClusterService/SetFrontNodeMode", OPERATE)
+        .post("/mux/v1/front-node/mode"),
     rpc("/mux.v1.ClusterService/RemoveFrontNode", OPERATE),
+    scoped("/mux.v1.LedgerService/ExportLedger", BOOKS).get("/mux/v1/ledger"),
     rpc("/mux.v1.BooksService/CheckBooks", BOOKS).long_lived(),
-    rpc("/mux.v1.RouteHintService/ExplainRouteHints", OFFCHAIN).get("/mux/v1/hints").without_quorum(),
-    rpc("/mux.v1.FirewallService/GetFirewallRules", OFFCHAIN).get("/mux/v1/firewall/rules"),
-    rpc("/mux.v1.FirewallService/UpdateFirewallRules", OPERATE).post("/mux/v1/firewall/rules"),
-    rpc("/mux.v1.FirewallService/GetFirewallStatus", OFFCHAIN)
+    granted(Administration, "/mux.v1.RouteHintService/ExplainRouteHints", OFFCHAIN)
+        .get("/mux/v1/hints")
+        .without_quorum(),
+    granted(Administration, "/mux.v1.FirewallService/GetFirewallRules", OFFCHAIN)
+        .get("/mux/v1/firewall/rules"),
+    granted(Administration, "/mux.v1.FirewallService/UpdateFirewallRules", OPERATE)
+        .post("/mux/v1/firewall/rules"),
+    granted(Administration, "/mux.v1.FirewallService/GetFirewallStatus", OFFCHAIN)
         .get("/mux/v1/firewall/status")
         .without_quorum(),
-    rpc("/mux.v1.FirewallService/ListForwards", OFFCHAIN).get("/mux/v1/firewall/forwards").without_quorum(),
-    rpc("/mux.v1.FirewallService/ListFirewallPeers", OFFCHAIN).get("/mux/v1/firewall/peers").without_quorum(),
-    rpc("/mux.v1.FirewallService/ListChannelSlots", OFFCHAIN).get("/mux/v1/firewall/slots").without_quorum(),
+    granted(Administration, "/mux.v1.FirewallService/ListForwards", OFFCHAIN)
+        .get("/mux/v1/firewall/forwards")
+        .without_quorum(),
+    granted(Administration, "/mux.v1.FirewallService/ListFirewallPeers", OFFCHAIN)
+        .get("/mux/v1/firewall/peers")
+        .without_quorum(),
+    granted(Administration, "/mux.v1.FirewallService/ListChannelSlots", OFFCHAIN)
+        .get("/mux/v1/firewall/slots")
+        .without_quorum(),
     // A token has only the permissions of the caller's macaroon, which each later call checks.
-    rpc(CREATE_TICKET, ANY_MACAROON).without_quorum(),
-    rpc(LOGIN, ANY_MACAROON).post("/mux/v1/login").without_quorum(),
-    rpc(GET_SESSION, ANY_MACAROON).get("/mux/v1/session").without_quorum(),
-    rpc("/mux.v1.ConsoleService/GetOverview", OVERVIEW).get("/mux/v1/overview").without_quorum(),
-    rpc("/mux.v1.ConsoleService/GetPaymentSeries", READ_INVOICES)
+    scoped(CREATE_TICKET, ANY_MACAROON).audited().without_quorum(),
+    scoped(LOGIN, ANY_MACAROON).audited().post("/mux/v1/login").without_quorum(),
+    scoped(GET_SESSION, ANY_MACAROON).get("/mux/v1/session").without_quorum(),
+    granted(Administration, "/mux.v1.ConsoleService/GetOverview", OVERVIEW)
+        .get("/mux/v1/overview")
+        .without_quorum(),
+    scoped("/mux.v1.ConsoleService/GetPaymentSeries", READ_INVOICES)
         .get("/mux/v1/payments/series")
         .without_quorum(),
-    rpc("/mux.v1.ConsoleService/ParseInvoiceReference", READ_INVOICES)
+    scoped("/mux.v1.ConsoleService/ParseInvoiceReference", READ_INVOICES)
         .post("/mux/v1/invoice/reference")
         .without_quorum(),
-    rpc("/mux.v1.ConsoleService/GetInvoiceTimeline", READ_INVOICES)
+    scoped("/mux.v1.ConsoleService/GetInvoiceTimeline", READ_INVOICES)
         .get("/mux/v1/invoice/timeline")
         .without_quorum(),
-    rpc("/mux.v1.ConsoleService/GetQrCode", READ_INVOICES).post("/mux/v1/invoice/qr").without_quorum(),
-    rpc("/mux.v1.ConsoleService/ExportInvoices", READ_INVOICES).get("/mux/v1/invoices/export"),
-    rpc("/mux.v1.ConsoleService/DrainReplica", OPERATE).post("/mux/v1/replica/drain"),
+    scoped("/mux.v1.ConsoleService/GetQrCode", READ_INVOICES).post("/mux/v1/invoice/qr").without_quorum(),
+    scoped("/mux.v1.ConsoleService/ExportInvoices", READ_INVOICES).get("/mux/v1/invoices/export"),
+    granted(Administration, "/mux.v1.ConsoleService/DrainReplica", OPERATE).post("/mux/v1/replica/drain"),
     // Webhooks make replicas send requests, and their URLs can be secret.
-    rpc("/mux.v1.WebhookService/AddWebhook", OPERATE),
-    rpc("/mux.v1.WebhookService/ListWebhooks", OPERATE).get("/mux/v1/webhooks"),
-    rpc("/mux.v1.ConsoleService/ListWebhookFailures", OPERATE).get("/mux/v1/webhooks/failures"),
-    rpc("/mux.v1.WebhookService/UpdateWebhook", OPERATE),
-    rpc("/mux.v1.WebhookService/RemoveWebhook", OPERATE),
-    rpc("/mux.v1.WebhookService/GetWebhookSecret", OPERATE),
-    rpc("/mux.v1.WebhookService/TestWebhook", OPERATE).post("/mux/v1/webhook/test"),
-    rpc("/mux.v1.WebhookService/RedeliverEvent", OPERATE).post("/mux/v1/webhook/redeliver"),
+    granted(Webhooks, "/mux.v1.WebhookService/AddWebhook", OPERATE),
+    granted(Webhooks, "/mux.v1.WebhookService/ListWebhooks", OPERATE).get("/mux/v1/webhooks"),
+    granted(Webhooks, "/mux.v1.ConsoleService/ListWebhookFailures", OPERATE).get("/mux/v1/webhooks/failures"),
+    granted(Webhooks, "/mux.v1.WebhookService/UpdateWebhook", OPERATE),
+    granted(Webhooks, "/mux.v1.WebhookService/RemoveWebhook", OPERATE),
+    granted(Webhooks, "/mux.v1.WebhookService/GetWebhookSecret", OPERATE),
+    granted(Webhooks, "/mux.v1.WebhookService/TestWebhook", OPERATE).post("/mux/v1/webhook/test"),
+    granted(Webhooks, "/mux.v1.WebhookService/RedeliverEvent", OPERATE).post("/mux/v1/webhook/redeliver"),
+    // All applications share the names of one domain.
+    granted(Administration, "/mux.v1.AddressService/AddAddress", OPERATE),
+    granted(Administration, "/mux.v1.AddressService/RemoveAddress", OPERATE),
+    scoped("/mux.v1.AddressService/ListAddresses", READ_INVOICES),
+    rpc("/mux.v1.ApplicationService/AddApplication", BAKE_MACAROONS),
+    rpc("/mux.v1.ApplicationService/RotateApplication", BAKE_MACAROONS),
+    rpc("/mux.v1.ApplicationService/UpdateApplication", OPERATE),
+    rpc("/mux.v1.ApplicationService/RemoveApplication", OPERATE),
+    rpc("/mux.v1.ApplicationService/RaiseIndexes", OPERATE),
+    budget_admin("/mux.v1.ApplicationService/AddPayingApplication"),
+    budget_admin("/mux.v1.ApplicationService/RotatePayingApplication"),
+    budget_admin("/mux.v1.ApplicationService/SetApplicationBudget"),
+    scoped("/mux.v1.ApplicationService/ListApplications", BOOKS).get("/mux/v1/applications"),
+    granted(Baking, "/mux.v1.ApplicationService/ListRootKeys", READ_MACAROONS),
+    granted(Baking, "/mux.v1.ApplicationService/NameRootKey", BAKE_MACAROONS),
     // Clients check the server's state before they have a macaroon.
     open("/lnrpc.State/SubscribeState").get("/v1/state/subscribe"),
     open("/lnrpc.State/GetState").get("/v1/state"),
@@ -153,11 +194,13 @@ pub const RPCS: &[Rpc] = &[
     payment("/routerrpc.Router/SendPayment"),
     payment("/routerrpc.Router/TrackPayment").long_lived(),
     payment("/routerrpc.Router/SendToRoute"),
-    rpc("/routerrpc.Router/EstimateRouteFee", OFFCHAIN).post("/v2/router/route/estimatefee").without_quorum(),
-    rpc("/mux.v1.SendingService/GetSendingStatus", OFFCHAIN).get("/mux/v1/sending").without_quorum(),
-    rpc("/mux.v1.SendingService/ListOutgoingPayments", OFFCHAIN).get("/mux/v1/sending/payments"),
-    rpc("/mux.v1.SendingService/GetOutgoingPayment", OFFCHAIN).get("/mux/v1/sending/payment"),
-    rpc("/mux.v1.SendingService/SubscribePaymentEvents", OFFCHAIN).long_lived(),
+    scoped("/routerrpc.Router/EstimateRouteFee", OFFCHAIN)
+        .post("/v2/router/route/estimatefee")
+        .without_quorum(),
+    scoped("/mux.v1.SendingService/GetSendingStatus", OFFCHAIN).get("/mux/v1/sending").without_quorum(),
+    scoped("/mux.v1.SendingService/ListOutgoingPayments", OFFCHAIN).get("/mux/v1/sending/payments"),
+    scoped("/mux.v1.SendingService/GetOutgoingPayment", OFFCHAIN).unlimited().get("/mux/v1/sending/payment"),
+    scoped("/mux.v1.SendingService/SubscribePaymentEvents", OFFCHAIN).unlimited().long_lived(),
     budget_admin("/mux.v1.SendingService/SetBudget"),
     budget_admin("/mux.v1.SendingService/BakeSpendingMacaroon"),
     budget_admin("/mux.v1.SendingService/ResolvePayment"),
@@ -189,6 +232,12 @@ pub struct Rpc {
     pub(crate) path: &'static str,
     /// The permissions that the caller's macaroon must grant, or `None` if no macaroon is required.
     pub permissions: Option<&'static [RequiredPermission]>,
+    /// Whether an application's macaroon is valid for the RPC. It needs the permissions as well.
+    pub applications: ApplicationAccess,
+    /// False if an application's limit of calls per second never refuses the RPC, because a refusal could cost money.
+    pub(crate) is_limited: bool,
+    /// True if the audit log records the RPC although it needs no operator's permission.
+    is_always_audited: bool,
     /// False if the RPC can succeed without a quorum, at least with some arguments.
     pub(crate) needs_quorum: bool,
     /// True if a call can stay open indefinitely, so that a revocation must end it.
@@ -199,14 +248,55 @@ pub struct Rpc {
     pub rest: Option<(Verb, &'static str)>,
 }
 
-/// Declares an RPC that requires a macaroon with all of `permissions`.
-const fn rpc(path: &'static str, permissions: &'static [RequiredPermission]) -> Rpc {
-    Rpc { permissions: Some(permissions), needs_quorum: true, ..open(path) }
+/// An RPC's rule for the macaroons of applications. A permitted call sees only the caller's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ApplicationAccess {
+    /// No application may call it.
+    Closed,
+    /// Every application may call it.
+    Open,
+    /// An application needs this privilege.
+    Granted(Privilege),
 }
 
-/// Declares one of LND's RPCs about outgoing payments.
+impl ApplicationAccess {
+    /// Returns whether an application with these privileges may call the RPC.
+    pub fn permits(self, privileges: &BTreeSet<Privilege>) -> bool {
+        match self {
+            Self::Closed => false,
+            Self::Open => true,
+            Self::Granted(privilege) => privileges.contains(&privilege),
+        }
+    }
+}
+
+/// Declares an RPC that requires a cluster-wide macaroon with all of `permissions`.
+const fn rpc(path: &'static str, permissions: &'static [RequiredPermission]) -> Rpc {
+    Rpc {
+        permissions: Some(permissions),
+        applications: ApplicationAccess::Closed,
+        needs_quorum: true,
+        ..open(path)
+    }
+}
+
+/// Declares an RPC that applications may call too. Its handler must reveal and change nothing of other applications.
+const fn scoped(path: &'static str, permissions: &'static [RequiredPermission]) -> Rpc {
+    Rpc { applications: ApplicationAccess::Open, ..rpc(path, permissions) }
+}
+
+/// Like [`scoped`], but an application needs a privilege.
+const fn granted(
+    privilege: Privilege,
+    path: &'static str,
+    permissions: &'static [RequiredPermission],
+) -> Rpc {
+    Rpc { applications: ApplicationAccess::Granted(privilege), ..rpc(path, permissions) }
+}
+
+/// Declares one of LND's RPCs about outgoing payments. Some clients read any error as a failed payment.
 const fn payment(path: &'static str) -> Rpc {
-    Rpc { is_about_sending: true, ..rpc(path, ANY_MACAROON) }
+    Rpc { is_about_sending: true, ..scoped(path, ANY_MACAROON).unlimited() }
 }
 
 /// Declares an RPC whose handler requires the budget admin macaroon.
@@ -219,6 +309,9 @@ const fn open(path: &'static str) -> Rpc {
     Rpc {
         path,
         permissions: None,
+        applications: ApplicationAccess::Open,
+        is_limited: true,
+        is_always_audited: false,
         needs_quorum: false,
         is_long_lived: false,
         is_about_sending: false,
@@ -247,15 +340,23 @@ impl Rpc {
         Self { is_long_lived: true, ..self }
     }
 
-    /// Returns whether the audit log records a call: operator actions, bakes, revocations and logins, and from the
-    /// console also changes to invoices.
+    const fn unlimited(self) -> Self {
+        Self { is_limited: false, ..self }
+    }
+
+    const fn audited(self) -> Self {
+        Self { is_always_audited: true, ..self }
+    }
+
+    /// Returns whether the audit log records a call: operator actions, bakes, revocations, logins and cancellations,
+    /// and from the console all changes to invoices.
     pub(crate) fn is_audited(&self, is_from_console: bool) -> bool {
         // An open console repeats its reads every few seconds. Its login is recorded instead.
         if is_from_console && matches!(self.rest, Some((Verb::Get, _))) {
             return false;
         }
         matches!(self.permissions, Some(OPERATE | BUDGETS | BAKE_MACAROONS | WRITE_MACAROONS))
-            || matches!(self.path, CREATE_TICKET | LOGIN)
+            || self.is_always_audited
             || (is_from_console && self.permissions == Some(WRITE_INVOICES))
     }
 
@@ -323,6 +424,20 @@ mod tests {
         served.sort_unstable();
         declared.sort_unstable();
         assert_eq!(declared, served);
+    }
+
+    #[test]
+    fn no_operator_action_is_open_to_every_application() {
+        for Rpc { path, permissions, applications, is_long_lived, .. } in RPCS {
+            if matches!(*permissions, Some(OPERATE | BAKE_MACAROONS | WRITE_MACAROONS | SIGN_MESSAGES)) {
+                assert_ne!(*applications, ApplicationAccess::Open, "{path}");
+            }
+            if *permissions == Some(BUDGETS) {
+                assert_eq!(*applications, ApplicationAccess::Closed, "{path}");
+            }
+            let is_granted = matches!(applications, ApplicationAccess::Granted(_));
+            assert!(!(is_granted && *is_long_lived), "{path} would outlive its privilege");
+        }
     }
 
     #[test]

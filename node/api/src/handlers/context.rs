@@ -1,4 +1,8 @@
-//! The state that all API calls share, with helpers to propose commands and read the replicated state.
+//! The view of a replica that a call has, with helpers to propose commands and read the replicated state.
+//!
+//! Each application has its own [`Context`], which reads and changes only what the application owns.
+
+mod ownership;
 
 use super::console::PaymentHistory;
 use super::drain::DrainOrder;
@@ -6,24 +10,25 @@ use super::error::ApiError;
 use super::lnd::{InvoiceEventFeed, Relay};
 use super::shared_lookup::LookupBatchQueue;
 use mux_proto::mux::v1::Consistency;
-use mux_raft::archive::FoundInvoice;
+use mux_raft::archive::{FoundInvoice, ScopedCell};
 use mux_raft::blocking::BlockingWork;
 use mux_raft::consensus::{Committed, Consensus, ProposeError, StateCell};
+use mux_raft::machine::applications::Application;
 use mux_raft::machine::model::{Event, InvoiceState};
-use mux_raft::machine::{ArchiveUnreadable, Command, Reply, RequestId, State};
+use mux_raft::machine::{ArchiveUnreadable, Command, Reply, RequestId, ScopedState, State};
 use mux_raft::trace;
-use mux_raft::types::NodePubkey;
-use mux_raft::types::PaymentHash;
+use mux_raft::types::{ApplicationId, NodePubkey, PaymentHash, Scope};
 use muxd_lightning::keys::{ClusterKeys, Network};
 use muxd_replica::NodeWiring;
 use muxd_replica::config::{FrontNode, Invoices};
 use muxd_replica::grpc_timeout::parse_timeout;
 use muxd_replica::link::{LinkStatus, Links};
-use muxd_replica::lnurl::{Addresses, Payees};
+use muxd_replica::lnurl::{AddressDirectory, Payees};
 use muxd_replica::sending::Sender;
 use muxd_replica::webhook::LatestFailures;
 use muxd_replica::zones::Zones;
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
@@ -47,6 +52,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Capacity of the drain request queue. One is enough, because the replica exits after a drain.
 const DRAINS_QUEUED_MAX: usize = 1;
+
+/// The number of characters of an unknown name that an error repeats.
+const NAME_SHOWN_MAX: usize = 64;
 
 /// A callback that returns the status of this replica's links. The list is empty while there are no links.
 pub type LinkView = Arc<dyn Fn() -> Vec<LinkStatus> + Send + Sync>;
@@ -72,12 +80,22 @@ pub struct ApiConfig {
     pub dir: PathBuf,
 }
 
-/// The state that all API calls share.
+/// The state of the API calls in one scope: the whole cluster, or one application.
 pub struct Context {
+    shared: Arc<SharedContext>,
+    scope: Scope,
+    /// The event reader that the scope's subscriptions of the LND-compatible API share.
+    pub(super) feed: InvoiceEventFeed,
+    payment_history: Arc<Mutex<PaymentHistory>>,
+}
+
+/// The state that the calls of all scopes share.
+#[doc(hidden)]
+pub struct SharedContext {
     pub(super) config: ApiConfig,
     pub(super) consensus: Arc<dyn Consensus>,
     pub(super) keys: Arc<ClusterKeys>,
-    pub(super) addresses: Arc<Addresses>,
+    pub(super) addresses: Arc<AddressDirectory>,
     pub(super) links: LinkView,
     pub(super) wiring: NodeWiring,
     /// Cancelled when the replica shuts down, which ends streams and waiting calls.
@@ -97,8 +115,6 @@ pub struct Context {
     pub webhook_failures: OnceLock<LatestFailures>,
     #[doc(hidden)]
     pub sender: Arc<Sender>,
-    /// The event reader that all subscriptions of the LND-compatible API share.
-    pub(super) feed: InvoiceEventFeed,
     /// The state of the calls that the LND-compatible API passes on to the front nodes.
     pub(super) relay: Relay,
     /// Notifies subscriptions of a lost quorum. The first subscription creates the channel.
@@ -107,13 +123,21 @@ pub struct Context {
     pub(super) books_check: Arc<Mutex<()>>,
     /// The log time of the latest backup that a client confirmed to this process, or 0.
     pub(super) verified_backup_ms: AtomicU64,
-    /// Its lock also keeps the console's expensive calls to one at a time.
-    payment_history: Arc<Mutex<PaymentHistory>>,
+    /// Keeps the console's expensive calls to one at a time.
+    console_turn: Arc<Mutex<()>>,
     shared_lookup: LookupBatchQueue,
 }
 
+impl Deref for Context {
+    type Target = SharedContext;
+
+    fn deref(&self) -> &SharedContext {
+        &self.shared
+    }
+}
+
 impl Context {
-    /// Creates the context from a replica's components. Cancelling `stop` ends all streams.
+    /// Creates the cluster-wide context from a replica's components. Cancelling `stop` ends all streams.
     #[must_use]
     pub fn new(
         config: ApiConfig,
@@ -125,8 +149,9 @@ impl Context {
     ) -> Arc<Self> {
         super::backup::record_backup_saved(0);
         super::backup::record_backup_stored(0);
-        let addresses = Arc::new(Addresses::new(&config.payees, Arc::clone(&keys)));
-        Arc::new(Self {
+        let addresses =
+            Arc::new(AddressDirectory::new(config.payees.clone(), Arc::clone(&keys), Arc::clone(&consensus)));
+        let shared = Arc::new(SharedContext {
             sender: Sender::new(Arc::clone(&consensus), wiring.clone(), stop.clone()),
             config,
             consensus,
@@ -140,14 +165,69 @@ impl Context {
             zones: OnceLock::new(),
             running_links: OnceLock::new(),
             webhook_failures: OnceLock::new(),
-            feed: InvoiceEventFeed::default(),
             relay: Relay::default(),
             outages: OnceLock::new(),
             books_check: Arc::default(),
             verified_backup_ms: AtomicU64::new(0),
-            payment_history: Arc::default(),
+            console_turn: Arc::default(),
             shared_lookup: LookupBatchQueue::default(),
+        });
+        Self::in_scope(shared, Scope::Cluster)
+    }
+
+    fn in_scope(shared: Arc<SharedContext>, scope: Scope) -> Arc<Self> {
+        Arc::new(Self { shared, scope, feed: InvoiceEventFeed::default(), payment_history: Arc::default() })
+    }
+
+    /// Creates an application's context, with empty caches.
+    pub(crate) fn for_application(&self, id: ApplicationId) -> Arc<Self> {
+        Self::in_scope(Arc::clone(&self.shared), Scope::Application(id))
+    }
+
+    pub(super) fn scope(&self) -> Scope {
+        self.scope
+    }
+
+    /// Returns the caller's application, even if it was removed during the call.
+    pub(super) fn own_application(&self) -> Option<Application> {
+        let id = self.scope.application()?;
+        self.read_cluster(|state| state.all_applications().get(&id).cloned())
+    }
+
+    /// Resolves an application's name or id. An application can name only itself.
+    ///
+    /// Data outlives its application, so this also resolves a removed application, and an id that only owns records.
+    pub(super) fn application_named(&self, name: &str) -> Result<ApplicationId, ApiError> {
+        let found = self.read_cluster(|state| {
+            let all = state.all_applications();
+            let is_known = |id: &ApplicationId| {
+                all.contains_key(id) || !state.scoped(Scope::Application(*id)).invoice_counts().is_empty()
+            };
+            let removed = all.values().filter(|application| application.name == name);
+            (state.application_named(name).map(|application| application.id))
+                .or_else(|| name.parse::<ApplicationId>().ok().filter(is_known))
+                .or_else(|| Some(removed.max_by_key(|application| application.created_at_ms)?.id))
+        });
+        found.filter(|id| self.scope.includes(Some(*id))).ok_or_else(|| {
+            let remedy = match self.scope {
+                Scope::Cluster => "`muxcli app list` shows the applications",
+                Scope::Application(_) => "an application's macaroon can name only its own application",
+            };
+            let shown: String = name.chars().take(NAME_SHOWN_MAX).collect();
+            ApiError::NotFound(format!("unknown application {shown:?}: {remedy}"))
         })
+    }
+
+    /// Returns an owner's name, or its id if it is unknown or another application has taken the name. Reads the state,
+    /// so do not call it inside [`Self::read`].
+    pub(super) fn application_name(&self, owner: Option<ApplicationId>) -> String {
+        let Some(id) = owner else { return String::new() };
+        let name = self.read_cluster(|state| {
+            let application = state.all_applications().get(&id)?;
+            let is_taken = application.is_removed && state.application_named(&application.name).is_some();
+            (!is_taken).then(|| application.name.clone())
+        });
+        name.unwrap_or_else(|| id.to_string())
     }
 
     /// Returns the receiver of drain requests, for the task that shuts this replica down. Only the first call's
@@ -180,12 +260,27 @@ impl Context {
         kind.map(|kind| kind.label().to_owned()).unwrap_or_default()
     }
 
-    pub(super) fn read<T>(&self, reader: impl FnOnce(&State) -> T) -> T {
+    /// Reads the caller's part of the in-memory state.
+    pub(super) fn read<T>(&self, reader: impl FnOnce(ScopedState<'_>) -> T) -> T {
+        self.consensus.state().scoped(self.scope).read(reader)
+    }
+
+    /// Reads the whole in-memory state, whoever the caller is. Use it only for what has no owner, such as settings.
+    pub(super) fn read_cluster<T>(&self, reader: impl FnOnce(&State) -> T) -> T {
         self.consensus.state().read(reader)
     }
 
-    /// Reads the in-memory state and the archive on a blocking thread, because the archive's disk may be slow.
+    /// Reads the caller's part of the state and the archive, like [`Self::look_up_cluster`].
     pub(super) async fn look_up<T: Send + 'static>(
+        &self,
+        reader: impl FnOnce(ScopedCell<'_>) -> Result<T, ArchiveUnreadable> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let scope = self.scope;
+        self.look_up_cluster(move |cell| reader(cell.scoped(scope))).await
+    }
+
+    /// Reads the whole state and archive on a blocking thread, because the archive's disk may be slow.
+    pub(super) async fn look_up_cluster<T: Send + 'static>(
         &self,
         reader: impl FnOnce(&StateCell) -> Result<T, ArchiveUnreadable> + Send + 'static,
     ) -> Result<T, ApiError> {
@@ -200,15 +295,25 @@ impl Context {
     /// callers cannot take the CPU or the blocking threads from Raft and the links.
     pub(super) async fn console_work<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&StateCell, &mut PaymentHistory) -> Result<T, ArchiveUnreadable> + Send + 'static,
+        work: impl FnOnce(ScopedCell<'_>, &mut PaymentHistory) -> Result<T, ArchiveUnreadable> + Send + 'static,
     ) -> Result<T, ApiError> {
-        // The job owns the guard, so a caller that disconnects does not let the next job start early.
+        // The job owns the guards, so a caller that disconnects does not let the next job start early. Only one job of
+        // each scope waits for the turn, so the scopes alternate.
         let mut history = Arc::clone(&self.payment_history).lock_owned().await;
-        self.look_up(move |cell| work(cell, &mut history)).await
+        let turn = Arc::clone(&self.console_turn).lock_owned().await;
+        let job = self.look_up(move |cell| {
+            let _turn = turn;
+            work(cell, &mut history)
+        });
+        job.await
     }
 
-    /// Finds an invoice in memory or in the archive.
+    /// Finds one of the caller's invoices in memory or in the archive.
     pub(super) async fn find_invoice(&self, hash: PaymentHash) -> Result<Option<FoundInvoice>, ApiError> {
+        Ok(self.find_any_invoice(hash).await?.filter(|found| self.scope.includes(found.invoice.owner())))
+    }
+
+    async fn find_any_invoice(&self, hash: PaymentHash) -> Result<Option<FoundInvoice>, ApiError> {
         match self.consensus.state().invoice_in_memory(&hash) {
             Some(found) => Ok(Some(found)),
             None => self.shared_lookup.find(hash, &self.consensus, &self.wiring.blocking).await,
@@ -221,7 +326,7 @@ impl Context {
         &self,
         events: impl Iterator<Item = &Event>,
     ) -> Result<BTreeMap<PaymentHash, String>, ApiError> {
-        let found = self.addresses.of_events(events, &self.consensus, &self.wiring.blocking).await;
+        let found = self.addresses.current().of_events(events, &self.consensus, &self.wiring.blocking).await;
         found.map_err(ApiError::Internal)
     }
 
@@ -251,6 +356,8 @@ impl Context {
     /// request id. A command without an id must be idempotent. The state machine keeps request ids for a long time, so
     /// idempotent commands omit the id to save memory.
     ///
+    /// An application may submit only commands about what it owns, and has its own request ids.
+    ///
     /// # Errors
     /// Returns [`ProposeError::Unknown`] only if the deadline passes or the replica shuts down first.
     pub(super) async fn submit(
@@ -264,6 +371,15 @@ impl Context {
         } else if let Command::SettleInvoice { hash, .. } | Command::CancelInvoice { hash, .. } = &command {
             record_payment_hash(hash);
         }
+        let request = match self.scope {
+            Scope::Cluster => request,
+            Scope::Application(id) => {
+                let checked = tokio::time::timeout_at(deadline, Box::pin(self.check_ownership(id, &command)));
+                let late = |_| ProposeError::Unavailable("timed out checking the owner".into());
+                checked.await.map_err(late)??;
+                request.map(|request| ownership::request_of(id, request))
+            }
+        };
         let mut unknown = None;
         loop {
             let outcome = tokio::time::timeout_at(deadline, self.consensus.propose(command.clone(), request));

@@ -67,3 +67,19 @@ fn padding_cannot_hide_the_name_of_a_file() {
     let long = path(&format!("/etc/{}mux/admin.macaroon", "mux/../".repeat(100)));
     assert!(long.len() == PATH_MAX && long.ends_with("mux/admin.macaroon"), "{long}");
 }
+
+#[tokio::test]
+async fn a_cancellation_is_logged_with_its_application() {
+    let api = axum::Router::new().fallback(async || ()).layer(axum::middleware::from_fn(log_action));
+    let lines = logged(async {
+        for service in ["invoicesrpc.Invoices", "lnmux.Service", "mux.v1.InvoiceService"] {
+            let mut call = request(&format!("/{service}/CancelInvoice"));
+            call.extensions_mut().insert(Credential::Application(ApplicationId::new(0xab).unwrap(), 7));
+            call.extensions_mut().insert(ApplicationName("shop".into()));
+            let Ok(_) = api.clone().oneshot(call).await;
+        }
+    })
+    .await;
+    let caller = r#"root_key=7 application="shop" application_id=000000ab"#;
+    assert_eq!(lines.iter().filter(|line| line.ends_with(caller)).count(), 3, "{lines:#?}");
+}

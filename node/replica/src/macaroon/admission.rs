@@ -4,7 +4,7 @@ use super::bakery::{Grant, KeyPurpose};
 use super::calls::DEFAULT_ROOT_KEY;
 use super::methods::{ErrorStyle, RequiredAccess, access};
 use super::revocations::RevocableKey;
-use super::{Bakery, Caller, Refusal, RootKeys};
+use super::{ApplicationCaller, Bakery, Caller, Refusal, RootKeys};
 use crate::audit::{CallRecord, Credential, FromConsole, RefusalLog};
 use crate::macaroon::METADATA_KEY;
 use crate::rpc::{self, Rpc};
@@ -54,7 +54,7 @@ impl AdmittedCaller {
 pub struct PaymentCaller {
     /// Whether the caller may read payments, which includes their preimages.
     pub may_read: bool,
-    /// The root key of a spending macaroon.
+    /// The root key of a spending macaroon, or the budget key of an application's macaroon that may pay.
     pub spending_key: Option<u64>,
     pub is_budget_admin: bool,
     /// When the call arrived, before it waited for anything.
@@ -70,14 +70,10 @@ impl PaymentCaller {
     }
 
     fn granted(grant: &Grant, path: &str) -> Self {
-        let key = |wanted| match grant {
-            Grant::These { root_key, purpose, .. } if *purpose == wanted => Some(*root_key),
-            _ => None,
-        };
         Self {
             may_read: grant.check([("offchain", "read")], path).is_ok(),
-            spending_key: key(KeyPurpose::Spending),
-            is_budget_admin: key(KeyPurpose::BudgetAdmin).is_some(),
+            spending_key: grant.spending_key(),
+            is_budget_admin: matches!(grant, Grant::These { purpose: KeyPurpose::BudgetAdmin, .. }),
             arrived: Instant::now(),
         }
     }
@@ -85,7 +81,10 @@ impl PaymentCaller {
 
 /// A tower layer that passes only authorized calls to the services.
 #[derive(Clone)]
-pub struct Admission(Option<Arc<MacaroonAuthorizer>>);
+pub struct Admission {
+    authorizer: Option<Arc<MacaroonAuthorizer>>,
+    admits_applications: bool,
+}
 
 struct MacaroonAuthorizer {
     bakery: Bakery,
@@ -100,34 +99,39 @@ impl Admission {
     #[must_use]
     pub fn by_macaroon(bakery: Bakery, keys: Arc<dyn RootKeys>, clock: Arc<dyn Clock>) -> Self {
         let tokens = bakery.token_key();
-        Self(Some(Arc::new(MacaroonAuthorizer {
-            bakery,
-            tokens,
-            keys,
-            clock,
-            refusals: RefusalLog::default(),
-        })))
+        let authorizer = MacaroonAuthorizer { bakery, tokens, keys, clock, refusals: RefusalLog::default() };
+        Self { authorizer: Some(Arc::new(authorizer)), admits_applications: false }
     }
 
     /// Creates a layer that accepts every call without authentication.
     #[must_use]
     pub fn of_everybody() -> Self {
-        Self(None)
+        Self { authorizer: None, admits_applications: false }
+    }
+
+    /// Also admits the macaroons of applications. The layers behind must confine each [`ApplicationCaller`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_applications(self) -> Self {
+        Self { admits_applications: true, ..self }
     }
 }
 
 impl MacaroonAuthorizer {
-    fn authorize<T>(&self, request: &mut Request<T>) -> Result<(), tonic::Status> {
+    fn authorize<T>(&self, request: &mut Request<T>, admits_applications: bool) -> Result<(), tonic::Status> {
         let path = request.uri().path();
         let RequiredAccess::Needs(style, needs) = access(path) else { return Ok(()) };
         let caller = Caller { address: address(request), now_ms: self.clock.wall_ms() };
         let opened = sent(request.headers(), style).and_then(|bytes| self.open(&bytes, path, caller.now_ms));
         let permitted = (opened.as_ref().map_err(Refusal::clone))
             .and_then(|(macaroon, _)| self.bakery.verify(macaroon, &caller, &*self.keys))
-            .and_then(|permitted| permitted.check(needs.iter().copied(), path).map(|()| permitted));
+            .and_then(|permitted| match permitted.application() {
+                Some(_) if !admits_applications => Err(Refusal::Foreign),
+                _ => permitted.check(needs.iter().copied(), path).map(|()| permitted),
+            });
         let credential = match (&permitted, &opened) {
             (Ok(Grant::Everything), _) => Credential::AdminToken,
-            (Ok(Grant::These { root_key, .. }), _) => Credential::Macaroon(*root_key),
+            (Ok(Grant::These { root_key, purpose, .. }), _) => purpose.credential(*root_key),
             (Err(Refusal::Count(0)), _) => Credential::None,
             (Err(_), Ok((macaroon, _))) => self.bakery.identify(macaroon),
             (Err(_), Err(_)) => Credential::Invalid,
@@ -146,12 +150,19 @@ impl MacaroonAuthorizer {
         if let Some(caller) = payment_caller {
             request.extensions_mut().insert(caller);
         }
-        // The other RPCs that need no permission change nothing, so they skip the revocation check.
-        if let Grant::These { root_key, .. } = permitted
-            && root_key != DEFAULT_ROOT_KEY
-            && (!needs.is_empty() || payment_caller.is_some())
-        {
-            request.extensions_mut().insert(RevocableKey { id: root_key, style });
+        match credential {
+            Credential::Application(id, root_key) => {
+                let may_pay = permitted.spending_key().is_some();
+                request.extensions_mut().insert(ApplicationCaller { id, root_key, may_pay, style });
+                request.extensions_mut().insert(RevocableKey { id: root_key, application: Some(id), style });
+            }
+            // The other RPCs that need no permission change nothing, so they skip the revocation check.
+            Credential::Macaroon(id)
+                if id != DEFAULT_ROOT_KEY && (!needs.is_empty() || payment_caller.is_some()) =>
+            {
+                request.extensions_mut().insert(RevocableKey { id, application: None, style });
+            }
+            _ => {}
         }
         if is_login && let Ok((macaroon, _)) = opened {
             request.extensions_mut().insert(AdmittedCaller(Arc::new((macaroon, permitted))));
@@ -219,7 +230,11 @@ fn address<T>(request: &Request<T>) -> Option<IpAddr> {
 
 impl fmt::Debug for Admission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "Admission(by macaroon)" } else { "Admission(no authentication)" })
+        f.write_str(if self.authorizer.is_some() {
+            "Admission(by macaroon)"
+        } else {
+            "Admission(no authentication)"
+        })
     }
 }
 
@@ -251,7 +266,9 @@ where
     }
 
     fn call(&mut self, mut request: Request<RequestBody>) -> Self::Future {
-        match self.admission.0.as_ref().map_or(Ok(()), |rules| rules.authorize(&mut request)) {
+        let Admission { authorizer, admits_applications } = &self.admission;
+        match authorizer.as_ref().map_or(Ok(()), |rules| rules.authorize(&mut request, *admits_applications))
+        {
             Ok(()) => Either::Left(self.inner.call(request)),
             Err(status) => Either::Right(ready(Ok(status.into_http()))),
         }

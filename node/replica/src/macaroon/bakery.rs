@@ -7,6 +7,7 @@ use super::permission::URI;
 use super::{Permission, Refusal, Standard};
 use crate::audit::Credential;
 use crate::macaroon::AdminToken;
+use mux_raft::types::ApplicationId;
 use muxd_console::token::TokenKey;
 use muxd_lightning::keys::ClusterKeys;
 use std::fmt;
@@ -49,6 +50,19 @@ pub(super) enum KeyPurpose {
     Ordinary,
     Spending,
     BudgetAdmin,
+    /// A version without applications cannot derive these keys, and so refuses their macaroons.
+    Application(ApplicationId),
+    PayingApplication(ApplicationId),
+}
+
+impl KeyPurpose {
+    fn application(self) -> Option<ApplicationId> {
+        if let Self::Application(id) | Self::PayingApplication(id) = self { Some(id) } else { None }
+    }
+
+    pub(super) fn credential(self, root_key: u64) -> Credential {
+        self.application().map_or(Credential::Macaroon(root_key), |id| Credential::Application(id, root_key))
+    }
 }
 
 /// The permissions of a client whose credential has been verified.
@@ -92,8 +106,36 @@ impl Bakery {
         self.bake_for(KeyPurpose::BudgetAdmin, root_key_id, &permissions, nonce)
     }
 
+    /// Bakes a macaroon that sees only one application's data. It is valid while the root key is one of that
+    /// application's. It cannot pay, whatever its permissions.
+    ///
+    /// [`Permission::of_application`] returns the usual permissions.
+    #[must_use]
+    pub fn bake_application(
+        &self,
+        application: ApplicationId,
+        root_key_id: u64,
+        permissions: &[Permission],
+        nonce: &Nonce,
+    ) -> Macaroon {
+        self.bake_for(KeyPurpose::Application(application), root_key_id, permissions, nonce)
+    }
+
+    /// Like [`Self::bake_application`], but with `offchain:write` the macaroon pays from the application's budget.
+    #[must_use]
+    pub fn bake_paying_application(
+        &self,
+        application: ApplicationId,
+        root_key_id: u64,
+        permissions: &[Permission],
+        nonce: &Nonce,
+    ) -> Macaroon {
+        self.bake_for(KeyPurpose::PayingApplication(application), root_key_id, permissions, nonce)
+    }
+
     fn bake_for(&self, purpose: KeyPurpose, id: u64, permissions: &[Permission], nonce: &Nonce) -> Macaroon {
-        Macaroon::new(&self.root_key(purpose, id), LOCATION, identifier::encode(id, nonce, permissions))
+        let identifier = identifier::encode(id, purpose.application(), nonce, permissions);
+        Macaroon::new(&self.root_key(purpose, id), LOCATION, identifier)
     }
 
     /// Bakes one of the standard macaroons that LND writes at its first start.
@@ -109,30 +151,40 @@ impl Bakery {
 
     /// Derives a root key. The result is the same on every replica and must never change.
     fn root_key(&self, purpose: KeyPurpose, id: u64) -> Zeroizing<[u8; 32]> {
-        let purpose = match purpose {
+        let purpose: &str = match purpose {
             KeyPurpose::Ordinary => "macaroon",
             KeyPurpose::Spending => "spending",
             KeyPurpose::BudgetAdmin => "budget admin",
+            KeyPurpose::Application(application) => &format!("application {application}"),
+            KeyPurpose::PayingApplication(application) => &format!("paying application {application}"),
         };
         keyed(self.root.as_slice(), format!("{purpose} root key {id}").as_bytes())
     }
 
     /// Returns the purpose of the key that signed a macaroon, or `None` if the signature is invalid.
-    fn purpose_of(&self, macaroon: &Macaroon, id: u64) -> Option<KeyPurpose> {
-        let purposes = [KeyPurpose::Ordinary, KeyPurpose::Spending, KeyPurpose::BudgetAdmin];
-        purposes.into_iter().find(|purpose| macaroon.is_signed_with(&self.root_key(*purpose, id)))
+    fn purpose_of(&self, macaroon: &Macaroon, id: u64, owner: Option<ApplicationId>) -> Option<KeyPurpose> {
+        let has_signed = |purpose: &KeyPurpose| macaroon.is_signed_with(&self.root_key(*purpose, id));
+        match owner {
+            Some(owner) => [KeyPurpose::Application(owner), KeyPurpose::PayingApplication(owner)]
+                .into_iter()
+                .find(has_signed),
+            None => [KeyPurpose::Ordinary, KeyPurpose::Spending, KeyPurpose::BudgetAdmin]
+                .into_iter()
+                .find(has_signed),
+        }
     }
 
     /// Returns the root key of a macaroon with a valid signature, even if it is revoked or has expired.
     fn signer(&self, bytes: &[u8]) -> Option<(u64, KeyPurpose)> {
         let macaroon = Macaroon::parse(bytes).ok()?;
-        let RootKeyId::Number(id) = identifier::decode(macaroon.identifier()).ok()?.root_key else {
+        let identifier = identifier::decode(macaroon.identifier()).ok()?;
+        let RootKeyId::Number(id) = identifier.root_key else {
             return None;
         };
-        Some((id, self.purpose_of(&macaroon, id)?))
+        Some((id, self.purpose_of(&macaroon, id, identifier.application)?))
     }
 
-    /// Returns whether the bytes are a spending macaroon or a budget admin macaroon of this cluster.
+    /// Returns whether the bytes are a spending, budget admin or application macaroon of this cluster.
     pub(crate) fn can_spend(&self, bytes: &[u8]) -> bool {
         self.signer(bytes).is_some_and(|(_, purpose)| purpose != KeyPurpose::Ordinary)
     }
@@ -142,7 +194,7 @@ impl Bakery {
         if self.token.is(bytes) {
             return Credential::AdminToken;
         }
-        self.signer(bytes).map_or(Credential::Invalid, |(id, _)| Credential::Macaroon(id))
+        self.signer(bytes).map_or(Credential::Invalid, |(id, purpose)| purpose.credential(id))
     }
 
     /// Verifies a macaroon or the admin token for this caller, and returns the permissions that it grants.
@@ -168,7 +220,7 @@ impl Bakery {
             }
         };
         // Check the signature before trusting the macaroon's contents.
-        let purpose = self.purpose_of(&macaroon, id).ok_or(Refusal::Foreign)?;
+        let purpose = self.purpose_of(&macaroon, id, identifier.application).ok_or(Refusal::Foreign)?;
         if keys.is_revoked(id) {
             return Err(Refusal::Revoked(id));
         }
@@ -186,6 +238,23 @@ impl Bakery {
 }
 
 impl Grant {
+    /// Returns the application to which the credential is restricted.
+    pub(super) fn application(&self) -> Option<ApplicationId> {
+        if let Self::These { purpose, .. } = self { purpose.application() } else { None }
+    }
+
+    /// Returns the key of the budget from which the credential pays. A `uri` permission never allows paying.
+    pub(super) fn spending_key(&self) -> Option<u64> {
+        match self {
+            Self::These { root_key, purpose: KeyPurpose::Spending, .. } => Some(*root_key),
+            Self::These { purpose: KeyPurpose::PayingApplication(id), permissions, .. } => permissions
+                .iter()
+                .any(|permission| permission.is(("offchain", "write")))
+                .then(|| id.budget_key()),
+            _ => None,
+        }
+    }
+
     /// Checks that the client has all permissions in `needs`, or the `uri` permission for `call`.
     pub(super) fn check<'a>(
         &self,

@@ -4,11 +4,13 @@
 
 use super::methods::METHODS;
 use super::permission::URI;
-use super::{Bakery, Caller, Macaroon, Nonce, Permission, RootKeys, Standard};
+use super::{ApplicationCaller, Bakery, Caller, Macaroon, Nonce, Permission, Refusal, RootKeys, Standard};
+use crate::rpc;
 use mux_proto::lndapi::lnrpc::{
     BakeMacaroonRequest, CheckMacPermRequest, CheckMacPermResponse, DeleteMacaroonIdRequest,
     ListMacaroonIDsResponse, ListPermissionsResponse, MacaroonPermission, MacaroonPermissionList,
 };
+use mux_raft::machine::applications::Application;
 use std::collections::BTreeSet;
 use tonic::Status;
 
@@ -33,6 +35,29 @@ pub fn bake(
     keys: &dyn RootKeys,
     nonce: &Nonce,
 ) -> Result<Macaroon, Status> {
+    Ok(bakery.bake(request.root_key_id, &requested(request, keys)?, nonce))
+}
+
+/// Implements `BakeMacaroon` for an application, which can bake only macaroons of its own. They can pay only if the
+/// baker's can.
+#[doc(hidden)]
+pub fn bake_as(
+    baker: ApplicationCaller,
+    bakery: &Bakery,
+    request: &BakeMacaroonRequest,
+    keys: &dyn RootKeys,
+    nonce: &Nonce,
+) -> Result<Macaroon, Status> {
+    let permissions = requested(request, keys)?;
+    Ok(if baker.may_pay {
+        bakery.bake_paying_application(baker.id, request.root_key_id, &permissions, nonce)
+    } else {
+        bakery.bake_application(baker.id, request.root_key_id, &permissions, nonce)
+    })
+}
+
+/// Validates a request to bake, and returns its permissions.
+fn requested(request: &BakeMacaroonRequest, keys: &dyn RootKeys) -> Result<Vec<Permission>, Status> {
     let help = format!(
         "supported actions are [{}], supported entities are [{}]",
         ACTIONS.join(" "),
@@ -52,8 +77,7 @@ pub fn bake(
             "root key ID {id} is permanently revoked; use another ID"
         )));
     }
-    let permissions: Vec<Permission> = request.permissions.iter().map(permission).collect();
-    Ok(bakery.bake(request.root_key_id, &permissions, nonce))
+    Ok(request.permissions.iter().map(permission).collect())
 }
 
 fn known(permission: &MacaroonPermission, help: &str) -> Result<(), Status> {
@@ -122,8 +146,21 @@ pub fn list_permissions() -> ListPermissionsResponse {
 /// Implements `CheckMacaroonPermissions`, which checks whether a macaroon grants the given permissions to this caller.
 ///
 /// # Errors
-/// The macaroon is invalid or lacks a permission, or the request is inconsistent.
+/// The macaroon is invalid, is an application's or lacks a permission, or the request is inconsistent.
 pub fn check_permissions(
+    bakery: &Bakery,
+    request: &CheckMacPermRequest,
+    caller: &Caller,
+    keys: &dyn RootKeys,
+) -> Result<CheckMacPermResponse, Status> {
+    check_permissions_as(None, bakery, request, caller, keys)
+}
+
+/// Like [`check_permissions`], but only the macaroons of `application` are valid, or without one the cluster-wide ones.
+/// A service that delegates its own authorization to this call therefore never accepts another scope's macaroon.
+#[doc(hidden)]
+pub fn check_permissions_as(
+    application: Option<&Application>,
     bakery: &Bakery,
     request: &CheckMacPermRequest,
     caller: &Caller,
@@ -140,19 +177,22 @@ pub fn check_permissions(
             "cannot check default permissions from full method without providing the full method name",
         ));
     }
-    let needs: Vec<(&str, &str)> = if by_method {
-        let found = METHODS.iter().find(|(method, _)| *method == request.full_method);
-        let (_, needs) = found.ok_or_else(|| {
-            Status::unknown(format!("no permissions found for full method {}", request.full_method))
-        })?;
-        needs.to_vec()
-    } else {
-        let named = request.permissions.iter();
-        named.map(|permission| (permission.entity.as_str(), permission.action.as_str())).collect()
-    };
+    let method = request.full_method.as_str();
+    let defaults = METHODS.iter().find(|(path, _)| by_method && *path == method);
+    if by_method && defaults.is_none() {
+        return Err(Status::unknown(format!("no permissions found for full method {method}")));
+    }
+    let named = request.permissions.iter().map(|one| (one.entity.as_str(), one.action.as_str()));
+    let is_closed = (application.zip(rpc::find(method)))
+        .is_some_and(|(application, rpc)| !rpc.applications.permits(&application.settings.privileges));
     let permitted = bakery.verify(&request.macaroon, caller, keys);
     permitted
-        .and_then(|permitted| permitted.check(needs, &request.full_method))
+        .and_then(|permitted| match defaults {
+            _ if permitted.application() != application.map(|own| own.id) => Err(Refusal::Foreign),
+            _ if is_closed => Err(Refusal::Insufficient(method.into())),
+            Some((_, needs)) => permitted.check(needs.iter().copied(), method),
+            None => permitted.check(named, method),
+        })
         .map(|()| CheckMacPermResponse { valid: true })
         .map_err(|refusal| Status::invalid_argument(refusal.to_string()))
 }

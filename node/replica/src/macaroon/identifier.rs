@@ -1,6 +1,7 @@
 //! The macaroon identifier: a protobuf message of LND's bakery that holds the permissions and the root key ID.
 
 use super::Permission;
+use mux_raft::types::ApplicationId;
 use prost::Message as _;
 
 /// The version byte that precedes the protobuf message.
@@ -14,6 +15,9 @@ struct MacaroonId {
     storage_id: Vec<u8>,
     #[prost(message, repeated, tag = "3")]
     ops: Vec<Op>,
+    /// Our own field, which LND's clients ignore. It is 0, and therefore not encoded, in a cluster-wide macaroon.
+    #[prost(fixed32, tag = "100")]
+    application: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -28,6 +32,7 @@ struct Op {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Identifier {
     pub(super) root_key: RootKeyId,
+    pub(super) application: Option<ApplicationId>,
     pub(super) permissions: Vec<Permission>,
 }
 
@@ -57,7 +62,12 @@ impl IdentifierError {
 }
 
 /// Encodes an identifier as LND's bakery does, with the permissions sorted, deduplicated and grouped by entity.
-pub(super) fn encode(root_key: u64, nonce: &[u8; 16], permissions: &[Permission]) -> Vec<u8> {
+pub(super) fn encode(
+    root_key: u64,
+    application: Option<ApplicationId>,
+    nonce: &[u8; 16],
+    permissions: &[Permission],
+) -> Vec<u8> {
     let mut sorted = permissions.to_vec();
     sorted.sort();
     sorted.dedup();
@@ -68,7 +78,9 @@ pub(super) fn encode(root_key: u64, nonce: &[u8; 16], permissions: &[Permission]
             None => ops.push(Op { entity, actions: vec![action] }),
         }
     }
-    let message = MacaroonId { nonce: nonce.to_vec(), storage_id: root_key.to_string().into(), ops };
+    let application = application.map_or(0, |id| id.0.get());
+    let message =
+        MacaroonId { nonce: nonce.to_vec(), storage_id: root_key.to_string().into(), ops, application };
     let mut bytes = vec![VERSION];
     bytes.extend(message.encode_to_vec());
     bytes
@@ -85,7 +97,11 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Identifier, IdentifierError> {
         actions.into_iter().map(move |action| Permission { entity: entity.clone(), action })
     };
     let permissions = id.ops.into_iter().flat_map(each).collect();
-    Ok(Identifier { root_key: root_key(id.storage_id), permissions })
+    Ok(Identifier {
+        root_key: root_key(id.storage_id),
+        application: ApplicationId::new(id.application),
+        permissions,
+    })
 }
 
 /// Returns the permissions that a macaroon of this cluster or of LND claims, without verifying it.

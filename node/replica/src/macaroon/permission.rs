@@ -16,6 +16,13 @@ pub struct Permission {
 }
 
 impl Permission {
+    /// Returns the permissions of an application's main macaroon: those of LND's `admin.macaroon`. The application's
+    /// privileges restrict them at every call, so changing those needs no new macaroon.
+    #[must_use]
+    pub fn of_application() -> Vec<Self> {
+        Standard::Admin.permissions()
+    }
+
     pub(crate) fn of((entity, action): (&str, &str)) -> Self {
         Self { entity: entity.to_owned(), action: action.to_owned() }
     }

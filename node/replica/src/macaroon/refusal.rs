@@ -8,6 +8,9 @@ use tonic::Status;
 const ADMIN_TOKEN_DISABLED: &str = "the admin token (admin.macaroon) is disabled by security.admin_token: send a \
                                     macaroon instead, such as lnd-admin.macaroon or invoice.macaroon";
 
+const UNKNOWN_APPLICATION: &str = "this cluster does not know the macaroon's application or root key: after a \
+                                   restore, add the application again with its id, or rotate its macaroon";
+
 /// The reason why a call's macaroon is refused. The messages mirror LND's, because LND's clients match on them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
@@ -53,6 +56,9 @@ impl Refusal {
     /// The refusal of a disabled admin token. It has no variant of its own, because callers match on this enum.
     pub(super) const ADMIN_TOKEN: Self = Self::Unreadable(ADMIN_TOKEN_DISABLED);
 
+    /// The refusal of an application's macaroon that a restore has lost.
+    pub(super) const LOST_APPLICATION: Self = Self::Unreadable(UNKNOWN_APPLICATION);
+
     /// All values of [`Refusal::reason`].
     pub const REASONS: &'static [&'static str] =
         &["missing", "malformed", "foreign", "revoked", "expired", "caveat", "insufficient"];
@@ -62,7 +68,7 @@ impl Refusal {
     pub fn reason(&self) -> &'static str {
         match self {
             Self::Count(0) => "missing",
-            Self::Unreadable(ADMIN_TOKEN_DISABLED) => "revoked",
+            Self::Unreadable(ADMIN_TOKEN_DISABLED | UNKNOWN_APPLICATION) => "revoked",
             Self::Count(_) | Self::NotHex(_) | Self::Malformed(_) | Self::Unreadable(_) => "malformed",
             Self::UnknownKey(_) | Self::Foreign => "foreign",
             Self::Revoked(_) => "revoked",
@@ -79,8 +85,8 @@ impl Refusal {
             (ErrorStyle::Own, Self::Count(_)) => Status::unauthenticated(
                 "missing macaroon: send a macaroon in hexadecimal as metadata `macaroon`",
             ),
-            (ErrorStyle::Own, Self::Unreadable(ADMIN_TOKEN_DISABLED)) => {
-                Status::unauthenticated(ADMIN_TOKEN_DISABLED)
+            (ErrorStyle::Own, Self::Unreadable(ADMIN_TOKEN_DISABLED | UNKNOWN_APPLICATION)) => {
+                Status::unauthenticated(self.to_string())
             }
             (ErrorStyle::Own, Self::Revoked(id)) => Status::unauthenticated(format!(
                 "this macaroon is revoked because its root key {id} was deleted"

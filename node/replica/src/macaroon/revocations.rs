@@ -19,6 +19,7 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use mux_raft::consensus::Consensus;
+use mux_raft::types::ApplicationId;
 use open_calls::KeyWatches;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -43,6 +44,8 @@ const TIMEOUT_HEADER: &str = "grpc-timeout";
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RevocableKey {
     pub(super) id: u64,
+    /// The application whose current key it must be.
+    pub(super) application: Option<ApplicationId>,
     pub(super) style: ErrorStyle,
 }
 
@@ -105,11 +108,20 @@ impl Revocations {
     }
 
     fn is_revoked(&self, key: RevocableKey) -> bool {
-        is_revoked_in_log(&*self.consensus, key.id)
+        match key.application {
+            None => is_revoked_in_log(&*self.consensus, key.id),
+            Some(owner) => !self.consensus.state().read(|state| state.is_application_key(owner, key.id)),
+        }
+    }
+
+    /// Returns whether this is an application's key that the applied state has neither registered nor revoked.
+    fn is_unknown(&self, key: RevocableKey) -> bool {
+        key.application.is_some() && self.is_revoked(key) && !is_revoked_in_log(&*self.consensus, key.id)
     }
 
     fn refuse(&self, key: RevocableKey, call: &CallRecord) -> Status {
-        refuse(&self.refusals, call, &Refusal::Revoked(key.id), key.style)
+        let refusal = if self.is_unknown(key) { Refusal::LOST_APPLICATION } else { Refusal::Revoked(key.id) };
+        refuse(&self.refusals, call, &refusal, key.style)
     }
 }
 
@@ -129,7 +141,13 @@ pub async fn check_revocation(
     let needs_quorum = rpc.is_none_or(|rpc| rpc.needs_quorum);
     let budget = request.headers().get(TIMEOUT_HEADER).and_then(|value| parse_timeout(value.to_str().ok()?));
     let limit = budget.map_or(Duration::MAX, |budget| budget / 4 * 3);
-    if let Err(why) = this.catch_up(needs_quorum, limit).await {
+    // An unknown key may be newer than the latest barrier, so only a new barrier can justify its refusal.
+    let caught_up = if this.is_unknown(key) {
+        this.confirm(limit).await
+    } else {
+        this.catch_up(needs_quorum, limit).await
+    };
+    if let Err(why) = caught_up {
         let text = format!("cannot check whether the macaroon is revoked: {why}; use another replica");
         return Status::unavailable(text).into_http();
     }

@@ -63,6 +63,7 @@ fn a_macaroon_is_what_lnds_code_makes_it() {
     let nonce = hex::decode("d97a306904b67b7fde152313f4113044").unwrap();
     let identifier = identifier::encode(
         0,
+        None,
         &nonce.try_into().unwrap(),
         &permissions("info:write info:read invoices:read info:read"),
     );
@@ -346,7 +347,7 @@ proptest! {
     fn what_is_baked_is_what_was_asked_for(words in words(), id: u64) {
         let asked: Vec<_> =
             words.iter().map(|(entity, action)| Permission::of((entity, action))).collect();
-        let identifier = identifier::decode(&identifier::encode(id, &[0; 16], &asked)).unwrap();
+        let identifier = identifier::decode(&identifier::encode(id, None, &[0; 16], &asked)).unwrap();
         prop_assert_eq!(identifier.root_key, identifier::RootKeyId::Number(id));
         let (asked, baked): (BTreeSet<_>, BTreeSet<_>) =
             (asked.into_iter().collect(), identifier.permissions.into_iter().collect());

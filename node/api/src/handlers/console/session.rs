@@ -19,6 +19,12 @@ pub(super) fn describe<T>(context: &Context, request: &Request<T>) -> GetSession
     let caller = request.extensions().get::<AdmittedCaller>();
     let permitted =
         RPCS.iter().filter(|rpc| rpc.is_for_console() && caller.is_none_or(|caller| caller.may(rpc)));
+    let application = context.own_application();
+    let permitted = permitted.filter(|rpc| {
+        application
+            .as_ref()
+            .is_none_or(|application| rpc.applications.permits(&application.settings.privileges))
+    });
     let status = context.consensus.status();
     let status = status.borrow();
     GetSessionResponse {

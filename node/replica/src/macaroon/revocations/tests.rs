@@ -64,7 +64,10 @@ fn replica(weather: SimulatedOutcome, lag_ms: u64) -> axum::Router {
 
 async fn call(replica: &axum::Router, path: &str, id: u64) -> Code {
     let request = http::Request::post(path).header(TIMEOUT_HEADER, "5S");
-    let request = request.extension(RevocableKey { id, style: ErrorStyle::Own }).body(Body::empty()).unwrap();
+    let request = request
+        .extension(RevocableKey { id, application: None, style: ErrorStyle::Own })
+        .body(Body::empty())
+        .unwrap();
     let response = replica.clone().oneshot(request).await.unwrap();
     Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code())
 }

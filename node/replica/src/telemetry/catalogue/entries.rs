@@ -331,6 +331,11 @@ pub const CATALOGUE: &[Metric] = &[
             "Finished calls of the client API: ok, refused (client error), failed (server error), canceled (the client disconnected or timed out before the response)",
         ),
     ),
+    counter(
+        "mux_application_calls_total",
+        &["application", "result"],
+        "Calls with an application's valid macaroon: admitted, denied (closed to the application), limited (over its calls per second)",
+    ),
     with(
         Refusal::REASONS,
         counter(
