@@ -111,7 +111,7 @@ describe("a cluster's console", () => {
     const csv = readFileSync(await download.path(), "utf8");
     const exported = await demo.muxcli(["invoice", "export"]);
     assert.equal(csv, exported.stdout);
-    assert(csv.includes(`\r\n"'${HOSTILE.replace('"', '""')}",`), csv);
+    assert(csv.includes(`\r\n"'${HOSTILE.replace('"', '""').replace(";", ";'")}",`), csv);
     const amounts = [...csv.matchAll(/"SETTLED",(\d+)/g)].map((match) => Number(match[1]));
     assert.deepEqual(amounts, [2_500_000, 700_000, 1_001]);
     assert.match(exported.stderr, /received: 3201001 msat/);

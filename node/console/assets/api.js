@@ -12,7 +12,14 @@
 /** @typedef {keyof paths extends infer P ? P extends `/mux/v1/${infer Route}` ? Route : never : never} Route */
 
 /** The gRPC status codes that the console distinguishes. */
-export const CODE = { NOT_FOUND: 5, PERMISSION_DENIED: 7, ABORTED: 10, UNAVAILABLE: 14, UNAUTHENTICATED: 16 };
+export const CODE = {
+  NOT_FOUND: 5,
+  PERMISSION_DENIED: 7,
+  RESOURCE_EXHAUSTED: 8,
+  ABORTED: 10,
+  UNAVAILABLE: 14,
+  UNAUTHENTICATED: 16,
+};
 
 const TOKEN_KEY = "mux-session";
 const READ_TIMEOUT_MS = 6_000;
@@ -41,6 +48,11 @@ export const session = { current: null, receivedAt: 0 };
  */
 export function may(rpc) {
   return session.current?.permitted.includes(rpc) ?? false;
+}
+
+/** Returns the application that is logged in, or an empty text for a login that sees the whole cluster. */
+export function ownApplication() {
+  return session.current?.application ?? "";
 }
 
 /** Returns the server's time, so that a wrong clock in the browser does not shift charts and countdowns. */

@@ -8,6 +8,7 @@ import { firewallPage } from "./pages/firewall.js";
 import { frontNodesPage } from "./pages/front-nodes.js";
 import { invoicePage } from "./pages/invoice.js";
 import { invoicesPage } from "./pages/invoices.js";
+import { ledgerPage } from "./pages/ledger.js";
 import { overviewPage } from "./pages/overview.js";
 import { paymentPage } from "./pages/payment.js";
 import { paymentsPage } from "./pages/payments.js";
@@ -32,6 +33,7 @@ const SECTIONS = [
     needs: "SendingService/GetSendingStatus",
     open: (location) => (location.id ? paymentPage(location) : paymentsPage(location)),
   },
+  { path: "ledger", name: "Ledger", needs: "LedgerService/ExportLedger", open: ledgerPage },
   { path: "front-nodes", name: "Front nodes", needs: "ConsoleService/GetOverview", open: frontNodesPage },
   { path: "firewall", name: "Firewall", needs: "FirewallService/GetFirewallStatus", open: firewallPage },
   { path: "webhooks", name: "Webhooks", needs: "WebhookService/ListWebhooks", open: webhooksPage },
@@ -68,6 +70,8 @@ async function loadSession() {
     const current = await get("session");
     // The user may have logged out or in during the request.
     if (token() !== sent) return null;
+    // A login in another tab changes this one too.
+    if (current.application !== session.current?.application) closePage();
     Object.assign(session, { current, receivedAt: Date.now() });
     needsLogin = false;
     if (!shown) openPage();
@@ -158,7 +162,7 @@ function view() {
         loaded(connection, () => null),
       ),
     );
-  const { cluster_name: name, network, replica_id: replica } = session.current;
+  const { cluster_name: name, network, replica_id: replica, application } = session.current;
   const links = SECTIONS.filter((section) => may(section.needs)).map(({ path, name }) =>
     h("a", { href: `#/${path}`, "aria-current": path === shown?.path && "page" }, name),
   );
@@ -173,6 +177,7 @@ function view() {
         h("img", { src: "icon.svg", alt: "", width: 26, height: 26 }),
         foreign(name || "Proxy"),
         network && badge("plain", network),
+        application && badge("info", ["Application ", foreign(application)]),
       ),
       h("nav", { "aria-label": "Pages" }, links),
       h(

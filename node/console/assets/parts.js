@@ -1,6 +1,6 @@
 // The building blocks that all pages share.
 
-import { ApiError, CODE, messageOf, session } from "./api.js";
+import { ApiError, CODE, messageOf, ownApplication, session } from "./api.js";
 import { h, redraw } from "./dom.js";
 import { short, time } from "./format.js";
 
@@ -131,6 +131,21 @@ export function table(label, headers, rows) {
   });
   const content = h("table", {}, h("thead", {}, h("tr", {}, cells)), h("tbody", {}, rows));
   return h("div.scroll", { role: "group", "aria-label": label, tabindex: 0 }, content);
+}
+
+/**
+ * A table of records. For an operator, it has a column of their applications before the last one, if any has an owner.
+ * @template {{ application: string }} T
+ * @param {string} label
+ * @param {(string | View)[]} headers
+ * @param {T[]} records
+ * @param {(record: T, owner: Child) => View} row
+ */
+export function ownedTable(label, headers, records, row) {
+  const isShown = !ownApplication() && records.some((record) => record.application);
+  const rows = records.map((record) => row(record, isShown && h("td.wide", {}, foreign(record.application))));
+  const header = h("th.wide", { scope: "col" }, "Application");
+  return table(label, isShown ? headers.toSpliced(-1, 0, header) : headers, rows);
 }
 
 /**

@@ -1,6 +1,6 @@
-//! `muxcli invoice export`.
+//! `muxcli invoice export`, and what it shares with `muxcli ledger export`.
 
-use super::connect::{Client, ConsoleApi};
+use super::connect::{Client, ConsoleApi, GrpcClient};
 use super::failover::CallEffect;
 use super::failure::Failure;
 use super::output::{note, print, print_own, warn};
@@ -8,10 +8,17 @@ use clap::Args;
 use mux_proto::mux::v1::ExportInvoicesRequest;
 use std::io::IsTerminal as _;
 use std::ops::Range;
+use std::time::Duration;
 use time::format_description::well_known::Rfc3339;
 use time::{Date, Month, OffsetDateTime};
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Request, Response, Status};
 
 const DAY_MS: u64 = 86_400_000;
+
+/// How long a running export waits for an election, or for its application's limit of calls.
+const RETRY_TIME: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// `muxcli invoice export`
 #[derive(Debug, Args)]
@@ -37,13 +44,12 @@ pub(super) async fn run(client: &mut Client, args: &ExportArgs, as_json: bool) -
         include_unpaid: args.unpaid,
         after_sequence: 0,
     };
-    // A file must get the descriptions unchanged, but a terminal must not interpret their control characters.
-    let write = if std::io::stdout().is_terminal() { print } else { print_own };
     let (mut invoices, mut received_msat) = (0, 0_u128);
     loop {
-        let page = client.call(CallEffect::Reads, request, ConsoleApi::export_invoices).await?;
+        let page =
+            fetch_page(client, &request, request.after_sequence == 0, ConsoleApi::export_invoices).await?;
         warn(&page.warnings);
-        write(&page.csv)?;
+        print_rows(&page.csv)?;
         invoices += page.invoices;
         received_msat += u128::from(page.received_msat);
         if page.next_sequence == 0 {
@@ -51,6 +57,33 @@ pub(super) async fn run(client: &mut Client, args: &ExportArgs, as_json: bool) -
             return Ok(());
         }
         request.after_sequence = page.next_sequence;
+    }
+}
+
+/// A file must get the descriptions unchanged, but a terminal must not interpret their control characters.
+pub(super) fn print_rows(rows: &str) -> Result<(), Failure> {
+    if std::io::stdout().is_terminal() { print(rows) } else { print_own(rows) }
+}
+
+/// Requests a page from any replica. A page after the first is retried for [`RETRY_TIME`].
+pub(super) async fn fetch_page<C: GrpcClient, Q: Clone, A>(
+    client: &mut Client,
+    message: &Q,
+    is_first: bool,
+    method: impl AsyncFn(&mut C, Request<Q>) -> Result<Response<A>, Status>,
+) -> Result<A, Failure> {
+    let ends = Instant::now() + RETRY_TIME;
+    loop {
+        let call = async |api: &mut C, request: Request<Q>| {
+            method(api, request).await.map_err(|status| match status.code() {
+                Code::ResourceExhausted => Status::unavailable(status.message()),
+                _ => status,
+            })
+        };
+        match client.call(CallEffect::Reads, message.clone(), call).await {
+            Err(Failure::Unavailable(_)) if !is_first && Instant::now() < ends => sleep(RETRY_PAUSE).await,
+            result => return result,
+        }
     }
 }
 

@@ -1,15 +1,14 @@
 // The dialogs that create, export, settle and cancel invoices.
 
-import { get, now, post } from "../api.js";
+import { get, post } from "../api.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
+import { fetchPage, periodFields, periodOf, saveFile } from "../export.js";
 import { count, hex, hexOfBytes, plural, sat, short } from "../format.js";
 import { parseAmount, parseHash } from "../input.js";
 import { field, notify, select } from "../parts.js";
 
 /** @import { Message } from "../api.js" */
-
-const DAY_MS = 86_400_000;
 
 /** @type {[string, string][]} */
 const EXPIRIES = [
@@ -58,30 +57,20 @@ export function openCreateDialog() {
 }
 
 export function openExportDialog() {
-  const today = new Date(now()).toISOString().slice(0, 10);
-  /** @type {(name: string, value: string) => import("../dom.js").View} */
-  const date = (name, value) =>
-    h("input", { type: "date", name, value, min: "1970-01-01", max: "9999-12-31", required: true });
+  const period = periodFields();
   const content = () => [
     h("p", {}, "The file has one row for each invoice that was paid on these days, with its amount in msat."),
-    h(
-      "div.fields",
-      {},
-      field("First day (UTC)", date("from", `${today.slice(0, 8)}01`)),
-      field("Last day (UTC)", date("to", today)),
-    ),
+    h("div.fields", {}, period),
     h("label.check", {}, h("input", { type: "checkbox", name: "unpaid" }), "Include canceled and expired invoices"),
   ];
   openDialog({ title: "Export invoices", content, action: "Download" }, async (text) => {
-    const period = { from_ms: String(Date.parse(text("from"))), to_ms: String(Date.parse(text("to")) + DAY_MS) };
+    const request = { ...periodOf(text), include_unpaid: text("unpaid") !== "" };
     const parts = [];
     let [invoices, receivedMsat, cursor] = [0n, 0n, "0"];
     do {
-      const page = await get("invoices/export", {
-        ...period,
-        include_unpaid: text("unpaid") !== "",
-        after_sequence: cursor,
-      });
+      const page = await fetchPage(cursor === "0", () =>
+        get("invoices/export", { ...request, after_sequence: cursor }),
+      );
       page.warnings.forEach((warning) => notify(warning, "warn"));
       parts.push(new Blob([page.csv]));
       [invoices, receivedMsat, cursor] = [
@@ -90,12 +79,7 @@ export function openExportDialog() {
         page.next_sequence,
       ];
     } while (cursor !== "0");
-    const href = URL.createObjectURL(new Blob(parts, { type: "text/csv" }));
-    Object.assign(document.createElement("a"), {
-      href,
-      download: `invoices-${text("from")}-to-${text("to")}.csv`,
-    }).click();
-    setTimeout(() => URL.revokeObjectURL(href), 60_000);
+    saveFile(`invoices-${text("from")}-to-${text("to")}.csv`, parts);
     notify(`Exported ${plural(invoices, "invoice")} with ${count(receivedMsat)} msat received.`, "info");
   });
 }

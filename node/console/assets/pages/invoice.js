@@ -165,6 +165,7 @@ function terms(invoice) {
   const deadline = deadlineOf(invoice);
   /** @type {[string, Child][]} */
   const facts = [
+    ["Application", invoice.application && foreign(invoice.application)],
     ["Description", invoice.description && foreign(invoice.description)],
     ["Description hash", invoice.description_hash && h("code", {}, hex(invoice.description_hash))],
     ["Lightning address", invoice.lightning_address && foreign(invoice.lightning_address)],

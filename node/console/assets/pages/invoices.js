@@ -4,7 +4,7 @@ import { consistency, get, may, post } from "../api.js";
 import { h } from "../dom.js";
 import { hex, sat, short, time } from "../format.js";
 import { Live } from "../live.js";
-import { Form, amount, badge, button, empty, foreign, loaded, select, table } from "../parts.js";
+import { Form, amount, badge, button, empty, foreign, loaded, ownedTable, select } from "../parts.js";
 import { openCreateDialog, openExportDialog } from "./invoice-dialogs.js";
 
 /** @import { Message } from "../api.js" */
@@ -92,7 +92,7 @@ export function invoicesPage({ query, signal }) {
     const [hasNewer, hasOlder] = newer ? [next !== "0", true] : [start !== "0", next !== "0"];
     return [
       invoices.length
-        ? table("Invoices", ["Invoice", "State", "Amount#", "Description", "Created"], invoices.map(row))
+        ? ownedTable("Invoices", ["Invoice", "State", "Amount#", "Description", "Created"], invoices, row)
         : empty("No invoices match"),
       h(
         "nav.pager",
@@ -147,8 +147,11 @@ export function invoicesPage({ query, signal }) {
   return { title: "Invoices", view };
 }
 
-/** @param {Invoice} invoice */
-function row(invoice) {
+/**
+ * @param {Invoice} invoice
+ * @param {import("../dom.js").Child} owner
+ */
+function row(invoice, owner) {
   const text = invoice.description || invoice.lightning_address;
   return h(
     "tr",
@@ -157,6 +160,7 @@ function row(invoice) {
     h("td", {}, stateBadge(invoice)),
     h("td.number", {}, amount(amountOf(invoice))),
     h("td.clip", {}, text ? foreign(text) : invoice.stateless && h("span.muted", {}, "Stateless")),
+    owner,
     h("td.muted", {}, time(invoice.created_at_ms)),
   );
 }

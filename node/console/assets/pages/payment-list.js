@@ -4,7 +4,7 @@ import { get } from "../api.js";
 import { h } from "../dom.js";
 import { count, hex, sat, short, time } from "../format.js";
 import { Live } from "../live.js";
-import { amount, badge, card, empty, foreign, loaded, select, table } from "../parts.js";
+import { amount, badge, card, empty, foreign, loaded, ownedTable, select } from "../parts.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location } from "../live.js" */
@@ -57,7 +57,7 @@ export function paymentList({ query, signal }) {
       return empty("No payments yet", "Payments appear here as your applications send them.");
     return [
       payments.length
-        ? table("Outgoing payments", ["Payment", "State", "Amount#", "Description", "Started"], payments.map(row))
+        ? ownedTable("Outgoing payments", ["Payment", "State", "Amount#", "Description", "Started"], payments, row)
         : empty(
             "No payments match",
             next !== "0" && `The search ended at number ${count(next)}. Older ones may match.`,
@@ -80,8 +80,11 @@ export function paymentList({ query, signal }) {
   return () => card("History", filter, h("div.invoices", {}, loaded(list, rows)));
 }
 
-/** @param {Payment} payment */
-function row(payment) {
+/**
+ * @param {Payment} payment
+ * @param {import("../dom.js").Child} owner
+ */
+function row(payment, owner) {
   return h(
     "tr",
     { key: payment.index },
@@ -89,6 +92,7 @@ function row(payment) {
     h("td", {}, paymentBadge(payment)),
     h("td.number", {}, amount(sat(payment.amount_msat))),
     h("td.clip", {}, foreign(payment.description)),
+    owner,
     h("td.muted", {}, time(payment.created_at_ms)),
   );
 }

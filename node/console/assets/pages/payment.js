@@ -71,6 +71,7 @@ function terms(payment) {
   /** @type {[string, Child][]} */
   const rows = [
     ["Failure", payment.failure && foreign(payment.failure)],
+    ["Application", payment.application && foreign(payment.application)],
     ["Description", payment.description && foreign(payment.description)],
     ["Routing fee", payment.state === "OUTGOING_PAYMENT_STATE_SUCCEEDED" && amount(sat(payment.fee_msat))],
     ["Fee limit", amount(sat(payment.fee_limit_msat))],

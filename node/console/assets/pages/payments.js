@@ -1,6 +1,6 @@
 // The Payments page: the totals of outgoing payments, the paying nodes, the budgets and the payments in doubt.
 
-import { get } from "../api.js";
+import { get, ownApplication } from "../api.js";
 import { h } from "../dom.js";
 import { count, plural, sat, short, wholeSat } from "../format.js";
 import { Live } from "../live.js";
@@ -160,6 +160,7 @@ function nodes(all) {
 
 /** @param {Message<"Budget">[]} all */
 function budgets(all) {
+  if (ownApplication() && !all.length) return empty("No budget", "An operator must grant one before you can pay.");
   const active = all.filter((one) => !one.revoked);
   const revoked = all.length - active.length;
   return [
@@ -193,7 +194,8 @@ function budget({ root_key_id: id, name, limits, spent_msat: spent, reserved_msa
       "p.muted",
       {},
       reserved !== "0" && `${wholeSat(reserved)} of that is reserved for payments in flight. `,
-      `Up to ${sat(limits?.payment_max_msat ?? 0)} per payment, and ${feeLimit} in fees. Root key ${id}.`,
+      `Up to ${sat(limits?.payment_max_msat ?? 0)} per payment, and ${feeLimit} in fees.`,
+      !ownApplication() && ` Root key ${id}.`,
     ),
   );
 }

@@ -6,6 +6,7 @@ import { count, plural, time } from "../format.js";
 import { Live } from "../live.js";
 import { actionButton, badge, empty, foreign, hiddenHeader, loaded, table } from "../parts.js";
 import { invoiceLink } from "./invoices.js";
+import { paymentLink } from "./payment-list.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location, Page } from "../live.js" */
@@ -52,7 +53,11 @@ export function webhooksPage({ signal }) {
  * @param {() => unknown} refresh
  */
 function webhookCard(webhook, failure, refresh) {
-  const { id, dead_letters: letters } = webhook;
+  const { id, application } = webhook;
+  const letters = [
+    ...webhook.dead_letters.map((letter) => ({ ...letter, payment: false })),
+    ...(webhook.payments?.dead_letters ?? []).map((letter) => ({ ...letter, payment: true })),
+  ];
   const state = webhook.paused
     ? badge("plain", "Paused")
     : failure
@@ -65,10 +70,10 @@ function webhookCard(webhook, failure, refresh) {
     if (!attempt?.delivered) throw new Error(`The test event was not delivered: ${attempt?.error}`);
     return `The receiver accepted the test event in ${attempt.duration_ms} ms.`;
   };
-  /** @param {Message<"DeadLetter">[]} chosen */
+  /** @param {typeof letters} chosen */
   const redeliver = async (chosen) => {
-    for (const { sequence } of chosen) {
-      const { attempt } = await post("webhook/redeliver", { id, sequence });
+    for (const { sequence, payment } of chosen) {
+      const { attempt } = await post("webhook/redeliver", { id, sequence, payment });
       refresh();
       if (!attempt?.delivered) throw new Error(`Event ${sequence} was not delivered: ${attempt?.error}`);
     }
@@ -78,14 +83,14 @@ function webhookCard(webhook, failure, refresh) {
   const rows = letters.toReversed().map((letter) =>
     h(
       "tr",
-      { key: letter.sequence },
-      h("td", {}, invoiceLink(letter.hash)),
+      { key: `${letter.payment}/${letter.sequence}` },
+      h("td", {}, letter.payment ? [paymentLink(letter.hash), " (outgoing)"] : invoiceLink(letter.hash)),
       h(
         "td",
         {},
         canRedeliver &&
           actionButton("Redeliver", () => redeliver([letter]), {
-            "aria-label": `Redeliver event ${letter.sequence}`,
+            "aria-label": `Redeliver ${letter.payment ? "payment event" : "event"} ${letter.sequence}`,
           }),
       ),
       h("td.number", {}, count(letter.sequence)),
@@ -110,6 +115,7 @@ function webhookCard(webhook, failure, refresh) {
       h("div.actions", {}, actions),
     ),
     h("p", {}, h("code", {}, foreign(webhook.url))),
+    application && h("p", {}, "Only for the application ", foreign(application), "."),
     h("p.muted", {}, `${plural(webhook.pending_events, "event")} pending, ${plural(letters.length, "dead letter")}.`),
     failure &&
       h(

@@ -1,0 +1,79 @@
+//! Finds what the events of a period do not show.
+
+use crate::handlers::context::Context;
+use crate::handlers::restore_gaps::describe_gap;
+use mux_raft::machine::model::InvoiceState;
+use mux_raft::machine::{ScopedState, State};
+use mux_raft::types::Scope;
+use muxd_common::time::format_ms;
+use std::ops::Range;
+
+#[derive(Default)]
+pub(super) struct Caveats {
+    /// Why money may be in no period's ledger.
+    pub(super) gaps: Vec<String>,
+    /// Other reasons why the totals may differ from the channel balances.
+    pub(super) notes: Vec<String>,
+}
+
+impl Caveats {
+    pub(super) fn of(context: &Context, scope: Scope, period: &Range<u64>) -> Self {
+        let (mut caveats, is_unreconciled) = (Self::default(), context.sender.needs_reconciliation());
+        context.read_cluster(|state| {
+            if is_unreconciled && state.restored().is_some_and(|restored| restored.time_ms < period.end) {
+                let gap = "outgoing payments since the backup are missing until an operator runs \
+                           `muxcli payment reconcile`";
+                caveats.gaps.push(gap.into());
+            }
+            caveats.add_restores(state, scope, period);
+            caveats.add_unfinished(state.scoped(scope), period);
+            if scope == Scope::Cluster && state.unexpected_settles().next().is_some() {
+                let note = "a front node has settled an HTLC that the cluster had failed, which has a row only if \
+                            its invoice was known: compare with `muxcli htlc list`";
+                caveats.notes.push(note.into());
+            }
+        });
+        caveats
+    }
+
+    /// Accepting a gap lets subscribers resume, but recovers no payment, so accepted gaps count too.
+    fn add_restores(&mut self, state: &State, scope: Scope, period: &Range<u64>) {
+        let overlaps = |from_ms: u64, to_ms: u64| from_ms < period.end && period.start <= to_ms;
+        for gap in state.all_restore_gaps().filter(|gap| overlaps(gap.from_ms, gap.to_ms)) {
+            self.gaps.push(format!("a restore may lack incoming payments ({})", describe_gap(gap)));
+        }
+        // A restore below feature level 12 read no journals.
+        if let Some(restored) = state.restored().filter(|_| state.generation() == 0)
+            && overlaps(restored.time_ms, if restored.closed { restored.closes_at_ms } else { u64::MAX })
+        {
+            let backup = format_ms(restored.time_ms);
+            self.gaps.push(format!(
+                "incoming payments between the backup of {backup} and its restore are missing"
+            ));
+        }
+        for lost in state.restored_periods().filter(|lost| overlaps(lost.start, lost.end)) {
+            let when = format!("between the backup of {} and its restore", format_ms(lost.start));
+            self.notes.push(format!("payments {when} may have the time of their recovery"));
+            if !state.nodes_used_for_sending().is_empty() {
+                let list = if scope == Scope::Cluster { &mut self.notes } else { &mut self.gaps };
+                list.push(format!(
+                    "outgoing payments {when} have no application, so only the whole ledger has them"
+                ));
+            }
+        }
+    }
+
+    fn add_unfinished(&mut self, state: ScopedState<'_>, period: &Range<u64>) {
+        let incoming = state
+            .invoices_decided(1..=u64::MAX)
+            .filter(|one| one.state == InvoiceState::Settling && one.decided_at_ms < period.end)
+            .count();
+        let outgoing = state.payments_in_flight().filter(|one| one.created_at_ms < period.end).count();
+        if incoming + outgoing > 0 {
+            self.notes.push(format!(
+                "{incoming} incoming and {outgoing} outgoing payments are not final yet: they get their rows in the \
+                 period in which they end"
+            ));
+        }
+    }
+}

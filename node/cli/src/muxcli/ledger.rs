@@ -1,0 +1,132 @@
+//! `muxcli ledger export`.
+
+mod destination;
+mod summary;
+
+use super::connect::{Client, GrpcClient};
+use super::export::{fetch_page, parse_period};
+use super::failure::Failure;
+use super::output::{note, print, render, warn};
+use clap::{Args, Subcommand, ValueEnum};
+use destination::Destination;
+use mux_proto::mux::v1::ledger_service_client::LedgerServiceClient;
+use mux_proto::mux::v1::{ExportLedgerRequest, LedgerFormat};
+use muxd_common::time::format_ms;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use summary::Summary;
+use tonic::transport::Channel;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+type LedgerApi = LedgerServiceClient<Channel>;
+
+impl GrpcClient for LedgerApi {
+    const NEW: fn(Channel) -> Self = Self::new;
+}
+
+/// `muxcli ledger`
+#[derive(Debug, Subcommand)]
+pub enum LedgerCommand {
+    /// Export the money received and sent in a period, and print the totals per application and per front node.
+    ///
+    /// Exits with code 1 after writing the rows if some may be missing.
+    Export(LedgerExportArgs),
+}
+
+/// `muxcli ledger export`
+#[derive(Debug, Args)]
+pub struct LedgerExportArgs {
+    /// First day or month in UTC, such as 2026-03-01 or 2026-03, or an RFC 3339 time. Default: the first payment.
+    #[arg(long, value_name = "DATE", value_parser = parse_period)]
+    from: Option<Range<u64>>,
+    /// Last day or month, which is included, or an RFC 3339 time, which is not. Default: now.
+    #[arg(long, value_name = "DATE", value_parser = parse_period)]
+    to: Option<Range<u64>>,
+    /// Export only the application with this name or id.
+    #[arg(long, value_name = "NAME")]
+    app: Option<String>,
+    /// The format of the rows. Default: jsonl if the file's name ends in .jsonl, and otherwise csv.
+    #[arg(long, value_enum, ignore_case = true)]
+    format: Option<FileFormat>,
+    /// Create or replace this file once all rows are read. Default: write the rows to standard output, and the totals
+    /// to standard error.
+    #[arg(long, value_name = "FILE")]
+    output: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum FileFormat {
+    Csv,
+    Jsonl,
+}
+
+impl LedgerExportArgs {
+    fn request(&self) -> ExportLedgerRequest {
+        let by_name = || FileFormat::from_str(self.output.as_ref()?.extension()?.to_str()?, true).ok();
+        let format = match self.format.or_else(by_name) {
+            Some(FileFormat::Jsonl) => LedgerFormat::JsonLines,
+            Some(FileFormat::Csv) | None => LedgerFormat::Csv,
+        };
+        ExportLedgerRequest {
+            from_ms: self.from.as_ref().map_or(0, |period| period.start),
+            to_ms: self.to.as_ref().map_or(0, |period| period.end.max(1)),
+            application: self.app.clone().unwrap_or_default(),
+            format: format.into(),
+            cursor: String::new(),
+        }
+    }
+}
+
+pub(super) async fn run(
+    client: &mut Client,
+    command: LedgerCommand,
+    as_json: bool,
+) -> Result<String, Failure> {
+    let LedgerCommand::Export(args) = command;
+    if as_json && args.output.is_none() {
+        let remedy = "--json prints the totals, so it needs --output: for rows in JSON, use --format jsonl";
+        return Err(Failure::Usage(remedy.into()));
+    }
+    let mut destination = Destination::open(args.output.as_deref())?;
+    let summary = download(client, args.request(), &mut destination).await?;
+    destination.finish()?;
+    warn(&summary.notes);
+    if args.to.is_some() && !summary.is_closed {
+        note("warning: the period has not ended, so a later export can have more rows");
+    }
+    let mut totals = render(as_json, &summary.json(), &summary.text());
+    if args.output.is_none() {
+        note(std::mem::take(&mut totals).trim_end());
+    }
+    if summary.gaps.is_empty() {
+        return Ok(totals);
+    }
+    print(&totals)?;
+    Err(Failure::Refused(format!(
+        "the ledger was written, but may be incomplete: {}",
+        summary.gaps.join("; ")
+    )))
+}
+
+async fn download(
+    client: &mut Client,
+    mut request: ExportLedgerRequest,
+    destination: &mut Destination,
+) -> Result<Summary, Failure> {
+    let (mut summary, mut progress_at) = (Summary::default(), Instant::now());
+    loop {
+        let page = fetch_page(client, &request, request.cursor.is_empty(), LedgerApi::export_ledger).await?;
+        destination.write(&page.text)?;
+        summary.add(&page);
+        if page.next_cursor.is_empty() {
+            return Ok(summary);
+        }
+        if Instant::now() >= progress_at {
+            note(&format!("exported {} rows, up to {}", summary.rows(), format_ms(page.reached_ms)));
+            progress_at = Instant::now() + PROGRESS_INTERVAL;
+        }
+        request.cursor = page.next_cursor;
+    }
+}

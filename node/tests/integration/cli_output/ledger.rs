@@ -1,0 +1,189 @@
+//! Tests the ledger through `muxcli ledger export` and its RPC.
+
+use super::server::{HEIGHT, NOW_MS, Server, ServerOptions, front_node};
+use super::{assert_stderr, muxcli, succeeded, text};
+use mux_proto::mux::v1::ledger_service_client::LedgerServiceClient;
+use mux_proto::mux::v1::{AddInvoiceRequest, ExportLedgerRequest, LedgerFormat};
+use mux_raft::machine::command::{ChainTip, Command, FinalOutcome};
+use mux_raft::machine::sending::{
+    AttemptRequest, AttemptTag, BudgetLimits, NewPayment, Outcome, PaymentOrder, SendingCommand, Success,
+};
+use mux_raft::types::{Msat, Preimage};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use tonic::Code;
+
+const BUDGET: u64 = 77;
+const DAY_MS: u64 = 86_400_000;
+
+async fn start() -> Server {
+    let options = ServerOptions { front_nodes: 2, auto_settle: true, ..ServerOptions::default() };
+    let server = Server::start_with(options).await;
+    let max = Msat(1 << 40);
+    let limits =
+        BudgetLimits { payment_max_msat: max, day_max_msat: max, fee_base_msat: Msat(9), fee_ppm: 0 };
+    server.run(Command::Sending(Box::new(SendingCommand::SetBudget {
+        root_key: BUDGET,
+        name: "payouts".into(),
+        limits,
+    })));
+    server
+}
+
+/// Overpays an invoice of 1,000 msat with 600 msat and a fee of 7 msat at each front node. Only the first part ends.
+async fn receive(server: &Server, htlc_id: u64, description: &str) {
+    let request =
+        AddInvoiceRequest { amount_msat: 1_000, description: description.into(), ..Default::default() };
+    let invoice = server.invoices().await.add_invoice(request).await.unwrap().into_inner();
+    for number in [1, 2] {
+        let mut part = server.part(htlc_id, &invoice.payment_request, 600, 1_200);
+        part.incoming_amount_msat = Msat(607);
+        server.run(Command::OfferHtlcs { node: front_node(number), session: 1, offers: vec![part] });
+    }
+    server.finish(1, htlc_id, FinalOutcome::Settled);
+}
+
+/// Pays 2,000 msat and a fee of 3 msat through the second front node.
+fn send(server: &Server, number: u64, is_foreign: bool) {
+    let preimage = Preimage(number.to_be_bytes().repeat(4).try_into().unwrap());
+    let (hash, tag) = (preimage.payment_hash(), AttemptTag([1; 16]));
+    let payment = NewPayment {
+        hash,
+        id: tag,
+        root_key: BUDGET,
+        order: PaymentOrder::default(),
+        amount_msat: Msat(2_000),
+        fee_limit_msat: Msat(9),
+        timeout_ms: 0,
+    };
+    let attempt =
+        Ok(AttemptRequest { node: front_node(2), tag, expires_at_ms: 0, timeout_s: 0, fence_ms: 0 });
+    let outcome = Outcome::Succeeded(Success { preimage, fee_msat: Msat(3), htlcs: Vec::new(), is_foreign });
+    for command in [
+        SendingCommand::Start { payment, follows: 0, attempt },
+        SendingCommand::EndAttempt { hash, tag, outcome, next: None },
+    ] {
+        server.run(Command::Sending(Box::new(command)));
+    }
+}
+
+/// Returns the kind, front node and net amount of each row.
+fn outline(lines: &[u8]) -> Value {
+    let parse = |line: &str| serde_json::from_str::<Value>(line).unwrap();
+    text(lines)
+        .lines()
+        .map(parse)
+        .map(|row| json!([row["kind"], row["front_node"], row["net_msat"]]))
+        .collect()
+}
+
+#[tokio::test]
+async fn each_front_node_gets_its_parts_and_fees_and_text_stays_text() {
+    let server = start().await;
+    for (htlc_id, outcome) in [(1, FinalOutcome::Settled), (2, FinalOutcome::Failed)] {
+        receive(&server, htlc_id, "a;=1+1;b").await;
+        server.finish(2, htlc_id, outcome);
+    }
+    send(&server, 1, false);
+    send(&server, 2, true);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("ledger.csv");
+    let output =
+        succeeded(muxcli(&server, &["ledger", "export", "--json", "--output", file.to_str().unwrap()]).await);
+    let totals: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let expected = json!({
+        "rows": 5, "received_msat": 1_800, "hint_fee_msat": 21, "sent_msat": 2_000, "routing_fee_msat": 3,
+        "lost_msat": 600, "net_msat": -182,
+    });
+    assert_eq!(totals["total"], expected);
+    for (alias, net_msat) in [("n1", 1_214), ("n2", -1_396)] {
+        let node = totals["front_nodes"].as_array().unwrap().iter().find(|node| node["front_node"] == alias);
+        assert_eq!(node.unwrap()["net_msat"], net_msat);
+    }
+    let csv = std::fs::read_to_string(&file).unwrap();
+    assert!(csv.contains(r#""a;'=1+1;b","2023-11-14 22:13:20","lost","","n2",0,0,0,0,600,0,"#), "{csv}");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    assert!(text(&muxcli(&server, &["invoice", "export"]).await.stdout).contains("a;'=1+1;b"));
+
+    let refused =
+        muxcli(&server, &["ledger", "export", "--app", "nobody", "--output", file.to_str().unwrap()]).await;
+    assert_stderr(&refused, "unknown application");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), csv);
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+}
+
+#[tokio::test]
+async fn a_payment_that_ends_later_leaves_a_closed_period_unchanged() {
+    let server = start().await;
+    receive(&server, 1, "").await;
+    send(&server, 1, false);
+    let first = ["ledger", "export", "--format", "jsonl", "--to", "2023-11-14T22:13:21Z"];
+    assert_stderr(&muxcli(&server, &first).await, "the period has not ended");
+    server.consensus.advance(1_000);
+    let before = succeeded(muxcli(&server, &first).await);
+    assert_stderr(&before, "1 incoming and 0 outgoing payments are not final");
+    assert_eq!(outline(&before.stdout), json!([["sent", "n2", -2_003]]));
+
+    send(&server, 2, false);
+    server.consensus.advance(1);
+    server.finish(2, 1, FinalOutcome::Settled);
+    assert_eq!(muxcli(&server, &first).await.stdout, before.stdout);
+    let next =
+        muxcli(&server, &["ledger", "export", "--format", "jsonl", "--from", "2023-11-14T22:13:21Z"]).await;
+    let rows = outline(&next.stdout);
+    let kinds: Value = rows.as_array().unwrap().iter().map(|row| row[0].clone()).collect();
+    assert_eq!(kinds, json!(["sent", "received", "received"]));
+}
+
+#[tokio::test]
+async fn pages_show_one_moment_without_a_repeated_or_missing_row() {
+    let server = start().await;
+    (0..1_010).for_each(|number| send(&server, number, false));
+    let mut client = LedgerServiceClient::new(server.link().await);
+    let format = i32::from(LedgerFormat::JsonLines);
+    let request = |cursor: &str| ExportLedgerRequest {
+        from_ms: NOW_MS,
+        format,
+        cursor: cursor.into(),
+        ..Default::default()
+    };
+    let first = client.export_ledger(request("")).await.unwrap().into_inner();
+    send(&server, 1_010, false);
+    let second = client.export_ledger(request(&first.next_cursor)).await.unwrap().into_inner();
+    assert_eq!((first.totals[0].rows, second.totals[0].rows, second.next_cursor.as_str()), (1_000, 10, ""));
+    assert_eq!(first.text.lines().chain(second.text.lines()).collect::<BTreeSet<_>>().len(), 1_010);
+    for (cursor, code) in [("next", Code::InvalidArgument), ("5-0-0-0-0-0-0", Code::OutOfRange)] {
+        assert_eq!(client.export_ledger(request(cursor)).await.unwrap_err().code(), code);
+    }
+    let output = succeeded(muxcli(&server, &["ledger", "export"]).await);
+    assert_stderr(&output, "exported 1000 rows, up to 2023-11-14");
+    assert_eq!(text(&output.stdout).lines().count(), 1 + 1_011);
+}
+
+#[tokio::test]
+async fn a_pruned_period_is_reported_and_a_later_one_is_not() {
+    let server = start().await;
+    receive(&server, 1, "").await;
+    server.finish(2, 1, FinalOutcome::Settled);
+    send(&server, 1, false);
+    server.run(Command::SetRetention { keep_finished_ms: Some(DAY_MS) });
+    server.consensus.advance(30 * DAY_MS);
+    for number in [1, 2] {
+        let tip = Some(ChainTip { height: HEIGHT + 1_000, hash: [2; 32], synced: true });
+        server.run(Command::LinkReport {
+            node: front_node(number),
+            session: 1,
+            tip,
+            inactive_channels: Vec::new(),
+        });
+    }
+    server.consensus.advance(1);
+    let output = muxcli(&server, &["ledger", "export", "--format", "jsonl"]).await;
+    assert_eq!(output.status.code(), Some(1));
+    assert_stderr(&output, "may be incomplete: the retention setting");
+    assert_eq!(
+        outline(&output.stdout),
+        json!([["gap", "", 0], ["received", "", 1_200], ["sent", "n2", -2_003]])
+    );
+    succeeded(muxcli(&server, &["ledger", "export", "--from", "2023-12"]).await);
+}
