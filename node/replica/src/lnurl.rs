@@ -10,16 +10,19 @@
 //!
 //! * [`Payees`]: the configured addresses and their LNURL responses. Performs no I/O.
 //! * [`Addresses`]: finds the address that an invoice was created for.
+//! * [`AddressDirectory`]: keeps both up to date with the addresses that are added at run time.
 //! * [`router`]: the HTTP endpoints, which create invoices through an [`Issuer`].
 
 mod addresses;
 mod code;
+mod directory;
 mod endpoints;
 mod rate;
 
 pub use crate::config::payees::{COMMENT_MAX, Payee, PayeeConfigError, Payees, SUCCESS_CHARS_MAX};
 pub use addresses::Addresses;
 pub use code::{code_of_address, lnurl_of, url_of_address};
+pub use directory::AddressDirectory;
 pub use endpoints::{InvoiceRequest, IssueError, Issuer, router};
 
 /// The former name of [`InvoiceRequest`].

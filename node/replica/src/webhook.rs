@@ -1,4 +1,4 @@
-//! Webhooks: the leader notifies applications of invoice state changes over HTTP.
+//! Webhooks: the leader notifies applications of invoice state changes and outgoing payments over HTTP.
 //!
 //! Every state change is delivered to every webhook at least once, and the changes of one invoice arrive in order. The
 //! Raft log stores each webhook with its delivery cursor, so that a new leader continues where the previous one stopped.
@@ -8,12 +8,14 @@
 //! * [`AllowedNetworks`], [`Target`]: the permitted destinations. By default, these are public addresses over TLS, so that a
 //!   client that may register webhooks cannot reach the replica's internal network.
 //! * [`Sender`]: makes one delivery attempt.
+//! * `feed`: reads the events that a webhook receives. An application's webhook gets only that application's.
 //! * [`run`]: the dispatcher task on the leader.
 
 mod allowed;
 mod deliveries;
 mod dispatcher;
 mod failures;
+mod feed;
 mod key;
 mod message;
 mod sender;
@@ -21,7 +23,9 @@ mod target;
 
 pub use crate::ip_network::{IpRangeParseError, Network};
 pub use allowed::AllowedNetworks;
-pub use deliveries::{DeadLetteredEvent, Deliveries, DeliveryPolicy, Failure, Progress};
+pub use deliveries::{
+    DeadLetteredEvent, Deliveries, DeliveryPolicy, Failure, Progress, Schedule, ScheduledChange,
+};
 pub use dispatcher::{Dispatcher, run};
 pub use failures::LatestFailures;
 pub use key::SigningKey;

@@ -5,9 +5,9 @@ use super::context::Context;
 use super::error::ApiError;
 use super::view;
 use mux_raft::machine::model::InvoiceState;
-use mux_raft::types::Preimage;
+use mux_raft::types::{ApplicationId, Preimage};
 use muxd_lightning::invoice::{self, InvoiceDescription};
-use muxd_replica::lnurl::{InvoiceRequest, IssueError, Issuer};
+use muxd_replica::lnurl::{InvoiceRequest, IssueError, Issuer, Payee, Payees};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -34,6 +34,21 @@ impl Issuer for Context {
                 Err(if matches!(error, ApiError::Invalid(_)) { IssueError::Amount } else { IssueError::Now })
             }
         }
+    }
+
+    /// Reads this replica's state without a read barrier, so that addresses work without a quorum.
+    fn find_payee(&self, configured: &Payees, typed: &str) -> Option<Payee> {
+        let name = configured.name_in(typed)?;
+        let name = name.split('+').next().unwrap_or_default().trim();
+        if self.read_cluster(|state| state.addresses().contains_key(name)) {
+            self.addresses.current().payee(typed)
+        } else {
+            configured.find(typed)
+        }
+    }
+
+    async fn issue_for(&self, owner: ApplicationId, order: InvoiceRequest) -> Result<String, IssueError> {
+        self.for_application(owner).issue(order).await
     }
 
     fn status_token(&self, payment_request: &str) -> Option<String> {

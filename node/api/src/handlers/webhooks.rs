@@ -1,4 +1,4 @@
-//! `mux.v1.WebhookService`: manages the webhooks that receive invoice state changes.
+//! `mux.v1.WebhookService`: manages the webhooks that receive invoice state changes and outgoing payments.
 
 use super::RpcResult;
 use super::context::{Context, deadline, fresh_request};
@@ -6,7 +6,9 @@ use super::error::ApiError;
 use super::view::bytes;
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::webhook_service_server::WebhookService;
-use mux_raft::machine::{Command, Rejection, Reply, Webhook};
+use mux_raft::machine::applications::{ApplicationCommand, NewWebhook, PaymentDeliveries};
+use mux_raft::machine::{Command, DeadLetter, Rejection, Reply, ScopedState, Webhook};
+use mux_raft::types::{ApplicationId, Scope};
 use muxd_replica::audit;
 use muxd_replica::webhook::{Change, ConnectionPool, Message, SigningKey, Target};
 use std::sync::Arc;
@@ -25,6 +27,23 @@ const DEAD_LETTER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone)]
 pub struct Webhooks(pub Arc<Context>);
 
+/// A webhook with the parts that the state keeps beside its record.
+struct FoundWebhook {
+    webhook: Webhook,
+    owner: Option<ApplicationId>,
+    payments: Option<PaymentDeliveries>,
+    pending_events: u64,
+}
+
+impl FoundWebhook {
+    fn find(state: ScopedState<'_>, id: u64) -> Option<Self> {
+        let (webhook, all) = (state.webhook(id)?.clone(), state.unscoped());
+        let owner = all.webhook_owner(id);
+        let pending_events = all.scoped(Scope::of(owner)).event_count_after(webhook.told.without_gap());
+        Some(Self { webhook, owner, payments: all.payment_deliveries(id).cloned(), pending_events })
+    }
+}
+
 #[tonic::async_trait]
 impl WebhookService for Webhooks {
     async fn add_webhook(
@@ -32,16 +51,19 @@ impl WebhookService for Webhooks {
         request: Request<proto::AddWebhookRequest>,
     ) -> RpcResult<proto::AddWebhookResponse> {
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
-        let request = request.into_inner();
-        let (url, warnings) = context.validate_url(&request.url).await?;
-        let command =
-            Command::PutWebhook { id: None, url, description: request.description, active: !request.paused };
+        let owner = context.requested_owner(&request.get_ref().application).await?;
+        if owner.is_some() {
+            audit::describe(&request, |_| format!("application {}", context.application_name(owner)));
+        }
+        let proto::AddWebhookRequest { url, description, paused, payments, .. } = request.into_inner();
+        let (url, warnings) = context.validate_url(&url).await?;
+        let command = add_command(NewWebhook { owner, url, description, active: !paused, payments });
         let id = match context.submit(command, fresh_request(), deadline).await?.reply {
             Reply::Webhook { id } => id,
             other => return Err(ApiError::Internal(format!("unexpected reply {other:?}")).into()),
         };
         tracing::info!(webhook = id, "webhook added");
-        let secret = SigningKey::of(&context.keys, id).to_text().to_string();
+        let secret = SigningKey::with_owner(&context.keys, id, owner).to_text().to_string();
         Ok(Response::new(proto::AddWebhookResponse { webhook: Some(context.webhook(id)?), secret, warnings }))
     }
 
@@ -50,7 +72,10 @@ impl WebhookService for Webhooks {
         _: Request<proto::ListWebhooksRequest>,
     ) -> RpcResult<proto::ListWebhooksResponse> {
         self.0.consensus.read_barrier().await.map_err(ApiError::from)?;
-        let webhooks = self.0.read(|state| state.webhooks().map(|webhook| info(webhook, state)).collect());
+        let found: Vec<_> = self
+            .0
+            .read(|state| state.webhooks().filter_map(|one| FoundWebhook::find(state, one.id)).collect());
+        let webhooks = found.into_iter().map(|found| info(&self.0, found)).collect();
         Ok(Response::new(proto::ListWebhooksResponse { webhooks }))
     }
 
@@ -62,12 +87,18 @@ impl WebhookService for Webhooks {
             format!("webhook {}{}", update.id, if update.url.is_some() { ", new URL" } else { "" })
         });
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
-        let proto::UpdateWebhookRequest { id, url, description, paused } = request.into_inner();
+        let proto::UpdateWebhookRequest { id, url, description, paused, payments } = request.into_inner();
         let (url, warnings) = match url {
             Some(url) => context.validate_url(&url).await.map(|(url, warnings)| (Some(url), warnings))?,
             None => (None, Vec::new()),
         };
-        let current = context.current(id).await?;
+        let FoundWebhook { webhook: current, payments: deliveries, .. } = context.current(id).await?;
+        let switch =
+            |enabled| Command::Application(Box::new(ApplicationCommand::SetWebhookPayments { id, enabled }));
+        // The feature level can forbid this step, so it comes first. Discarding events is final, so it comes last.
+        if payments == Some(true) && deliveries.is_none() {
+            context.submit(switch(true), fresh_request(), deadline).await?;
+        }
         let command = Command::PutWebhook {
             id: Some(id),
             url: url.unwrap_or(current.url),
@@ -75,6 +106,9 @@ impl WebhookService for Webhooks {
             active: paused.map_or(current.active, |paused| !paused),
         };
         context.submit(command, None, deadline).await?;
+        if payments == Some(false) && deliveries.is_some() {
+            context.submit(switch(false), fresh_request(), deadline).await?;
+        }
         tracing::info!(webhook = id, "webhook changed");
         Ok(Response::new(proto::UpdateWebhookResponse { webhook: Some(context.webhook(id)?), warnings }))
     }
@@ -95,8 +129,9 @@ impl WebhookService for Webhooks {
         request: Request<proto::GetWebhookSecretRequest>,
     ) -> RpcResult<proto::GetWebhookSecretResponse> {
         audit::describe(&request, |request| format!("webhook {}", request.id));
-        let id = self.0.current(request.get_ref().id).await?.id;
-        let secret = SigningKey::of(&self.0.keys, id).to_text().to_string();
+        let found = self.0.current(request.get_ref().id).await?;
+        let secret =
+            SigningKey::with_owner(&self.0.keys, found.webhook.id, found.owner).to_text().to_string();
         Ok(Response::new(proto::GetWebhookSecretResponse { secret }))
     }
 
@@ -105,9 +140,9 @@ impl WebhookService for Webhooks {
         request: Request<proto::TestWebhookRequest>,
     ) -> RpcResult<proto::TestWebhookResponse> {
         audit::describe(&request, |request| format!("webhook {}", request.id));
-        let webhook = self.0.current(request.get_ref().id).await?;
-        let message = Message::test(webhook.id, self.0.wiring.clock.wall_ms());
-        let attempt = Some(self.0.attempt(&webhook, &message).await?);
+        let found = self.0.current(request.get_ref().id).await?;
+        let message = Message::test(found.webhook.id, self.0.wiring.clock.wall_ms());
+        let attempt = Some(self.0.attempt(&found, &message).await?);
         Ok(Response::new(proto::TestWebhookResponse { attempt }))
     }
 
@@ -117,25 +152,19 @@ impl WebhookService for Webhooks {
     ) -> RpcResult<proto::RedeliverEventResponse> {
         audit::describe(&request, |request| format!("webhook {}", request.id));
         let is_awaited_until = request.metadata().get("grpc-timeout").map(|_| deadline(request.metadata()));
-        let proto::RedeliverEventRequest { id, sequence } = request.into_inner();
-        let webhook = self.0.current(id).await?;
-        let found = self.0.look_up(move |cell| cell.list_events(sequence.saturating_sub(1), 1)).await?;
-        let event = found.first().filter(|event| event.sequence == sequence);
-        let event = event.ok_or_else(|| {
-            ApiError::NotFound(format!("event {sequence} does not exist or is no longer kept"))
-        })?;
-        let addresses = self.0.addresses_of(std::iter::once(event)).await?;
-        let change = Change::of(event, &addresses).ok_or_else(|| {
-            ApiError::Invalid(format!(
-                "event {sequence} is not an invoice state change, so webhooks do not receive it"
-            ))
-        })?;
-        let attempt = self.0.attempt(&webhook, &Message::of(&change)).await?;
+        let request = request.into_inner();
+        let found = self.0.current(request.id).await?;
+        let message = if request.payment {
+            payment_message(&self.0, &found, request.sequence).await?
+        } else {
+            invoice_message(&self.0, &found, request.sequence).await?
+        };
+        let attempt = self.0.attempt(&found, &message).await?;
         let mut warnings = Vec::new();
         if attempt.delivered {
             let latest = Instant::now() + DEAD_LETTER_REMOVAL_TIMEOUT;
             let deadline = is_awaited_until.map_or(latest, |until| until.min(latest));
-            warnings.extend(self.0.remove_dead_letter(id, sequence, deadline).await);
+            warnings.extend(self.0.remove_dead_letter(request, deadline).await);
         }
         Ok(Response::new(proto::RedeliverEventResponse { attempt: Some(attempt), warnings }))
     }
@@ -158,26 +187,39 @@ impl Context {
         Ok((target.url().to_owned(), warnings))
     }
 
-    async fn current(&self, id: u64) -> Result<Webhook, ApiError> {
+    async fn current(&self, id: u64) -> Result<FoundWebhook, ApiError> {
         self.consensus.read_barrier().await?;
-        self.read(|state| state.webhook(id).cloned()).ok_or_else(|| webhook_not_found(id))
+        self.find_webhook(id)
+    }
+
+    fn find_webhook(&self, id: u64) -> Result<FoundWebhook, ApiError> {
+        let found = self.read(|state| FoundWebhook::find(state, id));
+        found.ok_or_else(|| ApiError::NotFound(format!("there is no webhook {id}")))
     }
 
     fn webhook(&self, id: u64) -> Result<proto::Webhook, ApiError> {
-        let found = self.read(|state| state.webhook(id).map(|found| info(found, state)));
-        found.ok_or_else(|| webhook_not_found(id))
+        Ok(info(self, self.find_webhook(id)?))
     }
 
     /// Removes a redelivered event from the dead letters. A failure is returned only as a warning, because the delivery
     /// itself succeeded.
-    async fn remove_dead_letter(&self, id: u64, sequence: u64, deadline: Instant) -> Option<String> {
-        let is_dead = self.read(|state| {
-            state.webhook(id).is_some_and(|webhook| webhook.dead.iter().any(|dead| dead.sequence == sequence))
-        });
-        if !is_dead {
+    async fn remove_dead_letter(
+        &self,
+        event: proto::RedeliverEventRequest,
+        deadline: Instant,
+    ) -> Option<String> {
+        let proto::RedeliverEventRequest { id, sequence, payment } = event;
+        let found = self.find_webhook(id).ok()?;
+        let (dead, command) = if payment {
+            let command = ApplicationCommand::RemovePaymentDeadLetter { id, sequence };
+            (found.payments?.dead, Command::Application(Box::new(command)))
+        } else {
+            (found.webhook.dead, Command::RemoveDeadLetter { id, sequence })
+        };
+        if dead.iter().all(|letter| letter.sequence != sequence) {
             return None;
         }
-        let struck = self.submit(Command::RemoveDeadLetter { id, sequence }, None, deadline).await;
+        let struck = self.submit(command, None, deadline).await;
         // If the webhook was removed, its dead letters were removed with it.
         let error = struck
             .err()
@@ -186,10 +228,11 @@ impl Context {
     }
 
     /// Makes one attempt to deliver a message to the webhook from this replica.
-    async fn attempt(&self, webhook: &Webhook, message: &Message) -> Result<proto::Attempt, ApiError> {
-        let target = Target::parse(&webhook.url)
+    async fn attempt(&self, found: &FoundWebhook, message: &Message) -> Result<proto::Attempt, ApiError> {
+        let target = Target::parse(&found.webhook.url)
             .map_err(|error| ApiError::Precondition(format!("the webhook's URL is invalid: {error}")))?;
-        let (key, now_s) = (SigningKey::of(&self.keys, webhook.id), self.wiring.clock.wall_ms() / 1_000);
+        let key = SigningKey::with_owner(&self.keys, found.webhook.id, found.owner);
+        let now_s = self.wiring.clock.wall_ms() / 1_000;
         let started = Instant::now();
         let sent =
             self.wiring.webhooks.sender.send(&target, &key, message, now_s, &ConnectionPool::default()).await;
@@ -199,28 +242,97 @@ impl Context {
     }
 }
 
-fn webhook_not_found(id: u64) -> ApiError {
-    ApiError::NotFound(format!("there is no webhook {id}"))
+/// Returns the oldest command that can add this webhook.
+fn add_command(new: NewWebhook) -> Command {
+    if new.owner.is_none() && !new.payments {
+        Command::PutWebhook { id: None, url: new.url, description: new.description, active: new.active }
+    } else {
+        Command::Application(Box::new(ApplicationCommand::AddWebhook(new)))
+    }
 }
 
-fn info(webhook: &Webhook, state: &mux_raft::machine::State) -> proto::Webhook {
-    let dead_letters = webhook.dead.iter().map(|dead| proto::DeadLetter {
-        sequence: dead.sequence,
-        hash: bytes(&dead.hash.0),
-        attempts: dead.attempts,
-        error: dead.error.clone(),
-        time_ms: dead.time_ms,
-    });
-    let delivered = webhook.told.without_gap();
+/// Builds the message of an invoice event. It reads in the scope of the webhook's owner, so that not even an operator
+/// can send one application's event to another.
+async fn invoice_message(
+    context: &Context,
+    found: &FoundWebhook,
+    sequence: u64,
+) -> Result<Message, ApiError> {
+    let (scope, after) = (Scope::of(found.owner), sequence.saturating_sub(1));
+    let events = context.look_up_cluster(move |cell| cell.scoped(scope).list_events(after, 1)).await?;
+    let event = events.first().filter(|event| event.sequence == sequence);
+    let event = event.ok_or_else(|| event_not_found(found, sequence))?;
+    let addresses = context.addresses_of(std::iter::once(event)).await?;
+    let change = Change::of(event, &addresses).ok_or_else(|| {
+        ApiError::Invalid(format!(
+            "event {sequence} is not an invoice state change, so webhooks do not receive it"
+        ))
+    })?;
+    Ok(Message::of(&change))
+}
+
+/// Builds the message of an outgoing payment's event, like [`invoice_message`].
+async fn payment_message(
+    context: &Context,
+    found: &FoundWebhook,
+    sequence: u64,
+) -> Result<Message, ApiError> {
+    if found.payments.is_none() {
+        return Err(ApiError::Precondition(format!(
+            "webhook {0} does not receive outgoing payments: run muxcli webhook change {0} --payments on",
+            found.webhook.id
+        )));
+    }
+    let (scope, numbers) = (Scope::of(found.owner), sequence..=sequence);
+    let events =
+        context.look_up_cluster(move |cell| cell.scoped(scope).payment_events(numbers, false, 1)).await?;
+    let (_, payment) = events.first().ok_or_else(|| event_not_found(found, sequence))?;
+    Ok(Message::of_payment(sequence, payment))
+}
+
+fn event_not_found(found: &FoundWebhook, sequence: u64) -> ApiError {
+    let place = if found.owner.is_some() { " in the webhook's application" } else { "" };
+    ApiError::NotFound(format!("event {sequence} does not exist{place} or is no longer kept"))
+}
+
+fn info(context: &Context, found: FoundWebhook) -> proto::Webhook {
+    let FoundWebhook { webhook, owner, payments, pending_events } = found;
     proto::Webhook {
         id: webhook.id,
-        url: webhook.url.clone(),
-        description: webhook.description.clone(),
+        url: webhook.url,
+        description: webhook.description,
         paused: !webhook.active,
         created_at_ms: webhook.created_at_ms,
-        delivered_sequence: delivered,
-        pending_events: state.event_count_after(delivered),
-        dead_letters: dead_letters.collect(),
+        delivered_sequence: webhook.told.without_gap(),
+        pending_events,
+        dead_letters: webhook.dead.into_iter().map(dead_letter).collect(),
         dead_letters_total: webhook.dead_total,
+        application: context.application_name(owner),
+        payments: payments.map(|payments| proto::WebhookPayments {
+            delivered_sequence: payments.told.without_gap(),
+            dead_letters: payments.dead.into_iter().map(dead_letter).collect(),
+            dead_letters_total: payments.dead_total,
+        }),
+    }
+}
+
+fn dead_letter(letter: DeadLetter) -> proto::DeadLetter {
+    let DeadLetter { sequence, hash, attempts, error, time_ms } = letter;
+    proto::DeadLetter { sequence, hash: bytes(&hash.0), attempts, error, time_ms }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_owner_or_payments_need_level_12() {
+        for (owner, payments, level) in
+            [(None, false, 6), (None, true, 12), (ApplicationId::new(1), false, 12)]
+        {
+            let new =
+                NewWebhook { owner, url: String::new(), description: String::new(), active: true, payments };
+            assert_eq!(add_command(new).level(), level);
+        }
     }
 }

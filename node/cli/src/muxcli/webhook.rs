@@ -2,13 +2,15 @@
 
 use super::connect::Client;
 use super::failure::Failure;
-use super::output::{json, render, short, table, warn};
+use super::output::{json, render, short, table, warn, yes};
 use clap::Subcommand;
+use clap::builder::NonEmptyStringValueParser;
 use mux_proto::mux::v1::{
     AddWebhookRequest, Attempt, DeadLetter, GetWebhookSecretRequest, ListWebhooksRequest,
     RedeliverEventRequest, RemoveWebhookRequest, TestWebhookRequest, UpdateWebhookRequest, Webhook,
 };
 use muxd_common::input::count::count;
+use muxd_common::input::switch::switch;
 use muxd_common::time::format_ms;
 use serde_json::{Value, json as value};
 use std::time::Duration;
@@ -26,20 +28,29 @@ pub enum WebhookCommand {
         /// Free-form description.
         #[arg(long, short, default_value = "")]
         description: String,
+        /// Send only the events of this application, which then owns the webhook.
+        #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+        app: Option<String>,
+        /// Also send the start and the end of each outgoing payment.
+        #[arg(long)]
+        payments: bool,
     },
     /// List the webhooks and their delivery progress.
     List,
-    /// Change the URL or the description of a webhook.
+    /// Change the URL or the description of a webhook, or whether it receives outgoing payments.
     Change {
         /// Id of the webhook.
         #[arg(value_parser = count::<u64>)]
         id: u64,
         /// New URL.
-        #[arg(long, required_unless_present = "description")]
+        #[arg(long, required_unless_present_any = ["description", "payments"])]
         url: Option<String>,
         /// New description.
         #[arg(long, short)]
         description: Option<String>,
+        /// Whether to send outgoing payments from now on. "off" discards the undelivered ones.
+        #[arg(long, value_name = "on|off", value_parser = switch)]
+        payments: Option<bool>,
     },
     /// Pause deliveries until the webhook is resumed. No events are lost.
     Pause {
@@ -85,6 +96,9 @@ pub enum WebhookCommand {
         /// Sequence number of the event, as shown by `dead-letters`.
         #[arg(value_parser = count::<u64>)]
         sequence: u64,
+        /// The event is that of an outgoing payment. These have their own sequence numbers.
+        #[arg(long)]
+        payment: bool,
     },
 }
 
@@ -94,7 +108,11 @@ pub(super) async fn run(
     as_json: bool,
 ) -> Result<String, Failure> {
     match command {
-        WebhookCommand::Add { url, description } => add(client, url, description, as_json).await,
+        WebhookCommand::Add { url, description, app, payments } => {
+            let application = app.unwrap_or_default();
+            add(client, AddWebhookRequest { url, description, paused: false, application, payments }, as_json)
+                .await
+        }
         WebhookCommand::List => {
             let webhooks = list(client).await?;
             Ok(if as_json {
@@ -105,8 +123,8 @@ pub(super) async fn run(
                 to_table(&webhooks)
             })
         }
-        WebhookCommand::Change { id, url, description } => {
-            let request = UpdateWebhookRequest { id, url, description, paused: None };
+        WebhookCommand::Change { id, url, description, payments } => {
+            let request = UpdateWebhookRequest { id, url, description, paused: None, payments };
             update(client, request, "updated", as_json).await
         }
         WebhookCommand::Pause { id } => {
@@ -118,8 +136,7 @@ pub(super) async fn run(
             update(client, request, "resumed", as_json).await
         }
         WebhookCommand::Remove { id } => {
-            let request = client.request(RemoveWebhookRequest { id });
-            client.webhooks().remove_webhook(request).await.map_err(Failure::of_write)?;
+            remove(client, id).await?;
             Ok(if as_json { json(&value!({ "removed": id })) } else { format!("webhook {id} was removed\n") })
         }
         WebhookCommand::Secret { id } => {
@@ -134,8 +151,8 @@ pub(super) async fn run(
             format_attempt(&answer.into_inner().attempt.unwrap_or_default(), as_json)
         }
         WebhookCommand::DeadLetters { id } => dead_letters(client, id, as_json).await,
-        WebhookCommand::Redeliver { id, sequence } => {
-            let request = RedeliverEventRequest { id, sequence };
+        WebhookCommand::Redeliver { id, sequence, payment } => {
+            let request = RedeliverEventRequest { id, sequence, payment };
             let request = client.request_within(request, client.timeout_or(ATTEMPT_MAX));
             let answer = client.webhooks().redeliver_event(request).await.map_err(Failure::of_read)?;
             let answer = answer.into_inner();
@@ -145,13 +162,28 @@ pub(super) async fn run(
     }
 }
 
-async fn add(client: &Client, url: String, description: String, as_json: bool) -> Result<String, Failure> {
-    let request = client.request(AddWebhookRequest { url, description, paused: false });
+async fn add(client: &Client, wanted: AddWebhookRequest, as_json: bool) -> Result<String, Failure> {
+    let request = client.request(wanted.clone());
     let answer = client.webhooks().add_webhook(request).await.map_err(Failure::of_write)?.into_inner();
     warn(&answer.warnings);
     let webhook = answer.webhook.unwrap_or_default();
+    let lacks_owner = !wanted.application.is_empty() && webhook.application.is_empty();
+    if lacks_owner || (wanted.payments && webhook.payments.is_none()) {
+        remove(client, webhook.id).await?;
+        return Err(outdated_replica());
+    }
     let text = format!("webhook {} was added; its signing secret is:\n{}\n", webhook.id, answer.secret);
     Ok(render(as_json, &value!({ "webhook": to_json(&webhook), "secret": answer.secret }), &text))
+}
+
+/// The failure for a replica that has ignored fields of a request, because it does not know them.
+fn outdated_replica() -> Failure {
+    Failure::Refused("the replica's version does not support --app or --payments: upgrade it".into())
+}
+
+async fn remove(client: &Client, id: u64) -> Result<(), Failure> {
+    let request = client.request(RemoveWebhookRequest { id });
+    client.webhooks().remove_webhook(request).await.map(drop).map_err(Failure::of_write)
 }
 
 async fn update(
@@ -160,11 +192,15 @@ async fn update(
     done: &str,
     as_json: bool,
 ) -> Result<String, Failure> {
+    let wants_payments = request.payments == Some(true);
     let answer =
         client.webhooks().update_webhook(client.request(request)).await.map_err(Failure::of_write)?;
     let answer = answer.into_inner();
     warn(&answer.warnings);
     let webhook = answer.webhook.unwrap_or_default();
+    if wants_payments && webhook.payments.is_none() {
+        return Err(outdated_replica());
+    }
     Ok(if as_json { json(&to_json(&webhook)) } else { format!("webhook {} was {done}\n", webhook.id) })
 }
 
@@ -178,16 +214,30 @@ async fn dead_letters(client: &Client, id: Option<u64>, as_json: bool) -> Result
     if let Some(id) = id.filter(|id| webhooks.iter().all(|webhook| webhook.id != *id)) {
         return Err(Failure::Refused(format!("webhook {id} does not exist")));
     }
-    let wanted = webhooks.iter().filter(|webhook| id.is_none_or(|id| id == webhook.id));
-    let letters: Vec<_> =
-        wanted.flat_map(|webhook| webhook.dead_letters.iter().map(|letter| (webhook.id, letter))).collect();
+    let (mut invoices, mut payments) = (Vec::new(), Vec::new());
+    for webhook in webhooks.iter().filter(|webhook| id.is_none_or(|id| id == webhook.id)) {
+        invoices.extend(webhook.dead_letters.iter().map(|letter| (webhook.id, letter)));
+        let letters = webhook.payments.iter().flat_map(|progress| &progress.dead_letters);
+        payments.extend(letters.map(|letter| (webhook.id, letter)));
+    }
     if as_json {
-        let letters: Vec<_> = letters.iter().map(|(id, letter)| letter_to_json(*id, letter)).collect();
-        return Ok(json(&value!({ "dead_letters": letters })));
+        let [invoices, payments] = [invoices, payments].map(|letters| {
+            letters.into_iter().map(|(id, letter)| letter_to_json(id, letter)).collect::<Vec<_>>()
+        });
+        return Ok(json(&value!({ "dead_letters": invoices, "payment_dead_letters": payments })));
     }
-    if letters.is_empty() {
-        return Ok("No dead letters.\n".to_owned());
+    let mut parts = Vec::new();
+    if !invoices.is_empty() {
+        parts.push(letter_table("INVOICE", &invoices));
     }
+    if !payments.is_empty() {
+        let table = letter_table("PAYMENT", &payments);
+        parts.push(format!("Outgoing payments (redeliver them with --payment):\n{table}"));
+    }
+    Ok(if parts.is_empty() { "No dead letters.\n".to_owned() } else { parts.join("\n") })
+}
+
+fn letter_table(subject: &str, letters: &[(u64, &DeadLetter)]) -> String {
     let rows = letters.iter().map(|(id, letter)| {
         vec![
             id.to_string(),
@@ -198,7 +248,7 @@ async fn dead_letters(client: &Client, id: Option<u64>, as_json: bool) -> Result
             letter.error.clone(),
         ]
     });
-    Ok(table(&["WEBHOOK", "EVENT", "INVOICE", "ATTEMPTS", "FAILED AT", "LAST ERROR"], rows))
+    table(&["WEBHOOK", "EVENT", subject, "ATTEMPTS", "FAILED AT", "LAST ERROR"], rows)
 }
 
 fn format_attempt(attempt: &Attempt, as_json: bool) -> Result<String, Failure> {
@@ -210,21 +260,39 @@ fn format_attempt(attempt: &Attempt, as_json: bool) -> Result<String, Failure> {
 }
 
 fn to_table(webhooks: &[Webhook]) -> String {
+    let mut header = vec!["ID", "STATE", "DELIVERED", "PENDING", "DEAD LETTERS", "URL", "DESCRIPTION"];
+    if webhooks.iter().any(|webhook| !webhook.application.is_empty() || webhook.payments.is_some()) {
+        header.extend(["APPLICATION", "PAYMENTS"]);
+    }
     let rows = webhooks.iter().map(|webhook| {
-        vec![
+        let dead_payments = webhook.payments.as_ref().map_or(0, |payments| payments.dead_letters_total);
+        let row = [
             webhook.id.to_string(),
             if webhook.paused { "paused" } else { "active" }.to_owned(),
             webhook.delivered_sequence.to_string(),
             webhook.pending_events.to_string(),
-            webhook.dead_letters_total.to_string(),
+            webhook.dead_letters_total.saturating_add(dead_payments).to_string(),
             webhook.url.clone(),
             webhook.description.clone(),
-        ]
+            webhook.application.clone(),
+            yes(webhook.payments.is_some()),
+        ];
+        row[..header.len()].to_vec()
     });
-    table(&["ID", "STATE", "DELIVERED", "PENDING", "DEAD LETTERS", "URL", "DESCRIPTION"], rows)
+    table(&header, rows)
 }
 
 fn to_json(webhook: &Webhook) -> Value {
+    let letters = |all: &[DeadLetter]| -> Vec<Value> {
+        all.iter().map(|letter| letter_to_json(webhook.id, letter)).collect()
+    };
+    let payments = webhook.payments.as_ref().map(|payments| {
+        value!({
+            "delivered_sequence": payments.delivered_sequence,
+            "dead_letters": letters(&payments.dead_letters),
+            "dead_letters_total": payments.dead_letters_total,
+        })
+    });
     value!({
         "id": webhook.id,
         "url": webhook.url,
@@ -233,8 +301,10 @@ fn to_json(webhook: &Webhook) -> Value {
         "created_at_ms": webhook.created_at_ms,
         "delivered_sequence": webhook.delivered_sequence,
         "pending_events": webhook.pending_events,
-        "dead_letters": webhook.dead_letters.iter().map(|letter| letter_to_json(webhook.id, letter)).collect::<Vec<_>>(),
+        "dead_letters": letters(&webhook.dead_letters),
         "dead_letters_total": webhook.dead_letters_total,
+        "application": webhook.application,
+        "payments": payments,
     })
 }
 

@@ -1,7 +1,8 @@
-//! The configured Lightning addresses, with their limits and LNURL responses.
+//! The Lightning addresses, with their limits and LNURL responses.
 
 use super::sections::{Lnurl, LnurlName};
-use mux_raft::types::Msat;
+use mux_raft::machine::applications::LightningAddress;
+use mux_raft::types::{ApplicationId, Msat};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
@@ -48,9 +49,17 @@ pub struct Payee {
     /// The exact metadata string that wallets receive. Invoices contain its hash.
     metadata: String,
     success: Option<Value>,
+    /// The settings from which the other fields are derived.
+    settings: LightningAddress,
 }
 
 impl Payee {
+    /// Returns the application that owns the address's invoices.
+    #[must_use]
+    pub fn owner(&self) -> Option<ApplicationId> {
+        self.settings.owner
+    }
+
     /// Returns the `payRequest` response to a wallet's first request (LUD-06).
     #[must_use]
     pub fn described(&self) -> Value {
@@ -136,7 +145,7 @@ impl Payees {
                 wrong,
                 remedy: remedy.to_owned(),
             };
-            match payee(&domain, name) {
+            match payee(&domain, &settings_of(name)) {
                 Ok((known, _)) if by_name.contains_key(&known) => {
                     let wrong = format!("{known} is listed twice");
                     problems.push(problem(("name", wrong, "remove the duplicate")));
@@ -156,6 +165,46 @@ impl Payees {
         self.domain.is_empty() || self.by_name.is_empty()
     }
 
+    /// Returns the domain that follows the `@`, or `None` if the replica serves no Lightning addresses.
+    #[must_use]
+    pub fn domain(&self) -> Option<&str> {
+        (!self.domain.is_empty()).then_some(self.domain.as_str())
+    }
+
+    /// Returns the settings of all addresses, ordered by name.
+    #[doc(hidden)]
+    pub fn settings(&self) -> impl Iterator<Item = &LightningAddress> {
+        self.by_name.values().map(|payee| &payee.settings)
+    }
+
+    /// Validates an address like a configured one.
+    #[doc(hidden)]
+    pub fn check(&self, address: &LightningAddress) -> Result<(), String> {
+        payee(&self.domain, address)
+            .map(drop)
+            .map_err(|(key, wrong, remedy)| format!("{key}: {wrong}: {remedy}"))
+    }
+
+    /// Adds the addresses of the replicated state, except those that fail [`Self::check`]. They replace configured
+    /// ones, so that an edit of one replica's file cannot take payments away from an application.
+    pub(crate) fn with_added(mut self, added: &BTreeMap<String, LightningAddress>) -> Self {
+        self.by_name.retain(|name, _| !added.contains_key(name));
+        self.by_name.extend(added.values().filter_map(|address| payee(&self.domain, address).ok()));
+        self
+    }
+
+    /// Returns the name in a typed name or address, in lower case. Returns `None` for an address of another domain.
+    #[doc(hidden)]
+    pub fn name_in(&self, typed: &str) -> Option<String> {
+        let typed = typed.trim().to_lowercase();
+        match typed.split_once('@') {
+            Some((name, domain)) => {
+                (domain.trim_end_matches('.') == self.domain).then(|| name.trim().to_owned())
+            }
+            None => Some(typed),
+        }
+    }
+
     /// Returns all served addresses, without tags.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = &str> {
         self.by_name.values().filter(|_| !self.domain.is_empty()).map(|payee| payee.address.as_str())
@@ -165,12 +214,8 @@ impl Payees {
     /// A tag (`shop+table5`) affects only the returned address, and an invalid tag is ignored.
     #[must_use]
     pub fn find(&self, typed: &str) -> Option<Payee> {
-        let typed = typed.trim().to_lowercase();
-        let name = match typed.split_once('@') {
-            Some((name, domain)) if domain.trim_end_matches('.') == self.domain => name,
-            Some(_) => return None,
-            None => &typed,
-        };
+        let typed = self.name_in(typed)?;
+        let name = typed.as_str();
         let (name, tag) = name.split_once('+').unwrap_or((name, ""));
         let (payee, tag) = (self.by_name.get(name.trim())?, tag.trim());
         let is_tag = is_name(tag, |c| is_plain(c) || c == '+');
@@ -206,7 +251,23 @@ fn domain_of(text: &str) -> Result<String, PayeeConfigError> {
 /// A configuration error: the key, the problem and the fix.
 type ConfigKeyProblem = (&'static str, String, &'static str);
 
-fn payee(domain: &str, config: &LnurlName) -> Result<(String, Payee), ConfigKeyProblem> {
+fn settings_of(config: &LnurlName) -> LightningAddress {
+    let LnurlName { name, description, min_sat, max_sat, comment_max, success_message, success_url } =
+        config.clone();
+    let comment_max = u32::try_from(comment_max).unwrap_or(u32::MAX);
+    LightningAddress {
+        name,
+        owner: None,
+        description,
+        min_sat,
+        max_sat,
+        comment_max,
+        success_message,
+        success_url,
+    }
+}
+
+fn payee(domain: &str, config: &LightningAddress) -> Result<(String, Payee), ConfigKeyProblem> {
     let name = config.name.trim().to_ascii_lowercase();
     if !is_name(&name, is_plain) {
         let wrong = format!("{:?} is not a valid name for a Lightning address", config.name);
@@ -225,7 +286,8 @@ fn payee(domain: &str, config: &LnurlName) -> Result<(String, Payee), ConfigKeyP
         })
     };
     let (min, max) = (sat("min_sat", config.min_sat)?, sat("max_sat", config.max_sat)?);
-    if config.comment_max > COMMENT_MAX {
+    let comment_max = config.comment_max as usize;
+    if comment_max > COMMENT_MAX {
         let wrong = format!("a limit of {} characters is too high", config.comment_max);
         return Err(("comment_max", wrong, "use at most 150"));
     }
@@ -238,12 +300,13 @@ fn payee(domain: &str, config: &LnurlName) -> Result<(String, Payee), ConfigKeyP
     let scheme = if domain.ends_with(".onion") { "http" } else { "https" };
     let success = success(&format!("{scheme}://{domain}"), config)?;
     let pages = format!("{scheme}://{domain}{PATH}");
-    let payee = Payee { address, min, max, comment_max: config.comment_max, pages, metadata, success };
+    let settings = LightningAddress { name: name.clone(), ..config.clone() };
+    let payee = Payee { address, min, max, comment_max, pages, metadata, success, settings };
     Ok((name, payee))
 }
 
 /// Builds the success action (LUD-09). Wallets refuse to pay if it is invalid.
-fn success(origin: &str, config: &LnurlName) -> Result<Option<Value>, ConfigKeyProblem> {
+fn success(origin: &str, config: &LightningAddress) -> Result<Option<Value>, ConfigKeyProblem> {
     let (message, url) = (config.success_message.trim(), config.success_url.trim());
     if message.chars().count() > SUCCESS_CHARS_MAX {
         let wrong = "wallets accept at most 144 characters".into();

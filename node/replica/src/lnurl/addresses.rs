@@ -1,11 +1,11 @@
 //! Finds the Lightning address that an invoice was created for.
 //!
-//! The invoice's payment secret contains a [`Label`] that is derived from the address, and a configured address is
+//! The invoice's payment secret contains a [`Label`] that is derived from the address, and a known address is
 //! looked up by that label. The address therefore need not be stored, payers cannot forge it, and changing its
 //! description has no effect. Payers can append any `+tag` to the name, so a tagged address is stored in the memo, and
 //! is trusted only if it matches the label.
 
-use crate::config::payees::Payees;
+use crate::config::payees::{Payee, Payees};
 use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::consensus::Consensus;
 use mux_raft::machine::model::{Event, Invoice, InvoiceKind};
@@ -33,8 +33,15 @@ fn without_tag(address: &str) -> Option<String> {
     Some(format!("{name}@{domain}"))
 }
 
-/// Maps invoices to the configured Lightning addresses.
+/// Returns an address's label in invoices without and with an owner.
+fn labels(keys: &ClusterKeys, address: &str) -> [Label; 2] {
+    let label = keys.secrets().label(address);
+    [label, label.shortened()]
+}
+
+/// Maps invoices to Lightning addresses.
 pub struct Addresses {
+    payees: Payees,
     keys: Arc<ClusterKeys>,
     by_label: BTreeMap<Label, String>,
     /// A cache of each invoice's address, because many subscribers receive the same event. An empty string means that
@@ -49,9 +56,22 @@ impl Addresses {
     /// Creates the mapping for the configured payees.
     #[must_use]
     pub fn new(payees: &Payees, keys: Arc<ClusterKeys>) -> Self {
-        let label = |address: &str| (keys.secrets().label(address), address.to_owned());
-        let by_label = payees.addresses().map(label).collect();
-        Self { keys, by_label, known: Mutex::default() }
+        Self::with_names(payees.clone(), &BTreeSet::new(), keys)
+    }
+
+    /// Creates a mapping that also recognizes `names`, whether or not they are still served.
+    pub(super) fn with_names(payees: Payees, names: &BTreeSet<String>, keys: Arc<ClusterKeys>) -> Self {
+        let named = names.iter().filter_map(|name| payees.domain().map(|domain| format!("{name}@{domain}")));
+        let all = payees.addresses().map(str::to_owned).chain(named);
+        let by_label =
+            all.flat_map(|address| labels(&keys, &address).map(|label| (label, address.clone()))).collect();
+        Self { payees, keys, by_label, known: Mutex::default() }
+    }
+
+    /// Finds a served address like [`Payees::find`].
+    #[must_use]
+    pub fn payee(&self, typed: &str) -> Option<Payee> {
+        self.payees.find(typed)
     }
 
     /// Returns the address that an invoice was created for, and the invoice's description without that address. The
@@ -68,7 +88,7 @@ impl Addresses {
         }
         let (address, comment) = description.split_once('\n').unwrap_or((description, ""));
         match without_tag(address) {
-            Some(name) if secrets.label(address) == label => {
+            Some(name) if labels(&self.keys, address).contains(&label) => {
                 let is_known = self.by_label.contains_key(&secrets.label(&name));
                 (if is_known { address } else { "" }, comment)
             }

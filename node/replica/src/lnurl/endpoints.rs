@@ -3,15 +3,19 @@
 
 use super::addresses::memo;
 use super::rate::RateLimiter;
-use crate::config::payees::{PATH, Payees};
-use axum::extract::{Path, Query, State};
-use axum::http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CACHE_CONTROL};
-use axum::http::{StatusCode, Uri};
+use crate::config::payees::{PATH, Payee, Payees};
+use axum::extract::{Path, Query, Request, State};
+use axum::http::header::{
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+    ACCESS_CONTROL_MAX_AGE, CACHE_CONTROL,
+};
+use axum::http::{Method, StatusCode, Uri};
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use mux_raft::clock::Clock;
-use mux_raft::types::{Msat, Preimage};
+use mux_raft::types::{ApplicationId, Msat, Preimage};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -63,6 +67,19 @@ pub trait Issuer: Send + Sync + 'static {
     /// Returns [`IssueError`] if the amount is invalid or the cluster cannot issue an invoice now.
     async fn issue(&self, order: InvoiceRequest) -> Result<String, IssueError>;
 
+    /// Finds a payee by the name that a payer entered. An issuer may know more addresses than the configured ones.
+    fn find_payee(&self, configured: &Payees, typed: &str) -> Option<Payee> {
+        configured.find(typed)
+    }
+
+    /// Creates an invoice that an application owns, for a payee that has an owner.
+    ///
+    /// # Errors
+    /// Fails like [`Self::issue`], and if the issuer does not support applications.
+    async fn issue_for(&self, _owner: ApplicationId, _order: InvoiceRequest) -> Result<String, IssueError> {
+        Err(IssueError::Now)
+    }
+
     /// Returns the unguessable part of the URL at which the payer can check an invoice's status (LUD-21), or `None` if
     /// the issuer does not support such queries.
     fn status_token(&self, _payment_request: &str) -> Option<String> {
@@ -97,11 +114,28 @@ pub fn router(payees: Payees, issuer: Arc<dyn Issuer>, clock: Arc<dyn Clock>) ->
         .route(&format!("{PATH}/{{name}}/invoice"), get(invoice))
         .route(&format!("{PATH}/{{name}}/verify/{{token}}/{{payment_request}}"), get(verify))
         .fallback(async || refused("unknown", StatusCode::NOT_FOUND, "page not found"))
+        .layer(middleware::from_fn(answer_preflight))
         .with_state(Arc::new(EndpointState { payees, issuer, clock, invoices, stored, queries }))
 }
 
+/// Answers a browser's CORS preflight, on every path so that the wallet can also read an error. The endpoints are public
+/// and use no credentials, so any origin and header is allowed.
+async fn answer_preflight(request: Request, next: Next) -> Response {
+    if request.method() != Method::OPTIONS {
+        return next.run(request).await;
+    }
+    let headers = [
+        (ACCESS_CONTROL_ALLOW_ORIGIN, "*"),
+        (ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD"),
+        // The wildcard does not cover `Authorization`.
+        (ACCESS_CONTROL_ALLOW_HEADERS, "*, authorization"),
+        (ACCESS_CONTROL_MAX_AGE, "86400"),
+    ];
+    (StatusCode::NO_CONTENT, headers).into_response()
+}
+
 async fn describe(State(shared): State<Arc<EndpointState>>, Path(name): Path<String>) -> Response {
-    let Some(payee) = shared.payees.find(&name) else { return unknown_address() };
+    let Some(payee) = shared.issuer.find_payee(&shared.payees, &name) else { return unknown_address() };
     answer("described", StatusCode::OK, payee.described())
 }
 
@@ -117,7 +151,7 @@ async fn invoice(
     uri: Uri,
     params: Result<Query<InvoiceQuery>, axum::extract::rejection::QueryRejection>,
 ) -> Response {
-    let Some(payee) = shared.payees.find(&name) else { return unknown_address() };
+    let Some(payee) = shared.issuer.find_payee(&shared.payees, &name) else { return unknown_address() };
     let Ok(Query(params)) = params else {
         return refused("refused", StatusCode::OK, "the query parameters are invalid");
     };
@@ -134,7 +168,12 @@ async fn invoice(
         return rate_limited();
     }
     let (description_hash, address) = (payee.description_hash(), payee.address.clone());
-    match shared.issuer.issue(InvoiceRequest { amount, description_hash, address, memo }).await {
+    let order = InvoiceRequest { amount, description_hash, address, memo };
+    let issued = match payee.owner() {
+        Some(owner) => shared.issuer.issue_for(owner, order).await,
+        None => shared.issuer.issue(order).await,
+    };
+    match issued {
         Ok(text) => {
             let mut body = payee.answered(&text);
             if let Some(token) = shared.issuer.status_token(&text) {
@@ -249,6 +288,22 @@ mod tests {
         use sha2::Digest as _;
         let hash: [u8; 32] = sha2::Sha256::digest(described["metadata"].as_str().unwrap()).into();
         assert_eq!(order.description_hash, hash);
+    }
+
+    #[tokio::test]
+    async fn a_browsers_preflight_is_answered_and_issues_nothing() {
+        let (router, book) = pages();
+        for path in ["shop", "nobody", "shop/invoice?amount=5000", "shop/verify/token/lnbc1", "shop/other"] {
+            let request = Request::options(format!("{PATH}/{path}"))
+                .header("origin", "https://wallet.example")
+                .header("access-control-request-method", "GET")
+                .header("access-control-request-headers", "content-type");
+            let answer = router.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+            assert_eq!(answer.status(), StatusCode::NO_CONTENT, "{path}");
+            assert_eq!(answer.headers()[ACCESS_CONTROL_ALLOW_ORIGIN], "*");
+            assert_eq!(answer.headers()[ACCESS_CONTROL_ALLOW_HEADERS], "*, authorization");
+        }
+        assert!(book.0.lock().is_empty());
     }
 
     #[tokio::test]

@@ -111,8 +111,8 @@ enum DeliveryStage {
 }
 
 #[derive(Debug)]
-struct PendingDelivery {
-    change: Change,
+struct PendingDelivery<C> {
+    change: C,
     stage: DeliveryStage,
     attempts: u32,
     tried: Option<AttemptHistory>,
@@ -125,19 +125,34 @@ struct PendingDelivery {
 struct AttemptHistory {
     first: Duration,
     last: Duration,
-    /// The value of [`Deliveries::taken`] at the first attempt.
+    /// The value of [`Schedule::taken`] at the first attempt.
     taken: u64,
 }
 
-/// The delivery schedule of one webhook. Times come from any monotonic clock.
-#[derive(Debug, Default)]
-pub struct Deliveries {
+/// A state change that a [`Schedule`] can hold.
+pub trait ScheduledChange: Clone {
+    /// Returns the hash of the invoice or outgoing payment. Changes with the same hash are delivered in order.
+    fn payment_hash(&self) -> PaymentHash;
+}
+
+impl ScheduledChange for Change {
+    fn payment_hash(&self) -> PaymentHash {
+        self.hash
+    }
+}
+
+/// A delivery schedule for invoice state changes.
+pub type Deliveries = Schedule<Change>;
+
+/// The delivery schedule of one webhook for one sequence of events. Times come from any monotonic clock.
+#[derive(Debug)]
+pub struct Schedule<C> {
     rules: DeliveryPolicy,
     /// All events up to this sequence number have been read or are done, except those in `unread`.
     read: u64,
     /// Events up to `read` that earlier leaders left undelivered and that have not been read yet.
     unread: BTreeSet<u64>,
-    waiting: BTreeMap<u64, PendingDelivery>,
+    waiting: BTreeMap<u64, PendingDelivery<C>>,
     /// The sequence numbers of each invoice's pending changes, in order.
     lines: BTreeMap<PaymentHash, VecDeque<u64>>,
     fresh: BTreeSet<u64>,
@@ -157,7 +172,13 @@ pub struct Deliveries {
     is_worth_noting: bool,
 }
 
-impl Deliveries {
+impl<C: ScheduledChange> Default for Schedule<C> {
+    fn default() -> Self {
+        Self::new(DeliveryPolicy::default(), &DeliveryCursor::default())
+    }
+}
+
+impl<C: ScheduledChange> Schedule<C> {
     /// Resumes delivery from a checkpointed cursor.
     #[must_use]
     pub fn new(rules: DeliveryPolicy, told: &DeliveryCursor) -> Self {
@@ -165,8 +186,17 @@ impl Deliveries {
             rules,
             read: told.until,
             unread: told.open.clone(),
+            waiting: BTreeMap::new(),
+            lines: BTreeMap::new(),
+            fresh: BTreeSet::new(),
+            again: BTreeSet::new(),
+            under_way: 0,
+            repeated: 0,
+            taken: 0,
+            newest_done: 0,
+            dead: BTreeMap::new(),
             noted: told.without_gap(),
-            ..Self::default()
+            is_worth_noting: false,
         }
     }
 
@@ -212,6 +242,13 @@ impl Deliveries {
         Some((lost.first().copied().unwrap_or(next), to))
     }
 
+    /// Records that all of the webhook's events up to `reached` have been offered. The other numbers belong to other
+    /// applications, or to no retained event.
+    pub(super) fn read_until(&mut self, reached: u64) {
+        self.unread.retain(|open| *open > reached);
+        self.read = self.read.max(reached);
+    }
+
     /// Schedules all failed events for an immediate retry, and resets their backoff and retry period.
     pub fn hurry(&mut self, now: Duration) {
         for (due, sequence) in std::mem::take(&mut self.again) {
@@ -231,14 +268,14 @@ impl Deliveries {
     }
 
     /// Adds the next event, in sequence order. `change` is `None` if the event does not change an invoice's state.
-    pub fn offer(&mut self, sequence: u64, change: Option<Change>) {
+    pub fn offer(&mut self, sequence: u64, change: Option<C>) {
         let was_left = self.unread.remove(&sequence);
         if sequence <= self.read && !was_left {
             return;
         }
         self.read = self.read.max(sequence);
         let Some(change) = change else { return };
-        let line = self.lines.entry(change.hash).or_default();
+        let line = self.lines.entry(change.payment_hash()).or_default();
         line.push_back(sequence);
         let stage = if line.len() == 1 { DeliveryStage::Fresh } else { DeliveryStage::Queued };
         if stage == DeliveryStage::Fresh {
@@ -251,7 +288,7 @@ impl Deliveries {
 
     /// Returns the next change to send now. The caller must report the result with [`Self::delivered`] or
     /// [`Self::failed`].
-    pub fn next(&mut self, now: Duration) -> Option<Change> {
+    pub fn next(&mut self, now: Duration) -> Option<C> {
         if self.under_way >= self.rules.parallel {
             return None;
         }
@@ -291,7 +328,7 @@ impl Deliveries {
         }
         self.taken = self.taken.saturating_add(1);
         if let Some(done) = self.end(sequence) {
-            self.advance(&done.hash);
+            self.advance(&done.payment_hash());
         }
         // The receiver is back. Retry the events that never reached it sooner, but keep a minimum delay so that it is
         // not flooded.
@@ -324,7 +361,7 @@ impl Deliveries {
             self.again.insert((due, sequence));
             return false;
         }
-        let hash = waiting.change.hash;
+        let hash = waiting.change.payment_hash();
         self.dead.insert(sequence, DeadLetteredEvent { sequence, hash, attempts, error: failure.error });
         self.end(sequence);
         true
@@ -350,7 +387,7 @@ impl Deliveries {
     }
 
     /// Removes a delivered or dead-lettered event from the window.
-    fn end(&mut self, sequence: u64) -> Option<Change> {
+    fn end(&mut self, sequence: u64) -> Option<C> {
         let waiting = self.waiting.remove(&sequence)?;
         self.newest_done = self.newest_done.max(sequence);
         self.is_worth_noting = true;
@@ -421,7 +458,7 @@ impl Deliveries {
 
     /// Returns the oldest undelivered change.
     #[must_use]
-    pub fn oldest(&self) -> Option<&Change> {
+    pub fn oldest(&self) -> Option<&C> {
         self.waiting.first_key_value().map(|(_, waiting)| &waiting.change)
     }
 }

@@ -5,20 +5,18 @@
 //! connections. A paused webhook keeps its delivery cursor.
 
 use super::WebhookConfig;
-use super::deliveries::{Deliveries, Failure, Progress};
+use super::deliveries::{Failure, Progress, Schedule};
 use super::failures::LatestFailures;
+use super::feed::{Feed, FeedReader, Notification, Topic};
 use super::key::SigningKey;
-use super::message::{Change, Message};
 use super::sender::ConnectionPool;
 use super::target::Target;
-use crate::lnurl::Addresses;
-use mux_proto::mux::v1::WebhookFailure;
-use mux_raft::blocking::{BlockingRunner, BlockingWork};
+use crate::lnurl::AddressDirectory;
+use mux_raft::blocking::BlockingRunner;
 use mux_raft::clock::Clock;
 use mux_raft::consensus::Consensus;
-use mux_raft::machine::model::Event;
-use mux_raft::machine::{Command, DeadLetter, WEBHOOK_TEXT_BYTES_MAX, Webhook};
-use mux_raft::types::PaymentHash;
+use mux_raft::machine::{Command, DeadLetter, DeliveryCursor, WEBHOOK_TEXT_BYTES_MAX, Webhook};
+use mux_raft::types::{ApplicationId, Scope};
 use muxd_lightning::keys::ClusterKeys;
 use rand::Rng as _;
 use std::collections::BTreeMap;
@@ -27,9 +25,6 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-
-/// Number of events per read. The state machine cannot apply entries during a read.
-const BATCH: usize = 256;
 
 /// The interval at which an idle dispatcher checks for webhooks.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,7 +40,7 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Dispatcher {
     pub setup: WebhookConfig,
     pub keys: Arc<ClusterKeys>,
-    pub addresses: Arc<Addresses>,
+    pub addresses: AddressDirectory,
     pub consensus: Arc<dyn Consensus>,
     pub clock: Arc<dyn Clock>,
     pub blocking: BlockingRunner,
@@ -72,20 +67,21 @@ pub async fn run(dispatcher: Dispatcher, stop: CancellationToken) {
     }
 }
 
-/// The leader's in-memory state for one webhook.
-struct WebhookState {
+/// The leader's in-memory state for one feed of a webhook.
+struct FeedState {
+    scope: Scope,
     url: String,
     active: bool,
     /// The parsed URL, or `None` if an older version registered a URL that this version cannot parse.
     target: Option<Arc<Target>>,
     key: SigningKey,
     idle: Arc<ConnectionPool>,
-    deliveries: Deliveries,
+    deliveries: Schedule<Notification>,
     noted_at: Duration,
 }
 
 struct AttemptResult {
-    webhook: u64,
+    feed: Feed,
     sequence: u64,
     outcome: Result<(), Failure>,
 }
@@ -96,7 +92,7 @@ impl Dispatcher {
         // twice.
         let _ = self.consensus.read_barrier().await;
         let mut applied = self.consensus.state().watch();
-        let mut routes: BTreeMap<u64, WebhookState> = BTreeMap::new();
+        let mut routes: BTreeMap<Feed, FeedState> = BTreeMap::new();
         let mut sent: JoinSet<AttemptResult> = JoinSet::new();
         loop {
             // Mark the state as seen before reading it, so that no change is missed.
@@ -106,9 +102,9 @@ impl Dispatcher {
             }
             self.follow(&mut routes);
             let mut is_behind = false;
-            for (id, route) in routes.iter_mut().filter(|(_, route)| route.active) {
-                is_behind |= self.read(*id, route).await;
-                self.start(*id, route, &mut sent);
+            for (feed, route) in routes.iter_mut().filter(|(_, route)| route.active) {
+                is_behind |= self.read(*feed, route).await;
+                self.start(*feed, route, &mut sent);
             }
             self.checkpoint(&mut routes).await;
             self.show_oldest(&routes);
@@ -128,100 +124,80 @@ impl Dispatcher {
     }
 
     /// Updates `routes` to match the webhooks in the replicated state.
-    fn follow(&self, routes: &mut BTreeMap<u64, WebhookState>) {
+    fn follow(&self, routes: &mut BTreeMap<Feed, FeedState>) {
         self.consensus.state().read(|state| {
-            routes.retain(|id, _| state.webhook(*id).is_some());
+            routes.retain(|feed, _| feed.checkpointed(state).is_some());
             for webhook in state.webhooks() {
-                let route = routes.entry(webhook.id).or_insert_with(|| self.route(webhook));
-                let is_new = route.url != webhook.url;
-                if is_new || (webhook.active && !route.active) {
-                    // An operator changed the URL or resumed the webhook. Retry now, because the backoff can last an
-                    // hour.
-                    route.deliveries.hurry(self.clock.monotonic());
+                for topic in [Topic::Invoices, Topic::Payments] {
+                    let feed = Feed { webhook: webhook.id, topic };
+                    let Some((told, _)) = feed.checkpointed(state) else { continue };
+                    let new = || self.route(webhook, state.webhook_owner(webhook.id), told);
+                    self.update(routes.entry(feed).or_insert_with(new), webhook);
                 }
-                if is_new {
-                    let new = self.route(webhook);
-                    (route.url, route.target, route.idle) = (new.url, new.target, new.idle);
-                }
-                route.active = webhook.active;
             }
         });
+        self.failures.retain(|feed| routes.contains_key(feed));
     }
 
-    fn route(&self, webhook: &Webhook) -> WebhookState {
-        WebhookState {
+    fn update(&self, route: &mut FeedState, webhook: &Webhook) {
+        let is_new = route.url != webhook.url;
+        if is_new || (webhook.active && !route.active) {
+            // An operator changed the URL or resumed the webhook. Retry now, because the backoff can last an hour.
+            route.deliveries.hurry(self.clock.monotonic());
+        }
+        if is_new {
+            (route.url, route.target, route.idle) = (webhook.url.clone(), target_of(webhook), Arc::default());
+        }
+        route.active = webhook.active;
+    }
+
+    fn route(&self, webhook: &Webhook, owner: Option<ApplicationId>, told: &DeliveryCursor) -> FeedState {
+        FeedState {
+            scope: Scope::of(owner),
             url: webhook.url.clone(),
             active: webhook.active,
-            target: Target::parse(&webhook.url).ok().map(Arc::new),
-            key: SigningKey::of(&self.keys, webhook.id),
+            target: target_of(webhook),
+            key: SigningKey::with_owner(&self.keys, webhook.id, owner),
             idle: Arc::default(),
-            deliveries: Deliveries::new(self.setup.rules, &webhook.told),
+            deliveries: Schedule::new(self.setup.rules, told),
             noted_at: self.clock.monotonic(),
         }
     }
 
-    /// Reads the next batch of events if the webhook's window has space. Returns whether more events may be ready.
-    async fn read(&self, id: u64, route: &mut WebhookState) -> bool {
+    /// Reads the next batch of events if the feed's window has space. Returns whether more events may be ready.
+    async fn read(&self, Feed { webhook, topic }: Feed, route: &mut FeedState) -> bool {
         let Some(after) = route.deliveries.wants() else { return false };
-        let (events, addresses) = match self.events_with_addresses(after).await {
-            Ok(read) => read,
+        let Self { consensus, blocking, addresses, .. } = self;
+        let reader = FeedReader { scope: route.scope, consensus, blocking, addresses };
+        let batch = match reader.read(topic, after).await {
+            Ok(batch) => batch,
             Err(why) => {
-                tracing::warn!(webhook = id, %why, "could not read events for a webhook: delivery is delayed");
+                tracing::warn!(webhook, %why, "could not read events for a webhook: delivery is delayed");
                 return false;
             }
         };
-        let is_pruned = |first: &&Event| {
-            self.consensus.state().read(|state| state.are_events_pruned(after, first.sequence))
-        };
-        let lost =
-            events.first().filter(is_pruned).and_then(|first| route.deliveries.skip_to(first.sequence));
-        if let Some((from, to)) = lost {
+        if let Some((from, to)) = batch.pruned_before.and_then(|first| route.deliveries.skip_to(first)) {
             tracing::error!(
-                webhook = id,
+                webhook,
                 from,
                 to,
                 "skipping undelivered webhook events: they were deleted before the receiver recovered (see the \
                  retention period, muxcli settings --keep-finished)"
             );
         }
-        for event in &events {
-            route.deliveries.offer(event.sequence, Change::of(event, &addresses));
+        for notification in batch.notifications {
+            route.deliveries.offer(notification.sequence, Some(notification));
         }
-        events.len() == BATCH
+        route.deliveries.read_until(batch.reached);
+        batch.has_more
     }
 
-    async fn events_with_addresses(
-        &self,
-        after: u64,
-    ) -> Result<(Vec<Event>, BTreeMap<PaymentHash, String>), String> {
-        let events = self.events(after).await?;
-        let addresses = self.addresses.of_events(events.iter(), &self.consensus, &self.blocking).await?;
-        Ok((events, addresses))
-    }
-
-    /// Returns the next batch of events. Uses a blocking thread only for archived events.
-    async fn events(&self, after: u64) -> Result<Vec<Event>, String> {
-        let recent = self.consensus.state().read(|state| {
-            let is_recent = after.saturating_add(1) >= state.first_event_in_memory();
-            is_recent.then(|| state.events_after(after).take(BATCH).cloned().collect())
-        });
-        if let Some(events) = recent {
-            return Ok(events);
-        }
-        let consensus = Arc::clone(&self.consensus);
-        let read = self
-            .blocking
-            .run(BlockingWork::Archive, move || consensus.state().list_events(after, BATCH))
-            .await;
-        read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
-    }
-
-    fn start(&self, webhook: u64, route: &mut WebhookState, sent: &mut JoinSet<AttemptResult>) {
-        while let Some(change) = route.deliveries.next(self.clock.monotonic()) {
+    fn start(&self, feed: Feed, route: &mut FeedState, sent: &mut JoinSet<AttemptResult>) {
+        while let Some(Notification { sequence, message, .. }) = route.deliveries.next(self.clock.monotonic())
+        {
             let (setup, clock) = (self.setup.clone(), Arc::clone(&self.clock));
             let (target, key, idle) = (route.target.clone(), route.key.clone(), Arc::clone(&route.idle));
             sent.spawn(async move {
-                let (sequence, message) = (change.sequence, Message::of(&change));
                 let outcome = match target {
                     Some(target) => {
                         let now_s = clock.wall_ms() / 1_000;
@@ -229,21 +205,22 @@ impl Dispatcher {
                     }
                     None => Err(Failure { error: "its URL cannot be read".into(), ..Failure::default() }),
                 };
-                AttemptResult { webhook, sequence, outcome }
+                AttemptResult { feed, sequence, outcome }
             });
         }
     }
 
     fn take(
         &self,
-        routes: &mut BTreeMap<u64, WebhookState>,
+        routes: &mut BTreeMap<Feed, FeedState>,
         ended: Result<AttemptResult, tokio::task::JoinError>,
     ) {
         // A join error cannot occur: a panic exits the process, and nothing else cancels these tasks.
-        let Ok(AttemptResult { webhook, sequence, outcome }) = ended else { return };
-        let Some(route) = routes.get_mut(&webhook) else { return };
+        let Ok(AttemptResult { feed, sequence, outcome }) = ended else { return };
+        let Some(route) = routes.get_mut(&feed) else { return };
+        let Feed { webhook, topic } = feed;
         let now = self.clock.monotonic();
-        self.failures.completed(webhook, sequence);
+        self.failures.completed(feed, sequence);
         let result = match outcome {
             Ok(()) => {
                 route.deliveries.delivered(sequence, now);
@@ -254,15 +231,21 @@ impl Dispatcher {
                 if route.deliveries.failed(sequence, failure, now, rand::rng().random_range(0.0..1.0)) {
                     tracing::warn!(
                         webhook,
+                        ?topic,
                         sequence,
                         error,
                         "stopped retrying a webhook event, which is now a dead letter: see muxcli webhook dead-letters"
                     );
                     "dead"
                 } else {
-                    tracing::debug!(webhook, sequence, error, "webhook delivery failed; it will be retried");
-                    let time_ms = self.clock.wall_ms();
-                    self.failures.failed(WebhookFailure { webhook_id: webhook, sequence, error, time_ms });
+                    tracing::debug!(
+                        webhook,
+                        ?topic,
+                        sequence,
+                        error,
+                        "webhook delivery failed; it will be retried"
+                    );
+                    self.failures.failed(feed, sequence, error, self.clock.wall_ms());
                     "failed"
                 }
             }
@@ -270,15 +253,15 @@ impl Dispatcher {
         metrics::counter!("mux_webhook_deliveries_total", "result" => result).increment(1);
     }
 
-    async fn checkpoint(&self, routes: &mut BTreeMap<u64, WebhookState>) {
+    async fn checkpoint(&self, routes: &mut BTreeMap<Feed, FeedState>) {
         let now = self.clock.monotonic();
-        for (id, route) in routes {
+        for (feed, route) in routes {
             if now.saturating_sub(route.noted_at) < CHECKPOINT_INTERVAL {
                 continue;
             }
             let Some(progress) = route.deliveries.progress() else { continue };
             route.noted_at = now;
-            let command = self.checkpoint_command(*id, &progress);
+            let command = self.checkpoint_command(*feed, &progress);
             match timeout(CHECKPOINT_TIMEOUT, self.consensus.propose(command, None)).await {
                 Ok(Ok(_)) => route.deliveries.noted(&progress),
                 Ok(Err(error)) => tracing::debug!(%error, "could not checkpoint a webhook's delivery cursor"),
@@ -287,7 +270,7 @@ impl Dispatcher {
         }
     }
 
-    fn checkpoint_command(&self, id: u64, progress: &Progress) -> Command {
+    fn checkpoint_command(&self, feed: Feed, progress: &Progress) -> Command {
         let time_ms = self.consensus.state().read(mux_raft::machine::State::time_ms);
         let dead = progress.dead.iter().map(|dead| DeadLetter {
             sequence: dead.sequence,
@@ -296,11 +279,11 @@ impl Dispatcher {
             error: truncate_error(&dead.error),
             time_ms,
         });
-        Command::NoteDeliveries { id, told: progress.told.clone(), dead: dead.collect() }
+        feed.checkpoint_command(progress.told.clone(), dead.collect())
     }
 
     /// Returns the time until the next retry or checkpoint is due, at most [`IDLE_INTERVAL`].
-    fn pause(&self, routes: &BTreeMap<u64, WebhookState>) -> Duration {
+    fn pause(&self, routes: &BTreeMap<Feed, FeedState>) -> Duration {
         let now = self.clock.monotonic();
         let due = routes.values().filter(|route| route.active).flat_map(|route| {
             let note =
@@ -313,14 +296,19 @@ impl Dispatcher {
             .map_or(IDLE_INTERVAL, |due| due.min(IDLE_INTERVAL))
     }
 
-    fn show_oldest(&self, routes: &BTreeMap<u64, WebhookState>) {
+    fn show_oldest(&self, routes: &BTreeMap<Feed, FeedState>) {
         let oldest =
             routes.values().filter(|route| route.active).filter_map(|route| route.deliveries.oldest());
         let oldest = oldest.map(|change| self.clock.wall_ms().saturating_sub(change.time_ms)).max();
-        let dead =
-            self.consensus.state().read(|state| state.webhooks().map(|webhook| webhook.dead.len()).sum());
+        let dead = self.consensus.state().read(|state| {
+            routes.keys().filter_map(|feed| feed.checkpointed(state)).map(|(_, dead)| dead.len()).sum()
+        });
         set_gauges(Duration::from_millis(oldest.unwrap_or(0)), dead);
     }
+}
+
+fn target_of(webhook: &Webhook) -> Option<Arc<Target>> {
+    Target::parse(&webhook.url).ok().map(Arc::new)
 }
 
 /// Truncates an error message to the length that the state machine accepts.

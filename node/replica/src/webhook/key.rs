@@ -4,6 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac as _};
+use mux_raft::types::ApplicationId;
 use muxd_lightning::keys::ClusterKeys;
 use sha2::Sha256;
 use std::fmt;
@@ -24,6 +25,15 @@ impl SigningKey {
     #[must_use]
     pub fn of(keys: &ClusterKeys, webhook: u64) -> Self {
         Self::new(keys.webhook_key(webhook).as_slice())
+    }
+
+    /// Derives the key of a webhook that may belong to an application.
+    #[must_use]
+    pub fn with_owner(keys: &ClusterKeys, webhook: u64, owner: Option<ApplicationId>) -> Self {
+        match owner {
+            Some(owner) => Self::new(keys.owned_webhook_key(webhook, owner).as_slice()),
+            None => Self::of(keys, webhook),
+        }
     }
 
     /// Returns the key in the format that Standard Webhooks libraries expect: `whsec_` followed by Base64.
@@ -52,6 +62,15 @@ impl fmt::Debug for SigningKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use muxd_lightning::keys::ClusterSeed;
+
+    #[test]
+    fn an_id_that_a_restore_gives_to_another_owner_has_another_key() {
+        let keys = ClusterKeys::derive(&ClusterSeed::from_bytes([1; 32]));
+        let key = |owner| SigningKey::with_owner(&keys, 1, ApplicationId::new(owner)).to_text().to_string();
+        assert_eq!(key(0), *SigningKey::of(&keys, 1).to_text());
+        assert!(key(1) != key(0) && key(1) != key(2));
+    }
 
     #[test]
     fn the_published_example_has_the_published_signature() {

@@ -2,6 +2,7 @@
 //! them.
 
 use mux_raft::machine::model::{Event, EventKind, InvoiceState};
+use mux_raft::machine::sending::{Outcome, OutgoingPayment, PaymentEnd};
 use mux_raft::types::{LogTimeMs, Msat, PaymentHash, SetId};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -78,6 +79,27 @@ struct InvoiceData {
     lightning_address: Option<String>,
 }
 
+#[derive(Serialize)]
+struct PaymentData<'a> {
+    sequence: u64,
+    payment_hash: String,
+    payment_index: u64,
+    state: &'static str,
+    amount_msat: u64,
+    fee_msat: Option<u64>,
+    failure: Option<&'a str>,
+}
+
+/// Returns the payment's end, unless the event with this sequence number is its start.
+fn end_at(sequence: u64, payment: &OutgoingPayment) -> Option<&PaymentEnd> {
+    payment.end.as_ref().filter(|end| end.sequence == sequence)
+}
+
+/// Returns the log time of a payment's start or end.
+pub(super) fn payment_event_time(sequence: u64, payment: &OutgoingPayment) -> LogTimeMs {
+    end_at(sequence, payment).map_or(payment.created_at_ms, |end| end.time_ms)
+}
+
 impl Message {
     /// Builds the message for a state change.
     #[must_use]
@@ -94,6 +116,28 @@ impl Message {
         // The id includes the time, because a restore by version 0.7.0 or earlier reused sequence numbers.
         let id = format!("evt_{}_{}", change.sequence, change.time_ms);
         Self::new(id, format!("invoice.{}", state.to_ascii_lowercase()), change.time_ms, data)
+    }
+
+    /// Builds the message for the start or the end of an outgoing payment, whichever has this sequence number.
+    #[must_use]
+    pub fn of_payment(sequence: u64, payment: &OutgoingPayment) -> Self {
+        let (state, fee_msat, failure) = match end_at(sequence, payment).map(|end| &end.outcome) {
+            None => ("IN_FLIGHT", None, None),
+            Some(Outcome::Succeeded(success)) => ("SUCCEEDED", Some(success.fee_msat.0), None),
+            Some(Outcome::Failed(failure)) => ("FAILED", None, Some(failure.detail.as_str())),
+        };
+        let data = PaymentData {
+            sequence,
+            payment_hash: hex::encode(payment.hash.0),
+            payment_index: payment.index,
+            state,
+            amount_msat: payment.amount_msat.0,
+            fee_msat,
+            failure,
+        };
+        let time_ms = payment_event_time(sequence, payment);
+        let id = format!("pay_{sequence}_{time_ms}");
+        Self::new(id, format!("payment.{}", state.to_ascii_lowercase()), time_ms, data)
     }
 
     /// Builds a test message, which receivers should ignore.
@@ -143,6 +187,8 @@ fn rfc3339(ms: u64) -> String {
 mod tests {
     use super::*;
     use mux_raft::machine::model::FailReason;
+    use mux_raft::machine::sending::{AttemptTag, PaymentOrder, Success};
+    use mux_raft::types::Preimage;
 
     fn event(kind: EventKind, state: InvoiceState) -> Event {
         Event { sequence: 7, time_ms: 1_700_000_000_042, hash: PaymentHash([0xab; 32]), state, kind }
@@ -162,6 +208,50 @@ mod tests {
                  \"lightning_address\":null}}}}"
             )
         );
+    }
+
+    #[test]
+    fn the_start_of_an_outgoing_payment_reads_the_same_after_its_end() {
+        let started = OutgoingPayment {
+            hash: PaymentHash([0xab; 32]),
+            id: AttemptTag([1; 16]),
+            index: 7,
+            root_key: 5,
+            order: PaymentOrder::default(),
+            amount_msat: Msat(5_000),
+            fee_limit_msat: Msat(50),
+            created_at_ms: 1_000,
+            retry_until_ms: 0,
+            attempts: Vec::new(),
+            end: None,
+        };
+        let success =
+            Success { preimage: Preimage([2; 32]), fee_msat: Msat(12), htlcs: Vec::new(), is_foreign: false };
+        let end = PaymentEnd {
+            sequence: 9,
+            time_ms: 2_000,
+            archived_at_ms: 3_000,
+            outcome: Outcome::Succeeded(success),
+        };
+        let paid = OutgoingPayment { end: Some(end), ..started.clone() };
+        assert_eq!(Message::of_payment(7, &paid), Message::of_payment(7, &started));
+
+        let message = Message::of_payment(9, &paid);
+        assert_eq!(message.id, "pay_9_2000");
+        let expected = serde_json::json!({
+            "type": "payment.succeeded",
+            "timestamp": "1970-01-01T00:00:02.000Z",
+            "data": {
+                "sequence": 9,
+                "payment_hash": "ab".repeat(32),
+                "payment_index": 7,
+                "state": "SUCCEEDED",
+                "amount_msat": 5_000,
+                "fee_msat": 12,
+                "failure": null,
+            },
+        });
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&message.body).unwrap(), expected);
     }
 
     #[test]

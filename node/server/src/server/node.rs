@@ -13,7 +13,7 @@ use muxd_lightning::screen::ClusterScreener;
 use muxd_replica::NodeWiring;
 use muxd_replica::config::{ApiAuth, Config, Security};
 use muxd_replica::link::{Links, LinksConfig};
-use muxd_replica::lnurl::{Addresses, Issuer};
+use muxd_replica::lnurl::{AddressDirectory, Issuer};
 use muxd_replica::macaroon::{Admission, Bakery, RevokedCredentials};
 use muxd_replica::sending::{GuardedNet, PayingNodes};
 use muxd_replica::telemetry::Sampler;
@@ -147,7 +147,11 @@ impl Node {
                 failures: failures.clone(),
                 setup: wiring.webhooks.clone(),
                 keys: Arc::clone(&keys),
-                addresses: Arc::new(Addresses::new(&config.api.payees, Arc::clone(&keys))),
+                addresses: AddressDirectory::new(
+                    config.api.payees.clone(),
+                    Arc::clone(&keys),
+                    Arc::clone(&consensus),
+                ),
                 consensus: Arc::clone(&consensus),
                 clock: Arc::clone(&clock),
                 blocking: wiring.blocking.clone(),

@@ -113,10 +113,7 @@ async fn start(
     let http_listener = bind("metrics.listen", config.metrics.listen).await?;
     let webhooks = settings::webhooks(&config.webhooks).map_err(RunError::Config)?;
     let payees = config.payees();
-    let lnurl_listener = match payees.is_empty() {
-        true => None,
-        false => Some(bind("lnurl.listen", config.lnurl.listen).await?),
-    };
+    let lnurl_listener = bind_lnurl(&payees, config.lnurl.listen).await?;
 
     let readiness = Arc::new(Readiness::default());
     let http = HttpServer::start(http_listener, router(Arc::clone(&readiness), metrics.clone()))
@@ -310,6 +307,21 @@ async fn bind(key: &str, address: SocketAddr) -> Result<TcpListener, RunError> {
     TcpListener::bind(address)
         .await
         .map_err(|error| RunError::Config(format!("{key}: cannot listen on {address}: {error}")))
+}
+
+/// Binds the listener for Lightning addresses if a domain is set. Only configured names make a failure fatal, because
+/// version 0.7.0 did not need the port without them.
+async fn bind_lnurl(payees: &lnurl::Payees, address: SocketAddr) -> Result<Option<TcpListener>, RunError> {
+    if payees.domain().is_none() {
+        return Ok(None);
+    }
+    match bind("lnurl.listen", address).await {
+        Err(error) if payees.is_empty() => {
+            tracing::warn!(%error, "this replica serves no Lightning addresses: give lnurl.listen a free port");
+            Ok(None)
+        }
+        bound => bound.map(Some),
+    }
 }
 
 fn start_error(error: StartError) -> RunError {

@@ -1,16 +1,20 @@
 //! Tests the path from a Lightning address to a paid invoice that reports the address to the application.
 
 use super::server::{Server, ServerOptions, pays, soon};
-use super::webhooks::{receiver, webhooks};
+use super::webhooks::{granted, receiver, webhooks};
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
 use mux_proto::lndapi::lnrpc;
+use mux_proto::mux::v1::address_service_client::AddressServiceClient;
 use mux_proto::mux::v1::{
-    AddWebhookRequest, Invoice, ListInvoicesRequest, RedeliverEventRequest, SubscribeEventsRequest,
+    AddAddressRequest, AddWebhookRequest, Invoice, ListAddressesRequest, ListInvoicesRequest,
+    RedeliverEventRequest, RemoveAddressRequest, SubscribeEventsRequest,
 };
+use mux_raft::machine::applications::Privilege;
 use mux_raft::machine::command::FinalOutcome;
 use muxd::config::{Lnurl, LnurlName};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
+use tonic::Code;
 
 async fn start() -> Server {
     let name = |name: &str| LnurlName {
@@ -89,7 +93,7 @@ async fn an_invoice_tells_its_application_which_address_was_paid() {
     futures::future::join_all(lookups).await;
     let (mut api, (url, mut got)) = (webhooks(&server).await, receiver().await);
     api.add_webhook(AddWebhookRequest { url, ..Default::default() }).await.unwrap();
-    api.redeliver_event(RedeliverEventRequest { id: 1, sequence: 1 }).await.unwrap();
+    api.redeliver_event(RedeliverEventRequest { id: 1, sequence: 1, payment: false }).await.unwrap();
     assert!(soon(got.recv()).await.unwrap().contains(r#""lightning_address":"shop@pay.example""#));
 }
 
@@ -162,5 +166,61 @@ async fn the_verify_url_reveals_the_preimage_only_once_the_invoice_is_settled() 
         for wrong in [url.replace(text, &other), guessed] {
             assert_eq!(server.lnurl(&wrong).await["status"], "ERROR");
         }
+    }
+}
+
+fn new_address(name: &str, application: &str) -> AddAddressRequest {
+    AddAddressRequest {
+        name: name.into(),
+        application: application.into(),
+        comment_max: 20,
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn an_added_address_gives_its_invoices_to_its_application_even_after_its_removal() {
+    let server = start().await;
+    let mut own = AddressServiceClient::new(granted(&server, 1, Privilege::Administration).await);
+    let mut other = AddressServiceClient::new(granted(&server, 2, Privilege::Administration).await);
+    let mut operator = AddressServiceClient::new(server.link().await);
+    operator.add_address(new_address(" Tips@Pay.Example", "app1")).await.unwrap();
+    let mut texts = Vec::new();
+    for (name, comment) in [("tips", "hi"), ("Tips+table5", ""), ("tips", "")] {
+        texts.push(ask(&server, name, comment).await);
+    }
+    for (client, expected) in [(&mut own, "tips"), (&mut other, ""), (&mut operator, "bar quiet shop tips")] {
+        let found = client.list_addresses(ListAddressesRequest {}).await.unwrap().into_inner().addresses;
+        assert_eq!(found.into_iter().map(|one| one.name).collect::<Vec<_>>().join(" "), expected);
+    }
+    let remove = RemoveAddressRequest { name: "tips".into() };
+    assert_eq!(other.add_address(new_address("tips", "")).await.unwrap_err().code(), Code::AlreadyExists);
+    assert_eq!(other.remove_address(remove.clone()).await.unwrap_err().code(), Code::NotFound);
+    own.remove_address(remove).await.unwrap();
+    assert_eq!(server.lnurl("/.well-known/lnurlp/tips").await["status"], "ERROR");
+
+    for (htlc_id, text) in (1..).zip(&texts) {
+        server.offer(1, htlc_id, text, 5_000, 5_000);
+    }
+    let invoices = listed(&server).await;
+    assert!(invoices.iter().all(|one| one.application == "app1"), "{invoices:?}");
+    let addresses: Vec<_> = invoices.iter().map(|one| one.lightning_address.as_str()).collect();
+    assert_eq!(addresses, ["tips@pay.example", "tips+table5@pay.example", "tips@pay.example"]);
+}
+
+#[tokio::test]
+async fn an_address_that_cannot_be_served_is_refused_with_the_reason() {
+    let (server, without_domain) = (start().await, Server::start().await);
+    let tips = || new_address("tips", "");
+    for (server, request, code, why) in [
+        (&without_domain, tips(), Code::FailedPrecondition, "lnurl.domain"),
+        (&server, new_address("Shop", ""), Code::FailedPrecondition, "[[lnurl.names]]"),
+        (&server, new_address("tips@other.example", ""), Code::InvalidArgument, "pay.example"),
+        (&server, new_address("tips+a", ""), Code::InvalidArgument, "not a valid name"),
+        (&server, new_address("tips", "nobody"), Code::NotFound, "nobody"),
+        (&server, AddAddressRequest { max_sat: Some(0), ..tips() }, Code::InvalidArgument, "range"),
+    ] {
+        let error = AddressServiceClient::new(server.link().await).add_address(request).await.unwrap_err();
+        assert!(error.code() == code && error.message().contains(why), "{why}: {error}");
     }
 }

@@ -287,3 +287,15 @@ fn a_failure_is_not_given_up_early_while_others_only_wait_for_their_turn() {
 }
 
 mod history;
+
+#[test]
+fn the_cursor_passes_the_events_of_others_but_no_undelivered_one() {
+    let mut deliveries = Deliveries::new(DeliveryPolicy::default(), &cursor(9, [3, 7]));
+    deliveries.offer(7, Some(change(7, 1)));
+    deliveries.offer(40, Some(change(40, 2)));
+    deliveries.read_until(5_000);
+    assert_eq!(deliveries.wants(), Some(5_000), "event 3 no longer exists");
+    assert_eq!(start_due(&mut deliveries, SECOND), [7, 40]);
+    deliveries.delivered(40, SECOND);
+    assert_eq!(deliveries.progress().unwrap().told, cursor(5_000, [7]));
+}

@@ -10,10 +10,13 @@ use axum::routing::post;
 use mux_raft::clock::SystemClock;
 use mux_raft::local::LocalConsensus;
 use mux_raft::machine::Reply;
+use mux_raft::machine::applications::{ApplicationCommand, NewWebhook};
 use mux_raft::machine::command::{CancelScope, NewInvoice};
 use mux_raft::machine::model::{InvoiceKind, InvoiceTerms};
+use mux_raft::machine::sending::{self, AttemptTag, FailureReason, NewPayment, PaymentOrder, SendingCommand};
 use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
 use muxd_lightning::keys::ClusterSeed;
+use muxd_lightning::secrets::Issuer;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -85,19 +88,23 @@ fn payees() -> Payees {
 
 /// Starts a leader's dispatcher, which runs until its task is aborted.
 fn lead(consensus: &Arc<LocalConsensus>) -> JoinHandle<()> {
+    lead_giving_up_after(consensus, SOON)
+}
+
+fn lead_giving_up_after(consensus: &Arc<LocalConsensus>, give_up_after: Duration) -> JoinHandle<()> {
     let allowed = AllowedNetworks(vec!["127.0.0.1".parse().unwrap()]);
     let sender = Sender::new(allowed, None, Arc::new(SystemNetwork)).unwrap();
     let rules = DeliveryPolicy {
         first_pause: Duration::from_millis(5),
         longest_pause: Duration::from_millis(50),
-        give_up_after: SOON,
+        give_up_after,
         ..DeliveryPolicy::default()
     };
     let dispatcher = Dispatcher {
         failures: LatestFailures::default(),
         setup: WebhookConfig { sender: Arc::new(sender), rules },
         keys: keys(),
-        addresses: Arc::new(Addresses::new(&payees(), keys())),
+        addresses: AddressDirectory::new(payees(), keys(), Arc::clone(consensus) as Arc<dyn Consensus>),
         consensus: Arc::clone(consensus) as Arc<dyn Consensus>,
         clock: Arc::new(SystemClock::new()),
         blocking: BlockingRunner::on_threads(),
@@ -114,8 +121,12 @@ const TERMS: InvoiceTerms = InvoiceTerms {
 };
 
 fn add(consensus: &LocalConsensus, hash: PaymentHash, secret: PaymentSecret) {
+    add_with(consensus, hash, secret, TERMS);
+}
+
+fn add_with(consensus: &LocalConsensus, hash: PaymentHash, secret: PaymentSecret, terms: InvoiceTerms) {
     let (payment_request, description) = (String::new(), String::new());
-    let new = NewInvoice { hash, secret, terms: TERMS, payment_request, description, description_hash: None };
+    let new = NewInvoice { hash, secret, terms, payment_request, description, description_hash: None };
     let reply = consensus.commit(Command::AddInvoice(Box::new(new)), None).reply;
     assert!(matches!(reply, Reply::InvoiceAdded { .. }), "{reply:?}");
 }
@@ -241,4 +252,112 @@ async fn a_paused_or_dead_receiver_costs_the_others_nothing_and_misses_nothing()
     until("what was missed", || is_all_noted(&consensus, id)).await;
     assert_eq!(orders(&receiver).len(), 30);
     assert!(!is_all_noted(&consensus, dead));
+}
+
+fn add_application(consensus: &LocalConsensus, number: u32) -> ApplicationId {
+    let id = ApplicationId::new(number).unwrap();
+    let command = ApplicationCommand::Add { id, name: format!("app{number}"), settings: Default::default() };
+    assert_eq!(consensus.commit(Command::Application(Box::new(command)), None).reply, Reply::Done);
+    id
+}
+
+fn register_with_payments(
+    consensus: &LocalConsensus,
+    address: SocketAddr,
+    owner: Option<ApplicationId>,
+) -> u64 {
+    let (url, description) = (format!("http://{address}/"), String::new());
+    let new = NewWebhook { owner, url, description, active: true, payments: true };
+    match consensus.commit(Command::Application(Box::new(ApplicationCommand::AddWebhook(new))), None).reply {
+        Reply::Webhook { id } => id,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Adds an application's invoice, and returns its hash in hex.
+fn add_owned(consensus: &LocalConsensus, owner: ApplicationId) -> String {
+    let issuer = Issuer { mark: None, owner: Some(owner) };
+    let (secret, hash) = keys().secrets().issue_as(issuer, &TERMS, None, &mut rand::rng()).unwrap();
+    add_with(consensus, hash, secret, InvoiceTerms { key_epoch: InvoiceTerms::OWNED, ..TERMS });
+    hex::encode(hash.0)
+}
+
+/// Produces the events IN_FLIGHT and FAILED of an outgoing payment, and returns its hash in hex.
+fn fail_payment(consensus: &LocalConsensus, owner: ApplicationId, number: u8) -> String {
+    let payment = NewPayment {
+        hash: PaymentHash([number; 32]),
+        id: AttemptTag([number; 16]),
+        root_key: owner.budget_key(),
+        order: PaymentOrder::default(),
+        amount_msat: Msat(1_000),
+        fee_limit_msat: Msat(10),
+        timeout_ms: 0,
+    };
+    let attempt = Err(sending::Failure { reason: FailureReason::NoRoute, detail: "no route".into() });
+    let command = SendingCommand::Start { payment, follows: 0, attempt };
+    assert_eq!(consensus.commit(Command::Sending(Box::new(command)), None).reply, Reply::Done);
+    hex::encode([number; 32])
+}
+
+fn are_payments_noted(consensus: &LocalConsensus, id: u64) -> bool {
+    consensus
+        .state()
+        .read(|state| state.payment_deliveries(id).unwrap().told.without_gap() == state.payment_sequence())
+}
+
+#[tokio::test]
+async fn each_receiver_gets_only_its_owners_events_and_payments_only_if_it_asked() {
+    let consensus = cluster();
+    let (shop, desk) = (add_application(&consensus, 1), add_application(&consensus, 2));
+    let (of_shop, of_all, of_invoices) = (receiver(0).await, receiver(0).await, receiver(0).await);
+    let ids = [
+        register_with_payments(&consensus, of_shop.0, Some(shop)),
+        register_with_payments(&consensus, of_all.0, None),
+        register(&consensus, of_invoices.0),
+    ];
+    add_and_cancel(&consensus, 0..1);
+    let (invoice, payment) = (add_owned(&consensus, shop), fail_payment(&consensus, shop, 1));
+    add_owned(&consensus, desk);
+    fail_payment(&consensus, desk, 2);
+    let _leader = lead(&consensus);
+    until("the invoices", || ids.iter().all(|id| is_all_noted(&consensus, *id))).await;
+    until("the payments", || ids[..2].iter().all(|id| are_payments_noted(&consensus, *id))).await;
+    let got = orders(&of_shop.1);
+    assert_eq!(got[&invoice], ["OPEN"]);
+    assert_eq!(got[&payment], ["IN_FLIGHT", "FAILED"]);
+    assert_eq!((got.len(), orders(&of_all.1).len(), orders(&of_invoices.1).len()), (2, 5, 3));
+}
+
+#[tokio::test]
+async fn the_next_leader_sends_exactly_the_payment_events_that_are_not_noted() {
+    let (consensus, (address, receiver)) = (cluster(), receiver(0).await);
+    let (shop, desk) = (add_application(&consensus, 1), add_application(&consensus, 2));
+    let id = register_with_payments(&consensus, address, Some(shop));
+    let disliked = fail_payment(&consensus, shop, 1);
+    fail_payment(&consensus, desk, 2);
+    let liked = fail_payment(&consensus, shop, 3);
+    *receiver.dislikes.lock() = Some(disliked.clone());
+    let first = lead(&consensus);
+    let told = || consensus.state().read(|state| state.payment_deliveries(id).unwrap().told.clone());
+    until("the note of one payment", || told() == DeliveryCursor { until: 6, open: [1, 2].into() }).await;
+    first.abort();
+    *receiver.dislikes.lock() = None;
+    let _second = lead(&consensus);
+    until("the rest", || are_payments_noted(&consensus, id)).await;
+    assert_eq!(orders(&receiver)[&disliked], ["IN_FLIGHT", "FAILED"]);
+    assert_eq!(receiver.got.lock().iter().filter(|(hash, _)| *hash == liked).count(), 2);
+}
+
+#[tokio::test]
+async fn a_payments_dead_letter_is_kept_apart_from_those_of_invoices() {
+    let (consensus, (address, receiver)) = (cluster(), receiver(1).await);
+    let id = register_with_payments(&consensus, address, None);
+    let payment = fail_payment(&consensus, add_application(&consensus, 1), 1);
+    let _leader = lead_giving_up_after(&consensus, Duration::ZERO);
+    until("the event after the dead letter", || !receiver.got.lock().is_empty()).await;
+    assert_eq!(orders(&receiver)[&payment], ["FAILED"]);
+    consensus.state().read(|state| {
+        assert_eq!(state.payment_deliveries(id).unwrap().dead[0].sequence, 1);
+        assert!(state.webhook(id).unwrap().dead.is_empty());
+    });
 }

@@ -1,0 +1,137 @@
+//! `mux.v1.AddressService`: adds and removes Lightning addresses at run time.
+
+use super::RpcResult;
+use super::context::{Context, deadline, fresh_request};
+use super::error::ApiError;
+use mux_proto::mux::v1 as proto;
+use mux_proto::mux::v1::address_service_server::AddressService;
+use mux_raft::machine::applications::{ApplicationCommand, LightningAddress};
+use mux_raft::machine::{Command, Rejection};
+use mux_raft::types::ApplicationId;
+use muxd_replica::audit;
+use muxd_replica::config::{default_max_sat, default_min_sat};
+use std::sync::Arc;
+use tonic::{Request, Response};
+
+const NO_DOMAIN: &str = "this replica serves no Lightning addresses, because lnurl.domain is not set: set it in every \
+                         replica's configuration, and restart the replicas one at a time (see docs/lnurl.md)";
+
+/// The implementation of `mux.v1.AddressService`.
+#[derive(Clone)]
+pub(crate) struct AddressApi(pub(crate) Arc<Context>);
+
+#[tonic::async_trait]
+impl AddressService for AddressApi {
+    async fn add_address(
+        &self,
+        request: Request<proto::AddAddressRequest>,
+    ) -> RpcResult<proto::AddAddressResponse> {
+        audit::describe(&request, |add| format!("address {:?}, application {:?}", add.name, add.application));
+        let (context, deadline) = (&*self.0, deadline(request.metadata()));
+        let request = request.into_inner();
+        if context.config.payees.domain().is_none() {
+            return Err(ApiError::Precondition(NO_DOMAIN.into()).into());
+        }
+        let address = LightningAddress {
+            name: changeable_name(context, &request.name).await?,
+            owner: context.requested_owner(&request.application).await?,
+            description: request.description,
+            min_sat: request.min_sat.unwrap_or_else(default_min_sat),
+            max_sat: request.max_sat.unwrap_or_else(default_max_sat),
+            comment_max: request.comment_max,
+            success_message: request.success_message,
+            success_url: request.success_url,
+        };
+        context.config.payees.check(&address).map_err(ApiError::Invalid)?;
+        let command = Command::Application(Box::new(ApplicationCommand::PutAddress(address.clone())));
+        context.submit(command, fresh_request(), deadline).await?;
+        tracing::info!(address = address.name, "Lightning address added");
+        Ok(Response::new(proto::AddAddressResponse { address: Some(info(context, &address, false)) }))
+    }
+
+    async fn list_addresses(
+        &self,
+        _: Request<proto::ListAddressesRequest>,
+    ) -> RpcResult<proto::ListAddressesResponse> {
+        let (context, payees) = (&*self.0, &self.0.config.payees);
+        context.consensus.read_barrier().await.map_err(ApiError::from)?;
+        let added = context.read_cluster(|state| state.addresses().clone());
+        let configured = payees.settings().filter(|address| !added.contains_key(&address.name));
+        let mut response = proto::ListAddressesResponse::default();
+        for address in configured.chain(added.values()).filter(|one| context.scope().includes(one.owner)) {
+            response.addresses.push(info(context, address, !added.contains_key(&address.name)));
+            if let Err(why) = payees.check(address) {
+                response.warnings.push(format!("the address {} is not served: {why}", address.name));
+            }
+        }
+        if payees.domain().is_none() {
+            response.warnings = vec![NO_DOMAIN.to_owned()];
+        }
+        response.addresses.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(Response::new(response))
+    }
+
+    async fn remove_address(
+        &self,
+        request: Request<proto::RemoveAddressRequest>,
+    ) -> RpcResult<proto::RemoveAddressResponse> {
+        audit::describe(&request, |request| format!("address {:?}", request.name));
+        let (context, deadline) = (&*self.0, deadline(request.metadata()));
+        let name = changeable_name(context, &request.get_ref().name).await?;
+        // An arbitrary name could exceed the size of a log entry.
+        if !context.read_cluster(|state| state.address_names().contains(&name)) {
+            return Err(ApiError::from(Rejection::UnknownAddress(name)).into());
+        }
+        let command = ApplicationCommand::RemoveAddress { name: name.clone() };
+        context.submit(Command::Application(Box::new(command)), fresh_request(), deadline).await?;
+        tracing::info!(address = name, "Lightning address removed");
+        Ok(Response::new(proto::RemoveAddressResponse {}))
+    }
+}
+
+impl Context {
+    /// Returns the owner of a new address or webhook: the named application, or else the caller's.
+    pub(super) async fn requested_owner(&self, name: &str) -> Result<Option<ApplicationId>, ApiError> {
+        if name.is_empty() {
+            return Ok(self.scope().application());
+        }
+        self.consensus.read_barrier().await?;
+        self.application_named(name).map(Some)
+    }
+}
+
+/// Returns the name in a typed name or address, unless the configuration file defines that address. Waits for a read
+/// barrier.
+async fn changeable_name(context: &Context, typed: &str) -> Result<String, ApiError> {
+    let payees = &context.config.payees;
+    let name = payees.name_in(typed).ok_or_else(|| match payees.domain() {
+        Some(domain) => {
+            ApiError::Invalid(format!("name: {typed:?} is not on the cluster's domain, {domain}"))
+        }
+        None => ApiError::Precondition(NO_DOMAIN.into()),
+    })?;
+    context.consensus.read_barrier().await?;
+    let is_configured = payees.settings().any(|address| address.name == name);
+    if is_configured && !context.read_cluster(|state| state.addresses().contains_key(&name)) {
+        return Err(ApiError::Precondition(format!(
+            "the address {name} is defined in the replica's configuration: change or remove its [[lnurl.names]] block"
+        )));
+    }
+    Ok(name)
+}
+
+fn info(context: &Context, address: &LightningAddress, configured: bool) -> proto::LightningAddress {
+    let domain = context.config.payees.domain();
+    proto::LightningAddress {
+        name: address.name.clone(),
+        address: domain.map(|domain| format!("{}@{domain}", address.name)).unwrap_or_default(),
+        application: context.application_name(address.owner),
+        description: address.description.clone(),
+        min_sat: address.min_sat,
+        max_sat: address.max_sat,
+        comment_max: address.comment_max,
+        success_message: address.success_message.clone(),
+        success_url: address.success_url.clone(),
+        configured,
+    }
+}
