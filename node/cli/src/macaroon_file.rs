@@ -32,6 +32,13 @@ pub(crate) fn check_new(path: &Path) -> Result<(), String> {
     }
 }
 
+/// Like [`check_new`], but also tries to create the file, for a change that invalidates the earlier macaroon.
+pub(crate) fn check_writable(path: &Path) -> Result<(), String> {
+    check_new(path)?;
+    save(path, &[])?;
+    std::fs::remove_file(path).map_err(|error| format!("{}: {error}", path.display()))
+}
+
 /// Writes a macaroon to a new file that only its owner can read.
 pub(crate) fn save(path: &Path, macaroon: &[u8]) -> Result<(), String> {
     let write = || {

@@ -3,6 +3,8 @@
 //! Commands print tables by default and JSON with `--json`. JSON fields may be added, but are never renamed or removed.
 //! The exit code indicates whether a failed command can be retried: see [`Failure`].
 
+mod address;
+mod app;
 mod args;
 mod backup;
 mod books;
@@ -23,7 +25,9 @@ mod front_node;
 mod gaps;
 mod hints;
 mod htlc;
+mod indexes;
 mod invoice;
+mod ledger;
 mod lnurl;
 mod macaroon;
 mod member;
@@ -32,6 +36,7 @@ mod paged_list;
 mod qr;
 mod resubscribe;
 mod rollout;
+mod root_keys;
 mod sending;
 mod settings;
 mod status;
@@ -99,6 +104,9 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         Command::Status => status::status(&mut client, json).await?,
         Command::TransferLeader { target } => status::transfer_leader(&mut client, target, json).await?,
         Command::Invoice(command) => return invoice::run(client, command, json).await,
+        Command::App(command) => return Box::pin(app::run(&mut client, command, json)).await,
+        Command::Address(command) => address::run(&mut client, command, json).await?,
+        Command::Ledger(command) => ledger::run(&mut client, command, json).await?,
         Command::Pay(args) => sending::pay(&mut client, &args, json).await?,
         Command::Payment(command) => return sending::payment(client, command, json).await,
         Command::Budget(command) => sending::budget(&mut client, command, json).await?,
@@ -108,10 +116,13 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         Command::Restore(RestoreCommand::Accept { gaps: false }) => backup::accept(&mut client, json).await?,
         Command::FrontNode(command) => front_node::run(&mut client, command, json).await?,
         Command::Cluster(ClusterCommand::Found) => member::found_cluster(&client, json).await?,
+        Command::Cluster(ClusterCommand::RaiseIndexes(args)) => {
+            indexes::raise(&mut client, args, json).await?
+        }
         Command::Member(command) => member::run(&mut client, command, json).await?,
         Command::Drain { force } => drain::run(&client, force, json).await?,
-        Command::BakeMacaroon(args) => macaroon::bake(&client, args, json).await?,
-        Command::Macaroon(command) => macaroon::run(&client, command, json).await?,
+        Command::BakeMacaroon(args) => macaroon::bake(&mut client, args, json).await?,
+        Command::Macaroon(command) => macaroon::run(&mut client, command, json).await?,
         Command::Webhook(command) => webhook::run(&mut client, command, json).await?,
         Command::Settings(changes) => settings::run(&mut client, &changes, json).await?,
         Command::Console { url } => console::run(&mut client, url, json).await?,

@@ -3,6 +3,7 @@
 //! Hashes and keys differ between runs, so they are replaced by placeholders of the same length. `UPDATE_GOLDEN=1`
 //! regenerates the files. Review the diff before you commit it.
 
+mod applications;
 mod books;
 mod exits;
 mod golden_files;

@@ -7,8 +7,12 @@ pub(super) use invoice::{
     parse_hash,
 };
 
+use super::address::AddressCommand;
+use super::app::AppCommand;
 use super::books::BooksCommand;
 use super::firewall::FirewallArgs;
+use super::indexes::RaiseIndexesArgs;
+use super::ledger::LedgerCommand;
 use super::macaroon::{BakeArgs, MacaroonCommand};
 use super::rollout::RolloutArgs;
 use super::sending::{BudgetCommand, PayArgs, PaymentCommand};
@@ -92,10 +96,13 @@ pub enum Command {
         #[arg(long, env = "MUXCLI_CONSOLE_URL", value_parser = super::console::parse_url)]
         url: Option<String>,
     },
+    /// Add and manage applications, each of which sees only its own invoices and payments.
+    #[command(subcommand)]
+    App(AppCommand),
     /// Create, show, list, export, watch, settle or cancel invoices.
     #[command(subcommand)]
     Invoice(InvoiceCommand),
-    /// Pay an invoice from a budget. Needs a macaroon from `muxcli budget add`.
+    /// Pay an invoice from a budget. Needs a macaroon from `muxcli app add` or `muxcli budget add`.
     ///
     /// The cluster tries routes until --timeout expires, and the command waits 15 seconds longer. If the connection
     /// breaks, it tracks the payment at another replica and never sends it again. After exit code 3, the payment may
@@ -110,6 +117,9 @@ pub enum Command {
     /// with `muxcli macaroon revoke`.
     #[command(subcommand)]
     Budget(BudgetCommand),
+    /// Export all money received and sent, for accounting.
+    #[command(subcommand)]
+    Ledger(LedgerCommand),
     /// List HTLCs, or resolve one manually.
     #[command(subcommand)]
     Htlc(HtlcCommand),
@@ -128,7 +138,7 @@ pub enum Command {
     /// Complete a restore from a backup. `muxcli status` shows the progress.
     #[command(subcommand)]
     Restore(RestoreCommand),
-    /// Bootstrap a new cluster.
+    /// Bootstrap a new cluster, or raise its indexes.
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// List, add, promote or remove replicas, or declare the desired members.
@@ -157,6 +167,9 @@ pub enum Command {
     },
     /// Show and change the HTLC firewall of the proxies.
     Firewall(FirewallArgs),
+    /// Add, list or remove Lightning addresses.
+    #[command(subcommand)]
+    Address(AddressCommand),
     /// Print the LNURL of a Lightning address, for wallets to scan. Works offline.
     Lnurl {
         /// Lightning address, such as shop@pay.example.
@@ -183,7 +196,7 @@ pub enum Command {
         #[arg(ignore_case = true)]
         shell: Shell,
     },
-    /// Bake a macaroon for an application, using LND's permission names.
+    /// Bake a macaroon with LND's permission names. To isolate an application, use `muxcli app add` instead.
     #[command(name = "bakemacaroon")]
     BakeMacaroon(BakeArgs),
     /// List or revoke macaroon root keys.
@@ -256,6 +269,11 @@ pub enum ClusterCommand {
     /// replica that is waiting to bootstrap. It forms the cluster with a majority of the initial members, unless a
     /// reachable member already has data.
     Found,
+    /// Raise the cluster's indexes above those of an LND node, so that an application can move from that node.
+    ///
+    /// An index never decreases, and a value that the cluster has reached changes nothing. Without flags, the command
+    /// shows the last indexes.
+    RaiseIndexes(RaiseIndexesArgs),
 }
 
 /// `muxcli member …`

@@ -7,6 +7,7 @@ use super::failure::{Failure, client_certificate_remedy};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
 use mux_proto::lndapi::routerrpc::router_client::RouterClient;
+use mux_proto::mux::v1::application_service_client::ApplicationServiceClient;
 use mux_proto::mux::v1::books_service_client::BooksServiceClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::console_service_client::ConsoleServiceClient;
@@ -26,7 +27,7 @@ use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::config::{ApiAuth, Config, Security};
 use muxd_replica::macaroon::{Bakery, Standard};
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
@@ -53,6 +54,7 @@ const ONE_TIME_ROOT_KEYS: std::ops::Range<u64> = 9_000_000_000_000..10_000_000_0
 
 /// Short names of the generated clients, for use with [`Client::call`].
 pub(super) type InvoiceApi = InvoiceServiceClient<Channel>;
+pub(super) type ApplicationApi = ApplicationServiceClient<Channel>;
 pub(super) type ClusterApi = ClusterServiceClient<Channel>;
 pub(super) type ConsoleApi = ConsoleServiceClient<Channel>;
 pub(super) type FirewallApi = FirewallServiceClient<Channel>;
@@ -67,6 +69,11 @@ pub(super) trait GrpcClient {
 
 impl GrpcClient for InvoiceApi {
     const NEW: fn(Channel) -> Self = Self::new;
+}
+
+impl GrpcClient for ApplicationApi {
+    // The permissions of thousands of root keys exceed gRPC's default limit of 4 MiB.
+    const NEW: fn(Channel) -> Self = |channel| Self::new(channel).max_decoding_message_size(200 << 20);
 }
 
 impl GrpcClient for ClusterApi {
@@ -103,6 +110,7 @@ pub(super) struct Client {
     /// The replicas in command-line order, rotated so that the connected replica is first.
     replicas: Vec<ReplicaEndpoints>,
     channel: Channel,
+    certificate_file: PathBuf,
     macaroon: Option<MetadataValue<Ascii>>,
     /// Present if the macaroon is derived from the seed.
     bakery: Option<Bakery>,
@@ -122,7 +130,8 @@ impl Client {
         }
         let timeout = target.timeout.map(Duration::from_secs);
         let channel = first(&mut replicas, timeout).await?;
-        Ok(Self { replicas, channel, macaroon: reach.macaroon, bakery: reach.bakery, timeout })
+        let ConnectionSettings { certificate_file, macaroon, bakery, .. } = reach;
+        Ok(Self { replicas, channel, certificate_file, macaroon, bakery, timeout })
     }
 
     /// Connects to the next replica that responds.
@@ -185,6 +194,16 @@ impl Client {
     /// Returns the `host:port` of the connected replica.
     pub(super) fn address(&self) -> &str {
         self.replicas.first().and_then(|endpoints| endpoints.first()).map_or("", ReplicaEndpoint::address)
+    }
+
+    /// Returns the `host:port` of each replica, starting with the connected one.
+    pub(super) fn replica_addresses(&self) -> Vec<String> {
+        self.replicas.iter().filter_map(|endpoints| Some(endpoints.first()?.address().to_owned())).collect()
+    }
+
+    /// Returns the path of the certificate by which this client verifies the replicas.
+    pub(super) fn certificate_file(&self) -> &Path {
+        &self.certificate_file
     }
 
     /// Prefixes `failure` with the address of the connected replica, if several replicas are listed.
@@ -329,6 +348,7 @@ async fn reach(endpoints: &mut [ReplicaEndpoint], limit: Option<Duration>) -> Re
 struct ConnectionSettings {
     rpc: Vec<String>,
     trust: CertificateTrust,
+    certificate_file: PathBuf,
     own: Option<ClientCertificate>,
     macaroon: Option<MetadataValue<Ascii>>,
     /// Present if the macaroon is derived from the seed.
@@ -347,9 +367,9 @@ impl ConnectionSettings {
         } else {
             target.rpc.clone()
         };
-        let trust = match (&target.tls_cert, &config) {
-            (Some(path), _) => CertificateTrust::Issuers(certificate(path)?),
-            (None, Some(config)) => own_certificate(&config.api.tls_cert)?,
+        let (trust, certificate_file) = match (&target.tls_cert, &config) {
+            (Some(path), _) => (CertificateTrust::Issuers(certificate(path)?), path.clone()),
+            (None, Some(config)) => (own_certificate(&config.api.tls_cert)?, config.api.tls_cert.clone()),
             (None, None) => return Err(missing("--tls-cert")),
         };
         let (macaroon, bakery) = match (&target.macaroon, &config) {
@@ -361,7 +381,7 @@ impl ConnectionSettings {
             // Send no macaroon. Only a cluster with api.auth = "none" accepts such a call.
             (None, _) => (None, None),
         };
-        Ok(Self { rpc, trust, own, macaroon, bakery })
+        Ok(Self { rpc, trust, certificate_file, own, macaroon, bakery })
     }
 }
 
@@ -392,7 +412,7 @@ fn client_certificate(
     }
 }
 
-fn certificate(path: &Path) -> Result<Vec<u8>, Failure> {
+pub(super) fn certificate(path: &Path) -> Result<Vec<u8>, Failure> {
     Ok(text_file::pem(&read("--tls-cert", path)?).into_owned())
 }
 

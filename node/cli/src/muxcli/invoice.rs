@@ -84,9 +84,8 @@ async fn show(
 
 /// Prints each page as it arrives, because there may be millions of invoices.
 async fn list(client: &mut Client, args: &ListArgs, as_json: bool) -> Result<(), Failure> {
-    let header = ["ADDED", "NUMBER", "STATE", "AMOUNT", "RECEIVED", "HASH", "DESCRIPTION"];
-    let mut listed =
-        if as_json { PagedList::json("invoices") } else { PagedList::table(&header, "No invoices.") };
+    let mut listed = if as_json { PagedList::json("invoices") } else { invoice_table(false) };
+    let mut with_owners = false;
     let (mut left, mut after) = (args.limit, args.after);
     // A page with fewer invoices than requested does not mean that the list is complete.
     while left > 0 {
@@ -96,13 +95,24 @@ async fn list(client: &mut Client, args: &ListArgs, as_json: bool) -> Result<(),
             states: args.state.iter().map(|state| state.number()).collect(),
             newest_first: !args.oldest_first,
             consistency: consistency(args.stale),
+            application: args.app.clone().unwrap_or_default(),
         };
         let page = client.call(CallEffect::Reads, request, InvoiceApi::list_invoices).await?;
+        let has_owners = page.invoices.iter().any(|invoice| !invoice.application.is_empty());
+        if args.app.is_some() && !has_owners && !page.invoices.is_empty() {
+            return Err(Failure::Refused("this replica ignores --app: upgrade it to 0.8.0 or later".into()));
+        }
+        // The first rows determine the columns.
+        if has_owners && !as_json && left == args.limit {
+            (listed, with_owners) = (invoice_table(true), true);
+        }
         left = left.saturating_sub(u32::try_from(page.invoices.len()).unwrap_or(u32::MAX));
         after = page.next_add_index;
         let text = match &mut listed {
             PagedList::Json(list) => list.page(page.invoices.iter().map(to_json)),
-            PagedList::Table(list) => list.page(page.invoices.iter().map(row)),
+            PagedList::Table(list) => {
+                list.page(page.invoices.iter().map(|invoice| row(invoice, with_owners)))
+            }
         };
         if !output::print_page(&text)? {
             return Ok(());
@@ -148,16 +158,27 @@ async fn settle(
     Ok(render(as_json, &value!({ "decision_index": answer.decision_index }), &text))
 }
 
-fn row(invoice: &proto::Invoice) -> Vec<String> {
-    vec![
+fn invoice_table(with_owners: bool) -> PagedList {
+    let mut header = vec!["ADDED", "NUMBER", "STATE", "AMOUNT", "RECEIVED", "HASH"];
+    header.extend(with_owners.then_some("APPLICATION"));
+    header.push("DESCRIPTION");
+    PagedList::table(&header, "No invoices.")
+}
+
+fn row(invoice: &proto::Invoice, with_owner: bool) -> Vec<String> {
+    let mut cells = vec![
         format_ms(invoice.created_at_ms),
         invoice.add_index.to_string(),
         state_name(invoice.state()).to_owned(),
         requested_amount(invoice),
         format_amount(invoice.amount_received_msat),
         hex::encode(&invoice.hash),
-        invoice.description.clone(),
-    ]
+    ];
+    if with_owner {
+        cells.push(if invoice.application.is_empty() { "-".into() } else { invoice.application.clone() });
+    }
+    cells.push(invoice.description.clone());
+    cells
 }
 
 fn requested_amount(invoice: &proto::Invoice) -> String {
@@ -177,6 +198,7 @@ fn to_text(invoice: &proto::Invoice) -> String {
         ("Finished", format_ms(invoice.finalized_at_ms)),
     ];
     let optional = [
+        ("Application", invoice.application.clone()),
         ("Address", invoice.lightning_address.clone()),
         ("Description", invoice.description.clone()),
         ("Descr. hash", hex::encode(&invoice.description_hash)),
@@ -219,6 +241,7 @@ fn to_json(invoice: &proto::Invoice) -> Value {
         "settle_deadline_height": invoice.settle_deadline_height,
         "settle_deadline_ms": invoice.settle_deadline_ms,
         "lightning_address": invoice.lightning_address,
+        "application": invoice.application,
         "htlcs": invoice.htlcs.iter().map(htlc::to_json).collect::<Vec<_>>(),
     })
 }

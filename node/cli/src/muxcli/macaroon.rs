@@ -1,17 +1,18 @@
 //! `muxcli bakemacaroon` and `muxcli macaroon`.
 
-use super::connect::Client;
+use super::connect::{ApplicationApi, Client};
+use super::failover::CallEffect;
 use super::failure::Failure;
-use super::output::render;
+use super::output::{render, warn};
+use super::root_keys::{self, STANDARD_NAMES};
 use crate::macaroon_file;
 use clap::{Args, Subcommand};
-use mux_proto::lndapi::lnrpc::{
-    BakeMacaroonRequest, DeleteMacaroonIdRequest, ListMacaroonIDsRequest, MacaroonPermission,
-};
+use mux_proto::lndapi::lnrpc::{BakeMacaroonRequest, DeleteMacaroonIdRequest, MacaroonPermission};
+use mux_proto::mux::v1::NameRootKeyRequest;
 use muxd_common::input::count::count;
 use muxd_common::input::duration;
 use muxd_replica::macaroon::calls::DEFAULT_ROOT_KEY;
-use muxd_replica::macaroon::{Macaroon, Permission, Standard, ip_caveat};
+use muxd_replica::macaroon::{Macaroon, Permission, ip_caveat};
 use serde_json::json as value;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -25,6 +26,9 @@ pub struct BakeArgs {
     /// uri:/lnrpc.Lightning/AddInvoice, or the name of one of LND's standard macaroons: admin, invoice or readonly.
     #[arg(required = true, value_name = "PERMISSION")]
     pub permissions: Vec<PermissionGrant>,
+    /// Name of the root key in `muxcli macaroon list`, such as the program or person that uses it.
+    #[arg(long)]
+    pub name: Option<String>,
     /// Write the macaroon to this new file, readable only by its owner. Default: print it in hexadecimal.
     #[arg(long, alias = "save_to", value_name = "FILE")]
     pub save_to: Option<PathBuf>,
@@ -43,7 +47,7 @@ pub struct BakeArgs {
 /// `muxcli macaroon …`
 #[derive(Debug, Subcommand)]
 pub enum MacaroonCommand {
-    /// List the ids of the valid root keys.
+    /// List the valid root keys, with their names, applications, dates and permissions where known.
     List,
     /// Permanently revoke a root key and all macaroons signed with it, and end their open streams.
     Revoke {
@@ -61,17 +65,14 @@ impl FromStr for PermissionGrant {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let standard = match text {
-            "admin" => Standard::Admin,
-            "invoice" => Standard::Invoice,
-            "readonly" => Standard::ReadOnly,
-            text => return Ok(Self(vec![text.parse()?])),
-        };
-        Ok(Self(standard.permissions()))
+        match STANDARD_NAMES.into_iter().find(|(name, _)| *name == text) {
+            Some((_, standard)) => Ok(Self(standard.permissions())),
+            None => Ok(Self(vec![text.parse()?])),
+        }
     }
 }
 
-pub(super) async fn bake(client: &Client, args: BakeArgs, as_json: bool) -> Result<String, Failure> {
+pub(super) async fn bake(client: &mut Client, args: BakeArgs, as_json: bool) -> Result<String, Failure> {
     if let Some(file) = &args.save_to {
         macaroon_file::check_new(file).map_err(Failure::Refused)?;
     }
@@ -94,6 +95,12 @@ pub(super) async fn bake(client: &Client, args: BakeArgs, as_json: bool) -> Resu
     if let Some(address) = args.ip_address {
         macaroon = macaroon.with_caveat(&ip_caveat(address));
     }
+    if let Some(name) = args.name {
+        let request = NameRootKeyRequest { root_key_id, name: name.trim().to_owned() };
+        if let Err(why) = client.call(CallEffect::Idempotent, request, ApplicationApi::name_root_key).await {
+            warn(&[format!("the macaroon is valid, but naming its root key failed: {why}")]);
+        }
+    }
     let bytes = macaroon.to_bytes();
     let Some(file) = args.save_to else {
         let text = hex::encode(&bytes);
@@ -107,25 +114,36 @@ pub(super) async fn bake(client: &Client, args: BakeArgs, as_json: bool) -> Resu
     Ok(render(as_json, &value!({ "file": file, "root_key_id": root_key_id }), &text))
 }
 
-pub(super) async fn run(client: &Client, command: MacaroonCommand, as_json: bool) -> Result<String, Failure> {
+pub(super) async fn run(
+    client: &mut Client,
+    command: MacaroonCommand,
+    as_json: bool,
+) -> Result<String, Failure> {
     match command {
-        MacaroonCommand::List => {
-            let request = client.request(ListMacaroonIDsRequest {});
-            let answer = client.lightning().list_macaroon_i_ds(request).await.map_err(Failure::of_read)?;
-            let ids = answer.into_inner().root_key_ids;
-            let text: String = ids.iter().map(|id| format!("{id}\n")).collect();
-            Ok(render(as_json, &value!({ "root_key_ids": ids }), &text))
-        }
+        MacaroonCommand::List => root_keys::list(client, as_json).await,
         MacaroonCommand::Revoke { id: DEFAULT_ROOT_KEY } => Err(Failure::Refused(
             "the specified ID cannot be deleted: to revoke root key 0, add it to security.revoked_root_keys on every \
              replica, and do a rolling restart"
                 .into(),
         )),
-        MacaroonCommand::Revoke { id } => {
-            let request = client.request(DeleteMacaroonIdRequest { root_key_id: id });
-            client.lightning().delete_macaroon_id(request).await.map_err(Failure::of_write)?;
-            let text = format!("revoked root key {id} and all macaroons signed with it\n");
-            Ok(render(as_json, &value!({ "root_key_id": id, "result": "is revoked" }), &text))
-        }
+        MacaroonCommand::Revoke { id } => revoke(client, id, as_json).await,
     }
+}
+
+async fn revoke(client: &Client, id: u64, as_json: bool) -> Result<String, Failure> {
+    let request = client.request(DeleteMacaroonIdRequest { root_key_id: id });
+    let answer = client.lightning().delete_macaroon_id(request).await.map_err(Failure::of_write)?;
+    let was_listed = answer.into_inner().deleted;
+    if !was_listed {
+        warn(&[format!(
+            "the cluster had never seen root key {id}, or had already revoked it. If you mistyped the id, the \
+             macaroon that you meant still works: see `muxcli macaroon list`"
+        )]);
+    }
+    let text = format!("revoked root key {id} and all macaroons signed with it\n");
+    Ok(render(
+        as_json,
+        &value!({ "root_key_id": id, "result": "is revoked", "was_listed": was_listed }),
+        &text,
+    ))
 }

@@ -1,4 +1,4 @@
-//! Draws a payment request as a QR code in the terminal.
+//! Draws a payment request or a URI as a QR code in the terminal.
 //!
 //! Half-block characters fit two rows of the code into one line. The colours are set explicitly to black on white,
 //! because a dark terminal theme would invert the code and many wallets cannot scan an inverted code.
@@ -25,6 +25,12 @@ struct TerminalSize {
 /// Prints the QR code below the result. If `to_stderr` is set, prints it to standard error so that JSON output stays
 /// valid.
 pub(super) fn show(payment_request: &str, to_stderr: bool) -> Result<(), Failure> {
+    // QR codes encode upper case more compactly, and bech32 is case-insensitive.
+    show_exactly(&payment_request.to_uppercase(), to_stderr)
+}
+
+/// Like [`show`], for a text whose case matters.
+pub(super) fn show_exactly(text: &str, to_stderr: bool) -> Result<(), Failure> {
     let size = if to_stderr {
         rustix::termios::tcgetwinsize(stderr())
     } else {
@@ -39,8 +45,7 @@ pub(super) fn show(payment_request: &str, to_stderr: bool) -> Result<(), Failure
         _ => variable("COLUMNS")
             .map(|columns| TerminalSize { columns, lines: variable("LINES").unwrap_or(usize::MAX) }),
     };
-    // QR codes encode upper case more compactly, and bech32 is case-insensitive.
-    let picture = match draw(&payment_request.to_uppercase(), terminal) {
+    let picture = match draw(text, terminal) {
         Ok(picture) => picture,
         Err(why) => {
             output::note(&format!("muxcli: cannot show a QR code: {why}"));

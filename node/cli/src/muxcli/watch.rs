@@ -111,6 +111,9 @@ fn to_line(event: &SubscribeEventsResponse) -> String {
     if event.amount_msat > 0 {
         line.push_str(&format!("  {}", format_amount(event.amount_msat)));
     }
+    if !event.application.is_empty() {
+        line.push_str(&format!("  [{}]", shown::line(&event.application)));
+    }
     if !event.detail.is_empty() {
         line.push_str(&format!("  {}", shown::line(&event.detail)));
     }
@@ -128,6 +131,7 @@ fn to_json(event: &SubscribeEventsResponse) -> Value {
         "set_id": hex::encode(&event.set_id),
         "detail": event.detail,
         "lightning_address": event.lightning_address,
+        "application": event.application,
     })
 }
 

@@ -1,5 +1,6 @@
 //! The arguments of `muxcli invoice …`.
 
+use crate::muxcli::app::parse_name;
 use crate::muxcli::export::ExportArgs;
 use crate::muxcli::failure::Failure;
 use clap::{Args, Subcommand, ValueEnum};
@@ -154,6 +155,9 @@ pub struct ListArgs {
     /// List only invoices in this state. Can be repeated.
     #[arg(long, ignore_case = true)]
     pub state: Vec<InvoiceStateArg>,
+    /// List only the invoices of the application with this name or id.
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    pub app: Option<String>,
     /// List the oldest invoices first.
     #[arg(long)]
     pub oldest_first: bool,

@@ -1,0 +1,157 @@
+//! `muxcli app …`.
+
+mod args;
+mod credential;
+mod lndconnect;
+mod view;
+
+pub(super) use args::{AppCommand, parse_name};
+
+use super::connect::{ApplicationApi, Client};
+use super::failover::CallEffect;
+use super::failure::Failure;
+use super::output::{self, render};
+use super::sending::{confirm, explain_denial};
+use args::{AddAppArgs, RotateAppArgs, SetAppArgs, privilege_numbers};
+use credential::CredentialOutput;
+use mux_proto::mux::v1::{self as proto, Application};
+use mux_raft::types::ApplicationId;
+use serde_json::json as value;
+
+pub(super) async fn run(client: &mut Client, command: AppCommand, as_json: bool) -> Result<(), Failure> {
+    let application = match command {
+        AppCommand::Add(args) => return add(client, args, as_json).await,
+        AppCommand::Rotate(args) => return rotate(client, args, as_json).await,
+        AppCommand::List { removed } => return list(client, removed, as_json).await,
+        AppCommand::Remove { name, yes } => return remove(client, &name, yes, as_json).await,
+        AppCommand::Show { name } => find(client, &name).await?,
+        AppCommand::Set(args) => set(client, args).await?,
+    };
+    output::print(&render(as_json, &view::to_json(&application), &view::to_text(&application)))
+}
+
+async fn add(client: &mut Client, args: AddAppArgs, as_json: bool) -> Result<(), Failure> {
+    let budget = args.budget.applied_to(None)?;
+    // The client chooses both ids, so that a retry at another replica completes the same application.
+    let id = args.id.unwrap_or_else(|| ApplicationId(rand::random()));
+    let root_key_id = args.credential.root_key();
+    let repeat_flags = format!("--id {id} --root-key-id {root_key_id}");
+    let target = CredentialOutput::prepare(client, args.credential, &args.name, repeat_flags)?;
+    let request = proto::AddApplicationRequest {
+        name: args.name,
+        id: id.to_string(),
+        root_key_id,
+        calls_per_second_max: args.settings.calls_per_second.unwrap_or(0),
+        open_invoices_max: args.settings.open_invoices.unwrap_or(0),
+        privileges: privilege_numbers(&args.settings.grant),
+    };
+    let result = if budget.is_some() {
+        let request = proto::AddPayingApplicationRequest { application: Some(request), budget };
+        let add = async |api: &mut ApplicationApi, request| {
+            api.add_paying_application(request).await.map_err(explain_denial)
+        };
+        client.call(CallEffect::Idempotent, request, add).await
+    } else {
+        client.call(CallEffect::Idempotent, request, ApplicationApi::add_application).await
+    };
+    target.deliver(result, as_json)
+}
+
+async fn rotate(client: &mut Client, args: RotateAppArgs, as_json: bool) -> Result<(), Failure> {
+    let application = find(client, &args.name).await?;
+    let root_key_id = args.credential.root_key();
+    let mut file_stem = parse_name(&application.name).map_err(Failure::Refused)?;
+    if args.credential.file(&file_stem).exists() {
+        file_stem = format!("{file_stem}-{root_key_id}");
+    }
+    let target = CredentialOutput::prepare(
+        client,
+        args.credential,
+        &file_stem,
+        format!("--root-key-id {root_key_id}"),
+    )?;
+    let request =
+        proto::RotateApplicationRequest { application: application.id, root_key_id, keep_old: args.keep_old };
+    let result = if application.budget.is_some() && !args.receive_only {
+        let rotate = async |api: &mut ApplicationApi, request| {
+            api.rotate_paying_application(request).await.map_err(explain_denial)
+        };
+        client.call(CallEffect::Idempotent, request, rotate).await
+    } else {
+        client.call(CallEffect::Idempotent, request, ApplicationApi::rotate_application).await
+    };
+    target.deliver(result, as_json)
+}
+
+async fn set(client: &mut Client, args: SetAppArgs) -> Result<Application, Failure> {
+    let mut request = proto::UpdateApplicationRequest {
+        application: String::new(),
+        calls_per_second_max: args.settings.calls_per_second,
+        open_invoices_max: args.settings.open_invoices,
+        grant: privilege_numbers(&args.settings.grant),
+        deny: privilege_numbers(&args.deny),
+    };
+    let changes_settings = request != proto::UpdateApplicationRequest::default();
+    match (changes_settings, args.no_budget || args.budget.is_given()) {
+        (true, false) => {
+            request.application = args.name;
+            client.call(CallEffect::Idempotent, request, ApplicationApi::update_application).await
+        }
+        (false, true) => set_budget(client, &args).await,
+        (true, true) => Err(Failure::Usage(
+            "change the budget in a separate command, because it needs another macaroon".into(),
+        )),
+        (false, false) => Err(Failure::Usage(
+            "nothing to change: pass a flag such as --open-invoices, --grant or --per-day".into(),
+        )),
+    }
+}
+
+async fn set_budget(client: &mut Client, args: &SetAppArgs) -> Result<Application, Failure> {
+    let application = find(client, &args.name).await?;
+    let old = application.budget.and_then(|budget| budget.limits);
+    let budget = args.budget.applied_to(old)?;
+    let request = proto::SetApplicationBudgetRequest { application: application.id, budget };
+    let set = async |api: &mut ApplicationApi, request| {
+        api.set_application_budget(request).await.map_err(explain_denial)
+    };
+    let changed = client.call(CallEffect::Idempotent, request, set).await?;
+    if old.is_none() && budget.is_some() {
+        output::note(&format!(
+            "For a macaroon that pays from this budget, run `muxcli app rotate {} --keep-old` with the budget admin macaroon.",
+            application.name
+        ));
+    }
+    Ok(changed)
+}
+
+async fn remove(client: &mut Client, name: &str, is_confirmed: bool, as_json: bool) -> Result<(), Failure> {
+    let application = find(client, name).await?;
+    if !is_confirmed {
+        confirm(
+            &view::to_text(&application),
+            "Revoke its macaroons, and delete its budget, webhooks and Lightning addresses?",
+        )?;
+    }
+    let request = proto::RemoveApplicationRequest { application: application.id };
+    let removed = client.call(CallEffect::Idempotent, request, ApplicationApi::remove_application).await?;
+    let Application { name, id, .. } = &removed;
+    let text = format!(
+        "removed application {name}; its open invoices stay payable\n\
+         to give it access to its data again, run: muxcli app add {name} --id {id}\n"
+    );
+    output::print(&render(as_json, &view::to_json(&removed), &text))
+}
+
+async fn list(client: &mut Client, include_removed: bool, as_json: bool) -> Result<(), Failure> {
+    let request = proto::ListApplicationsRequest { application: String::new(), include_removed };
+    let all = client.call(CallEffect::Reads, request, ApplicationApi::list_applications).await?.applications;
+    let values: Vec<_> = all.iter().map(view::to_json).collect();
+    output::print(&render(as_json, &value!({ "applications": values }), &view::to_table(&all)))
+}
+
+async fn find(client: &mut Client, name: &str) -> Result<Application, Failure> {
+    let request = proto::ListApplicationsRequest { application: name.to_owned(), include_removed: false };
+    let mut found = client.call(CallEffect::Reads, request, ApplicationApi::list_applications).await?;
+    found.applications.pop().ok_or_else(|| Failure::Refused(format!("unknown application {name:?}")))
+}

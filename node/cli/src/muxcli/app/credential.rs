@@ -1,0 +1,124 @@
+//! Saves an application's new macaroon, and prints how to connect with it.
+
+use super::args::{CredentialArgs, parse_host};
+use super::lndconnect::ApiCertificates;
+use super::view;
+use crate::macaroon_file;
+use crate::muxcli::connect::{Client, certificate};
+use crate::muxcli::failure::Failure;
+use crate::muxcli::output::{self, json, pairs};
+use crate::muxcli::qr;
+use mux_proto::mux::v1::ApplicationCredential;
+use std::path::{Path, PathBuf};
+
+/// Where a new macaroon goes, and the other connection settings of its application.
+pub(super) struct CredentialOutput {
+    file: Option<PathBuf>,
+    certificate_file: String,
+    certificates: ApiCertificates,
+    addresses: Vec<String>,
+    /// Whether the addresses are a default that works only on this machine.
+    is_local_default: bool,
+    with_qr: bool,
+    /// The flags with which a repeated command returns a macaroon of the same root key.
+    repeat_flags: String,
+}
+
+impl CredentialOutput {
+    /// Checks the local files. Call this before the cluster changes anything.
+    pub(super) fn prepare(
+        client: &Client,
+        args: CredentialArgs,
+        file_stem: &str,
+        repeat_flags: String,
+    ) -> Result<Self, Failure> {
+        let file = (!args.no_file).then(|| args.file(file_stem));
+        if let Some(file) = &file {
+            let refuse = |why| Failure::Refused(format!("{why} (see --dir and --no-file)"));
+            macaroon_file::check_writable(file).map_err(refuse)?;
+        }
+        let is_default = args.host.is_empty();
+        Ok(Self {
+            file,
+            certificate_file: absolute(client.certificate_file()),
+            certificates: ApiCertificates::parse(&certificate(client.certificate_file())?),
+            addresses: if is_default {
+                client.replica_addresses()
+            } else {
+                args.host.iter().map(ToString::to_string).collect()
+            },
+            is_local_default: is_default && parse_host(client.address()).is_ok_and(|at| at.is_loopback()),
+            with_qr: !args.no_qr,
+            repeat_flags,
+        })
+    }
+
+    /// Saves and prints the result of the call that bakes the macaroon.
+    pub(super) fn deliver(
+        &self,
+        result: Result<ApplicationCredential, Failure>,
+        as_json: bool,
+    ) -> Result<(), Failure> {
+        let remedy = format!("repeat the command with {}", self.repeat_flags);
+        let credential = result.map_err(|failure| match failure {
+            Failure::Unknown(why) => Failure::Unknown(format!("{why}; {remedy}")),
+            other => other,
+        })?;
+        if let Some(file) = &self.file {
+            macaroon_file::save(file, &credential.macaroon).map_err(|why| {
+                Failure::Refused(format!("the cluster made the change, but the macaroon is not saved ({why}): {remedy} and another --dir"))
+            })?;
+        }
+        let uri =
+            self.certificates.uri(self.addresses.first().map_or("", String::as_str), &credential.macaroon);
+        if as_json {
+            return output::print(&self.format_json(credential, &uri));
+        }
+        output::print(&self.format_text(credential, &uri))?;
+        if self.with_qr {
+            qr::show_exactly(&uri, false)?;
+        }
+        if self.is_local_default {
+            output::note("muxcli: the address works only on this machine; --host sets another one");
+        }
+        Ok(())
+    }
+
+    fn format_json(&self, credential: ApplicationCredential, uri: &str) -> String {
+        let mut result = view::to_json(&credential.application.unwrap_or_default());
+        result["root_key_id"] = credential.root_key_id.into();
+        result["macaroon"] = hex::encode(&credential.macaroon).into();
+        result["file"] = self.file.as_deref().map(absolute).unwrap_or_default().into();
+        result["certificate"] = self.certificates.to_pem().into();
+        result["certificate_file"] = self.certificate_file.as_str().into();
+        result["addresses"] = self.addresses.clone().into();
+        result["lndconnect"] = uri.into();
+        json(&result)
+    }
+
+    fn format_text(&self, credential: ApplicationCredential, uri: &str) -> String {
+        let ApplicationCredential { application, root_key_id, macaroon } = credential;
+        let application = application.unwrap_or_default();
+        let urls: Vec<_> = self.addresses.iter().map(|address| format!("https://{address}")).collect();
+        let mut text = pairs([
+            ("Application", format!("{} (id {})", application.name, application.id)),
+            ("Root key", root_key_id.to_string()),
+            ("Macaroon", self.file.as_deref().map_or_else(|| hex::encode(&macaroon), absolute)),
+            ("Certificate", self.certificate_file.clone()),
+            ("gRPC", self.addresses.join(", ")),
+            ("REST", urls.join(", ")),
+        ]);
+        if self.file.is_none() {
+            text += &format!("\n{}", self.certificates.to_pem());
+        }
+        text += "\nKeep the id and the root key: you need them after a restore from an earlier backup.\n";
+        for old in application.root_key_ids.iter().filter(|id| **id != root_key_id) {
+            text += &format!("An earlier macaroon stays valid until you run: muxcli macaroon revoke {old}\n");
+        }
+        format!("{text}This URI contains the macaroon, so keep it secret:\n\n{uri}\n")
+    }
+}
+
+fn absolute(path: &Path) -> String {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).display().to_string()
+}
