@@ -96,6 +96,10 @@ pub mod lndapi {
     pub mod verrpc {
         include!("generated/lndapi/verrpc.rs");
     }
+    /// The wallet calls of accounting tools.
+    pub mod walletrpc {
+        include!("generated/lndapi/walletrpc.rs");
+    }
     /// The encoded descriptors of this API's files and their imports.
     pub const DESCRIPTORS: &[u8] = include_bytes!("generated/lndapi/descriptors.bin");
 }

@@ -8,12 +8,14 @@
 //! * `start`: starts a payment. `attempt`: sends and tracks one attempt. `watch`: takes over attempts and reports
 //!   doubts. `reconcile`: adopts the payments that a backup lacks, and `exclusive` those of other clients.
 //! * `survey` and `quotes`: what the choice of a node needs. `progress`: the HTLCs in flight. `draining`: the shutdown.
+//! * `isolation`: what an application may learn about a hash.
 
 mod attempt;
 mod core;
 mod draining;
 mod exclusive;
 mod guard;
+mod isolation;
 mod nodes;
 mod progress;
 mod quotes;
@@ -24,15 +26,16 @@ mod survey;
 mod watch;
 
 pub use guard::GuardedNet;
+pub use isolation::HashView;
 pub use nodes::{NodeRecord, PayingNodes, largest_payment_msat};
 pub use quotes::Destination;
 pub use start::{Order, START_WITHIN, Started};
 
 use crate::NodeWiring;
 use mux_raft::blocking::BlockingWork;
-use mux_raft::consensus::{Consensus, ProposeError};
+use mux_raft::consensus::{Consensus, ProposeError, StateCell};
 use mux_raft::machine::sending::{OutgoingPayment, SendingCommand};
-use mux_raft::machine::{Command, Reply, State};
+use mux_raft::machine::{ArchiveUnreadable, Command, Reply, State};
 use mux_raft::types::PaymentHash;
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
@@ -66,6 +69,8 @@ pub struct Sender {
     nodes: OnceLock<PayingNodes>,
     watches: Mutex<watch::TrackedAttempts>,
     permits: draining::SendPermits,
+    /// The budgets whose gauges the last tick has set.
+    exported_budgets: Mutex<Vec<u64>>,
 }
 
 impl Sender {
@@ -78,6 +83,7 @@ impl Sender {
             nodes: OnceLock::new(),
             watches: Mutex::default(),
             permits: Default::default(),
+            exported_budgets: Mutex::default(),
         })
     }
 
@@ -101,11 +107,17 @@ impl Sender {
         self.read(State::needs_payment_reconciliation) && self.is_in_use()
     }
 
-    /// Returns the latest payment with this hash in the applied state.
-    pub async fn find(&self, hash: PaymentHash) -> Result<Option<OutgoingPayment>, SendError> {
+    /// Returns the latest payment with this hash in the applied state, whichever application sent it.
+    async fn find(&self, hash: PaymentHash) -> Result<Option<OutgoingPayment>, SendError> {
+        self.look_up(move |cell| cell.find_payment(&hash)).await
+    }
+
+    async fn look_up<T: Send + 'static>(
+        &self,
+        reader: impl FnOnce(&StateCell) -> Result<T, ArchiveUnreadable> + Send + 'static,
+    ) -> Result<T, SendError> {
         let consensus = Arc::clone(&self.consensus);
-        let found =
-            self.wiring.blocking.run(BlockingWork::Archive, move || consensus.state().find_payment(&hash));
+        let found = self.wiring.blocking.run(BlockingWork::Archive, move || reader(consensus.state()));
         let unreadable = |why: String| SendError::Unavailable(format!("could not read the archive: {why}"));
         found.await.map_err(|error| unreadable(error.to_string()))?.map_err(|error| unreadable(error.0))
     }

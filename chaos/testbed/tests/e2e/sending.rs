@@ -1,5 +1,7 @@
 //! Outgoing payments through real processes, checked against the money that left the simulated LND nodes.
 
+mod applications;
+
 use crate::restore::{kill_all, restore};
 use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
 use mux_proto::{
@@ -319,12 +321,31 @@ async fn without_paying_nodes_even_a_macaroon_with_a_budget_does_not_pay() {
 /// `chaos/tests/tools/sim_node/reconciliation.rs` tests the reconciliation itself, in simulated time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_cluster_does_not_send_before_its_payments_are_reconciled() {
+    restore_a_backup_that_lacks_payments(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for the fence in real time; the stage `long-tests` runs it"]
+async fn applications_track_the_payments_that_a_restored_cluster_adopted() {
+    restore_a_backup_that_lacks_payments(true).await;
+}
+
+async fn restore_a_backup_that_lacks_payments(reconciles: bool) {
     let mut world = SendingCluster::start(|_| {}).await;
     let [before, after, new] = [(); 3].map(|()| ForeignInvoice::fresh(AMOUNT_MSAT));
     assert_paid(&send(world.spender(0), &before).await.unwrap(), &before);
+    let (desk, swap) = (world.add_paying_app("desk").await, world.add_paying_app("swap").await);
+    // In the backup, one application has this hash in flight. That payment fails, and another application pays the hash.
+    let contested = ForeignInvoice::fresh(AMOUNT_MSAT);
+    let refused = ForeignInvoice { behavior: RouteResult::Refuse.into(), ..contested.clone() };
+    world.hold_htlcs(true).await;
+    let updates = begin(desk.clone(), &refused).await.unwrap();
     let backup = world.cluster.dir().join("backup");
     world.cli(0, &["backup", "save", backup.to_str().unwrap()]).await;
-    assert_paid(&send(world.spender(0), &after).await.unwrap(), &after);
+    world.hold_htlcs(false).await;
+    assert_eq!(final_state(updates).await.unwrap().status(), PaymentStatus::Failed);
+    assert_paid(&send(swap.clone(), &contested).await.unwrap(), &contested);
+    assert_paid(&send(desk.clone(), &after).await.unwrap(), &after);
     kill_all(&mut world.world).await;
 
     world.step("the restored cluster reports only what its backup proves");
@@ -339,9 +360,30 @@ async fn a_restored_cluster_does_not_send_before_its_payments_are_reconciled() {
         assert!(status.code() == Code::Unavailable && status.message().contains("reconcile"), "{status:?}");
     }
 
+    assert_eq!(track(swap.clone(), &contested).await.unwrap_err().code(), Code::Unavailable);
+
     world.step("the operator must confirm that the original cluster is stopped");
     let mut admin = spender().with_macaroon(&world.cluster.budget_admin_macaroon().unwrap()).unwrap().sending;
     let unconfirmed =
         admin.reconcile_payments(ReconcilePaymentsRequest { former_replicas_stopped: false }).await;
     assert_eq!(unconfirmed.unwrap_err().code(), Code::FailedPrecondition);
+    if !reconciles {
+        return;
+    }
+
+    world.step("the operator reconciles the payments");
+    let reconciled =
+        admin.reconcile_payments(ReconcilePaymentsRequest { former_replicas_stopped: true }).await;
+    assert_eq!(reconciled.unwrap().get_ref().adopted, 2);
+
+    for (sender, invoice) in [(&desk, &after), (&swap, &contested)] {
+        assert_paid(&track(sender.clone(), invoice).await.unwrap(), invoice);
+        assert_eq!(send(sender.clone(), invoice).await.unwrap_err().code(), Code::AlreadyExists);
+    }
+    assert_paid(&track(spender(), &after).await.unwrap(), &after);
+    assert_eq!(send(spender(), &after).await.unwrap_err().code(), Code::AlreadyExists);
+    assert_paid(&send(spender(), &new).await.unwrap(), &new);
+    for invoice in [&before, &after, &contested, &new] {
+        assert_eq!(world.payers_of(invoice).await.len(), 1);
+    }
 }

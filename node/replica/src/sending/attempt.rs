@@ -234,6 +234,13 @@ impl AttemptTracker<'_> {
                 .and_then(OutgoingPayment::open_attempt)
                 .is_some_and(|open| open.is_seen)
         });
+        let is_other_attempt =
+            record.as_ref().and_then(|record| record.tag).is_some_and(|other| other != tag);
+        if is_other_attempt && self.may_have_another_sender() {
+            return Verdict::Unclear(
+                "the original cluster sent this hash again: run `muxcli payment reconcile`",
+            );
+        }
         let mut watches = self.sender.watches.lock();
         let is_seen = watches.note_record(tag, record.as_ref().is_some_and(|record| record.tag == Some(tag)));
         let verdict = core::judge((&self.hash, tag), is_seen || is_logged, &self.fate, record);
@@ -243,6 +250,15 @@ impl AttemptTracker<'_> {
             Verdict::Ended(_) | Verdict::NeedsFence => {}
         }
         verdict
+    }
+
+    /// Returns whether another application may have sent the hash after the backup. Its success must not be recorded
+    /// for the owner in the backup, which would hide it from its sender.
+    fn may_have_another_sender(&self) -> bool {
+        self.sender.read(|state| {
+            state.needs_payment_reconciliation()
+                && state.payment_in_flight(&self.hash).is_some_and(|payment| payment.owner().is_some())
+        })
     }
 
     async fn is_fenced(&self) -> bool {

@@ -59,13 +59,16 @@ impl Sender {
             RecordStatus::Invalid => return Err(invalid()),
             RecordStatus::Succeeded(_) | RecordStatus::InFlight { .. } => {}
         }
+        let is_foreign = own_tag.is_none();
         // An operator may have resolved an attempt as failed that LND completed later.
         let own_tag = own_tag.filter(|_| !matches!(status, RecordStatus::Succeeded(_)));
         let is_covered = async || {
             Ok::<_, SendError>(self.find(hash).await?.is_some_and(|known| {
                 let is_attempt = known.attempts.iter().any(|attempt| Some(attempt.request.tag) == own_tag);
                 let is_tracked = known.open_attempt().is_some_and(|open| open.request.node == node);
-                known.success().is_some() || is_attempt || is_tracked
+                // Until an application's payment has ended, only the node shows the record to the other applications.
+                let needs_node = is_foreign && known.owner().is_some();
+                known.success().is_some() || is_attempt || (is_tracked && !needs_node)
             }))
         };
         if is_covered().await? {

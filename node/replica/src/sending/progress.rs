@@ -6,7 +6,7 @@ use futures::stream::{self, BoxStream, StreamExt as _};
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_raft::machine::sending::OutgoingPayment;
-use mux_raft::types::PaymentHash;
+use mux_raft::types::{PaymentHash, Scope};
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,8 @@ impl Sender {
     /// Adds the known HTLCs to those of these payments that are still in flight.
     pub fn add_htlcs(&self, payments: &mut [Payment]) {
         for shown in payments.iter_mut().filter(|shown| shown.status() == PaymentStatus::InFlight) {
-            let current = shown.payment_hash.parse().ok().and_then(|hash| self.changed_since(&hash, 0));
+            let current =
+                shown.payment_hash.parse().ok().and_then(|hash| self.changed_since(Scope::Cluster, &hash, 0));
             if let Some((_, current)) = current.filter(|(_, one)| one.payment_index == shown.payment_index) {
                 shown.htlcs = current.htlcs;
             }
@@ -30,8 +31,9 @@ impl Sender {
     /// Streams a payment that is in flight: at once, and whenever its HTLCs change. The stream does not end.
     pub fn progress_of(self: &Arc<Self>, payment: &OutgoingPayment) -> BoxStream<'static, Payment> {
         let (this, hash, index) = (Arc::clone(self), payment.hash, payment.index);
-        let changed =
-            move |version| this.changed_since(&hash, version).filter(|(_, one)| one.payment_index == index);
+        let changed = move |version| {
+            this.changed_since(Scope::Cluster, &hash, version).filter(|(_, one)| one.payment_index == index)
+        };
         let (version, first) = changed(0).unwrap_or_else(|| (0, lnd_payment(payment)));
         let later = stream::unfold((changed, version), |(changed, version)| async move {
             let mut interval = INTERVAL_MIN;
@@ -46,8 +48,8 @@ impl Sender {
         stream::iter([first]).chain(later).boxed()
     }
 
-    /// Streams each payment in flight whenever its HTLCs change. The stream does not end.
-    pub fn progress_of_all(self: &Arc<Self>) -> BoxStream<'static, Payment> {
+    /// Streams each of a scope's payments in flight whenever its HTLCs change. The stream does not end.
+    pub fn progress_of_all(self: &Arc<Self>, scope: Scope) -> BoxStream<'static, Payment> {
         let (this, version) = (Arc::clone(self), self.watches.lock().version());
         let changes = stream::unfold((Arc::clone(self), version), |(this, version)| async move {
             sleep(2 * INTERVAL_MIN).await;
@@ -59,14 +61,15 @@ impl Sender {
         // Each payment is read just before it is sent, so that it never follows its own final state.
         changes
             .flatten()
-            .filter_map(move |hash| ready(this.changed_since(&hash, 0).map(|(_, one)| one)))
+            .filter_map(move |hash| ready(this.changed_since(scope, &hash, 0).map(|(_, one)| one)))
             .boxed()
     }
 
     /// Returns a payment in flight and the version of its HTLCs, if that is higher than `version`.
-    fn changed_since(&self, hash: &PaymentHash, version: u64) -> Option<(u64, Payment)> {
+    fn changed_since(&self, scope: Scope, hash: &PaymentHash, version: u64) -> Option<(u64, Payment)> {
         let tag = self.read(|state| Some(state.payment_in_flight(hash)?.open_attempt()?.request.tag))?;
         let (version, htlcs) = self.watches.lock().htlcs_since(tag, version)?;
-        Some((version, Payment { htlcs, ..lnd_payment(&self.open_payment(hash, tag)?) }))
+        let payment = self.open_payment(hash, tag).filter(|payment| scope.includes(payment.owner()))?;
+        Some((version, Payment { htlcs, ..lnd_payment(&payment) }))
     }
 }

@@ -5,6 +5,7 @@
 
 use super::core;
 use super::draining::SendPermit;
+use super::isolation::HashView;
 use super::nodes::{NodeRecord, STALLED};
 use super::quotes::Destination;
 use super::records::failure;
@@ -16,7 +17,7 @@ use mux_raft::machine::model::FrontNodeMode;
 use mux_raft::machine::sending::{
     AttemptTag, FailureReason, NewPayment, Outcome, OutgoingPayment, PaymentOrder, SendingCommand,
 };
-use mux_raft::types::{Msat, NodePubkey, PaymentHash};
+use mux_raft::types::{ApplicationId, Msat, NodePubkey, PaymentHash, Scope};
 use prost::Message as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,11 +31,13 @@ pub const START_WITHIN: Duration = Duration::from_secs(3);
 /// How long after its deadline a payment's commit is still expected.
 const LATE_COMMIT_WAIT: Duration = Duration::from_secs(3);
 
+const TAKEN: &str = "another application was paying this hash: send it again";
+
 /// A validated request to pay an invoice.
 pub struct Order {
     /// The invoice's payment hash.
     pub hash: PaymentHash,
-    /// The root key whose budget pays.
+    /// The root key whose budget pays, or an application's budget key.
     pub root_key: u64,
     /// The invoice.
     pub payment_request: String,
@@ -94,19 +97,21 @@ impl Sender {
             let why = "this replica is shutting down, and has not sent the payment: use another replica";
             return Err(SendError::Unavailable(why.into()));
         };
-        let hash = order.hash;
-        let latest = async {
-            let barrier = timeout_at(deadline, self.consensus.read_barrier()).await;
-            let barrier =
-                barrier.map_err(|_| SendError::Unavailable("timed out waiting for a quorum".into()))?;
-            barrier.map_err(|error| SendError::Unavailable(error.to_string()))?;
-            self.find(hash).await
-        };
-        let (latest, NodeSurvey { records, candidates }) =
-            tokio::join!(latest, self.survey(&hash, &order.destination, &[]));
-        let latest = latest?;
+        let (hash, scope) = (order.hash, Scope::of(ApplicationId::of_budget_key(order.root_key)));
+        let (view, NodeSurvey { mut records, candidates }) = tokio::join!(
+            self.current_view(scope, hash, deadline),
+            self.survey(&hash, &order.destination, &[])
+        );
+        let mut view = view?;
+        // Hiding a payment from the caller must never allow an attempt.
+        let (follows, is_taken) = (view.follows, view.is_taken() || Started::blocked_at(&records).is_some());
+        if is_taken && scope != Scope::Cluster {
+            // A record may belong to a payment that started after the first read.
+            view = self.current_view(scope, hash, deadline).await?;
+            view.hide_records(&mut records);
+        }
         if let Some(blocked) =
-            latest.as_ref().and_then(Started::blocked_by).or_else(|| Started::blocked_at(&records))
+            view.latest.as_ref().and_then(Started::blocked_by).or_else(|| Started::blocked_at(&records))
         {
             return Ok(blocked);
         }
@@ -114,7 +119,7 @@ impl Sender {
             return Err(not_reconciled());
         }
         let id = AttemptTag(rand::random());
-        let attempt = match (order.refusal, core::choose(&candidates, &[])) {
+        let attempt = match (order.refusal.or(is_taken.then_some(TAKEN)), core::choose(&candidates, &[])) {
             (Some(why), _) => Err(failure(FailureReason::Refused, why)),
             (None, Some(node)) => Ok(core::plan(node, id, self.now_ms(), order.timeout_ms)),
             (None, None) => Err(failure(FailureReason::NoRoute, &self.why_no_node(&records))),
@@ -122,19 +127,31 @@ impl Sender {
         let Order { root_key, payment_request, amount_msat, fee_limit_msat, timeout_ms, options, .. } = order;
         let order = PaymentOrder { payment_request, options: options.encode_to_vec() };
         let payment = NewPayment { hash, id, root_key, order, amount_msat, fee_limit_msat, timeout_ms };
-        let command =
-            SendingCommand::Start { payment, follows: latest.map_or(0, |latest| latest.index), attempt };
+        let command = SendingCommand::Start { payment, follows, attempt };
         // The task outlives a cancelled call, so that it can fail a payment that was committed anyway.
         let (reply, replied) = oneshot::channel();
-        let task = Arc::clone(self).commit_and_send(command, (hash, id), deadline, reply, permit);
+        let task = Arc::clone(self).commit_and_send(command, (scope, hash, id), deadline, reply, permit);
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
         replied.await.unwrap_or_else(|_| Err(SendError::Unknown("this replica is shutting down".into())))
+    }
+
+    /// Returns a caller's view of a hash by a linearizable read.
+    async fn current_view(
+        &self,
+        scope: Scope,
+        hash: PaymentHash,
+        deadline: Instant,
+    ) -> Result<HashView, SendError> {
+        let barrier = timeout_at(deadline, self.consensus.read_barrier()).await;
+        let barrier = barrier.map_err(|_| SendError::Unavailable("timed out waiting for a quorum".into()))?;
+        barrier.map_err(|error| SendError::Unavailable(error.to_string()))?;
+        self.view(scope, hash).await
     }
 
     async fn commit_and_send(
         self: Arc<Self>,
         command: SendingCommand,
-        (hash, id): (PaymentHash, AttemptTag),
+        (scope, hash, id): (Scope, PaymentHash, AttemptTag),
         deadline: Instant,
         reply: oneshot::Sender<Result<Started, SendError>>,
         permit: SendPermit,
@@ -146,7 +163,7 @@ impl Sender {
         let started = match (committed, open) {
             (_, Some(payment)) => Ok(Started::Payment(Box::new(payment))),
             (Err(error), None) => Err(error),
-            (Ok(()), None) => self.own_or_blocking(hash, id).await,
+            (Ok(()), None) => self.own_or_blocking(scope, hash, id).await,
         };
         let is_unknown = matches!(started, Err(SendError::Unknown(_)));
         let is_open = reply.send(started).is_ok();
@@ -163,9 +180,14 @@ impl Sender {
     }
 
     /// Returns the call's payment after it has ended, or else the payment that a concurrent call started.
-    async fn own_or_blocking(&self, hash: PaymentHash, id: AttemptTag) -> Result<Started, SendError> {
-        let latest = self.find(hash).await.map_err(|error| SendError::Unknown(error.to_string()))?;
-        match latest {
+    async fn own_or_blocking(
+        &self,
+        scope: Scope,
+        hash: PaymentHash,
+        id: AttemptTag,
+    ) -> Result<Started, SendError> {
+        let view = self.view(scope, hash).await.map_err(|error| SendError::Unknown(error.to_string()))?;
+        match view.latest {
             Some(latest) if latest.id == id => Ok(Started::Payment(Box::new(latest))),
             latest => latest.as_ref().and_then(Started::blocked_by).ok_or_else(|| {
                 SendError::Unknown("another call sent the same payment hash at the same time".into())
@@ -217,7 +239,7 @@ mod tests {
         let ((reply, replied), permit) = (oneshot::channel(), sender.permits.take().unwrap());
         let call = Arc::clone(&sender).commit_and_send(
             budget,
-            (hash, id),
+            (Scope::Cluster, hash, id),
             Instant::now() + START_WITHIN,
             reply,
             permit,

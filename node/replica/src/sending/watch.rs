@@ -196,8 +196,13 @@ impl Sender {
             let oldest_ms = state.payments_in_flight().map(|payment| payment.created_at_ms).min();
             let age_ms = oldest_ms.map_or(0, |created_ms| state.time_ms().saturating_sub(created_ms));
             metrics::gauge!("mux_outgoing_oldest_in_flight_seconds").set(age_ms as f64 / 1e3);
-            for (id, budget) in state.budgets() {
-                let used = budget.spent_msat(state.time_ms()).saturating_add(state.reserved_msat(*id));
+            // A deleted budget is exported once more, which sets its gauges to 0.
+            let budgets = state.budgets();
+            let earlier =
+                std::mem::replace(&mut *self.exported_budgets.lock(), budgets.keys().copied().collect());
+            for id in budgets.keys().chain(earlier.iter().filter(|id| !budgets.contains_key(*id))) {
+                let spent = budgets.get(id).map(|budget| budget.spent_msat(state.time_ms()));
+                let used = spent.map_or(0, |spent| spent.saturating_add(state.reserved_msat(*id)));
                 let day_max = state.active_budget(*id).map_or(0, |budget| budget.limits.day_max_msat.0);
                 metrics::gauge!("mux_budget_used_msat", "root_key" => id.to_string()).set(used as f64);
                 metrics::gauge!("mux_budget_day_max_msat", "root_key" => id.to_string()).set(day_max as f64);

@@ -45,6 +45,17 @@ async fn sends_fail_over_rest() {
 }
 
 #[tokio::test]
+async fn sweeps_are_an_empty_list_in_the_requested_form() {
+    let server = Server::start().await;
+    for (query, list) in
+        [("", "/transaction_ids/transaction_ids"), ("?verbose=true", "/transaction_details/transactions")]
+    {
+        let response = only_line(&server, "GET", &format!("/v2/wallet/sweeps{query}"), "").await;
+        assert_eq!(response.pointer(list), Some(&json!([])), "{response}");
+    }
+}
+
+#[tokio::test]
 async fn router_calls_fail_over_grpc() {
     let server = Server::start().await;
     let mut router = RouterClient::new(server.link().await);

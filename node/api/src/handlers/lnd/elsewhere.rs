@@ -32,7 +32,7 @@ fn call_of_lnd(path: &str) -> Option<&str> {
 
 fn not_served(context: &Context, call: &str) -> Status {
     let mut names: Vec<String> =
-        context.read(|state| state.front_nodes().map(|front| front.alias.clone()).collect());
+        context.read_cluster(|state| state.front_nodes().map(|front| front.alias.clone()).collect());
     names.sort_unstable();
     let whom = if names.is_empty() { "none has been added yet".into() } else { names.join(", ") };
     let text = format!(

@@ -19,7 +19,9 @@ use mux_proto::lndapi::lnrpc::lightning_server::Lightning as ReleasedLightning;
 use mux_proto::lndapi::lnrpc::state_server::{State, StateServer};
 use mux_proto::lndapi::routerrpc::router_server::{Router, RouterServer};
 use mux_proto::lndapi::verrpc::versioner_server::{Versioner, VersionerServer};
-use mux_proto::lndapi::{invoicesrpc, lnrpc, routerrpc, verrpc};
+use mux_proto::lndapi::walletrpc::list_sweeps_response::Sweeps;
+use mux_proto::lndapi::walletrpc::wallet_kit_server::{WalletKit, WalletKitServer};
+use mux_proto::lndapi::{invoicesrpc, lnrpc, routerrpc, verrpc, walletrpc};
 use muxd_replica::macaroon::calls;
 use std::sync::Arc;
 use tonic::service::{LayerExt as _, Routes};
@@ -34,6 +36,7 @@ pub(crate) fn add_lnd_services(routes: Routes, context: &Arc<Context>) -> Routes
             MapResponseLayer::new(list::send_attached_page)
                 .named_layer(LightningServer::new(complete.clone())),
         )
+        .add_service(WalletKitServer::new(complete.clone()))
         .add_service(RouterServer::new(complete))
         .add_service(StateServer::new(released.clone()))
         .add_service(ChainNotifierServer::new(released.clone()))
@@ -97,6 +100,16 @@ macro_rules! lightning_service {
 /// Responds to a call about the wallet or about forwards, of which the virtual node has neither.
 fn empty<T: Default>() -> RpcResult<T> {
     Ok(Response::new(T::default()))
+}
+
+/// Returns the empty list in the requested form, because clients reject a response that has neither.
+fn no_sweeps(is_verbose: bool) -> walletrpc::ListSweepsResponse {
+    let sweeps = if is_verbose {
+        Sweeps::TransactionDetails(Default::default())
+    } else {
+        Sweeps::TransactionIds(Default::default())
+    };
+    walletrpc::ListSweepsResponse { sweeps: Some(sweeps) }
 }
 
 lightning_service! { ReleasedLightning for LndServices, |context, request|
@@ -167,6 +180,11 @@ service! { Router for CompleteServices, |context, request|
         once(context, request, legacy::track_payment).await;
     fn send_to_route(routerrpc::SendToRouteRequest) -> routerrpc::SendToRouteResponse =
         once(context, request, legacy::send_to_route).await;
+}
+
+service! { WalletKit for CompleteServices, |context, request|
+    fn list_sweeps(walletrpc::ListSweepsRequest) -> walletrpc::ListSweepsResponse =
+        Ok(Response::new(no_sweeps(request.get_ref().verbose)));
 }
 
 service! { State for LndServices, |context, request|

@@ -4,10 +4,11 @@ use super::{history, view};
 use crate::handlers::context::{Context, deadline};
 use crate::handlers::error::ApiError;
 use mux_proto::mux::v1::{self, resolve_payment_request::Outcome as Requested};
+use mux_raft::machine::applications::{ApplicationCommand, NewRootKey};
 use mux_raft::machine::sending::{BudgetLimits, FailureReason, Outcome, SendingCommand, Success};
 use mux_raft::machine::{Command, State, level};
-use mux_raft::types::{Msat, Preimage};
-use muxd_replica::macaroon::{Bakery, PaymentCaller, Standard};
+use mux_raft::types::{ApplicationId, Msat, Preimage};
+use muxd_replica::macaroon::{Bakery, PaymentCaller, Permission, Standard};
 use muxd_replica::sending::records::failure;
 use tonic::{Request, Status};
 
@@ -29,6 +30,7 @@ pub(super) async fn set_budget(
     let deadline = deadline(request.metadata());
     let v1::SetBudgetRequest { root_key_id: root_key, name, limits } = request.into_inner();
     let limits = limits.ok_or_else(|| ApiError::Invalid("limits is required".into()))?;
+    refuse_application_budget(context, root_key, "set")?;
     if Standard::ALL.iter().any(|standard| standard.root_key_id() == root_key) {
         return Err(ApiError::Invalid(format!(
             "root key {root_key} is in use: only a new root key can get a budget"
@@ -43,10 +45,28 @@ pub(super) async fn set_budget(
         fee_base_msat: Msat(limits.fee_base_msat),
         fee_ppm: limits.fee_ppm,
     };
+    let permissions = Permission::of_spending().iter().map(ToString::to_string).collect();
+    let note = NewRootKey { id: root_key, name: name.clone(), permissions, ..NewRootKey::default() };
     let command = Command::Sending(Box::new(SendingCommand::SetBudget { root_key, name, limits }));
     // The request id keeps a delayed duplicate from undoing a later change.
     context.submit(command, crate::handlers::context::fresh_request(), deadline).await?;
-    context.read(|state| view::budget(state, root_key)).ok_or_else(|| no_budget(root_key))
+    if context.read_cluster(State::feature_level) >= level::APPLICATIONS {
+        let command = Command::Application(Box::new(ApplicationCommand::PutRootKey(note)));
+        // The budget is set, so the call must not fail for a note that only `macaroon list` shows.
+        if let Err(error) = context.submit(command, None, deadline).await {
+            tracing::warn!("could not record the name of root key {root_key}: {error}");
+        }
+    }
+    context.read_cluster(|state| view::budget(state, root_key)).ok_or_else(|| no_budget(root_key))
+}
+
+/// Refuses an application's budget key, whose macaroons would see the whole cluster and could not be revoked.
+fn refuse_application_budget(context: &Context, root_key: u64, subcommand: &str) -> Result<(), ApiError> {
+    let Some(owner) = ApplicationId::of_budget_key(root_key) else { return Ok(()) };
+    let name = context.application_name(Some(owner));
+    Err(ApiError::Invalid(format!(
+        "this is the budget of application {name}: use `muxcli app {subcommand} {name}`"
+    )))
 }
 
 fn no_budget(root_key: u64) -> ApiError {
@@ -58,7 +78,8 @@ pub(super) async fn bake(
     root_key: u64,
 ) -> Result<v1::BakeSpendingMacaroonResponse, ApiError> {
     context.consensus.read_barrier().await?;
-    if context.read(|state| state.active_budget(root_key).is_none()) {
+    refuse_application_budget(context, root_key, "rotate")?;
+    if context.read_cluster(|state| state.active_budget(root_key).is_none()) {
         return Err(no_budget(root_key));
     }
     let macaroon = Bakery::new(&context.keys).bake_spending(root_key, &rand::random());
@@ -117,7 +138,7 @@ pub(super) async fn reconcile(
     request: v1::ReconcilePaymentsRequest,
 ) -> Result<v1::ReconcilePaymentsResponse, ApiError> {
     context.consensus.read_barrier().await?;
-    if !request.former_replicas_stopped && context.read(State::needs_payment_reconciliation) {
+    if !request.former_replicas_stopped && context.read_cluster(State::needs_payment_reconciliation) {
         return Err(ApiError::Precondition(
             "stop every replica of the original cluster, or revoke its paying macaroons in LND, and confirm that".into(),
         ));
@@ -134,7 +155,7 @@ pub(super) async fn set_exclusive(
     let node = request.pub_key.as_ref().try_into();
     let node = node.map_err(|_| ApiError::Invalid("pub_key must have 33 bytes".into()))?;
     context.consensus.read_barrier().await?;
-    if context.read(State::feature_level) < level::EXCLUSIVE_NODES {
+    if context.read_cluster(State::feature_level) < level::EXCLUSIVE_NODES {
         let version = level::version_of(level::EXCLUSIVE_NODES);
         return Err(ApiError::Precondition(format!("upgrade every replica to {version} or later first")));
     }

@@ -9,7 +9,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use mux_proto::mux::v1::{self, OutgoingPaymentState};
 use mux_raft::machine::State;
 use mux_raft::machine::sending::OutgoingPayment;
-use mux_raft::types::PaymentHash;
+use mux_raft::types::{PaymentHash, Scope};
 use muxd_replica::sending::not_reconciled;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -30,7 +30,7 @@ pub(super) async fn find(context: &Context, hash: &[u8]) -> Result<OutgoingPayme
     let hash = PaymentHash::try_from(hash).map_err(|error| ApiError::Invalid(format!("hash: {error}")))?;
     context.consensus.read_barrier().await?;
     let is_incomplete = context.sender.needs_reconciliation();
-    let found = context.sender.find(hash).await?;
+    let found = context.sender.view(context.scope(), hash).await?.latest;
     if is_incomplete && found.as_ref().is_none_or(OutgoingPayment::has_failed) {
         return Err(not_reconciled().into());
     }
@@ -46,27 +46,42 @@ pub(super) async fn list(
     context: &Context,
     request: v1::ListOutgoingPaymentsRequest,
 ) -> Result<v1::ListOutgoingPaymentsResponse, ApiError> {
+    let period = request.from_ms..if request.to_ms == 0 { u64::MAX } else { request.to_ms };
+    if period.is_empty() {
+        return Err(ApiError::Invalid("the period is empty: its start must be before its end".into()));
+    }
     require_complete(context).await?;
+    let scope = match request.application.as_str() {
+        "" => context.scope(),
+        name => Scope::Application(context.application_named(name)?),
+    };
     let limit = if request.limit == 0 { PAGE_DEFAULT } else { PAGE_MAX.min(request.limit as usize) };
     let (last, wanted) = (request.before_index.wrapping_sub(1), request.state());
     let (events, is_cut) = if wanted == OutgoingPaymentState::InFlight {
-        let mut events: Vec<_> = context.read(|state| {
-            let earlier = state.payments_in_flight().filter(|payment| payment.index <= last);
+        let mut events: Vec<_> = context.read_cluster(|state| {
+            let earlier = state.scoped(scope).payments_in_flight().filter(|payment| payment.index <= last);
             earlier.map(|payment| (payment.index, payment.clone())).collect()
         });
         events.sort_by_key(|(index, _)| std::cmp::Reverse(*index));
         (events, false)
     } else {
+        let is_filtered = wanted != OutgoingPaymentState::Unspecified || request.to_ms != 0;
         // A payment has two events.
-        let scan = if wanted == OutgoingPaymentState::Unspecified { 2 * limit + BATCH } else { SCAN_MAX };
-        let events = context.look_up(move |cell| cell.payment_events(1..=last, true, scan)).await?;
-        let is_cut = events.len() == scan;
+        let scan = if is_filtered { SCAN_MAX } else { 2 * limit + BATCH };
+        let events = context
+            .look_up_cluster(move |cell| cell.scoped(scope).payment_events(1..=last, true, scan))
+            .await?;
+        // The log time never decreases, so a payment that started before the period ends the search.
+        let is_past =
+            events.iter().any(|(sequence, one)| *sequence == one.index && one.created_at_ms < period.start);
+        let is_cut = events.len() == scan && !is_past;
         (events, is_cut)
     };
     let mut next_before_index = events.last().filter(|_| is_cut).map_or(0, |(sequence, _)| *sequence);
     let starts = events.into_iter().filter(|(sequence, payment)| *sequence == payment.index);
     let mut found: Vec<_> = starts
         .map(|(_, payment)| payment)
+        .filter(|payment| period.contains(&payment.created_at_ms))
         .filter(|payment| wanted == OutgoingPaymentState::Unspecified || view::state(payment) == wanted)
         .collect();
     if found.len() > limit {
@@ -83,7 +98,7 @@ pub(super) async fn subscribe(
     request: v1::SubscribePaymentEventsRequest,
 ) -> RpcResult<BoxStream<'static, Result<v1::PaymentEvent, Status>>> {
     require_complete(context).await?;
-    let latest = context.read(State::payment_sequence);
+    let latest = context.read_cluster(State::payment_sequence);
     let after = if request.from_now { latest } else { request.after_sequence };
     if after > latest {
         let why = format!(
@@ -101,7 +116,7 @@ pub(super) async fn subscribe(
     Ok(response)
 }
 
-/// Streams the events after a sequence number, each with its payment as it was then.
+/// Streams the caller's events after a sequence number, each with its payment as it was then.
 pub(in crate::handlers) fn events(
     context: Arc<Context>,
     mut after: u64,
@@ -111,7 +126,7 @@ pub(in crate::handlers) fn events(
         let deliver = async {
             let mut applied = context.consensus.state().watch();
             loop {
-                let latest = context.read(State::payment_sequence);
+                let latest = context.read_cluster(State::payment_sequence);
                 if latest <= after {
                     // The context keeps the sender alive, so this cannot fail.
                     let _ = applied.changed().await;

@@ -6,7 +6,7 @@ use lightning_invoice::SignedRawBolt11Invoice;
 use mux_proto::mux::v1::{self, OutgoingPaymentState};
 use mux_raft::machine::State;
 use mux_raft::machine::sending::{Outcome, OutgoingPayment};
-use mux_raft::types::PaymentHash;
+use mux_raft::types::{ApplicationId, PaymentHash, Scope};
 use muxd_replica::sending::largest_payment_msat;
 use std::collections::BTreeMap;
 
@@ -16,19 +16,35 @@ const IN_DOUBT_MAX: usize = 100;
 pub(super) fn status(context: &Context) -> v1::GetSendingStatusResponse {
     let doubts = context.sender.doubts();
     let in_doubt: Vec<_> = context.read(|state| {
-        doubts.keys().filter_map(|hash| state.payment_in_flight(hash)).take(IN_DOUBT_MAX).cloned().collect()
+        state
+            .payments_in_flight()
+            .filter(|one| doubts.contains_key(&one.hash))
+            .take(IN_DOUBT_MAX)
+            .cloned()
+            .collect()
     });
     let in_doubt = in_doubt.iter().map(|one| payment(context, one, &doubts)).collect();
-    let nodes = context.sender.nodes().map_or_else(Vec::new, |nodes| nodes.status(context.consensus.state()));
+    let mut nodes =
+        context.sender.nodes().map_or_else(Vec::new, |nodes| nodes.status(context.consensus.state()));
     let needs_reconciliation = context.sender.needs_reconciliation();
     context.read(|state| {
-        let totals = state.sending_totals();
+        let (scope, totals) = (context.scope(), state.sending_totals());
+        if scope != Scope::Cluster {
+            for node in &mut nodes {
+                let open = state.payments_in_flight().filter_map(OutgoingPayment::open_attempt);
+                let here = open.filter(|attempt| attempt.request.node.0[..] == node.pub_key[..]);
+                node.in_flight = u32::try_from(here.count()).unwrap_or(u32::MAX);
+                node.last_error.clear();
+            }
+        }
+        let keys = state.unscoped().budgets().keys();
+        let own_keys = keys.filter(|key| scope.includes(ApplicationId::of_budget_key(**key)));
         v1::GetSendingStatusResponse {
             largest_payment_msat: largest_payment_msat(&nodes),
             nodes,
-            budgets: state.budgets().keys().filter_map(|id| budget(state, *id)).collect(),
+            budgets: own_keys.filter_map(|key| budget(state.unscoped(), *key)).collect(),
             needs_reconciliation,
-            in_flight: state.payments_in_flight().len() as u64,
+            in_flight: state.payments_in_flight().count() as u64,
             in_doubt,
             succeeded: totals.succeeded,
             failed: totals.failed,
@@ -91,8 +107,10 @@ pub(super) fn payment(
     let invoice = payment.order.payment_request.parse::<SignedRawBolt11Invoice>().ok();
     let description =
         invoice.and_then(|invoice| Some(invoice.raw_invoice().description()?.as_inner().0.clone()));
+    // An application can track a payment that is not its own, but does not learn the sender.
+    let root_key = if context.scope().includes(payment.owner()) { payment.root_key } else { 0 };
     let budget_name =
-        context.read(|state| state.budgets().get(&payment.root_key).map(|budget| budget.name.clone()));
+        context.read_cluster(|state| state.budgets().get(&root_key).map(|budget| budget.name.clone()));
     v1::OutgoingPayment {
         hash: bytes(&payment.hash.0),
         index: payment.index,
@@ -103,7 +121,8 @@ pub(super) fn payment(
         preimage: payment.success().map(|success| bytes(&success.preimage.0)).unwrap_or_default(),
         payment_request: payment.order.payment_request.clone(),
         description: description.unwrap_or_default(),
-        root_key_id: payment.root_key,
+        root_key_id: root_key,
+        application: context.application_name(ApplicationId::of_budget_key(root_key)),
         budget_name: budget_name.unwrap_or_default(),
         created_at_ms: payment.created_at_ms,
         ended_at_ms: payment.end.as_ref().map_or(0, |end| end.time_ms),

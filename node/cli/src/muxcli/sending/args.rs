@@ -1,10 +1,12 @@
 //! The arguments of `muxcli pay`, `muxcli payment …` and `muxcli budget …`.
 
 use crate::muxcli::args::{PreimageArg, parse_hash};
+use crate::muxcli::export::parse_period;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use mux_raft::types::{Msat, PaymentHash};
 use muxd_common::input::amount::parse_amount;
 use muxd_common::input::count::count;
+use std::ops::Range;
 use std::path::PathBuf;
 
 /// `muxcli pay`
@@ -74,6 +76,15 @@ pub struct PaymentListArgs {
     /// List only payments in this state.
     #[arg(long, ignore_case = true)]
     pub state: Option<PaymentStateArg>,
+    /// First day or month in UTC on which a payment started, such as 2026-03-01 or 2026-03, or an RFC 3339 time.
+    #[arg(long, value_name = "DATE", value_parser = parse_period)]
+    pub from: Option<Range<u64>>,
+    /// Last day or month, which is included, or an RFC 3339 time, which is not.
+    #[arg(long, value_name = "DATE", value_parser = parse_period)]
+    pub to: Option<Range<u64>>,
+    /// List the payments that the application with this name or id sees.
+    #[arg(long, value_name = "NAME")]
+    pub app: Option<String>,
     /// Maximum number of payments to list.
     #[arg(long, default_value_t = 100, value_parser = count::<u32>)]
     pub limit: u32,

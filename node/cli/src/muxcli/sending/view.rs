@@ -24,13 +24,15 @@ fn fee(payment: &OutgoingPayment) -> Option<String> {
 }
 
 pub(super) fn payment_row(payment: &OutgoingPayment) -> Vec<String> {
+    // An application's budget has its name, and can be deleted.
+    let budget = if payment.application.is_empty() { &payment.budget_name } else { &payment.application };
     vec![
         format_ms(payment.created_at_ms),
         payment.index.to_string(),
         state_name(payment).to_owned(),
         format_amount(payment.amount_msat),
         fee(payment).unwrap_or_else(|| "-".into()),
-        if payment.budget_name.is_empty() { "-".into() } else { payment.budget_name.clone() },
+        if budget.is_empty() { "-".into() } else { budget.clone() },
         hex::encode(&payment.hash),
         payment.description.clone(),
     ]
@@ -46,6 +48,7 @@ pub(super) fn payment_text(payment: &OutgoingPayment) -> String {
         ("Fee", fee(payment).unwrap_or_default()),
         ("Fee limit", format_amount(payment.fee_limit_msat)),
         ("Description", payment.description.clone()),
+        ("Application", payment.application.clone()),
         ("Budget", payment.budget_name.clone()),
         ("Started", format_ms(payment.created_at_ms)),
         ("Ended", if payment.ended_at_ms == 0 { String::new() } else { format_ms(payment.ended_at_ms) }),
@@ -90,6 +93,7 @@ pub(super) fn payment_json(payment: &OutgoingPayment) -> Value {
         "payment_request": payment.payment_request,
         "description": payment.description,
         "root_key_id": payment.root_key_id,
+        "application": payment.application,
         "budget_name": payment.budget_name,
         "created_at_ms": payment.created_at_ms,
         "ended_at_ms": payment.ended_at_ms,

@@ -3,7 +3,7 @@
 use super::Call;
 use super::track::{permission_denied, require_complete};
 use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, ListPaymentsResponse, Payment};
-use mux_raft::consensus::StateCell;
+use mux_raft::archive::ScopedCell;
 use mux_raft::machine::ArchiveUnreadable;
 use mux_raft::machine::sending::OutgoingPayment;
 use muxd_replica::sending::records::lnd_payment;
@@ -28,7 +28,7 @@ pub(in crate::handlers::lnd) async fn list_payments(
     }
     require_complete(&call).await?;
     let (totals, in_flight) =
-        call.context.read(|state| (state.sending_totals(), state.payments_in_flight().len()));
+        call.context.read(|state| (state.sending_totals(), state.payments_in_flight().count()));
     let total = (totals.succeeded + totals.failed + in_flight as u64).saturating_sub(totals.replaced);
     if total > 0 && !call.caller.may_read {
         return Err(permission_denied());
@@ -51,7 +51,7 @@ pub(in crate::handlers::lnd) async fn list_payments(
 }
 
 /// Returns the requested payments in ascending order, but at most one more than [`PAGE_MAX`].
-fn page(cell: &StateCell, request: &ListPaymentsRequest) -> Result<Vec<Payment>, ArchiveUnreadable> {
+fn page(cell: ScopedCell<'_>, request: &ListPaymentsRequest) -> Result<Vec<Payment>, ArchiveUnreadable> {
     let wanted = match request.max_payments {
         0 => PAGE_DEFAULT,
         count => usize::try_from(count).unwrap_or(usize::MAX).min(PAGE_MAX + 1),
@@ -83,7 +83,7 @@ fn page(cell: &StateCell, request: &ListPaymentsRequest) -> Result<Vec<Payment>,
 }
 
 fn is_listed(
-    cell: &StateCell,
+    cell: ScopedCell<'_>,
     request: &ListPaymentsRequest,
     payment: &OutgoingPayment,
 ) -> Result<bool, ArchiveUnreadable> {

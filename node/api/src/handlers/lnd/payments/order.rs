@@ -5,7 +5,8 @@ use crate::handlers::context::Context;
 use crate::handlers::lnd::decode::{expiry_s, parse};
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::ORDER_BYTES_MAX;
-use mux_raft::types::{Msat, PaymentHash};
+use mux_raft::types::{Msat, PaymentHash, PaymentSecret};
+use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_front_node::TAG_RECORD;
 use muxd_replica::sending::{Destination, Order};
 use prost::Message as _;
@@ -31,6 +32,15 @@ pub(super) fn amount(sat: i64, msat: i64) -> Result<Msat, Status> {
     msat.map(Msat).map_err(|_| Status::unknown("amount cannot be negative"))
 }
 
+/// Returns whether the caller would pay itself. To an application, the cluster's other invoices are another node's.
+fn is_own(context: &Context, invoice: &ForeignInvoice) -> bool {
+    let owner = || {
+        let secret = PaymentSecret(invoice.payment_secret()?.0);
+        context.keys.secrets().open(&invoice.hash, &secret)?.owner(&secret)
+    };
+    invoice.payee == *context.keys.node_public() && context.scope().includes(owner())
+}
+
 /// Validates a request that has a payment request.
 pub(super) fn order(context: &Context, root_key: u64, request: SendPaymentRequest) -> Result<Order, Status> {
     let refuse = |text: &str| Err(Status::unknown(text));
@@ -53,7 +63,7 @@ pub(super) fn order(context: &Context, root_key: u64, request: SendPaymentReques
         (amount, Msat::ZERO) | (Msat::ZERO, amount) => amount,
         _ => return refuse("amount must not be specified when paying a non-zero amount invoice"),
     };
-    if !request.allow_self_payment && invoice.payee == *context.keys.node_public() {
+    if !request.allow_self_payment && is_own(context, &invoice) {
         return refuse("self-payments not allowed");
     }
     let Ok(timeout_s) = u64::try_from(request.timeout_seconds) else {

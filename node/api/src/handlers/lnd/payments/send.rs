@@ -14,6 +14,8 @@ use muxd_replica::sending::{START_WITHIN, Started};
 use tonic::Status;
 
 const NO_BUDGET: &str = "this macaroon has no budget for outgoing payments: see `muxcli budget add`";
+const NO_APPLICATION_BUDGET: &str =
+    "this macaroon has no budget for outgoing payments: see `muxcli app set` and `muxcli app rotate`";
 const NO_INVOICE: &str = "the cluster pays only BOLT 11 invoices";
 
 /// The result of a request to pay.
@@ -36,7 +38,11 @@ pub(in crate::handlers::lnd) async fn send_payment(
 pub(super) async fn send(call: &Call, request: SendPaymentRequest) -> Result<Sent, Status> {
     let Some(root_key) = call.caller.spending_key.filter(|_| !request.payment_request.is_empty()) else {
         require_unpaid(call, hash_of(&call.context, &request.payment_request, &request.payment_hash)).await?;
-        let why = if call.caller.spending_key.is_some() { NO_INVOICE } else { NO_BUDGET };
+        let why = match (call.caller.spending_key, call.context.scope().application()) {
+            (Some(_), _) => NO_INVOICE,
+            (None, Some(_)) => NO_APPLICATION_BUDGET,
+            (None, None) => NO_BUDGET,
+        };
         // Log the reason, because LND's `Payment` message has no field for it.
         tracing::warn!("failed an application's outgoing payment: {why}");
         return Ok(Sent::Declined(why));
@@ -60,8 +66,7 @@ fn recorded(started: Started) -> Result<Box<OutgoingPayment>, Status> {
 /// Checks that a failure may be reported for this hash.
 pub(super) async fn require_unpaid(call: &Call, hash: Option<PaymentHash>) -> Result<(), Status> {
     let Some(hash) = hash else { return Ok(()) };
-    let records = call.context.sender.look_up_foreign(&hash).await;
-    let latest = track::latest(call, hash).await?;
+    let (latest, records) = track::latest_with_records(call, hash).await?;
     if let Some(blocked) =
         latest.as_ref().and_then(Started::blocked_by).or_else(|| Started::blocked_at(&records))
     {

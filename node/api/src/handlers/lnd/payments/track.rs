@@ -15,7 +15,7 @@ use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_replica::sending::records::{lnd_payment, tag_of};
-use muxd_replica::sending::{NodeRecord, START_WITHIN, not_reconciled};
+use muxd_replica::sending::{HashView, NodeRecord, START_WITHIN, not_reconciled};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -38,25 +38,36 @@ pub(super) async fn require_complete(call: &Call) -> Result<(), Status> {
 fn require_reconciled(call: &Call) -> Result<(), Status> {
     // A spending macaroon proves that the original cluster could send, even if the backup is older than any budget.
     let could_send =
-        call.caller.spending_key.is_some() && call.context.read(State::needs_payment_reconciliation);
+        call.caller.spending_key.is_some() && call.context.read_cluster(State::needs_payment_reconciliation);
     if could_send || call.context.sender.needs_reconciliation() {
         return Err(ApiError::from(not_reconciled()).into());
     }
     Ok(())
 }
 
-/// Returns the latest payment of a hash by a linearizable read.
-pub(super) async fn latest(call: &Call, hash: PaymentHash) -> Result<Option<OutgoingPayment>, Status> {
+/// Returns the caller's view of a hash by a linearizable read.
+async fn view(call: &Call, hash: PaymentHash) -> Result<HashView, Status> {
     if !planted(Mutant::SendTracksStale) {
         call.context.consensus.read_barrier().await.map_err(ApiError::from)?;
     }
     // Check this first, because a reconciliation that ends during the lookup would vouch for an outdated result.
     let reconciled = require_reconciled(call);
-    let latest = call.context.sender.find(hash).await.map_err(ApiError::from)?;
-    if latest.as_ref().is_none_or(OutgoingPayment::has_failed) {
+    let view = call.context.sender.view(call.context.scope(), hash).await.map_err(ApiError::from)?;
+    if view.latest.as_ref().is_none_or(OutgoingPayment::has_failed) {
         reconciled?;
     }
-    Ok(latest)
+    Ok(view)
+}
+
+/// Returns the latest payment of a hash and the paying nodes' records of it, as far as the caller may see them.
+pub(super) async fn latest_with_records(
+    call: &Call,
+    hash: PaymentHash,
+) -> Result<(Option<OutgoingPayment>, Vec<(NodePubkey, NodeRecord)>), Status> {
+    let mut records = call.context.sender.look_up_foreign(&hash).await;
+    let view = view(call, hash).await?;
+    view.hide_records(&mut records);
+    Ok((view.latest, records))
 }
 
 pub(in crate::handlers::lnd) async fn track_payment(
@@ -65,7 +76,7 @@ pub(in crate::handlers::lnd) async fn track_payment(
 ) -> Result<Updates<Payment>, Status> {
     let hash = PaymentHash(bytes_32("hash", &request.payment_hash)?);
     let only_final = request.no_inflight_updates;
-    let found = match latest(&call, hash).await?.filter(|payment| !payment.has_failed()) {
+    let found = match view(&call, hash).await?.latest.filter(|payment| !payment.has_failed()) {
         Some(payment) => Some(updates(Arc::clone(&call.context), payment, only_final)),
         None => Box::pin(confirm_unpaid(&call, hash, only_final)).await?,
     };
@@ -90,8 +101,8 @@ async fn confirm_unpaid(
     }
     // A replica may still be starting a payment for a call that its client has given up.
     sleep_until(call.caller.arrived + START_WITHIN).await;
-    let mut records = context.sender.look_up_foreign(&hash).await;
-    let Some(payment) = latest(call, hash).await? else {
+    let (latest, mut records) = latest_with_records(call, hash).await?;
+    let Some(payment) = latest else {
         return at_front_nodes(context, records, only_final);
     };
     // Another client of a node may have paid the hash. An open record with a tag is a fenced request.
@@ -180,12 +191,8 @@ pub(super) async fn final_state(
         () = context.stop.cancelled() => return Err(interrupted("this replica is shutting down")),
         _ = context.quorum_lost(), if needs_quorum => return Err(interrupted("this replica has no quorum or is behind")),
     }
-    let found = context.look_up(move |cell| cell.payment_events(index..=index, false, 1)).await?;
-    found
-        .into_iter()
-        .next()
-        .map(|(_, payment)| payment)
-        .ok_or_else(|| interrupted("this replica was far behind"))
+    let found = context.look_up(move |cell| cell.payment_at(index)).await?;
+    found.ok_or_else(|| interrupted("this replica was far behind"))
 }
 
 pub(in crate::handlers::lnd) async fn track_payments(
@@ -194,9 +201,10 @@ pub(in crate::handlers::lnd) async fn track_payments(
 ) -> Result<Updates<Payment>, Status> {
     require_complete(&call).await?;
     let Call { context, caller, .. } = call;
-    let progress = (!request.no_inflight_updates).then(|| context.sender.progress_of_all());
-    let (sequence, mut in_flight): (_, Vec<_>) = context
-        .read(|state| (state.payment_sequence(), state.payments_in_flight().map(lnd_payment).collect()));
+    let progress = (!request.no_inflight_updates).then(|| context.sender.progress_of_all(context.scope()));
+    let (sequence, mut in_flight): (_, Vec<_>) = context.read(|state| {
+        (state.unscoped().payment_sequence(), state.payments_in_flight().map(lnd_payment).collect())
+    });
     context.sender.add_htlcs(&mut in_flight);
     // `None` marks the end of the events, and so of the whole stream.
     let events = events(context, sequence)

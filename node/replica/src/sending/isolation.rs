@@ -1,0 +1,123 @@
+//! What a caller may learn about a payment hash, from the cluster and from the front nodes.
+//!
+//! An application refunds a payment that it cannot find. A payment is therefore hidden only if it has failed, or if
+//! another application provably sent it.
+
+use super::nodes::NodeRecord;
+use super::records::tag_of;
+use super::{SendError, Sender};
+use mux_proto::lndapi::lnrpc::Payment;
+use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
+use mux_raft::consensus::StateCell;
+use mux_raft::machine::sending::OutgoingPayment;
+use mux_raft::machine::{ArchiveUnreadable, State};
+use mux_raft::types::{ApplicationId, NodePubkey, PaymentHash, Scope};
+
+/// The cluster's payments of one hash, for one caller.
+pub struct HashView {
+    /// The latest payment that the caller may track.
+    pub latest: Option<OutgoingPayment>,
+    /// The value of `follows` for a new payment.
+    pub(super) follows: u64,
+    /// The cluster's latest payment, if it is another application's.
+    hidden: Option<OutgoingPayment>,
+    scope: Scope,
+}
+
+impl HashView {
+    fn read(cell: &StateCell, scope: Scope, hash: &PaymentHash) -> Result<Self, ArchiveUnreadable> {
+        if scope == Scope::Cluster {
+            let latest = cell.find_payment(hash)?;
+            let follows = latest.as_ref().map_or(0, |latest| latest.index);
+            return Ok(Self { latest, follows, hidden: None, scope });
+        }
+        // This is read first, so that a new payment never follows one that the other reads have missed.
+        let follows = cell.scoped(scope).payment_to_follow(hash)?;
+        let hidden = cell.find_payment(hash)?.filter(|payment| !payment.is_trackable_in(scope));
+        Ok(Self { latest: cell.scoped(scope).find_payment(hash)?, follows, hidden, scope })
+    }
+
+    /// Returns whether another application has paid the hash or is paying it.
+    pub(super) fn is_taken(&self) -> bool {
+        self.hidden.as_ref().is_some_and(|payment| !payment.has_failed())
+    }
+
+    /// Removes the front nodes' records that the caller must not see. The view must be from a linearizable read that
+    /// started after the records were read, or it may lack their payments.
+    pub fn hide_records(&self, records: &mut Vec<(NodePubkey, NodeRecord)>) {
+        records.retain(|(_, record)| !matches!(record, Ok(Some((record, _))) if self.hides(record)));
+    }
+
+    fn hides(&self, record: &Payment) -> bool {
+        let Some(tag) = tag_of(record).filter(|_| self.scope != Scope::Cluster) else { return false };
+        let mut attempts = self.hidden.iter().flat_map(|payment| &payment.attempts);
+        match record.status() {
+            PaymentStatus::Failed => true,
+            // A success that the cluster has not recorded, as after an operator's wrong resolution, has no owner.
+            PaymentStatus::Succeeded if !self.is_taken() => false,
+            _ => attempts.any(|attempt| attempt.request.tag == tag),
+        }
+    }
+
+    /// Returns the hash's sender if that is a removed application with the caller's name.
+    fn predecessor(&self, state: &State) -> Option<ApplicationId> {
+        let owner = self.hidden.as_ref().filter(|_| self.is_taken())?.owner()?;
+        let all = state.all_applications();
+        (all.get(&owner)?.name == all.get(&self.scope.application()?)?.name).then_some(owner)
+    }
+}
+
+impl Sender {
+    /// Returns a caller's view of a hash in the applied state.
+    pub async fn view(&self, scope: Scope, hash: PaymentHash) -> Result<HashView, SendError> {
+        let view = self.look_up(move |cell| HashView::read(cell, scope, &hash)).await?;
+        // An operator who removes an application and adds it again may still be running the same program.
+        match self.read(|state| view.predecessor(state)) {
+            None => Ok(view),
+            Some(id) => Err(SendError::Refused(format!(
+                "a removed application with the same name has paid this hash or is paying it: to track its \
+                 payments, add it again with `muxcli app add NAME --id {id}`"
+            ))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::core::plan;
+    use super::*;
+    use PaymentStatus::{Failed, InFlight, Succeeded};
+    use mux_raft::machine::sending::{Attempt, AttemptTag, PaymentOrder};
+    use mux_raft::types::Msat;
+    use muxd_front_node::TAG_RECORD;
+
+    #[test]
+    fn a_live_record_is_hidden_only_if_it_is_an_attempt_of_another_application() {
+        let [caller, other] = [1, 2].map(|id| ApplicationId::new(id).unwrap());
+        let request = plan(NodePubkey([2; 33]), AttemptTag([1; 16]), 0, 0);
+        let hidden = Some(OutgoingPayment {
+            hash: PaymentHash([1; 32]),
+            id: request.tag,
+            index: 1,
+            root_key: other.budget_key(),
+            order: PaymentOrder::default(),
+            amount_msat: Msat(1_000),
+            fee_limit_msat: Msat::ZERO,
+            created_at_ms: 0,
+            retry_until_ms: 0,
+            attempts: vec![Attempt { request, is_seen: true, failure: None }],
+            end: None,
+        });
+        let view = HashView { latest: None, follows: 1, hidden, scope: Scope::Application(caller) };
+        for (tag, expected) in [(Some(1_u8), [true; 3]), (Some(9), [false, false, true]), (None, [false; 3])]
+        {
+            let mut record = Payment::default();
+            if let Some(tag) = tag {
+                record.first_hop_custom_records.insert(TAG_RECORD, vec![tag; 16].into());
+            }
+            let hides =
+                |status: PaymentStatus| view.hides(&Payment { status: status.into(), ..record.clone() });
+            assert_eq!([InFlight, Succeeded, Failed].map(hides), expected, "tag {tag:?}");
+        }
+    }
+}
