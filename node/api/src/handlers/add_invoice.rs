@@ -145,7 +145,7 @@ fn origin(request: &proto::AddInvoiceRequest) -> Result<PreimageSource, ApiError
 }
 
 impl Context {
-    /// Creates an invoice, and stores it unless it is stateless.
+    /// Creates an invoice that the caller's application owns, and stores it unless it is stateless.
     pub(super) async fn create_invoice(
         &self,
         params: &InvoiceParams,
@@ -160,7 +160,7 @@ impl Context {
             }
             spec => spec?,
         };
-        let margin_blocks = self.read(|state| state.settings().margin_blocks);
+        let margin_blocks = self.read_cluster(|state| state.settings().margin_blocks);
         if matches!(params.origin, PreimageSource::Hold(_)) {
             warnings.extend(invoice::keep_hold_time(&mut spec, margin_blocks));
             warnings.extend(self.hold_invoice_warnings());
@@ -174,7 +174,10 @@ impl Context {
             &self.keys,
             self.config.network,
             (&spec, &entry_hops),
-            invoice::Issuer { mark: self.read(State::restore_mark), owner: None },
+            invoice::Issuer {
+                mark: self.read_cluster(State::restore_mark),
+                owner: self.scope().application(),
+            },
             now_secs,
             &mut rand::rng(),
         )
@@ -224,7 +227,7 @@ impl Context {
             hints::choose
         };
         let hints::HintSelection { hints, entry_hops, warnings } =
-            self.read(|state| choose(state, &facts, amount_msat, defaults.hints, turn))?;
+            self.read_cluster(|state| choose(state, &facts, amount_msat, defaults.hints, turn))?;
         let spec = InvoiceSpec {
             hash: match &params.origin {
                 PreimageSource::Own => InvoiceHash::Stored,
@@ -247,7 +250,7 @@ impl Context {
     /// is accurate to about a second even if this replica's clock is wrong. Without a quorum, log time stalls and the
     /// local clock is the better estimate.
     fn now_secs(&self) -> u64 {
-        let (log_ms, wall_ms) = (self.read(State::time_ms), self.wiring.clock.wall_ms());
+        let (log_ms, wall_ms) = (self.read_cluster(State::time_ms), self.wiring.clock.wall_ms());
         let quorum = self.consensus.status().borrow().quorum;
         (if quorum && log_ms > 0 { log_ms } else { wall_ms.max(log_ms) }) / 1_000
     }
@@ -334,7 +337,7 @@ impl Context {
         hash: PaymentHash,
     ) -> Result<Option<Invoice>, ApiError> {
         // Check memory first, because the current API call has usually just added the invoice.
-        let own = self.consensus.state().recent_invoice(&hash);
+        let own = self.consensus.state().scoped(self.scope()).recent_invoice(&hash);
         if let Some(own) = own.filter(|invoice| invoice.add_index == add_index) {
             return Ok(Some(own));
         }

@@ -40,7 +40,7 @@ pub(super) async fn save_backup(
         Err(error) => return Err(ApiError::from(error).into()),
     }
     // A replica can be empty, for example after it lost its disk. Restoring its backup would produce an empty cluster.
-    if context.read(|state| state.applied().index) == 0 {
+    if context.read_cluster(|state| state.applied().index) == 0 {
         return Err(Status::failed_precondition(
             "this replica has no data to back up yet: use a replica that has the cluster's data",
         ));
@@ -111,7 +111,7 @@ pub(super) async fn accept_restoration(
 ) -> RpcResult<proto::AcceptRestorationResponse> {
     let deadline = deadline(request.metadata());
     context.submit(Command::AcceptRestoration, fresh_request(), deadline).await?;
-    let given_up = context.read(|state| {
+    let given_up = context.read_cluster(|state| {
         let restored = state.restored();
         restored.iter().flat_map(|restored| &restored.given_up).map(ToString::to_string).collect()
     });

@@ -48,7 +48,7 @@ impl BooksService for BooksApi {
             )
         })?;
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
-        let now_ms = context.read(State::time_ms);
+        let now_ms = context.read_cluster(State::time_ms);
         let period = period(request.into_inner(), now_ms)?;
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {

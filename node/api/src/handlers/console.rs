@@ -107,7 +107,8 @@ impl ConsoleService for ConsoleApi {
         request: Request<ListWebhookFailuresRequest>,
     ) -> RpcResult<ListWebhookFailuresResponse> {
         let reports = replicas::call_all(&self.0, Call::WebhookFailures(request.into_inner())).await;
-        let failures = reports.into_values().flat_map(|report| report.webhook_failures).collect();
+        let mut failures: Vec<_> = reports.into_values().flat_map(|report| report.webhook_failures).collect();
+        self.0.read(|state| failures.retain(|failure| state.webhook(failure.webhook_id).is_some()));
         Ok(Response::new(ListWebhookFailuresResponse { failures }))
     }
 

@@ -6,8 +6,10 @@ use super::context::Context;
 use super::error::ApiError;
 use super::{RpcResult, view};
 use mux_proto::mux::v1 as proto;
+use mux_raft::archive::EventPage;
 use mux_raft::machine::model::Event;
-use mux_raft::types::PaymentHash;
+use mux_raft::types::{ApplicationId, PaymentHash};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -17,7 +19,7 @@ use tonic::{Request, Response, Status};
 pub const AFTER_SEQUENCE: &str = "mux-after-sequence";
 
 /// Number of events per read. The state machine cannot apply entries during a read.
-pub(super) const BATCH: usize = 256;
+const BATCH: usize = 256;
 
 /// Number of events that are queued for a slow subscriber. Reading pauses while the queue is full, so no event is lost.
 const QUEUE: usize = 256;
@@ -32,7 +34,7 @@ pub(super) async fn subscribe_events(
     let only = if request.hash.is_empty() { None } else { Some(payment_hash(&request.hash)?) };
     let after = if request.from_now {
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
-        context.read(mux_raft::machine::State::event_sequence)
+        context.read_cluster(mux_raft::machine::State::event_sequence)
     } else {
         check_sequence_exists(context, request.after_sequence).await?;
         context.check_resumable("after_sequence", request.after_sequence)?;
@@ -58,7 +60,7 @@ pub(super) async fn subscribe_events(
 /// Rejects a sequence number that the cluster has not reached. Such a number comes from another cluster or from before
 /// a restore, and the subscriber would miss all events up to it. Without a quorum the check is skipped.
 async fn check_sequence_exists(context: &Context, after: u64) -> Result<(), ApiError> {
-    let last = || context.read(mux_raft::machine::State::event_sequence);
+    let last = || context.read_cluster(mux_raft::machine::State::event_sequence);
     if after <= last() || context.consensus.read_barrier().await.is_err() || after <= last() {
         return Ok(());
     }
@@ -69,16 +71,42 @@ async fn check_sequence_exists(context: &Context, after: u64) -> Result<(), ApiE
     )))
 }
 
-/// Returns the next batch of events after a sequence number. Uses a blocking thread only for archived events.
-pub(super) async fn next_events(context: &Context, after: u64) -> Result<Vec<Event>, ApiError> {
-    let recent = context.read(|state| {
-        let is_recent = after.saturating_add(1) >= state.first_event_in_memory();
-        is_recent.then(|| state.events_after(after).take(BATCH).cloned().collect())
-    });
+/// Returns the caller's next events after a sequence number. Uses a blocking thread only for archived events.
+pub(super) async fn next_events(context: &Context, after: u64) -> Result<EventPage, ApiError> {
+    let recent = context.consensus.state().scoped(context.scope()).recent_event_page(after, BATCH);
     match recent {
-        Some(events) => Ok(events),
-        None => context.look_up(move |cell| cell.list_events(after, BATCH)).await,
+        Some(page) => Ok(page),
+        None => context.look_up(move |cell| cell.event_page(after, BATCH)).await,
     }
+}
+
+/// Maps the payment hashes of events to their owners. Uses a blocking thread only for archived events.
+async fn owners_of(
+    context: &Context,
+    events: &[Event],
+) -> Result<BTreeMap<PaymentHash, ApplicationId>, ApiError> {
+    let (mut owners, mut archived) = (BTreeMap::new(), BTreeSet::new());
+    context.read_cluster(|state| {
+        let has_applications = !state.all_applications().is_empty();
+        for event in events {
+            if let Some(owner) = context.scope().application().or_else(|| state.event_owner(event.sequence)) {
+                owners.insert(event.hash, owner);
+            } else if has_applications && event.sequence < state.first_event_in_memory() {
+                archived.insert(event.hash);
+            }
+        }
+    });
+    if archived.is_empty() {
+        return Ok(owners);
+    }
+    let read = context.look_up(move |cell| {
+        for hash in archived {
+            let owner = cell.find_invoice(&hash)?.and_then(|found| found.invoice.owner());
+            owners.extend(owner.map(|owner| (hash, owner)));
+        }
+        Ok(owners)
+    });
+    read.await
 }
 
 async fn deliver(
@@ -91,27 +119,27 @@ async fn deliver(
     loop {
         // Mark the state as seen before reading it, so that no change is missed.
         applied.mark_unchanged();
-        let batch = next_events(context, after).await?;
-        if let Some(first) = batch.first()
-            && context.read(|state| state.are_events_pruned(after, first.sequence))
-        {
+        let EventPage { mut events, reached, is_full, follows_pruning, .. } =
+            next_events(context, after).await?;
+        if follows_pruning {
             let why = format!(
                 "events before {} are no longer kept: list the invoices, then subscribe from there",
-                first.sequence
+                events.first().map_or(reached.saturating_add(1), |first| first.sequence)
             );
             return Err(ApiError::OutOfRange(why));
         }
-        let full = batch.len() == BATCH;
-        let is_wanted = |event: &&Event| only.is_none_or(|hash| hash == event.hash);
-        let addresses = context.addresses_of(batch.iter().filter(is_wanted)).await?;
-        after = batch.last().map_or(after, |last| last.sequence);
-        for event in batch.iter().filter(is_wanted) {
+        after = reached;
+        events.retain(|event| only.is_none_or(|hash| hash == event.hash));
+        let addresses = context.addresses_of(events.iter()).await?;
+        let owners = owners_of(context, &events).await?;
+        for event in &events {
             let address = addresses.get(&event.hash).cloned().unwrap_or_default();
-            if sender.send(Ok(view::event(event, address))).await.is_err() {
+            let application = context.application_name(owners.get(&event.hash).copied());
+            if sender.send(Ok(view::event(event, address, application))).await.is_err() {
                 return Ok(());
             }
         }
-        if !full && applied.changed().await.is_err() {
+        if !is_full && applied.changed().await.is_err() {
             return Ok(());
         }
     }

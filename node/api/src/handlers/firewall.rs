@@ -70,7 +70,7 @@ impl FirewallService for FirewallApi {
         request: Request<proto::GetFirewallStatusRequest>,
     ) -> RpcResult<proto::GetFirewallStatusResponse> {
         let proto::GetFirewallStatusRequest { front_node, with_peers } = request.into_inner();
-        let revision = self.0.read(State::firewall_revision);
+        let revision = self.0.read_cluster(State::firewall_revision);
         let status_of = async |view: FrontNodeView| {
             let call = async {
                 proxy_of(&view)?.firewall_status(with_peers).await.map_err(|error| failed(&view, &error))
@@ -128,7 +128,7 @@ impl FirewallService for FirewallApi {
 impl FirewallApi {
     /// Returns the applied rules, with the default for each setting that was never changed.
     fn rules(&self) -> Result<proto::FirewallRules, ApiError> {
-        let rules = Rules::try_from(&self.0.read(raft_log::rules_in));
+        let rules = Rules::try_from(&self.0.read_cluster(raft_log::rules_in));
         Ok((&rules
             .map_err(|error| ApiError::Internal(format!("a stored firewall rule is invalid: {error}")))?)
             .into())

@@ -32,8 +32,8 @@ const CHECK_DEADLINE: Duration = Duration::from_secs(8);
 /// `mux.v1.ClusterService/ListFrontNodes`: reads this replica's local state and needs no quorum.
 pub(super) fn list_front_nodes(context: &Context) -> Response<proto::ListFrontNodesResponse> {
     let links = (context.links)();
-    let front_nodes =
-        context.read(|state| state.front_nodes().map(|front| info(context, state, &links, front)).collect());
+    let front_nodes = context
+        .read_cluster(|state| state.front_nodes().map(|front| info(context, state, &links, front)).collect());
     Response::new(proto::ListFrontNodesResponse { front_nodes })
 }
 
@@ -47,14 +47,14 @@ pub(super) async fn add_front_node(
     let access = access(&request)?;
     let cltv_delta = cltv_delta(context, request.cltv_delta)?;
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    let policy = context.read(|state| {
+    let policy = context.read_cluster(|state| {
         let version = policy_version(request.fee_base_msat, request.fee_ppm, cltv_delta);
         let taken =
             |scid| state.all_front_nodes().any(|other| other.node != node && other.policy_of(scid).is_some());
         let scid = context.keys.virtual_scid(&node, version, &taken);
         FrontNodePolicy { scid, fee_base_msat: request.fee_base_msat, fee_ppm: request.fee_ppm, cltv_delta }
     });
-    let known = context.read(|state| state.front_node(&node).is_some());
+    let known = context.read_cluster(|state| state.front_node(&node).is_some());
     if known && context.config.front_nodes.iter().any(|front| front.pubkey == node) {
         let why = "this front node is defined in this replica's configuration file, which takes precedence: change \
                    the file on every replica, then do a rolling restart";
@@ -94,7 +94,7 @@ pub(super) async fn remove_front_node(
     let request = request.into_inner();
     let node = pubkey(&request.pub_key)?;
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    let unresolved = context.read(|state| state.unresolved_htlcs(&node).count());
+    let unresolved = context.read_cluster(|state| state.unresolved_htlcs(&node).count());
     if unresolved > 0 && !request.force {
         let why = format!(
             "{unresolved} HTLCs on this front node are still unresolved: disable the node and wait until they resolve \
@@ -104,7 +104,8 @@ pub(super) async fn remove_front_node(
     }
     let command = Command::RemoveFrontNode { node, force: request.force };
     context.submit(command, fresh_request(), deadline).await?;
-    let open = context.read(|state| state.invoice_counts().get(&InvoiceState::Open).copied().unwrap_or(0));
+    let open =
+        context.read_cluster(|state| state.invoice_counts().get(&InvoiceState::Open).copied().unwrap_or(0));
     tracing::info!(front_node = %node.short(), force = request.force, unresolved, open_invoices = open, "front node removed");
     Ok(Response::new(proto::RemoveFrontNodeResponse { open_invoices: open }))
 }
@@ -204,7 +205,7 @@ fn with_address_hints(why: String, access: &FrontNodeAccess) -> String {
 
 fn find(context: &Context, node: &NodePubkey) -> Option<proto::FrontNodeInfo> {
     let links = (context.links)();
-    context.read(|state| state.front_node(node).map(|front| info(context, state, &links, front)))
+    context.read_cluster(|state| state.front_node(node).map(|front| info(context, state, &links, front)))
 }
 
 fn info(context: &Context, state: &State, links: &[LinkStatus], front: &FrontNode) -> proto::FrontNodeInfo {

@@ -180,7 +180,7 @@ impl Context {
         let mut nodes: Vec<_> = setups.collect();
         nodes.sort_by(|one, other| one.alias.cmp(&other.alias));
         // A replica that has applied nothing does not know the cluster's level.
-        let current = self.read(|state| (state.applied().index > 0).then(|| state.feature_level()));
+        let current = self.read_cluster(|state| (state.applied().index > 0).then(|| state.feature_level()));
         let replica = self.consensus.status().borrow().id;
         current.and_then(of_level).into_iter().chain(of_nodes(replica, &nodes)).collect()
     }

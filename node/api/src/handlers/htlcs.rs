@@ -24,7 +24,7 @@ pub(super) async fn list_htlcs(
             && at.is_none_or(|node| node == htlc.key.node)
             && !(request.only_unresolved && htlc.final_state.is_final())
     };
-    let mut htlcs: Vec<Htlc> = context.read(|state| {
+    let mut htlcs: Vec<Htlc> = context.read_cluster(|state| {
         let all = state.all_front_nodes().flat_map(|front| state.htlcs_of(&front.node));
         all.filter(is_wanted).take(limit).cloned().collect()
     });

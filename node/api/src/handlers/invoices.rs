@@ -5,10 +5,10 @@ use super::context::Context;
 use super::error::ApiError;
 use super::{RpcResult, view};
 use mux_proto::mux::v1 as proto;
-use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
-use mux_raft::consensus::StateCell;
+use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage, ScopedCell};
+use mux_raft::machine::ArchiveUnreadable;
 use mux_raft::machine::model::InvoiceState;
-use mux_raft::machine::{ArchiveUnreadable, State};
+use mux_raft::types::Scope;
 use tonic::Response;
 
 const PAGE_DEFAULT: usize = 100;
@@ -46,9 +46,13 @@ pub(super) async fn list_invoices(
     let limit = page_size(request.limit);
     let wanted = states(&request.states)?;
     context.barrier(request.consistency).await?;
+    let scope = match request.application.as_str() {
+        "" => context.scope(),
+        name => Scope::Application(context.application_named(name)?),
+    };
     let scan =
         InvoiceScan { after: request.after_add_index, newest_first: request.newest_first, limit, wanted };
-    let (found, next_add_index) = context.look_up(move |cell| scan.run(cell)).await?;
+    let (found, next_add_index) = context.look_up_cluster(move |cell| scan.run(cell.scoped(scope))).await?;
     let invoices = found.iter().map(|found| view::invoice(context, found)).collect();
     Ok(Response::new(proto::ListInvoicesResponse { invoices, next_add_index }))
 }
@@ -66,12 +70,12 @@ struct InvoiceScan {
 
 impl InvoiceScan {
     /// Returns the page and the cursor for the next page, which is 0 after the last page.
-    fn run(&self, cell: &StateCell) -> Result<(Vec<FoundInvoice>, u64), ArchiveUnreadable> {
+    fn run(&self, cell: ScopedCell<'_>) -> Result<(Vec<FoundInvoice>, u64), ArchiveUnreadable> {
         let (mut page, mut last) = (Vec::new(), self.after);
         if !self.wanted.is_empty() && self.wanted.iter().all(|state| IN_FLIGHT.contains(state)) {
             return Ok(self.in_flight(cell));
         }
-        let counts = cell.read(State::invoice_counts);
+        let counts = cell.read(|state| state.invoice_counts());
         if !self.wanted.is_empty() && !self.wanted.iter().any(|state| counts.contains_key(state)) {
             return Ok((page, 0));
         }
@@ -99,10 +103,10 @@ impl InvoiceScan {
     }
 
     /// Lists invoices in the states of [`IN_FLIGHT`] without reading the archive.
-    fn in_flight(&self, cell: &StateCell) -> (Vec<FoundInvoice>, u64) {
+    fn in_flight(&self, cell: ScopedCell<'_>) -> (Vec<FoundInvoice>, u64) {
         let range = self.batch_after(self.after);
         let mut matching: Vec<_> = cell.read(|state| {
-            let invoices = state.accepted_sets().chain(state.decided_from(0));
+            let invoices = state.accepted_sets().chain(state.invoices_decided(0..=u64::MAX));
             let invoices = invoices.filter(|invoice| {
                 self.wanted.contains(&invoice.state)
                     && (range.first..=range.last).contains(&invoice.add_index)

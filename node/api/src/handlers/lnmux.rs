@@ -32,7 +32,7 @@ impl Service for LnmuxService {
 
     async fn get_info(&self, _: Request<proto::GetInfoRequest>) -> RpcResult<proto::GetInfoResponse> {
         let context = &self.0;
-        let info = context.read(|state| proto::GetInfoResponse {
+        let info = context.read_cluster(|state| proto::GetInfoResponse {
             pub_key: bytes(&context.keys.node_pubkey().0),
             network: context.config.network.name().into(),
             nodes: state.front_nodes().map(|f| proto::NodeInfo { pub_key: bytes(&f.node.0) }).collect(),

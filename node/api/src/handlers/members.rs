@@ -26,7 +26,7 @@ pub(super) async fn list_members(context: &Context) -> RpcResult<proto::ListMemb
     // outdated list of desired members, which is acceptable.
     let _ = context.consensus.read_barrier().await;
     let raft = context.consensus.status().borrow().clone();
-    let zones = context.zones.get().map(|zones| context.read(|state| zones.of_members(&raft, state)));
+    let zones = context.zones.get().map(|zones| context.read_cluster(|state| zones.of_members(&raft, state)));
     let zones = zones.unwrap_or_default();
     let members = members.into_iter().map(|view| info(view, &zones)).collect();
     Ok(Response::new(proto::ListMembersResponse { members, wanted: wanted(context) }))
@@ -93,7 +93,7 @@ pub(super) async fn change_by(
 
 /// Returns the desired members from the replicated state.
 fn wanted(context: &Context) -> Vec<proto::WantedMember> {
-    context.read(|state| {
+    context.read_cluster(|state| {
         let of = |(seat, name): (&ReplicaId, &String)| {
             let id = if state.is_open(*seat) { 0 } else { state.holder_of(*seat) };
             proto::WantedMember { name: name.clone(), id }

@@ -33,7 +33,7 @@ pub(super) async fn accept_gaps(
 ) -> RpcResult<AcceptRestorationResponse> {
     let command = Command::Recovery(RecoveryCommand::AcceptGaps);
     context.submit(command, fresh_request(), deadline(request.metadata())).await?;
-    let gaps: Vec<_> = context.read(|state| state.restore_gaps().iter().map(gap_view).collect());
+    let gaps: Vec<_> = context.read_cluster(|state| state.restore_gaps().iter().map(gap_view).collect());
     tracing::warn!(
         gaps = gaps.len(),
         "an operator accepted the restore's gaps, so subscribers can resume across them"
@@ -43,7 +43,7 @@ pub(super) async fn accept_gaps(
 
 impl Context {
     pub(super) fn restore_alarm(&self) -> Option<Alarm> {
-        let first = self.read(|state| state.unaccepted_gaps().first().map(describe_gap))?;
+        let first = self.read_cluster(|state| state.unaccepted_gaps().first().map(describe_gap))?;
         Some(Alarm {
             name: "MuxRestoreIncomplete".into(),
             critical: true,
@@ -54,7 +54,7 @@ impl Context {
 
     /// Refuses to resume a subscription across a gap, because the subscriber would miss payments without noticing.
     pub(super) fn check_resumable(&self, name: &str, after: u64) -> Result<(), ApiError> {
-        self.read(|state| match state.unaccepted_gaps().first() {
+        self.read_cluster(|state| match state.unaccepted_gaps().first() {
             Some(gap) if (1..state.generation()).contains(&after) => Err(ApiError::OutOfRange(format!(
                 "payments after {name} {after} may be missing, because the cluster was restored with a gap ({}): \
                  reconcile the application, then run `muxcli restore accept --gaps`, or list the invoices and \
@@ -70,7 +70,7 @@ impl Context {
     pub(super) async fn gap_found(&self, name: &str, after: u64) -> ApiError {
         let mut applied = self.consensus.state().watch();
         loop {
-            let may_find_gaps = self.read(State::may_find_gaps);
+            let may_find_gaps = self.read_cluster(State::may_find_gaps);
             if let Err(error) = self.check_resumable(name, after) {
                 return error;
             }
@@ -83,6 +83,7 @@ impl Context {
     /// Updates the gauge of the gaps that no operator has accepted.
     #[doc(hidden)]
     pub fn record_restore_gaps(&self) {
-        metrics::gauge!("mux_restore_gaps").set(self.read(|state| state.unaccepted_gaps().len()) as f64);
+        metrics::gauge!("mux_restore_gaps")
+            .set(self.read_cluster(|state| state.unaccepted_gaps().len()) as f64);
     }
 }

@@ -17,12 +17,12 @@ pub(super) async fn update_settings(
         return Err(ApiError::Invalid("the request contains no settings".into()).into());
     };
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    let current = context.read(|state| state.settings().clone());
+    let current = context.read_cluster(|state| state.settings().clone());
     let settings = changed(current.clone(), &changes)?;
     // Propose this setting only if it changed. A client may send back the unchanged value, and that must succeed even
     // if the cluster's feature level does not support the command yet.
     if let Some(enabled) = changes.lnd_settled_at_decision
-        && enabled != context.read(State::settled_at_decision)
+        && enabled != context.read_cluster(State::settled_at_decision)
     {
         context.submit(Command::SetSettledAtDecision { enabled }, fresh_request(), deadline).await?;
         tracing::info!(enabled, "changed the setting lnd_settled_at_decision");
@@ -36,7 +36,7 @@ pub(super) async fn update_settings(
         context.submit(Command::SetRetention { keep_finished_ms }, fresh_request(), deadline).await?;
         tracing::info!(?keep_finished_ms, "changed the retention period for finished invoices");
     }
-    Ok(Response::new(proto::UpdateSettingsResponse { settings: Some(context.read(view)) }))
+    Ok(Response::new(proto::UpdateSettingsResponse { settings: Some(context.read_cluster(view)) }))
 }
 
 pub(super) fn view(state: &State) -> proto::Settings {

@@ -84,7 +84,7 @@ impl Context {
                 SettleIntentStatus::Decided(decision_index) => return Ok(decision_index),
                 SettleIntentStatus::Gone(why) => {
                     // `part` is `None` if the HTLC set was failed before this call could read its parts.
-                    let reason = self.read(|state| match part {
+                    let reason = self.read_cluster(|state| match part {
                         Some(part) => failure(state.verdict(&part)?),
                         None => first_failure_after(state, &hash, committed.at.index),
                     });
@@ -98,7 +98,7 @@ impl Context {
                 biased;
                 () = self.stop.cancelled() => return Err(not_decided("this replica is shutting down")),
                 () = tokio::time::sleep_until(deadline) => {
-                    return Err(not_decided(&self.read(|state| obstacles(state, &hash))));
+                    return Err(not_decided(&self.read_cluster(|state| obstacles(state, &hash))));
                 }
                 // This cannot fail: the sender lives as long as the state that `self` holds.
                 _ = applied.changed() => {}

@@ -7,7 +7,7 @@ use mux_proto::mux::v1 as proto;
 use mux_raft::consensus::RaftStatus;
 use mux_raft::machine::State;
 use mux_raft::machine::model::{FrontNode, FrontNodeMode};
-use mux_raft::types::NodePubkey;
+use mux_raft::types::{NodePubkey, Scope};
 use muxd_replica::link::LinkStatus;
 use muxd_replica::telemetry::invoices_by_state;
 use tonic::Response;
@@ -17,7 +17,7 @@ pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse
     let raft = context.consensus.status().borrow().clone();
     let links = (context.links)();
     let config = &context.config;
-    let mut status = context.read(|state| proto::GetStatusResponse {
+    let mut status = context.read_cluster(|state| proto::GetStatusResponse {
         cluster_id: view::bytes(&config.cluster_id),
         replica_id: raft.id,
         pub_key: view::bytes(&context.keys.node_pubkey().0),
@@ -32,7 +32,7 @@ pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse
         settings: Some(settings::view(state)),
         log_time_ms: state.time_ms(),
         state_hash: view::bytes(&state.chain_hash()),
-        invoices_by_state: invoices_by_state(state),
+        invoices_by_state: invoices_by_state(state.scoped(context.scope())),
         event_sequence: state.event_sequence(),
         version: env!("CARGO_PKG_VERSION").into(),
         quorum: raft.quorum,
@@ -44,7 +44,22 @@ pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse
         front.kind =
             NodePubkey::try_from(&*front.pub_key).map(|node| context.kind_of(&node)).unwrap_or_default();
     }
+    if context.scope() != Scope::Cluster {
+        hide_htlcs(&mut status);
+    }
     Response::new(status)
+}
+
+/// Removes the fields that describe the HTLCs of all applications.
+fn hide_htlcs(status: &mut proto::GetStatusResponse) {
+    for front in &mut status.front_nodes {
+        (front.held_htlcs, front.unresolved_htlcs) = (0, 0);
+    }
+    if let Some(restoration) = &mut status.restoration {
+        restoration.in_doubt.clear();
+        restoration.differences.clear();
+        restoration.given_up.clear();
+    }
 }
 
 pub(super) async fn transfer_leader(

@@ -22,7 +22,7 @@ pub(super) fn confirm_backup(context: &Arc<Context>, request: &ConfirmBackupRequ
     record_backup_saved(now_ms);
     record_backup_stored(now_ms);
     // A journal keeps the highest time, so one in the future would silence its alarms.
-    let time_ms = request.log_time_ms.min(now_ms.max(context.read(State::time_ms)));
+    let time_ms = request.log_time_ms.min(now_ms.max(context.read_cluster(State::time_ms)));
     let is_own = time_ms > 0 && request.cluster_id[..] == context.config.cluster_id;
     if is_own && context.verified_backup_ms.fetch_max(time_ms, Ordering::Relaxed) == 0 {
         tokio::spawn(context.stop().run_until_cancelled_owned(update_journals(Arc::clone(context))));

@@ -57,7 +57,8 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
         settle_deadline_height: found.settle_deadline_height.unwrap_or(0),
         settle_deadline_ms: found.settle_deadline_ms.unwrap_or(0),
         lightning_address: address.to_owned(),
-        set_timeout_at_ms: context.read(|state| state.set_timeout_at_ms(invoice)).unwrap_or(0),
+        application: context.application_name(invoice.owner()),
+        set_timeout_at_ms: context.read_cluster(|state| state.set_timeout_at_ms(invoice)).unwrap_or(0),
     }
 }
 
@@ -136,8 +137,8 @@ pub(super) fn invoice_state(state: InvoiceState) -> proto::InvoiceState {
     }
 }
 
-/// Converts an event to the API message. `address` is the Lightning address that its invoice was created for.
-pub(super) fn event(event: &Event, address: String) -> proto::SubscribeEventsResponse {
+/// Converts an event to the API message. `address` and `application` are those of its invoice.
+pub(super) fn event(event: &Event, address: String, application: String) -> proto::SubscribeEventsResponse {
     use proto::EventKind as Kind;
     let (kind, amount_msat) = match event.kind {
         EventKind::Added => (Kind::Added, Msat::ZERO),
@@ -175,6 +176,7 @@ pub(super) fn event(event: &Event, address: String) -> proto::SubscribeEventsRes
         set_id,
         detail,
         lightning_address: address,
+        application,
     }
 }
 

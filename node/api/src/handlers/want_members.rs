@@ -60,7 +60,7 @@ fn by_first_id(names: Vec<String>) -> Result<NamesByMemberSlot, ApiError> {
 async fn list(context: &Context) -> Result<MemberList, ApiError> {
     let members = context.consensus.members().await?;
     context.consensus.read_barrier().await?;
-    Ok(context.read(|state| MemberList {
+    Ok(context.read_cluster(|state| MemberList {
         members,
         retired: state.retired_replicas().clone(),
         seats: state.seats().clone(),
@@ -70,7 +70,7 @@ async fn list(context: &Context) -> Result<MemberList, ApiError> {
 /// Adds the current members that are missing from `names`. Each is added under the name that the previous list of
 /// desired members gave it, or else under its id.
 fn name_others(list: &MemberList, context: &Context, names: &mut NamesByMemberSlot) {
-    let known = context.read(|state| state.wanted().clone());
+    let known = context.read_cluster(|state| state.wanted().clone());
     for member in &list.members {
         let seat = list.seat_of(member.id);
         let called = || known.get(&seat).cloned().unwrap_or_else(|| seat.to_string());

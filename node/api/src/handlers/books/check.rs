@@ -61,7 +61,7 @@ impl<'a> Check<'a> {
         }
         while self.compare(Comparison::add_payments).await? > 0 {}
         let mut comparison = self.work.0.lock();
-        Ok(self.context.read(|state| comparison.finish(state)))
+        Ok(self.context.read_cluster(|state| comparison.finish(state)))
     }
 
     /// Reads every endpoint, as a restore does, because each proxy of a node has its own journal.
@@ -101,7 +101,7 @@ impl<'a> Check<'a> {
         let mut reader = client.read_journal(self.since_ms).await?;
         loop {
             let message = reader.message().await?;
-            let (records, applied_ms) = (message.records, context.read(State::time_ms));
+            let (records, applied_ms) = (message.records, context.read_cluster(State::time_ms));
             // The link owner may be ahead of this replica.
             if records.iter().any(|record| record.time_ms >= applied_ms) {
                 context.consensus.read_barrier().await.map_err(ApiError::from)?;
@@ -122,7 +122,7 @@ impl<'a> Check<'a> {
         step: impl FnOnce(&mut Comparison, &StateCell) -> Result<usize, ArchiveUnreadable> + Send + 'static,
     ) -> Result<usize, ApiError> {
         let work = Arc::clone(&self.work);
-        let count = self.context.look_up(move |cell| step(&mut work.0.lock(), cell)).await?;
+        let count = self.context.look_up_cluster(move |cell| step(&mut work.0.lock(), cell)).await?;
         self.records_read.fetch_add(count as u64, Ordering::Relaxed);
         Ok(count)
     }

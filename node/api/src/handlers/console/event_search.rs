@@ -1,6 +1,6 @@
 //! Finds a time in the invoice events.
 
-use mux_raft::consensus::StateCell;
+use mux_raft::archive::ScopedCell;
 use mux_raft::machine::{ArchiveUnreadable, State};
 
 /// The number of events per read. The state machine cannot apply entries while events are copied from memory.
@@ -11,8 +11,8 @@ pub(super) const BATCHES_PER_CALL: usize = 64;
 
 /// Returns the sequence number after which all retained events are at or after `time_ms`. Log time never decreases, so
 /// this is a binary search.
-pub(super) fn sequence_before(cell: &StateCell, time_ms: u64) -> Result<u64, ArchiveUnreadable> {
-    let (mut low, mut high) = (0, cell.read(State::event_sequence));
+pub(super) fn sequence_before(cell: ScopedCell<'_>, time_ms: u64) -> Result<u64, ArchiveUnreadable> {
+    let (mut low, mut high) = (0, cell.unscoped().read(State::event_sequence));
     while low < high {
         let middle = low + (high - low) / 2;
         match cell.list_events(middle, 1)?.first() {

@@ -25,7 +25,7 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
     );
     let leaders_view = leaders_view.ok().and_then(Result::ok).unwrap_or_default();
     let raft = context.consensus.status().borrow().clone();
-    let zones = context.zones.get().map(|zones| context.read(|state| zones.of_members(&raft, state)));
+    let zones = context.zones.get().map(|zones| context.read_cluster(|state| zones.of_members(&raft, state)));
     let zones = zones.unwrap_or_default();
     let replicas = raft.members.iter().map(|(id, member)| ReplicaOverview {
         id: *id,
@@ -42,7 +42,7 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
     });
     let replicas: Vec<_> = replicas.collect();
     let views = context.running_links.get().map(Links::views).unwrap_or_default();
-    let (mut front_nodes, in_doubt): (Vec<_>, _) = context.read(|state| {
+    let (mut front_nodes, in_doubt): (Vec<_>, _) = context.read_cluster(|state| {
         let nodes = state.front_nodes().map(|front| front_node(state, front, &views, &reports, raft.quorum));
         (nodes.collect(), state.restored().map_or(0, |restored| restored.in_doubt.len()))
     });

@@ -36,6 +36,7 @@ impl PaymentHistory {
         last: u64,
         from_ms: u64,
     ) -> Result<bool, ArchiveUnreadable> {
+        let mut span = BATCH as u64;
         for _ in 0..BATCHES_PER_CALL {
             let Some(mut counted) = self.counted.clone() else {
                 (self.counted, self.covered_after_ms) = (Some(last + 1..last + 1), u64::MAX);
@@ -46,7 +47,8 @@ impl PaymentHistory {
                 counted.end = batch.last().map_or(last, |event| event.sequence) + 1;
                 batch
             } else if self.covered_after_ms >= from_ms && counted.start > 1 {
-                let batch = events_before(&events_after, counted.start)?;
+                let batch = events_before(&events_after, counted.start, span)?;
+                span = next_span(&batch);
                 // An empty batch means that all older events were pruned.
                 (counted.start, self.covered_after_ms) =
                     batch.first().map_or((1, 0), |event| (event.sequence, event.time_ms));
@@ -79,14 +81,23 @@ impl PaymentHistory {
     }
 }
 
-/// Returns a batch of the latest events before the sequence number `end`, also where a restore skipped numbers.
+/// Estimates how many sequence numbers nearly fill the next batch. An application has only some of the numbers.
+fn next_span(batch: &[Event]) -> u64 {
+    let [first, .., last] = batch else { return BATCH as u64 };
+    let distance = (last.sequence - first.sequence) / (batch.len() as u64 - 1);
+    distance.saturating_mul(BATCH as u64 * 3 / 4).max(BATCH as u64)
+}
+
+/// Returns a batch of the latest events before the sequence number `end`, also where numbers are skipped. It tries the
+/// last `span` numbers first.
 fn events_before(
     events_after: impl Fn(u64) -> Result<Vec<Event>, ArchiveUnreadable>,
     end: u64,
+    span: u64,
 ) -> Result<Vec<Event>, ArchiveUnreadable> {
     // A binary search for a batch that starts before `end` and reaches it. Without skipped numbers, the first try does.
     let (mut low, mut high) = (0, end - 1);
-    let mut after = high.saturating_sub(BATCH as u64);
+    let mut after = high.saturating_sub(span);
     loop {
         let mut batch = events_after(after)?;
         batch.retain(|event| event.sequence < end);
@@ -111,7 +122,7 @@ pub(super) async fn get_payment_series(
     request: GetPaymentSeriesRequest,
 ) -> Result<GetPaymentSeriesResponse, ApiError> {
     let (from_ms, length_ms) = (request.from_ms, u64::from(request.interval_secs) * 1_000);
-    let oldest_ms = context.read(State::time_ms).saturating_sub(KEPT_MS);
+    let oldest_ms = context.read_cluster(State::time_ms).saturating_sub(KEPT_MS);
     if length_ms == 0 || !length_ms.is_multiple_of(STEP_MS) || !from_ms.is_multiple_of(STEP_MS) {
         return Err(ApiError::Invalid("from_ms and interval_secs must be multiples of 15 seconds".into()));
     }
@@ -122,7 +133,7 @@ pub(super) async fn get_payment_series(
         return Err(ApiError::Invalid("from_ms must be at most 32 days ago: export older periods".into()));
     }
     let read = context.console_work(move |cell, history| {
-        let last = cell.read(State::event_sequence);
+        let last = cell.unscoped().read(State::event_sequence);
         let complete = history.extend(|after| cell.list_events(after, BATCH), last, from_ms)?;
         history.steps = history.steps.split_off(&(oldest_ms / STEP_MS));
         let start = |number: u32| from_ms.saturating_add(u64::from(number) * length_ms);
@@ -148,6 +159,16 @@ mod tests {
             kind: EventKind::Settled { received_msat: Msat(sequence) },
         };
         move |after| Ok((retained.start.max(after + 1)..retained.end).take(BATCH).map(event).collect())
+    }
+
+    #[test]
+    fn the_sparse_events_of_an_application_are_counted_in_one_call() {
+        let (own, spread) =
+            (events(1..5_001), |event: Event| Event { sequence: event.sequence * 200, ..event });
+        let sparse = |after: u64| Ok(own(after / 200)?.into_iter().map(spread).collect());
+        let mut history = PaymentHistory::default();
+        assert_eq!(history.extend(sparse, 1_500_000, 0), Ok(true));
+        assert_eq!(history.sum(0..u64::MAX).payments, 5_000);
     }
 
     #[test]

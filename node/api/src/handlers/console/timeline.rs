@@ -8,10 +8,10 @@ use crate::handlers::error::ApiError;
 use crate::handlers::view;
 use mux_proto::mux::raft::v1::relay_request::Call;
 use mux_proto::mux::v1::{GetInvoiceTimelineRequest, GetInvoiceTimelineResponse, TimelineEntry};
-use mux_raft::consensus::StateCell;
+use mux_raft::archive::ScopedCell;
 use mux_raft::machine::model::{Event, EventKind, FinalState, Invoice};
 use mux_raft::machine::{ArchiveUnreadable, State};
-use mux_raft::types::PaymentHash;
+use mux_raft::types::{PaymentHash, Scope};
 use muxd_replica::link::RefusalCause;
 
 /// The number of events after which a call returns, because junk parts can give an invoice any number of them.
@@ -25,6 +25,10 @@ pub(super) async fn get_timeline(
     request: GetInvoiceTimelineRequest,
 ) -> Result<GetInvoiceTimelineResponse, ApiError> {
     let (hash, after) = (payment_hash(&request.hash)?, request.after_sequence);
+    // The links remember refusals by hash, whoever owns the invoice.
+    if context.scope() != Scope::Cluster && context.state_of(hash).await?.is_none() {
+        return Ok(GetInvoiceTimelineResponse { next_sequence: after, complete: true, ..Default::default() });
+    }
     let (found, reports) = tokio::join!(
         context.console_work(move |cell, _| search(cell, &hash, after)),
         replicas::call_all(context, Call::RefusalsOf(request.hash))
@@ -33,18 +37,18 @@ pub(super) async fn get_timeline(
     let mut refusals: Vec<_> = reports.into_values().flat_map(|report| report.refusals).collect();
     refusals.sort_by_key(|refusal| refusal.time_ms);
     refusals.drain(..refusals.len().saturating_sub(REFUSALS_MAX));
-    let events = context.read(|state| events.iter().map(|event| entry(state, event)).collect());
+    let events = context.read_cluster(|state| events.iter().map(|event| entry(state, event)).collect());
     Ok(GetInvoiceTimelineResponse { events, next_sequence, complete, refusals })
 }
 
 /// Returns the invoice's events after a sequence number, the last one searched, and whether that ends the search.
 fn search(
-    cell: &StateCell,
+    cell: ScopedCell<'_>,
     hash: &PaymentHash,
     mut after: u64,
 ) -> Result<(Vec<Event>, u64, bool), ArchiveUnreadable> {
     // Read before the invoice, so that the invoice reflects all events up to here.
-    let last = cell.read(State::event_sequence);
+    let last = cell.unscoped().read(State::event_sequence);
     let Some(Invoice { created_at_ms, finalized_at_ms, attempt, .. }) =
         cell.find_invoice(hash)?.map(|found| found.invoice)
     else {
@@ -100,7 +104,7 @@ fn entry(state: &State, event: &Event) -> TimelineEntry {
         _ => (None, ""),
     };
     let front_node = key.and_then(|key| state.all_front_nodes().find(|front| front.node == key.node));
-    let converted = view::event(event, String::new());
+    let converted = view::event(event, String::new(), String::new());
     TimelineEntry {
         time_ms: event.time_ms,
         kind: converted.kind,

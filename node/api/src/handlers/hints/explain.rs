@@ -30,7 +30,7 @@ impl RouteHintService for RouteHints {
         let (context, amount) = (&*self.0, Msat(request.get_ref().amount_msat));
         let (facts, count, turn) =
             (context.node_facts(), context.config.invoices.hints, context.rotation.load(Ordering::Relaxed));
-        context.read(|state| {
+        context.read_cluster(|state| {
             let selection = choose(state, &facts, amount, count, turn)?;
             let place = |front: &FrontNode| selection.hints.iter().position(|hint| hint.node == front.node);
             let mut nodes: Vec<_> = state.front_nodes().collect();
@@ -54,7 +54,7 @@ impl Context {
     #[doc(hidden)]
     pub fn record_receivable(&self) {
         let facts = self.node_facts();
-        let receivable = self.read(|state| receivable(state, &facts, self.config.invoices.hints));
+        let receivable = self.read_cluster(|state| receivable(state, &facts, self.config.invoices.hints));
         metrics::gauge!("mux_receivable_msat").set(receivable.all_msat as f64);
         metrics::gauge!("mux_receivable_after_loss_msat").set(receivable.after_loss_msat as f64);
     }

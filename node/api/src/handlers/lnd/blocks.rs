@@ -31,7 +31,7 @@ async fn deliver(
     loop {
         applied.mark_unchanged();
         let tip = context
-            .read(info::best_tip)
+            .read_cluster(info::best_tip)
             .filter(|tip| tip.hash != [0; 32])
             .map(|tip| BlockEpoch { hash: bytes(&tip.hash), height: tip.height });
         let next = match (tip, &last) {

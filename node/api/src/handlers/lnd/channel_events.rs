@@ -8,7 +8,7 @@ use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
 use mux_proto::lndapi::lnrpc::ChannelEventUpdate;
-use mux_raft::types::NodePubkey;
+use mux_raft::types::{NodePubkey, Scope};
 use muxd_front_node::{LndClient, LndError, Refusal};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ pub(super) type ChannelEventStream = ReceiverStream<Event>;
 #[derive(Default)]
 pub(super) struct ChannelEvents(Mutex<Option<broadcast::Sender<Event>>>);
 
-pub(super) fn subscribe(context: &Arc<Context>) -> RpcResult<ChannelEventStream> {
+fn shared_events(context: &Arc<Context>) -> broadcast::Receiver<Event> {
     let mut shared = context.relay.channel_events.0.lock();
     let start = || {
         let events = broadcast::Sender::new(QUEUE);
@@ -43,10 +43,16 @@ pub(super) fn subscribe(context: &Arc<Context>) -> RpcResult<ChannelEventStream>
         );
         events
     };
-    let mut events = shared.get_or_insert_with(start).subscribe();
+    shared.get_or_insert_with(start).subscribe()
+}
+
+/// An application's stream stays open without events, because it sees no channels.
+pub(super) fn subscribe(context: &Arc<Context>) -> RpcResult<ChannelEventStream> {
+    let events = (context.scope() == Scope::Cluster).then(|| shared_events(context));
     let ((sender, receiver), context) = (mpsc::channel(1), Arc::clone(context));
     tokio::spawn(async move {
         let deliver = async {
+            let Some(mut events) = events else { return std::future::pending().await };
             while let Ok(event) = events.recv().await {
                 if sender.send(event).await.is_err() {
                     return Ok(());

@@ -1,4 +1,5 @@
-//! Reports the channels, peers and fees of the front nodes as those of the virtual node.
+//! Reports the channels, peers and fees of the front nodes as those of the virtual node. An application gets
+//! empty lists.
 
 use super::relay::{first, merged};
 use crate::handlers::RpcResult;

@@ -1,4 +1,4 @@
-//! A single event reader that all LND-compatible subscriptions on a replica share. It runs only while there are
+//! The event reader that the LND-compatible subscriptions of one scope share on a replica. It runs only while there are
 //! subscribers.
 //!
 //! A subscription to one invoice receives that invoice's changes. A subscription to all invoices receives the latest
@@ -8,13 +8,13 @@
 use super::view::{self, InvoiceWithParts};
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
-use crate::handlers::events::{BATCH, next_events};
+use crate::handlers::events::next_events;
 use mux_proto::lndapi::lnrpc;
 use mux_proto::lndapi::lnrpc::invoice::InvoiceState as LndState;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage};
 use mux_raft::machine::State;
 use mux_raft::machine::model::{Event, Invoice, InvoiceState};
-use mux_raft::types::PaymentHash;
+use mux_raft::types::{PaymentHash, Scope};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -69,7 +69,7 @@ impl IndexKind {
     ) -> IndexedInvoice {
         let since_ms = match self {
             Self::Added => found.invoice.created_at_ms,
-            Self::Settled => context.read(|state| indexed_at_ms(state, &found.invoice)),
+            Self::Settled => context.read_cluster(|state| indexed_at_ms(state, &found.invoice)),
         };
         IndexedInvoice { number: self.number(found), since_ms, invoice }
     }
@@ -256,7 +256,7 @@ impl InvoiceEventFeed {
     /// Caches the new invoices, then publishes the latest indexes.
     async fn advance(context: &Arc<Context>) -> Result<(), ApiError> {
         let feed = &context.feed;
-        let (before, now) = (*feed.reached.borrow(), context.read(InvoiceIndexes::of));
+        let (before, now) = (*feed.reached.borrow(), context.read_cluster(InvoiceIndexes::of));
         let ranges =
             [(IndexKind::Added, before.added, now.added), (IndexKind::Settled, before.settled, now.settled)];
         for (kind, before, now) in ranges.into_iter().filter(|(_, before, now)| before != now) {
@@ -279,7 +279,7 @@ fn begin(context: &Arc<Context>, listeners: &mut Subscribers) {
         return;
     }
     let feed = &context.feed;
-    let (now, after) = context.read(|state| (InvoiceIndexes::of(state), state.event_sequence()));
+    let (now, after) = context.read_cluster(|state| (InvoiceIndexes::of(state), state.event_sequence()));
     feed.added.write().forget(now.added);
     feed.settled.write().forget(now.settled);
     feed.reached.send_replace(now);
@@ -288,13 +288,16 @@ fn begin(context: &Arc<Context>, listeners: &mut Subscribers) {
 
 async fn read(context: Arc<Context>, mut after: u64) {
     let mut applied = context.consensus.state().watch();
+    let mut is_retry = false;
     loop {
         // Mark the state as seen before reading it, so that no change is missed.
         applied.mark_unchanged();
         if context.feed.ends() {
             return;
         }
-        let is_full = match pass_on(&context, &mut after).await {
+        let passed = pass_on(&context, &mut after, is_retry).await;
+        is_retry = passed.is_err();
+        let is_full = match passed {
             Ok(is_full) => is_full,
             Err(error) => {
                 tracing::warn!(%error, "could not read events for subscribers; retrying");
@@ -313,17 +316,25 @@ async fn read(context: Arc<Context>, mut after: u64) {
 
 /// Forwards the next batch of events to the subscribers. Returns whether the batch was full, so that more events may be
 /// ready.
-async fn pass_on(context: &Arc<Context>, after: &mut u64) -> Result<bool, ApiError> {
-    let events = next_events(context, *after).await?;
-    if events.first().is_some_and(|first| first.sequence > after.saturating_add(1)) {
+async fn pass_on(context: &Arc<Context>, after: &mut u64, is_retry: bool) -> Result<bool, ApiError> {
+    let page = next_events(context, *after).await?;
+    if page.follows_pruning {
         context.feed.leave_behind();
     }
-    for event in &events {
-        context.feed.notify(event);
-        *after = event.sequence;
+    page.events.iter().for_each(|event| context.feed.notify(event));
+    *after = page.reached;
+    // An idle application must not cost a read of the archive for each invoice of the others.
+    let had_events = is_retry || page.follows_pruning || !page.events.is_empty();
+    if context.scope() == Scope::Cluster || had_events || has_unpublished_settlement(context) {
+        InvoiceEventFeed::advance(context).await?;
     }
-    InvoiceEventFeed::advance(context).await?;
-    Ok(events.len() == BATCH)
+    Ok(page.is_full)
+}
+
+/// Detects a settle index that was assigned without an event, by enabling `lnd_settled_at_decision`.
+fn has_unpublished_settlement(context: &Context) -> bool {
+    let first = context.feed.reached.borrow().settled.saturating_add(1);
+    context.read(|state| state.invoices_settled(first..=u64::MAX).next().is_some())
 }
 
 async fn load(

@@ -80,7 +80,7 @@ fn expiry_height(context: &Context, found: &FoundInvoice, part: &Part) -> u32 {
     if found.invoice.terms.kind != InvoiceKind::Hold || planted(Mutant::ReportsRealExpiry) {
         return part.incoming_expiry;
     }
-    let deadline = context.read(|state| {
+    let deadline = context.read_cluster(|state| {
         let own = part
             .incoming_expiry
             .saturating_sub(LND_INTERCEPT_DELTA.saturating_add(state.settings().margin_blocks));
@@ -93,7 +93,7 @@ fn expiry_height(context: &Context, found: &FoundInvoice, part: &Part) -> u32 {
 /// HTLC's expiry. Never returns 0, which clients treat as an invalid response.
 fn accept_height(context: &Context, found: &FoundInvoice, part: &Part) -> u32 {
     let estimate = || {
-        let (delta, tip) = context.read(|state| {
+        let (delta, tip) = context.read_cluster(|state| {
             let tips = state.front_nodes().filter_map(|front| front.tip.map(|tip| tip.height));
             (state.front_node(&part.key.node).map_or(0, |front| front.policy.cltv_delta), tips.max())
         });
@@ -119,7 +119,7 @@ fn htlc_state(htlc: &Htlc) -> InvoiceHtlcState {
 /// this field, and `lncli` prints it as JSON. Other clients ignore the field.
 fn custom_channel_data(context: &Context, found: &FoundInvoice, part: &Part) -> Bytes {
     let node = part.key.node;
-    let alias = context.read(|state| state.front_node(&node).map(|front| front.alias.clone()));
+    let alias = context.read_cluster(|state| state.front_node(&node).map(|front| front.alias.clone()));
     let mut data = json!({ "front_node": node.to_string(), "front_node_alias": alias.unwrap_or_default() });
     data["incoming_expiry"] = part.incoming_expiry.into();
     if let (Some(height), Some(at_ms)) = (found.settle_deadline_height, found.settle_deadline_ms) {

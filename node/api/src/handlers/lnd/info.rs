@@ -23,7 +23,7 @@ pub(super) fn get_info(context: &Context) -> lnrpc::GetInfoResponse {
     let count = |part: fn(&ChannelSums) -> u32| {
         links.iter().filter_map(|link| link.channels.as_ref()).map(part).fold(0, u32::saturating_add)
     };
-    let (tip, healthy) = context.read(|state| (best_tip(state), state.healthy_front_nodes().count()));
+    let (tip, healthy) = context.read_cluster(|state| (best_tip(state), state.healthy_front_nodes().count()));
     let block_hash = tip.map_or_else(String::new, |tip| {
         // LND prints block hashes in the reverse of their byte order.
         hex::encode(tip.hash.iter().rev().copied().collect::<Vec<_>>())

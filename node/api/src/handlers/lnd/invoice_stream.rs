@@ -129,11 +129,11 @@ pub(super) async fn subscribe_invoices(
     request: lnrpc::InvoiceSubscription,
 ) -> RpcResult<InvoiceStream> {
     let mut at = InvoiceIndexes { added: request.add_index, settled: request.settle_index };
-    let mut last = context.read(InvoiceIndexes::of);
+    let mut last = context.read_cluster(InvoiceIndexes::of);
     let is_known = |at: u64, last: u64| (1..=last).contains(&at);
     if !is_known(at.added, last.added) || !is_known(at.settled, last.settled) {
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
-        last = context.read(InvoiceIndexes::of);
+        last = context.read_cluster(InvoiceIndexes::of);
     }
     // LND accepts an index that does not exist yet, and then skips payments. An `add_index` matters only without a
     // `settle_index`. lndhub.go passes the highest one when it has no open invoices.
@@ -145,7 +145,8 @@ pub(super) async fn subscribe_invoices(
     if index > latest {
         return Err(ApiError::OutOfRange(format!(
             "{name} {index} does not exist yet, the latest is {latest}: the index is from another node or from before this \
-             cluster was restored from a backup; list the invoices, and subscribe with their indexes"
+             cluster was restored from a backup; list the invoices, and subscribe with their indexes, or, if the \
+             application has moved here from another node, run `muxcli cluster raise-indexes`"
         ))
         .into());
     }
@@ -189,7 +190,7 @@ async fn settled_before(context: &Arc<Context>, added: u64, last: u64) -> Result
                 let middle = before + (until - before).div_ceil(2);
                 let found = cell.list_invoices(page(InvoiceOrder::Settled, middle, until, false))?;
                 match found.first().map(|found| &found.invoice) {
-                    Some(invoice) if cell.read(|state| indexed_at_ms(state, invoice)) < since => {
+                    Some(invoice) if cell.read(|state| indexed_at_ms(state.unscoped(), invoice)) < since => {
                         before = invoice.settle_index
                     }
                     _ => until = middle - 1,
@@ -264,7 +265,7 @@ impl IndexCursor {
                 InvoiceEventFeed::page(context, self.kind, range).await?.into()
             };
             if self.ready.is_empty() {
-                // Skip the indexes of invoices that are no longer stored.
+                // Skip the indexes of invoices that are no longer stored, or belong to others.
                 self.at = range.1;
             }
         }

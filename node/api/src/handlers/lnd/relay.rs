@@ -6,7 +6,7 @@ use crate::handlers::context::Context;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use mux_raft::types::NodePubkey;
+use mux_raft::types::{NodePubkey, Scope};
 use muxd_front_node::{LndError, NodeKind, Refusal};
 use muxd_replica::link::{FrontNodeView, Links};
 use parking_lot::Mutex;
@@ -132,6 +132,10 @@ where
     In: Message + Clone + 'static,
     Out: Message + Default + 'static,
 {
+    // Channels and peers have the balances and pending HTLCs of all applications.
+    if context.scope() != Scope::Cluster {
+        return Ok(Response::new(Out::default()));
+    }
     let nodes = serving(context, path);
     require_server(context, &nodes, path)?;
     let responses = join_all(nodes.iter().map(|node| call(context, node, path, request.clone()))).await;

@@ -5,7 +5,7 @@
 //! A short wait hides the difference.
 
 use crate::handlers::context::Context;
-use mux_raft::machine::State;
+use mux_raft::machine::ScopedState;
 use mux_raft::machine::model::InvoiceState;
 use mux_raft::types::{LogTimeMs, PaymentHash};
 use std::time::Duration;
@@ -33,8 +33,8 @@ pub(super) async fn until_indexed(context: &Context, hash: PaymentHash) {
 }
 
 /// Returns the time since the settle decision, if the invoice is still waiting for its `settle_index`.
-fn pending_for_ms(state: &State, hash: &PaymentHash) -> Option<LogTimeMs> {
+fn pending_for_ms(state: ScopedState<'_>, hash: &PaymentHash) -> Option<LogTimeMs> {
     let invoice = state.invoice(hash)?;
     let is_pending = invoice.state == InvoiceState::Settling && invoice.settle_index == 0;
-    is_pending.then(|| state.time_ms().saturating_sub(invoice.decided_at_ms))
+    is_pending.then(|| state.unscoped().time_ms().saturating_sub(invoice.decided_at_ms))
 }

@@ -20,7 +20,7 @@ pub(super) async fn settle_invoice(
     let deadline = deadline(request.metadata());
     let preimage = Preimage(bytes_32("preimage", &request.get_ref().preimage)?);
     let hash = preimage.payment_hash();
-    if context.read(|state| state.is_deleted(&hash)) {
+    if context.read_cluster(|state| state.is_deleted(&hash)) {
         return Err(LndError::Missing.into());
     }
     let settled = match context.settle(hash, None, Some(preimage), deadline).await {
@@ -56,7 +56,7 @@ pub(super) async fn cancel_invoice(
 ) -> RpcResult<invoicesrpc::CancelInvoiceResp> {
     let deadline = deadline(request.metadata());
     let hash = PaymentHash(bytes_32("hash", &request.get_ref().payment_hash)?);
-    if context.read(|state| state.is_deleted(&hash)) {
+    if context.read_cluster(|state| state.is_deleted(&hash)) {
         return Err(LndError::Missing.into());
     }
     let command = Command::CancelInvoice { hash, scope: CancelScope::Invoice };

@@ -15,7 +15,7 @@ pub(super) fn payment_request(context: &Context, invoice: &Invoice, address: &st
         Some(payee) => InvoiceDescription::Hash(payee.description_hash()),
         None => InvoiceDescription::Plain(String::new()),
     };
-    let hints = context.read(|state| {
+    let hints = context.read_cluster(|state| {
         let fronts = state.front_nodes().take(context.config.invoices.hints);
         fronts.map(|front| Hint { node: front.node, policy: front.policy }).collect()
     });

@@ -53,7 +53,7 @@ pub(super) async fn with_parts(
     all: Vec<FoundInvoice>,
 ) -> Result<Vec<InvoiceWithParts>, ApiError> {
     let in_memory = |found: FoundInvoice| InvoiceWithParts {
-        parts: context.read(|state| state.parts_of(&found.invoice.hash).to_vec()),
+        parts: context.read_cluster(|state| state.parts_of(&found.invoice.hash).to_vec()),
         found,
     };
     let mut all: Vec<_> = all.into_iter().map(in_memory).collect();
@@ -83,7 +83,7 @@ pub(super) fn shown(state: InvoiceState) -> LndState {
 
 /// The log time since which the invoice is shown as SETTLED, if it is.
 pub(super) fn settled_at_ms(context: &Context, invoice: &Invoice) -> Option<LogTimeMs> {
-    let early = context.read(|state| state.settled_early_at_ms(invoice));
+    let early = context.read_cluster(|state| state.settled_early_at_ms(invoice));
     early.or_else(|| (invoice.state == InvoiceState::Settled).then_some(invoice.finalized_at_ms))
 }
 
@@ -113,7 +113,8 @@ fn keep_unexpired(context: &Context, invoice: &Invoice, mut message: lnrpc::Invo
     let is_paid =
         invoice.state.is_decided() || (invoice.state == InvoiceState::Accepted && !invoice.needs_preimage());
     if is_paid && message.state() != LndState::Settled {
-        let now_ms = context.read(mux_raft::machine::State::time_ms).max(context.wiring.clock.wall_ms());
+        let now_ms =
+            context.read_cluster(mux_raft::machine::State::time_ms).max(context.wiring.clock.wall_ms());
         let missing_s =
             seconds(now_ms) + EXPIRY_MARGIN_S - message.creation_date.saturating_add(message.expiry);
         if missing_s > 0 {

@@ -3,10 +3,10 @@
 use crate::handlers::RpcResult;
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
-use crate::handlers::events::{BATCH, next_events};
+use crate::handlers::events::next_events;
 use crate::handlers::view::bytes;
 use mux_proto::lnmux::SubscribeInvoiceAcceptedResponse;
-use mux_raft::machine::State;
+use mux_raft::machine::ScopedState;
 use mux_raft::machine::model::EventKind;
 use mux_raft::types::{PaymentHash, SetId};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(super) type AcceptedStream = ReceiverStream<Item>;
 pub(super) async fn subscribe(context: &Arc<Context>) -> RpcResult<AcceptedStream> {
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
     // Read the waiting sets and the event sequence number together, so that no set is missed between the two.
-    let (waiting, sequence) = context.read(|state| (accepted(state), state.event_sequence()));
+    let (waiting, sequence) = context.read(|state| (accepted(state), state.unscoped().event_sequence()));
     let (sender, receiver) = mpsc::channel(QUEUE);
     let context = Arc::clone(context);
     tokio::spawn(async move {
@@ -32,7 +32,7 @@ pub(super) async fn subscribe(context: &Arc<Context>) -> RpcResult<AcceptedStrea
     Ok(Response::new(ReceiverStream::new(receiver)))
 }
 
-fn accepted(state: &State) -> Vec<(PaymentHash, SetId)> {
+fn accepted(state: ScopedState<'_>) -> Vec<(PaymentHash, SetId)> {
     let sets = state.accepted_sets();
     sets.filter_map(|invoice| Some((invoice.hash, invoice.set.as_ref()?.id?))).collect()
 }
@@ -52,23 +52,21 @@ async fn deliver(
     loop {
         // Mark the state as seen before reading it, so that no change is missed.
         applied.mark_unchanged();
-        let batch = next_events(context, after).await?;
-        let first = batch.first().map(|event| event.sequence);
-        if first.is_some_and(|first| first > after.saturating_add(1)) {
+        let page = next_events(context, after).await?;
+        if page.follows_pruning {
             let why =
                 "the subscriber was too slow and missed events that are no longer kept; subscribe again";
             return Err(ApiError::OutOfRange(why.into()));
         }
-        let full = batch.len() == BATCH;
-        for event in batch {
-            after = event.sequence;
+        after = page.reached;
+        for event in &page.events {
             if let EventKind::Accepted { set_id, .. } = event.kind
                 && sender.send(Ok(response(event.hash, set_id))).await.is_err()
             {
                 return Ok(());
             }
         }
-        if !full && applied.changed().await.is_err() {
+        if !page.is_full && applied.changed().await.is_err() {
             return Ok(());
         }
     }
