@@ -3,12 +3,16 @@
 
 #![allow(unreachable_pub, clippy::unwrap_used)]
 
+#[path = "applications.rs"]
+mod applications;
 #[path = "parameters.rs"]
 mod parameters;
 
 use super::state_view::StateView;
 use super::support::*;
+use mux_raft::machine::applications::ApplicationCommand;
 use mux_raft::machine::command::*;
+use mux_raft::machine::level;
 use mux_raft::machine::model::*;
 use mux_raft::types::*;
 use parameters::{invoice_terms, kind_of, settings, spoil};
@@ -60,6 +64,8 @@ pub enum ScenarioStep {
     OddUp(u8, u64, u8),
     /// An operator changes the cluster's settings.
     Configure(u8),
+    /// An operator manages applications, if the feature level allows it.
+    Applications(Vec<ApplicationCommand>),
     /// The previous command is repeated.
     Again,
     /// A replica is restored from a snapshot.
@@ -125,6 +131,7 @@ fn action() -> impl Strategy<Value = ScenarioStep> {
         1 => (pick, any::<bool>()).prop_map(|(pick, settled)| ScenarioStep::Resolve { pick, settled }),
         6 => links,
         5 => clients,
+        1 => applications::application_commands().prop_map(ScenarioStep::Applications),
         1 => Just(ScenarioStep::Again),
         1 => Just(ScenarioStep::Snapshot),
     ]
@@ -260,6 +267,10 @@ impl ScenarioGenerator {
                 vec![None]
             }
             ScenarioStep::Configure(kind) => vec![Some(Command::Configure(settings(kind)))],
+            ScenarioStep::Applications(_) if state.feature_level() < level::APPLICATIONS => vec![],
+            ScenarioStep::Applications(ref commands) => {
+                commands.iter().map(|command| Some(Command::Application(Box::new(command.clone())))).collect()
+            }
             ScenarioStep::Again => self.last.clone().into_iter().map(Some).collect(),
             ScenarioStep::Snapshot => vec![],
             ScenarioStep::OddTip(..)

@@ -24,6 +24,7 @@ impl ReferenceModel {
             | Command::EnrolStore { .. }
             | Command::NoteLogs { .. }
             | Command::AcceptRestoration
+            | Command::Application(_)
             // The random histories do not contain the following commands.
             | Command::PutFrontNodeAccess { .. }
             | Command::SetFrontNodeDisabled { .. }
@@ -45,7 +46,6 @@ impl ReferenceModel {
             | Command::Sending(_)
             | Command::OfferHtlcsWithRecords { .. }
             | Command::Recovery(_)
-            | Command::Application(_)
             | Command::RemoveDeadLetter { .. } => {}
             Command::Configure(settings) => {
                 for part in &mut self.parts {

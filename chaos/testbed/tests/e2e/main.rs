@@ -10,6 +10,7 @@ mod begin_first {
     mod rolling;
     mod sending;
 }
+mod applications;
 mod backend_contract;
 mod books;
 mod chaos_cluster;

@@ -1,0 +1,7 @@
+//! Several applications share a cluster. `sending/applications.rs` tests their outgoing payments in more depth.
+
+mod cases;
+mod isolation;
+mod json_client;
+mod lifecycle;
+mod records;

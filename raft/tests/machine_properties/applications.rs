@@ -1,0 +1,46 @@
+//! Random commands for applications. They share a few ids and names, so that many of them conflict.
+
+use super::super::support::{add_application, app};
+use mux_raft::machine::applications::*;
+use mux_raft::machine::sending::BudgetLimits;
+use proptest::prelude::*;
+
+/// Omits `RaiseIndexes`, because an invariant requires indexes without gaps.
+pub fn application_commands() -> impl Strategy<Value = Vec<ApplicationCommand>> {
+    let one = (0..10_u8, 1..=2_u8, 1..=3_u64, any::<bool>());
+    prop::collection::vec(
+        one.prop_map(|(kind, owner, number, flag)| command(kind, owner, number, flag)),
+        1..8,
+    )
+}
+
+fn command(kind: u8, application: u8, number: u64, flag: bool) -> ApplicationCommand {
+    let (id, owner, name) = (app(application), Some(app(application)), format!("name{number}"));
+    match kind {
+        0 => ApplicationCommand::Remove { id },
+        1 => {
+            let settings =
+                ApplicationSettings { open_invoices_max: flag.then_some(number), ..Default::default() };
+            ApplicationCommand::Configure { id, settings }
+        }
+        2 => ApplicationCommand::SetBudget { id, limits: flag.then(BudgetLimits::default) },
+        3 => ApplicationCommand::PutRootKey(NewRootKey {
+            id: number,
+            application: owner,
+            name,
+            revoke_others: flag,
+            ..Default::default()
+        }),
+        4 => ApplicationCommand::PutAddress(LightningAddress { name, owner, ..Default::default() }),
+        5 => ApplicationCommand::RemoveAddress { name },
+        6 => ApplicationCommand::AddWebhook(NewWebhook {
+            owner,
+            url: format!("https://{name}.example"),
+            description: name,
+            active: true,
+            payments: flag,
+        }),
+        7 => ApplicationCommand::SetWebhookPayments { id: number, enabled: flag },
+        _ => add_application(application),
+    }
+}
