@@ -22,6 +22,7 @@ class Replica:
 class Cluster:
     def __init__(self, demo: Path, endpoints: dict[str, Any]) -> None:
         self._demo, self._endpoints = demo, endpoints
+        self._directory = Path(endpoints["dir"])
         self.replicas = [Replica(one["id"], one["grpc"], one["metrics"]) for one in endpoints["replicas"]]
         self.tls_cert: str = endpoints["replicas"][0]["tls_cert"]
 
@@ -31,18 +32,23 @@ class Cluster:
         with open(reader) as stdin, open(writer, "w"):
             return subprocess.check_output([self._demo, *arguments], stdin=stdin, text=True, timeout=120)
 
-    def muxcli(self, *arguments: str) -> Any:
-        """Runs a command with the budget admin macaroon, which can also read everything."""
-        target = [f"--rpc={','.join(replica.api for replica in self.replicas)}", f"--tls-cert={self.tls_cert}"]
-        macaroon = f"--macaroon={self._endpoints['sending']['budget_admin_macaroon']}"
-        return json.loads(self._run("__muxcli", "--json", "--timeout=60", *target, macaroon, *arguments))
+    def macaroon(self, application: str) -> Path:
+        return self._directory / f"{application}.macaroon"
 
-    def payments(self) -> dict[str, Any]:
-        """Returns the outgoing payments by invoice. No invoice may have two."""
-        payments = self.muxcli("payment", "list", "--limit=10000")["payments"]
-        by_invoice = {payment["payment_request"]: payment for payment in payments}
-        assert len(by_invoice) == len(payments), "an invoice was sent twice"
-        return by_invoice
+    def muxcli(self, *arguments: str, application: str | None = None) -> Any:
+        """Runs a command as an application, or else with the budget admin macaroon, which can also read everything."""
+        target = [f"--rpc={','.join(replica.api for replica in self.replicas)}", f"--tls-cert={self.tls_cert}"]
+        macaroon = self.macaroon(application) if application else self._endpoints["sending"]["budget_admin_macaroon"]
+        return json.loads(self._run("__muxcli", "--json", "--timeout=60", *target, f"--macaroon={macaroon}", *arguments))
+
+    def add_application(self, name: str, payment_max_sat: int) -> None:
+        self.muxcli("app", "add", name, f"--per-payment={payment_max_sat}sat", "--per-day=0.01btc", f"--dir={self._directory}")
+
+    def ledger(self, application: str | None = None) -> list[Any]:
+        """Returns the rows that an application can export, or all rows."""
+        file = self._directory / "ledger.jsonl"
+        self.muxcli("ledger", "export", f"--output={file}", application=application)
+        return [json.loads(line) for line in file.read_text().splitlines()]
 
     def foreign_invoice(self, sat: int, result: str = "succeed", hold_ms: int = 0) -> str:
         """Returns an invoice of a node outside the cluster."""

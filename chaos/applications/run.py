@@ -1,9 +1,9 @@
-"""Runs LNbits and Nutshell, unmodified, against a cluster whose replicas are killed.
+"""Runs LNbits and Nutshell, unmodified, as two applications of a cluster whose replicas are killed.
 
     cargo build --bin demo
-    python3 chaos/applications/run.py [NAME...]
+    python3 chaos/applications/run.py
 
-Each application is installed from PyPI below the target directory, and gets its own cluster on loopback. Exit code: 0 if the
+Each application is installed from PyPI below the target directory, and listens only on loopback. Exit code: 0 if the
 books match, 1 if they do not, 3 if this Python version cannot run the applications.
 """
 
@@ -22,7 +22,8 @@ from harness import Backend, free_port, responds, until
 from lnbits_account import LnbitsAccount
 from network import Balancer, OutsideCallTrap
 from nutshell_account import NutshellAccount
-from scenario import BUDGET, PAYMENT_MAX_SAT, Scenario
+from scenario import PAYMENT_MAX_SAT, Scenario
+from user import User
 
 HERE = Path(__file__).resolve().parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", HERE.parents[1] / "target")).resolve()
@@ -61,40 +62,40 @@ def serving(name: str, packages: Path, environment: dict[str, str], log: Path) -
             process.kill()
 
 
-def check(name: str, demo: Path, directory: Path) -> str:
-    packages, data, macaroon = install(name), directory / "data", directory / "application.macaroon"
-    data.mkdir()
+def check(demo: Path, directory: Path) -> str:
+    packages = {name: install(name) for name in ACCOUNTS}
     with running_cluster(demo, directory / "cluster") as cluster, Balancer(cluster) as balancer, OutsideCallTrap() as trap:
-        limits = [f"--per-payment={PAYMENT_MAX_SAT}sat", "--per-day=0.01btc"]
-        cluster.muxcli("budget", "add", BUDGET, *limits, f"--save-to={macaroon}")
-        backend = Backend(f"https://127.0.0.1:{balancer.port}", cluster.tls_cert, str(macaroon))
-        environment = ACCOUNTS[name].environment(backend, data) | trap.environment() | {"HOME": str(data)}
-        with serving(name, packages, environment, directory / f"{name}.log") as url:
-            summary = Scenario(ACCOUNTS[name](url), cluster, balancer).run()
-        assert not trap.requests, f"{name} tried to call other hosts: {trap.requests}"
+        with contextlib.ExitStack() as running:
+            users = []
+            for name, account in ACCOUNTS.items():
+                data = directory / name
+                data.mkdir()
+                cluster.add_application(name, PAYMENT_MAX_SAT)
+                backend = Backend(f"https://127.0.0.1:{balancer.port}", cluster.tls_cert, str(cluster.macaroon(name)))
+                environment = account.environment(backend, data) | trap.environment() | {"HOME": str(data)}
+                url = running.enter_context(serving(name, packages[name], environment, directory / f"{name}.log"))
+                users.append(User(name, account(url), cluster))
+            summary = Scenario(users, cluster, balancer).run()
+        assert not trap.requests, f"an application tried to call other hosts: {trap.requests}"
     return summary
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("names", metavar="NAME", nargs="*", help=f"run only these: {', '.join(ACCOUNTS)}")
     parser.add_argument("--demo", type=Path, default=TARGET / "debug" / "demo", help="the demo program (%(default)s)")
     options = parser.parse_args()
-    if unknown := set(options.names) - set(ACCOUNTS):
-        parser.error(f"unknown application {', '.join(unknown)}: choose from {', '.join(ACCOUNTS)}")
     if not options.demo.exists():
         parser.error(f"{options.demo} does not exist: run `cargo build --bin demo`")
     if sys.version_info[:2] not in ((3, 11), (3, 12)):
         print("NOT RUN: the pinned applications need Python 3.11 or 3.12")
         return 3
-    for name in options.names or ACCOUNTS:
-        directory = Path(tempfile.mkdtemp(prefix=f"mux-{name}-"))
-        try:
-            print(f"{name}: the books match: {check(name, options.demo.resolve(), directory)}", flush=True)
-        except BaseException:
-            print(f"FAILED: {name}. The data and the logs are in {directory}", flush=True)
-            raise
-        shutil.rmtree(directory)
+    directory = Path(tempfile.mkdtemp(prefix="mux-applications-"))
+    try:
+        print(check(options.demo.resolve(), directory), flush=True)
+    except BaseException:
+        print(f"FAILED. The data and the logs are in {directory}", flush=True)
+        raise
+    shutil.rmtree(directory)
     return 0
 
 

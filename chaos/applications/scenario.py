@@ -1,90 +1,96 @@
-"""Deposits and withdraws while replicas are killed, and compares the application's books with the cluster's."""
+"""The users of two applications deposit, withdraw and pay each other while replicas are killed."""
 
+from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from cluster import Cluster
-from harness import Application, State, until
+from harness import State, T, until
 from network import Balancer
+from user import User
 
-BUDGET = "application"
 PAYMENT_MAX_SAT = 20_000
 ROUNDS = 6
-# How long the receiver holds the payments during which a replica is killed.
+# How long the receiver holds the payments during which a replica is killed, and how it ends each user's.
 HOLD_MS = 12_000
+HELD_RESULTS = ("succeed", "succeed", "refuse")
 
 
 class Scenario:
-    def __init__(self, application: Application, cluster: Cluster, balancer: Balancer) -> None:
-        self._application, self._cluster, self._balancer = application, cluster, balancer
-        self._deposits_sat: list[int] = []
-        self._withdrawals: dict[str, State] = {}
+    def __init__(self, users: list[User], cluster: Cluster, balancer: Balancer) -> None:
+        self._users, self._cluster, self._balancer = users, cluster, balancer
+        # The number of withdrawals that were in flight at a kill.
+        self._interrupted: Counter[User] = Counter()
 
     def run(self) -> str:
         """Returns a summary, or raises an error if the books differ."""
-        self._application.open_account()
-        self._finish_deposit(self._request_deposit(200_000))
-        self._withdraw(self._cluster.foreign_invoice(1_000), State.PAID)
-        self._withdraw(self._cluster.foreign_invoice(1_001, "no-route"), State.REFUNDED)
-        self._withdraw(self._cluster.foreign_invoice(PAYMENT_MAX_SAT + 1), State.REFUNDED)
-        interrupted = sum(self._kill_round(number) for number in range(ROUNDS))
-        assert interrupted >= ROUNDS, f"only {interrupted} withdrawals were in flight at a kill: the machine is too slow"
-        return f"{self._compare_books()}; {interrupted} withdrawals were in flight during {ROUNDS} kills"
+        self._each(self._begin)
+        for number in range(ROUNDS):
+            self._kill_round(number)
+        lines = []
+        for user in self._users:
+            count = self._interrupted[user]
+            assert count >= ROUNDS, f"only {count} withdrawals of {user.name} were in flight at a kill: the machine is too slow"
+            lines.append(f"{user.name}: {user.compare_books()}; {count} withdrawals were in flight during {ROUNDS} kills")
+        return "\n".join([*lines, self._compare_ledger()])
 
-    def _request_deposit(self, sat: int) -> str:
-        self._deposits_sat.append(sat)
-        return self._application.request_deposit(sat)
+    def _each(self, action: Callable[[User], T]) -> dict[User, T]:
+        """Runs an action for both users at the same time."""
+        with ThreadPoolExecutor() as pool:
+            return dict(zip(self._users, pool.map(action, self._users), strict=True))
 
-    def _finish_deposit(self, invoice: str) -> None:
-        self._cluster.pay(invoice)
-        until("the application credits the deposit", lambda: self._application.is_credited(invoice))
+    def _begin(self, user: User) -> None:
+        user.application.open_account()
+        user.deposit(200_000)
+        user.withdraw(self._cluster.foreign_invoice(1_000), State.PAID)
+        user.withdraw(self._cluster.foreign_invoice(1_001, "no-route"), State.REFUNDED)
+        user.withdraw(self._cluster.foreign_invoice(PAYMENT_MAX_SAT + 1), State.REFUNDED)
 
-    def _withdraw(self, invoice: str, expected: State) -> None:
-        self._application.withdraw(invoice)
-        assert (state := self._await_end(invoice)) is expected, f"{invoice} ended as {state}, not as {expected}"
-
-    def _await_end(self, invoice: str) -> State:
-        """Waits for the application's outcome, which must be the cluster's at that moment already."""
-        until("the withdrawal ends", lambda: self._application.withdrawal(invoice) is not State.PENDING)
-        state = self._withdrawals[invoice] = self._application.withdrawal(invoice)
-        recorded = State(self._cluster.payments()[invoice]["state"])
-        assert state is recorded, f"{invoice} is {state} in the application, but {recorded} in the cluster"
-        return state
-
-    def _kill_round(self, number: int) -> int:
-        """Kills the application's replica, as a follower or as the leader. Returns the number of payments then in flight."""
+    def _kill_round(self, number: int) -> None:
+        """Kills the applications' replica, as a follower or as the leader."""
         cluster, victim = self._cluster, self._balancer.current
         cluster.make_leader(victim if number % 2 else next(other for other in cluster.replicas if other != victim))
-        deposit = self._request_deposit(3_000 + number)
-        held = [cluster.foreign_invoice(2_000 + number, result, HOLD_MS) for result in ("succeed", "succeed", "refuse")]
-        with ThreadPoolExecutor() as pool:
-            requests = [pool.submit(self._application.withdraw, invoice) for invoice in held]
-            until("the cluster has the withdrawals", lambda: set(held) <= cluster.payments().keys())
-            requests.append(pool.submit(cluster.pay, deposit))
+        deposits = self._each(lambda user: user.request_deposit(3_000 + number))
+        held = self._each(lambda _: [cluster.foreign_invoice(2_000 + number, result, HOLD_MS) for result in HELD_RESULTS])
+
+        def finish(user: User) -> None:
+            user.await_credit(deposits[user])
+            for invoice in held[user]:
+                user.await_end(invoice)
+            user.deposit(500 + number)
+            user.withdraw(cluster.foreign_invoice(700 + number), State.PAID)
+
+        with ThreadPoolExecutor(len(self._users) * (len(HELD_RESULTS) + 1)) as pool:
+            requests = [pool.submit(user.application.withdraw, invoice) for user in held for invoice in held[user]]
+            until("the cluster has the withdrawals", lambda: all(set(held[user]) <= user.payments().keys() for user in held))
+            requests += [pool.submit(cluster.pay, deposit) for deposit in deposits.values()]
             with cluster.killed(victim):
-                in_flight = int(cluster.muxcli("payment", "status")["in_flight"])
+                for user in self._users:
+                    self._interrupted[user] += int(user.muxcli("payment", "status")["in_flight"])
                 for request in requests:
                     request.result()
-                until("the application credits the deposit", lambda: self._application.is_credited(deposit))
-                for invoice in held:
-                    self._await_end(invoice)
-                self._finish_deposit(self._request_deposit(500 + number))
-                self._withdraw(cluster.foreign_invoice(700 + number), State.PAID)
-        return in_flight
+                self._each(finish)
+                self._transfer(number)
 
-    def _compare_books(self) -> str:
-        def received_msat() -> int:
-            invoices = self._cluster.muxcli("invoice", "list", "--limit=10000")["invoices"]
-            return sum(invoice["amount_received_msat"] for invoice in invoices)
+    def _transfer(self, number: int) -> None:
+        """Lets one application pay the other. They swap roles after half of the rounds."""
+        payer, payee = self._users if number < ROUNDS // 2 else self._users[::-1]
+        invoice = payee.request_deposit(4_000 + number)
+        payer.withdraw(invoice, State.PAID)
+        payee.await_credit(invoice)
 
-        deposited_msat = 1000 * sum(self._deposits_sat)
-        until("the cluster has received exactly the deposits", lambda: received_msat() == deposited_msat, 30)
-        payments = self._cluster.payments()
-        assert {invoice: State(payment["state"]) for invoice, payment in payments.items()} == self._withdrawals
-        paid = [(one["amount_msat"], one["fee_msat"]) for one in payments.values() if State(one["state"]) is State.PAID]
-        (budget,) = (one for one in self._cluster.muxcli("budget", "list")["budgets"] if one["name"] == BUDGET)
-        assert (budget["spent_msat"], budget["reserved_msat"]) == (sum(map(sum, paid)), 0), budget
-        expected_msat = deposited_msat - sum(self._application.charge_msat(*payment) for payment in paid)
-        balance_msat = self._application.balance_msat()
-        assert balance_msat == expected_msat, f"the application has {balance_msat} msat, the cluster implies {expected_msat}"
-        refunds = len(payments) - len(paid)
-        return f"{len(self._deposits_sat)} deposits, {len(paid)} payouts, {refunds} refunds, balance {balance_msat} msat"
+    def _compare_ledger(self) -> str:
+        """Checks that the whole ledger consists of the applications' own, and has both sides of each transfer."""
+        rows = self._cluster.ledger()
+        assert {row["application"] for row in rows} == {user.name for user in self._users}, rows
+        assert {row["kind"] for row in rows} == {"received", "sent"}, rows
+        for user in self._users:
+            assert [row for row in rows if row["application"] == user.name] == self._cluster.ledger(user.name), user.name
+        sent = {row["payment_hash"]: row for row in rows if row["kind"] == "sent"}
+        transfers = [row for row in rows if row["kind"] == "received" and row["payment_hash"] in sent]
+        assert len(transfers) == ROUNDS, transfers
+        for credit in transfers:
+            debit = sent[credit["payment_hash"]]
+            assert debit["sent_msat"] == credit["received_msat"], (debit, credit)
+            assert debit["application"] != credit["application"], (debit, credit)
+        return f"the ledger matches both: {len(rows)} rows, with {len(transfers)} payments between the applications"

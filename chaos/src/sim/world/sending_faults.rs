@@ -44,6 +44,7 @@ fn usual_paying(env: &Environment, at: usize) -> SetPayingRequest {
         pathfinding_ms: Some(if rng.random_bool(0.5) { 0 } else { rng.random_range(1..=300) }),
         use_status_initiated: Some(rng.random()),
         sql_store: Some(rng.random_bool(0.25)),
+        neighbour_port: None,
     }
 }
 

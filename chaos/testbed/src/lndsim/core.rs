@@ -233,6 +233,7 @@ impl Core {
             Input::AddInvoice(hash) => self.add_invoice(hash)?,
             Input::SendPayment(send) => return self.send_payment(&send),
             Input::CancelPayment(hash, index) => self.cancel_payment(hash, index),
+            Input::PaymentRelayed(hash, preimage) => self.end_relay(hash, preimage),
             Input::MissedBlocksRequested => self.missed_blocks_requested(),
             Input::Store(key, value) => {
                 self.db.datastore.insert(key.clone(), value.clone());

@@ -23,6 +23,7 @@ mod lightning;
 mod listener;
 mod load;
 mod macaroon;
+mod neighbour;
 mod node;
 mod paying;
 mod router;

@@ -1,6 +1,6 @@
 use super::HtlcKey;
 use mux_proto::lndsim::{lnrpc, routerrpc, v1 as ctl};
-use mux_raft::types::PaymentHash;
+use mux_raft::types::{PaymentHash, Preimage};
 
 /// A unique ID of an interceptor stream, assigned by the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -25,6 +25,8 @@ pub enum Input {
     SendPayment(Box<SendPayment>),
     /// The caller of the cancelable payment with this hash and payment index has left.
     CancelPayment(PaymentHash, u64),
+    /// The receiver behind another node has settled the HTLC of a payment with this preimage, or has refused it.
+    PaymentRelayed(PaymentHash, Option<Preimage>),
     /// A client subscribed to block notifications from a given starting block.
     MissedBlocksRequested,
     /// A plugin wrote this value, in hexadecimal, to CLN's datastore.
@@ -46,6 +48,8 @@ pub struct SendPayment {
     pub deadline_ms: Option<u64>,
     /// Whether the node has already noticed that the caller left.
     pub caller_is_gone: bool,
+    /// Whether the HTLC goes to another simulated node, and waits for [`Input::PaymentRelayed`].
+    pub is_relayed: bool,
 }
 
 /// A control command. The control API, `lndsim.v1.Control`, serves most of them.

@@ -15,7 +15,7 @@ use mux_proto::lndsim::{
     lnrpc::{PaymentFailureReason as Reason, payment::PaymentStatus},
     v1::{self as ctl, Power},
 };
-use mux_raft::types::PaymentHash;
+use mux_raft::types::{PaymentHash, Preimage};
 
 /// The timeout of a request whose `timeout_seconds` is 0.
 const DEFAULT_TIMEOUT_MS: u64 = 60_000;
@@ -45,7 +45,10 @@ impl Core {
         }
         let request = &send.request;
         let fee_limit_msat = msat_of(request.fee_limit_sat, request.fee_limit_msat)?;
-        let terms = self.payment_terms(request)?;
+        let mut terms = self.payment_terms(request)?;
+        if send.is_relayed {
+            terms.behavior = PayeeBehavior::default();
+        }
         let hash = terms.hash;
         match self.db.payments.get(&hash).map(Payment::status) {
             None | Some(PaymentStatus::Failed) => {}
@@ -193,6 +196,16 @@ impl Core {
         }
     }
 
+    /// Resolves the HTLC of a payment that went to another node.
+    pub(super) fn end_relay(&mut self, hash: PaymentHash, preimage: Option<Preimage>) {
+        let Some(payment) = self.db.payments.get_mut(&hash) else { return };
+        match preimage {
+            Some(preimage) => payment.terms.preimage = preimage,
+            None => payment.terms.behavior.result = RouteResult::Refuse,
+        }
+        self.resolve_payment_htlc(hash);
+    }
+
     fn fail_payment(&mut self, hash: PaymentHash, reason: Reason) {
         if let Some(mut payment) = self.db.payments.get(&hash).cloned() {
             payment.fail(reason);
@@ -231,7 +244,8 @@ impl Core {
     }
 }
 
-/// Returns the time at which the network resolves the payment's HTLC, if one is in flight.
+/// Returns the time at which the network resolves the payment's HTLC, if one is in flight and its result is known.
 fn resolution_time(payment: &Payment) -> Option<u64> {
-    payment.htlc_in_flight().map(|htlc| htlc.sent_ms.saturating_add(payment.terms.behavior.hold_ms))
+    let htlc = payment.htlc_in_flight().filter(|_| !payment.terms.awaits_relay())?;
+    Some(htlc.sent_ms.saturating_add(payment.terms.behavior.hold_ms))
 }

@@ -1,6 +1,6 @@
 //! The record of an outgoing payment (payments/db).
 
-use crate::lndsim::payee::PayeeBehavior;
+use crate::lndsim::payee::{PayeeBehavior, RouteResult};
 use mux_proto::lndsim::lnrpc::{PaymentFailureReason, payment::PaymentStatus};
 use mux_raft::types::{PaymentHash, Preimage};
 use serde::{Deserialize, Serialize};
@@ -44,6 +44,11 @@ pub(super) struct PaymentHtlc {
 }
 
 impl PaymentTerms {
+    /// Returns whether the result must still come from a receiver behind another node, which alone has the preimage.
+    pub(super) fn awaits_relay(&self) -> bool {
+        self.behavior.result == RouteResult::Succeed && self.preimage.payment_hash() != self.hash
+    }
+
     /// Returns the amount of an HTLC on the first hop.
     pub(super) fn total_msat(&self) -> u64 {
         self.amount_msat.saturating_add(self.behavior.fee_msat)

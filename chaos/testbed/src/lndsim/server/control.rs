@@ -1,4 +1,4 @@
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use mux_proto::lndsim::v1::{self as ctl, control_server::Control};
 use tokio::sync::mpsc;
@@ -178,6 +178,9 @@ impl Control for NodeService {
     }
 
     async fn set_paying(&self, request: Request<ctl::SetPayingRequest>) -> RpcResult<ctl::Empty> {
+        if let Some(port) = request.get_ref().neighbour_port {
+            self.node.neighbour_port.store(port, Ordering::Relaxed);
+        }
         self.done(Command::SetPaying(request.into_inner()))
     }
 

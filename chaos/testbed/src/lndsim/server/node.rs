@@ -84,6 +84,8 @@ pub(super) struct NodeRuntime {
     pub(super) delayed_sends: AtomicU32,
     /// The number of `SendPaymentV2` requests that the macaroon check has refused.
     pub(super) refused_sends: AtomicU32,
+    /// The control port of the node that takes payments with a route hint for it, or 0.
+    pub(super) neighbour_port: AtomicU32,
     /// The number of calls that passed the macaroon check, by URI.
     pub(super) admitted_calls: Mutex<HashMap<String, u64>>,
     pub(super) wallet: watch::Sender<WalletState>,
@@ -131,6 +133,7 @@ impl NodeRuntime {
             payment_updates: broadcast::channel(events_max).0,
             delayed_sends: AtomicU32::new(0),
             refused_sends: AtomicU32::new(0),
+            neighbour_port: AtomicU32::new(0),
             admitted_calls: Mutex::default(),
             wallet: watch::channel(WalletState::WaitingToStart).0,
             listening: watch::channel(false).0,

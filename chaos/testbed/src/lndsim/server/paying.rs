@@ -18,6 +18,7 @@ use super::{
     super::core::{Core, Input, Rejected, Reply, SendPayment},
     RpcResult, guard,
     lazy_headers::{ResponseStream, lazy},
+    neighbour::NeighbourRoute,
     node::NodeRuntime,
 };
 
@@ -50,7 +51,7 @@ pub(super) async fn send(
 }
 
 async fn pay(
-    node: &NodeRuntime,
+    node: &Arc<NodeRuntime>,
     request: Request<SendPaymentRequest>,
     caller: &Caller,
 ) -> Result<(), Status> {
@@ -65,8 +66,9 @@ async fn pay(
     node.started().await;
     let request = request.into_inner();
     let is_cancelable = request.cancelable && sees_caller;
-    let send =
-        SendPayment { request, deadline_ms, caller_is_gone: sees_caller && caller.updates.is_closed() };
+    let route = Box::pin(NeighbourRoute::find(node, &request.payment_request)).await;
+    let caller_is_gone = sees_caller && caller.updates.is_closed();
+    let send = SendPayment { request, deadline_ms, caller_is_gone, is_relayed: route.is_some() };
     let events = node.payment_updates.subscribe();
     let (hash, index) = match node.apply(Input::SendPayment(Box::new(send))) {
         Ok(Reply::Paying(hash, index)) => (hash, index),
@@ -76,6 +78,9 @@ async fn pay(
         Err(Rejected::Exists(text)) => return Err(Status::already_exists(text)),
         Err(rejected) => return Err(Status::unknown(rejected.to_string())),
     };
+    if let Some(route) = route {
+        tokio::spawn(node.stop.clone().run_until_cancelled_owned(route.relay(Arc::clone(node), index)));
+    }
     let left =
         deadline_ms.map_or(Duration::MAX, |at| Duration::from_millis(at.saturating_sub(node.now_ms())));
     let followed = tokio::time::timeout(left, caller.follow(events, index)).await;

@@ -32,7 +32,8 @@ fn request(invoice: &ForeignInvoice) -> SendPaymentRequest {
 
 impl Fixture {
     fn send(&mut self, request: SendPaymentRequest, deadline_ms: Option<u64>) -> Result<Reply, Rejected> {
-        self.apply(Input::SendPayment(Box::new(SendPayment { request, deadline_ms, caller_is_gone: false })))
+        let send = SendPayment { request, deadline_ms, caller_is_gone: false, is_relayed: false };
+        self.apply(Input::SendPayment(Box::new(send)))
     }
 
     /// Lets time pass, and returns the payment's status and failure reason.
