@@ -1,5 +1,7 @@
 //! Rolling restarts and rolling upgrades while payments continue.
 
+mod applications;
+
 use crate::support::{ALICE, BOB, SOON, TestCluster, UNAVAILABLE, payments::BackgroundPayments, wait_until};
 use mux_proto::lndsim::v1::{ChannelRef, ForceCloseRequest, OpenChannelRequest};
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, Settings};
@@ -90,6 +92,7 @@ async fn replicas_and_proxies_of_the_previous_release_are_upgraded_in_any_order(
     rises_to(&world, RECOVERY - 1).await;
     let preimages = [Preimage([1; 32]), Preimage([2; 32])];
     let first = world.accept_hold(&preimages[0]).await;
+    let credentials = Box::pin(applications::Credentials::bake(&world)).await;
 
     world.step("the replicas are upgraded while payments continue");
     let load = BackgroundPayments::start(&world);
@@ -99,8 +102,14 @@ async fn replicas_and_proxies_of_the_previous_release_are_upgraded_in_any_order(
         world.cluster.replicas[at].start_as = StartOptions::default();
         world.cluster.restart_replica(at).unwrap();
         follows(&mut world, &load, at).await;
+        if at == 0 {
+            knows(&world, 0, 1, RECOVERY - 1).await;
+            knows(&world, 0, 2, RECOVERY - 1).await;
+            Box::pin(credentials.assert_refused(&world)).await;
+        }
     }
     rises_to(&world, COMMAND_FORMAT).await;
+    Box::pin(credentials.assert_views(&world, preimages[0].payment_hash())).await;
     let second = world.accept_hold(&preimages[1]).await;
     wait_until("the status reports the old proxy", || async {
         world.json(0, &["status"]).await["disabled_guarantees"]

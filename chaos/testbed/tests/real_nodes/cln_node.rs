@@ -122,6 +122,11 @@ impl Cln {
             .to_owned()
     }
 
+    /// Returns the sum of this node's channel balances.
+    pub async fn balance_msat(&self) -> u64 {
+        self.client.channels().await.iter().map(|one| one["to_us_msat"].as_u64().unwrap()).sum()
+    }
+
     pub async fn follow(&self, chain: &Chain) {
         let height = chain.height().await.unwrap();
         self.wait_info(|info| info["blockheight"] == height).await;

@@ -1,7 +1,6 @@
 //! What scenarios do with a front node of either implementation.
 
 use super::{Lnd, Network, PERMISSIONS, Peer, TIMEOUT, proxy, rpc, wait_until};
-use mux_proto::lndapi::lnrpc::{ChannelBalanceRequest, ChannelBalanceResponse};
 use mux_proto::mux::v1::Settings;
 use mux_testbed::cluster::{CommandOutput, until};
 use serde_json::json;
@@ -114,18 +113,10 @@ impl Network {
         let balance = || async {
             let mut msat = 0;
             for lnd in &self.fronts {
-                let balance = lnd.client.call("/lnrpc.Lightning/ChannelBalance", ChannelBalanceRequest {});
-                let ChannelBalanceResponse { local_balance, .. } = balance.await.unwrap();
-                msat += local_balance.unwrap().msat;
+                msat += lnd.balance_msat().await;
             }
             for cln in self.cln_fronts.iter().chain(other) {
-                msat += cln
-                    .client
-                    .channels()
-                    .await
-                    .iter()
-                    .map(|one| one["to_us_msat"].as_u64().unwrap())
-                    .sum::<u64>();
+                msat += cln.balance_msat().await;
             }
             msat
         };

@@ -24,6 +24,7 @@ mod hub;
 mod jammer;
 mod jamming;
 mod jamming_figures;
+mod ledger;
 mod mixed;
 mod node;
 mod payments;

@@ -1,6 +1,7 @@
 //! A real LND process and its RPC client.
 
 use super::{Backend, Peer, SendPayment, chain::Chain, free_ports, rpc, wait_until};
+use mux_proto::lndapi::lnrpc::{ChannelBalanceRequest, ChannelBalanceResponse};
 use mux_proto::lnrpc::{
     Channel, GetInfoRequest, GetInfoResponse, GetStateRequest, GetStateResponse, ListChannelsRequest,
     ListChannelsResponse, WalletState,
@@ -179,6 +180,13 @@ impl Lnd {
         let said: ListChannelsResponse =
             self.client.call("/lnrpc.Lightning/ListChannels", ask).await.unwrap();
         said.channels
+    }
+
+    /// Returns the sum of this node's channel balances.
+    pub async fn balance_msat(&self) -> u64 {
+        let balance = self.client.call("/lnrpc.Lightning/ChannelBalance", ChannelBalanceRequest {}).await;
+        let ChannelBalanceResponse { local_balance, .. } = balance.unwrap();
+        local_balance.unwrap().msat
     }
 
     /// Counts the channels that are active and have both policies in the graph. Pathfinding needs the policies, which

@@ -147,7 +147,8 @@ fn assert_none_failed(payments: &[Payment]) {
 
 scenario!(lnd: a_thousand_payouts);
 async fn a_thousand_payouts(backend: Backend) {
-    let paying = PayingSetup { cap_sat: Some((100_000, 100_000_000)), is_bob_proxied: true };
+    let paying =
+        PayingSetup { cap_sat: Some((100_000, 100_000_000)), is_bob_proxied: true, hint_fee_msat: 0 };
     let mut setup = Box::pin(Payouts::start_with(backend, paying)).await;
     let before_msat = setup.balance_msat().await;
     let mut reported = Box::pin(pay_through_a_stall(&mut setup, 150)).await;

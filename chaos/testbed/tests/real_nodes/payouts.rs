@@ -37,6 +37,8 @@ pub(super) struct PayingSetup {
     pub(super) cap_sat: Option<(u64, u64)>,
     /// Whether bob has a proxy, and a chain backend other than alice's.
     pub(super) is_bob_proxied: bool,
+    /// The base fee in the route hints of both nodes.
+    pub(super) hint_fee_msat: u32,
 }
 
 async fn open_channels(network: &Network) {
@@ -63,7 +65,7 @@ impl Payouts {
 
     pub(super) async fn start_with(
         backend: Backend,
-        PayingSetup { cap_sat, is_bob_proxied }: PayingSetup,
+        PayingSetup { cap_sat, is_bob_proxied, hint_fee_msat }: PayingSetup,
     ) -> Self {
         let mut network = Network::without_channels(
             backend,
@@ -103,7 +105,7 @@ impl Payouts {
                 (front, network.bake(front, PERMISSIONS).await);
             blocks += &format!(
                 "\n[[paying_nodes]]\nalias = {name:?}\nmacaroon = \"{name}-paying.macaroon\"\n\
-                 [[front_nodes]]\npubkey = {pubkey:?}\nalias = {name:?}\nmacaroon = {link:?}\n\
+                 [[front_nodes]]\npubkey = {pubkey:?}\nalias = {name:?}\nmacaroon = {link:?}\nfee_base_msat = {hint_fee_msat}\n\
                  [[front_nodes.endpoints]]\naddress = \"{address}\"\ntls_cert = {tls_cert:?}\n"
             );
             for replica in &network.cluster.replicas {
@@ -185,10 +187,7 @@ impl Payouts {
     pub async fn balance_msat(&self) -> u64 {
         let mut sum = 0;
         for front in &self.network.fronts {
-            let balance =
-                front.client.call("/lnrpc.Lightning/ChannelBalance", lnrpc::ChannelBalanceRequest {}).await;
-            let lnrpc::ChannelBalanceResponse { local_balance, .. } = balance.unwrap();
-            sum += local_balance.unwrap().msat;
+            sum += front.balance_msat().await;
         }
         sum
     }
