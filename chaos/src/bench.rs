@@ -4,12 +4,13 @@
 //! * `onions` builds payments in advance, for the stateless invoices of `generator` or the API's invoices of `shop`.
 //!   `drive` submits them in bulk and collects the timestamps that the simulated LND nodes record.
 //! * `compare`, `zones`, `idle`, `latency`, `throughput` (with `invoices`), `failover`, `stability`, `restart`, `clients`,
-//!   `api`, `history`, `lost_disk` (with `catch_up`), `open`, `proxy` and `receipts` are the measurements.
+//!   `api`, `history`, `lost_disk` (with `catch_up`), `open`, `applications`, `proxy` and `receipts` are the measurements.
 //! * `firewall` and `hints` are measurements that run inside this process, without a cluster.
 //! * `console` prepares a cluster for a measurement in a browser.
 //! * `machine` describes the host, `usage` reads resource usage, and `report` prints the results.
 
 mod api;
+mod applications;
 mod args;
 mod catch_up;
 mod clients;
@@ -42,6 +43,7 @@ mod usage;
 mod zones;
 
 pub use api::{ApiResults, CallStats};
+pub use applications::{ApplicationResults, LedgerExportResults};
 pub use args::{BenchArgs, BenchOptions, Measurement};
 pub use catch_up::CatchUpResults;
 pub use clients::ClientResults;
@@ -137,6 +139,7 @@ async fn measure(command: Measurement, options: &BenchOptions) -> Result<()> {
     run_if_selected!(History, history, history);
     run_if_selected!(LostDisk, lost_disk, lost_disk);
     run_if_selected!(Open, open, open);
+    run_if_selected!(Applications, applications, applications);
     run_if_selected!(Proxy, proxy, proxy);
     run_if_selected!(Receipts, receipts, receipts);
     report.print(&progress);

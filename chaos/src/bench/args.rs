@@ -60,7 +60,7 @@ pub struct BenchOptions {
     /// Number of idle clients in `clients`, or of subscriptions in `api`.
     #[arg(long, global = true, value_name = "N", default_value_t = 5_000)]
     pub clients: usize,
-    /// Number of settled invoices in `history`, `lost-disk` and `console`, or of open invoices in `open`.
+    /// Number of settled invoices in `history`, `lost-disk`, `applications` and `console`, or of open invoices in `open`.
     #[arg(long, global = true, value_name = "N", default_value_t = 1_000_000)]
     pub invoices: usize,
     /// Number of payments for each rule and scenario in `hints`.
@@ -124,4 +124,6 @@ pub enum Measurement {
     Zones,
     /// Count elections and link moves while other threads keep every core busy.
     Stability,
+    /// Measure an application's first page and resumed subscriptions among many invoices of others, and a ledger export.
+    Applications,
 }

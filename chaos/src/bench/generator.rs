@@ -9,11 +9,11 @@ use anyhow::Result;
 use mux_proto::mux::v1::{AddInvoiceRequest, add_invoice_request::What};
 use mux_raft::{
     machine::model::{InvoiceKind, InvoiceTerms},
-    types::Msat,
+    types::{ApplicationId, Msat},
 };
 use muxd::{
     keys::{ClusterKeys, ClusterSeed},
-    secrets::KEY_EPOCH,
+    secrets::{Issuer, KEY_EPOCH},
 };
 use std::time::Duration;
 
@@ -24,6 +24,8 @@ pub(super) struct PaymentGenerator {
     keys: ClusterKeys,
     expires_at_ms: u64,
     pub(super) onions: OnionBuilder,
+    /// The application that owns the next invoices.
+    pub(super) owner: Option<ApplicationId>,
 }
 
 impl PaymentGenerator {
@@ -38,7 +40,12 @@ impl PaymentGenerator {
         let sample = cluster.merchant().add_invoice(request).await?;
         let onions = OnionBuilder::open(&cluster.lnds, &[sample.payment_request]).await?;
         let seed = ClusterSeed::load(&cluster.dir().join("cluster").join("seed"))?;
-        Ok(Self { keys: ClusterKeys::derive(&seed), expires_at_ms: sample.expires_at_ms, onions })
+        Ok(Self {
+            keys: ClusterKeys::derive(&seed),
+            expires_at_ms: sample.expires_at_ms,
+            onions,
+            owner: None,
+        })
     }
 
     pub(super) async fn make(&self, count: usize, shape: PaymentShape) -> Result<Vec<PreparedPayment>> {
@@ -55,7 +62,8 @@ impl PaymentGenerator {
             min_final_cltv: u16::try_from(self.onions.min_final_cltv).unwrap_or(u16::MAX),
             key_epoch: KEY_EPOCH,
         };
-        let (secret, hash) = self.keys.secrets().issue(&terms, &mut rand::rng())?;
+        let issuer = Issuer { mark: None, owner: self.owner };
+        let (secret, hash) = self.keys.secrets().issue_as(issuer, &terms, None, &mut rand::rng())?;
         self.onions.payment(number, shape, (hash, secret))
     }
 }

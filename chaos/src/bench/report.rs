@@ -1,14 +1,16 @@
 //! The benchmark report, printed as Markdown tables and as one line of JSON.
 
+mod applications;
 mod firewall;
 mod hints;
 mod payments;
 
 use super::{
-    ApiResults, BenchOptions, CatchUpResults, ClientResults, CpuUsage, ExpiryResults, FailoverResults,
-    FirewallResults, HintResults, HistoryResults, HostInfo, IdleResults, LatencyResults, LostDiskResults,
-    OpenInvoiceResults, ProxyResults, Quantiles, ReceiptResults, RestartResult, RollingRestartResults,
-    SaturationResults, ServerResults, StabilityResults, ThroughputResults, UsageSample, ZoneResults, setup,
+    ApiResults, ApplicationResults, BenchOptions, CatchUpResults, ClientResults, CpuUsage, ExpiryResults,
+    FailoverResults, FirewallResults, HintResults, HistoryResults, HostInfo, IdleResults, LatencyResults,
+    LostDiskResults, OpenInvoiceResults, ProxyResults, Quantiles, ReceiptResults, RestartResult,
+    RollingRestartResults, SaturationResults, ServerResults, StabilityResults, ThroughputResults,
+    UsageSample, ZoneResults, setup,
 };
 use crate::progress::ProgressLog;
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
@@ -74,6 +76,9 @@ pub struct BenchReport {
     /// Results of `bench stability`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stability: Option<StabilityResults>,
+    /// Results of `bench applications`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub applications: Option<ApplicationResults>,
 }
 
 impl BenchReport {
@@ -118,6 +123,7 @@ impl BenchReport {
         if let Some(open) = &self.open {
             print_open(progress, open);
         }
+        self.applications.iter().for_each(|results| applications::print(progress, results));
         if let Some(proxy) = &self.proxy {
             print_proxy(progress, proxy);
         }

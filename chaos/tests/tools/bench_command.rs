@@ -255,3 +255,15 @@ fn payments_continue_next_to_busy_threads() {
     let stability = &bench(&["stability", "--quick", "--json"])["stability"];
     assert!(count(&stability["settled"], "count") > 0 && count(stability, "failed") == 0, "{stability}");
 }
+
+#[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
+fn an_applications_reads_are_timed_and_the_export_has_every_row() {
+    let results = &bench(&["applications", "--quick", "--json"])["applications"];
+    for read in ["first_page", "resumed_by_settle_index", "resumed_by_add_index", "resumed_events"] {
+        assert_quantiles(&results[read], 21);
+    }
+    let export = &results["export"];
+    assert_eq!(count(export, "rows"), count(results, "invoices") + 100);
+    assert!(count(export, "progress_lines") > 0 && count(export, "muxcli_bytes") > 0, "{export}");
+}
