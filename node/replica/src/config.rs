@@ -30,7 +30,7 @@ pub use names::{cluster_name, first_id, id_of_key};
 pub use paying::PayingNode;
 pub use sections::{
     Api, ApiAuth, Cluster, Config, Endpoint, FrontNode, Invoices, Links, Lnmux, Lnurl, LnurlName, Metrics,
-    Otlp, Raft, Shutdown, Telemetry, Webhooks,
+    Otlp, Raft, Shutdown, Telemetry, Webhooks, default_max_sat, default_min_sat,
 };
 pub use security::Security;
 

@@ -14,6 +14,7 @@ pub mod kubernetes;
 pub mod link;
 pub mod lnurl;
 pub mod macaroon;
+mod rate;
 pub mod rpc;
 pub mod sending;
 pub mod shutdown;

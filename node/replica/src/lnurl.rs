@@ -17,7 +17,6 @@ mod addresses;
 mod code;
 mod directory;
 mod endpoints;
-mod rate;
 
 pub use crate::config::payees::{COMMENT_MAX, Payee, PayeeConfigError, Payees, SUCCESS_CHARS_MAX};
 pub use addresses::Addresses;

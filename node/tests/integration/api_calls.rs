@@ -14,6 +14,7 @@ mod lnd_settled;
 mod lnmux;
 mod lnurl;
 mod macaroons;
+mod owned_invoices;
 mod quorum;
 mod rest;
 mod revoked_streams;

@@ -9,6 +9,7 @@ mod exits;
 mod golden_files;
 mod hold;
 mod import;
+mod ledger;
 mod macaroons;
 mod offline;
 mod paying;

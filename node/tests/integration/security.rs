@@ -1,6 +1,7 @@
 //! Tests the `[security]` section, the audit log and encrypted backups with real `muxd` and `muxcli` processes.
 
 mod access;
+mod applications;
 mod backups;
 mod budgets;
 

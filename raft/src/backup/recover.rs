@@ -6,7 +6,7 @@ use super::scratch::{Map, ScratchDatabase};
 use crate::archive::Archive;
 use crate::machine::model::{Event, EventKind, Invoice, InvoiceState, InvoiceTerms};
 use crate::machine::receipt::{Receipt, RecordOrigin};
-use crate::machine::recovery::{InvoiceNumbers, RestoreGap, RestoreMark};
+use crate::machine::recovery::{InvoiceNumbers, NUMBERS_PER_MS, RestoreGap, RestoreMark};
 use crate::machine::{NewRecord, State};
 use crate::mutant::{Mutant, planted};
 use crate::types::{ApplicationId, LogTimeMs, Msat, PaymentHash};
@@ -20,10 +20,6 @@ const ORDER: Map = Map::new("order");
 const NUMBERS: Map = Map::new("numbers");
 /// The recovered events with their owners, by sequence number.
 const EVENTS: Map = Map::new("events");
-
-/// A generation's numbers start at the time of its restore multiplied by this, which no cluster can outrun. They have
-/// 15 digits until 2093, so spreadsheets keep them exact.
-const NUMBERS_PER_MS: u64 = 256;
 
 /// The highest start of a generation. It leaves as many numbers again below 2^53.
 const BASE_MAX: u64 = 1 << 52;

@@ -170,7 +170,7 @@ impl Proposer {
                 return Err(ProposeError::Fatal(reason));
             }
             let attempt = match hint.take().or_else(|| self.local.leader()) {
-                Some(leader) if leader == self.local.id => {
+                Some(leader) if leader == self.local.id || self.is_too_new_for(leader, &command) => {
                     self.propose_here(&command, request_id, deadline).await
                 }
                 Some(leader) => self.forward(leader, &request, deadline).await,
@@ -191,6 +191,14 @@ impl Proposer {
             }
             sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Returns whether this replica must refuse a command itself. An older leader cannot decode it, and so cannot say
+    /// which replicas need an upgrade.
+    fn is_too_new_for(&self, leader: ReplicaId, command: &Command) -> bool {
+        let needed = command.needs_level();
+        needed > self.local.feature_level()
+            && self.local.known_peers.program_of(leader).is_some_and(|its| its.feature_level_max < needed)
     }
 
     /// Waits until a committed entry is applied on this replica, so that the caller can read its own write.

@@ -146,5 +146,8 @@ async fn a_restore_without_the_journals_shows_its_gaps_and_the_check_finds_the_l
         "{export:?}"
     );
     assert!(!export.err.contains("incomplete"), "{export:?}");
+    let ledger = world.try_cli(0, &["ledger", "export"]).await;
+    assert!(ledger.out.contains(&kept) && ledger.out.contains(&new), "{ledger:?}");
+    assert!(ledger.err.contains("may be incomplete: a restore may lack"), "{ledger:?}");
     assert!(world.log(0).lines().any(|line| line.contains("AcceptRestoration") && line.contains("the gaps")));
 }

@@ -26,7 +26,12 @@ pub(super) async fn list_htlcs(
     };
     let mut htlcs: Vec<Htlc> = context.read_cluster(|state| {
         let all = state.all_front_nodes().flat_map(|front| state.htlcs_of(&front.node));
-        all.filter(is_wanted).take(limit).cloned().collect()
+        let owner = |htlc: &Htlc| state.invoice(&htlc.hash).and_then(|invoice| invoice.owner());
+        all.filter(is_wanted)
+            .filter(|htlc| context.scope().includes(owner(htlc)))
+            .take(limit)
+            .cloned()
+            .collect()
     });
     if let Some(hash) = only {
         // The HTLCs of a finished invoice are in the archive.

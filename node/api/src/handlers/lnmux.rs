@@ -19,6 +19,7 @@ use mux_proto::lnmux::service_server::Service;
 use mux_raft::machine::Command;
 use mux_raft::machine::command::CancelScope;
 use muxd_lightning::invoice::{self, InvoiceDescription};
+use muxd_replica::audit;
 use std::sync::Arc;
 use tonic::{Request, Response};
 
@@ -90,6 +91,7 @@ impl Service for LnmuxService {
         &self,
         request: Request<proto::CancelInvoiceRequest>,
     ) -> RpcResult<proto::CancelInvoiceResponse> {
+        audit::describe(&request, |call| format!("invoice {}", hex::encode(&call.hash)));
         let deadline = deadline(request.metadata());
         let request = request.into_inner();
         let hash = payment_hash(&request.hash)?;

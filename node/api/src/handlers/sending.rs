@@ -4,7 +4,9 @@ mod admin;
 mod history;
 mod view;
 
+pub(super) use admin::{budget_limits, require_budget_admin};
 pub(super) use history::events;
+pub(super) use view::budget;
 
 use super::RpcResult;
 use super::context::Context;
@@ -56,7 +58,7 @@ impl SendingService for SendingApi {
         audit::describe(&request, |set| {
             format!("root key {}: {:?}", set.root_key_id, set.limits.unwrap_or_default())
         });
-        admin::require_budget_admin(&request)?;
+        require_budget_admin(&request)?;
         Ok(Response::new(admin::set_budget(&self.0, request).await?))
     }
 
@@ -65,7 +67,7 @@ impl SendingService for SendingApi {
         request: Request<BakeSpendingMacaroonRequest>,
     ) -> RpcResult<BakeSpendingMacaroonResponse> {
         audit::describe(&request, |bake| format!("root key {}", bake.root_key_id));
-        admin::require_budget_admin(&request)?;
+        require_budget_admin(&request)?;
         Ok(Response::new(admin::bake(&self.0, request.get_ref().root_key_id).await?))
     }
 
@@ -78,7 +80,7 @@ impl SendingService for SendingApi {
                 if is_paid { "succeeded" } else { "failed" }
             )
         });
-        admin::require_budget_admin(&request)?;
+        require_budget_admin(&request)?;
         Ok(Response::new(admin::resolve(&self.0, request).await?))
     }
 
@@ -86,7 +88,7 @@ impl SendingService for SendingApi {
         &self,
         request: Request<ReconcilePaymentsRequest>,
     ) -> RpcResult<ReconcilePaymentsResponse> {
-        admin::require_budget_admin(&request)?;
+        require_budget_admin(&request)?;
         Ok(Response::new(admin::reconcile(&self.0, request.into_inner()).await?))
     }
 }
@@ -97,7 +99,7 @@ impl PayingNodeService for SendingApi {
         audit::describe(&request, |set| {
             format!("front node {}: {}", hex::encode(&set.pub_key), set.exclusive)
         });
-        admin::require_budget_admin(&request)?;
+        require_budget_admin(&request)?;
         Ok(Response::new(admin::set_exclusive(&self.0, request.into_inner()).await?))
     }
 }

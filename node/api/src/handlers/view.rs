@@ -29,7 +29,8 @@ pub(super) fn preimage(keys: &ClusterKeys, invoice: &Invoice) -> Option<Preimage
 /// Converts an invoice and the HTLCs of its set to the API message.
 pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice {
     let (keys, invoice) = (&context.keys, &found.invoice);
-    let (address, description) = context.addresses.read(invoice);
+    let addresses = context.addresses.current();
+    let (address, description) = addresses.read(invoice);
     let set = invoice.set.as_ref();
     proto::Invoice {
         hash: bytes(&invoice.hash.0),

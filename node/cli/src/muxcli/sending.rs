@@ -11,9 +11,12 @@ mod pay;
 mod status;
 mod view;
 
-pub(super) use args::{BudgetCommand, PayArgs, PaymentCommand};
+pub(super) use admin::explain_denial;
+pub(super) use args::{BudgetCommand, PayArgs, PaymentCommand, parse_ppm};
 pub(super) use budget::run as budget;
+pub(super) use confirm::confirm;
 pub(super) use pay::run as pay;
+pub(super) use view::{budget_json, left_msat};
 
 use super::connect::Client;
 use super::failure::Failure;

@@ -121,7 +121,8 @@ function webhookCard(webhook, failure, refresh) {
       h(
         "p.verdict.bad",
         {},
-        `Event ${failure.sequence} failed at ${time(failure.time_ms)}, and will be retried: `,
+        failure.payment ? "Payment event" : "Event",
+        ` ${failure.sequence} failed at ${time(failure.time_ms)}, and will be retried: `,
         foreign(failure.error),
       ),
     letters.length > 0 &&

@@ -2,7 +2,7 @@ use super::{ClusterSeed, JournalKey, Network, scid};
 use crate::mac::hmac;
 use crate::secrets::SecretCodec;
 use hkdf::Hkdf;
-use mux_machine::types::NodePubkey;
+use mux_machine::types::{ApplicationId, NodePubkey};
 use secp256k1::{Keypair, PublicKey, SECP256K1, SecretKey};
 use sha2::{Digest as _, Sha256};
 use std::fmt;
@@ -103,6 +103,13 @@ impl ClusterKeys {
     #[must_use]
     pub fn webhook_key(&self, id: u64) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(hmac(self.webhooks.as_slice(), &[&id.to_be_bytes()]))
+    }
+
+    /// Returns the key of an application's webhook. It depends on the owner, because a restored cluster can give the id
+    /// of a lost webhook to another application.
+    #[must_use]
+    pub fn owned_webhook_key(&self, id: u64, owner: ApplicationId) -> Zeroizing<[u8; 32]> {
+        Zeroizing::new(hmac(self.webhooks.as_slice(), &[&id.to_be_bytes(), &owner.get().to_be_bytes()]))
     }
 
     /// Returns the key of the proxies' receipt journals.

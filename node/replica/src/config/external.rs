@@ -38,10 +38,6 @@ impl Config {
             let remedy = "set the domain that follows the @, as in \"pay.example\"";
             let wrong = "the domain is empty, so no Lightning address is served";
             warnings.push(Problem::new("lnurl.domain", wrong, remedy));
-        } else if !lnurl.domain.trim().is_empty() && lnurl.names.is_empty() {
-            let remedy = "add a block [[lnurl.names]] for each name";
-            let wrong = "no names are configured, so no Lightning address is served";
-            warnings.push(Problem::new("lnurl.names", wrong, remedy));
         }
     }
 }

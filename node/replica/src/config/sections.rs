@@ -143,11 +143,13 @@ pub struct LnurlName {
     pub success_url: String,
 }
 
-fn default_min_sat() -> u64 {
+#[doc(hidden)]
+pub fn default_min_sat() -> u64 {
     1
 }
 
-fn default_max_sat() -> u64 {
+#[doc(hidden)]
+pub fn default_max_sat() -> u64 {
     1_000_000
 }
 

@@ -2,8 +2,8 @@
 //! (LUD-01).
 
 use super::addresses::memo;
-use super::rate::RateLimiter;
 use crate::config::payees::{PATH, Payee, Payees};
+use crate::rate::RateLimiter;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,

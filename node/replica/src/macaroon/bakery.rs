@@ -93,9 +93,7 @@ impl Bakery {
     /// Bakes a macaroon that pays from its root key's budget. It can also read everything and manage invoices.
     #[must_use]
     pub fn bake_spending(&self, root_key_id: u64, nonce: &Nonce) -> Macaroon {
-        let writes = ["offchain", "invoices", "message"].map(|entity| Permission::of((entity, "write")));
-        let permissions = [Standard::ReadOnly.permissions(), writes.into()].concat();
-        self.bake_for(KeyPurpose::Spending, root_key_id, &permissions, nonce)
+        self.bake_for(KeyPurpose::Spending, root_key_id, &Permission::of_spending(), nonce)
     }
 
     /// Bakes a macaroon that grants budgets, resolves outgoing payments and revokes root keys. It cannot pay.

@@ -16,6 +16,13 @@ pub struct Permission {
 }
 
 impl Permission {
+    /// Returns the permissions of a budget's spending macaroon.
+    #[must_use]
+    pub fn of_spending() -> Vec<Self> {
+        let writes = ["offchain", "invoices", "message"].map(|entity| Self::of((entity, "write")));
+        [Standard::ReadOnly.permissions(), writes.into()].concat()
+    }
+
     /// Returns the permissions of an application's main macaroon: those of LND's `admin.macaroon`. The application's
     /// privileges restrict them at every call, so changing those needs no new macaroon.
     #[must_use]

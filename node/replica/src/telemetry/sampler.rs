@@ -1,8 +1,8 @@
 //! Gauges that are derived from the applied state. They are sampled once per second instead of updated on every change.
 
-use mux_raft::machine::State;
 use mux_raft::machine::model::{FinalState, InvoiceState, LND_INTERCEPT_DELTA};
-use mux_raft::types::BlockHeight;
+use mux_raft::machine::{ScopedState, State};
+use mux_raft::types::{BlockHeight, Scope};
 use std::collections::BTreeSet;
 use std::collections::HashMap;
 
@@ -153,7 +153,7 @@ impl StateSample {
             }
         });
         Self {
-            invoices: invoices_by_state(state).into_iter().collect(),
+            invoices: invoices_by_state(state.scoped(Scope::Cluster)).into_iter().collect(),
             collecting,
             accepted,
             held_msat,
@@ -177,7 +177,7 @@ fn blocks_left(state: &State, invoice: &mux_raft::machine::model::Invoice) -> Op
 
 /// Counts invoices by lower-case state name. Includes states with a count of zero.
 #[doc(hidden)]
-pub fn invoices_by_state(state: &State) -> HashMap<String, u64> {
+pub fn invoices_by_state(state: ScopedState<'_>) -> HashMap<String, u64> {
     use InvoiceState as S;
     let all = [S::Open, S::Accepted, S::Settling, S::Settled, S::Partial, S::Canceled, S::Expired];
     let counts = state.invoice_counts();

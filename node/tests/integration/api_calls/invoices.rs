@@ -199,7 +199,8 @@ async fn lists_page_in_both_directions_and_filter() {
     server.offer(1, 1, &made[2].payment_request, 1_000, 1_000);
     server.finish(1, 1, FinalOutcome::Settled);
     let list = async |after_add_index, limit, newest_first, states: Vec<i32>| {
-        let request = ListInvoicesRequest { after_add_index, limit, newest_first, states, consistency: 0 };
+        let request =
+            ListInvoicesRequest { after_add_index, limit, newest_first, states, ..Default::default() };
         let page = server.invoices().await.list_invoices(request).await.unwrap().into_inner();
         let numbers: Vec<_> = page.invoices.iter().map(|invoice| invoice.add_index).collect();
         (numbers, page.next_add_index)

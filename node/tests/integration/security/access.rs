@@ -29,7 +29,9 @@ fn the_admin_token_and_root_key_0_can_be_revoked_and_the_seed_gives_access_again
     replica.remote("zero.macaroon", "member list").is(1, "revoked");
     replica.audited(&json!({ "reason": "revoked", "credential": "macaroon", "root_key": 0 }));
     replica.remote("lnd-admin.macaroon", "bakemacaroon info:read --root-key-id 0").is(1, "revoked");
-    assert!(!replica.remote("lnd-admin.macaroon", "macaroon list").text.lines().any(|id| id == "0"));
+    assert!(
+        !replica.remote("lnd-admin.macaroon", "macaroon list").text.lines().any(|row| row.starts_with("0 "))
+    );
     replica.remote("invoice.macaroon", "member remove 7").is(1, "does not permit");
     replica.audited(&json!({ "reason": "insufficient", "root_key": 1_000_002 }));
     replica.remote("lnd-admin.macaroon", "webhook remove 7").is(1, "");

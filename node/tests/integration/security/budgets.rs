@@ -12,7 +12,7 @@ const ADD: &str = "budget add shop --per-payment 1000sat --per-day 5000sat --sav
 
 impl SingleReplica {
     /// Starts a replica, and bakes `budget-admin.macaroon`. Also returns that macaroon's root key id.
-    fn with_budget_admin() -> (Self, String) {
+    pub(super) fn with_budget_admin() -> (Self, String) {
         let mut replica = Self::new();
         let baked = replica.bake_budget_admin("--save-to budget-admin.macaroon");
         baked.is(0, "muxcli macaroon revoke");
@@ -20,7 +20,7 @@ impl SingleReplica {
         until("raising the feature level", || {
             let probe = replica.local("status --json");
             let status: Value = serde_json::from_str(&probe.text).unwrap_or_default();
-            status["feature_level"].as_u64() >= Some(11)
+            status["feature_level"].as_u64() >= Some(12)
         });
         (replica, baked.text.split_whitespace().last().unwrap().to_owned())
     }
@@ -29,17 +29,17 @@ impl SingleReplica {
         self.run(&format!("muxd bake-budget-admin --config {CONFIG} {arguments}"))
     }
 
-    fn as_budget_admin(&self, arguments: &str) -> super::Outcome {
+    pub(super) fn as_budget_admin(&self, arguments: &str) -> super::Outcome {
         self.remote("budget-admin.macaroon", arguments)
     }
 
     #[track_caller]
-    fn json(&self, arguments: &str) -> Value {
+    pub(super) fn json(&self, arguments: &str) -> Value {
         let outcome = self.as_budget_admin(&format!("{arguments} --json"));
         serde_json::from_str(&outcome.text).unwrap_or_else(|_| panic!("{outcome:?}"))
     }
 
-    fn mode(&self, file: &str) -> u32 {
+    pub(super) fn mode(&self, file: &str) -> u32 {
         fs::metadata(self.path(file)).unwrap().permissions().mode() & 0o777
     }
 }

@@ -21,6 +21,12 @@ use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, PaymentHash, 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU8;
+use std::ops::Range;
+
+/// A generation's numbers start at the time of its restore multiplied by this, which no cluster can outrun. They have
+/// 15 digits until 2093, so spreadsheets keep them exact.
+#[doc(hidden)]
+pub const NUMBERS_PER_MS: u64 = 256;
 
 /// The maximum number of pending HTLCs in one entry. Keeps an entry below the log store's 7 KB limit.
 pub const PENDING_PER_ENTRY_MAX: usize = 100;
@@ -34,6 +40,8 @@ pub(super) struct Recovery {
     voided_before: u64,
     gaps: Vec<RestoreGap>,
     are_gaps_accepted: bool,
+    /// The gaps that were accepted before the latest restore.
+    earlier_gaps: Vec<RestoreGap>,
     /// The front nodes that no replica has checked since the restore, with the cursors of their journals at that time.
     unchecked: BTreeMap<NodePubkey, Vec<Vec<u8>>>,
     /// The HTLCs that an earlier generation may have accepted and that LND has not replayed yet, with their expiries.
@@ -57,6 +65,8 @@ struct Generation {
     backup_event: u64,
     /// The sequence number of the last event in the backup or the journals.
     recovered_event: u64,
+    /// The log time of the backup.
+    backup_ms: LogTimeMs,
 }
 
 /// The 23 random bits that identify a generation in the payment secrets of its stateless invoices.
@@ -235,6 +245,16 @@ impl State {
     #[must_use]
     pub fn restore_gaps(&self) -> &[RestoreGap] {
         &self.recovery.gaps
+    }
+
+    /// Returns the gaps of every restore that led to this state.
+    pub fn all_restore_gaps(&self) -> impl Iterator<Item = &RestoreGap> {
+        self.recovery.earlier_gaps.iter().chain(&self.recovery.gaps)
+    }
+
+    /// Returns the time from each generation's backup to its restore. It ends later if the clock was behind.
+    pub fn restored_periods(&self) -> impl Iterator<Item = Range<LogTimeMs>> {
+        self.recovery.generations.iter().map(|one| one.backup_ms..one.base / NUMBERS_PER_MS)
     }
 
     /// Returns the gaps of the restore, unless an operator has accepted them.

@@ -23,6 +23,12 @@ impl State {
         ScopedState { state: self, scope }
     }
 
+    /// Returns the owner of an event that is in memory.
+    #[must_use]
+    pub fn event_owner(&self, sequence: u64) -> Option<ApplicationId> {
+        self.ownership.events.get(&sequence).copied()
+    }
+
     /// Returns the number of invoices that count towards an application's limit.
     #[must_use]
     pub fn open_stored_invoices(&self, owner: ApplicationId) -> u64 {

@@ -32,6 +32,7 @@ pub(super) fn describe<T>(context: &Context, request: &Request<T>) -> GetSession
         network: context.config.network.name().into(),
         replica_id: status.id,
         quorum: status.quorum,
+        application: application.as_ref().map(|own| own.name.clone()).unwrap_or_default(),
         permitted: permitted.map(|rpc| rpc.name().trim_start_matches("mux.v1.").to_owned()).collect(),
         time_ms: context.wiring.clock.wall_ms(),
     }

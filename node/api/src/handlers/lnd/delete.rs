@@ -6,12 +6,14 @@ use crate::handlers::context::{Context, deadline};
 use mux_proto::lndapi::lnrpc;
 use mux_raft::machine::Command;
 use mux_raft::types::PaymentHash;
+use muxd_replica::audit;
 use tonic::{Request, Response};
 
 pub(super) async fn delete_canceled_invoice(
     context: &Context,
     request: Request<lnrpc::DelCanceledInvoiceReq>,
 ) -> RpcResult<lnrpc::DelCanceledInvoiceResp> {
+    audit::describe(&request, |call| format!("invoice {}", call.invoice_hash));
     let deadline = deadline(request.metadata());
     let hash = hash(&request.get_ref().invoice_hash)?;
     if context.read_cluster(|state| state.is_deleted(&hash)) {

@@ -10,6 +10,7 @@ use mux_raft::machine::command::CancelScope;
 use mux_raft::machine::model::InvoiceState;
 use mux_raft::machine::{Command, Rejection};
 use mux_raft::types::{PaymentHash, Preimage};
+use muxd_replica::audit;
 use tonic::{Request, Response};
 
 /// `invoicesrpc.Invoices/SettleInvoice`: succeeds once the decision is committed, after a bounded wait for the final resolution.
@@ -54,6 +55,7 @@ pub(super) async fn cancel_invoice(
     context: &Context,
     request: Request<invoicesrpc::CancelInvoiceMsg>,
 ) -> RpcResult<invoicesrpc::CancelInvoiceResp> {
+    audit::describe(&request, |call| format!("invoice {}", hex::encode(&call.payment_hash)));
     let deadline = deadline(request.metadata());
     let hash = PaymentHash(bytes_32("hash", &request.get_ref().payment_hash)?);
     if context.read_cluster(|state| state.is_deleted(&hash)) {

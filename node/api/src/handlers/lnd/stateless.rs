@@ -11,7 +11,7 @@ use muxd_lightning::invoice::{Hint, InvoiceDescription, InvoiceHash, InvoiceSpec
 /// invoice's Lightning address, or empty.
 pub(super) fn payment_request(context: &Context, invoice: &Invoice, address: &str) -> String {
     let created_s = invoice.created_at_ms / 1_000;
-    let description = match context.config.payees.find(address) {
+    let description = match context.addresses.current().payee(address) {
         Some(payee) => InvoiceDescription::Hash(payee.description_hash()),
         None => InvoiceDescription::Plain(String::new()),
     };

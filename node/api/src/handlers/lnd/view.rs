@@ -126,7 +126,8 @@ fn keep_unexpired(context: &Context, invoice: &Invoice, mut message: lnrpc::Invo
 
 fn current(context: &Context, one: &InvoiceWithParts) -> lnrpc::Invoice {
     let (found, invoice) = (&one.found, &one.found.invoice);
-    let (address, description) = context.addresses.read(invoice);
+    let addresses = context.addresses.current();
+    let (address, description) = addresses.read(invoice);
     let settled_at_ms = settled_at_ms(context, invoice);
     let state = if settled_at_ms.is_some() { LndState::Settled } else { shown(invoice.state) };
     let payment_request = match invoice.terms.kind {

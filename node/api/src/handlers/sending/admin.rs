@@ -14,7 +14,7 @@ use tonic::{Request, Status};
 
 /// Refuses every credential but the budget admin macaroon. Permissions are not enough, because an administrator can
 /// bake any permission.
-pub(super) fn require_budget_admin<T>(request: &Request<T>) -> Result<(), Status> {
+pub(in crate::handlers) fn require_budget_admin<T>(request: &Request<T>) -> Result<(), Status> {
     if PaymentCaller::of(request).is_budget_admin {
         return Ok(());
     }
@@ -39,12 +39,7 @@ pub(super) async fn set_budget(
     if name.chars().any(char::is_control) || name.len() > mux_raft::machine::sending::BUDGET_NAME_BYTES_MAX {
         return Err(ApiError::Invalid("a budget's name must be one line of at most 64 bytes".into()));
     }
-    let limits = BudgetLimits {
-        payment_max_msat: Msat(limits.payment_max_msat),
-        day_max_msat: Msat(limits.day_max_msat),
-        fee_base_msat: Msat(limits.fee_base_msat),
-        fee_ppm: limits.fee_ppm,
-    };
+    let limits = budget_limits(limits);
     let permissions = Permission::of_spending().iter().map(ToString::to_string).collect();
     let note = NewRootKey { id: root_key, name: name.clone(), permissions, ..NewRootKey::default() };
     let command = Command::Sending(Box::new(SendingCommand::SetBudget { root_key, name, limits }));
@@ -67,6 +62,15 @@ fn refuse_application_budget(context: &Context, root_key: u64, subcommand: &str)
     Err(ApiError::Invalid(format!(
         "this is the budget of application {name}: use `muxcli app {subcommand} {name}`"
     )))
+}
+
+pub(in crate::handlers) fn budget_limits(limits: v1::BudgetLimits) -> BudgetLimits {
+    BudgetLimits {
+        payment_max_msat: Msat(limits.payment_max_msat),
+        day_max_msat: Msat(limits.day_max_msat),
+        fee_base_msat: Msat(limits.fee_base_msat),
+        fee_ppm: limits.fee_ppm,
+    }
 }
 
 fn no_budget(root_key: u64) -> ApiError {

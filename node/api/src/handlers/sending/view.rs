@@ -68,7 +68,7 @@ impl Context {
     }
 }
 
-pub(super) fn budget(state: &State, root_key: u64) -> Option<v1::Budget> {
+pub(in crate::handlers) fn budget(state: &State, root_key: u64) -> Option<v1::Budget> {
     let budget = state.budgets().get(&root_key)?;
     let limits = v1::BudgetLimits {
         payment_max_msat: budget.limits.payment_max_msat.0,

@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Replaces a permission error with one that names the required macaroon.
-pub(super) fn explain_denial(status: Status) -> Status {
+pub(in crate::muxcli) fn explain_denial(status: Status) -> Status {
     if status.code() != Code::PermissionDenied {
         return status;
     }

@@ -190,7 +190,7 @@ pub struct SetBudgetArgs {
     pub fee_ppm: Option<u32>,
 }
 
-fn parse_ppm(text: &str) -> Result<u32, String> {
+pub(in crate::muxcli) fn parse_ppm(text: &str) -> Result<u32, String> {
     match count(text)? {
         ppm @ 0..=1_000_000 => Ok(ppm),
         _ => Err("the fee would exceed the amount: write at most 1000000 (10000 is 1%)".to_owned()),

@@ -5,7 +5,7 @@ use crate::muxcli::output;
 use std::io::IsTerminal as _;
 
 /// Shows `details` on standard error, and succeeds only if the user answers yes to `question`.
-pub(super) fn confirm(details: &str, question: &'static str) -> Result<(), Failure> {
+pub(in crate::muxcli) fn confirm(details: &str, question: &'static str) -> Result<(), Failure> {
     output::note(details);
     if !std::io::stdin().is_terminal() {
         return Err(Failure::Usage("cannot ask for confirmation without a terminal: pass --yes".into()));

@@ -104,7 +104,7 @@ pub(super) fn payment_json(payment: &OutgoingPayment) -> Value {
 }
 
 /// Returns what a budget can still spend today.
-fn left_msat(budget: &Budget) -> u64 {
+pub(in crate::muxcli) fn left_msat(budget: &Budget) -> u64 {
     let day_max_msat = if budget.revoked { 0 } else { budget.limits.unwrap_or_default().day_max_msat };
     day_max_msat.saturating_sub(budget.spent_msat).saturating_sub(budget.reserved_msat)
 }
@@ -129,7 +129,7 @@ pub(super) fn budget_table(budgets: &[Budget]) -> String {
     table(&["BUDGET", "ROOT KEY", "PER PAYMENT", "PER DAY", "FEE LIMIT", "SPENT", "IN FLIGHT", "LEFT"], rows)
 }
 
-pub(super) fn budget_json(budget: &Budget) -> Value {
+pub(in crate::muxcli) fn budget_json(budget: &Budget) -> Value {
     let limits = budget.limits.unwrap_or_default();
     value!({
         "name": budget.name,

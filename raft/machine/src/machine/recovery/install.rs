@@ -108,8 +108,8 @@ impl State {
         backup_event: u64,
         time_ms: LogTimeMs,
     ) {
-        let recovered_event = self.core.last_event;
-        self.recovery.generations.push(Generation { base, mark, backup_event, recovered_event });
+        let (recovered_event, backup_ms) = (self.core.last_event, self.core.time_ms);
+        self.recovery.generations.push(Generation { base, mark, backup_event, recovered_event, backup_ms });
         let heights = self.front_nodes().filter_map(|front| Some(front.tip?.height));
         self.recovery.backup_height = heights.min().unwrap_or(0);
         let [added, decided, settled] = numbers;
@@ -129,7 +129,10 @@ impl State {
     /// Records the gaps, in addition to the unaccepted ones of an earlier restore, and the front nodes to check.
     #[doc(hidden)]
     pub fn set_gaps(&mut self, gaps: Vec<RestoreGap>, cursors: BTreeMap<NodePubkey, Vec<Vec<u8>>>) {
-        self.recovery.gaps = [self.unaccepted_gaps().to_vec(), gaps].concat();
+        if self.recovery.are_gaps_accepted {
+            self.recovery.earlier_gaps.append(&mut self.recovery.gaps);
+        }
+        self.recovery.gaps.extend(gaps);
         self.recovery.are_gaps_accepted = false;
         let unread = self.recovery.gaps.iter().filter_map(|gap| Some((gap.node?, Vec::new())));
         self.recovery.unchecked = unread.chain(cursors).collect();

@@ -3,20 +3,20 @@ use std::time::Duration;
 /// A token bucket rate limiter that allows a burst of two seconds' worth of requests. Times come from a monotonic
 /// clock.
 #[derive(Debug)]
-pub(super) struct RateLimiter {
+pub(crate) struct RateLimiter {
     per_second: f64,
     left: f64,
     at: Duration,
 }
 
 impl RateLimiter {
-    pub(super) fn new(per_second: u32) -> Self {
+    pub(crate) fn new(per_second: u32) -> Self {
         let per_second = f64::from(per_second);
         Self { per_second, left: 2.0 * per_second, at: Duration::ZERO }
     }
 
     /// Takes one token. Returns `false` if none is available.
-    pub(super) fn take(&mut self, now: Duration) -> bool {
+    pub(crate) fn take(&mut self, now: Duration) -> bool {
         let passed = now.saturating_sub(self.at).as_secs_f64();
         self.at = self.at.max(now);
         self.left = (self.left + passed * self.per_second).min(2.0 * self.per_second);
