@@ -910,6 +910,10 @@ pub struct SetPayingRequest {
     /// deadline when its record is written, the payment stays INITIATED until the node restarts.
     #[prost(bool, optional, tag = "7")]
     pub sql_store: ::core::option::Option<bool>,
+    /// The control port, on 127.0.0.1, of a simulated node through which this one pays the invoices that name it in a
+    /// route hint. 0 for none. The setting ends with the process, and a payment that is then on its way stays in flight.
+    #[prost(uint32, optional, tag = "8")]
+    pub neighbour_port: ::core::option::Option<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetPayoutsRequest {}

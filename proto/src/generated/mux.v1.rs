@@ -518,6 +518,9 @@ pub struct Invoice {
     /// and the accept timeout in ACCEPTED. 0 if there is no such set, and for an accepted hold invoice.
     #[prost(uint64, tag = "23")]
     pub set_timeout_at_ms: u64,
+    /// The name of the application that owns the invoice, or its id if the cluster does not know it. Empty without an owner.
+    #[prost(string, tag = "24")]
+    pub application: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddInvoiceRequest {
@@ -603,6 +606,9 @@ pub struct ListInvoicesRequest {
     pub newest_first: bool,
     #[prost(enumeration = "Consistency", tag = "5")]
     pub consistency: i32,
+    /// Return only the invoices of the application with this name or id. An application always gets only its own.
+    #[prost(string, tag = "6")]
+    pub application: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListInvoicesResponse {
@@ -649,6 +655,9 @@ pub struct SubscribeEventsResponse {
     /// See Invoice.lightning_address.
     #[prost(string, tag = "9")]
     pub lightning_address: ::prost::alloc::string::String,
+    /// See Invoice.application. Can be empty in an old event whose invoice was deleted or pruned.
+    #[prost(string, tag = "10")]
+    pub application: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SettleInvoiceRequest {
@@ -2860,7 +2869,7 @@ pub mod invoice_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Streams all invoice events after a sequence number. A client can resume at any replica. The numbers are
-        /// consecutive, except across a restore.
+        /// consecutive, except across a restore. An application receives only its own events, so its numbers have gaps.
         pub async fn subscribe_events(
             &mut self,
             request: impl tonic::IntoRequest<super::SubscribeEventsRequest>,
@@ -2976,7 +2985,7 @@ pub mod invoice_service_server {
             + std::marker::Send
             + 'static;
         /// Streams all invoice events after a sequence number. A client can resume at any replica. The numbers are
-        /// consecutive, except across a restore.
+        /// consecutive, except across a restore. An application receives only its own events, so its numbers have gaps.
         async fn subscribe_events(
             &self,
             request: tonic::Request<super::SubscribeEventsRequest>,
@@ -3404,7 +3413,8 @@ pub struct Webhook {
     /// The sequence number up to which every event has been delivered or dead-lettered.
     #[prost(uint64, tag = "6")]
     pub delivered_sequence: u64,
-    /// The number of events after `delivered_sequence`, including those that are not invoice state changes.
+    /// The number of events after `delivered_sequence`, including those that are not invoice state changes. For an
+    /// application's webhook that is far behind, this is an upper bound.
     #[prost(uint64, tag = "7")]
     pub pending_events: u64,
     /// The dead letters that have not been redelivered, oldest first. Only the last 100 are kept.
@@ -3413,13 +3423,32 @@ pub struct Webhook {
     /// The total number of events that were ever dead-lettered.
     #[prost(uint64, tag = "9")]
     pub dead_letters_total: u64,
+    /// The application whose events the webhook receives. Empty if it receives the events of the whole cluster.
+    #[prost(string, tag = "10")]
+    pub application: ::prost::alloc::string::String,
+    /// Present if the webhook also receives outgoing payments. Fields 6 to 9 cover only invoice events.
+    #[prost(message, optional, tag = "11")]
+    pub payments: ::core::option::Option<WebhookPayments>,
+}
+/// A webhook's progress with the events of outgoing payments, which have their own sequence numbers.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WebhookPayments {
+    /// The sequence number up to which every payment event has been delivered or dead-lettered.
+    #[prost(uint64, tag = "1")]
+    pub delivered_sequence: u64,
+    /// The dead letters that have not been redelivered, oldest first. Only the last 100 are kept.
+    #[prost(message, repeated, tag = "2")]
+    pub dead_letters: ::prost::alloc::vec::Vec<DeadLetter>,
+    /// The total number of payment events that were dead-lettered.
+    #[prost(uint64, tag = "3")]
+    pub dead_letters_total: u64,
 }
 /// An event that the cluster no longer retries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeadLetter {
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// The invoice's payment hash.
+    /// The payment hash of the invoice or the outgoing payment.
     #[prost(bytes = "bytes", tag = "2")]
     pub hash: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "3")]
@@ -3451,6 +3480,13 @@ pub struct AddWebhookRequest {
     pub description: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub paused: bool,
+    /// The name or id of the application that owns the webhook, which then receives only its events. Defaults to the
+    /// caller's application. Needs feature level 12.
+    #[prost(string, tag = "4")]
+    pub application: ::prost::alloc::string::String,
+    /// Whether the webhook also receives outgoing payments. Needs feature level 12.
+    #[prost(bool, tag = "5")]
+    pub payments: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AddWebhookResponse {
@@ -3480,6 +3516,10 @@ pub struct UpdateWebhookRequest {
     pub description: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(bool, optional, tag = "4")]
     pub paused: ::core::option::Option<bool>,
+    /// Whether the webhook receives outgoing payments from now on. `false` discards its pending payment events and their
+    /// dead letters.
+    #[prost(bool, optional, tag = "5")]
+    pub payments: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateWebhookResponse {
@@ -3522,6 +3562,9 @@ pub struct RedeliverEventRequest {
     pub id: u64,
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
+    /// Whether `sequence` is that of an outgoing payment's event.
+    #[prost(bool, tag = "3")]
+    pub payment: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedeliverEventResponse {
@@ -3542,6 +3585,7 @@ pub mod webhook_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// An application may call this service only if it was granted webhooks. Other webhooks than its own are NOT_FOUND.
     #[derive(Debug, Clone)]
     pub struct WebhookServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3871,6 +3915,7 @@ pub mod webhook_service_server {
             tonic::Status,
         >;
     }
+    /// An application may call this service only if it was granted webhooks. Other webhooks than its own are NOT_FOUND.
     #[derive(Debug)]
     pub struct WebhookServiceServer<T> {
         inner: Arc<T>,
@@ -5900,6 +5945,9 @@ pub struct GetSessionResponse {
     /// The server's wall clock, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "6")]
     pub time_ms: u64,
+    /// The name of the caller's application. Empty for a credential that sees the whole cluster.
+    #[prost(string, tag = "7")]
+    pub application: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetOverviewRequest {}
@@ -6132,6 +6180,9 @@ pub struct WebhookFailure {
     pub error: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub time_ms: u64,
+    /// Whether the event is that of an outgoing payment.
+    #[prost(bool, tag = "5")]
+    pub payment: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainReplicaRequest {
@@ -7380,8 +7431,11 @@ pub struct OutgoingPayment {
     pub doubt: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "16")]
     pub attempts: ::prost::alloc::vec::Vec<PaymentAttempt>,
+    /// The name of the application that sent the payment, or else its id. Empty if the payment has no owner.
+    #[prost(string, tag = "17")]
+    pub application: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListOutgoingPaymentsRequest {
     /// Returns payments with a lower index. 0 starts at the newest.
     #[prost(uint64, tag = "1")]
@@ -7392,6 +7446,16 @@ pub struct ListOutgoingPaymentsRequest {
     /// Returns only payments in this state.
     #[prost(enumeration = "OutgoingPaymentState", tag = "3")]
     pub state: i32,
+    /// Returns only payments that started in this period, in milliseconds since the Unix epoch. It includes `from_ms` and
+    /// excludes `to_ms`. 0 leaves an end open.
+    #[prost(uint64, tag = "4")]
+    pub from_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub to_ms: u64,
+    /// Returns the list that the application with this name or id sees. Only that list has the sends that failed because
+    /// another application had sent the hash.
+    #[prost(string, tag = "6")]
+    pub application: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListOutgoingPaymentsResponse {
@@ -7417,7 +7481,8 @@ pub struct SubscribePaymentEventsRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PaymentEvent {
-    /// Increases by one, except where the events of a failed payment are older than the retention period.
+    /// Increases. The numbers have gaps if the cluster has applications, and where the events of a failed payment are older
+    /// than the retention period.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
     /// The payment is IN_FLIGHT in its start event, and final in its end event.
@@ -7523,6 +7588,7 @@ pub mod sending_service_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// The calls that change something require the budget admin macaroon, which only `muxd bake-budget-admin` creates.
+    /// An application's credential reads only its own payments, totals and budget.
     #[derive(Debug, Clone)]
     pub struct SendingServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7655,7 +7721,8 @@ pub mod sending_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the latest payment with a payment hash.
+        /// Returns the latest payment with a payment hash. An application also gets a payment without an owner, unless that
+        /// has failed.
         pub async fn get_outgoing_payment(
             &mut self,
             request: impl tonic::IntoRequest<super::GetOutgoingPaymentRequest>,
@@ -7837,7 +7904,8 @@ pub mod sending_service_server {
             tonic::Response<super::ListOutgoingPaymentsResponse>,
             tonic::Status,
         >;
-        /// Returns the latest payment with a payment hash.
+        /// Returns the latest payment with a payment hash. An application also gets a payment without an owner, unless that
+        /// has failed.
         async fn get_outgoing_payment(
             &self,
             request: tonic::Request<super::GetOutgoingPaymentRequest>,
@@ -7884,6 +7952,7 @@ pub mod sending_service_server {
         >;
     }
     /// The calls that change something require the budget admin macaroon, which only `muxd bake-budget-admin` creates.
+    /// An application's credential reads only its own payments, totals and budget.
     #[derive(Debug)]
     pub struct SendingServiceServer<T> {
         inner: Arc<T>,
@@ -9060,6 +9129,2297 @@ pub mod books_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "mux.v1.BooksService";
     impl<T> tonic::server::NamedService for BooksServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LightningAddress {
+    /// The part before the @.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The whole address, such as "shop@pay.example". Empty if the called replica has no `lnurl.domain`.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// The application that owns the address and its invoices. Empty if there is none.
+    #[prost(string, tag = "3")]
+    pub application: ::prost::alloc::string::String,
+    /// The text that wallets show to the payer.
+    #[prost(string, tag = "4")]
+    pub description: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub min_sat: u64,
+    #[prost(uint64, tag = "6")]
+    pub max_sat: u64,
+    #[prost(uint32, tag = "7")]
+    pub comment_max: u32,
+    #[prost(string, tag = "8")]
+    pub success_message: ::prost::alloc::string::String,
+    #[prost(string, tag = "9")]
+    pub success_url: ::prost::alloc::string::String,
+    /// Whether the address comes from the called replica's configuration file, so that this service cannot change it.
+    #[prost(bool, tag = "10")]
+    pub configured: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddAddressRequest {
+    /// The part before the @, or the whole address.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The name or id of the application that owns the address and its invoices. Defaults to the caller's application.
+    #[prost(string, tag = "2")]
+    pub application: ::prost::alloc::string::String,
+    /// The text that wallets show to the payer, of at most 500 characters. Defaults to the address.
+    #[prost(string, tag = "3")]
+    pub description: ::prost::alloc::string::String,
+    /// The minimum amount. Defaults to 1.
+    #[prost(uint64, optional, tag = "4")]
+    pub min_sat: ::core::option::Option<u64>,
+    /// The maximum amount. Defaults to 1,000,000.
+    #[prost(uint64, optional, tag = "5")]
+    pub max_sat: ::core::option::Option<u64>,
+    /// The maximum length of a payer's comment, up to 150 characters. With 0, comments are ignored.
+    #[prost(uint32, tag = "6")]
+    pub comment_max: u32,
+    /// The text that wallets show after the payment, of at most 144 characters.
+    #[prost(string, tag = "7")]
+    pub success_message: ::prost::alloc::string::String,
+    /// A URL on the address's domain, which wallets offer to open after the payment.
+    #[prost(string, tag = "8")]
+    pub success_url: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddAddressResponse {
+    #[prost(message, optional, tag = "1")]
+    pub address: ::core::option::Option<LightningAddress>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListAddressesRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListAddressesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub addresses: ::prost::alloc::vec::Vec<LightningAddress>,
+    /// Human-readable warnings about addresses that the called replica cannot serve.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveAddressRequest {
+    /// The part before the @, or the whole address.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveAddressResponse {}
+/// Generated client implementations.
+pub mod address_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Every call needs a quorum. Changes need feature level 12. The calls have no REST routes.
+    #[derive(Debug, Clone)]
+    pub struct AddressServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl AddressServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> AddressServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AddressServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            AddressServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Adds an address, or replaces the settings of one that has the same owner. Fails with FAILED_PRECONDITION if the
+        /// replica has no `lnurl.domain`. Needs the operator's write permission. All applications share the domain's names, so
+        /// an application may call it only if it was granted administration, and only for itself.
+        pub async fn add_address(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddAddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddAddressResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.AddressService/AddAddress",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.AddressService", "AddAddress"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the addresses by name. Needs `invoices:read`. Open to applications, which get only their own.
+        pub async fn list_addresses(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListAddressesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAddressesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.AddressService/ListAddresses",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.AddressService", "ListAddresses"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Stops serving an address. Its invoices stay payable. Needs the same access as AddAddress.
+        pub async fn remove_address(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveAddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveAddressResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.AddressService/RemoveAddress",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.AddressService", "RemoveAddress"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod address_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with AddressServiceServer.
+    #[async_trait]
+    pub trait AddressService: std::marker::Send + std::marker::Sync + 'static {
+        /// Adds an address, or replaces the settings of one that has the same owner. Fails with FAILED_PRECONDITION if the
+        /// replica has no `lnurl.domain`. Needs the operator's write permission. All applications share the domain's names, so
+        /// an application may call it only if it was granted administration, and only for itself.
+        async fn add_address(
+            &self,
+            request: tonic::Request<super::AddAddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddAddressResponse>,
+            tonic::Status,
+        >;
+        /// Lists the addresses by name. Needs `invoices:read`. Open to applications, which get only their own.
+        async fn list_addresses(
+            &self,
+            request: tonic::Request<super::ListAddressesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAddressesResponse>,
+            tonic::Status,
+        >;
+        /// Stops serving an address. Its invoices stay payable. Needs the same access as AddAddress.
+        async fn remove_address(
+            &self,
+            request: tonic::Request<super::RemoveAddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveAddressResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Every call needs a quorum. Changes need feature level 12. The calls have no REST routes.
+    #[derive(Debug)]
+    pub struct AddressServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> AddressServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for AddressServiceServer<T>
+    where
+        T: AddressService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.AddressService/AddAddress" => {
+                    #[allow(non_camel_case_types)]
+                    struct AddAddressSvc<T: AddressService>(pub Arc<T>);
+                    impl<
+                        T: AddressService,
+                    > tonic::server::UnaryService<super::AddAddressRequest>
+                    for AddAddressSvc<T> {
+                        type Response = super::AddAddressResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AddAddressRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AddressService>::add_address(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AddAddressSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.AddressService/ListAddresses" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListAddressesSvc<T: AddressService>(pub Arc<T>);
+                    impl<
+                        T: AddressService,
+                    > tonic::server::UnaryService<super::ListAddressesRequest>
+                    for ListAddressesSvc<T> {
+                        type Response = super::ListAddressesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListAddressesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AddressService>::list_addresses(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListAddressesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.AddressService/RemoveAddress" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveAddressSvc<T: AddressService>(pub Arc<T>);
+                    impl<
+                        T: AddressService,
+                    > tonic::server::UnaryService<super::RemoveAddressRequest>
+                    for RemoveAddressSvc<T> {
+                        type Response = super::RemoveAddressResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveAddressRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AddressService>::remove_address(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveAddressSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for AddressServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.AddressService";
+    impl<T> tonic::server::NamedService for AddressServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Application {
+    /// 8 hexadecimal digits.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub created_at_ms: u64,
+    #[prost(bool, tag = "4")]
+    pub removed: bool,
+    /// The limit at each replica. 0 means no limit.
+    #[prost(uint32, tag = "5")]
+    pub calls_per_second_max: u32,
+    /// 0 means no limit.
+    #[prost(uint64, tag = "6")]
+    pub open_invoices_max: u64,
+    #[prost(enumeration = "ApplicationPrivilege", repeated, tag = "7")]
+    pub privileges: ::prost::alloc::vec::Vec<i32>,
+    /// Absent if the application cannot pay.
+    #[prost(message, optional, tag = "8")]
+    pub budget: ::core::option::Option<Budget>,
+    /// The root keys that are not revoked.
+    #[prost(uint64, repeated, tag = "9")]
+    pub root_key_ids: ::prost::alloc::vec::Vec<u64>,
+    /// Stateless invoices do not count.
+    #[prost(uint64, tag = "10")]
+    pub open_invoices: u64,
+    /// The totals since the application was created.
+    #[prost(uint64, tag = "11")]
+    pub received_msat: u64,
+    #[prost(uint64, tag = "12")]
+    pub sent_msat: u64,
+    #[prost(uint64, tag = "13")]
+    pub fees_msat: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApplicationCredential {
+    #[prost(message, optional, tag = "1")]
+    pub application: ::core::option::Option<Application>,
+    #[prost(uint64, tag = "2")]
+    pub root_key_id: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub macaroon: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddApplicationRequest {
+    /// 1 to 64 characters from a to z, digits, '-', '\_' and '.'. It must not look like an id.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Empty chooses a random id. An id that was removed, or lost in a restore, gets its invoices and payments back.
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    /// 0 chooses a random id. A root key that was lost in a restore makes its macaroons valid again.
+    #[prost(uint64, tag = "3")]
+    pub root_key_id: u64,
+    /// 0 means no limit.
+    #[prost(uint32, tag = "4")]
+    pub calls_per_second_max: u32,
+    /// 0 means no limit.
+    #[prost(uint64, tag = "5")]
+    pub open_invoices_max: u64,
+    #[prost(enumeration = "ApplicationPrivilege", repeated, tag = "6")]
+    pub privileges: ::prost::alloc::vec::Vec<i32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddPayingApplicationRequest {
+    #[prost(message, optional, tag = "1")]
+    pub application: ::core::option::Option<AddApplicationRequest>,
+    #[prost(message, optional, tag = "2")]
+    pub budget: ::core::option::Option<BudgetLimits>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RotateApplicationRequest {
+    #[prost(string, tag = "1")]
+    pub application: ::prost::alloc::string::String,
+    /// 0 chooses a random id. With one of the application's keys, the call only bakes another macaroon.
+    #[prost(uint64, tag = "2")]
+    pub root_key_id: u64,
+    /// Leaves the other root keys valid.
+    #[prost(bool, tag = "3")]
+    pub keep_old: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateApplicationRequest {
+    #[prost(string, tag = "1")]
+    pub application: ::prost::alloc::string::String,
+    /// An absent limit stays as it is, and 0 removes it.
+    #[prost(uint32, optional, tag = "2")]
+    pub calls_per_second_max: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "3")]
+    pub open_invoices_max: ::core::option::Option<u64>,
+    #[prost(enumeration = "ApplicationPrivilege", repeated, tag = "4")]
+    pub grant: ::prost::alloc::vec::Vec<i32>,
+    #[prost(enumeration = "ApplicationPrivilege", repeated, tag = "5")]
+    pub deny: ::prost::alloc::vec::Vec<i32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetApplicationBudgetRequest {
+    #[prost(string, tag = "1")]
+    pub application: ::prost::alloc::string::String,
+    /// Absent removes the budget.
+    #[prost(message, optional, tag = "2")]
+    pub budget: ::core::option::Option<BudgetLimits>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveApplicationRequest {
+    #[prost(string, tag = "1")]
+    pub application: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListApplicationsRequest {
+    /// Returns only this application, even if it is removed.
+    #[prost(string, tag = "1")]
+    pub application: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub include_removed: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListApplicationsResponse {
+    /// Ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub applications: ::prost::alloc::vec::Vec<Application>,
+}
+/// The last indexes of LND's API. Each can be raised to at most 10^12.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LastIndexes {
+    #[prost(uint64, tag = "1")]
+    pub add_index: u64,
+    #[prost(uint64, tag = "2")]
+    pub settle_index: u64,
+    #[prost(uint64, tag = "3")]
+    pub payment_index: u64,
+}
+/// A field that the cluster does not know is empty or 0.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RootKeyInfo {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub application: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub created_at_ms: u64,
+    /// The permissions of all macaroons that the cluster has recorded for this key.
+    #[prost(string, repeated, tag = "5")]
+    pub permissions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether there were too many permissions to record.
+    #[prost(bool, tag = "6")]
+    pub permissions_truncated: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListRootKeysRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListRootKeysResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub root_keys: ::prost::alloc::vec::Vec<RootKeyInfo>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NameRootKeyRequest {
+    #[prost(uint64, tag = "1")]
+    pub root_key_id: u64,
+    /// One line of at most 64 bytes.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NameRootKeyResponse {}
+/// A group of calls that is closed to an application unless it is granted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ApplicationPrivilege {
+    Unspecified = 0,
+    /// Baking and revoking its own macaroons.
+    Baking = 1,
+    /// Signing messages as the virtual node, which all applications share.
+    SignMessage = 2,
+    /// Managing its own webhooks.
+    Webhooks = 3,
+    /// Operating the cluster.
+    Administration = 4,
+}
+impl ApplicationPrivilege {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "APPLICATION_PRIVILEGE_UNSPECIFIED",
+            Self::Baking => "APPLICATION_PRIVILEGE_BAKING",
+            Self::SignMessage => "APPLICATION_PRIVILEGE_SIGN_MESSAGE",
+            Self::Webhooks => "APPLICATION_PRIVILEGE_WEBHOOKS",
+            Self::Administration => "APPLICATION_PRIVILEGE_ADMINISTRATION",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "APPLICATION_PRIVILEGE_UNSPECIFIED" => Some(Self::Unspecified),
+            "APPLICATION_PRIVILEGE_BAKING" => Some(Self::Baking),
+            "APPLICATION_PRIVILEGE_SIGN_MESSAGE" => Some(Self::SignMessage),
+            "APPLICATION_PRIVILEGE_WEBHOOKS" => Some(Self::Webhooks),
+            "APPLICATION_PRIVILEGE_ADMINISTRATION" => Some(Self::Administration),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod application_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Every call needs a quorum. A field `application` in a request takes a name or an id. The calls are closed to an
+    /// application's credentials whatever it was granted, except where a call says otherwise.
+    ///
+    /// Only the macaroons from AddPayingApplication and RotatePayingApplication can pay. They have their own key derivation,
+    /// so an administrator cannot obtain one.
+    #[derive(Debug, Clone)]
+    pub struct ApplicationServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ApplicationServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ApplicationServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ApplicationServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ApplicationServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Creates an application and its first macaroon. Safe to repeat with the same `id` and `root_key_id`. Needs
+        /// macaroon:generate.
+        pub async fn add_application(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddApplicationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplicationCredential>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ApplicationService/AddApplication",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ApplicationService", "AddApplication"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like AddApplication, with a budget and without privileges. Needs the budget admin macaroon.
+        pub async fn add_paying_application(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddPayingApplicationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplicationCredential>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ApplicationService/AddPayingApplication",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.ApplicationService", "AddPayingApplication"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Bakes a macaroon with a new root key, and revokes the application's other keys. Safe to repeat with the same
+        /// `root_key_id`. Needs macaroon:generate.
+        pub async fn rotate_application(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RotateApplicationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplicationCredential>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ApplicationService/RotateApplication",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.ApplicationService", "RotateApplication"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like RotateApplication, but the macaroon pays from the application's budget. Needs the budget admin macaroon.
+        pub async fn rotate_paying_application(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RotateApplicationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplicationCredential>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ApplicationService/RotatePayingApplication",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "mux.v1.ApplicationService",
+                        "RotatePayingApplication",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes limits and privileges. Needs info:write and offchain:write.
+        pub async fn update_application(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateApplicationRequest>,
+        ) -> std::result::Result<tonic::Response<super::Application>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ApplicationService/UpdateApplication",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.ApplicationService", "UpdateApplication"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets or removes the budget. Needs the budget admin macaroon.
+        pub async fn set_application_budget(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetApplicationBudgetRequest>,
+        ) -> std::result::Result<tonic::Response<super::Application>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ApplicationService/SetApplicationBudget",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.ApplicationService", "SetApplicationBudget"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Revokes the macaroons, and removes the budget, webhooks and Lightning addresses. Invoices and payments stay. Safe to
+        /// repeat with the id. Needs info:write and offchain:write.
+        pub async fn remove_application(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveApplicationRequest>,
+        ) -> std::result::Result<tonic::Response<super::Application>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ApplicationService/RemoveApplication",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.ApplicationService", "RemoveApplication"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Needs invoices:read and offchain:read. An application sees only itself. REST: GET /mux/v1/applications.
+        pub async fn list_applications(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListApplicationsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListApplicationsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ApplicationService/ListApplications",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.ApplicationService", "ListApplications"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes all later indexes greater than the given ones, and returns the last indexes. A value that the cluster has
+        /// reached changes nothing. Needs info:write and offchain:write.
+        pub async fn raise_indexes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LastIndexes>,
+        ) -> std::result::Result<tonic::Response<super::LastIndexes>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ApplicationService/RaiseIndexes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ApplicationService", "RaiseIndexes"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns what the cluster has recorded about the root keys that are not revoked. Needs macaroon:read. An application
+        /// that may bake sees its own keys.
+        pub async fn list_root_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListRootKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListRootKeysResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ApplicationService/ListRootKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ApplicationService", "ListRootKeys"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Names a root key that ListRootKeys returns. Needs macaroon:generate. An application that may bake can name its
+        /// own keys.
+        pub async fn name_root_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NameRootKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NameRootKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.ApplicationService/NameRootKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.ApplicationService", "NameRootKey"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod application_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ApplicationServiceServer.
+    #[async_trait]
+    pub trait ApplicationService: std::marker::Send + std::marker::Sync + 'static {
+        /// Creates an application and its first macaroon. Safe to repeat with the same `id` and `root_key_id`. Needs
+        /// macaroon:generate.
+        async fn add_application(
+            &self,
+            request: tonic::Request<super::AddApplicationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplicationCredential>,
+            tonic::Status,
+        >;
+        /// Like AddApplication, with a budget and without privileges. Needs the budget admin macaroon.
+        async fn add_paying_application(
+            &self,
+            request: tonic::Request<super::AddPayingApplicationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplicationCredential>,
+            tonic::Status,
+        >;
+        /// Bakes a macaroon with a new root key, and revokes the application's other keys. Safe to repeat with the same
+        /// `root_key_id`. Needs macaroon:generate.
+        async fn rotate_application(
+            &self,
+            request: tonic::Request<super::RotateApplicationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplicationCredential>,
+            tonic::Status,
+        >;
+        /// Like RotateApplication, but the macaroon pays from the application's budget. Needs the budget admin macaroon.
+        async fn rotate_paying_application(
+            &self,
+            request: tonic::Request<super::RotateApplicationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplicationCredential>,
+            tonic::Status,
+        >;
+        /// Changes limits and privileges. Needs info:write and offchain:write.
+        async fn update_application(
+            &self,
+            request: tonic::Request<super::UpdateApplicationRequest>,
+        ) -> std::result::Result<tonic::Response<super::Application>, tonic::Status>;
+        /// Sets or removes the budget. Needs the budget admin macaroon.
+        async fn set_application_budget(
+            &self,
+            request: tonic::Request<super::SetApplicationBudgetRequest>,
+        ) -> std::result::Result<tonic::Response<super::Application>, tonic::Status>;
+        /// Revokes the macaroons, and removes the budget, webhooks and Lightning addresses. Invoices and payments stay. Safe to
+        /// repeat with the id. Needs info:write and offchain:write.
+        async fn remove_application(
+            &self,
+            request: tonic::Request<super::RemoveApplicationRequest>,
+        ) -> std::result::Result<tonic::Response<super::Application>, tonic::Status>;
+        /// Needs invoices:read and offchain:read. An application sees only itself. REST: GET /mux/v1/applications.
+        async fn list_applications(
+            &self,
+            request: tonic::Request<super::ListApplicationsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListApplicationsResponse>,
+            tonic::Status,
+        >;
+        /// Makes all later indexes greater than the given ones, and returns the last indexes. A value that the cluster has
+        /// reached changes nothing. Needs info:write and offchain:write.
+        async fn raise_indexes(
+            &self,
+            request: tonic::Request<super::LastIndexes>,
+        ) -> std::result::Result<tonic::Response<super::LastIndexes>, tonic::Status>;
+        /// Returns what the cluster has recorded about the root keys that are not revoked. Needs macaroon:read. An application
+        /// that may bake sees its own keys.
+        async fn list_root_keys(
+            &self,
+            request: tonic::Request<super::ListRootKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListRootKeysResponse>,
+            tonic::Status,
+        >;
+        /// Names a root key that ListRootKeys returns. Needs macaroon:generate. An application that may bake can name its
+        /// own keys.
+        async fn name_root_key(
+            &self,
+            request: tonic::Request<super::NameRootKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NameRootKeyResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Every call needs a quorum. A field `application` in a request takes a name or an id. The calls are closed to an
+    /// application's credentials whatever it was granted, except where a call says otherwise.
+    ///
+    /// Only the macaroons from AddPayingApplication and RotatePayingApplication can pay. They have their own key derivation,
+    /// so an administrator cannot obtain one.
+    #[derive(Debug)]
+    pub struct ApplicationServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ApplicationServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ApplicationServiceServer<T>
+    where
+        T: ApplicationService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.ApplicationService/AddApplication" => {
+                    #[allow(non_camel_case_types)]
+                    struct AddApplicationSvc<T: ApplicationService>(pub Arc<T>);
+                    impl<
+                        T: ApplicationService,
+                    > tonic::server::UnaryService<super::AddApplicationRequest>
+                    for AddApplicationSvc<T> {
+                        type Response = super::ApplicationCredential;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AddApplicationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ApplicationService>::add_application(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AddApplicationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.ApplicationService/AddPayingApplication" => {
+                    #[allow(non_camel_case_types)]
+                    struct AddPayingApplicationSvc<T: ApplicationService>(pub Arc<T>);
+                    impl<
+                        T: ApplicationService,
+                    > tonic::server::UnaryService<super::AddPayingApplicationRequest>
+                    for AddPayingApplicationSvc<T> {
+                        type Response = super::ApplicationCredential;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AddPayingApplicationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ApplicationService>::add_paying_application(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AddPayingApplicationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.ApplicationService/RotateApplication" => {
+                    #[allow(non_camel_case_types)]
+                    struct RotateApplicationSvc<T: ApplicationService>(pub Arc<T>);
+                    impl<
+                        T: ApplicationService,
+                    > tonic::server::UnaryService<super::RotateApplicationRequest>
+                    for RotateApplicationSvc<T> {
+                        type Response = super::ApplicationCredential;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RotateApplicationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ApplicationService>::rotate_application(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RotateApplicationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.ApplicationService/RotatePayingApplication" => {
+                    #[allow(non_camel_case_types)]
+                    struct RotatePayingApplicationSvc<T: ApplicationService>(pub Arc<T>);
+                    impl<
+                        T: ApplicationService,
+                    > tonic::server::UnaryService<super::RotateApplicationRequest>
+                    for RotatePayingApplicationSvc<T> {
+                        type Response = super::ApplicationCredential;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RotateApplicationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ApplicationService>::rotate_paying_application(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RotatePayingApplicationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.ApplicationService/UpdateApplication" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateApplicationSvc<T: ApplicationService>(pub Arc<T>);
+                    impl<
+                        T: ApplicationService,
+                    > tonic::server::UnaryService<super::UpdateApplicationRequest>
+                    for UpdateApplicationSvc<T> {
+                        type Response = super::Application;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateApplicationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ApplicationService>::update_application(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateApplicationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.ApplicationService/SetApplicationBudget" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetApplicationBudgetSvc<T: ApplicationService>(pub Arc<T>);
+                    impl<
+                        T: ApplicationService,
+                    > tonic::server::UnaryService<super::SetApplicationBudgetRequest>
+                    for SetApplicationBudgetSvc<T> {
+                        type Response = super::Application;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetApplicationBudgetRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ApplicationService>::set_application_budget(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetApplicationBudgetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.ApplicationService/RemoveApplication" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveApplicationSvc<T: ApplicationService>(pub Arc<T>);
+                    impl<
+                        T: ApplicationService,
+                    > tonic::server::UnaryService<super::RemoveApplicationRequest>
+                    for RemoveApplicationSvc<T> {
+                        type Response = super::Application;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveApplicationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ApplicationService>::remove_application(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveApplicationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.ApplicationService/ListApplications" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListApplicationsSvc<T: ApplicationService>(pub Arc<T>);
+                    impl<
+                        T: ApplicationService,
+                    > tonic::server::UnaryService<super::ListApplicationsRequest>
+                    for ListApplicationsSvc<T> {
+                        type Response = super::ListApplicationsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListApplicationsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ApplicationService>::list_applications(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListApplicationsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.ApplicationService/RaiseIndexes" => {
+                    #[allow(non_camel_case_types)]
+                    struct RaiseIndexesSvc<T: ApplicationService>(pub Arc<T>);
+                    impl<
+                        T: ApplicationService,
+                    > tonic::server::UnaryService<super::LastIndexes>
+                    for RaiseIndexesSvc<T> {
+                        type Response = super::LastIndexes;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LastIndexes>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ApplicationService>::raise_indexes(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RaiseIndexesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.ApplicationService/ListRootKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListRootKeysSvc<T: ApplicationService>(pub Arc<T>);
+                    impl<
+                        T: ApplicationService,
+                    > tonic::server::UnaryService<super::ListRootKeysRequest>
+                    for ListRootKeysSvc<T> {
+                        type Response = super::ListRootKeysResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListRootKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ApplicationService>::list_root_keys(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListRootKeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.ApplicationService/NameRootKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct NameRootKeySvc<T: ApplicationService>(pub Arc<T>);
+                    impl<
+                        T: ApplicationService,
+                    > tonic::server::UnaryService<super::NameRootKeyRequest>
+                    for NameRootKeySvc<T> {
+                        type Response = super::NameRootKeyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::NameRootKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ApplicationService>::name_root_key(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = NameRootKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ApplicationServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.ApplicationService";
+    impl<T> tonic::server::NamedService for ApplicationServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportLedgerRequest {
+    /// The period, in milliseconds since the Unix epoch. It includes `from_ms` and excludes `to_ms`. 0 leaves an end open.
+    #[prost(uint64, tag = "1")]
+    pub from_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub to_ms: u64,
+    /// The name or id of the only application to export. Empty for all rows that the caller may see.
+    #[prost(string, tag = "3")]
+    pub application: ::prost::alloc::string::String,
+    #[prost(enumeration = "LedgerFormat", tag = "4")]
+    pub format: i32,
+    /// The `next_cursor` of the previous page, or empty for the first. Keep the other fields unchanged.
+    #[prost(string, tag = "5")]
+    pub cursor: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportLedgerResponse {
+    /// Whole rows, oldest first: one for each part of an incoming payment, and one for each outgoing payment. A page
+    /// before the last can be empty.
+    ///
+    /// The columns are `description`, `time_utc`, `kind`, `application`, `front_node`, `received_msat`, `hint_fee_msat`,
+    /// `sent_msat`, `routing_fee_msat`, `lost_msat`, `net_msat`, `payment_hash`, `front_node_key` and `htlc`.
+    /// `kind` is "received", "sent", "lost", "unexpected" or "gap". `front_node` is the alias, and the key is hexadecimal.
+    #[prost(string, tag = "1")]
+    pub text: ::prost::alloc::string::String,
+    /// Empty after the last page.
+    #[prost(string, tag = "2")]
+    pub next_cursor: ::prost::alloc::string::String,
+    /// The sums of this page, for each pair of an application and a front node. Add them up over all pages.
+    #[prost(message, repeated, tag = "3")]
+    pub totals: ::prost::alloc::vec::Vec<LedgerTotal>,
+    /// Why rows may be missing. The export is complete if no page has a gap. Each is also a row of the kind "gap".
+    #[prost(string, repeated, tag = "4")]
+    pub gaps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What else a reconciliation must consider, such as payments that are not final yet.
+    #[prost(string, repeated, tag = "5")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the period had ended when the export began, so that it gets no more rows.
+    #[prost(bool, tag = "6")]
+    pub closed: bool,
+    /// The time of the last record that this page examined, for a progress display. 0 if there was none.
+    #[prost(uint64, tag = "7")]
+    pub reached_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LedgerTotal {
+    /// Empty for the rows without an owner.
+    #[prost(string, tag = "1")]
+    pub application: ::prost::alloc::string::String,
+    /// The alias and the hexadecimal public key. Both are empty for invoices that were pruned.
+    #[prost(string, tag = "2")]
+    pub front_node: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub front_node_key: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub rows: u64,
+    /// What invoices received, including overpayments.
+    #[prost(uint64, tag = "5")]
+    pub received_msat: u64,
+    /// What payers paid the front node in addition, as the fee of the route hint.
+    #[prost(uint64, tag = "6")]
+    pub hint_fee_msat: u64,
+    #[prost(uint64, tag = "7")]
+    pub sent_msat: u64,
+    #[prost(uint64, tag = "8")]
+    pub routing_fee_msat: u64,
+    /// The parts that did not arrive after the decision to settle. They are in no other amount.
+    #[prost(uint64, tag = "9")]
+    pub lost_msat: u64,
+    /// The change of the channel balances: received + hint fee - sent - routing fee.
+    #[prost(int64, tag = "10")]
+    pub net_msat: i64,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LedgerFormat {
+    /// CSV.
+    Unspecified = 0,
+    /// The first page starts with a byte order mark and the header.
+    Csv = 1,
+    /// One JSON object per line. Amounts are numbers, and all other values are strings.
+    JsonLines = 2,
+}
+impl LedgerFormat {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "LEDGER_FORMAT_UNSPECIFIED",
+            Self::Csv => "LEDGER_FORMAT_CSV",
+            Self::JsonLines => "LEDGER_FORMAT_JSON_LINES",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LEDGER_FORMAT_UNSPECIFIED" => Some(Self::Unspecified),
+            "LEDGER_FORMAT_CSV" => Some(Self::Csv),
+            "LEDGER_FORMAT_JSON_LINES" => Some(Self::JsonLines),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod ledger_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct LedgerServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl LedgerServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> LedgerServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> LedgerServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            LedgerServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns one page of the ledger of a period. Any replica can serve the next page.
+        ///
+        /// Needs `invoices:read`, `offchain:read` and a quorum. Open to an application, which gets only its own rows.
+        /// REST: `GET /mux/v1/ledger`.
+        pub async fn export_ledger(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportLedgerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportLedgerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.LedgerService/ExportLedger",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.LedgerService", "ExportLedger"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod ledger_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with LedgerServiceServer.
+    #[async_trait]
+    pub trait LedgerService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns one page of the ledger of a period. Any replica can serve the next page.
+        ///
+        /// Needs `invoices:read`, `offchain:read` and a quorum. Open to an application, which gets only its own rows.
+        /// REST: `GET /mux/v1/ledger`.
+        async fn export_ledger(
+            &self,
+            request: tonic::Request<super::ExportLedgerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportLedgerResponse>,
+            tonic::Status,
+        >;
+    }
+    #[derive(Debug)]
+    pub struct LedgerServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> LedgerServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for LedgerServiceServer<T>
+    where
+        T: LedgerService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.LedgerService/ExportLedger" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportLedgerSvc<T: LedgerService>(pub Arc<T>);
+                    impl<
+                        T: LedgerService,
+                    > tonic::server::UnaryService<super::ExportLedgerRequest>
+                    for ExportLedgerSvc<T> {
+                        type Response = super::ExportLedgerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExportLedgerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LedgerService>::export_ledger(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportLedgerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for LedgerServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.LedgerService";
+    impl<T> tonic::server::NamedService for LedgerServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -124,7 +124,7 @@ async fn deliver(
         if follows_pruning {
             let why = format!(
                 "events before {} are no longer kept: list the invoices, then subscribe from there",
-                events.first().map_or(reached.saturating_add(1), |first| first.sequence)
+                events.first().map_or_else(|| reached.saturating_add(1), |first| first.sequence)
             );
             return Err(ApiError::OutOfRange(why));
         }

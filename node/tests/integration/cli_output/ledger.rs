@@ -2,6 +2,7 @@
 
 use super::server::{HEIGHT, NOW_MS, Server, ServerOptions, front_node};
 use super::{assert_stderr, muxcli, succeeded, text};
+use mux_proto::mux::v1::add_invoice_request::What;
 use mux_proto::mux::v1::ledger_service_client::LedgerServiceClient;
 use mux_proto::mux::v1::{AddInvoiceRequest, ExportLedgerRequest, LedgerFormat};
 use mux_raft::machine::command::{ChainTip, Command, FinalOutcome};
@@ -32,8 +33,11 @@ async fn start() -> Server {
 
 /// Overpays an invoice of 1,000 msat with 600 msat and a fee of 7 msat at each front node. Only the first part ends.
 async fn receive(server: &Server, htlc_id: u64, description: &str) {
-    let request =
-        AddInvoiceRequest { amount_msat: 1_000, description: description.into(), ..Default::default() };
+    let request = AddInvoiceRequest {
+        amount_msat: 1_000,
+        what: Some(What::Description(description.into())),
+        ..Default::default()
+    };
     let invoice = server.invoices().await.add_invoice(request).await.unwrap().into_inner();
     for number in [1, 2] {
         let mut part = server.part(htlc_id, &invoice.payment_request, 600, 1_200);

@@ -27,7 +27,6 @@ async fn no_rpc_shows_or_changes_the_data_of_another_application() {
     let receiver =
         Receiver::start([127, 0, 0, 1].into(), Box::new(|_, _| DeliveryFault::None)).await.unwrap();
     let mut walk = Box::pin(Walk::prepare(&mut world, &receiver.url("/"))).await;
-    world.release_permit();
     let mut cases = cases();
     cases.retain(|case| case.rpc.applications != ApplicationAccess::Closed);
     let before = walk.shop.snapshot().await;

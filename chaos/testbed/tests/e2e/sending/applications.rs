@@ -51,9 +51,8 @@ fn assert_refused(payment: &Payment) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolation_causes_neither_a_refund_nor_a_second_payment() {
-    let mut world = SendingCluster::start(|options| options.replicas = 1).await;
+    let world = SendingCluster::start(|options| options.replicas = 1).await;
     let (desk, swap) = (world.add_paying_app("desk").await, world.add_paying_app("swap").await);
-    world.world.release_permit();
     Box::pin(send_the_hash_of_another(&world, &desk, swap.clone())).await;
     Box::pin(track_the_payments_of_another(&world, &desk, &swap)).await;
     Box::pin(track_a_payment_without_an_owner(&world, &desk)).await;
