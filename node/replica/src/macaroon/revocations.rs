@@ -6,6 +6,7 @@
 //! A replica that reaches no quorum cannot know of later revocations. It serves only the RPCs that need no quorum, and
 //! checks their macaroons against the state that it has applied.
 
+mod late_requests;
 mod open_calls;
 
 use super::Refusal;
@@ -18,6 +19,7 @@ use crate::rpc;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
+use late_requests::AdmittedCall;
 use mux_raft::consensus::Consensus;
 use mux_raft::types::ApplicationId;
 use open_calls::KeyWatches;
@@ -125,6 +127,10 @@ impl Revocations {
     }
 }
 
+fn cannot_check(why: &str) -> Status {
+    Status::unavailable(format!("cannot check whether the macaroon is revoked: {why}; use another replica"))
+}
+
 /// Refuses a call whose root key is revoked, after waiting for the applied state to catch up. Runs after
 /// [`super::Admission`].
 #[doc(hidden)]
@@ -148,8 +154,7 @@ pub async fn check_revocation(
         this.catch_up(needs_quorum, limit).await
     };
     if let Err(why) = caught_up {
-        let text = format!("cannot check whether the macaroon is revoked: {why}; use another replica");
-        return Status::unavailable(text).into_http();
+        return cannot_check(&why).into_http();
     }
     let call = CallRecord::of(&request);
     if this.is_revoked(key) {
@@ -163,7 +168,10 @@ pub async fn check_revocation(
     if rpc.is_some_and(|rpc| rpc.is_long_lived) {
         return open_calls::until_revoked(this, key, call, next.run(request)).await;
     }
-    let response = next.run(request).await;
+    let call = Arc::new(call);
+    let (revocations, record) = (Arc::clone(&this), Arc::clone(&call));
+    let admitted = AdmittedCall { revocations, key, record, needs_quorum, admitted: Instant::now() };
+    let response = next.run(request.map(|body| admitted.guard(body))).await;
     // The handler may have waited for the quorum to return and then read current data, so check for a revocation again.
     if !needs_quorum && this.is_revoked(key) { this.refuse(key, &call).into_http() } else { response }
 }

@@ -102,3 +102,31 @@ async fn without_a_quorum_only_calls_that_need_none_are_served() {
     assert_eq!(call(&replica, STATELESS, KEY).await, Code::Ok);
     assert_eq!(call(&replica, SETTLE, KEY).await, Code::Unavailable);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_ends_after_the_revocation_is_refused() {
+    async fn read_request(body: Body) -> Response {
+        match axum::body::to_bytes(body, 1).await {
+            Ok(_) => Response::new(Body::empty()),
+            Err(error) => Status::from_error(Box::new(error)).into_http(),
+        }
+    }
+
+    for (revoked, expected) in [(KEY, Code::Unauthenticated), (KEY + 1, Code::Ok)] {
+        let local = Arc::new(LocalConsensus::new(1, 0));
+        let revocations = Arc::new(Revocations::new(local.clone()));
+        let replica: axum::Router = axum::Router::new()
+            .fallback(read_request)
+            .layer(axum::middleware::from_fn_with_state(revocations, check_revocation));
+        let late_end = futures::stream::unfold(local, move |local| async move {
+            local.commit(Command::SetRootKey { id: revoked, revoked: true }, None);
+            sleep(REVOCATION_LEASE).await;
+            None::<(Result<Vec<u8>, Status>, Arc<LocalConsensus>)>
+        });
+        let key = RevocableKey { id: KEY, application: None, style: ErrorStyle::Own };
+        let request = http::Request::post(SETTLE).extension(key).body(Body::from_stream(late_end)).unwrap();
+        let response = replica.oneshot(request).await.unwrap();
+        let code = Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code());
+        assert_eq!(code, expected);
+    }
+}
