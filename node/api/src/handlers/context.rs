@@ -121,6 +121,8 @@ pub struct SharedContext {
     pub(super) outages: OnceLock<watch::Sender<()>>,
     /// Locked while this replica checks the books.
     pub(super) books_check: Arc<Mutex<()>>,
+    /// Locked while a payer's invoice is checked against its application's limit and stored.
+    pub(super) address_turn: Mutex<()>,
     /// The log time of the latest backup that a client confirmed to this process, or 0.
     pub(super) verified_backup_ms: AtomicU64,
     /// Keeps the console's expensive calls to one at a time.
@@ -168,6 +170,7 @@ impl Context {
             relay: Relay::default(),
             outages: OnceLock::new(),
             books_check: Arc::default(),
+            address_turn: Mutex::default(),
             verified_backup_ms: AtomicU64::new(0),
             console_turn: Arc::default(),
             shared_lookup: LookupBatchQueue::default(),

@@ -9,7 +9,7 @@ use mux_raft::types::{ApplicationId, Preimage};
 use muxd_lightning::invoice::{self, InvoiceDescription};
 use muxd_replica::lnurl::{InvoiceRequest, IssueError, Issuer, Payee, Payees};
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// The timeout for creating an invoice. Wallets and their users do not wait longer.
 const ISSUE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,8 +47,20 @@ impl Issuer for Context {
         }
     }
 
+    /// Anyone can request an invoice, so half of the owner's limit of open invoices is kept for its own calls.
     async fn issue_for(&self, owner: ApplicationId, order: InvoiceRequest) -> Result<String, IssueError> {
-        self.for_application(owner).issue(order).await
+        let context = self.for_application(owner);
+        let limit = self.read_cluster(|state| state.application(owner)?.settings.open_invoices_max);
+        let Some(limit) = limit.filter(|_| !order.memo.is_empty()) else { return context.issue(order).await };
+        let limited = async {
+            let _turn = self.address_turn.lock().await;
+            if self.read_cluster(|state| state.open_stored_invoices(owner)) >= limit / 2 {
+                tracing::debug!(%owner, "refused a payer's invoice: half of the application's limit is open");
+                return Err(IssueError::Now);
+            }
+            context.issue(order).await
+        };
+        timeout(ISSUE_TIMEOUT, limited).await.unwrap_or(Err(IssueError::Now))
     }
 
     fn status_token(&self, payment_request: &str) -> Option<String> {

@@ -9,8 +9,10 @@ use mux_proto::mux::v1::{
     AddAddressRequest, AddWebhookRequest, Invoice, ListAddressesRequest, ListInvoicesRequest,
     RedeliverEventRequest, RemoveAddressRequest, SubscribeEventsRequest,
 };
-use mux_raft::machine::applications::Privilege;
+use mux_raft::machine::applications::{ApplicationCommand, ApplicationSettings, Privilege};
 use mux_raft::machine::command::FinalOutcome;
+use mux_raft::machine::{Command, Reply};
+use mux_raft::types::ApplicationId;
 use muxd::config::{Lnurl, LnurlName};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -223,4 +225,19 @@ async fn an_address_that_cannot_be_served_is_refused_with_the_reason() {
         let error = AddressServiceClient::new(server.link().await).add_address(request).await.unwrap_err();
         assert!(error.code() == code && error.message().contains(why), "{why}: {error}");
     }
+}
+
+#[tokio::test]
+async fn payers_leave_an_application_half_of_its_open_invoices() {
+    let server = start().await;
+    let mut own = AddressServiceClient::new(granted(&server, 1, Privilege::Administration).await);
+    own.add_address(new_address("tips", "")).await.unwrap();
+    let settings = ApplicationSettings { open_invoices_max: Some(4), ..Default::default() };
+    let limit = ApplicationCommand::Configure { id: ApplicationId::new(1).unwrap(), settings };
+    assert_eq!(server.run(Command::Application(Box::new(limit))), Reply::Done);
+    let flood = (0..5).map(|_| server.lnurl("/.well-known/lnurlp/tips+a/invoice?amount=5000"));
+    let answers = futures::future::join_all(flood).await;
+    assert_eq!(answers.iter().filter(|answer| answer["status"] == "ERROR").count(), 3);
+    assert_eq!(listed(&server).await.len(), 2);
+    assert!(ask(&server, "tips", "").await.starts_with("ln"), "a stateless invoice has no limit");
 }
