@@ -138,3 +138,11 @@ fn an_owned_invoice_of_an_earlier_cluster_does_not_change_the_snapshots_of_level
     world.assert_snapshot_is_complete();
     assert_eq!(world.find(1).owner(), Some(app(1)));
 }
+
+#[test]
+fn level_11_cancels_an_invoice_whatever_its_owner_as_older_replicas_do() {
+    let mut world = MachineHarness::auto(1).at_level(level::SENDING);
+    world.add(1, InvoiceKind::Hold, 1000);
+    assert_eq!(cancel_unseen(&mut world, 1, hash(1)), Reply::Done);
+    assert_eq!(world.find(1).state, InvoiceState::Canceled);
+}

@@ -6,7 +6,7 @@ use super::{SendError, Sender, not_reconciled, records};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_raft::machine::State;
-use mux_raft::machine::sending::{AttemptTag, Outcome, SendingCommand, Success};
+use mux_raft::machine::sending::{AttemptTag, Outcome, OutgoingPayment, SendingCommand, Success};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::foreign_invoice::ForeignInvoice;
 use tokio::time::Instant;
@@ -63,13 +63,8 @@ impl Sender {
         // An operator may have resolved an attempt as failed that LND completed later.
         let own_tag = own_tag.filter(|_| !matches!(status, RecordStatus::Succeeded(_)));
         let is_covered = async || {
-            Ok::<_, SendError>(self.find(hash).await?.is_some_and(|known| {
-                let is_attempt = known.attempts.iter().any(|attempt| Some(attempt.request.tag) == own_tag);
-                let is_tracked = known.open_attempt().is_some_and(|open| open.request.node == node);
-                // Until an application's payment has ended, only the node shows the record to the other applications.
-                let needs_node = is_foreign && known.owner().is_some();
-                known.success().is_some() || is_attempt || (is_tracked && !needs_node)
-            }))
+            let known = self.find(hash).await?;
+            known.map_or(Ok::<_, SendError>(false), |known| covers(&known, node, own_tag, is_foreign))
         };
         if is_covered().await? {
             return Ok(false);
@@ -84,5 +79,63 @@ impl Sender {
             self.commit(end, Instant::now() + CALL_TIMEOUT).await?;
         }
         Ok(true)
+    }
+}
+
+/// Returns whether the cluster's payment can stand in for a node's record, or an error if it never will.
+fn covers(
+    known: &OutgoingPayment,
+    node: NodePubkey,
+    own_tag: Option<AttemptTag>,
+    is_foreign: bool,
+) -> Result<bool, SendError> {
+    // The record's sender may now be another application, which cannot see an owned payment.
+    let needs_node = is_foreign && known.owner().is_some();
+    if needs_node && known.success().is_some_and(|paid| !paid.is_foreign) {
+        return Err(SendError::Refused(format!(
+            "an application and another client of this node have both sent payment {}: once that client knows its \
+             outcome, delete the payment on the node, and try again",
+            known.hash
+        )));
+    }
+    let is_attempt = known.attempts.iter().any(|attempt| Some(attempt.request.tag) == own_tag);
+    let is_tracked = known.open_attempt().is_some_and(|open| open.request.node == node);
+    Ok(known.success().is_some() || is_attempt || (is_tracked && !needs_node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mux_raft::machine::sending::{PaymentEnd, PaymentOrder};
+    use mux_raft::types::{ApplicationId, Msat, PaymentHash, Preimage};
+
+    fn paid(root_key: u64, is_foreign: bool) -> OutgoingPayment {
+        let success =
+            Success { preimage: Preimage([1; 32]), fee_msat: Msat::ZERO, htlcs: Vec::new(), is_foreign };
+        let outcome = Outcome::Succeeded(success);
+        OutgoingPayment {
+            hash: PaymentHash([1; 32]),
+            id: AttemptTag([1; 16]),
+            index: 1,
+            root_key,
+            order: PaymentOrder::default(),
+            amount_msat: Msat(1_000),
+            fee_limit_msat: Msat::ZERO,
+            created_at_ms: 0,
+            retry_until_ms: 0,
+            attempts: Vec::new(),
+            end: Some(PaymentEnd { sequence: 2, time_ms: 0, archived_at_ms: 0, outcome }),
+        }
+    }
+
+    #[test]
+    fn only_a_payment_that_every_application_can_track_covers_a_foreign_record() {
+        let (owned, node) = (ApplicationId::new(1).unwrap().budget_key(), NodePubkey([2; 33]));
+        assert!(matches!(covers(&paid(owned, false), node, None, true), Err(SendError::Refused(_))));
+        for (known, is_foreign) in
+            [(paid(owned, false), false), (paid(owned, true), true), (paid(77, false), true)]
+        {
+            assert!(matches!(covers(&known, node, None, is_foreign), Ok(true)));
+        }
     }
 }

@@ -6,6 +6,7 @@
 use super::ReceivingHandler;
 use super::sets::SetFailure;
 use crate::machine::command::{CancelScope, HtlcOffer, NewInvoice};
+use crate::machine::level;
 use crate::machine::model::{DetailsCause, EventKind, Invoice, InvoiceKind, InvoiceState, InvoiceTerms};
 use crate::machine::reply::{Rejection, Reply, invalid};
 use crate::mutant::{Mutant, planted};
@@ -100,7 +101,8 @@ impl ReceivingHandler<'_> {
             (_, None) => Reply::Rejected(Rejection::UnknownInvoice(hash)),
             // Another client can use the hash of a stateless invoice for a hold invoice.
             (CancelScope::Unseen { terms, secret }, Some(invoice))
-                if !Scope::of(terms.owner(secret)).includes(invoice.owner()) =>
+                if self.extended.feature_level() >= level::APPLICATIONS
+                    && !Scope::of(terms.owner(secret)).includes(invoice.owner()) =>
             {
                 Reply::Rejected(Rejection::UnknownInvoice(hash))
             }
