@@ -93,7 +93,7 @@ impl ScopedCell<'_> {
     ) -> Result<Vec<Event>, ArchiveUnreadable> {
         let archive = self.cell.archive();
         let Scope::Application(owner) = self.scope else { return archive.events_after(tip, after, limit) };
-        let (order, first) = (InvoiceOrder::Events, after.saturating_add(1));
+        let (order, first) = (InvoiceOrder::OWNED_EVENTS, after.saturating_add(1));
         let mut page =
             InvoicePage { order, first, last: u64::MAX, newest_first: false, limit: RECORDS_PER_READ };
         let mut found = Vec::new();

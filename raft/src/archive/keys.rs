@@ -20,8 +20,12 @@ pub enum InvoiceOrder {
     Payments,
     /// By `add_index`, for the records with the parts of finished invoices. No invoice has this index.
     Parts,
-    /// By the last sequence number in each record of an application's events. No invoice has this index.
-    Events,
+}
+
+impl InvoiceOrder {
+    /// By the last sequence number in each record of an application's events. The index of owned records has no parts,
+    /// so it uses their order, and the released enum needs no new variant.
+    pub(super) const OWNED_EVENTS: Self = Self::Parts;
 }
 
 /// Returns the key of an outgoing payment in the hash index. It differs from the key of an invoice with the same hash.
@@ -110,7 +114,7 @@ impl OwnedKeys {
                 payment.owner().map(|owner| (owner, Some(payment.hash), payment_numbers(payment)))
             }
             ArchiveRecord::OwnedEvents { owner, events } => {
-                events.last().map(|last| (*owner, None, vec![(InvoiceOrder::Events, last.sequence)]))
+                events.last().map(|last| (*owner, None, vec![(InvoiceOrder::OWNED_EVENTS, last.sequence)]))
             }
             ArchiveRecord::Events(_) | ArchiveRecord::Parts { .. } => None,
         };

@@ -211,7 +211,7 @@ fn number_of(invoice: &Invoice, order: InvoiceOrder) -> u64 {
         InvoiceOrder::Added | InvoiceOrder::Resting => invoice.add_index,
         InvoiceOrder::Decided => invoice.decision_index,
         InvoiceOrder::Settled => invoice.settle_index,
-        InvoiceOrder::Payments | InvoiceOrder::Parts | InvoiceOrder::Events => 0,
+        InvoiceOrder::Payments | InvoiceOrder::Parts => 0,
     }
 }
 
@@ -223,9 +223,7 @@ fn in_memory(state: ScopedState<'_>, page: InvoicePage) -> Vec<FoundInvoice> {
         InvoiceOrder::Added => pick(state, page, state.invoices_added(numbers)),
         InvoiceOrder::Decided => pick(state, page, state.invoices_decided(numbers)),
         InvoiceOrder::Settled => pick(state, page, state.invoices_settled(numbers)),
-        InvoiceOrder::Resting | InvoiceOrder::Payments | InvoiceOrder::Parts | InvoiceOrder::Events => {
-            Vec::new()
-        }
+        InvoiceOrder::Resting | InvoiceOrder::Payments | InvoiceOrder::Parts => Vec::new(),
     }
 }
 

@@ -57,7 +57,7 @@ impl StateView {
             InvoiceOrder::Added => (self.state.invoices_after(0).collect(), |invoice| invoice.add_index),
             InvoiceOrder::Decided => (self.state.decided_from(1).collect(), |invoice| invoice.decision_index),
             InvoiceOrder::Settled => (self.state.settled_after(0).collect(), |invoice| invoice.settle_index),
-            InvoiceOrder::Resting | InvoiceOrder::Payments | InvoiceOrder::Parts | InvoiceOrder::Events => {
+            InvoiceOrder::Resting | InvoiceOrder::Payments | InvoiceOrder::Parts => {
                 (Vec::new(), |invoice| invoice.add_index)
             }
         };

@@ -315,7 +315,6 @@ fn tag(order: InvoiceOrder) -> u8 {
         InvoiceOrder::Resting => 4,
         InvoiceOrder::Payments => 5,
         InvoiceOrder::Parts => 6,
-        InvoiceOrder::Events => 7,
     }
 }
 

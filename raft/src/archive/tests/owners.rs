@@ -72,7 +72,7 @@ fn an_owner_finds_only_its_records_until_they_are_deleted() {
         let mut tip = maker.tip;
         assert_eq!(newest(archive, 0..8, InvoiceOrder::Settled), [4, 2]);
         assert_eq!(newest(archive, 0..4, InvoiceOrder::Added), [2, 1]);
-        assert_eq!(newest(archive, 0..8, InvoiceOrder::Events), [8]);
+        assert_eq!(newest(archive, 0..8, InvoiceOrder::OWNED_EVENTS), [8]);
         assert!(archive.events_after(&tip, 0, 9).unwrap().is_empty());
         assert_eq!(archive.payment(&tip, &hash(1)).unwrap(), Some(payment(1, 1)));
         let found = [1, 2, 3].map(|owner| archive.owned_payment(&tip, app(owner), &hash(1)).unwrap());
