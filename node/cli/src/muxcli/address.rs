@@ -1,10 +1,10 @@
 //! `muxcli address …`: manages Lightning addresses.
 
+use super::app::parse_name;
 use super::connect::{Client, GrpcClient};
 use super::failover::CallEffect;
 use super::failure::Failure;
 use super::output::{render, table, warn};
-use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use mux_proto::mux::v1::address_service_client::AddressServiceClient;
 use mux_proto::mux::v1::{AddAddressRequest, LightningAddress, ListAddressesRequest, RemoveAddressRequest};
@@ -42,7 +42,7 @@ pub struct NewAddress {
     /// The part before the @, or the whole address.
     name: String,
     /// Application that owns the address and its invoices.
-    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
     app: Option<String>,
     /// Text that wallets show to the payer [default: the address].
     #[arg(long, short)]

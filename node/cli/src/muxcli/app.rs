@@ -36,7 +36,12 @@ async fn add(client: &mut Client, args: AddAppArgs, as_json: bool) -> Result<(),
     let id = args.id.unwrap_or_else(|| ApplicationId(rand::random()));
     let root_key_id = args.credential.root_key();
     let repeat_flags = format!("--id {id} --root-key-id {root_key_id}");
-    let target = CredentialOutput::prepare(client, args.credential, &args.name, repeat_flags)?;
+    let is_new = args.id.is_none();
+    let file_stem =
+        if is_new { args.name.clone() } else { args.credential.next_file_stem(&args.name, root_key_id) };
+    // The lookup serves only a warning, so its failure must not prevent the addition.
+    let predecessor = if is_new { find(client, &args.name).await.ok() } else { None };
+    let target = CredentialOutput::prepare(client, args.credential, &file_stem, repeat_flags)?;
     let request = proto::AddApplicationRequest {
         name: args.name,
         id: id.to_string(),
@@ -54,16 +59,21 @@ async fn add(client: &mut Client, args: AddAppArgs, as_json: bool) -> Result<(),
     } else {
         client.call(CallEffect::Idempotent, request, ApplicationApi::add_application).await
     };
-    target.deliver(result, as_json)
+    target.deliver(result, as_json)?;
+    if let Some(Application { name, id, removed: true, .. }) = predecessor {
+        output::warn(&[format!(
+            "this application does not see the invoices and payments of the removed application {name}. If it needs \
+             them, run `muxcli app remove {name}` and `muxcli app add {name} --id {id}` before you start it"
+        )]);
+    }
+    Ok(())
 }
 
 async fn rotate(client: &mut Client, args: RotateAppArgs, as_json: bool) -> Result<(), Failure> {
     let application = find(client, &args.name).await?;
     let root_key_id = args.credential.root_key();
-    let mut file_stem = parse_name(&application.name).map_err(Failure::Refused)?;
-    if args.credential.file(&file_stem).exists() {
-        file_stem = format!("{file_stem}-{root_key_id}");
-    }
+    let name = parse_name(&application.name).map_err(Failure::Refused)?;
+    let file_stem = args.credential.next_file_stem(&name, root_key_id);
     let target = CredentialOutput::prepare(
         client,
         args.credential,

@@ -3,6 +3,7 @@
 mod destination;
 mod summary;
 
+use super::app::parse_name;
 use super::connect::{Client, GrpcClient};
 use super::export::{fetch_page, parse_period};
 use super::failure::Failure;
@@ -45,9 +46,9 @@ pub struct LedgerExportArgs {
     #[arg(long, value_name = "DATE", value_parser = parse_period)]
     to: Option<Range<u64>>,
     /// Export only the application with this name or id.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
     app: Option<String>,
-    /// The format of the rows. Default: jsonl if the file's name ends in .jsonl, and otherwise csv.
+    /// The format of the rows. Default: jsonl if the file's name ends in .jsonl or .json, and otherwise csv.
     #[arg(long, value_enum, ignore_case = true)]
     format: Option<FileFormat>,
     /// Create or replace this file once all rows are read. Default: write the rows to standard output, and the totals
@@ -59,6 +60,7 @@ pub struct LedgerExportArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum FileFormat {
     Csv,
+    #[value(alias = "json", alias = "ndjson")]
     Jsonl,
 }
 
@@ -84,7 +86,8 @@ pub(super) async fn run(
     command: LedgerCommand,
     as_json: bool,
 ) -> Result<String, Failure> {
-    let LedgerCommand::Export(args) = command;
+    let LedgerCommand::Export(mut args) = command;
+    args.output = args.output.filter(|path| path.as_os_str() != "-");
     if as_json && args.output.is_none() {
         let remedy = "--json prints the totals, so it needs --output: for rows in JSON, use --format jsonl";
         return Err(Failure::Usage(remedy.into()));

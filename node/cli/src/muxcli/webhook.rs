@@ -1,10 +1,10 @@
 //! `muxcli webhook …`.
 
+use super::app::parse_name;
 use super::connect::Client;
 use super::failure::Failure;
 use super::output::{json, render, short, table, warn, yes};
 use clap::Subcommand;
-use clap::builder::NonEmptyStringValueParser;
 use mux_proto::mux::v1::{
     AddWebhookRequest, Attempt, DeadLetter, GetWebhookSecretRequest, ListWebhooksRequest,
     RedeliverEventRequest, RemoveWebhookRequest, TestWebhookRequest, UpdateWebhookRequest, Webhook,
@@ -29,7 +29,7 @@ pub enum WebhookCommand {
         #[arg(long, short, default_value = "")]
         description: String,
         /// Send only the events of this application, which then owns the webhook.
-        #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+        #[arg(long, value_name = "NAME", value_parser = parse_name)]
         app: Option<String>,
         /// Also send the start and the end of each outgoing payment.
         #[arg(long)]

@@ -1,4 +1,4 @@
-//! Tests how `muxcli invoice` shows and selects the invoices of applications.
+//! Tests how `muxcli` adds applications, and shows and selects their data.
 
 use super::server::Server;
 use super::{assert_stderr, connecting, muxcli, run, succeeded, text};
@@ -21,4 +21,43 @@ async fn invoices_are_shown_and_filtered_by_their_application() {
     assert_eq!(own["invoices"].as_array().unwrap().len(), 1);
     assert_eq!(own["invoices"][0]["application"], "shop");
     assert_stderr(&muxcli(&server, &["invoice", "list", "--app", "desk"]).await, "unknown application");
+}
+
+#[tokio::test]
+async fn every_app_flag_ignores_case_and_refuses_an_empty_name() {
+    let server = Server::start().await;
+    succeeded(muxcli(&server, &["app", "add", "Shop", "--no-file"]).await);
+    for [noun, verb] in [["ledger", "export"], ["payment", "list"]] {
+        succeeded(muxcli(&server, &[noun, verb, "--app", "Shop"]).await);
+    }
+    for command in ["ledger export", "payment list", "address add tips", "webhook add http://127.0.0.1"] {
+        let arguments: Vec<_> = command.split(' ').chain(["--app", ""]).collect();
+        assert_stderr(&muxcli(&server, &arguments).await, "characters from a to z");
+    }
+}
+
+#[tokio::test]
+async fn a_removed_application_returns_with_its_id_and_a_new_one_of_its_name_gets_a_warning() {
+    let server = Server::start().await;
+    let dir = &server.files.dir;
+    for root_key in ["7", "8"] {
+        let add = [
+            "app",
+            "add",
+            "shop",
+            "--id",
+            "5f0c91ab",
+            "--root-key-id",
+            root_key,
+            "--dir",
+            dir.to_str().unwrap(),
+        ];
+        assert!(!text(&succeeded(muxcli(&server, &add).await).stderr).contains("warning"));
+        succeeded(muxcli(&server, &["app", "remove", "shop", "--yes"]).await);
+    }
+    assert!(dir.join("shop.macaroon").exists() && dir.join("shop-8.macaroon").exists());
+    let added =
+        succeeded(muxcli(&server, &["app", "add", "shop", "--no-file", "--host", "mux.example"]).await);
+    assert_stderr(&added, "muxcli app add shop --id 5f0c91ab");
+    assert_stderr(&added, "the certificate does not cover mux.example");
 }

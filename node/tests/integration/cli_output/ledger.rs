@@ -191,3 +191,18 @@ async fn a_pruned_period_is_reported_and_a_later_one_is_not() {
     );
     succeeded(muxcli(&server, &["ledger", "export", "--from", "2023-12"]).await);
 }
+
+#[tokio::test]
+async fn the_output_matches_its_name() {
+    let server = start().await;
+    send(&server, 1, false);
+    let [lines, workbook] = ["march.json", "march.XLSX"].map(|name| server.files.dir.join(name));
+    succeeded(muxcli(&server, &["ledger", "export", "--output", lines.to_str().unwrap()]).await);
+    let printed =
+        succeeded(muxcli(&server, &["ledger", "export", "--format", "jsonl", "--output", "-"]).await);
+    assert_eq!(outline(&printed.stdout), json!([["sent", "n2", -2_003]]));
+    assert_eq!(std::fs::read(lines).unwrap(), printed.stdout);
+    let refused = muxcli(&server, &["ledger", "export", "--output", workbook.to_str().unwrap()]).await;
+    assert_stderr(&refused, "name a .csv file");
+    assert!(!workbook.exists());
+}

@@ -139,6 +139,11 @@ impl CredentialArgs {
         self.dir.join(format!("{stem}.macaroon"))
     }
 
+    /// Returns the application's name, followed by the root key if an earlier macaroon's file has that name.
+    pub(super) fn next_file_stem(&self, name: &str, root_key_id: u64) -> String {
+        if self.file(name).exists() { format!("{name}-{root_key_id}") } else { name.to_owned() }
+    }
+
     pub(super) fn root_key(&self) -> u64 {
         self.root_key_id.unwrap_or_else(macaroon_file::new_root_key_id)
     }

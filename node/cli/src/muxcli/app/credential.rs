@@ -9,6 +9,7 @@ use crate::muxcli::failure::Failure;
 use crate::muxcli::output::{self, json, pairs};
 use crate::muxcli::qr;
 use mux_proto::mux::v1::ApplicationCredential;
+use muxd_common::input::address::host;
 use std::path::{Path, PathBuf};
 
 /// Where a new macaroon goes, and the other connection settings of its application.
@@ -72,14 +73,22 @@ impl CredentialOutput {
         let uri =
             self.certificates.uri(self.addresses.first().map_or("", String::as_str), &credential.macaroon);
         if as_json {
-            return output::print(&self.format_json(credential, &uri));
+            output::print(&self.format_json(credential, &uri))?;
+        } else {
+            output::print(&self.format_text(credential, &uri))?;
+            if self.with_qr {
+                qr::show_exactly(&uri, false)?;
+            }
+            if self.is_local_default {
+                output::note("muxcli: the address works only on this machine; --host sets another one");
+            }
         }
-        output::print(&self.format_text(credential, &uri))?;
-        if self.with_qr {
-            qr::show_exactly(&uri, false)?;
-        }
-        if self.is_local_default {
-            output::note("muxcli: the address works only on this machine; --host sets another one");
+        let hosts = self.addresses.iter().filter_map(|at| host(at).ok());
+        for name in hosts.filter(|name| !self.certificates.may_cover(name)) {
+            output::warn(&[format!(
+                "the certificate does not cover {name}, so clients that check the name cannot connect: use a name \
+                 that it covers, or replace api.tls_cert"
+            )]);
         }
         Ok(())
     }

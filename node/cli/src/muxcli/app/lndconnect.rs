@@ -1,6 +1,8 @@
 //! Encodes the API's certificates for an application: as PEM, and in an `lndconnect` URI.
 
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
+use std::net::IpAddr;
+use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
 /// The number of bytes in a PEM line of 64 characters.
@@ -25,6 +27,15 @@ impl ApiCertificates {
         text
     }
 
+    /// Returns false if every certificate names only other hosts. A CA's certificate names none, and may cover any.
+    pub(super) fn may_cover(&self, host: &str) -> bool {
+        self.0.iter().any(|der| {
+            let Ok((_, parsed)) = x509_parser::parse_x509_certificate(der) else { return true };
+            let Ok(Some(names)) = parsed.subject_alternative_name() else { return true };
+            names.value.general_names.iter().any(|name| matches_host(name, host))
+        })
+    }
+
     /// Returns an `lndconnect` URI, which has room for only the first certificate.
     pub(super) fn uri(&self, address: &str, macaroon: &[u8]) -> String {
         let cert = self.0.first().map(|der| format!("cert={}&", BASE64_URL_SAFE_NO_PAD.encode(der)));
@@ -33,9 +44,34 @@ impl ApiCertificates {
     }
 }
 
+fn matches_host(name: &GeneralName<'_>, host: &str) -> bool {
+    match (name, host.parse::<IpAddr>().ok()) {
+        (GeneralName::IPAddress(bytes), Some(IpAddr::V4(ip))) => *bytes == ip.octets().as_slice(),
+        (GeneralName::IPAddress(bytes), Some(IpAddr::V6(ip))) => *bytes == ip.octets().as_slice(),
+        (GeneralName::DNSName(name), None) => match (name.strip_prefix("*."), host.split_once('.')) {
+            (Some(domain), Some((_, parent))) => domain.eq_ignore_ascii_case(parent),
+            _ => name.eq_ignore_ascii_case(host),
+        },
+        _ => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_certificate_covers_its_names_addresses_and_wildcards() {
+        let names = ["localhost", "*.mux.example", "127.0.0.1", "::1"].map(str::to_owned);
+        let made = rcgen::generate_simple_self_signed(names).unwrap();
+        let certificates = ApiCertificates::parse(made.cert.pem().as_bytes());
+        for host in ["LocalHost", "a.mux.example", "127.0.0.1", "::1"] {
+            assert!(certificates.may_cover(host), "{host}");
+        }
+        for host in ["mux.example", "a.b.mux.example", "0.0.0.0"] {
+            assert!(!certificates.may_cover(host), "{host}");
+        }
+    }
 
     #[test]
     fn only_the_certificate_of_a_combined_file_is_passed_on() {

@@ -21,6 +21,12 @@ impl Destination {
                 path.display()
             )));
         }
+        let extension = path.extension().unwrap_or_default();
+        if ["xlsx", "xls", "ods"].into_iter().any(|workbook| extension.eq_ignore_ascii_case(workbook)) {
+            return Err(Failure::Usage(
+                "the export is not a workbook: name a .csv file, which spreadsheets open".into(),
+            ));
+        }
         let partial = path.with_extension(format!("{:08x}.partial", rand::random::<u32>()));
         let file = File::options().write(true).create_new(true).mode(0o600).open(&partial);
         Ok(Self::File {

@@ -1,5 +1,6 @@
 //! The arguments of `muxcli pay`, `muxcli payment …` and `muxcli budget …`.
 
+use crate::muxcli::app::parse_name;
 use crate::muxcli::args::{PreimageArg, parse_hash};
 use crate::muxcli::export::parse_period;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
@@ -83,7 +84,7 @@ pub struct PaymentListArgs {
     #[arg(long, value_name = "DATE", value_parser = parse_period)]
     pub to: Option<Range<u64>>,
     /// List the payments that the application with this name or id sees.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
     pub app: Option<String>,
     /// Maximum number of payments to list.
     #[arg(long, default_value_t = 100, value_parser = count::<u32>)]

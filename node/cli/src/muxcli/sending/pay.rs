@@ -28,7 +28,7 @@ const ROUTING_TIMEOUT: Duration = Duration::from_secs(60);
 const FULL_FEE_MSAT_MAX: u64 = 1_000_000;
 
 const NO_BUDGET: &str = "nothing was paid, because this credential has no budget: pass the macaroon from \
-    `muxcli budget add` as --macaroon, or that of an application with a budget";
+    `muxcli budget add` as --macaroon, or one that `muxcli app add` or `muxcli app rotate` baked with a budget";
 
 pub(in crate::muxcli) async fn run(
     client: &mut Client,
