@@ -17,6 +17,3 @@ pub mod payee;
 pub mod server;
 
 pub use server::{Config, ConnId, InProcessNode, MemoryJournal, ReadyInfo, RunningNode, Server, StartError};
-
-/// The metadata key that makes the control call `AddHtlc` safe to repeat. Its value is a 64-bit number.
-pub const IDEMPOTENCY_KEY: &str = "idempotency-key";

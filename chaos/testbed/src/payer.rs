@@ -41,6 +41,9 @@ use mux_raft::types::{BlockHeight, NodePubkey, PaymentHash};
 use rand::{SeedableRng as _, rngs::StdRng};
 use std::{sync::Arc, time::Duration};
 
+/// The metadata key that makes the control call `AddHtlc` safe to repeat. Its value is a 64-bit number.
+pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
+
 /// Why a front node did not accept an HTLC.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PeerError {

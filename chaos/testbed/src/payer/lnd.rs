@@ -3,8 +3,11 @@
 //! One task subscribes to the node's HTLC outcomes and passes each to the task that waits for it. After a reconnect it
 //! resumes by sequence number, so no outcome is missed.
 
-use super::{BlockHeight, FrontPeer, HtlcKey, HtlcOutcome, NewHtlc, PeerError, outcomes::OutcomeRegistry};
-use crate::{call_error::CallError, lndsim::IDEMPOTENCY_KEY};
+use super::{
+    BlockHeight, FrontPeer, HtlcKey, HtlcOutcome, IDEMPOTENCY_KEY, NewHtlc, PeerError,
+    outcomes::OutcomeRegistry,
+};
+use crate::call_error::CallError;
 use async_trait::async_trait;
 use mux_proto::lndsim::v1::{
     AddHtlcRequest, GetStateRequest, SubscribeOutcomesRequest, control_client::ControlClient,

@@ -112,7 +112,8 @@ async fn payments_after_the_backup_are_recovered_with_their_numbers_and_webhook_
     let torn = world.invoice(AMOUNT_MSAT).await;
     let paying = world.begin(PaymentPlan::new("not final", &torn.0, 2));
     world.wait_htlc(ALICE, torn.1, |htlc| htlc.stage() == Stage::Final).await;
-    wait_delivered(&world).await;
+    // The last event concerns only an HTLC, so it may get no checkpoint.
+    wait_delivered(&world, 1).await;
     world.cluster.lose_replicas().await.unwrap();
     world.limit(BOB, Stage::Final).await;
     paying.await.unwrap();
@@ -134,7 +135,7 @@ async fn payments_after_the_backup_are_recovered_with_their_numbers_and_webhook_
     for hash in [requests[2].1, torn.1, held.payment_hash(), unpaid.1] {
         assert_eq!(next_hash(&mut stream).await, hash);
     }
-    wait_delivered(&world).await;
+    wait_delivered(&world, 0).await;
     let notes = receiver.notes();
     assert_eq!(
         (notes.told.iter().filter(|change| change.state == "SETTLED").count(), notes.wrong),
@@ -154,9 +155,10 @@ async fn payments_after_the_backup_are_recovered_with_their_numbers_and_webhook_
     world.check_ledger_except(|violation| violation.evidence.contains(&unpaid.1.to_string())).await;
 }
 
-async fn wait_delivered(world: &TestCluster) {
+async fn wait_delivered(world: &TestCluster, pending_max: u64) {
     let is_idle = || async {
-        (world.json(0, &["webhook", "list"]).await["webhooks"][0]["pending_events"] == 0).then_some(())
+        (world.json(0, &["webhook", "list"]).await["webhooks"][0]["pending_events"].as_u64()? <= pending_max)
+            .then_some(())
     };
     wait_until("all events are delivered", is_idle).await;
 }

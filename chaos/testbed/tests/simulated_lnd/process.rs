@@ -7,7 +7,7 @@ use std::{
 };
 
 use mux_proto::lndsim::v1::{self as ctl, control_client::ControlClient};
-use mux_testbed::lndsim::{IDEMPOTENCY_KEY, ReadyInfo};
+use mux_testbed::{lndsim::ReadyInfo, payer::IDEMPOTENCY_KEY};
 
 struct LndsimProcess(Child, ReadyInfo);
 

@@ -62,7 +62,7 @@ async fn export(
             None => (Cursor::start(cell, &period)?, Caveats::of(&own, scope, &period)),
         };
         let gaps = caveats.gaps.into_iter().map(Entry::gap).collect();
-        let page = reader::read_page(cell, scope, cursor, gaps)?;
+        let page = reader::read_page(cell, &own.addresses.current(), scope, cursor, gaps)?;
         let written = format::write(&own, &page.entries, file_format, resumed.is_none());
         Ok(written.map(|written| ExportLedgerResponse {
             next_cursor: page.next.map(|next| next.to_string()).unwrap_or_default(),

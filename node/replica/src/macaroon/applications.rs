@@ -97,13 +97,13 @@ fn denial(access: ApplicationAccess, name: &str) -> String {
     let ApplicationAccess::Granted(privilege) = access else {
         return format!("this call, because it belongs to application {name}: use an operator's macaroon");
     };
-    let what = match privilege {
-        Privilege::Baking => "baking",
-        Privilege::SignMessage => "signing messages",
-        Privilege::Webhooks => "managing webhooks",
-        Privilege::Administration => "administration",
+    let (what, grant) = match privilege {
+        Privilege::Baking => ("baking", "baking"),
+        Privilege::SignMessage => ("signing messages", "sign-message"),
+        Privilege::Webhooks => ("managing webhooks", "webhooks"),
+        Privilege::Administration => ("administration", "administration"),
     };
-    format!("{what}: an operator can grant it with `muxcli app set {name}`")
+    format!("{what}: an operator can grant it with `muxcli app set {name} --grant {grant}`")
 }
 
 fn count(name: &str, result: &'static str) {

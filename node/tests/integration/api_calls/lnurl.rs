@@ -5,9 +5,10 @@ use super::webhooks::{granted, receiver, webhooks};
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
 use mux_proto::lndapi::lnrpc;
 use mux_proto::mux::v1::address_service_client::AddressServiceClient;
+use mux_proto::mux::v1::ledger_service_client::LedgerServiceClient;
 use mux_proto::mux::v1::{
-    AddAddressRequest, AddWebhookRequest, Invoice, ListAddressesRequest, ListInvoicesRequest,
-    RedeliverEventRequest, RemoveAddressRequest, SubscribeEventsRequest,
+    AddAddressRequest, AddWebhookRequest, ExportLedgerRequest, Invoice, ListAddressesRequest,
+    ListInvoicesRequest, RedeliverEventRequest, RemoveAddressRequest, SubscribeEventsRequest,
 };
 use mux_raft::machine::applications::{ApplicationCommand, ApplicationSettings, Privilege};
 use mux_raft::machine::command::FinalOutcome;
@@ -208,6 +209,11 @@ async fn an_added_address_gives_its_invoices_to_its_application_even_after_its_r
     assert!(invoices.iter().all(|one| one.application == "app1"), "{invoices:?}");
     let addresses: Vec<_> = invoices.iter().map(|one| one.lightning_address.as_str()).collect();
     assert_eq!(addresses, ["tips@pay.example", "tips+table5@pay.example", "tips@pay.example"]);
+
+    server.finish(1, 3, FinalOutcome::Settled);
+    let ledger =
+        LedgerServiceClient::new(server.link().await).export_ledger(ExportLedgerRequest::default()).await;
+    assert!(ledger.unwrap().get_ref().text.contains("tips@pay.example"));
 }
 
 #[tokio::test]

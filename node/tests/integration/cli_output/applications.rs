@@ -60,4 +60,5 @@ async fn a_removed_application_returns_with_its_id_and_a_new_one_of_its_name_get
         succeeded(muxcli(&server, &["app", "add", "shop", "--no-file", "--host", "mux.example"]).await);
     assert_stderr(&added, "muxcli app add shop --id 5f0c91ab");
     assert_stderr(&added, "the certificate does not cover mux.example");
+    assert_stderr(&muxcli(&server, &["ledger", "export", "--app", "shop"]).await, "--app 5f0c91ab");
 }

@@ -77,7 +77,7 @@ impl Control for NodeService {
     }
 
     async fn add_htlc(&self, request: Request<ctl::AddHtlcRequest>) -> RpcResult<ctl::AddHtlcResponse> {
-        let command = match request.metadata().get(crate::lndsim::IDEMPOTENCY_KEY) {
+        let command = match request.metadata().get(crate::payer::IDEMPOTENCY_KEY) {
             None => Command::AddHtlc(request.into_inner()),
             Some(value) => {
                 let id = value.to_str().ok().and_then(|text| text.parse().ok());

@@ -184,8 +184,9 @@ impl Walk {
         }
         let messages = call.messages.concat();
         for (key, value) in &self.shop.private {
-            // An error may repeat a value of the request, or the hash of a record that the request names.
-            let is_named = case.request.contains(&format!("<shop.{}", key.trim_end_matches("hash.hex")));
+            // An error may repeat a value of the request, the hash of a record that it names, or its macaroon's root key.
+            let is_named = case.request.contains(&format!("<shop.{}", key.trim_end_matches("hash.hex")))
+                || (key == "root_key" && case.request.contains("<shop.macaroon>"));
             if messages.contains(value) || (call.status.contains(value) && !is_named) {
                 self.fail(case, &format!("the desk sees <shop.{key}>"), call);
             }

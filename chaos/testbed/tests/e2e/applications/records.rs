@@ -170,6 +170,7 @@ impl Application {
         ] {
             lists.push(self.client.call(rpc, json!({})).await);
         }
+        lists.iter_mut().for_each(remove_estimates);
         lists
     }
 
@@ -190,4 +191,16 @@ impl Application {
 
 fn long_number() -> String {
     rand::random_range(1_u64 << 48..1 << 52).to_string()
+}
+
+/// Removes the fields with a hold invoice's estimated deadline, which moves with the clock.
+fn remove_estimates(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(remove_estimates),
+        Value::Object(fields) => {
+            fields.retain(|name, _| name != "settle_deadline_ms" && name != "custom_channel_data");
+            fields.values_mut().for_each(remove_estimates);
+        }
+        _ => {}
+    }
 }

@@ -26,6 +26,7 @@ impl Caveats {
                 caveats.gaps.push(gap.into());
             }
             caveats.add_restores(state, scope, period);
+            caveats.add_namesakes(state, scope);
             caveats.add_unfinished(state.scoped(scope), period);
             if scope == Scope::Cluster && state.unexpected_settles().next().is_some() {
                 let note = "a front node has settled an HTLC that the cluster had failed, which has a row only if \
@@ -60,6 +61,17 @@ impl Caveats {
                     "outgoing payments {when} have no application, so only the whole ledger has them"
                 ));
             }
+        }
+    }
+
+    fn add_namesakes(&mut self, state: &State, scope: Scope) {
+        let Some(own) = scope.application().and_then(|id| state.application(id)) else { return };
+        for removed in state.all_applications().values().filter(|one| one.is_removed && one.name == own.name)
+        {
+            let id = removed.id;
+            self.notes.push(format!(
+                "a removed application had the same name: an operator exports its rows with `--app {id}`"
+            ));
         }
     }
 

@@ -8,6 +8,7 @@ use mux_raft::machine::ArchiveUnreadable;
 use mux_raft::machine::model::{Event, EventKind, Invoice, Verdict};
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::types::{ApplicationId, CircuitKey, Scope};
+use muxd_replica::lnurl::Addresses;
 use std::collections::VecDeque;
 
 /// A page ends at the first of these limits. They keep a call short, and its response below gRPC's default of 4 MiB.
@@ -30,12 +31,13 @@ pub(super) struct Page {
 /// Returns a page that starts with `entries`. May block on disk I/O.
 pub(super) fn read_page(
     cell: &StateCell,
+    addresses: &Addresses,
     scope: Scope,
     cursor: Cursor,
     entries: Vec<Entry>,
 ) -> Result<Page, ArchiveUnreadable> {
     let mut reader =
-        Reader { cell: cell.scoped(scope), owner: scope.application(), cursor, entries, bytes: 0 };
+        Reader { addresses, cell: cell.scoped(scope), owner: scope.application(), cursor, entries, bytes: 0 };
     let (mut events, mut payments, mut reached_ms) = (reader.next_events()?, reader.next_payments()?, 0);
     for _ in 0..RECORDS_PER_PAGE {
         let payment_ms = payments.front().map_or(u64::MAX, |(sequence, one)| payment_time(*sequence, one));
@@ -66,6 +68,7 @@ pub(super) fn read_page(
 
 struct Reader<'a> {
     cell: ScopedCell<'a>,
+    addresses: &'a Addresses,
     owner: Option<ApplicationId>,
     cursor: Cursor,
     entries: Vec<Entry>,
@@ -114,12 +117,15 @@ impl Reader<'_> {
 
     fn add_invoice(&mut self, event: &Event, received_msat: u64) -> Result<(), ArchiveUnreadable> {
         let found = self.cell.find_invoice(&event.hash)?.filter(|found| is_about(event, &found.invoice));
-        let entry = Entry::of_event(event, found.as_ref().map(|found| &found.invoice), self.owner);
+        let mut entry = Entry::of_event(event, found.as_ref().map(|found| &found.invoice), self.owner);
         let Some(found) = found else {
             self.report_pruning();
             self.add(Entry { received_msat, ..entry });
             return Ok(());
         };
+        if entry.description.is_empty() {
+            self.addresses.read(&found.invoice).0.clone_into(&mut entry.description);
+        }
         for htlc in &found.htlcs {
             self.add(entry.with_part(htlc));
         }

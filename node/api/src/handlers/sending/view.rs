@@ -29,8 +29,13 @@ pub(super) fn status(context: &Context) -> v1::GetSendingStatusResponse {
     let needs_reconciliation = context.sender.needs_reconciliation();
     context.read(|state| {
         let (scope, totals) = (context.scope(), state.sending_totals());
-        if scope != Scope::Cluster {
+        if let Scope::Application(id) = scope {
+            let budget = state.unscoped().budgets().get(&id.budget_key());
+            let payment_max_msat = budget.map_or(0, |budget| budget.limits.payment_max_msat.0);
             for node in &mut nodes {
+                // The exact balance would reveal the other applications' payments.
+                node.outbound_msat = node.outbound_msat.min(payment_max_msat);
+                node.sendable_msat = node.sendable_msat.min(payment_max_msat);
                 let open = state.payments_in_flight().filter_map(OutgoingPayment::open_attempt);
                 let here = open.filter(|attempt| attempt.request.node.0[..] == node.pub_key[..]);
                 node.in_flight = u32::try_from(here.count()).unwrap_or(u32::MAX);
