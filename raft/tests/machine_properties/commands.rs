@@ -24,6 +24,7 @@ impl ReferenceModel {
             | Command::EnrolStore { .. }
             | Command::NoteLogs { .. }
             | Command::AcceptRestoration
+            | Command::Application(_)
             // The random histories do not contain the following commands.
             | Command::PutFrontNodeAccess { .. }
             | Command::SetFrontNodeDisabled { .. }

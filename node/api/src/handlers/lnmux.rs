@@ -19,6 +19,7 @@ use mux_proto::lnmux::service_server::Service;
 use mux_raft::machine::Command;
 use mux_raft::machine::command::CancelScope;
 use muxd_lightning::invoice::{self, InvoiceDescription};
+use muxd_replica::audit;
 use std::sync::Arc;
 use tonic::{Request, Response};
 
@@ -32,7 +33,7 @@ impl Service for LnmuxService {
 
     async fn get_info(&self, _: Request<proto::GetInfoRequest>) -> RpcResult<proto::GetInfoResponse> {
         let context = &self.0;
-        let info = context.read(|state| proto::GetInfoResponse {
+        let info = context.read_cluster(|state| proto::GetInfoResponse {
             pub_key: bytes(&context.keys.node_pubkey().0),
             network: context.config.network.name().into(),
             nodes: state.front_nodes().map(|f| proto::NodeInfo { pub_key: bytes(&f.node.0) }).collect(),
@@ -90,6 +91,7 @@ impl Service for LnmuxService {
         &self,
         request: Request<proto::CancelInvoiceRequest>,
     ) -> RpcResult<proto::CancelInvoiceResponse> {
+        audit::describe(&request, |call| format!("invoice {}", hex::encode(&call.hash)));
         let deadline = deadline(request.metadata());
         let request = request.into_inner();
         let hash = payment_hash(&request.hash)?;

@@ -5,11 +5,11 @@ use super::context::Context;
 use super::error::ApiError;
 use super::view;
 use mux_raft::machine::model::InvoiceState;
-use mux_raft::types::Preimage;
+use mux_raft::types::{ApplicationId, Preimage};
 use muxd_lightning::invoice::{self, InvoiceDescription};
-use muxd_replica::lnurl::{InvoiceRequest, IssueError, Issuer};
+use muxd_replica::lnurl::{InvoiceRequest, IssueError, Issuer, Payee, Payees};
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// The timeout for creating an invoice. Wallets and their users do not wait longer.
 const ISSUE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,6 +34,33 @@ impl Issuer for Context {
                 Err(if matches!(error, ApiError::Invalid(_)) { IssueError::Amount } else { IssueError::Now })
             }
         }
+    }
+
+    /// Reads this replica's state without a read barrier, so that addresses work without a quorum.
+    fn find_payee(&self, configured: &Payees, typed: &str) -> Option<Payee> {
+        let name = configured.name_in(typed)?;
+        let name = name.split('+').next().unwrap_or_default().trim();
+        if self.read_cluster(|state| state.addresses().contains_key(name)) {
+            self.addresses.current().payee(typed)
+        } else {
+            configured.find(typed)
+        }
+    }
+
+    /// Anyone can request an invoice, so half of the owner's limit of open invoices is kept for its own calls.
+    async fn issue_for(&self, owner: ApplicationId, order: InvoiceRequest) -> Result<String, IssueError> {
+        let context = self.for_application(owner);
+        let limit = self.read_cluster(|state| state.application(owner)?.settings.open_invoices_max);
+        let Some(limit) = limit.filter(|_| !order.memo.is_empty()) else { return context.issue(order).await };
+        let limited = async {
+            let _turn = self.address_turn.lock().await;
+            if self.read_cluster(|state| state.open_stored_invoices(owner)) >= limit / 2 {
+                tracing::debug!(%owner, "refused a payer's invoice: half of the application's limit is open");
+                return Err(IssueError::Now);
+            }
+            context.issue(order).await
+        };
+        timeout(ISSUE_TIMEOUT, limited).await.unwrap_or(Err(IssueError::Now))
     }
 
     fn status_token(&self, payment_request: &str) -> Option<String> {

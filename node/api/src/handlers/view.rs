@@ -29,7 +29,8 @@ pub(super) fn preimage(keys: &ClusterKeys, invoice: &Invoice) -> Option<Preimage
 /// Converts an invoice and the HTLCs of its set to the API message.
 pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice {
     let (keys, invoice) = (&context.keys, &found.invoice);
-    let (address, description) = context.addresses.read(invoice);
+    let addresses = context.addresses.current();
+    let (address, description) = addresses.read(invoice);
     let set = invoice.set.as_ref();
     proto::Invoice {
         hash: bytes(&invoice.hash.0),
@@ -57,7 +58,8 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
         settle_deadline_height: found.settle_deadline_height.unwrap_or(0),
         settle_deadline_ms: found.settle_deadline_ms.unwrap_or(0),
         lightning_address: address.to_owned(),
-        set_timeout_at_ms: context.read(|state| state.set_timeout_at_ms(invoice)).unwrap_or(0),
+        application: context.application_name(invoice.owner()),
+        set_timeout_at_ms: context.read_cluster(|state| state.set_timeout_at_ms(invoice)).unwrap_or(0),
     }
 }
 
@@ -136,8 +138,8 @@ pub(super) fn invoice_state(state: InvoiceState) -> proto::InvoiceState {
     }
 }
 
-/// Converts an event to the API message. `address` is the Lightning address that its invoice was created for.
-pub(super) fn event(event: &Event, address: String) -> proto::SubscribeEventsResponse {
+/// Converts an event to the API message. `address` and `application` are those of its invoice.
+pub(super) fn event(event: &Event, address: String, application: String) -> proto::SubscribeEventsResponse {
     use proto::EventKind as Kind;
     let (kind, amount_msat) = match event.kind {
         EventKind::Added => (Kind::Added, Msat::ZERO),
@@ -175,6 +177,7 @@ pub(super) fn event(event: &Event, address: String) -> proto::SubscribeEventsRes
         set_id,
         detail,
         lightning_address: address,
+        application,
     }
 }
 

@@ -6,6 +6,7 @@
 //! A replica that reaches no quorum cannot know of later revocations. It serves only the RPCs that need no quorum, and
 //! checks their macaroons against the state that it has applied.
 
+mod late_requests;
 mod open_calls;
 
 use super::Refusal;
@@ -18,7 +19,9 @@ use crate::rpc;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
+use late_requests::AdmittedCall;
 use mux_raft::consensus::Consensus;
+use mux_raft::types::ApplicationId;
 use open_calls::KeyWatches;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -43,6 +46,8 @@ const TIMEOUT_HEADER: &str = "grpc-timeout";
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RevocableKey {
     pub(super) id: u64,
+    /// The application whose current key it must be.
+    pub(super) application: Option<ApplicationId>,
     pub(super) style: ErrorStyle,
 }
 
@@ -105,12 +110,25 @@ impl Revocations {
     }
 
     fn is_revoked(&self, key: RevocableKey) -> bool {
-        is_revoked_in_log(&*self.consensus, key.id)
+        match key.application {
+            None => is_revoked_in_log(&*self.consensus, key.id),
+            Some(owner) => !self.consensus.state().read(|state| state.is_application_key(owner, key.id)),
+        }
+    }
+
+    /// Returns whether this is an application's key that the applied state has neither registered nor revoked.
+    fn is_unknown(&self, key: RevocableKey) -> bool {
+        key.application.is_some() && self.is_revoked(key) && !is_revoked_in_log(&*self.consensus, key.id)
     }
 
     fn refuse(&self, key: RevocableKey, call: &CallRecord) -> Status {
-        refuse(&self.refusals, call, &Refusal::Revoked(key.id), key.style)
+        let refusal = if self.is_unknown(key) { Refusal::LOST_APPLICATION } else { Refusal::Revoked(key.id) };
+        refuse(&self.refusals, call, &refusal, key.style)
     }
+}
+
+fn cannot_check(why: &str) -> Status {
+    Status::unavailable(format!("cannot check whether the macaroon is revoked: {why}; use another replica"))
 }
 
 /// Refuses a call whose root key is revoked, after waiting for the applied state to catch up. Runs after
@@ -129,9 +147,14 @@ pub async fn check_revocation(
     let needs_quorum = rpc.is_none_or(|rpc| rpc.needs_quorum);
     let budget = request.headers().get(TIMEOUT_HEADER).and_then(|value| parse_timeout(value.to_str().ok()?));
     let limit = budget.map_or(Duration::MAX, |budget| budget / 4 * 3);
-    if let Err(why) = this.catch_up(needs_quorum, limit).await {
-        let text = format!("cannot check whether the macaroon is revoked: {why}; use another replica");
-        return Status::unavailable(text).into_http();
+    // An unknown key may be newer than the latest barrier, so only a new barrier can justify its refusal.
+    let caught_up = if this.is_unknown(key) {
+        this.confirm(limit).await
+    } else {
+        this.catch_up(needs_quorum, limit).await
+    };
+    if let Err(why) = caught_up {
+        return cannot_check(&why).into_http();
     }
     let call = CallRecord::of(&request);
     if this.is_revoked(key) {
@@ -145,7 +168,10 @@ pub async fn check_revocation(
     if rpc.is_some_and(|rpc| rpc.is_long_lived) {
         return open_calls::until_revoked(this, key, call, next.run(request)).await;
     }
-    let response = next.run(request).await;
+    let call = Arc::new(call);
+    let (revocations, record) = (Arc::clone(&this), Arc::clone(&call));
+    let admitted = AdmittedCall { revocations, key, record, needs_quorum, admitted: Instant::now() };
+    let response = next.run(request.map(|body| admitted.guard(body))).await;
     // The handler may have waited for the quorum to return and then read current data, so check for a revocation again.
     if !needs_quorum && this.is_revoked(key) { this.refuse(key, &call).into_http() } else { response }
 }

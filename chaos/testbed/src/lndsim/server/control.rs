@@ -1,4 +1,4 @@
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use mux_proto::lndsim::v1::{self as ctl, control_server::Control};
 use tokio::sync::mpsc;
@@ -77,7 +77,7 @@ impl Control for NodeService {
     }
 
     async fn add_htlc(&self, request: Request<ctl::AddHtlcRequest>) -> RpcResult<ctl::AddHtlcResponse> {
-        let command = match request.metadata().get(crate::lndsim::IDEMPOTENCY_KEY) {
+        let command = match request.metadata().get(crate::payer::IDEMPOTENCY_KEY) {
             None => Command::AddHtlc(request.into_inner()),
             Some(value) => {
                 let id = value.to_str().ok().and_then(|text| text.parse().ok());
@@ -178,6 +178,9 @@ impl Control for NodeService {
     }
 
     async fn set_paying(&self, request: Request<ctl::SetPayingRequest>) -> RpcResult<ctl::Empty> {
+        if let Some(port) = request.get_ref().neighbour_port {
+            self.node.neighbour_port.store(port, Ordering::Relaxed);
+        }
         self.done(Command::SetPaying(request.into_inner()))
     }
 

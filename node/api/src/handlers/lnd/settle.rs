@@ -10,6 +10,7 @@ use mux_raft::machine::command::CancelScope;
 use mux_raft::machine::model::InvoiceState;
 use mux_raft::machine::{Command, Rejection};
 use mux_raft::types::{PaymentHash, Preimage};
+use muxd_replica::audit;
 use tonic::{Request, Response};
 
 /// `invoicesrpc.Invoices/SettleInvoice`: succeeds once the decision is committed, after a bounded wait for the final resolution.
@@ -20,7 +21,7 @@ pub(super) async fn settle_invoice(
     let deadline = deadline(request.metadata());
     let preimage = Preimage(bytes_32("preimage", &request.get_ref().preimage)?);
     let hash = preimage.payment_hash();
-    if context.read(|state| state.is_deleted(&hash)) {
+    if context.read_cluster(|state| state.is_deleted(&hash)) {
         return Err(LndError::Missing.into());
     }
     let settled = match context.settle(hash, None, Some(preimage), deadline).await {
@@ -54,9 +55,10 @@ pub(super) async fn cancel_invoice(
     context: &Context,
     request: Request<invoicesrpc::CancelInvoiceMsg>,
 ) -> RpcResult<invoicesrpc::CancelInvoiceResp> {
+    audit::describe(&request, |call| format!("invoice {}", hex::encode(&call.payment_hash)));
     let deadline = deadline(request.metadata());
     let hash = PaymentHash(bytes_32("hash", &request.get_ref().payment_hash)?);
-    if context.read(|state| state.is_deleted(&hash)) {
+    if context.read_cluster(|state| state.is_deleted(&hash)) {
         return Err(LndError::Missing.into());
     }
     let command = Command::CancelInvoice { hash, scope: CancelScope::Invoice };

@@ -12,7 +12,7 @@ use crate::machine::receiving::sets::SetFailure;
 use crate::machine::receiving::settle_index::recover_settle_mode;
 use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
-use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
+use crate::types::{ApplicationId, LogTimeMs, NodePubkey, PaymentHash};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 
@@ -90,9 +90,10 @@ impl State {
 
     /// Appends an event whose sequence number is the highest so far. Returns the records to append to the archive.
     #[doc(hidden)]
-    pub fn install_event(&mut self, event: Event) -> Vec<NewRecord> {
+    pub fn install_event(&mut self, event: Event, owner: Option<ApplicationId>) -> Vec<NewRecord> {
         let mut step = ApplyEffects::default();
         self.core.last_event = event.sequence;
+        self.ownership.note_event(event.sequence, owner);
         self.core.events.push_back(event);
         self.archiving(&mut step).archive_finished();
         step.archived
@@ -107,8 +108,8 @@ impl State {
         backup_event: u64,
         time_ms: LogTimeMs,
     ) {
-        let recovered_event = self.core.last_event;
-        self.recovery.generations.push(Generation { base, mark, backup_event, recovered_event });
+        let (recovered_event, backup_ms) = (self.core.last_event, self.core.time_ms);
+        self.recovery.generations.push(Generation { base, mark, backup_event, recovered_event, backup_ms });
         let heights = self.front_nodes().filter_map(|front| Some(front.tip?.height));
         self.recovery.backup_height = heights.min().unwrap_or(0);
         let [added, decided, settled] = numbers;
@@ -128,7 +129,10 @@ impl State {
     /// Records the gaps, in addition to the unaccepted ones of an earlier restore, and the front nodes to check.
     #[doc(hidden)]
     pub fn set_gaps(&mut self, gaps: Vec<RestoreGap>, cursors: BTreeMap<NodePubkey, Vec<Vec<u8>>>) {
-        self.recovery.gaps = [self.unaccepted_gaps().to_vec(), gaps].concat();
+        if self.recovery.are_gaps_accepted {
+            self.recovery.earlier_gaps.append(&mut self.recovery.gaps);
+        }
+        self.recovery.gaps.extend(gaps);
         self.recovery.are_gaps_accepted = false;
         let unread = self.recovery.gaps.iter().filter_map(|gap| Some((gap.node?, Vec::new())));
         self.recovery.unchecked = unread.chain(cursors).collect();
@@ -136,8 +140,14 @@ impl State {
 
     /// Emits the final event of a recovered payment again. Returns the records to append to the archive.
     #[doc(hidden)]
-    pub fn announce(&mut self, hash: PaymentHash, state: InvoiceState, kind: EventKind) -> Vec<NewRecord> {
+    pub fn announce(
+        &mut self,
+        hash: PaymentHash,
+        state: InvoiceState,
+        kind: EventKind,
+        owner: Option<ApplicationId>,
+    ) -> Vec<NewRecord> {
         let sequence = self.core.last_event.saturating_add(1);
-        self.install_event(Event { sequence, time_ms: self.core.time_ms, hash, state, kind })
+        self.install_event(Event { sequence, time_ms: self.core.time_ms, hash, state, kind }, owner)
     }
 }
