@@ -230,7 +230,10 @@ async fn one_journal_recovers_all_parts_and_a_copy_of_the_other_covers_the_time_
     );
     world.cluster.restart_replica(0).unwrap();
     world.cluster.restart_proxy(BOB).await.unwrap();
-    assert_eq!(world.wait_state(request.1, InvoiceState::Settled).await.htlcs, paid.htlcs);
+    let mut parts = [world.wait_state(request.1, InvoiceState::Settled).await.htlcs, paid.htlcs];
+    // If the replicas died before they journaled the final receipt, the parts are recovered without their link session.
+    parts.iter_mut().flatten().for_each(|part| part.session = 0);
+    assert_eq!(parts[0], parts[1]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
