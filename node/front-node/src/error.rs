@@ -1,3 +1,7 @@
+mod wording;
+
+pub use wording::RENEW_JOIN_FILE;
+
 use mux_machine::types::NodePubkey;
 use std::path::PathBuf;
 use tonic::{Code, Status};
@@ -18,7 +22,7 @@ pub enum LndError {
         reason: String,
     },
     /// LND runs but serves no RPCs yet (starting, locked, or a standby of its own leader election).
-    #[error("{endpoint} is {state}; waiting for it to become active")]
+    #[error("the node at {endpoint} {}", wording::inactive_state(.state))]
     NotActive {
         /// The endpoint's `host:port`.
         endpoint: String,
@@ -26,7 +30,7 @@ pub enum LndError {
         state: &'static str,
     },
     /// The call timed out.
-    #[error("LND did not answer {call} within {deadline_ms} ms")]
+    #[error("{} timed out after {deadline_ms} ms", wording::call_name(.call))]
     Deadline {
         /// The name of the RPC.
         call: &'static str,
@@ -34,7 +38,7 @@ pub enum LndError {
         deadline_ms: u64,
     },
     /// LND answered with an error.
-    #[error("{call}: {code:?}: {message}")]
+    #[error("{}", wording::failed_call(.call, *.code, .message))]
     Rpc {
         /// The name of the RPC.
         call: &'static str,
@@ -64,7 +68,10 @@ pub enum Refusal {
         actual: String,
     },
     /// The node is on a different Bitcoin network.
-    #[error("the node runs on {actual}, this cluster on {expected}: use a node of the cluster's network")]
+    #[error(
+        "the node runs on {actual}, this cluster on {expected}: if the cluster is new, create it again in an empty directory with \
+         `muxd init --network {actual}`; otherwise use a node on {expected}"
+    )]
     WrongNetwork {
         /// The cluster's network.
         expected: String,
@@ -108,8 +115,9 @@ pub enum Refusal {
     },
     /// The certificate presented is not the pinned one.
     #[error(
-        "the certificate that {endpoint} presents is not the one in {path}, and no CA in that file issued it for this address: copy the node's \
-         current tls.cert there, or the certificate of the CA that issues it"
+        "the certificate that {endpoint} presents is not the one in {path}, and no CA in that file issued it for this address: check the \
+         address; if it is right, copy the node's current tls.cert there or, with a join file, {}",
+        RENEW_JOIN_FILE
     )]
     Certificate {
         /// The endpoint's `host:port`.
@@ -126,9 +134,7 @@ pub enum Refusal {
         reason: String,
     },
     /// LND rejects the macaroon, either entirely or for this call.
-    #[error(
-        "LND refuses the macaroon for {call} ({reason}): bake one on this node with the permissions in docs/getting-started.md"
-    )]
+    #[error("{}", wording::refused_macaroon(.call, .reason))]
     Macaroon {
         /// The name of the RPC.
         call: &'static str,
@@ -140,8 +146,12 @@ pub enum Refusal {
 /// LND's error for a second client of the interceptor stream.
 const SLOT_TAKEN: &str = "interceptor already exists";
 
-/// The prefixes of LND's errors while it is a standby, locked or starting (`rpcperms/interceptor.go`).
-const NOT_SERVING: [&str; 3] = ["waiting to start", "wallet locked", "wallet not created"];
+/// The prefixes of LND's errors while it is a standby, locked or starting (`rpcperms/interceptor.go`), with its state.
+const NOT_SERVING: [(&str, &str); 3] = [
+    ("waiting to start", "WAITING_TO_START"),
+    ("wallet locked", "LOCKED"),
+    ("wallet not created", "NON_EXISTING"),
+];
 
 /// A fragment of LND's error for `LookupHtlcResolution` when it does not store final resolutions.
 pub const NO_RECORDS: &str = "--store-final-htlc-resolutions=false";
@@ -188,7 +198,10 @@ impl LndError {
         if message.contains(NO_RECORDS) {
             return Refusal::ResolutionsNotStored.into();
         }
-        if NOT_SERVING.iter().any(begins_with) || message.contains(STARTING) {
+        if let Some((_, state)) = NOT_SERVING.into_iter().find(|(prefix, _)| message.starts_with(*prefix)) {
+            return Self::NotActive { endpoint: endpoint.to_owned(), state };
+        }
+        if message.contains(STARTING) {
             return Self::NotActive { endpoint: endpoint.to_owned(), state: "not serving RPCs" };
         }
         Self::Rpc { call, code: status.code(), message: message.to_owned() }

@@ -6,6 +6,7 @@ use super::net::{LndListener, LndNet};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use mux_raft_io::{ChannelError, PeerChannel};
+use muxd_common::connect_error;
 use std::error::Error;
 use std::io;
 use std::path::Path;
@@ -136,7 +137,7 @@ async fn open(endpoint: &Arc<EndpointTls>, closed: Option<CancellationToken>) ->
             let path = endpoint.certificate().to_string().into();
             return Refusal::Certificate { endpoint: endpoint.address().to_owned(), path }.into();
         }
-        unreachable(root_cause(&error))
+        unreachable(connect_error::explain(&error, "node or proxy").unwrap_or_else(|| root_cause(&error)))
     })
 }
 

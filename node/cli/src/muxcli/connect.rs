@@ -20,6 +20,7 @@ use mux_proto::mux::v1::webhook_service_client::WebhookServiceClient;
 use mux_raft::text_file;
 use muxd_api::handlers::{AdminToken, METADATA_KEY};
 use muxd_common::config::FileChecker;
+use muxd_common::connect_error;
 use muxd_common::error_chain::chain;
 use muxd_common::input::address::{Address, AddressError, GRPC_PORT};
 use muxd_common::input::{encoded, mask};
@@ -471,9 +472,12 @@ fn missing(flag: &str) -> Failure {
     ))
 }
 
-/// Formats an error with its causes, and appends a remedy for known TLS errors.
+/// Describes a failed connection, with a remedy if the cause is a known one.
 fn explained(error: &dyn std::error::Error) -> String {
-    let mut text = chain(error);
+    if let Some(text) = connect_error::explain(error, "replica") {
+        return text;
+    }
+    let mut text = chain(error).trim_start_matches("transport error: ").to_owned();
     // These fragments come from rustls' error messages.
     if text.contains("certificate expired") {
         text.push_str(
@@ -483,7 +487,7 @@ fn explained(error: &dyn std::error::Error) -> String {
     } else if text.contains("invalid peer certificate") {
         text.push_str(
             " (the server's certificate does not match --tls-cert or is not valid for this address: pass the replica's current \
-             api.tls_cert)",
+             api.tls_cert, and check that the port is not LND's)",
         );
     } else {
         text.push_str(client_certificate_remedy(error));
@@ -501,6 +505,15 @@ mod tests {
         assert_eq!(of("localhost"), ["localhost:10009", "localhost:443"]);
         assert_eq!(of("https://mux.example/"), ["mux.example:10009", "mux.example:443"]);
         assert_eq!(of("localhost:7"), ["localhost:7"]);
+    }
+
+    #[test]
+    fn connection_errors_have_a_remedy() {
+        let of = |cause| explained(&std::io::Error::other(format!("transport error: {cause}")));
+        let refused = of("tcp connect error: Connection refused (os error 111)");
+        assert_eq!(refused, "connection refused: start the replica, or correct the address");
+        let other = of("invalid peer certificate: UnknownIssuer");
+        assert!(other.starts_with("invalid peer certificate") && other.contains("not LND's"), "{other}");
     }
 
     #[tokio::test]

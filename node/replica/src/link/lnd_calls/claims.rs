@@ -20,7 +20,7 @@ use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::model::{FinalState, Htlc};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::BlockHeight;
-use muxd_front_node::{LndClient, LndError, Refusal};
+use muxd_front_node::{LndClient, LndError, RENEW_JOIN_FILE, Refusal};
 use scan::{BlockReader, ChannelScan};
 use spends::SpendProof;
 use std::collections::{BTreeMap, btree_map::Entry};
@@ -72,8 +72,8 @@ pub(in crate::link) async fn check_permissions(
         tracing::warn!(
             front_node = %alias,
             "the macaroon does not permit reading blocks: an HTLC that LND reports as settled on chain after its expiry, as it \
-             does after a protective force-close, cannot be verified and becomes UNCONFIRMED; bake a macaroon that also permits \
-             uri:/chainrpc.ChainKit/GetBlockHash and uri:/chainrpc.ChainKit/GetBlock"
+             does after a protective force-close, cannot be verified and becomes UNCONFIRMED; to add \
+             uri:/chainrpc.ChainKit/GetBlockHash and uri:/chainrpc.ChainKit/GetBlock, {RENEW_JOIN_FILE}"
         );
     }
 }

@@ -3,7 +3,7 @@
 use mux_proto::lnrpc::{ChannelPoint, channel_point::FundingTxid};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::Preimage;
-use muxd_front_node::{LndClient, LndError};
+use muxd_front_node::{LndClient, LndError, RENEW_JOIN_FILE};
 use tonic::Code;
 
 /// Force-closes a channel if one of these incoming HTLCs (index and preimage) is still pending on it.
@@ -58,8 +58,8 @@ pub(crate) fn warn_cannot_close(alias: &str) {
     tracing::warn!(
         front_node = %alias,
         "this replica's macaroon does not permit CloseChannel, so hold invoices are unprotected: a peer that stays \
-         offline or stops signing gets a settled HTLC back unless you force-close its channel when the alarm fires; bake a \
-         macaroon that also permits uri:/lnrpc.Lightning/CloseChannel and uri:/lnrpc.Lightning/AddInvoice"
+         offline or stops signing gets a settled HTLC back unless you force-close its channel when the alarm fires; to add \
+         uri:/lnrpc.Lightning/CloseChannel and uri:/lnrpc.Lightning/AddInvoice, {RENEW_JOIN_FILE}"
     );
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn warn_cannot_store_preimages(alias: &str) {
     tracing::warn!(
         front_node = %alias,
         "this replica's macaroon does not permit AddInvoice, so LND cannot bump the fee of a protective force-close; \
-         bake a macaroon that also permits uri:/lnrpc.Lightning/AddInvoice"
+         to add uri:/lnrpc.Lightning/AddInvoice, {RENEW_JOIN_FILE}"
     );
 }
 

@@ -1,0 +1,125 @@
+//! The texts of errors whose remedy depends on the call or on the node's response.
+
+use super::SLOT_TAKEN;
+use tonic::Code;
+
+/// The prefixes of the errors that tonic and hyper return for a broken connection.
+const CONNECTION_LOST: [&str; 4] =
+    ["transport error", "h2 protocol error", "http2 error", "connection error"];
+
+/// How the replicas get a node's current macaroons and certificate.
+pub const RENEW_JOIN_FILE: &str =
+    "run `muxd setup` on the node's machine, and pass its join file to `muxcli front-node join`";
+
+/// Returns the name by which an operator knows a call. The proxy's own RPCs are internal.
+pub(super) fn call_name(call: &str) -> &str {
+    match call {
+        "Sit" | "HtlcInterceptor" => "HTLC interception",
+        "ReadJournal" | "UpdateJournal" => "access to the receipt journal",
+        other => other,
+    }
+}
+
+pub(super) fn failed_call(call: &str, code: Code, message: &str) -> String {
+    if message == SLOT_TAKEN {
+        return format!(
+            "another program intercepts the node's HTLCs ({SLOT_TAKEN}): if the node has a proxy, give the replicas the \
+             proxy's port (cluster.listen in proxy.toml) instead of LND's; stop any other interceptor, or connect it to the proxy"
+        );
+    }
+    let why = match message {
+        "" => code.description(),
+        _ if CONNECTION_LOST.iter().any(|prefix| message.starts_with(prefix)) => "the connection was lost",
+        _ => message,
+    };
+    format!("{} failed: {why}", call_name(call))
+}
+
+/// Describes one of LND's `WalletState` names.
+pub(super) fn inactive_state(state: &str) -> &'static str {
+    match state {
+        "LOCKED" => "has a locked wallet: run `lncli unlock`",
+        "NON_EXISTING" => "has no wallet: run `lncli create`",
+        _ => "is starting or is a standby; waiting for it to become active",
+    }
+}
+
+pub(super) fn refused_macaroon(call: &str, reason: &str) -> String {
+    // Only a proxy makes this call, to test its own macaroon.
+    let is_proxy = call == "CheckMacaroonPermissions";
+    let problem = match reason {
+        "permission denied" if is_proxy => {
+            "lacks the proxy's permissions, and may be the one for the replicas"
+        }
+        "permission denied" => &format!("does not permit {}", call_name(call)),
+        _ if reason.starts_with("verification failed") => "belongs to another node or was revoked",
+        _ => "is not valid for this node",
+    };
+    if is_proxy {
+        format!("the macaroon in proxy.toml {problem} ({reason}): run `muxd setup` to bake the right one")
+    } else {
+        format!("the macaroon {problem} ({reason}): {RENEW_JOIN_FILE}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{LndError, Refusal};
+    use tonic::Status;
+
+    fn text(call: &'static str, response: &str) -> String {
+        LndError::from_status(call, "a:1", &Status::unknown(response)).to_string()
+    }
+
+    #[test]
+    fn a_refused_macaroon_names_the_mistake_and_advises_setup() {
+        for (call, response, mistake) in [
+            ("Sit", "permission denied", "does not permit HTLC interception"),
+            ("ReadJournal", "permission denied", "does not permit access to the receipt journal"),
+            ("GetBlock", "permission denied", "does not permit GetBlock"),
+            ("CheckMacaroonPermissions", "permission denied", "in proxy.toml lacks the proxy's permissions"),
+            ("GetInfo", "verification failed: signature mismatch", "belongs to another node"),
+            ("GetInfo", "invalid ID", "is not valid for this node"),
+        ] {
+            let text = text(call, response);
+            assert!([mistake, response, "`muxd setup`"].iter().all(|part| text.contains(part)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_taken_slot_advises_the_proxys_port_once() {
+        let direct = text("HtlcInterceptor", "interceptor already exists");
+        let through_proxy = text("Sit", &format!("the proxy's interceptor stream to LND ended: {direct}"));
+        for text in [direct, through_proxy] {
+            assert_eq!(text.matches("cluster.listen").count(), 1, "{text}");
+        }
+    }
+
+    #[test]
+    fn failed_calls_show_no_internal_names() {
+        let lost = text("Sit", "h2 protocol error: error reading a body from connection");
+        assert_eq!(lost, "HTLC interception failed: the connection was lost");
+        assert_eq!(text("GetBlock", "block is pruned"), "GetBlock failed: block is pruned");
+        let late = LndError::Deadline { call: "Sit", deadline_ms: 5 };
+        assert_eq!(late.to_string(), "HTLC interception timed out after 5 ms");
+    }
+
+    #[test]
+    fn only_a_starting_node_is_worth_waiting_for() {
+        for (response, remedy) in [
+            ("wallet locked, unlock it to enable full RPC access", "`lncli unlock`"),
+            ("wallet not created, create one to enable full RPC access", "`lncli create`"),
+            ("waiting to start, RPC services not available", "waiting for it to become active"),
+        ] {
+            assert!(text("GetInfo", response).ends_with(remedy), "{response}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_network_or_certificate_names_the_command_to_repeat() {
+        let network = Refusal::WrongNetwork { expected: "regtest".into(), actual: "mainnet".into() };
+        assert!(network.to_string().contains("`muxd init --network mainnet`"), "{network}");
+        let certificate = Refusal::Certificate { endpoint: "a:1".into(), path: "alice.join".into() };
+        assert!(certificate.to_string().contains("`muxd setup`"), "{certificate}");
+    }
+}
