@@ -24,6 +24,7 @@ mod hints;
 mod htlcs;
 mod invoices;
 mod journal_alarms;
+mod last_backup;
 mod ledger;
 mod lnd;
 mod lnmux;

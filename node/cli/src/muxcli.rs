@@ -15,6 +15,7 @@ mod create_invoice;
 mod decode;
 mod desired_members;
 mod disable_wait;
+mod doctor;
 mod drain;
 mod endpoint;
 mod export;
@@ -99,6 +100,9 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
     {
         return output::print(&desired_members::run_in_place_of(former, &cli.target, args, json).await?);
     }
+    if let Command::Doctor { strict } = &cli.command {
+        return Box::pin(doctor::run(&cli.target, *strict, json)).await;
+    }
     let mut client = Client::connect(&cli.target).await?;
     let text = match cli.command {
         Command::Status => status::status(&mut client, json).await?,
@@ -129,6 +133,7 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         Command::Hints { amount } => hints::run(&mut client, amount, json).await?,
         Command::Backup(_)
         | Command::Firewall(_)
+        | Command::Doctor { .. }
         | Command::Decode { .. }
         | Command::Completion { .. }
         | Command::Lnurl { .. } => {

@@ -51,7 +51,7 @@ pub struct Cli {
 }
 
 /// Options for connecting to a cluster.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct ConnectionArgs {
     /// Address of a replica's API. For several replicas, repeat the flag or separate the addresses with commas. The
     /// next replica is tried when one is unreachable, has no quorum or does not respond.
@@ -90,6 +90,15 @@ pub struct ConnectionArgs {
 pub enum Command {
     /// Show the status of the cluster, its replicas and its front nodes.
     Status,
+    /// Check the whole installation, and print a remedy for each finding. Needs no quorum.
+    ///
+    /// The exit code is 0 if nothing is critical, 1 after a critical finding, 3 if a check could not be made, and 4 if
+    /// no replica responds.
+    Doctor {
+        /// Also exit with 1 after a warning, and with 3 if zones, proxies or journals are not set up.
+        #[arg(long)]
+        strict: bool,
+    },
     /// Print a link that logs a browser in to the web console. It is valid for five minutes.
     Console {
         /// The address at which browsers reach the replicas, such as that of an Ingress. Default: the replica's API.

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
+const ALL_ALARMS: &[&str] = &["Mux"];
 const JOURNAL_ALARMS: &[&str] = &["MuxJournal", "MuxRestoreIncomplete"];
 const SENDING_ALARMS: &[&str] = &["MuxNodeCannotPay"];
 
@@ -62,17 +63,11 @@ impl ClusterReport {
         Some(alarms.filter(|alarm| prefixes.iter().any(|prefix| alarm.name.starts_with(prefix))))
     }
 
+    /// Formats all alarms except the guarantees, which have their own section.
     fn alarms_text(&self) -> String {
-        let entry = |alarm: &Alarm| {
-            let level = if alarm.critical { "CRITICAL" } else { "ALARM" };
-            format!("\n{level} {}: {}\n    -> {}\n", alarm.name, shown::line(&alarm.summary), alarm.remedy)
-        };
-        [JOURNAL_ALARMS, SENDING_ALARMS]
-            .into_iter()
-            .filter_map(|prefixes| self.alarms(prefixes))
-            .flatten()
-            .map(entry)
-            .collect()
+        let alarms =
+            self.alarms(ALL_ALARMS).into_iter().flatten().filter(|alarm| alarm.name != "MuxGuaranteeOff");
+        alarms.map(|alarm| alarm_text(if alarm.critical { "CRITICAL" } else { "ALARM" }, alarm)).collect()
     }
 
     fn alarms_json(&self, prefixes: &[&str]) -> Option<Vec<Value>> {
@@ -84,6 +79,15 @@ impl ClusterReport {
         let entry = |off: &Alarm| value!({ "summary": off.summary, "remedy": off.remedy });
         Some(self.disabled_guarantees().ok()?.map(entry).collect())
     }
+}
+
+pub(super) fn alarm_text(level: &str, alarm: &Alarm) -> String {
+    format!(
+        "\n{level} {}: {}\n    -> {}\n",
+        alarm.name,
+        shown::line(&alarm.summary),
+        shown::line(&alarm.remedy)
+    )
 }
 
 pub(super) async fn status(client: &mut Client, as_json: bool) -> Result<String, Failure> {
@@ -280,6 +284,7 @@ fn to_json(status: &GetStatusResponse, report: &ClusterReport) -> Value {
         "members": status.members.iter().map(|member| member_json(member, report)).collect::<Vec<_>>(),
         "front_nodes": status.front_nodes.iter().map(node_json).collect::<Vec<_>>(),
         "disabled_guarantees": report.guarantees_json(),
+        "alarms": report.alarms_json(ALL_ALARMS),
         "journal_alarms": report.alarms_json(JOURNAL_ALARMS),
         "sending_alarms": report.alarms_json(SENDING_ALARMS),
         "restoration": status.restoration.as_ref().map(restoration_json),

@@ -1,10 +1,21 @@
-//! The console's alarms and their remedies. They have the names and thresholds of the Prometheus alerts, but are raised
-//! without a delay.
+//! The checks behind the console's alarms, `muxcli status` and `muxcli doctor`. They have the names and thresholds of the
+//! Prometheus alerts, but are raised without a delay. Only `collect` does I/O.
 
-use mux_proto::mux::v1::{Alarm, GetOverviewResponse};
+mod backups;
+mod collect;
+mod nodes;
+mod unchecked;
+
+pub(super) use collect::add_findings;
+
+use mux_proto::mux::raft::v1::RelayResponse;
+use mux_proto::mux::v1::{Alarm, GetOverviewResponse, WebhookFailure};
 use mux_raft::types::ReplicaId;
 use muxd_replica::telemetry::recent::{MetricValues, REPLAYED};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The reports of the replicas that responded.
+type Reports = BTreeMap<ReplicaId, RelayResponse>;
 
 /// An alarm that one metric raises for each of its label values.
 struct MetricRule {
@@ -191,8 +202,7 @@ pub(super) fn of_replica(
             }
         }
     }
-    let disk = now.get("mux_data_dir_free_bytes", "").zip(now.get("mux_data_dir_used_bytes", ""));
-    if disk.is_some_and(|(free, used)| free < 0.15 * (free + used)) {
+    if disk(now).is_some_and(|(free, size)| (free as f64) < 0.15 * size as f64) {
         let summary = format!("Replica {id} has less than 15% of its disk left.");
         let remedy = "Expand the volume, or shorten the retention with `muxcli settings`.";
         alarms.push(alarm("MuxRoomEnds", false, summary, remedy));
@@ -200,8 +210,26 @@ pub(super) fn of_replica(
     alarms
 }
 
+/// Returns the free bytes and the size of the data directory's file system, without its reserved blocks.
+pub(super) fn disk(now: &MetricValues) -> Option<(u64, u64)> {
+    let (free, used) = (now.get("mux_data_dir_free_bytes", "")?, now.get("mux_data_dir_used_bytes", "")?);
+    Some((free as u64, (free + used) as u64))
+}
+
+/// The text omits the receiver's error, which only those who may list the webhook can read.
+pub(super) fn of_webhook(failure: &WebhookFailure) -> Alarm {
+    let summary =
+        format!("The receiver of webhook {} is failing, so its events are delayed.", failure.webhook_id);
+    alarm(
+        "MuxWebhookFails",
+        false,
+        summary,
+        "The Webhooks page shows the receiver's error. The cluster keeps retrying.",
+    )
+}
+
 /// Returns the alarms that follow from the replicas and front nodes. `in_doubt` counts the HTLCs of a restore.
-pub(super) fn of_cluster(cluster: &GetOverviewResponse, in_doubt: usize) -> Vec<Alarm> {
+fn of_cluster(cluster: &GetOverviewResponse, in_doubt: usize) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     let mut raise =
         |name, critical, summary: String, remedy| alarms.push(alarm(name, critical, summary, remedy));
@@ -239,6 +267,11 @@ pub(super) fn of_cluster(cluster: &GetOverviewResponse, in_doubt: usize) -> Vec<
     if versions.iter().filter(|version| !version.is_empty()).count() > 1 {
         let summary = "The replicas run different versions. Those before 0.7.0 report no alarms here.".into();
         raise("MuxVersionsDiffer", false, summary, "Finish the upgrade, or roll it back.");
+    }
+    if cluster.quorum && cluster.front_nodes.iter().all(|node| node.disabled) {
+        let summary =
+            "No front node is registered and enabled, so the cluster cannot create invoices.".into();
+        raise("MuxNoStream", true, summary, "Add or enable one with `muxcli front-node`.");
     }
     // Without a quorum, the replicas release their streams on purpose.
     for node in cluster.front_nodes.iter().filter(|node| cluster.quorum && !node.problem.is_empty()) {

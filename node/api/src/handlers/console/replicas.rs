@@ -7,7 +7,7 @@ use crate::handlers::drain;
 use crate::handlers::view::bytes;
 use futures::future::join_all;
 use mux_proto::mux::raft::v1::relay_request::Call;
-use mux_proto::mux::raft::v1::{LinkReport, RelayResponse};
+use mux_proto::mux::raft::v1::{LinkReport, RelayResponse, ReportRequest};
 use mux_proto::mux::v1::{DrainRequest, DrainResponse};
 use mux_raft::consensus::RelayHandler;
 use mux_raft::types::ReplicaId;
@@ -37,6 +37,14 @@ pub(super) async fn call_all(context: &Context, call: Call) -> BTreeMap<ReplicaI
     join_all(members.into_iter().map(call_one)).await.into_iter().flatten().collect()
 }
 
+impl Context {
+    /// Records a verified backup here and on the reachable replicas. The others learn of it with a later overview.
+    pub(in crate::handlers) async fn announce_backup(&self, last_backup_ms: u64) {
+        self.note_backup(last_backup_ms);
+        Box::pin(call_all(self, Call::Report(ReportRequest { last_backup_ms }))).await;
+    }
+}
+
 pub(super) async fn drain(context: &Context, id: ReplicaId) -> Result<DrainResponse, Status> {
     let response = timeout(DRAIN_TIMEOUT, call_one(context, id, Call::Drain(DrainRequest::default()))).await;
     match response {
@@ -59,13 +67,18 @@ impl RelayHandler for Context {
     async fn handle(&self, source: ReplicaId, call: Call) -> Result<RelayResponse, Status> {
         let mut response = RelayResponse::default();
         match call {
-            Call::Report(_) => {
+            Call::Report(request) => {
+                self.note_backup(request.last_backup_ms);
+                response.last_backup_ms = self.last_backup_ms();
                 let (now, earlier) = recent::now_and_earlier();
                 let id = self.consensus.status().borrow().id;
                 response.alarms = alarms::of_replica(id, &now, &earlier, self.wiring.clock.wall_ms());
                 response.alarms.extend(self.guarantee_alarms());
                 response.alarms.extend(self.journal_alarms());
                 response.alarms.extend(self.paying_node_alarms());
+                let failures = self.webhook_failures.get().map(LatestFailures::all).unwrap_or_default();
+                response.alarms.extend(failures.iter().map(alarms::of_webhook));
+                (response.disk_free_bytes, response.disk_size_bytes) = alarms::disk(&now).unzip();
                 response.links = link_reports(self);
             }
             Call::RefusalsOf(hash) => response.refusals = timeline::refusals(self, &payment_hash(&hash)?),

@@ -1,0 +1,84 @@
+//! The time of the latest verified backup. Each replica keeps it in its data directory, and tells the others.
+//!
+//! It is not in the Raft log, because a backup must also count without a quorum and at every feature level.
+
+use super::context::Context;
+use muxd_replica::link::{JournalView, Links};
+use parking_lot::Mutex;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+const FILE_NAME: &str = "last-backup";
+
+#[derive(Debug)]
+pub(super) struct BackupRecord {
+    file: PathBuf,
+    /// The time at which the record was started.
+    pub(super) since_ms: u64,
+    /// 0 if no backup is recorded.
+    backup_ms: Mutex<u64>,
+}
+
+impl BackupRecord {
+    /// Starts a new record if the file is missing or damaged.
+    fn open(dir: &Path, now_ms: u64) -> Self {
+        let file = dir.join(FILE_NAME);
+        let stored: Option<(u64, u64)> =
+            fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let (since_ms, backup_ms) = stored.unwrap_or((now_ms, 0));
+        let record = Self { file, since_ms, backup_ms: Mutex::new(backup_ms) };
+        if stored.is_none() {
+            record.save(0);
+        }
+        record
+    }
+
+    /// Keeps the later time. Writes a few bytes once per backup.
+    fn raise(&self, time_ms: u64) {
+        let mut backup_ms = self.backup_ms.lock();
+        if time_ms > *backup_ms {
+            *backup_ms = time_ms;
+            self.save(time_ms);
+        }
+    }
+
+    fn save(&self, backup_ms: u64) {
+        let unfinished = self.file.with_extension("new");
+        let replace = || -> io::Result<()> {
+            fs::write(&unfinished, format!("[{},{backup_ms}]\n", self.since_ms))?;
+            File::open(&unfinished)?.sync_all()?;
+            fs::rename(&unfinished, &self.file)
+        };
+        if let Err(error) = replace() {
+            tracing::warn!(file = %self.file.display(), %error, "cannot store the time of the last backup");
+        }
+    }
+}
+
+impl Context {
+    /// Keeps the time of the last backup in this directory.
+    #[doc(hidden)]
+    pub fn keep_backup_time_in(&self, dir: &Path) {
+        self.backup_record.get_or_init(|| BackupRecord::open(dir, self.wiring.clock.wall_ms()));
+    }
+
+    pub(super) fn note_backup(&self, time_ms: u64) {
+        if let Some(record) = self.backup_record.get() {
+            record.raise(time_ms);
+        }
+    }
+
+    /// Returns the time of the latest backup that this replica or a journal knows of, or 0. Returns `None` if this
+    /// replica keeps no record.
+    pub(super) fn last_backup_ms(&self) -> Option<u64> {
+        let recorded_ms = *self.backup_record.get()?.backup_ms.lock();
+        let views = self.running_links.get().map(Links::views).unwrap_or_default();
+        let of_journals = views.iter().filter_map(|view| match &view.journal {
+            JournalView::Present(status) => Some(status.backup_time_ms),
+            _ => None,
+        });
+        let restored_ms = self.read_cluster(|state| state.restored().map(|restored| restored.time_ms));
+        of_journals.chain(restored_ms).chain([recorded_ms]).max()
+    }
+}

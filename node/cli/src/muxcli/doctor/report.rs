@@ -1,0 +1,236 @@
+//! Sorts the findings by area, and derives the output and the exit code.
+
+use crate::muxcli::failure::Failure;
+use crate::muxcli::output::table;
+use crate::muxcli::status::alarm_text;
+use mux_proto::mux::v1::{Alarm, GetOverviewResponse};
+use muxd_common::time::format_ms;
+use serde_json::{Value, json};
+
+/// Each area with the findings that concern it, without their prefix `Mux`. A finding that is not listed still counts
+/// for the result.
+const AREAS: [(&str, &str); 15] = [
+    ("replicas", "NoQuorum ReplicaMissing StateDiffers ApiUnreachable ApiRefuses ReplicaUnchecked"),
+    ("zones", "ZoneMajority ZonesUnset"),
+    ("clocks", "ClockWrong ClusterUnchecked ReplicaUnchecked"),
+    ("versions", "VersionsDiffer ReplicaUnchecked"),
+    ("nodes", "NoStream FrontNodeUnused LinkDown NodeCannotPay ClusterUnchecked NodeUnchecked"),
+    ("proxies", "FirewallDegraded NodeUnchecked ProxyAbsent"),
+    ("channels", "ChannelJammed ChannelsUnderPressure ChannelUnverified NodeUnchecked ProxyAbsent"),
+    ("guarantees", "GuaranteeOff ReplicaUnchecked NodeUnchecked"),
+    ("certificates", "CertificateEnds ReloadFails ReplicaUnchecked"),
+    (
+        "journals",
+        "JournalFailing JournalGap JournalNeedsBackup JournalVolatile JournalUnchecked JournalAbsent NodeUnchecked \
+         ProxyAbsent",
+    ),
+    ("backups", "BackupOld RestoreIncomplete BackupUnchecked"),
+    ("disks", "RoomEnds ReplicaUnchecked"),
+    ("liquidity", "ReceivableLow LiquidityUnchecked ClusterUnchecked"),
+    (
+        "payments",
+        "MoneyAtStake PaymentNearDeadline PaymentInDoubt SendingNeedsReconciliation BudgetNearlyUsed ClusterUnchecked",
+    ),
+    ("webhooks", "WebhookFails ClusterUnchecked"),
+];
+
+/// The checks of optional parts that are not set up. They change the exit code only with `--strict`.
+const OPTIONAL: [&str; 3] = ["MuxZonesUnset", "MuxProxyAbsent", "MuxJournalAbsent"];
+
+/// The most serious comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Severity {
+    Critical,
+    Warning,
+    Unchecked,
+}
+
+fn label(severity: Option<Severity>) -> &'static str {
+    match severity {
+        Some(Severity::Critical) => "critical",
+        Some(Severity::Warning) => "warning",
+        Some(Severity::Unchecked) => "unchecked",
+        None => "ok",
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Report {
+    /// Empty if no replica sent one.
+    overview: GetOverviewResponse,
+    findings: Vec<(Severity, Alarm)>,
+    is_unreachable: bool,
+}
+
+impl Report {
+    /// Combines the responses of the listed addresses. Fails only if the command line is invalid.
+    pub(super) fn of(responses: Vec<Result<GetOverviewResponse, Failure>>) -> Result<Self, Failure> {
+        let is_unreachable =
+            responses.iter().all(|response| matches!(response, Err(Failure::Unavailable(_))));
+        let mut report = Self { is_unreachable, ..Self::default() };
+        let mut overviews = Vec::new();
+        for response in responses {
+            match response {
+                Ok(overview) => overviews.push(overview),
+                Err(usage @ Failure::Usage(_)) => return Err(usage),
+                Err(Failure::Unavailable(why)) => report.add(
+                    if is_unreachable { Severity::Critical } else { Severity::Warning },
+                    "MuxApiUnreachable",
+                    format!("A listed address does not respond: {why}."),
+                    "Check that muxd runs there, and read its log output. Check the address and --tls-cert, and list \
+                     every replica in --rpc.",
+                ),
+                Err(refusal) => report.add(
+                    Severity::Unchecked,
+                    "MuxApiRefuses",
+                    format!("The checks could not be requested: {refusal}."),
+                    "Use this cluster's admin or read-only macaroon, and a replica at version 0.8.0 or later.",
+                ),
+            }
+        }
+        let best = overviews
+            .into_iter()
+            .min_by_key(|one| (!one.quorum, one.checked_at_ms == 0, one.unchecked.len()));
+        if let Some(overview) = best {
+            report.adopt(overview);
+        }
+        report.findings.sort_by_key(|(severity, _)| *severity);
+        Ok(report)
+    }
+
+    fn add(&mut self, severity: Severity, name: &str, summary: String, remedy: &str) {
+        self.findings.push((
+            severity,
+            Alarm { name: name.into(), summary, remedy: remedy.into(), ..Alarm::default() },
+        ));
+    }
+
+    fn adopt(&mut self, overview: GetOverviewResponse) {
+        for alarm in &overview.alarms {
+            let severity = if alarm.critical { Severity::Critical } else { Severity::Warning };
+            self.findings.push((severity, alarm.clone()));
+        }
+        self.findings.extend(overview.unchecked.iter().map(|alarm| (Severity::Unchecked, alarm.clone())));
+        if overview.checked_at_ms == 0 {
+            let summary = "The queried replica is older than 0.8.0, and makes only some of the checks.";
+            self.add(
+                Severity::Unchecked,
+                "MuxReplicaUnchecked",
+                summary.into(),
+                "Upgrade it, or query another replica.",
+            );
+        }
+        self.overview = overview;
+    }
+
+    fn areas(&self) -> [(&'static str, &'static str); AREAS.len()] {
+        let without_finding = (self.overview.checked_at_ms == 0).then_some(Severity::Unchecked);
+        AREAS.map(|(area, names)| {
+            let concerns =
+                |alarm: &Alarm| names.split(' ').any(|name| alarm.name.strip_prefix("Mux") == Some(name));
+            let worst = self.findings.iter().find(|(_, alarm)| concerns(alarm));
+            (area, label(worst.map(|(severity, _)| *severity).or(without_finding)))
+        })
+    }
+
+    fn count(&self, wanted: Severity) -> usize {
+        self.findings.iter().filter(|(severity, _)| *severity == wanted).count()
+    }
+
+    pub(super) fn outcome(&self, is_strict: bool) -> Result<(), Failure> {
+        let is_incomplete = self.findings.iter().any(|(severity, alarm)| {
+            *severity == Severity::Unchecked && (is_strict || !OPTIONAL.contains(&alarm.name.as_str()))
+        });
+        if self.is_unreachable {
+            Err(Failure::Unavailable("no listed replica responded, so nothing else was checked".into()))
+        } else if self.count(Severity::Critical) > 0 {
+            Err(Failure::Refused("the installation has a critical problem".into()))
+        } else if is_strict && self.count(Severity::Warning) > 0 {
+            Err(Failure::Refused("the installation has a warning, and --strict is set".into()))
+        } else if is_incomplete {
+            Err(Failure::Unknown("some checks could not be made".into()))
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn to_text(&self) -> String {
+        let rows = self.areas().map(|(area, result)| vec![area.to_owned(), result.to_owned()]);
+        let mut text = table(&["CHECK", "RESULT"], rows);
+        for (severity, alarm) in &self.findings {
+            text.push_str(&alarm_text(&label(Some(*severity)).to_uppercase(), alarm));
+        }
+        let backup = match self.overview.last_backup_ms {
+            None => "unknown".to_owned(),
+            Some(0) => "none recorded; take one with `muxcli backup save`".to_owned(),
+            Some(time_ms) => format_ms(time_ms),
+        };
+        let [critical, warning, unchecked] =
+            [Severity::Critical, Severity::Warning, Severity::Unchecked].map(|severity| self.count(severity));
+        format!(
+            "{text}\nLast backup: {backup}\nFindings: {critical} critical, {warning} warning, {unchecked} unchecked\n"
+        )
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let findings = self.findings.iter().map(|(severity, alarm)| {
+            json!({
+                "name": alarm.name,
+                "severity": label(Some(*severity)),
+                "summary": alarm.summary,
+                "remedy": alarm.remedy,
+            })
+        });
+        let disks = self.overview.replicas.iter().map(|replica| {
+            json!({
+                "replica_id": replica.id,
+                "free_bytes": replica.disk_free_bytes,
+                "size_bytes": replica.disk_size_bytes,
+            })
+        });
+        json!({
+            "result": label(self.findings.first().map(|(severity, _)| *severity)),
+            "checks": Value::from_iter(self.areas()),
+            "findings": findings.collect::<Vec<_>>(),
+            "last_backup_ms": self.overview.last_backup_ms,
+            "disks": disks.collect::<Vec<_>>(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn healthy() -> GetOverviewResponse {
+        GetOverviewResponse { quorum: true, checked_at_ms: 1, ..Default::default() }
+    }
+
+    fn named(name: &str, critical: bool) -> Vec<Alarm> {
+        vec![Alarm { name: name.into(), critical, ..Alarm::default() }]
+    }
+
+    #[test]
+    fn the_exit_code_and_the_areas_never_show_an_unmade_check_as_passed() {
+        let down = || Err(Failure::Unavailable("refused".into()));
+        let unchecked = |name| Ok(GetOverviewResponse { unchecked: named(name, false), ..healthy() });
+        let cut_off =
+            || Ok(GetOverviewResponse { quorum: false, alarms: named("MuxNoQuorum", true), ..healthy() });
+        for (responses, codes, area, result) in [
+            (vec![Ok(healthy())], [0, 0], "disks", "ok"),
+            (vec![down(), Ok(healthy())], [0, 1], "replicas", "warning"),
+            (vec![down(), down()], [4, 4], "disks", "unchecked"),
+            (vec![cut_off()], [1, 1], "replicas", "critical"),
+            (vec![cut_off(), Ok(healthy())], [0, 0], "clocks", "ok"),
+            (vec![unchecked("MuxZonesUnset")], [0, 3], "zones", "unchecked"),
+            (vec![unchecked("MuxNodeUnchecked")], [3, 3], "journals", "unchecked"),
+            (vec![Ok(GetOverviewResponse { checked_at_ms: 0, ..healthy() })], [3, 3], "backups", "unchecked"),
+            (vec![Err(Failure::Refused("permission denied".into()))], [3, 3], "nodes", "unchecked"),
+        ] {
+            let report = Report::of(responses).unwrap();
+            let code = |is_strict| report.outcome(is_strict).err().map_or(0, |failure| failure.number());
+            assert_eq!([false, true].map(code), codes, "{}", report.to_text());
+            assert_eq!(report.to_json()["checks"][area], result, "{}", report.to_text());
+        }
+    }
+}
