@@ -3,11 +3,14 @@
 //! * `session` logs a browser in.
 //! * `overview` and `alarms` report on the cluster, with what `replicas` collects from the other replicas.
 //! * `series`, `timeline` and `export` read the invoice events, in which `event_search` finds a time.
+//! * `inspection` serves the channels' balances, and the timeline that `cluster_events` records.
 //! * `reasons` explains failures.
 
 mod alarms;
+mod cluster_events;
 mod event_search;
 mod export;
+mod inspection;
 mod overview;
 mod reasons;
 mod replicas;
@@ -15,6 +18,7 @@ mod series;
 mod session;
 mod timeline;
 
+pub(super) use cluster_events::ClusterEventLog;
 pub(super) use series::PaymentHistory;
 
 use super::RpcResult;
@@ -38,7 +42,7 @@ const HASH_TEXT_MAX: usize = 100;
 /// The limit for a payment request, with the URI and line breaks around it.
 const TEXT_BYTES_MAX: usize = 8_192;
 
-/// The implementation of `mux.v1.ConsoleService`.
+/// The implementation of `mux.v1.ConsoleService` and `mux.v1.InspectionService`.
 #[derive(Clone)]
 pub(crate) struct ConsoleApi(pub(crate) Arc<Context>);
 

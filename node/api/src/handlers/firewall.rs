@@ -23,6 +23,9 @@ use tonic::{Request, Response};
 /// The time for one proxy's status, so that an unresponsive proxy does not hide the others.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The state of a firewall that this replica cannot query.
+pub(super) const UNREACHABLE: &str = "unreachable";
+
 /// The implementation of `mux.v1.FirewallService`.
 #[derive(Clone)]
 pub(crate) struct FirewallApi(pub(crate) Arc<Context>);
@@ -57,7 +60,6 @@ impl FirewallService for FirewallApi {
         self.0
             .submit(Command::ChangeFirewall { changes }, fresh_request(), deadline(request.metadata()))
             .await?;
-        let is_direct = |view: &FrontNodeView| view.client.as_ref().is_some_and(|client| !client.is_shared());
         let warning = |view: FrontNodeView| {
             format!("front node {} has no proxy, so the rules do not apply to it", view.alias)
         };
@@ -72,16 +74,7 @@ impl FirewallService for FirewallApi {
         let proto::GetFirewallStatusRequest { front_node, with_peers } = request.into_inner();
         let revision = self.0.read_cluster(State::firewall_revision);
         let status_of = async |view: FrontNodeView| {
-            let call = async {
-                proxy_of(&view)?.firewall_status(with_peers).await.map_err(|error| failed(&view, &error))
-            };
-            let status = timeout(STATUS_TIMEOUT, call).await;
-            let status = status
-                .unwrap_or_else(|_| Err(ApiError::Unavailable("its proxy did not respond in time".into())));
-            let mut status = status.unwrap_or_else(|error| proto::FirewallStatus {
-                error: error.to_string(),
-                ..Default::default()
-            });
+            let mut status = proxy_status(&view, with_peers, STATUS_TIMEOUT).await;
             if status.error.is_empty() && status.revision < revision {
                 status.warnings.push("the proxy has not received the latest rules yet".into());
             }
@@ -158,6 +151,30 @@ impl FirewallApi {
             ))),
         }
     }
+}
+
+/// Asks a front node's proxy for its status, and sets its `state` even if that fails.
+pub(super) async fn proxy_status(
+    view: &FrontNodeView,
+    with_peers: bool,
+    limit: Duration,
+) -> proto::FirewallStatus {
+    let call =
+        async { proxy_of(view)?.firewall_status(with_peers).await.map_err(|error| failed(view, &error)) };
+    let status = timeout(limit, call).await;
+    match status.unwrap_or_else(|_| Err(ApiError::Unavailable("its proxy did not respond in time".into()))) {
+        // A proxy before version 0.8.0 sends no state.
+        Ok(status) => proto::FirewallStatus { state: text::state_name(status.enforcing).into(), ..status },
+        Err(error) => proto::FirewallStatus {
+            state: if is_direct(view) { "absent" } else { UNREACHABLE }.into(),
+            error: error.to_string(),
+            ..Default::default()
+        },
+    }
+}
+
+fn is_direct(view: &FrontNodeView) -> bool {
+    view.client.as_ref().is_some_and(|client| !client.is_shared())
 }
 
 fn aliases(views: &[FrontNodeView]) -> String {

@@ -3,14 +3,16 @@
 use super::alarms;
 use super::replicas::{RESPONSE_TIMEOUT, call_all};
 use crate::handlers::context::Context;
+use crate::handlers::firewall::{UNREACHABLE, proxy_status};
 use crate::handlers::view::bytes;
+use futures::future::join_all;
 use mux_proto::mux::raft::v1::relay_request::Call;
 use mux_proto::mux::raft::v1::{RelayResponse, ReportRequest};
-use mux_proto::mux::v1::{FrontNodeOverview, GetOverviewResponse, ReplicaOverview};
+use mux_proto::mux::v1::{FirewallStatus, FrontNodeOverview, GetOverviewResponse, ReplicaOverview};
 use mux_raft::machine::State;
 use mux_raft::machine::model::{FrontNode, FrontNodeMode};
 use mux_raft::members::MemberView;
-use mux_raft::types::ReplicaId;
+use mux_raft::types::{NodePubkey, ReplicaId};
 use muxd_replica::link::{FrontNodeView, Links};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::timeout;
@@ -19,9 +21,11 @@ use tokio::time::timeout;
 const LAG_MAX: u64 = 1_000;
 
 pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
-    let (reports, leaders_view) = tokio::join!(
-        call_all(context, Call::Report(ReportRequest {})),
-        timeout(RESPONSE_TIMEOUT, context.consensus.members())
+    let views = context.running_links.get().map(Links::views).unwrap_or_default();
+    let (reports, leaders_view, proxies) = tokio::join!(
+        call_all(context, Call::Report(ReportRequest::default())),
+        timeout(RESPONSE_TIMEOUT, context.consensus.members()),
+        proxy_statuses(&views)
     );
     let leaders_view = leaders_view.ok().and_then(Result::ok).unwrap_or_default();
     let raft = context.consensus.status().borrow().clone();
@@ -39,11 +43,13 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
             .find(|view| view.id == *id)
             .map_or_else(|| reports.contains_key(id), is_ready),
         version: member.program.as_ref().map(|program| program.version.clone()).unwrap_or_default(),
+        ..Default::default()
     });
     let replicas: Vec<_> = replicas.collect();
-    let views = context.running_links.get().map(Links::views).unwrap_or_default();
     let (mut front_nodes, in_doubt): (Vec<_>, _) = context.read_cluster(|state| {
-        let nodes = state.front_nodes().map(|front| front_node(state, front, &views, &reports, raft.quorum));
+        let nodes = state
+            .front_nodes()
+            .map(|front| front_node(state, front, &views, &reports, proxies.get(&front.node), raft.quorum));
         (nodes.collect(), state.restored().map_or(0, |restored| restored.in_doubt.len()))
     });
     front_nodes.sort_by(|one, other| one.alias.cmp(&other.alias));
@@ -53,7 +59,9 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
         critical_zones: critical_zones(&replicas),
         replicas,
         front_nodes,
+        state_time_ms: context.read_cluster(State::time_ms),
         alarms: Vec::new(),
+        ..Default::default()
     };
     let mut all = alarms::of_cluster(&overview, in_doubt);
     all.extend(context.restore_alarm());
@@ -65,6 +73,11 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
     all.sort_by_key(|alarm| !alarm.critical);
     overview.alarms = all;
     overview
+}
+
+async fn proxy_statuses(views: &[FrontNodeView]) -> BTreeMap<NodePubkey, FirewallStatus> {
+    let statuses = join_all(views.iter().map(|view| proxy_status(view, false, RESPONSE_TIMEOUT))).await;
+    views.iter().map(|view| view.node).zip(statuses).collect()
 }
 
 fn is_ready(view: &MemberView) -> bool {
@@ -90,6 +103,7 @@ fn front_node(
     front: &FrontNode,
     views: &[FrontNodeView],
     reports: &BTreeMap<ReplicaId, RelayResponse>,
+    proxy: Option<&FirewallStatus>,
     has_quorum: bool,
 ) -> FrontNodeOverview {
     let links = || {
@@ -124,6 +138,8 @@ fn front_node(
         kind: view.and_then(|view| view.kind).map(|kind| kind.label().to_owned()).unwrap_or_default(),
         problem: problem.to_owned(),
         block_height: front.tip.map_or(0, |tip| tip.height),
+        firewall: proxy.map_or(UNREACHABLE, |status| status.state.as_str()).to_owned(),
+        proxy_htlcs: proxy.and_then(|status| status.receiving).map(|receiving| receiving.pending),
         held_htlcs: state.held_count(&front.node),
         reachable_msat: view.and_then(|view| view.reach).map(|reach| reach.liquidity_msat),
     }
