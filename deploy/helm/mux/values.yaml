@@ -35,11 +35,13 @@ cluster:
 
 # The LND nodes through which the cluster receives payments.
 frontNodes: []
-#  - alias: alice
+#  - alias: bob                     # a node with a join file; zone, feeBaseMsat, feePpm and cltvDelta also apply
+#    joinSecret: mux-join           # Secret with the key bob.join, the file that `muxd setup --alias bob` wrote
+#  - alias: alice                   # a node without a join file
 #    pubkey: 02...                  # identity_pubkey from `lncli getinfo`
 #    existingSecret: lnd-alice      # Secret with the keys mux.macaroon and tls.cert
 #    payingSecret: ""               # Secret with the key paying.macaroon; if set, the cluster may pay through this node
-#    endpoints: [alice.example:10009]
+#    endpoints: [alice.example:10019]   # the proxy's port; without a proxy, LND's port 10009
 #    zone: ""                       # the LND node's zone; a replica in that zone is preferred for its stream
 #    feeBaseMsat: 0
 #    feePpm: 0
@@ -176,8 +178,8 @@ networkPolicy:
   # in this namespace, which excludes a Prometheus in another namespace.
   apiFrom: []
   metricsFrom: []
-  # Additional egress ports for LND nodes added with `muxcli front-node add`. Port 10009 and the ports in frontNodes are always
-  # allowed.
+  # Additional egress ports for front nodes. Port 10009 and the ports in frontNodes are always allowed, and so is 10019 if a
+  # node has a joinSecret. List any other port of a join file, or of a node that you add with muxcli.
   lndPorts: []
   # Egress ports for webhook receivers, usually 443, and for other services that the replicas call, such as Vault.
   webhookPorts: []

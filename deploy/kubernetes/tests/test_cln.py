@@ -1,4 +1,4 @@
-"""The proxy as a sidecar in the pod of a simulated Core Lightning node, set up as documented."""
+"""The proxy as a sidecar in the pod of a simulated Core Lightning node, which the chart gets as a join file."""
 
 import json
 
@@ -13,6 +13,20 @@ socket = "/run/mux/mux.sock"
 
 [cluster]
 listen = "0.0.0.0:10019"
+"""
+
+JOIN_FILE = """
+version = 1
+network = "regtest"
+kind = "cln"
+pubkey = "{pubkey}"
+alias = "carol"
+ports = [10019]
+macaroon = "{macaroon}"
+
+[[endpoints]]
+address = "carol:10019"
+tls_cert = '''{certificate}'''
 """
 
 
@@ -33,9 +47,10 @@ def test_cln_sidecar(new_release):
     kubectl("rollout", "status", "statefulset/carol", "--timeout=3m")
 
     files = {name: namespace.lnd_file("carol", f"mux-proxy/credentials/{name}") for name in ("tls.cert", "mux.macaroon")}
-    kubectl.apply(secret("cln-carol", files))
     pubkey = json.loads(namespace.lnd_file("carol", "ready.json"))["identity_pubkey"]
-    carol = {"alias": "carol", "pubkey": pubkey, "existingSecret": "cln-carol", "endpoints": ["carol:10019"]}
+    join = JOIN_FILE.format(pubkey=pubkey, macaroon=files["mux.macaroon"].hex(), certificate=files["tls.cert"].decode())
+    kubectl.apply(secret("mux-join", {"carol.join": join.encode()}))
+    carol = {"alias": "carol", "joinSecret": "mux-join"}
     release.values["frontNodes"] = [*release.values["frontNodes"], carol]
     release.upgrade()
 

@@ -10,6 +10,7 @@
 mod check;
 mod external;
 mod host;
+mod join_files;
 mod load;
 mod names;
 pub(crate) mod payees;

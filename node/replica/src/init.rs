@@ -7,16 +7,23 @@
 mod add_replica;
 mod contents;
 mod files;
+mod join;
 mod kubernetes;
 mod pki;
 mod plan;
+mod ports;
 mod render;
 
 pub use add_replica::{AddReplica, AddedReplica, add_replica, next_steps_of_added};
+#[doc(hidden)]
+pub use join::plan_joins;
 pub use kubernetes::{SecretName, secret_of, secret_of_new_cluster};
 pub use plan::{API_PORT, ClusterPlan, METRICS_PORT, ReplicaPlan};
+#[doc(hidden)]
+pub use ports::FixedPorts;
 
 use crate::macaroon::Standard;
+use muxd_front_node::join::JoinFile;
 use muxd_lightning::keys::SeedError;
 use std::path::{Path, PathBuf};
 
@@ -91,6 +98,15 @@ pub struct ReplicaFiles {
 /// # Errors
 /// [`InitError`]. Files written before an error remain, so the next call rejects the directory.
 pub fn write_cluster(plan: &ClusterPlan) -> Result<ClusterFiles, InitError> {
+    write_joined_cluster(plan, &[])
+}
+
+/// Writes a new cluster's files, with a copy of each join file from [`plan_joins`] for every replica.
+///
+/// # Errors
+/// As for [`write_cluster`].
+#[doc(hidden)]
+pub fn write_joined_cluster(plan: &ClusterPlan, joins: &[JoinFile]) -> Result<ClusterFiles, InitError> {
     plan.check()?;
     let dir = &plan.dir;
     files::new_dir(dir)?;
@@ -102,7 +118,7 @@ pub fn write_cluster(plan: &ClusterPlan) -> Result<ClusterFiles, InitError> {
     for replica in &replicas {
         files::new_dir(&replica.dir)?;
     }
-    for file in contents::contents(plan)? {
+    for file in contents::contents(plan, joins)? {
         files::write_new(dir, &file.name, &file.content, file.secrecy)?;
     }
     for dir in replicas.iter().map(|replica| &replica.dir).chain([dir]) {
@@ -149,6 +165,49 @@ pub fn next_steps(plan: &ClusterPlan, written: &ClusterFiles) -> String {
         written.api_cert.display(),
         written.dir.join(Standard::Invoice.file_name()).display(),
     ));
+    text
+}
+
+/// Returns the instructions that `muxd init` prints for a cluster with these join files.
+#[doc(hidden)]
+#[must_use]
+pub fn next_steps_of_joined(plan: &ClusterPlan, written: &ClusterFiles, joins: &[JoinFile]) -> String {
+    let Some(first) = written.replicas.first().filter(|_| !joins.is_empty()) else {
+        return next_steps(plan, written);
+    };
+    let aliases: Vec<_> = joins.iter().map(|join| join.alias.as_str()).collect();
+    let is_local = |replica: &ReplicaPlan| ports::Machine::of(&replica.raft_address) == ports::Machine::Local;
+    let start = if plan.replicas.iter().all(is_local) {
+        "Start the replicas"
+    } else {
+        "Copy each replica's directory to its machine, and start it there"
+    };
+    let mut text = format!(
+        "Cluster {:?} ({} replicas, {}) is in {}\nFront nodes: {}\n\n1. {start} within a day:\n",
+        plan.name,
+        plan.replicas.len(),
+        plan.network.name(),
+        written.dir.display(),
+        aliases.join(", "),
+    );
+    for files in &written.replicas {
+        text.push_str(&format!("     muxd run --config {}\n", files.config.display()));
+    }
+    text.push_str("2. Check the installation, create an invoice, and open the console:\n");
+    for command in ["doctor", "invoice add 2500sat", "console"] {
+        text.push_str(&format!("     muxcli --config {} {command}\n", first.config.display()));
+    }
+    text.push_str(&format!(
+        "3. Back up {}: the node key and every preimage are derived from it.\n\
+         4. Keep {} off the replicas' machines; it is only needed to add replicas.\n\n",
+        written.seed.display(),
+        written.ca_key.display(),
+    ));
+    for replica in &plan.replicas {
+        let ReplicaPlan { id, raft_address, metrics_listen, .. } = replica;
+        let api = replica.api_address();
+        text.push_str(&format!("Replica {id}: API {api}, Raft {raft_address}, metrics {metrics_listen}\n"));
+    }
     text
 }
 

@@ -103,18 +103,24 @@ shutdown:
   grace_secs: {{ sub .Values.terminationGracePeriodSeconds 10 }}
 front_nodes:
 {{- range $node := .Values.frontNodes }}
+{{- if not .joinSecret }}
   - alias: {{ .alias | quote }}
     pubkey: {{ .pubkey | quote }}
     macaroon: /etc/mux/lnd/{{ .alias }}/mux.macaroon
-    zone: {{ .zone | default "" | quote }}
-    fee_base_msat: {{ .feeBaseMsat | default 0 | int64 }}
-    fee_ppm: {{ .feePpm | default 0 | int64 }}
-    cltv_delta: {{ .cltvDelta | default 80 | int64 }}
+    {{- include "mux.frontNode.settings" . | nindent 4 }}
     endpoints:
       {{- range .endpoints }}
       - address: {{ . | quote }}
         tls_cert: /etc/mux/lnd/{{ $node.alias }}/tls.cert
       {{- end }}
+{{- end }}
+{{- end }}
+join_files:
+{{- range .Values.frontNodes }}
+{{- if .joinSecret }}
+  - path: /etc/mux/lnd/{{ .alias }}/{{ .alias }}.join
+    {{- include "mux.frontNode.settings" . | nindent 4 }}
+{{- end }}
 {{- end }}
 paying_nodes:
 {{- range .Values.frontNodes }}
@@ -123,6 +129,14 @@ paying_nodes:
     macaroon: /etc/mux/paying/{{ .alias }}/paying.macaroon
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- /* The settings of a front node that a join file does not contain. */}}
+{{- define "mux.frontNode.settings" -}}
+zone: {{ .zone | default "" | quote }}
+fee_base_msat: {{ .feeBaseMsat | default 0 | int64 }}
+fee_ppm: {{ .feePpm | default 0 | int64 }}
+cltv_delta: {{ .cltvDelta | default 80 | int64 }}
 {{- end }}
 
 {{- /* All settings that the pods share, including those from the value `config`. */}}

@@ -210,7 +210,7 @@ running pod.
 {{- range .Values.frontNodes }}
 - name: lnd-{{ include "mux.lnd.volume" . }}
   secret:
-    secretName: {{ .existingSecret | quote }}
+    secretName: {{ .joinSecret | default .existingSecret | quote }}
     defaultMode: 0440
 {{- if .payingSecret }}
 - name: paying-{{ include "mux.lnd.volume" . }}
@@ -224,9 +224,9 @@ running pod.
 {{- end }}
 {{- end }}
 
-{{- /* Names a front node's volume after its public key, because an alias may contain characters that volume names cannot. */}}
+{{- /* Names a front node's volume after its key or a hash, because an alias may contain characters that volume names cannot. */}}
 {{- define "mux.lnd.volume" -}}
-{{ .pubkey | lower | trunc 16 }}
+{{ .pubkey | default (sha256sum .alias) | lower | trunc 16 }}
 {{- end }}
 
 {{- define "mux.claim" -}}

@@ -9,6 +9,10 @@
 {{- $_ := set $ports (toString .) true }}
 {{- end }}
 {{- range .Values.frontNodes }}
+{{- /* The chart cannot read the address in a join file, so it allows the proxy's default port. */}}
+{{- if .joinSecret }}
+{{- $_ := set $ports "10019" true }}
+{{- end }}
 {{- range .endpoints }}
 {{- /* Match only addresses with a port. The last group of an IPv6 address without brackets is not a port. */}}
 {{- if regexMatch "^([a-z]+://)?(\\[.*\\]|[^:]*):[0-9]+/?$" . }}

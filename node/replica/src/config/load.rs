@@ -1,6 +1,7 @@
 //! Loads a configuration and collects all its errors and warnings.
 
 use super::EXAMPLE;
+use super::join_files::{self, JoinOrigins};
 use super::print::{self, ValueSources};
 use super::read::{ParsedConfig, read};
 use super::sections::Config;
@@ -29,6 +30,7 @@ pub struct CheckedConfig {
     pub warnings: Vec<Problem>,
     file: PathBuf,
     layers: ConfigSources,
+    origins: JoinOrigins,
     replaced: BTreeSet<String>,
 }
 
@@ -38,8 +40,12 @@ impl CheckedConfig {
     #[must_use]
     pub fn print(&self) -> String {
         let filter = filter_of_environment();
-        let sources =
-            ValueSources { layers: &self.layers, replaced: &self.replaced, filter: filter.as_deref() };
+        let sources = ValueSources {
+            layers: &self.layers,
+            origins: &self.origins,
+            replaced: &self.replaced,
+            filter: filter.as_deref(),
+        };
         print::print(&self.config, &self.security, &sources)
     }
 
@@ -103,18 +109,29 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] if the file is missing or is not valid TOML.
     pub fn examine(file: &Path, overrides: &[String]) -> Result<CheckedConfig, ConfigError> {
-        let (layers, ParsedConfig { config, security, mut problems, replaced }) =
+        let (layers, ParsedConfig { mut config, mut security, joins, mut problems, replaced }) =
             Self::layered(file, overrides)?;
         let sound = |problem: &Problem| !replaced.iter().any(|key| is_below(&problem.key, key));
+        let (origins, unusable) = join_files::expand(joins, &mut config, &mut security);
         let (wrong, warnings) = config.check(&security);
-        problems.extend(wrong.into_iter().filter(sound));
+        let attribute = |problem| origins.attribute(problem);
+        problems.extend(unusable.into_iter().chain(wrong).map(attribute).filter(sound));
         let problems = placed(problems, &layers);
-        let mut warnings = placed(warnings.into_iter().filter(sound).collect(), &layers);
+        let mut warnings = placed(warnings.into_iter().map(attribute).filter(sound).collect(), &layers);
         let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
         let mut keys = keys_of("", &example());
         keys.extend(UNLISTED_KEYS.map(str::to_owned));
         warnings.extend(misnamed(variables, &keys));
-        Ok(CheckedConfig { config, security, problems, warnings, file: file.to_owned(), layers, replaced })
+        Ok(CheckedConfig {
+            config,
+            security,
+            problems,
+            warnings,
+            file: file.to_owned(),
+            layers,
+            origins,
+            replaced,
+        })
     }
 
     /// Loads a configuration like [`Config::load`], but does not validate the values or the files that it refers to.
@@ -130,8 +147,10 @@ impl Config {
     /// # Errors
     /// As for [`Config::parse`].
     pub fn parse_parts(file: &Path, overrides: &[String]) -> Result<(Self, Security), ConfigError> {
-        let (layers, read) = Self::layered(file, overrides)?;
+        let (layers, mut read) = Self::layered(file, overrides)?;
         if read.problems.is_empty() {
+            // An unusable join file is left out, because this function does not validate files.
+            join_files::expand(read.joins, &mut read.config, &mut read.security);
             return Ok((read.config, read.security));
         }
         Err(ConfigError { file: file.to_owned(), problems: placed(read.problems, &layers) })
@@ -185,7 +204,7 @@ impl Config {
 }
 
 fn example() -> Dict {
-    example_of(EXAMPLE)
+    example_of(&[EXAMPLE, join_files::MODEL].concat())
 }
 
 /// Lists every `section.key` in a table. Skips arrays, because environment variables do not set them.

@@ -2,7 +2,7 @@
 
 use super::sections::{ApiAuth, Config};
 use muxd_common::config::{FileChecker, Problem};
-use muxd_common::input::encoded;
+use muxd_common::input::{credential, encoded};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ pub(super) fn check(nodes: &[PayingNode], config: &Config, files: &mut FileCheck
         let wrong = "authentication is disabled, but only a macaroon with a budget can pay";
         files.problems.push(Problem::new("api.auth", wrong, "use \"macaroon\", or remove [[paying_nodes]]"));
     }
-    let content = |path: &Path| std::fs::read(path).ok().map(|file| encoded::macaroon(&file).into_owned());
+    let content = |path: &Path| credential::read(path).ok().map(|file| encoded::macaroon(&file).into_owned());
     let mut aliases = BTreeSet::new();
     for (at, PayingNode { alias, macaroon }) in nodes.iter().enumerate() {
         let key = |name| format!("paying_nodes[{at}].{name}");

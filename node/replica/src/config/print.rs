@@ -2,6 +2,7 @@
 //!
 //! Invalid values are printed as comments, so that the output is still valid TOML.
 
+use super::join_files::JoinOrigins;
 use super::sections::Config;
 use super::security::Security;
 use muxd_common::config::ConfigSources;
@@ -13,6 +14,7 @@ use toml::{Table, Value};
 
 pub(super) struct ValueSources<'a> {
     pub(super) layers: &'a ConfigSources,
+    pub(super) origins: &'a JoinOrigins,
     /// Keys whose invalid values were replaced by the example's values.
     pub(super) replaced: &'a BTreeSet<String>,
     /// The value of `RUST_LOG`, if set.
@@ -83,7 +85,8 @@ fn section(text: &mut String, (header, path): (&str, &str), value: &Value, sourc
 }
 
 fn line(text: &mut String, (key, path): (&str, &str), value: &Value, sources: &ValueSources<'_>) {
-    if sources.replaced.contains(path) {
+    let path = sources.origins.rename(path);
+    if sources.replaced.contains(&path) {
         let _ = writeln!(text, "# {key}: invalid value, see the errors below");
         return;
     }
@@ -93,7 +96,7 @@ fn line(text: &mut String, (key, path): (&str, &str), value: &Value, sources: &V
         Value::String(value) => Value::String(mask::path(Path::new(value))),
         other => other.clone(),
     };
-    let origin = sources.layers.origin(path);
+    let origin = sources.layers.origin(&path);
     let _ = match sources.filter.filter(|_| path == "log.filter") {
         Some(filter) => writeln!(text, "{key} = {value} # {origin}; overridden by RUST_LOG={filter:?}"),
         None => writeln!(text, "{key} = {value} # {origin}"),

@@ -1,5 +1,6 @@
 //! Deserializes a replica's [`Config`] from the merged values of the file, the environment and the flags.
 
+use super::join_files::JoinBlock;
 use super::sections::{Config, FrontNode, Lnurl, Telemetry};
 use super::security::Security;
 use figment::value::{Dict, Value};
@@ -10,6 +11,7 @@ use std::collections::BTreeSet;
 pub(super) struct ParsedConfig {
     pub(super) config: Config,
     pub(super) security: Security,
+    pub(super) joins: Vec<JoinBlock>,
     pub(super) problems: Vec<Problem>,
     /// Keys whose invalid or missing values were replaced by the example's values.
     pub(super) replaced: BTreeSet<String>,
@@ -44,8 +46,9 @@ pub(super) fn read(mut given: Dict, example: &Dict) -> ParsedConfig {
         lnurl: lnurl(&mut reader, &mut given),
         dir: Default::default(),
     };
+    let joins = reader.tables(&mut given, "join_files");
     let (problems, replaced) = reader.finish(&given);
-    ParsedConfig { config, security, problems, replaced }
+    ParsedConfig { config, security, joins, problems, replaced }
 }
 
 fn telemetry(reader: &mut ConfigReader<'_>, given: &mut Dict) -> Telemetry {

@@ -346,7 +346,7 @@ pub struct FrontNode {
     pub cltv_delta: u16,
 }
 
-fn default_cltv_delta() -> u16 {
+pub(super) fn default_cltv_delta() -> u16 {
     80
 }
 

@@ -255,7 +255,7 @@ fn mistakes_of_every_layer_are_told_together_with_their_places() {
         .replace("auth = \"macaroon\"", "auth = \"maybe\"\nheartbeat_ms = 7")
         .replace("heartbeat_ms = 100", "heartbeat_ms = -1")
         .replace("pubkey = \"0279be", "pubkey = \"79be")
-        .replace("address = \"alice.example:10009\"", "address = 5")
+        .replace("address = \"alice.example:10019\"", "address = 5")
         .replace("data_dir = \"data\"\n", "")
         .replace("name = \"mux\"", "name = \"My Cluster\"");
     let wrong = problems(&text, &["metrics.listen=here", "nonsense.key=1", "invoices.hints=0"]);
@@ -364,7 +364,7 @@ fn a_tilde_is_no_home_directory_here() {
 #[test]
 fn impossible_addresses_of_lnd_are_refused() {
     for address in ["host;10009", "10009", "10.0.0.300:10009", "10.0.0:10009", "host..x:10009"] {
-        let wrong = problems(&full_example().replace("alice.example:10009", address), &[]);
+        let wrong = problems(&full_example().replace("alice.example:10019", address), &[]);
         assert_eq!(keys_of(&wrong), ["front_nodes[0].endpoints[0].address"], "{address}: {wrong:?}");
     }
 }

@@ -2,9 +2,13 @@
 //! files, with a new id, addresses and certificate.
 
 use super::files::{FileVisibility, new_dir, write_new};
+use super::join::check_reachable;
 use super::pki::{CertificateAuthority, api_certificate, covers};
+use super::ports::{FixedPorts, Machine, UsedPorts};
 use super::{InitError, ReplicaFiles, ReplicaPlan, file_error, render};
+use crate::config::Config;
 use mux_raft::text_file;
+use muxd_front_node::join::JoinFile;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -19,6 +23,36 @@ pub struct AddReplica {
     pub replica: ReplicaPlan,
     /// Additional host names and IP addresses for the replica's certificates.
     pub hosts: Vec<String>,
+}
+
+impl AddReplica {
+    /// If the template has join files, checks that the replica can reach their nodes, and chooses free ports for it.
+    ///
+    /// # Errors
+    /// [`InitError`].
+    #[doc(hidden)]
+    pub fn fit_to_join_files(&mut self, fixed: FixedPorts) -> Result<(), InitError> {
+        let like = self.like.clone().map_or_else(|| first_config(&self.dir), Ok)?;
+        let table = parse(&like, &read(&like)?)?;
+        // A file with an absolute path may exist only on the replicas' machines.
+        let paths = join_paths(&table).filter_map(toml::Value::as_str).map(|path| like.with_file_name(path));
+        let joins = paths.filter(|path| path.exists()).map(|path| JoinFile::read(&path));
+        let joins = joins.collect::<Result<Vec<_>, _>>().map_err(InitError::Plan)?;
+        if joins.is_empty() {
+            return Ok(());
+        }
+        joins.iter().try_for_each(|join| check_reachable(join, &self.replica))?;
+        let mut used = UsedPorts::of(&joins);
+        for entry in std::fs::read_dir(&self.dir).map_err(file_error(&self.dir))?.flatten() {
+            let Ok(other) = Config::parse(&entry.path().join("muxd.toml"), &[]) else { continue };
+            let address = other.cluster.initial_members.get(&other.cluster.replica_id);
+            let machine = address.map_or(Machine::Local, |address| Machine::of(address));
+            for listener in [other.raft.listen, other.api.listen, other.metrics.listen] {
+                used.reserve(&machine, listener.port());
+            }
+        }
+        used.assign(std::slice::from_mut(&mut self.replica), fixed)
+    }
 }
 
 /// The result of [`add_replica`].
@@ -41,8 +75,7 @@ pub fn add_replica(plan: &AddReplica) -> Result<AddedReplica, InitError> {
     let own = dir.join(replica.dir_name());
     let like = plan.like.clone().map_or_else(|| first_config(dir), Ok)?;
     let template = read(&like)?;
-    let table: toml::Table =
-        template.parse().map_err(|error| InitError::Plan(format!("{}: {error}", like.display())))?;
+    let table = parse(&like, &template)?;
     let name = table.get("cluster").and_then(|cluster| cluster.get("name")).and_then(|name| name.as_str());
     let name = name.ok_or_else(|| InitError::Plan(format!("{}: cluster.name is not set", like.display())))?;
     check(replica, &table)?;
@@ -194,10 +227,19 @@ fn push_rest(text: &mut String, values: &mut BTreeMap<(&str, &str), String>, sec
     });
 }
 
-/// Returns the front node macaroons and certificates that are in the same directory as the configuration.
+fn parse(path: &Path, text: &str) -> Result<toml::Table, InitError> {
+    text.parse().map_err(|error| InitError::Plan(format!("{}: {error}", path.display())))
+}
+
+fn join_paths(like: &toml::Table) -> impl Iterator<Item = &toml::Value> {
+    let blocks = like.get("join_files").and_then(toml::Value::as_array).into_iter().flatten();
+    blocks.filter_map(|block| block.get("path"))
+}
+
+/// Returns the front nodes' join files, macaroons and certificates that are in the same directory as the configuration.
 fn front_node_files(like: &toml::Table) -> BTreeSet<String> {
     let nodes = like.get("front_nodes").and_then(|nodes| nodes.as_array()).into_iter().flatten();
-    let mut files = Vec::new();
+    let mut files: Vec<_> = join_paths(like).map(Some).collect();
     for node in nodes {
         files.push(node.get("macaroon"));
         let endpoints =

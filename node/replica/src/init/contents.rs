@@ -6,6 +6,7 @@ use super::{ClusterPlan, InitError, render};
 use crate::founding_order::{FILE as ORDER_FILE, new_order};
 use crate::macaroon::AdminToken;
 use crate::macaroon::{Bakery, Standard};
+use muxd_front_node::join::JoinFile;
 use muxd_lightning::keys::{ClusterKeys, ClusterSeed};
 use rand::{RngCore as _, TryRngCore as _};
 use std::time::SystemTime;
@@ -20,7 +21,7 @@ pub(super) struct NewFile {
 }
 
 /// Generates the seed, keys, certificates and configurations of a new cluster.
-pub(super) fn contents(plan: &ClusterPlan) -> Result<Vec<NewFile>, InitError> {
+pub(super) fn contents(plan: &ClusterPlan, joins: &[JoinFile]) -> Result<Vec<NewFile>, InitError> {
     use FileVisibility::{Public, Secret};
     let seed = ClusterSeed::generate(&mut rand::rngs::OsRng.unwrap_err());
     let keys = ClusterKeys::derive(&seed);
@@ -59,7 +60,13 @@ pub(super) fn contents(plan: &ClusterPlan) -> Result<Vec<NewFile>, InitError> {
         add(&own, "api.pem", api.cert.as_bytes(), Public);
         add(&own, "api.key", api.key.as_bytes(), Secret);
         add(&own, "admin.macaroon", &macaroon, Secret);
-        add(&own, "muxd.toml", render::config(plan, replica).as_bytes(), Public);
+        let mut config = render::config(plan, replica);
+        for join in joins {
+            let name = format!("{}.join", join.alias);
+            add(&own, &name, Zeroizing::new(join.to_toml()).as_bytes(), Secret);
+            config.push_str(&format!("\n[[join_files]]\npath = {}\n", render::quoted(&name)));
+        }
+        add(&own, "muxd.toml", config.as_bytes(), Public);
     }
     Ok(files)
 }

@@ -167,7 +167,7 @@ fn loopback(port: u16) -> SocketAddr {
 }
 
 /// Returns the host of `host:port`, without the brackets of an IPv6 address.
-fn host(address: &str) -> String {
+pub(super) fn host(address: &str) -> String {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']').to_owned()
 }

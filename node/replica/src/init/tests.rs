@@ -1,3 +1,5 @@
+mod join_files;
+
 use super::*;
 use crate::config::{Config, Endpoint, FrontNode};
 use muxd_lightning::keys::Network;

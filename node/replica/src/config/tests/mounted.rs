@@ -63,7 +63,7 @@ fn nobody_with_a_seed_that_cannot_be_read_is_told_to_make_another() {
 fn addresses_are_taken_as_they_are_copied_or_told_with_what_to_write() {
     let dir = dir_with_files();
     let with = |address: &str| {
-        let text = full_example().replace("alice.example:10009", address);
+        let text = full_example().replace("alice.example:10019", address);
         let file = write(dir.path(), "muxd.toml", &text);
         Config::examine(&file, &[]).unwrap()
     };

@@ -6,7 +6,7 @@ use super::*;
 fn with_mistakes_the_rest_is_printed_all_the_same() {
     let text = full_example()
         .replace("hints = 3", "hints = \"three\"")
-        .replace("address = \"alice.example:10009\"", "address = 5");
+        .replace("address = \"alice.example:10019\"", "address = 5");
     let (_dir, file) = dir_with_config(&text);
     let examined = Config::examine(&file, &["api.listen=127.0.0.1:5".to_owned()]).unwrap();
     let printed = examined.print();
