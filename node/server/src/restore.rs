@@ -17,9 +17,11 @@ use muxd_common::time::format_ms;
 use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::NodeWiring;
 use muxd_replica::config::{Config, Security};
+use muxd_replica::joined::JoinedNet;
 use muxd_replica::link::LinksConfig;
 use report::PaymentList;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Restores a backup into the configured data directory, and returns the next steps for the operator. For `void_open`,
 /// see [`RestorePlan::void_open`].
@@ -133,6 +135,7 @@ fn recover(
     copies: &[Box<dyn JournalCopy>],
 ) -> Result<(RestoreSummary, String), RestoreError> {
     let NodeWiring { lnd: net, clock, .. } = NodeWiring::default();
+    let net = Arc::new(JoinedNet { net, macaroons: None });
     let sources = JournalSources { links, net, keys, copies };
     let failed = |error| RestoreError::Storage(format!("{}: {error}", plan.data_dir.display()));
     let mut findings = String::new();

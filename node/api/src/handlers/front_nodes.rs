@@ -1,5 +1,9 @@
 //! Lists, adds, disables and removes front nodes at run time.
 
+mod join;
+
+pub(crate) use join::JoinApi;
+
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
 use super::{RpcResult, view};
@@ -16,6 +20,7 @@ use muxd_lightning::invoice::blocks_needed;
 use muxd_lightning::keys::policy_version;
 use muxd_replica::NodeWiring;
 use muxd_replica::config::{ALIAS_LEN_MAX, wrong_alias};
+use muxd_replica::joined::reference::is_joined;
 use muxd_replica::link::{LinkStatus, from_log};
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,16 +49,10 @@ pub(super) async fn add_front_node(
     let deadline = deadline(request.metadata());
     let request = request.into_inner();
     let node = pubkey(&request.pub_key)?;
-    let access = access(&request)?;
+    let access = access(&request, macaroon_path(&request)?)?;
     let cltv_delta = cltv_delta(context, request.cltv_delta)?;
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    let policy = context.read_cluster(|state| {
-        let version = policy_version(request.fee_base_msat, request.fee_ppm, cltv_delta);
-        let taken =
-            |scid| state.all_front_nodes().any(|other| other.node != node && other.policy_of(scid).is_some());
-        let scid = context.keys.virtual_scid(&node, version, &taken);
-        FrontNodePolicy { scid, fee_base_msat: request.fee_base_msat, fee_ppm: request.fee_ppm, cltv_delta }
-    });
+    let policy = policy(context, node, &request, cltv_delta);
     let known = context.read_cluster(|state| state.front_node(&node).is_some());
     if known && context.config.front_nodes.iter().any(|front| front.pubkey == node) {
         let why = "this front node is defined in this replica's configuration file, which takes precedence: change \
@@ -61,7 +60,9 @@ pub(super) async fn add_front_node(
         return Err(ApiError::Precondition(why.into()).into());
     }
     if !request.no_check {
-        check(context, node, &request.alias, (policy, &access)).await?;
+        let config = link_config(context, node, &request.alias, (policy, &access));
+        let checked = check(context, config, &access).await;
+        checked.map_err(|why| ApiError::Precondition(format!("{why} (--no-check adds it anyway)")))?;
     }
     let command = Command::PutFrontNodeAccess { node, alias: request.alias.clone(), policy, access };
     context.submit(command, fresh_request(), deadline).await?;
@@ -117,14 +118,23 @@ fn pubkey(bytes: &[u8]) -> Result<NodePubkey, ApiError> {
     Ok(node)
 }
 
-fn access(request: &proto::AddFrontNodeRequest) -> Result<FrontNodeAccess, ApiError> {
+fn policy(
+    context: &Context,
+    node: NodePubkey,
+    request: &proto::AddFrontNodeRequest,
+    cltv_delta: u16,
+) -> FrontNodePolicy {
+    context.read_cluster(|state| {
+        let version = policy_version(request.fee_base_msat, request.fee_ppm, cltv_delta);
+        let taken =
+            |scid| state.all_front_nodes().any(|other| other.node != node && other.policy_of(scid).is_some());
+        let scid = context.keys.virtual_scid(&node, version, &taken);
+        FrontNodePolicy { scid, fee_base_msat: request.fee_base_msat, fee_ppm: request.fee_ppm, cltv_delta }
+    })
+}
+
+fn macaroon_path(request: &proto::AddFrontNodeRequest) -> Result<String, ApiError> {
     let invalid = |why: String| Err(ApiError::Invalid(why));
-    if let Some(wrong) = wrong_alias(&request.alias) {
-        return invalid(format!("alias: {wrong}: use 1 to {ALIAS_LEN_MAX} bytes of printable text"));
-    }
-    if request.endpoints.is_empty() || request.endpoints.len() > ENDPOINTS_MAX {
-        return invalid(format!("endpoints: specify 1 to {ENDPOINTS_MAX} endpoints"));
-    }
     if request.macaroon_path.is_empty() {
         return invalid("macaroon_path is required".into());
     }
@@ -132,6 +142,17 @@ fn access(request: &proto::AddFrontNodeRequest) -> Result<FrontNodeAccess, ApiEr
     if mask::is_secret(&request.macaroon_path) {
         let why = "macaroon_path: expected a path, got a macaroon: save it in a file on every replica, and pass the path";
         return invalid(why.into());
+    }
+    Ok(request.macaroon_path.clone())
+}
+
+fn access(request: &proto::AddFrontNodeRequest, macaroon: String) -> Result<FrontNodeAccess, ApiError> {
+    let invalid = |why: String| Err(ApiError::Invalid(why));
+    if let Some(wrong) = wrong_alias(&request.alias) {
+        return invalid(format!("alias: {wrong}: use 1 to {ALIAS_LEN_MAX} bytes of printable text"));
+    }
+    if request.endpoints.is_empty() || request.endpoints.len() > ENDPOINTS_MAX {
+        return invalid(format!("endpoints: specify 1 to {ENDPOINTS_MAX} endpoints"));
     }
     let mut endpoints = Vec::new();
     for endpoint in &request.endpoints {
@@ -144,7 +165,7 @@ fn access(request: &proto::AddFrontNodeRequest) -> Result<FrontNodeAccess, ApiEr
         }
         endpoints.push(FrontNodeEndpoint { address, tls_cert: endpoint.tls_cert.clone() });
     }
-    Ok(FrontNodeAccess { endpoints, macaroon: request.macaroon_path.clone(), zone: request.zone.clone() })
+    Ok(FrontNodeAccess { endpoints, macaroon, zone: request.zone.clone() })
 }
 
 /// Validates the requested CLTV delta. With too small a delta, HTLCs would be rejected on arrival for having too few
@@ -160,13 +181,12 @@ fn cltv_delta(context: &Context, requested: u32) -> Result<u16, ApiError> {
     Ok(delta)
 }
 
-/// Connects to the front node and runs the same preflight checks as a link.
-async fn check(
+fn link_config(
     context: &Context,
     node: NodePubkey,
     alias: &str,
     (policy, access): (FrontNodePolicy, &FrontNodeAccess),
-) -> Result<(), ApiError> {
+) -> lnd::FrontNodeConfig {
     let front = FrontNode {
         node,
         alias: alias.to_owned(),
@@ -179,7 +199,15 @@ async fn check(
         tip: None,
         height_flagged: false,
     };
-    let config = from_log(&front, access, &context.config.dir);
+    from_log(&front, access, &context.config.dir)
+}
+
+/// Connects to the front node and runs the same preflight checks as a link.
+async fn check(
+    context: &Context,
+    config: lnd::FrontNodeConfig,
+    access: &FrontNodeAccess,
+) -> Result<(), String> {
     let NodeWiring { lnd, met, .. } = &context.wiring;
     let dialer = lnd::Dialer::new(config, context.config.network.name(), Arc::clone(lnd), met.clone());
     let connected = dialer.connect();
@@ -189,9 +217,7 @@ async fn check(
         Ok(Err(error)) => with_address_hints(error.to_string(), access),
         Err(_) => with_address_hints(format!("no response within {} s", CHECK_DEADLINE.as_secs()), access),
     };
-    Err(ApiError::Precondition(format!(
-        "replica {id} cannot use this node: {why} (--no-check adds it anyway)"
-    )))
+    Err(format!("replica {id} cannot use this node: {why}"))
 }
 
 /// Appends a hint to the error `why` for each endpoint address that probably does not belong to LND's gRPC API.
@@ -223,7 +249,7 @@ fn info(context: &Context, state: &State, links: &[LinkStatus], front: &FrontNod
         ),
         (None, Some(access)) => (
             access.endpoints.iter().map(|known| endpoint(&known.address, &known.tls_cert)).collect(),
-            mask::given(&access.macaroon),
+            if is_joined(access) { String::new() } else { mask::given(&access.macaroon) },
             access.zone.clone(),
         ),
         (None, None) => (Vec::new(), String::new(), String::new()),

@@ -1,5 +1,7 @@
 //! `muxcli front-node …`.
 
+mod join;
+
 use super::args::{AddFrontNodeArgs, FrontNodeCommand};
 use super::connect::Client;
 use super::disable_wait::wait;
@@ -29,6 +31,7 @@ pub(super) async fn run(
 ) -> Result<String, Failure> {
     match command {
         FrontNodeCommand::List => list(client, as_json).await,
+        FrontNodeCommand::Join(args) => join::join(client, args, as_json).await,
         FrontNodeCommand::Add(args) => add(client, *args, as_json).await,
         FrontNodeCommand::Disable { node, wait: false } => {
             let node = set_mode(client, &node, FrontNodeMode::Disabled).await?;
@@ -87,11 +90,15 @@ async fn add(client: &mut Client, args: AddFrontNodeArgs, as_json: bool) -> Resu
     });
     let answer = client.cluster().add_front_node(request).await.map_err(Failure::of_write)?.into_inner();
     let node = answer.front_node.unwrap_or_default();
+    warn_of_fee(&node);
+    let alias = line(&node.alias);
+    Ok(if as_json { json(&to_json(&node)) } else { format!("front node {alias} was added\n") })
+}
+
+fn warn_of_fee(node: &FrontNodeInfo) {
     if let Some(wrong) = excessive_fee_warning(node.fee_base_msat, node.fee_ppm, Msat(0)) {
         note(&format!("warning: {wrong}: {FEE_REMEDY}"));
     }
-    let alias = line(&node.alias);
-    Ok(if as_json { json(&to_json(&node)) } else { format!("front node {alias} was added\n") })
 }
 
 async fn set_mode(client: &mut Client, node: &str, mode: FrontNodeMode) -> Result<FrontNodeInfo, Failure> {

@@ -2,9 +2,10 @@
 //!
 //! The Raft log defines the set of front nodes. A node's connection settings come from this replica's configuration if
 //! it lists the node, and otherwise from the Raft log. A replica can thus use its own tunnel or its own mount path for
-//! the secrets.
+//! the secrets. Of a configured node, `muxcli front-node join` replaces only the macaroon.
 
 use super::config::LinksConfig;
+use crate::joined::reference;
 use mux_raft::machine::State;
 use mux_raft::machine::model::{FrontNode, FrontNodeAccess, FrontNodeMode};
 use mux_raft::types::NodePubkey;
@@ -21,7 +22,13 @@ pub fn wanted(config: &LinksConfig, state: &State) -> BTreeMap<NodePubkey, Front
         Some((front.node, from_log(front, access, &config.dir)))
     });
     let own = config.front_nodes.iter().filter(|front| !is_removed(state, &front.node));
-    own.map(|front| (front.node, front.clone())).chain(logged).collect()
+    own.map(|front| (front.node, with_renewal(front, state))).chain(logged).collect()
+}
+
+fn with_renewal(front: &FrontNodeConfig, state: &State) -> FrontNodeConfig {
+    let access = state.front_node_access(&front.node);
+    let renewed = access.and_then(|access| reference::renewed_path(&front.node, access, &front.macaroon));
+    FrontNodeConfig { macaroon: renewed.unwrap_or_else(|| front.macaroon.clone()), ..front.clone() }
 }
 
 /// Returns whether an operator removed the node. A removal overrides every configuration file.
@@ -40,7 +47,7 @@ pub fn from_log(front: &FrontNode, access: &FrontNodeAccess, dir: &Path) -> Fron
         node: front.node,
         alias: front.alias.clone(),
         endpoints: endpoints.collect(),
-        macaroon: dir.join(&access.macaroon),
+        macaroon: reference::path(&front.node, access).unwrap_or_else(|| dir.join(&access.macaroon)),
         zone: access.zone.clone(),
         policy: front.policy,
     }

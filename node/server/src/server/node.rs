@@ -12,6 +12,7 @@ use muxd_lightning::keys::ClusterKeys;
 use muxd_lightning::screen::ClusterScreener;
 use muxd_replica::NodeWiring;
 use muxd_replica::config::{ApiAuth, Config, Security};
+use muxd_replica::joined::JoinedNet;
 use muxd_replica::link::{Links, LinksConfig};
 use muxd_replica::lnurl::{AddressDirectory, Issuer};
 use muxd_replica::macaroon::{Admission, Bakery, RevokedCredentials};
@@ -190,6 +191,15 @@ impl Node {
                 _webhooks,
             })
         })
+    }
+
+    /// Lets the API store the macaroons of join files, and starts the task that fetches missing ones.
+    pub(super) fn serve_joins(&self, net: Arc<JoinedNet>) -> AbortOnDropHandle<()> {
+        if let Some(macaroons) = &net.macaroons {
+            self.context.joined.get_or_init(|| Arc::clone(macaroons));
+        }
+        let links = self.links();
+        AbortOnDropHandle::new(tokio::spawn(net.maintain(move || links.front_nodes())))
     }
 
     /// Returns the client API.

@@ -10,6 +10,7 @@ use mux_raft::clock::{Clock as _, SystemClock};
 use mux_raft::network::ServerTls;
 use muxd_common::tls::read_client_ca;
 use muxd_front_node::{CertificateSource, FrontNodeConfig, PinnedCertificates};
+use muxd_replica::joined::reference::file_of;
 use muxd_replica::telemetry::{CertificateFile, ExpiryMonitor};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
@@ -118,7 +119,7 @@ impl Reloader {
                 };
                 any |= self.examine(&format!("lnd-{}-{at}", front.alias), path, &sound);
             }
-            let path = &front.macaroon;
+            let Some(path) = file_of(&front.macaroon) else { continue };
             let sound = |bytes: &[u8]| match bytes.is_empty() {
                 false => Ok(()),
                 true => Err(format!("{} is empty", path.display())),

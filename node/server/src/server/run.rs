@@ -16,11 +16,12 @@ use muxd_api::handlers::DrainReport;
 use muxd_api::rest::Origins;
 use muxd_api::server::ApiServer;
 use muxd_common::tls::read_client_ca;
-use muxd_front_node::{ClientIdentity, LndNet, TlsNet, VerifiedNodes};
+use muxd_front_node::{ClientIdentity, TlsNet, VerifiedNodes};
 use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::NodeWiring;
 use muxd_replica::config::{Config, DataDirOwner, Security};
 use muxd_replica::founding_order::ENDED;
+use muxd_replica::joined::{JoinedMacaroons, JoinedNet};
 use muxd_replica::kubernetes::{self, BootstrapRecord};
 use muxd_replica::lnurl;
 use muxd_replica::shutdown::{self, step};
@@ -139,10 +140,11 @@ async fn start(
     let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;
     let met = VerifiedNodes::kept_in(&config.raft.data_dir);
     let of_node = NodeConfig::of(&config, &keys);
-    let pages_clock = Arc::clone(&clock);
-    let wiring = NodeWiring { lnd: lnd_net(&config), clock, met, webhooks, ..NodeWiring::default() };
+    let (pages_clock, net) = (Arc::clone(&clock), lnd_net(&config, &consensus));
+    let wiring = NodeWiring { lnd: net.clone(), clock, met, webhooks, ..NodeWiring::default() };
     let node = Node::start_with(of_node, security.clone(), Arc::clone(&keys), consensus, readiness, wiring);
     let node = node.await.map_err(RunError::Config)?;
+    let _joins = node.serve_joins(net);
     let _kubernetes = kubernetes::spawn(node.links().zones(), record, replica.status());
     let open_files = open_files::raise_limit();
     let clients = open_files::clients(open_files);
@@ -170,12 +172,15 @@ async fn start(
         open_files_max = open_files,
         "replica started"
     );
-    Ok(RunningReplica { config, security, replica, node, api, http, lnurl, metrics, _kubernetes })
+    Ok(RunningReplica { config, security, replica, node, api, http, lnurl, metrics, _kubernetes, _joins })
 }
 
 /// Returns a transport that presents the Raft certificate, which a proxy may require. LND never asks for one.
-fn lnd_net(config: &Config) -> Arc<dyn LndNet> {
-    TlsNet::with_identity(ClientIdentity::new(&config.raft.tls_cert, &config.raft.tls_key))
+fn lnd_net(config: &Config, consensus: &Arc<dyn Consensus>) -> Arc<JoinedNet> {
+    Arc::new(JoinedNet {
+        net: TlsNet::with_identity(ClientIdentity::new(&config.raft.tls_cert, &config.raft.tls_key)),
+        macaroons: Some(JoinedMacaroons::open(&config.raft.data_dir, Arc::clone(consensus))),
+    })
 }
 
 async fn load_keys(config: &Config, security: &Security) -> Result<ClusterKeys, RunError> {
@@ -206,6 +211,7 @@ struct RunningReplica {
     lnurl: Option<HttpServer>,
     metrics: metrics_exporter_prometheus::PrometheusHandle,
     _kubernetes: Option<AbortOnDropHandle<()>>,
+    _joins: AbortOnDropHandle<()>,
 }
 
 impl RunningReplica {
