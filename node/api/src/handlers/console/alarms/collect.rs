@@ -4,9 +4,11 @@ use super::nodes::{self, ProbedNode, ProxyProbe};
 use super::{Reports, backups, of_cluster, unchecked};
 use crate::handlers::console::replicas::RESPONSE_TIMEOUT;
 use crate::handlers::context::Context;
-use futures::future::{join_all, try_join};
-use mux_proto::mux::v1::GetOverviewResponse;
+use futures::future::join_all;
+use mux_proto::mux::v1::{FirewallStatus, GetOverviewResponse};
+use mux_raft::types::NodePubkey;
 use muxd_replica::link::{FrontNodeView, Links};
+use std::collections::BTreeMap;
 use tokio::time::timeout;
 
 /// Adds the disks, the last backup, the alarms and the checks that could not be made. `in_doubt` counts the HTLCs of a
@@ -15,11 +17,12 @@ pub(in crate::handlers::console) async fn add_findings(
     context: &Context,
     overview: &mut GetOverviewResponse,
     reports: &Reports,
+    firewalls: &BTreeMap<NodePubkey, FirewallStatus>,
     in_doubt: usize,
 ) {
     let mut views = context.running_links.get().map(Links::views).unwrap_or_default();
     views.sort_by(|one, other| one.alias.cmp(&other.alias));
-    let probed = join_all(views.into_iter().map(probe)).await;
+    let probed = join_all(views.into_iter().map(|view| probe(view, firewalls))).await;
     let now_ms = context.wiring.clock.wall_ms();
     overview.checked_at_ms = now_ms;
     add_storage(overview, reports);
@@ -56,20 +59,18 @@ fn add_storage(overview: &mut GetOverviewResponse, reports: &Reports) {
     overview.last_backup_ms = backups::latest(&backup_times);
 }
 
-async fn probe(view: FrontNodeView) -> ProbedNode {
-    let proxy = match &view.client {
+async fn probe(view: FrontNodeView, firewalls: &BTreeMap<NodePubkey, FirewallStatus>) -> ProbedNode {
+    let proxy = match view.client.as_ref().zip(firewalls.get(&view.node)) {
         None => ProxyProbe::Failed("this replica is not connected to it".into()),
-        Some(client) if !client.is_shared() => ProxyProbe::Absent,
-        Some(client) => {
-            let calls = Box::pin(try_join(client.list_channel_slots(), client.firewall_status(false)));
-            match timeout(RESPONSE_TIMEOUT, calls).await {
-                Ok(Ok((slots, status))) => {
-                    ProxyProbe::Responded { channels: slots.channels, warnings: status.warnings }
-                }
-                Ok(Err(error)) => ProxyProbe::Failed(error.to_string()),
-                Err(_) => ProxyProbe::Failed("its proxy did not respond in time".into()),
+        Some((client, _)) if !client.is_shared() => ProxyProbe::Absent,
+        Some((_, status)) if !status.error.is_empty() => ProxyProbe::Failed(status.error.clone()),
+        Some((client, status)) => match timeout(RESPONSE_TIMEOUT, client.list_channel_slots()).await {
+            Ok(Ok(slots)) => {
+                ProxyProbe::Responded { channels: slots.channels, warnings: status.warnings.clone() }
             }
-        }
+            Ok(Err(error)) => ProxyProbe::Failed(error.to_string()),
+            Err(_) => ProxyProbe::Failed("its proxy did not respond in time".into()),
+        },
     };
     ProbedNode { node: view.node, alias: view.alias, journal: view.journal, proxy }
 }
