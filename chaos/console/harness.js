@@ -32,6 +32,17 @@ export async function startDemo() {
   return { stop, ...json.endpoints };
 }
 
+/**
+ * Makes a browser load the console's scripts and styles from a directory, so that a change needs no build.
+ * @param {import("playwright-core").BrowserContext} context
+ * @param {string} dir
+ */
+export function serveAssets(context, dir) {
+  return context.route(/\/console\/[\w/-]+\.(js|css)$/, (route) =>
+    route.fulfill({ path: join(dir, new URL(route.request().url()).pathname.replace("/console/", "")) }),
+  );
+}
+
 export function launchBrowser() {
   const onPath = (process.env.PATH ?? "").split(delimiter).map((dir) => join(dir, "chromium"));
   const executablePath = process.env.MUX_TEST_CHROMIUM ?? onPath.find(existsSync);

@@ -40,6 +40,19 @@ describe("applications and the Ledger page", () => {
     await sees(page, "Unknown application");
   });
 
+  test("the Applications page shows each application's volume and budget", async () => {
+    const limits = ["--per-payment=1000sat", "--per-day=5000sat"];
+    await demo.muxcli(["app", "add", "payroll", "--dir", demo.dir, ...limits], demo.sending.budget_admin_macaroon);
+    const page = await demo.page("applications");
+    const text = (name) => page.getByRole("region", { name }).innerText();
+    assert.match(await text("shop"), /Received\s+21 sat\s+Sent\s+0 sat[^]*It has no budget/);
+    assert.match(await text("payroll"), /Received\s+0 sat[^]*0 sat of 5,000 sat per day/);
+    await audit(page, "applications-desktop");
+    await page.setViewportSize(PHONE);
+    await page.emulateMedia({ colorScheme: "dark" });
+    await audit(page, "applications-phone");
+  });
+
   test("an application's session shows and exports only its own data, and calls nothing that is closed", async () => {
     const page = await demo.open(`${demo.console}console/`, { viewport: PHONE });
     const refused = [];
@@ -48,7 +61,7 @@ describe("applications and the Ledger page", () => {
     await click(page, "Log in");
     await sees(page, "Application shop");
     const links = page.getByRole("navigation", { name: "Pages", exact: true }).getByRole("link");
-    assert.deepEqual(await links.allInnerTexts(), ["Invoices", "Payments", "Ledger"]);
+    assert.deepEqual(await links.allInnerTexts(), ["Invoices", "Sending", "Applications", "Ledger"]);
     await sees(page, "shop;=1+1;b");
     assert.equal(await page.locator("tbody tr").count(), 1);
     await click(page, "Export CSV");
@@ -57,6 +70,7 @@ describe("applications and the Ledger page", () => {
       [`invoices/${hashes.shop}`, "Part arrived"],
       [`invoices/${hashes.desk}`, "no invoice with this hash"],
       ["payments", "An operator must grant one"],
+      ["applications", "It has no budget"],
       ["overview", "Your login cannot view this page"],
       ["ledger", "one row for each part"],
     ]) {

@@ -36,6 +36,8 @@ describe("a cluster's console", () => {
     await sees(page, "No payments in this period");
     await go(page, "invoices");
     await sees(page, "No invoices yet");
+    await go(page, "applications");
+    await sees(page, "No applications yet");
     await go(page, "webhooks");
     await sees(page, "No webhooks yet");
     // The events of the following tests become dead letters, which takes a minute.
@@ -136,7 +138,7 @@ describe("a cluster's console", () => {
     assert.equal(preflight.headers.get("access-control-allow-origin"), null);
   });
 
-  test("invoices are found by payment request, and paged in both directions", async () => {
+  test("invoices are found by description, short hash and payment request, and paged in both directions", async () => {
     const admin = readFileSync(demo.replicas[0].macaroon, "hex");
     const added = [];
     for (let number = 0; number < 30; number++) {
@@ -151,7 +153,14 @@ describe("a cluster's console", () => {
     assert.match(await page.locator("tbody").innerText(), /Order 29\.[\s\S]*Order 5\./);
     await page.getByRole("searchbox").fill("tea");
     await click(page, "Find");
-    await sees(page, "expected a payment hash");
+    await sees(page, "No invoices match");
+    await page.getByLabel("State").selectOption("All states");
+    await sees(page.locator("tbody"), "Tea");
+    assert.equal(await page.locator("tbody tr").count(), 1);
+    await page.getByRole("searchbox").fill(`${Buffer.from(added[3].hash, "base64").toString("hex").slice(0, 10)}…`);
+    await click(page, "Find");
+    await sees(page, "Order 3.");
+    assert.equal(await page.locator("tbody tr").count(), 1);
     await page.getByRole("searchbox").fill(` LIGHTNING:${added[7].payment_request.toUpperCase()} `);
     await click(page, "Find");
     await page.waitForURL(new RegExp(`${Buffer.from(added[7].hash, "base64").toString("hex")}$`));
@@ -176,10 +185,12 @@ describe("a cluster's console", () => {
     await page.getByLabel("Pending HTLCs").fill("1");
     await page.keyboard.press("Enter");
     const row = page.getByRole("region", { name: "Peers" }).locator("tbody tr");
-    await sees(row, "1 pending");
+    await sees(page, "The limit is saved, but the firewall only observes");
+    await sees(row, "1 pending (not enforced)");
     await click(page, "Enforce");
     await click(page.getByRole("dialog"), "Enforce");
     await sees(page, "Enforcing");
+    await sees(row, /^1 pending$/);
     await until("the peer's own limit rejects its forwards", async () => {
       const admin = readFileSync(demo.replicas[0].macaroon, "hex");
       const status = await (await demo.call("GET", "mux/v1/firewall/status?front_node=alice", admin)).json();
@@ -199,6 +210,7 @@ describe("a cluster's console", () => {
     await page.getByLabel("Sat per HTLC").fill("1 000 000");
     await audit(page, "firewall-editor");
     await click(page, "Save");
+    await sees(page, "The limit applies at every front node.");
     await until("both limits apply", async () => (await row.getByText("1,000,000 sat per HTLC").count()) === 2);
     await sees(row, "1 pending, 1,000,000 sat per HTLC");
   });
@@ -210,7 +222,7 @@ describe("a cluster's console", () => {
     const pages = {
       overview: ".topology",
       invoices: "tbody",
-      "front-nodes": "progress",
+      "front-nodes": ".balances li",
       firewall: "button.sort",
       webhooks: "h2",
     };

@@ -7,7 +7,7 @@ import { DESKTOP, PHONE, audit, go, sees, until, withDemo } from "./support.js";
 
 const HOSTILE = `<img src=x onerror=alert(1)>"'&amp;`;
 
-describe("the Payments page", () => {
+describe("the Sending page", () => {
   const demo = withDemo();
   const region = (page, name) => page.getByRole("region", { name, exact: true });
   const rows = (page) => region(page, "History").locator("tbody tr");
@@ -97,7 +97,7 @@ describe("the Payments page", () => {
     await sees(region(page, "Budgets"), HOSTILE);
     await sees(region(page, "Budgets"), "Nearly used");
     await sees(rows(page), HOSTILE);
-    assert.equal(await page.locator("main :is(img, button)").count(), 0);
+    assert.equal(await page.locator("main :is(img, button:not([role=search] *))").count(), 0);
     await auditBoth(page, "payments");
     await page.unrouteAll({ behavior: "wait" });
     await go(page, `payments/${paid.hash}`);
@@ -113,6 +113,9 @@ describe("the Payments page", () => {
     await hasRows(page, 2);
     await page.getByRole("link", { name: "Newest" }).click();
     await hasRows(page, 25);
+    await page.getByRole("searchbox").fill(paid.hash.slice(0, 10));
+    await page.keyboard.press("Enter");
+    await hasRows(page, 1);
     await page.getByLabel("State").selectOption("In flight");
     await sees(page, "No payments match");
   });

@@ -5,7 +5,7 @@ import { after, afterEach, before } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import axe from "axe-core";
-import { DEMO, launchBrowser, startDemo } from "../harness.js";
+import { DEMO, launchBrowser, serveAssets, startDemo } from "../harness.js";
 
 export const DESKTOP = { width: 1280, height: 800 };
 export const PHONE = { width: 375, height: 740 };
@@ -40,6 +40,7 @@ export function withBrowser() {
       "request",
       (request) => new URL(request.url()).origin === new URL(url).origin || problems.push(request.url()),
     );
+    if (process.env.MUX_TEST_ASSETS) await serveAssets(page.context(), process.env.MUX_TEST_ASSETS);
     await page.goto(url);
     return page;
   };

@@ -13,6 +13,7 @@
 
 /** The gRPC status codes that the console distinguishes. */
 export const CODE = {
+  INVALID_ARGUMENT: 3,
   NOT_FOUND: 5,
   PERMISSION_DENIED: 7,
   RESOURCE_EXHAUSTED: 8,

@@ -65,6 +65,12 @@ export function duration(ms) {
   return ms < 172_800_000 ? `${Math.round(ms / 3_600_000)} h` : `${Math.round(ms / 86_400_000)} days`;
 }
 
+/** @param {Integer} bytes */
+export function size(bytes) {
+  const mib = Number(bytes) / 2 ** 20;
+  return mib < 1_024 ? `${Math.floor(mib)} MiB` : `${(mib / 1_024).toFixed(1)} GiB`;
+}
+
 /** @param {Iterable<number>} bytes */
 export function hexOfBytes(bytes) {
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");

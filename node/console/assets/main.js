@@ -4,6 +4,7 @@ import { ApiError, CODE, forgetToken, get, logIn, may, messageOf, session, token
 import { focusSoon, h, mount, redraw } from "./dom.js";
 import { Live } from "./live.js";
 import { loginForm, loginView } from "./login.js";
+import { applicationsPage } from "./pages/applications.js";
 import { firewallPage } from "./pages/firewall.js";
 import { frontNodesPage } from "./pages/front-nodes.js";
 import { invoicePage } from "./pages/invoice.js";
@@ -29,10 +30,11 @@ const SECTIONS = [
   },
   {
     path: "payments",
-    name: "Payments",
+    name: "Sending",
     needs: "SendingService/GetSendingStatus",
     open: (location) => (location.id ? paymentPage(location) : paymentsPage(location)),
   },
+  { path: "applications", name: "Applications", needs: "ApplicationService/ListApplications", open: applicationsPage },
   { path: "ledger", name: "Ledger", needs: "LedgerService/ExportLedger", open: ledgerPage },
   { path: "front-nodes", name: "Front nodes", needs: "ConsoleService/GetOverview", open: frontNodesPage },
   { path: "firewall", name: "Firewall", needs: "FirewallService/GetFirewallStatus", open: firewallPage },

@@ -53,6 +53,18 @@ export function tile(label, value, note) {
 }
 
 /**
+ * A list of named values, without the empty ones.
+ * @param {Record<string, Child>} facts
+ */
+export function factList(facts) {
+  return h(
+    "dl",
+    {},
+    Object.entries(facts).map(([name, value]) => value && h("div", {}, h("dt", {}, name), h("dd", {}, value))),
+  );
+}
+
+/**
  * @param {string} title
  * @param {Child} actions
  * @param {Children} content
@@ -181,6 +193,37 @@ export function loaded(live, view, { isCurrentWithoutQuorum = false } = {}) {
   return h("div.live", { class: mark && "stale" }, mark, view(data));
 }
 
+/** Shows the start of long lists, each with a button for the rest. */
+export class Excerpt {
+  /** @type {Set<string>} */
+  #expanded = new Set();
+  #length;
+
+  /** @param {number} length */
+  constructor(length) {
+    this.#length = length;
+  }
+
+  /**
+   * @template T
+   * @param {T[]} items
+   * @param {(shown: T[]) => Child} view
+   * @param {string} [name] Tells several lists apart.
+   */
+  view(items, view, name = "") {
+    const isExpanded = this.#expanded.has(name);
+    const toggle = () => {
+      if (!this.#expanded.delete(name)) this.#expanded.add(name);
+      redraw();
+    };
+    return [
+      view(isExpanded ? items : items.slice(0, this.#length)),
+      items.length > this.#length &&
+        h("div.pager", {}, button(isExpanded ? "Show fewer" : `Show all ${items.length}`, toggle)),
+    ];
+  }
+}
+
 /** The state of a form: its submission, and the error that the last one ended in. */
 export class Form {
   error = "";
@@ -215,6 +258,26 @@ export class Form {
     const error = this.error && h("p.form-error", { role: "alert" }, foreign(this.error));
     return h("form", { ...props, onsubmit, "aria-busy": String(this.isBusy) }, content, error);
   }
+}
+
+/**
+ * Returns the view of a form that searches invoices or payments.
+ * @param {string} label
+ * @param {string} value
+ * @param {(text: string) => Promise<unknown>} find
+ */
+export function searchForm(label, value, find) {
+  const form = new Form((text) => find(text("search").trim()));
+  const props = {
+    type: "search",
+    name: "search",
+    id: "search",
+    key: value,
+    value,
+    placeholder: label,
+    "aria-label": label,
+  };
+  return () => form.view({ role: "search" }, h("input", props), h("button", { type: "submit" }, "Find"));
 }
 
 /**

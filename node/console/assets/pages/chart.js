@@ -45,7 +45,8 @@ export function paymentsCard(signal) {
     localStorage.setItem(PERIOD_KEY, name);
     series.refresh();
   };
-  return () => card("Payments", select({ "aria-label": "Period" }, options, chosen(), choose), loaded(series, charts));
+  return () =>
+    card("Incoming payments", select({ "aria-label": "Period" }, options, chosen(), choose), loaded(series, charts));
 }
 
 /** @param {Message<"GetPaymentSeriesResponse"> & { fromMs: number, lengthMs: number }} series */

@@ -28,15 +28,19 @@ const VALUES = /** @type {const} */ ([
   { name: "max_htlc_msat", label: "Sat per HTLC", suffix: "per HTLC", isAmount: true },
 ]);
 
-/** @param {Limit | undefined} limit */
-export function limitText(limit) {
-  if (limit?.mode === "FIREWALL_MODE_BLOCK") return "Blocked";
+/**
+ * @param {Limit | undefined} limit
+ * @param {boolean} isEnforced Whether the firewall refuses forwards now.
+ */
+export function limitText(limit, isEnforced) {
+  const note = isEnforced ? "" : " (not enforced)";
+  if (limit?.mode === "FIREWALL_MODE_BLOCK") return isEnforced ? "Blocked" : `Would block${note}`;
   const queue = limit?.mode === "FIREWALL_MODE_FAIL" ? "" : " (then queue)";
   const values = VALUES.flatMap(({ name, suffix, isAmount }) =>
     // A forward that is too large fails in every mode.
     limit?.[name] ? `${(isAmount ? sat : count)(limit[name])} ${suffix}${name === "max_htlc_msat" ? "" : queue}` : [],
   );
-  return values.join(", ") || "Unlimited";
+  return values.length ? values.join(", ") + note : "Unlimited";
 }
 
 /**
@@ -67,6 +71,22 @@ async function inBatches(scopes, send) {
 }
 
 /**
+ * Says where a saved limit takes effect. The rules alone do not tell, because a proxy may be missing or degraded.
+ * @returns {Promise<[string, import("../parts.js").Tone]>}
+ */
+async function effectOfLimits() {
+  const nodes = (await get("firewall/status").catch(() => null))?.front_nodes;
+  if (!nodes?.length) return ["The limit is saved, but no front node has reported that it enforces it.", "warn"];
+  if (nodes.every((node) => !node.enforcing && !node.error)) {
+    return ["The limit is saved, but the firewall only observes, so every forward still passes.", "warn"];
+  }
+  const others = nodes.filter((node) => !node.enforcing).map((node) => node.front_node);
+  return others.length
+    ? [`The limit is saved, but may not be enforced at ${others.join(", ")}.`, "warn"]
+    : ["The limit applies at every front node.", "good"];
+}
+
+/**
  * Returns the view of a form that edits a limit. With `isBulk`, the scopes are incoming peers, and each keeps the values
  * whose fields stay empty.
  * @param {{ title: string, scopes: () => Scope[], initial?: Limit, canRemove: boolean, isBulk?: boolean }} options
@@ -93,8 +113,8 @@ export function limitEditor({ title, scopes, initial, canRemove, isBulk = false 
     await inBatches(scopes(), (batch) =>
       post("firewall/rules", { set: { limits: batch.map(changed) } }, { idempotent: true }),
     );
-    notify("The limit applies at every front node.");
     close(true);
+    notify(...(await effectOfLimits()));
   });
   const remove = async () => {
     await inBatches(scopes(), (batch) => post("firewall/rules", { clear_limits: batch }, { idempotent: true }));

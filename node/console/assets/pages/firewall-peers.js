@@ -61,7 +61,7 @@ function inSameOrder(shown, fresh) {
 export class PeerTable {
   #query = {
     search: "",
-    order: /** @type {(typeof COLUMNS)[number][0]} */ ("ORDER_SCORE"),
+    order: /** @type {(typeof COLUMNS)[number][0]} */ ("ORDER_PENDING"),
     descending: true,
     offset: 0,
   };
@@ -71,6 +71,7 @@ export class PeerTable {
   #editor = null;
   /** @type {Live<Peers & { query: object }>} */
   #live;
+  #isEnforced = false;
 
   /**
    * @param {string} frontNode
@@ -79,7 +80,12 @@ export class PeerTable {
   constructor(frontNode, signal) {
     this.#live = new Live(signal, 2_000, async (previous) => {
       const query = this.#query;
-      const page = await get("firewall/peers", { front_node: frontNode, limit: PAGE_SIZE, ...query });
+      const page = await get("firewall/peers", {
+        front_node: frontNode,
+        limit: PAGE_SIZE,
+        by_slot_usage: query.order === "ORDER_PENDING",
+        ...query,
+      });
       const isPointedAt =
         matchMedia("(hover: hover)").matches && document.querySelector('[aria-label="Peers"] tbody:hover');
       const isInUse = isPointedAt || this.#editor?.id.startsWith("peer-");
@@ -87,7 +93,9 @@ export class PeerTable {
     });
   }
 
-  view() {
+  /** @param {boolean} isEnforced Whether the firewall refuses forwards now. */
+  view(isEnforced) {
+    this.#isEnforced = isEnforced;
     /** @param {{ target: HTMLInputElement }} event */
     const oninput = (event) => this.#ask({ search: event.target.value });
     const search = h("input", {
@@ -189,7 +197,7 @@ export class PeerTable {
       : [];
     const rows = peers.map((peer) => this.#row(peer, rules?.limits ?? [], canEdit));
     return [
-      table("Peers", [...all, ...headers, "Limit", hiddenHeader("Actions")], rows),
+      h("div.peers", {}, table("Peers", [...all, ...headers, "Limit", hiddenHeader("Actions")], rows)),
       this.#selection(),
       h(
         "div.pager",
@@ -241,7 +249,7 @@ export class PeerTable {
    * @param {Limit[]} limits
    * @param {boolean} canEdit
    */
-  #row({ peer, alias, score, incoming }, limits, canEdit) {
+  #row({ peer, alias, score, incoming, slots, slots_used: used }, limits, canEdit) {
     /** @param {string} key */
     const limitOf = (key) => incomingLimit(limits, key);
     const [own, id, name, day] = [limitOf(peer), `peer-${hex(peer)}`, alias || short(peer), incoming?.last_day];
@@ -257,19 +265,33 @@ export class PeerTable {
     });
     const cells = [
       canEdit && h("td", {}, this.#checkbox(`Select ${name}`, [peer])),
-      h("td", { title: hex(peer) }, peerName(alias, peer)),
-      h("td.number", {}, h("details", {}, h("summary", {}, score?.total), h("p.muted.factors", {}, factors))),
+      h("td.name", { title: hex(peer) }, peerName(alias, peer)),
       h(
         "td.number",
-        {},
+        { "data-label": "Score" },
+        h("details", {}, h("summary", {}, score?.total), h("p.muted.factors", {}, factors)),
+      ),
+      h(
+        "td.number",
+        { "data-label": "Pending" },
         count(incoming?.pending ?? 0),
         incoming && incoming.queued !== "0" && h("span.muted", {}, ` + ${count(incoming.queued)} queued`),
+        used > 0 && h(used < slots ? "p.share.muted" : "p.share.bad-text", {}, `${used} of ${slots} slots`),
       ),
-      h("td.number", {}, count(day?.settled ?? 0)),
-      h("td.number", {}, count(day?.failed ?? 0)),
-      h("td.number", {}, count(rejected), observed > 0n && h("span.muted", {}, ` + ${count(observed)} observed`)),
-      h(own ? "td.strong" : "td.muted", {}, own ? limitText(own) : "Default"),
-      h("td.number.pinned", {}, edit),
+      h("td.number", { "data-label": "Settled" }, count(day?.settled ?? 0)),
+      h("td.number", { "data-label": "Failed" }, count(day?.failed ?? 0)),
+      h(
+        "td.number",
+        { "data-label": "Rejected" },
+        count(rejected),
+        observed > 0n && h("span.muted", {}, ` + ${count(observed)} observed`),
+      ),
+      h(
+        own ? "td.limit.wrap.strong" : "td.limit.muted",
+        { "data-label": "Limit" },
+        own ? limitText(own, this.#isEnforced) : "Default",
+      ),
+      h("td.number", {}, edit),
     ];
     return [h("tr", { key: id }, cells), this.#editorRow(id, cells.length)];
   }
@@ -294,7 +316,7 @@ export class PeerTable {
           "tr",
           { key: id },
           h("td.wrap", {}, scopeName(scope)),
-          h("td.wrap", {}, limitText(limit)),
+          h("td.wrap", {}, limitText(limit, this.#isEnforced)),
           h("td.number", {}, edit),
         ),
         this.#editorRow(id, 3),

@@ -26,7 +26,7 @@ const CURRENT = { isCurrentWithoutQuorum: true };
  */
 export function firewallPage({ query, signal }) {
   const statuses = new Live(signal, 2_000, () => get("firewall/status"));
-  /** @type {{ name: string, view: () => import("../dom.js").Child } | undefined} */
+  /** @type {{ name: string, view: (isEnforced: boolean) => import("../dom.js").Child } | undefined} */
   let node;
   const view = () => {
     const all = statuses.data?.front_nodes ?? [];
@@ -52,7 +52,7 @@ export function firewallPage({ query, signal }) {
     return [
       h("div.page-head", {}, h("h1", { tabindex: -1 }, "Firewall ", mode), h("div.actions", {}, actions)),
       loaded(statuses, () => (status ? summary(status) : h("div.card", {}, empty("No front nodes yet"))), CURRENT),
-      node?.view(),
+      status && !status.error && node?.view(status.enforcing),
     ];
   };
   return { title: "Firewall", view };
@@ -81,6 +81,8 @@ function summary({ error, warnings, forwards, receiving, enforcing }) {
   return h(
     "div.stack",
     {},
+    !enforcing &&
+      h("p.verdict.info", {}, "The firewall only observes. Every forward passes, whatever the limits below say."),
     warnings.map((warning) => h("p.verdict.warn", {}, foreign(warning))),
     h(
       "div.tiles",
@@ -133,25 +135,36 @@ function details(name, signal) {
         button("Older", () => turn(forwards[HISTORY_PAGE - 1]?.resolved_at_ns), { key: "older" }),
     ),
   ];
-  return () =>
+  /** @param {boolean} isEnforced */
+  return (isEnforced) =>
     h(
       "div.stack",
       { key: name },
-      card("HTLC slots", null, loaded(slots, slotPicture, CURRENT)),
-      peers.view(),
+      card(
+        "HTLC slots",
+        null,
+        loaded(slots, (list) => slotPicture(list, isEnforced), CURRENT),
+      ),
+      peers.view(isEnforced),
       card("History", null, loaded(history, historyPage, CURRENT)),
     );
 }
 
-/** @param {Message<"ListChannelSlotsResponse">} list */
-function slotPicture({ channels, total }) {
+/**
+ * @param {Message<"ListChannelSlotsResponse">} list
+ * @param {boolean} isEnforced
+ */
+function slotPicture({ channels, total }, isEnforced) {
   if (!channels.length) return empty("No open channels");
   return [
     h("ul.channels", {}, channels.map(channelSlots)),
     h(
       "p.muted",
       {},
-      `The fullest ${channels.length} of ${plural(total, "incoming channel")}. The slots to the right of the mark are reserved for receiving.`,
+      `The fullest ${channels.length} of ${plural(total, "incoming channel")}. The slots to the right of the mark `,
+      isEnforced
+        ? "are reserved for receiving."
+        : "would be reserved for receiving if the firewall enforced its rules.",
     ),
   ];
 }

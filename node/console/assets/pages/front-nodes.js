@@ -1,14 +1,15 @@
-// The Front nodes page, which also lists the replicas and the unresolved HTLCs.
+// The Front nodes page, which also lists the channels, the replicas and the unresolved HTLCs.
 
-import { get, may, post } from "../api.js";
+import { get, may, post, session } from "../api.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { channel, count, plural, sat, short, wholeSat } from "../format.js";
+import { channel, count, plural, sat, short, size, wholeSat } from "../format.js";
 import { Live } from "../live.js";
-import { badge, button, card, empty, foreign, hiddenHeader, loaded, notify, table } from "../parts.js";
+import { badge, button, card, empty, factList, foreign, hiddenHeader, loaded, notify, table } from "../parts.js";
+import { channelsCard } from "./channels.js";
 import { htlcBadge } from "./invoice.js";
 import { invoiceLink } from "./invoices.js";
-import { nodeState, replicaState } from "./topology.js";
+import { heldHtlcs, nodeState, replicaState } from "./topology.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location, Page } from "../live.js" */
@@ -24,6 +25,7 @@ const HTLCS_SHOWN = 50;
 export function frontNodesPage({ signal }) {
   const cluster = new Live(signal, 1_000, () => get("overview"));
   const htlcs = new Live(signal, 2_000, () => get("htlcs", { only_unresolved: true, limit: HTLCS_SHOWN + 1 }));
+  const channels = may("InspectionService/ListChannelBalances") ? channelsCard(signal) : () => null;
   const refresh = () => cluster.refresh();
   const view = () => [
     h("h1", { tabindex: -1 }, "Front nodes"),
@@ -37,9 +39,10 @@ export function frontNodesPage({ signal }) {
         : h(
             "div.card",
             {},
-            empty("No front nodes yet", ["Add an LND node with ", h("code", {}, "muxcli front-node add"), "."]),
+            empty("No front nodes yet", ["Add one with ", h("code", {}, "muxcli front-node join"), "."]),
           ),
     ),
+    channels(),
     card(
       "Replicas",
       null,
@@ -65,11 +68,14 @@ function nodeCard(node, overview, refresh) {
   const link =
     node.link_owner === "0" ? "None" : `Replica ${node.link_owner}${node.has_proxy ? ", through a proxy" : ""}`;
   const facts = {
-    "Held HTLCs": count(node.held_htlcs),
+    "Held HTLCs": heldHtlcs([node], overview.quorum),
     Software: { lnd: "LND", cln: "Core Lightning" }[node.kind] ?? "",
     Link: link,
+    Firewall: { enforces: "Enforcing", observes: "Only observing", absent: "None", unreachable: "Unreachable" }[
+      node.firewall
+    ],
     Block: count(node.block_height),
-    Zone: node.zone,
+    Zone: node.zone && foreign(node.zone),
     Key: short(node.pub_key),
   };
   const verb = node.disabled ? "Enable" : "Disable";
@@ -95,13 +101,7 @@ function nodeCard(node, overview, refresh) {
         "aria-label": "Compared with the largest front node",
       }),
     ),
-    h(
-      "dl",
-      {},
-      Object.entries(facts).map(
-        ([name, value]) => value && h("div", {}, h("dt", {}, name), h("dd", {}, foreign(value))),
-      ),
-    ),
+    factList(facts),
   );
 }
 
@@ -151,7 +151,13 @@ function replicaTable(overview, refresh) {
       { key: replica.id },
       h("td", {}, replica.id),
       h("td", {}, badge(tone, text)),
-      h("td", {}, foreign(links || "–")),
+      h("td.wrap", {}, foreign(links || "–")),
+      h(
+        "td.wide",
+        {},
+        replica.disk_free_bytes === undefined ? "–" : size(replica.disk_free_bytes),
+        replica.disk_size_bytes && h("span.muted", {}, ` of ${size(replica.disk_size_bytes)}`),
+      ),
       h("td.wide", {}, foreign(replica.zone || "–")),
       h("td.wide", {}, foreign(replica.version)),
       h(
@@ -163,7 +169,7 @@ function replicaTable(overview, refresh) {
       ),
     );
   });
-  const wide = ["Zone", "Version"].map((name) => h("th.wide", { scope: "col" }, name));
+  const wide = ["Free disk", "Zone", "Version"].map((name) => h("th.wide", { scope: "col" }, name));
   return table("Replicas", ["Id", "Role", "Links", ...wide, hiddenHeader("Actions")], rows);
 }
 
@@ -208,6 +214,11 @@ function confirmDrain(replica, links, overview, refresh) {
  * @param {FrontNode[]} nodes
  */
 function htlcTable(htlcs, nodes) {
+  if (!htlcs.length && !session.current?.quorum)
+    return empty(
+      "This replica has no record of an unresolved HTLC",
+      "Those that arrive without a quorum wait at the front nodes.",
+    );
   if (!htlcs.length) return empty("No HTLC is held or waiting for its resolution");
   const rows = htlcs
     .slice(0, HTLCS_SHOWN)

@@ -1,10 +1,10 @@
 // The list of invoices.
 
-import { consistency, get, may, post } from "../api.js";
+import { ApiError, CODE, consistency, get, may, post } from "../api.js";
 import { h } from "../dom.js";
 import { hex, sat, short, time } from "../format.js";
 import { Live } from "../live.js";
-import { Form, amount, badge, button, empty, foreign, loaded, ownedTable, select } from "../parts.js";
+import { amount, badge, button, empty, foreign, loaded, ownedTable, searchForm, select } from "../parts.js";
 import { openCreateDialog, openExportDialog } from "./invoice-dialogs.js";
 
 /** @import { Message } from "../api.js" */
@@ -52,11 +52,13 @@ export function invoicesPage({ query, signal }) {
   const state = /** @type {Invoice["state"][]} */ (Object.keys(STATES))
     .slice(1)
     .find((one) => one === query.get("state"));
+  const search = query.get("search") ?? "";
   const newer = query.get("newer");
   const start = newer ?? query.get("older") ?? "0";
   /** @param {Record<string, string>} cursor */
-  const link = (cursor) => `#/invoices?${new URLSearchParams({ ...(state && { state }), ...cursor })}`;
-  // Each call searches a limited number of invoices, so a rare state can need several. `resumeAt` is where the first
+  const link = (cursor) =>
+    `#/invoices?${new URLSearchParams({ ...(state && { state }), ...(search && { search }), ...cursor })}`;
+  // Each call searches a limited number of invoices, so a search or a rare state can need several. `resumeAt` is where the first
   // match was found. Each later poll searches one more stretch before it again, starting at `sweepAt`.
   let [resumeAt, sweepAt] = [start, start];
   /** @param {string} after */
@@ -67,6 +69,7 @@ export function invoicesPage({ query, signal }) {
       limit: PAGE_SIZE,
       consistency: consistency(),
       states: state ? [state] : [],
+      search: search || undefined,
     });
   /** @type {Live<Listing>} */
   const list = new Live(signal, 2_000, async (previous) => {
@@ -77,16 +80,18 @@ export function invoicesPage({ query, signal }) {
     const complete = page.invoices.length > 0 || page.next_add_index === "0";
     return { ...page, invoices: newer ? page.invoices.toReversed() : page.invoices, complete };
   });
-  const search = new Form(async (text) => {
-    const { hash } = await post("invoice/reference", { text: text("reference") }, { idempotent: true });
-    location.hash = `#/invoices/${hex(hash)}`;
+  const form = searchForm("Description, hash or payment request", search, async (text) => {
+    const reference = await post("invoice/reference", { text }, { idempotent: true }).catch((error) => {
+      if (!(error instanceof ApiError && error.code === CODE.INVALID_ARGUMENT)) throw error;
+    });
+    location.hash = reference ? `#/invoices/${hex(reference.hash)}` : link({ search: text });
   });
   /** @param {string} chosen */
-  const filter = (chosen) => (location.hash = `#/invoices?state=${chosen}`);
+  const filter = (chosen) => (location.hash = link({ state: chosen }));
   /** @param {Listing} listing */
   const rows = ({ invoices, next_add_index: next, complete }) => {
     if (!complete) return empty("Searching…", `No match down to invoice number ${next}.`);
-    if (!invoices.length && start === "0" && !state)
+    if (!invoices.length && start === "0" && !state && !search)
       return empty("No invoices yet", "Invoices appear here as your applications create them.");
     const [first, last] = [invoices[0]?.add_index, invoices.at(-1)?.add_index];
     const [hasNewer, hasOlder] = newer ? [next !== "0", true] : [start !== "0", next !== "0"];
@@ -97,6 +102,7 @@ export function invoicesPage({ query, signal }) {
       h(
         "nav.pager",
         { "aria-label": "Pages of invoices" },
+        search && hasOlder && h("span.muted", {}, "Older invoices may match too."),
         start !== "0" && h("a.button", { key: "newest", id: "newest", href: link({}) }, "Newest"),
         hasNewer && first && h("a.button", { key: "newer", id: "newer", href: link({ newer: first }) }, "Newer"),
         hasOlder &&
@@ -123,17 +129,7 @@ export function invoicesPage({ query, signal }) {
       h(
         "div.toolbar",
         {},
-        search.view(
-          { role: "search" },
-          h("input", {
-            type: "search",
-            name: "reference",
-            required: true,
-            placeholder: "Hash or payment request",
-            "aria-label": "Payment hash or payment request",
-          }),
-          h("button", { type: "submit" }, "Find"),
-        ),
+        form(),
         select(
           { "aria-label": "State" },
           Object.entries(STATES).map(([value, [, name]]) => [value, name]),

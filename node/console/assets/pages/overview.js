@@ -1,17 +1,24 @@
 // The Overview page: whether the cluster can receive, how much, and what can still fail.
 
-import { get, may } from "../api.js";
+import { get, may, now } from "../api.js";
 import { h } from "../dom.js";
-import { count, plural, wholeSat } from "../format.js";
+import { duration, plural, size, time, wholeSat } from "../format.js";
 import { Live } from "../live.js";
 import { badge, card, foreign, loaded, tile } from "../parts.js";
 import { paymentsCard } from "./chart.js";
-import { topology } from "./topology.js";
+import { timelineCard } from "./cluster-timeline.js";
+import { heldHtlcs, topology } from "./topology.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location, Page } from "../live.js" */
 /** @typedef {Message<"GetOverviewResponse">} Overview */
 /** @typedef {Message<"ExplainRouteHintsResponse">} Hints */
+
+const UNKNOWN = {
+  tone: "warn",
+  title: "The cluster's state is unknown",
+  text: "The console gets no current data. The figures below are the last that it knew.",
+};
 
 /**
  * @param {Location} location
@@ -19,12 +26,12 @@ import { topology } from "./topology.js";
  */
 export function overviewPage({ signal }) {
   const cluster = new Live(signal, 1_000, () => Promise.all([get("overview"), get("hints")]));
-  const firewalls = new Live(signal, 5_000, () => get("firewall/status"));
+  const timeline = may("InspectionService/GetClusterTimeline") ? timelineCard(signal) : () => null;
   const payments = may("ConsoleService/GetPaymentSeries") ? paymentsCard(signal) : () => null;
   const current = { isCurrentWithoutQuorum: true };
   const view = () => [
     h("h1.hidden", { tabindex: -1 }, "Overview"),
-    loaded(cluster, ([overview, hints]) => summary(overview, hints, firewalls.data?.front_nodes ?? []), current),
+    loaded(cluster, ([overview, hints]) => summary(overview, hints, cluster.isStale), current),
     h(
       "div.columns",
       {},
@@ -35,6 +42,7 @@ export function overviewPage({ signal }) {
       ),
       payments(),
     ),
+    timeline(),
   ];
   return { title: "Overview", view };
 }
@@ -42,13 +50,13 @@ export function overviewPage({ signal }) {
 /**
  * @param {Overview} overview
  * @param {Hints} hints
- * @param {Message<"FirewallStatus">[]} firewalls
+ * @param {boolean} isStale
  */
-function summary(overview, hints, firewalls) {
-  const alarms = [...overview.alarms, ...firewalls.flatMap(firewallAlarms)];
-  const { tone, title, text } = verdict(overview, hints, alarms);
+function summary(overview, hints, isStale) {
+  // A replica before version 0.8.0 does not say what it could not check.
+  const { alarms, unchecked = [] } = overview;
+  const { tone, title, text } = isStale ? UNKNOWN : verdict(overview, hints, alarms);
   const healthy = overview.front_nodes.filter((node) => node.healthy);
-  const held = overview.front_nodes.reduce((sum, node) => sum + BigInt(node.held_htlcs), 0n);
   const { spare_replicas: spare, critical_zones: zones, quorum } = overview;
   const hasZones = overview.replicas.every((replica) => replica.zone);
   const zoneNote = zones.length
@@ -72,9 +80,17 @@ function summary(overview, hints, firewalls) {
         "Without the largest one.",
       ),
       tile("Replicas that can still fail", spare, quorum ? zoneNote && foreign(zoneNote) : "The quorum is lost."),
-      tile("Held HTLCs", count(held), "Waiting for more parts or a decision."),
+      heldTile(overview),
+      backupTile(overview),
+      diskTile(overview),
     ),
     alarms.length > 0 && card("Alarms", null, h("ul.alarms", {}, alarms.map(alarm))),
+    unchecked.length > 0 &&
+      card(
+        "Not checked",
+        null,
+        unchecked.map((one) => h("p.muted", {}, foreign(one.summary))),
+      ),
   );
 }
 
@@ -93,7 +109,8 @@ function verdict(overview, hints, alarms) {
       text: "It has no quorum. Unless the other replicas form a majority without it, no payment is decided.",
     };
   }
-  if (!overview.front_nodes.length) return stopped("There is no front node yet. Add one with `muxcli front-node add`.");
+  if (!overview.front_nodes.length)
+    return stopped("There is no front node yet. Add one with `muxcli front-node join`.");
   if (!overview.front_nodes.some((node) => node.healthy)) return stopped("No front node is both healthy and enabled.");
   const isKnown = overview.front_nodes.every((node) => !node.healthy || node.reachable_msat !== undefined);
   if (isKnown && hints.receivable_msat === "0")
@@ -105,13 +122,34 @@ function verdict(overview, hints, alarms) {
   return { tone, title: "Receiving payments", text };
 }
 
-/**
- * @param {Message<"FirewallStatus">} status
- * @returns {Message<"Alarm">[]}
- */
-function firewallAlarms(status) {
-  const summary = `The firewall of ${status.front_node} is degraded.`;
-  return status.warnings.map((remedy) => ({ name: "MuxFirewallDegraded", critical: false, summary, remedy }));
+/** @param {Overview} overview */
+function heldTile({ front_nodes: nodes, quorum }) {
+  const note = quorum
+    ? "Waiting for more parts or a decision."
+    : "Only a proxy can count them until the quorum is back.";
+  return tile("Held HTLCs", heldHtlcs(nodes, quorum), note);
+}
+
+/** @param {Overview} overview */
+function backupTile({ last_backup_ms: ms }) {
+  if (ms === undefined) return tile("Last backup", "Unknown", "The reachable replicas cannot tell.");
+  if (ms === "0")
+    return tile("Last backup", "None known", ["Take one with ", h("code", {}, "muxcli backup save"), "."]);
+  return tile("Last backup", `${duration(Math.max(1_000, now() - Number(ms)))} ago`, `At ${time(ms)}.`);
+}
+
+/** @param {Overview} overview */
+function diskTile({ replicas }) {
+  const known = replicas.flatMap(({ id, disk_free_bytes: free }) =>
+    free === undefined ? [] : { id, free: Number(free) },
+  );
+  const [least] = known.toSorted((one, other) => one.free - other.free);
+  if (!least) return tile("Free disk", "Unknown", "No replica has reported it.");
+  const missing = replicas.length - known.length;
+  return tile("Free disk", size(least.free), [
+    `Replica ${least.id} has the least.`,
+    missing > 0 && ` Unknown for ${plural(missing, "replica")}.`,
+  ]);
 }
 
 /** @param {Message<"Alarm">} alarm */

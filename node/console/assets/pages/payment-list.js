@@ -4,7 +4,7 @@ import { get } from "../api.js";
 import { h } from "../dom.js";
 import { count, hex, sat, short, time } from "../format.js";
 import { Live } from "../live.js";
-import { amount, badge, card, empty, foreign, loaded, ownedTable, select } from "../parts.js";
+import { amount, badge, card, empty, foreign, loaded, ownedTable, searchForm, select } from "../parts.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location } from "../live.js" */
@@ -47,13 +47,17 @@ export function paymentList({ query, signal }) {
   const state = /** @type {Payment["state"][]} */ (Object.keys(STATES))
     .slice(1)
     .find((one) => one === query.get("state"));
+  const search = query.get("search") || undefined;
   const start = query.get("older") ?? "0";
   /** @param {Record<string, string>} cursor */
-  const link = (cursor) => `#/payments?${new URLSearchParams({ ...(state && { state }), ...cursor })}`;
-  const list = new Live(signal, 2_000, () => get("sending/payments", { before_index: start, limit: PAGE_SIZE, state }));
+  const link = (cursor) =>
+    `#/payments?${new URLSearchParams({ ...(state && { state }), ...(search && { search }), ...cursor })}`;
+  const list = new Live(signal, 2_000, () =>
+    get("sending/payments", { before_index: start, limit: PAGE_SIZE, state, search }),
+  );
   /** @param {Message<"ListOutgoingPaymentsResponse">} page */
   const rows = ({ payments, next_before_index: next }) => {
-    if (!payments.length && start === "0" && !state)
+    if (!payments.length && start === "0" && !state && !search)
       return empty("No payments yet", "Payments appear here as your applications send them.");
     return [
       payments.length
@@ -74,10 +78,15 @@ export function paymentList({ query, signal }) {
     { id: "payment-state", "aria-label": "State" },
     Object.entries(STATES).map(([value, [, name]]) => [value, name]),
     state ?? "OUTGOING_PAYMENT_STATE_UNSPECIFIED",
-    (chosen) => (location.hash = `#/payments?state=${chosen}`),
+    (chosen) => (location.hash = link({ state: chosen })),
+  );
+  const form = searchForm(
+    "Description or hash",
+    search ?? "",
+    async (text) => (location.hash = link({ search: text })),
   );
   // The class gives the rows the same layout on a phone as those of invoices.
-  return () => card("History", filter, h("div.invoices", {}, loaded(list, rows)));
+  return () => card("History", null, h("div.invoices", {}, h("div.toolbar", {}, form(), filter), loaded(list, rows)));
 }
 
 /**

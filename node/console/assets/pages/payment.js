@@ -17,7 +17,12 @@ import { DOUBT_REMEDY, paymentBadge } from "./payment-list.js";
  * @returns {Page}
  */
 export function paymentPage({ id, query, signal }) {
-  const heading = h("div", {}, h("a", { href: "#/payments" }, "← Payments"), h("h1", { tabindex: -1 }, "Payment"));
+  const heading = h(
+    "div",
+    {},
+    h("a", { href: "#/payments" }, "← Sending"),
+    h("h1", { tabindex: -1 }, "Outgoing payment"),
+  );
   /** @param {string} title */
   const nothing = (title) => h("div.card", {}, empty(title));
   if (!/^[0-9a-f]{64}$/i.test(id)) {

@@ -1,18 +1,16 @@
-// The Payments page: the totals of outgoing payments, the paying nodes, the budgets and the payments in doubt.
+// The Sending page: the totals of outgoing payments, the paying nodes, the budgets and the payments in doubt.
 
 import { get, ownApplication } from "../api.js";
 import { h } from "../dom.js";
 import { count, plural, sat, short, wholeSat } from "../format.js";
 import { Live } from "../live.js";
 import { amount, badge, card, empty, foreign, loaded, table, tile } from "../parts.js";
+import { budgetUse } from "./budget.js";
 import { DOUBT_REMEDY, paymentLink, paymentList } from "./payment-list.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location, Page } from "../live.js" */
 /** @typedef {Message<"GetSendingStatusResponse">} Status */
-
-/** The percentage of a budget above which the alarm MuxBudgetNearlyUsed is raised. */
-const NEARLY_USED_PERCENT = 90n;
 
 /**
  * @param {Location} location
@@ -27,7 +25,7 @@ export function paymentsPage(location) {
     // Until the reconciliation, the cluster refuses to list payments.
     status.data && !status.data.needs_reconciliation && !isUnused(status.data) && list(),
   ];
-  return { title: "Payments", view };
+  return { title: "Sending", view };
 }
 
 /** @param {Status} status */
@@ -175,27 +173,11 @@ function budgets(all) {
   ];
 }
 
-/** @param {Message<"Budget">} budget */
-function budget({ root_key_id: id, name, limits, spent_msat: spent, reserved_msat: reserved }) {
-  const [used, max] = [BigInt(spent) + BigInt(reserved), BigInt(limits?.day_max_msat ?? 0)];
-  const isNearlyUsed = used * 100n > max * NEARLY_USED_PERCENT;
-  const feeLimit = `${sat(limits?.fee_base_msat ?? 0)} + ${(limits?.fee_ppm ?? 0) / 10_000}%`;
+/** @param {Message<"Budget">} one */
+function budget(one) {
   return h(
     "li",
-    { key: id },
-    h(
-      "div.spread",
-      {},
-      h("p.strong", {}, foreign(name), " ", isNearlyUsed && badge("warn", used < max ? "Nearly used" : "Used up")),
-      h("p", {}, `${wholeSat(used)} of ${wholeSat(max)} per day`),
-    ),
-    h("progress", { value: Number(used), max: Math.max(1, Number(max)), "aria-label": `Use of budget ${name}` }),
-    h(
-      "p.muted",
-      {},
-      reserved !== "0" && `${wholeSat(reserved)} of that is reserved for payments in flight. `,
-      `Up to ${sat(limits?.payment_max_msat ?? 0)} per payment, and ${feeLimit} in fees.`,
-      !ownApplication() && ` Root key ${id}.`,
-    ),
+    { key: one.root_key_id },
+    budgetUse(one, one.name, !ownApplication() && ` Root key ${one.root_key_id}.`),
   );
 }

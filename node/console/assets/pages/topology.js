@@ -1,6 +1,7 @@
 // A picture of the zones, replicas, proxies and front nodes, and of the links between them.
 
 import { h } from "../dom.js";
+import { count } from "../format.js";
 
 /** @import { Message } from "../api.js" */
 /** @typedef {Message<"ReplicaOverview">} Replica */
@@ -92,6 +93,19 @@ export function nodeState(node) {
   if (node.link_owner === "0") return { tone: "bad", text: "No link" };
   if (node.disabled) return { tone: "plain", text: "Disabled" };
   return node.healthy ? { tone: "good", text: "Healthy" } : { tone: "warn", text: "Unhealthy" };
+}
+
+/**
+ * Counts the HTLCs that wait at some front nodes. Without a quorum, the replicated state lacks the new ones.
+ * @param {FrontNode[]} nodes
+ * @param {boolean} hasQuorum
+ */
+export function heldHtlcs(nodes, hasQuorum) {
+  // Without a link, the cluster does not learn of a node's HTLCs either.
+  const counts = nodes.map((node) => (hasQuorum && node.link_owner !== "0" ? node.held_htlcs : node.proxy_htlcs));
+  const sum = counts.reduce((sum, htlcs) => sum + BigInt(htlcs ?? 0), 0n);
+  if (!counts.includes(undefined)) return count(sum);
+  return sum > 0n ? `At least ${count(sum)}` : "Unknown";
 }
 
 /**

@@ -9,7 +9,7 @@ import { button, notify } from "/console/parts.js";
 /** @type {Live<DemoState>} */
 const state = new Live(new AbortController().signal, 1_000, async () => (await fetch("/demo/state")).json());
 
-/** @param {object} action */
+/** @param {object | string} action */
 async function act(action) {
   const headers = { "Content-Type": "application/json" };
   const response = await fetch("/demo/action", { method: "POST", headers, body: JSON.stringify(action) });
@@ -43,6 +43,8 @@ function view() {
         key: id,
       }),
     ),
+    state.data.replicas.filter(({ running }) => running).length > 1 &&
+      button("Lose the quorum", () => act("lose_quorum"), { key: "quorum" }),
     toggle("Webhook receiver up", "receiver"),
   ];
 }

@@ -12,6 +12,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use mux_proto::mux::v1::AddInvoiceRequest;
 use mux_raft::types::PaymentHash;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,6 +24,9 @@ use tokio::sync::{Mutex, OnceCell};
 /// The amount that pays an invoice without one.
 const ANY_AMOUNT_MSAT: u64 = 21_000;
 
+/// The number of payments that arrive after [`Action::LoseQuorum`].
+const WAITING_PAYMENTS: usize = 10;
+
 pub(super) struct Controls {
     cluster: Mutex<Cluster>,
     clients: Vec<ReplicaClient>,
@@ -32,6 +36,7 @@ pub(super) struct Controls {
     is_receiver_up: AtomicBool,
 }
 
+/// `chaos/console/tests/faults.test.js` fails until it has a case for a new action.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Action {
@@ -40,6 +45,8 @@ enum Action {
     Receiver(bool),
     Kill(u64),
     Start(u64),
+    /// Kills all replicas but one, and then sends payments, which the proxies hold.
+    LoseQuorum,
     /// Pays an invoice in two parts.
     Pay {
         hash: PaymentHash,
@@ -105,8 +112,34 @@ impl Controls {
                     _ => {}
                 }
             }
+            Action::LoseQuorum => self.lose_quorum().await?,
             Action::Pay { hash, amount_msat } => self.pay(hash, amount_msat).await?,
             Action::AddPeer(alias) => self.traffic.add_peer(&alias).await?,
+        }
+        Ok(())
+    }
+
+    async fn lose_quorum(&self) -> Result<(), DemoError> {
+        let mut plans = Vec::new();
+        for _ in 0..WAITING_PAYMENTS {
+            let request = AddInvoiceRequest { amount_msat: ANY_AMOUNT_MSAT, ..AddInvoiceRequest::default() };
+            let invoice = self.at_any(|client| client.add_invoice(request.clone())).await?;
+            plans.push(PaymentPlan::new("without a quorum", invoice.payment_request, 1));
+        }
+        let mut cluster = self.cluster.lock().await;
+        let mut has_survivor = false;
+        for replica in &mut cluster.replicas {
+            if replica.process.is_running() {
+                if has_survivor {
+                    replica.process.kill().await.map_err(ClusterError::from)?;
+                }
+                has_survivor = true;
+            }
+        }
+        drop(cluster);
+        for plan in plans {
+            let payer = self.traffic.payer().clone();
+            tokio::spawn(async move { payer.pay(&plan).await });
         }
         Ok(())
     }
