@@ -9,6 +9,7 @@ mod budget_admin;
 mod journal_copy;
 mod kubernetes;
 mod proxy;
+mod setup;
 
 use crate::backup_encryption::{decrypt_into_memory, is_encrypted, path_of};
 use crate::formats::Formats;
@@ -55,6 +56,11 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Prepare the LND or Core Lightning node on this machine: write its proxy's files, and a join file for the cluster.
+    ///
+    /// Run it as the node's user, while the node runs. It is safe to repeat, also while the proxy runs: it adds new
+    /// permissions, and keeps your changes to proxy.toml.
+    Setup(Box<setup::SetupArgs>),
     /// Create the files of a new cluster: seed, certificates, macaroon and one configuration per replica.
     ///
     /// Repeat a per-replica flag, such as --raft-address or --zone, once for each replica. The first value applies to
@@ -267,6 +273,7 @@ fn dispatch(cli: Result<Cli, clap::Error>, disguise: TestOverrides, formats: &dy
         Command::Restore(args) => restore(args, formats),
         Command::Run(args) if args.print_config => check(&args, false),
         Command::Run(args) => return run(&args, disguise),
+        Command::Setup(args) => setup::run(&args),
         Command::Proxy(args) => return proxy::run(&args),
     };
     outcome.map_or_else(|why| usage_error(&why), |()| ExitCode::SUCCESS)

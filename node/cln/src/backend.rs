@@ -22,6 +22,7 @@ mod session;
 mod store;
 
 use crate::frames::Socket;
+use crate::inspect::in_time;
 use futures::future::BoxFuture;
 use mux_raft_io::{ChannelError, PeerChannel};
 use muxd_front_node::{EndpointConfig, LndError, LndListener, LndNet};
@@ -34,6 +35,25 @@ use tokio::net::UnixStream;
 
 /// A function that connects to the plugin.
 type Connect = Box<dyn Fn() -> BoxFuture<'static, io::Result<Socket>> + Send + Sync>;
+
+/// Checks that the plugin at `socket` answers, and that CLN's version is supported. It does not ask for HTLCs, so a
+/// running proxy is unaffected.
+///
+/// # Errors
+/// A message with the problem and the remedy.
+pub async fn check_plugin(socket: &Path) -> Result<(), String> {
+    let stream = UnixStream::connect(socket).await.map_err(|error| {
+        format!(
+            "cannot reach {}: {error}: start Core Lightning with mux-cln-plugin, or correct cln.socket",
+            socket.display()
+        )
+    })?;
+    let check = async {
+        let (plugin, _messages) = client::PluginClient::open(Box::new(stream)).await?;
+        session::Info::checked(&plugin).await.map(drop)
+    };
+    in_time(check).await?.map_err(|status| status.message().to_owned())
+}
 
 /// The transport from a proxy to its CLN. Clones share one backend.
 #[derive(Clone, derive_more::Debug)]

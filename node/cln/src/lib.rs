@@ -7,9 +7,11 @@
 //!   and the replicas make to an LND, so they handle both kinds of node with the same code.
 //!
 //! `protocol` has the messages between the two, `rpc` has CLN's own types, and [`frames`] reads and writes both.
+//! [`inspect`] reads a node's settings for `muxd setup`.
 
 pub mod backend;
 pub mod frames;
+pub mod inspect;
 pub mod plugin;
 mod protocol;
 mod rpc;

@@ -5,6 +5,7 @@ mod channel_points;
 mod firewall_calls;
 mod graph_calls;
 mod journal_calls;
+mod macaroon_calls;
 mod payment_calls;
 mod permissions;
 mod preimages;

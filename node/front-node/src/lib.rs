@@ -1,6 +1,8 @@
 //! The client for a front node, which is one LND identity behind one or more endpoints.
 //!
 //! * [`FrontNodeConfig`] holds a front node's addresses, identity and credentials.
+//! * [`join`] reads and writes the file that introduces a front node to a cluster.
+//! * [`permissions`] lists the calls that each LND macaroon must permit.
 //! * [`Dialer`] finds the active endpoint (LND has its own leader election) and runs the preflight checks in [`gate`].
 //! * [`VerifiedNodes`] caches the results of those checks, so that a reconnect does not wait for `GetInfo`.
 //! * [`LocalLnd`] is the proxy's dialer. It has one endpoint and accepts any node identity.
@@ -25,12 +27,14 @@ mod endpoint_tls;
 mod endpoints;
 mod error;
 pub mod gate;
+pub mod join;
 mod kind;
 mod listing;
 mod local_lnd;
 mod logged_errors;
 mod net;
 mod new_htlcs;
+pub mod permissions;
 mod replay_guard;
 pub mod stream;
 mod tls;

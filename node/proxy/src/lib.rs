@@ -12,6 +12,7 @@
 //!   cluster's settlements from other interceptors. `spending` caps the replicas' outgoing payments.
 //! * `service` combines these parts, `run` adds the listeners, and `config` loads `proxy.toml`.
 //! * `cln` configures a Core Lightning node in the place of LND. [`muxd_cln::backend`] then serves LND's calls.
+//! * `setup` writes `proxy.toml`, the credentials and the join file. `connection_check` tries them on the node.
 //! * `listener_tls` loads and reloads the certificates of the listeners.
 //! * `hot_restart` hands over to a new process. `standby` is the process that takes over after a crash.
 //! * `telemetry` records the metrics, and `http_server` serves them and the probes.
@@ -24,6 +25,7 @@ mod clients;
 mod cln;
 mod closing;
 mod config;
+mod connection_check;
 mod console;
 mod error;
 mod event_filter;
@@ -40,6 +42,7 @@ mod passthrough;
 mod routing;
 mod run;
 mod service;
+mod setup;
 mod slot;
 mod spending;
 mod standby;
@@ -47,6 +50,7 @@ mod telemetry;
 mod upstream;
 
 pub use config::{FILES_OF_LND, Interceptor, ProxyConfig};
+pub use connection_check::check_connection;
 pub use error::ProxyError;
 pub use handover_channel::{HandoverChannel, own_command};
 pub use hot_restart::hand_over;
@@ -55,4 +59,5 @@ pub use journal::{MemoryJournalDisk, check_journal_parsers, read_journal_directo
 pub use listener::ListenerKind;
 pub use run::Proxy;
 pub use service::Service;
+pub use setup::{SetupOptions, SetupOutcome, set_up};
 pub use standby::{ParentProcess, StandbyMode, become_active, supervise};

@@ -4,8 +4,8 @@ use super::{fatal_error, usage_error};
 use clap::Args;
 use metrics_exporter_prometheus::PrometheusHandle;
 use muxd_proxy::{
-    FILES_OF_LND, HandoverChannel, ParentProcess, Proxy, ProxyConfig, StandbyMode, become_active, hand_over,
-    own_command, serve_liveness, supervise,
+    FILES_OF_LND, HandoverChannel, ParentProcess, Proxy, ProxyConfig, StandbyMode, become_active,
+    check_connection, hand_over, own_command, serve_liveness, supervise,
 };
 use muxd_replica::config::{ConfigError, Problem};
 use muxd_replica::shutdown;
@@ -38,6 +38,10 @@ pub(super) struct ProxyArgs {
     /// Validate the configuration and report all errors, without starting the proxy.
     #[arg(long)]
     check: bool,
+    /// With --check, also contact the node to check its address, certificate, flags and macaroons. A running proxy is
+    /// unaffected.
+    #[arg(long, requires = "check")]
+    connect: bool,
     /// How to run the standby process that takes over when the active proxy dies.
     #[arg(long, value_enum, value_name = "MODE", default_value = "spawn")]
     standby: StandbyMode,
@@ -48,19 +52,7 @@ pub(super) struct ProxyArgs {
 
 pub(super) fn run(args: &ProxyArgs) -> ExitCode {
     if args.check {
-        return match ProxyConfig::load(&args.config, &args.overrides) {
-            Ok((config, warnings)) => {
-                warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-                println!(
-                    "{}: valid proxy configuration for {} at {}",
-                    args.config.display(),
-                    if config.lnd.cln.is_some() { "Core Lightning" } else { "LND" },
-                    config.lnd.address
-                );
-                ExitCode::SUCCESS
-            }
-            Err(error) => usage_error(&error.to_string()),
-        };
+        return check(args).map_or_else(|why| usage_error(&why), |()| ExitCode::SUCCESS);
     }
     // Disable core dumps. A dump would contain LND's TLS key and delay the standby's takeover, and systemd ignores
     // SuccessExitStatus for a process that dumped core.
@@ -78,6 +70,27 @@ pub(super) fn run(args: &ProxyArgs) -> ExitCode {
         Err(StartError::Config(error)) => usage_error(&error),
         Err(StartError::Start(error)) => fatal_error(&error.to_string()),
     }
+}
+
+fn check(args: &ProxyArgs) -> Result<(), String> {
+    let (config, warnings) =
+        ProxyConfig::load(&args.config, &args.overrides).map_err(|error| error.to_string())?;
+    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    let (file, node) =
+        (args.config.display(), if config.lnd.cln.is_some() { "Core Lightning" } else { "LND" });
+    if args.connect {
+        let runtime = tokio::runtime::Runtime::new().map_err(|error| error.to_string())?;
+        let warnings =
+            runtime.block_on(Box::pin(check_connection(&config))).map_err(|why| format!("{file}: {why}"))?;
+        warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    }
+    println!("{file}: valid proxy configuration for {node} at {}", config.lnd.address);
+    if args.connect {
+        println!("{node} answers, and the proxy can use it");
+    } else {
+        println!("{node} was not contacted: add --connect to check it too");
+    }
+    Ok(())
 }
 
 enum StartError {

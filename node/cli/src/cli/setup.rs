@@ -1,0 +1,71 @@
+//! `muxd setup`: prepares a front node, says what to do next, and can run the proxy.
+
+use clap::Args;
+use muxd_proxy::{SetupOptions, SetupOutcome, set_up};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::Command;
+
+#[derive(Debug, Args)]
+pub(super) struct SetupArgs {
+    #[command(flatten)]
+    options: SetupOptions,
+    /// Then run the proxy, unless it is already running.
+    #[arg(long)]
+    run: bool,
+}
+
+pub(super) fn run(args: &SetupArgs) -> Result<(), String> {
+    let runtime = tokio::runtime::Runtime::new().map_err(|error| error.to_string())?;
+    let outcome = runtime.block_on(Box::pin(set_up(&args.options, Path::new("."))))?;
+    outcome.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    println!("{}", outcome.summary);
+    outcome.written.iter().for_each(|path| println!("wrote {}", path.display()));
+    if outcome.written.is_empty() {
+        println!("all files are up to date");
+    }
+    for (number, step) in (1..).zip(next_steps(&outcome, args.run)) {
+        println!("\n{number}. {step}");
+    }
+    if !args.run {
+        return Ok(());
+    }
+    if outcome.is_running {
+        println!("\nThe proxy is already running.");
+        return Ok(());
+    }
+    // A new program has no admin macaroon in its memory, and has the command line that a standby and a reload repeat.
+    let name = std::env::args_os().next().unwrap_or_else(|| "muxd".into());
+    let program = std::env::current_exe().map_err(|error| error.to_string())?;
+    let error = Command::new(program).arg0(name).args(["proxy", "--config"]).arg(&outcome.config).exec();
+    Err(format!("cannot start the proxy: {error}"))
+}
+
+fn next_steps(outcome: &SetupOutcome, starts_proxy: bool) -> Vec<String> {
+    let (config, join) = (outcome.config.display(), outcome.join_file.display());
+    let mut steps = Vec::new();
+    if outcome.needs_node_restart {
+        steps.push("Restart lightningd, so that it loads mux-cln-plugin. The proxy waits for it.".to_owned());
+    }
+    if outcome.is_running && outcome.needs_reload {
+        steps.push("Reload the proxy: send it SIGHUP, or run `systemctl reload` for its unit.".to_owned());
+    } else if !outcome.is_running && !starts_proxy {
+        steps.push(format!("Start the proxy:\n     muxd proxy --config {config}"));
+    }
+    if outcome.written.contains(&outcome.join_file) {
+        steps.push(format!(
+            "Give {join} to the cluster, and keep it secret. For a new cluster, with one --join for each node:\n     \
+             muxd init --dir mux-cluster --join {join}\n   \
+             For a running cluster, even if it already has this node:\n     \
+             muxcli --config muxd.toml front-node join {join}"
+        ));
+        if outcome.is_paying {
+            steps.push(format!(
+                "To send from a running cluster, copy {join} to every replica, where [[join_files]] in muxd.toml must \
+                 name it, and restart one replica at a time."
+            ));
+            steps.push("Grant each application that pays a budget: see docs/sending.md.".to_owned());
+        }
+    }
+    steps
+}

@@ -1,0 +1,80 @@
+//! Reads the identity and the settings of a running CLN from its RPC socket. The plugin need not be loaded.
+
+use crate::frames::{FrameReader, frame};
+use mux_machine::types::NodePubkey;
+use muxd_front_node::gate::check_cln_version;
+use muxd_lightning::keys::Network;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::UnixStream;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What a running CLN reports about itself.
+#[derive(Clone, Debug)]
+pub struct ClnSettings {
+    /// The node's identity key.
+    pub pubkey: NodePubkey,
+    /// The alias that the node announces.
+    pub alias: String,
+    /// The node's Bitcoin network.
+    pub network: Network,
+    /// The ports for peers and for gRPC.
+    pub ports: Vec<u16>,
+    /// The option `cltv-delta`.
+    pub cltv_delta: Option<u64>,
+    /// The option `conf`. If it is set, CLN does not read its usual configuration files.
+    pub conf: Option<PathBuf>,
+    /// The plugin's socket relative to the network's directory, if the plugin is loaded.
+    pub plugin_socket: Option<PathBuf>,
+}
+
+impl ClnSettings {
+    /// Asks the CLN whose RPC socket is `rpc`, and checks its version.
+    ///
+    /// # Errors
+    /// A message with the problem and the remedy.
+    pub async fn read(rpc: &Path) -> Result<Self, String> {
+        let info = in_time(call(rpc, "getinfo")).await??;
+        let text = |key: &str| info[key].as_str().unwrap_or_default();
+        check_cln_version(text("version"))?;
+        let listed = in_time(call(rpc, "listconfigs")).await??;
+        let options = &listed["configs"];
+        let bound = info["binding"].as_array().into_iter().flatten().map(|binding| &binding["port"]);
+        let ports = bound.chain([&options["grpc-port"]["value_int"]]);
+        Ok(Self {
+            pubkey: text("id").parse::<NodePubkey>().map_err(|error| error.to_string())?,
+            alias: text("alias").to_owned(),
+            network: text("network").parse::<Network>().map_err(|error| error.to_string())?,
+            ports: ports.filter_map(|port| u16::try_from(port.as_u64()?).ok()).collect(),
+            cltv_delta: options["cltv-delta"]["value_int"].as_u64(),
+            conf: options["conf"]["value_str"].as_str().map(PathBuf::from),
+            plugin_socket: options
+                .get("mux-socket")
+                .map(|option| PathBuf::from(option["value_str"].as_str().unwrap_or("mux.sock"))),
+        })
+    }
+}
+
+pub(crate) async fn in_time<T>(answer: impl Future<Output = T>) -> Result<T, String> {
+    let answer = tokio::time::timeout(CALL_TIMEOUT, answer).await;
+    answer.map_err(|_| "Core Lightning does not answer: wait until it has started, and try again".to_owned())
+}
+
+async fn call(rpc: &Path, method: &str) -> Result<Value, String> {
+    let explain = |error: std::io::Error| {
+        format!(
+            "cannot reach {}: {error}: start Core Lightning, and run this command as its user",
+            rpc.display()
+        )
+    };
+    let mut socket = UnixStream::connect(rpc).await.map_err(explain)?;
+    let request = frame(&json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": {} }));
+    socket.write_all(request.as_bytes()).await.map_err(explain)?;
+    let response = FrameReader::new(socket).next().await.unwrap_or_default();
+    let response: Value = serde_json::from_str(&response).unwrap_or_default();
+    let why = response["error"]["message"].as_str().unwrap_or("no response");
+    response.get("result").cloned().ok_or_else(|| format!("Core Lightning's {method} failed: {why}"))
+}

@@ -1,0 +1,58 @@
+//! The calls that bake and examine macaroons. Make them only after [`LndClient::asks_for_macaroons`] has succeeded.
+
+use super::{LndClient, LndError, Refusal};
+use crate::permissions::MacaroonRole;
+use mux_proto::lndapi::lnrpc::{
+    BakeMacaroonRequest, BakeMacaroonResponse, CheckMacPermRequest, MacaroonPermission,
+};
+use tonic::Code;
+
+const BAKE: &str = "/lnrpc.Lightning/BakeMacaroon";
+const CHECK: &str = "/lnrpc.Lightning/CheckMacaroonPermissions";
+
+impl LndClient {
+    /// Bakes a macaroon that permits exactly the calls of `role`. Earlier macaroons stay valid.
+    #[doc(hidden)]
+    pub async fn bake(&self, role: MacaroonRole) -> Result<Vec<u8>, LndError> {
+        let permission =
+            |method: &&str| MacaroonPermission { entity: "uri".into(), action: (*method).into() };
+        let request = BakeMacaroonRequest {
+            permissions: role.methods.iter().map(permission).collect(),
+            root_key_id: role.root_key_id,
+            allow_external_permissions: false,
+        };
+        let response: BakeMacaroonResponse = self.relay(BAKE, request).await?;
+        hex::decode(response.macaroon).map_err(|error| LndError::Rpc {
+            call: BAKE,
+            code: Code::Internal,
+            message: error.to_string(),
+        })
+    }
+
+    /// Returns the calls of `role` for which LND would reject `macaroon`, without making them.
+    #[doc(hidden)]
+    pub async fn denied_methods(
+        &self,
+        macaroon: &[u8],
+        role: MacaroonRole,
+    ) -> Result<Vec<&'static str>, LndError> {
+        let mut denied = Vec::new();
+        for &method in role.methods {
+            let request = CheckMacPermRequest {
+                macaroon: macaroon.to_vec().into(),
+                permissions: Vec::new(),
+                full_method: method.to_owned(),
+                check_default_perms_from_full_method: true,
+            };
+            match self.relay::<_, ()>(CHECK, request).await {
+                Ok(()) => {}
+                Err(
+                    LndError::Refused(Refusal::Macaroon { .. })
+                    | LndError::Rpc { code: Code::InvalidArgument, .. },
+                ) => denied.push(method),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(denied)
+    }
+}

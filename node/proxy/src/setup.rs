@@ -1,0 +1,232 @@
+//! `muxd setup`, which prepares the node on this machine for a cluster.
+//!
+//! It only reads from the node, bakes macaroons and replaces files atomically. It never intercepts, revokes a macaroon or
+//! signals a process, so it is safe next to a running proxy.
+//!
+//! * `options` is the command line. `node` finds the node, with `lnd`, `lnd_conf` and `cln` for each kind.
+//! * `document` edits TOML without losing comments, `files` writes, and `ports` picks ports.
+
+mod cln;
+mod document;
+mod files;
+mod lnd;
+mod lnd_conf;
+mod node;
+mod options;
+mod ports;
+#[cfg(test)]
+mod tests;
+
+pub use options::SetupOptions;
+
+use crate::config::ProxyConfig;
+use crate::connection_check::check_connection;
+use document::Document;
+use files::Files;
+use mux_raft_io::text_file::read_pem;
+use muxd_common::input::address::Address;
+use muxd_front_node::join::{JoinEndpoint, JoinFile, parse_alias};
+use node::{Backend, Node};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+const CONFIG: &str = "proxy.toml";
+
+/// The file that remembers `--alias` and `--host`, because the join file may be moved away.
+const RECORD: &str = "setup.toml";
+
+/// What [`set_up`] did, and what is left to the operator.
+#[derive(Debug)]
+pub struct SetupOutcome {
+    /// The node and its addresses, as text.
+    pub summary: String,
+    /// The path of `proxy.toml`.
+    pub config: PathBuf,
+    /// The path of the join file.
+    pub join_file: PathBuf,
+    /// The files that are new or have changed.
+    pub written: Vec<PathBuf>,
+    /// Problems that do not prevent the node's use.
+    pub warnings: Vec<String>,
+    /// Whether the proxy is running.
+    pub is_running: bool,
+    /// Whether the proxy's configuration or its own macaroon has changed.
+    pub needs_reload: bool,
+    /// Whether the join file makes the node a paying node.
+    pub is_paying: bool,
+    /// Whether Core Lightning has yet to load the plugin.
+    pub needs_node_restart: bool,
+}
+
+/// Creates or updates the proxy's files, and the node's join file in `join_dir`.
+///
+/// # Errors
+/// A message with the problem and the remedy. The call can then be repeated.
+pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> Result<SetupOutcome, String> {
+    let node = Box::pin(Node::find(options)).await?;
+    let dir = node.proxy_dir(options)?;
+    // Concurrent commands must see each other's ports. Some network file systems cannot lock a directory.
+    let _lock = std::fs::File::open(join_dir).ok().filter(|dir| dir.lock().is_ok());
+    let (mut document, mut record) = (Document::read(dir.join(CONFIG))?, Document::read(dir.join(RECORD))?);
+    node.claim(&mut document)?;
+    let (alias, host) = choose_names(options, &node, &mut record)?;
+    let join_file = join_dir.join(format!("{alias}.join"));
+    if JoinFile::read(&join_file).is_ok_and(|other| other.pubkey != node.pubkey) {
+        return Err(format!(
+            "{} belongs to another node: remove it, or pass another --alias",
+            join_file.display()
+        ));
+    }
+    configure(&mut document, options, &host, [node.ports.clone(), ports::of_join_files(join_dir)].concat())?;
+
+    let mut files = Files::in_new_dir(&dir)?;
+    let baked = match &node.backend {
+        Backend::Lnd(lnd) => Some(Box::pin(lnd.bake_all(&document, &mut files)).await?),
+        Backend::Cln(_) => None,
+    };
+    // Validate first, because a running proxy starts each new standby from the file on disk.
+    files.write_checked(&document.path, document.text().as_bytes(), |draft| load(draft).map(drop))?;
+    files.write(&record.path, record.text().as_bytes())?;
+    let (config, mut warnings) = load(&document.path)?;
+    let (macaroon, paying_macaroon) = match baked {
+        Some(baked) => baked,
+        None => (config.lnd.cln.as_ref().ok_or("proxy.toml has no [cln]")?.macaroon()?, None),
+    };
+    let needs_node_restart = match &node.backend {
+        Backend::Cln(cln) => cln.prepare(&mut files, &mut warnings)?,
+        Backend::Lnd(_) => false,
+    };
+    if !needs_node_restart {
+        warnings
+            .extend(Box::pin(check_connection(&config)).await.map_err(|why| files::at(&document.path, why))?);
+    }
+
+    let listeners = config.listeners().map(|(_, listen)| listen).chain([config.metrics.listen]);
+    let join = JoinFile {
+        network: node.network,
+        kind: node.kind(),
+        pubkey: node.pubkey,
+        alias,
+        endpoints: vec![endpoint(&config, &host)?],
+        macaroon,
+        paying_macaroon,
+        ports: listeners.map(|listen| listen.port()).chain(node.ports.iter().copied()).collect(),
+    };
+    files.write_checked(&join_file, join.to_toml().as_bytes(), |draft| JoinFile::read(draft).map(drop))?;
+    Ok(SetupOutcome {
+        summary: summary(&join, &config),
+        is_running: Box::pin(is_running(&config)).await,
+        needs_reload: files.written.contains(&document.path) || files.written.contains(&config.lnd.macaroon),
+        is_paying: join.paying_macaroon.is_some(),
+        config: document.path,
+        join_file,
+        written: files.written,
+        warnings,
+        needs_node_restart,
+    })
+}
+
+/// Returns the alias and the host, and puts them into `record`.
+fn choose_names(
+    options: &SetupOptions,
+    node: &Node,
+    record: &mut Document,
+) -> Result<(String, String), String> {
+    let known = record.string("join", "alias");
+    let alias = options.alias.as_deref().or(known).unwrap_or(&node.alias);
+    let alias =
+        parse_alias(alias).map_err(|why| format!("cannot use {alias:?} ({why}): pass --alias NAME"))?;
+    if let Some(known) = known.filter(|known| *known != alias) {
+        return Err(format!(
+            "this node is set up as {known}: for another node, pass --lnd-dir or --cln-dir; to rename it, edit {}",
+            record.path.display()
+        ));
+    }
+    let host =
+        options.host.as_deref().or_else(|| record.string("join", "host")).unwrap_or("127.0.0.1").to_owned();
+    record.set("join", "alias", alias.as_str())?;
+    record.set("join", "host", host.as_str())?;
+    Ok((alias, host))
+}
+
+/// Adds the listeners that are missing, and applies the options. New listeners avoid the ports in `taken`.
+fn configure(
+    document: &mut Document,
+    options: &SetupOptions,
+    host: &str,
+    taken: Vec<u16>,
+) -> Result<(), String> {
+    let port = match document.string("cluster", "listen").map(muxd_common::input::address::listener) {
+        None if !document.has("cluster") => Some(ports::free(ports::CLUSTER, &taken)?),
+        Some(Ok(listen)) if listen.ip().is_loopback() && options.host.is_some() => Some(listen.port()),
+        _ => None,
+    };
+    if let Some(port) = port {
+        document.set("cluster", "listen", address(host, port)?.listening().to_string())?;
+    }
+    if document.is_new() {
+        let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free(ports::METRICS, &taken)?));
+        document.set("metrics", "listen", listen.to_string())?;
+    }
+    if options.sending && !document.has("sending") {
+        document.set("sending", "macaroon", "paying.macaroon")?;
+        document.set("sending", "caller_macaroon", "tracking.macaroon")?;
+    }
+    if let Some((per_payment, per_day)) = options.per_payment.zip(options.per_day) {
+        if per_payment > per_day {
+            return Err("--per-payment exceeds --per-day: lower the first, or raise the second".to_owned());
+        }
+        document.set("sending", "payment_max_sat", per_payment)?;
+        document.set("sending", "day_max_sat", per_day)?;
+    }
+    Ok(())
+}
+
+fn address(host: &str, port: u16) -> Result<Address, String> {
+    let text = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    let address = Address::parse(&text, None).map_err(|error| error.to_string())?;
+    address.doubt().map_or(Ok(address), |(wrong, remedy)| Err(format!("{wrong}: {remedy}")))
+}
+
+fn load(path: &Path) -> Result<(ProxyConfig, Vec<String>), String> {
+    let (config, warnings) = ProxyConfig::load(path, &[]).map_err(|error| error.to_string())?;
+    Ok((config, warnings.iter().map(ToString::to_string).collect()))
+}
+
+fn endpoint(config: &ProxyConfig, host: &str) -> Result<JoinEndpoint, String> {
+    let port = config.cluster.ok_or("proxy.toml has no [cluster]")?.listen.port();
+    let pem = read_pem(&config.lnd.tls_cert).map_err(|error| files::at(&config.lnd.tls_cert, error))?;
+    Ok(JoinEndpoint {
+        address: address(host, port)?.to_string(),
+        tls_cert: String::from_utf8_lossy(&pem).into_owned(),
+    })
+}
+
+/// Returns whether a port of the proxy presents its certificate.
+async fn is_running(config: &ProxyConfig) -> bool {
+    let Some((_, listen)) = config.listeners().last() else { return false };
+    let Some(dialer) = config.firewall_dialer() else { return false };
+    !ports::is_free(listen) && dialer.connect_unchecked().await.is_ok()
+}
+
+fn summary(join: &JoinFile, config: &ProxyConfig) -> String {
+    let kind = join.kind.label().to_uppercase();
+    let mut lines = vec![format!("node:    {} ({kind} on {}), {}", join.alias, join.network, join.pubkey)];
+    for JoinEndpoint { address, .. } in &join.endpoints {
+        let is_local = Address::parse(address, None).is_ok_and(|address| address.is_loopback());
+        let note = if is_local {
+            "for replicas on other machines, pass --host"
+        } else {
+            "let only the replicas reach it"
+        };
+        lines.push(format!("proxy:   {address} ({note})"));
+    }
+    lines.push(format!("health:  http://{}/readyz", config.metrics.listen));
+    if let Some(cap) = &config.lnd.sending {
+        lines.push(format!(
+            "sending: up to {} sat per payment and {} sat per day",
+            cap.payment_max_sat, cap.day_max_sat
+        ));
+    }
+    lines.join("\n")
+}

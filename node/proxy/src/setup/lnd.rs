@@ -1,0 +1,104 @@
+//! Bakes LND's macaroons. The admin macaroon stays in memory.
+
+use super::document::Document;
+use super::files::{Files, at, read_or_empty};
+use super::lnd_conf::LndConf;
+use mux_proto::lnrpc::GetInfoResponse;
+use muxd_common::input::encoded;
+use muxd_front_node::permissions::{LINK, MacaroonRole, PAYING, PROXY, TRACKING};
+use muxd_front_node::{EndpointConfig, LndClient, LndError, LocalLnd, Refusal, TlsNet};
+use std::path::Path;
+use std::sync::Arc;
+
+pub(super) struct Lnd {
+    pub(super) conf: LndConf,
+    admin: LndClient,
+}
+
+impl Lnd {
+    pub(super) async fn connect(
+        dir: &Path,
+        flags: &[(String, String)],
+    ) -> Result<(Self, GetInfoResponse), String> {
+        let conf = LndConf::read(dir, flags)?;
+        let endpoint =
+            EndpointConfig { address: conf.address.clone(), tls_cert: conf.tls_cert.clone().into() };
+        let dialer = LocalLnd::new(Arc::new(TlsNet), &endpoint, conf.admin_macaroon.clone());
+        let admin = Box::pin(dialer.connect_authorized()).await.map_err(explain)?;
+        let info = admin.checked_info().await.map_err(explain)?;
+        Ok((Self { conf, admin }, info))
+    }
+
+    /// Brings all macaroons up to date, and returns those for the replicas: the link's, and the one for payments.
+    pub(super) async fn bake_all(
+        &self,
+        config: &Document,
+        files: &mut Files,
+    ) -> Result<(Vec<u8>, Option<Vec<u8>>), String> {
+        for (section, role) in [("lnd", PROXY), ("sending", PAYING)] {
+            if let Some(path) = config.file(section, "macaroon") {
+                self.update(&path, role, config, files).await?;
+            }
+        }
+        let link = self.update(&config.path.with_file_name("link.macaroon"), LINK, config, files).await?;
+        let Some(path) = config.file("sending", "caller_macaroon") else { return Ok((link, None)) };
+        Ok((link, Some(self.update(&path, TRACKING, config, files).await?)))
+    }
+
+    /// Returns the macaroon in `path`, after replacing it if it does not suit `role`.
+    async fn update(
+        &self,
+        path: &Path,
+        role: MacaroonRole,
+        config: &Document,
+        files: &mut Files,
+    ) -> Result<Vec<u8>, String> {
+        let old = encoded::macaroon(&read_or_empty(path)?).into_owned();
+        let is_macaroon = encoded::is_of_lnd(&old);
+        if is_macaroon && self.suits(&old, role).await.map_err(explain)? {
+            return Ok(old);
+        }
+        // A wrong path in proxy.toml must not destroy one of LND's own files.
+        let is_own = is_macaroon && path.parent() == config.path.parent() && path != self.conf.admin_macaroon;
+        if !old.is_empty() && !is_own {
+            let why = "this file lacks the right permissions, and may have other uses: name a new file in proxy.toml";
+            return Err(at(path, why));
+        }
+        let new = self.admin.bake(role).await.map_err(explain)?;
+        files.write(path, &new)?;
+        Ok(new)
+    }
+
+    async fn suits(&self, macaroon: &[u8], role: MacaroonRole) -> Result<bool, LndError> {
+        // No macaroon that can pay may enter the join file.
+        if [LINK, TRACKING].contains(&role) && self.admin.denied_methods(macaroon, PAYING).await?.is_empty() {
+            return Ok(false);
+        }
+        Ok(self.admin.denied_methods(macaroon, role).await?.is_empty())
+    }
+}
+
+fn explain(error: LndError) -> String {
+    const ADDRESS: &str = "if LND's gRPC address is not in lnd.conf, pass --lnd-option rpclisten=HOST:PORT";
+    match error {
+        LndError::Refused(Refusal::Macaroon { reason, .. }) => {
+            format!("LND rejects the admin macaroon ({reason}): pass --lnd-option adminmacaroonpath=FILE")
+        }
+        LndError::Refused(
+            Refusal::MacaroonFile { path, reason } | Refusal::CertificateFile { path, reason },
+        ) => {
+            at(&path, format!("{reason}: run this command as LND's user, or set the path with --lnd-option"))
+        }
+        LndError::Refused(Refusal::Certificate { endpoint, path }) => {
+            format!("{endpoint} does not present {}, so it may be another node: {ADDRESS}", path.display())
+        }
+        LndError::Unreachable { endpoint, reason } => {
+            format!("cannot reach LND at {endpoint} ({reason}): start it; {ADDRESS}")
+        }
+        LndError::Rpc { message, .. } if message.contains("must be an existing URI") => {
+            "this LND lacks calls that the cluster needs: use a release, or build it with the tag chainrpc"
+                .to_owned()
+        }
+        other => other.to_string(),
+    }
+}

@@ -1,0 +1,156 @@
+//! Finds the node on this machine, and the directory of its proxy.
+
+use super::cln::Cln;
+use super::document::Document;
+use super::files::{absolute, at};
+use super::lnd::Lnd;
+use super::{CONFIG, SetupOptions};
+use crate::connection_check::check_front_node;
+use mux_machine::types::NodePubkey;
+use muxd_front_node::NodeKind;
+use muxd_lightning::keys::Network;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+const LND_DIRS: [&str; 2] = ["~/.lnd", "/var/lib/lnd"];
+const CLN_DIRS: [&str; 2] = ["~/.lightning", "/var/lib/lightning"];
+
+/// The directories in which the systemd units expect `proxy.toml`.
+const UNIT_DIRS: [&str; 2] = ["/etc/mux-proxy", "/etc/mux-cln-proxy"];
+
+/// A running node whose version and flags suit a cluster.
+pub(super) struct Node {
+    pub(super) pubkey: NodePubkey,
+    pub(super) alias: String,
+    pub(super) network: Network,
+    pub(super) ports: Vec<u16>,
+    pub(super) backend: Backend,
+    dir: PathBuf,
+}
+
+pub(super) enum Backend {
+    Lnd(Box<Lnd>),
+    Cln(Box<Cln>),
+}
+
+impl Node {
+    pub(super) async fn find(options: &SetupOptions) -> Result<Self, String> {
+        let (kind, dir) = locate(options)?;
+        let owner = fs::metadata(&dir).map_err(|error| at(&dir, error))?.uid();
+        if rustix::process::geteuid().is_root() && owner != 0 {
+            return Err(at(
+                &dir,
+                "run this command as this directory's owner, who could not read root's files",
+            ));
+        }
+        match kind {
+            NodeKind::Lnd => {
+                let (lnd, info) = Box::pin(Lnd::connect(&dir, &options.lnd_option)).await?;
+                let ((pubkey, network), ports) = (check_front_node(&info)?, lnd.conf.ports.clone());
+                Ok(Self {
+                    pubkey,
+                    alias: info.alias,
+                    network,
+                    ports,
+                    dir,
+                    backend: Backend::Lnd(Box::new(lnd)),
+                })
+            }
+            NodeKind::Cln if options.sending => {
+                Err("only LND front nodes send payments: omit --sending".to_owned())
+            }
+            NodeKind::Cln => {
+                let cln = Cln::connect(&dir).await?;
+                Ok(Self {
+                    pubkey: cln.settings.pubkey,
+                    alias: cln.settings.alias.clone(),
+                    network: cln.settings.network,
+                    ports: cln.settings.ports.clone(),
+                    dir: cln.dir.clone(),
+                    backend: Backend::Cln(Box::new(cln)),
+                })
+            }
+        }
+    }
+
+    pub(super) fn kind(&self) -> NodeKind {
+        match self.backend {
+            Backend::Lnd(_) => NodeKind::Lnd,
+            Backend::Cln(_) => NodeKind::Cln,
+        }
+    }
+
+    /// Prefers the directory of an existing proxy, because a second one would compete with it for the node's HTLCs.
+    pub(super) fn proxy_dir(&self, options: &SetupOptions) -> Result<PathBuf, String> {
+        let own = self.dir.join("mux-proxy");
+        let has_proxy =
+            |dir: &PathBuf| Document::read(dir.join(CONFIG)).is_ok_and(|file| self.is_named_in(&file));
+        let existing =
+            UNIT_DIRS.map(PathBuf::from).into_iter().chain([own.clone(), self.dir.clone()]).find(has_proxy);
+        match (options.dir.as_deref().map(absolute), existing) {
+            (Some(given), Some(existing)) if !has_proxy(&given) => Err(format!(
+                "this node already has a proxy in {}: omit --dir, or move its files",
+                existing.display()
+            )),
+            (given, existing) => Ok(given.or(existing).unwrap_or(own)),
+        }
+    }
+
+    /// Writes the node's section into a new `proxy.toml`, or checks that an existing one is for this node.
+    pub(super) fn claim(&self, config: &mut Document) -> Result<(), String> {
+        let text = |path: &Path| path.display().to_string();
+        match &self.backend {
+            Backend::Lnd(lnd) if config.is_new() => {
+                config.set("lnd", "address", lnd.conf.address.as_str())?;
+                config.set("lnd", "tls_cert", text(&lnd.conf.tls_cert))?;
+                config.set("lnd", "tls_key", text(&lnd.conf.tls_key))?;
+                config.set("lnd", "macaroon", "mux-proxy.macaroon")
+            }
+            Backend::Cln(cln) if config.is_new() => {
+                config.set("cln", "socket", text(&cln.socket()))?;
+                config.set("cln", "credentials_dir", "credentials")
+            }
+            _ if !self.is_named_in(config) => {
+                let why = "this file is for another node: pass another --dir, or correct lnd.tls_cert or cln.socket";
+                Err(at(&config.path, why))
+            }
+            // The default depends on the proxy's environment, which is unknown here.
+            Backend::Cln(_) if config.string("cln", "credentials_dir").is_none() => Err(at(
+                &config.path,
+                "set cln.credentials_dir to the directory with the proxy's mux.macaroon",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn is_named_in(&self, config: &Document) -> bool {
+        let real = |path: PathBuf| fs::canonicalize(&path).unwrap_or(path);
+        match &self.backend {
+            Backend::Lnd(lnd) => config
+                .file("lnd", "tls_cert")
+                .is_some_and(|path| fs::read(path).ok() == fs::read(&lnd.conf.tls_cert).ok()),
+            Backend::Cln(cln) => config.file("cln", "socket").map(real) == Some(real(cln.socket())),
+        }
+    }
+}
+
+fn locate(options: &SetupOptions) -> Result<(NodeKind, PathBuf), String> {
+    let usual =
+        |dirs: [&str; 2]| dirs.into_iter().map(|dir| absolute(Path::new(dir))).find(|dir| dir.is_dir());
+    let found = match (options.lnd_dir.as_deref().map(absolute), options.cln_dir.as_deref().map(absolute)) {
+        (None, None) => (usual(LND_DIRS), usual(CLN_DIRS)),
+        given => given,
+    };
+    match found {
+        (Some(dir), None) => Ok((NodeKind::Lnd, dir)),
+        (None, Some(dir)) => Ok((NodeKind::Cln, dir)),
+        (Some(lnd), Some(cln)) => {
+            Err(format!("found two nodes: pass --lnd-dir {} or --cln-dir {}", lnd.display(), cln.display()))
+        }
+        (None, None) => Err(format!(
+            "found no node in {}: run this command as the node's user, or pass --lnd-dir or --cln-dir",
+            [LND_DIRS, CLN_DIRS].concat().join(", ")
+        )),
+    }
+}

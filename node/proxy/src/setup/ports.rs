@@ -1,0 +1,31 @@
+//! Picks ports that nothing else on this machine uses or is set up to use.
+
+use muxd_front_node::join::JoinFile;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use tokio::net::TcpSocket;
+
+pub(super) const CLUSTER: u16 = 10_019;
+pub(super) const METRICS: u16 = 9_102;
+
+/// The distance between candidates. Replicas, further LNDs and interceptors usually take the ports in between.
+const STEP: usize = 100;
+
+/// Returns the ports in the join files of `dir`, whose proxies may not be running yet.
+pub(super) fn of_join_files(dir: &Path) -> Vec<u16> {
+    let paths = super::files::list(dir).filter(|path| path.extension().is_some_and(|end| end == "join"));
+    paths.filter_map(|path| JoinFile::read(&path).ok()).flat_map(|join| join.ports).collect()
+}
+
+pub(super) fn free(first: u16, taken: &[u16]) -> Result<u16, String> {
+    (first..=u16::MAX)
+        .step_by(STEP)
+        .find(|port| !taken.contains(port) && is_free((Ipv4Addr::UNSPECIFIED, *port).into()))
+        .ok_or_else(|| format!("cannot find a free port from {first} on"))
+}
+
+/// Binds without listening, which does not keep a starting proxy from the port.
+pub(super) fn is_free(address: SocketAddr) -> bool {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+    socket.is_ok_and(|socket| socket.set_reuseaddr(true).is_ok() && socket.bind(address).is_ok())
+}

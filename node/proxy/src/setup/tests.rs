@@ -1,0 +1,126 @@
+use super::lnd_conf::LndConf;
+use super::*;
+use muxd_cln::frames::FrameReader;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::UnixListener;
+
+fn put(path: PathBuf, text: &str) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+}
+
+/// Serves the RPC socket of a CLN that will load the plugin at its next start.
+fn start_cln(parent: &Path, alias: &str, key_byte: &str) -> SetupOptions {
+    let (dir, id) = (parent.join(alias), key_byte.repeat(33));
+    put(dir.join("bitcoin/config"), "important-plugin=/opt/mux-cln-plugin\n");
+    let listener = UnixListener::bind(dir.join("bitcoin/lightning-rpc")).unwrap();
+    let info = format!(r#""id":"{id}","alias":"{alias}","version":"v26.06.6","network":"bitcoin""#);
+    tokio::spawn(async move {
+        while let Ok((mut socket, _)) = listener.accept().await {
+            if FrameReader::new(&mut socket).next().await.is_some() {
+                socket.write_all(format!("{{\"result\":{{{info}}}}}\n\n").as_bytes()).await.unwrap();
+            }
+        }
+    });
+    SetupOptions { cln_dir: Some(dir), ..SetupOptions::default() }
+}
+
+async fn run(options: &SetupOptions, dir: &Path) -> Result<(SetupOutcome, JoinFile), String> {
+    let outcome = Box::pin(set_up(options, dir)).await?;
+    JoinFile::read(&outcome.join_file).map(|join| (outcome, join))
+}
+
+#[tokio::test]
+async fn a_second_run_keeps_edits_ports_credentials_and_the_host() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = start_cln(dir.path(), "carol", "02");
+    let (first, local) = run(&options, dir.path()).await.unwrap();
+    assert!(first.needs_node_restart);
+    assert_eq!(fs::metadata(&first.join_file).unwrap().mode() & 0o777, 0o600);
+    let edited = fs::read_to_string(&first.config).unwrap() + "# mine\n[log]\nformat = 'json'\n";
+    fs::write(&first.config, &edited).unwrap();
+    assert!(run(&options, dir.path()).await.unwrap().0.written.is_empty());
+
+    let with_host = SetupOptions { host: Some("carol.example".to_owned()), ..options.clone() };
+    let (second, remote) = run(&with_host, dir.path()).await.unwrap();
+    assert!(second.needs_reload);
+    assert_eq!(fs::read_to_string(&first.config).unwrap(), edited.replacen("127.0.0.1", "0.0.0.0", 1));
+    assert_eq!((&remote.ports, &remote.macaroon), (&local.ports, &local.macaroon));
+    fs::remove_file(&first.join_file).unwrap();
+    assert_eq!(run(&options, dir.path()).await.unwrap().1, remote);
+}
+
+#[tokio::test]
+async fn two_nodes_share_no_port_and_no_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let (carol, dave) = (start_cln(dir.path(), "carol", "02"), start_cln(dir.path(), "dave", "03"));
+    let (outcome, first) = run(&carol, dir.path()).await.unwrap();
+    for (options, expected) in [
+        (SetupOptions { alias: Some("carol".to_owned()), ..dave.clone() }, "belongs to another node"),
+        (
+            SetupOptions { dir: outcome.config.parent().map(Path::to_owned), ..dave.clone() },
+            "is for another node",
+        ),
+        (SetupOptions { alias: Some("dave".to_owned()), ..carol.clone() }, "set up as carol"),
+        (SetupOptions { dir: Some(dir.path().join("second")), ..carol.clone() }, "already has a proxy"),
+        (SetupOptions { sending: true, ..carol }, "only LND"),
+    ] {
+        let error = run(&options, dir.path()).await.unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    let (_, second) = run(&dave, dir.path()).await.unwrap();
+    assert!(first.ports.iter().all(|port| !second.ports.contains(port)));
+}
+
+#[test]
+fn a_port_with_a_listener_is_not_free() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    assert!(!ports::is_free(listener.local_addr().unwrap()));
+}
+
+#[test]
+fn a_layout_that_cannot_be_edited_is_left_alone() {
+    let (dir, text) = (tempfile::tempdir().unwrap(), "sending = { day_max_sat = 1 }");
+    put(dir.path().join(CONFIG), text);
+    let mut document = Document::read(dir.path().join(CONFIG)).unwrap();
+    assert!(document.set("sending", "day_max_sat", 2_i64).unwrap_err().contains("day_max_sat = 2"));
+    assert_eq!(document.text(), text);
+}
+
+#[test]
+fn lnd_conf_gives_the_address_and_the_network() {
+    let dir = tempfile::tempdir().unwrap();
+    for network in ["mainnet", "signet"] {
+        put(dir.path().join(format!("data/chain/bitcoin/{network}/admin.macaroon")), "");
+    }
+    assert!(LndConf::read(dir.path(), &[]).unwrap_err().contains("more than one"));
+    for (lines, expected) in [
+        ("; rpclisten=1", "127.0.0.1:10009"),
+        ("rpclisten=7", "127.0.0.1:7"),
+        ("rpclisten = \"0.0.0.0:7\"\r", "127.0.0.1:7"),
+        ("rpclisten=[::]", "[::1]:10009"),
+        ("rpclisten=unix:///a\nrpclisten=192.0.2.1\nrpclisten=:7", "127.0.0.1:7"),
+    ] {
+        put(dir.path().join("lnd.conf"), &format!("{lines}\nbitcoin.mainnet=false\nbitcoin.signet=1\n"));
+        let conf = LndConf::read(dir.path(), &[]).unwrap();
+        assert_eq!(conf.address, expected);
+        assert!(conf.admin_macaroon.ends_with("signet/admin.macaroon"));
+    }
+    let flags = [("rpclisten".to_owned(), "8".to_owned())];
+    assert_eq!(LndConf::read(dir.path(), &flags).unwrap().ports, [8, 8_080, 9_735]);
+}
+
+#[test]
+fn tlscertpath_applies_only_in_the_default_directory() {
+    let home = tempfile::tempdir().unwrap();
+    let other = home.path().join("other.cert");
+    put(other.clone(), "");
+    for (name, applies) in [(".lnd", true), ("alice", false)] {
+        let dir = home.path().join(name);
+        put(dir.join("tls.cert"), "");
+        put(dir.join("lnd.conf"), &format!("adminmacaroonpath=a\ntlscertpath={}", other.display()));
+        assert_eq!(LndConf::read(&dir, &[]).unwrap().tls_cert == other, applies);
+    }
+}
