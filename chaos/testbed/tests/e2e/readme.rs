@@ -18,7 +18,7 @@ const DEMO: &str = env!("CARGO_BIN_EXE_demo");
 /// cluster.
 const PAGES: [(&str, &[&str]); 4] = [
     (
-        "getting-started.md",
+        "manual-setup.md",
         &[
             "1. Start each LND",
             "2. Bake a macaroon",
@@ -146,11 +146,10 @@ async fn a_manual_that_is_not_true_is_found() {
         place: BlockLocation::In("".into()),
         what: BlockContent::Console(vec![line.into()]),
     };
-    machine.carry_out(&block("target/release/muxd init --dir mux-cluster")).await.unwrap();
+    machine.carry_out(&block("muxd init --dir mux-cluster")).await.unwrap();
     for wrong in [
         "muxd init --dir mux-cluster",
         "muxd adopt",
-        "cargo build --release -p mux",
         "muxcli --config mux-cluster/replica-1/muxd.toml status",
         "muxd run --config mux-cluster/replica-4/muxd.toml",
         "muxcli --config mux-cluster/replica-1/muxd.toml invoice watch",

@@ -18,6 +18,7 @@ mod forward_script;
 mod forwards;
 mod front_nodes;
 mod guarantees;
+mod guide;
 mod hints;
 mod hold_invoice;
 mod hub;

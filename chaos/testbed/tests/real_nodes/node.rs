@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// LND flags for a front node, as listed in docs/getting-started.md.
+/// LND flags for a front node, as listed in docs/manual-setup.md.
 pub const FRONT_NODE: &[&str] = &[
     "--requireinterceptor",
     "--store-final-htlc-resolutions",

@@ -115,7 +115,9 @@ pub fn lines_in(document: &str) -> Vec<DocumentedCommand> {
             continue;
         }
         if in_block {
-            block.push_str(line.trim().trim_start_matches("$ "));
+            // A prompt can name a machine.
+            let prompted = line.trim().split_once("$ ").filter(|(machine, _)| !machine.contains(' '));
+            block.push_str(prompted.map_or(line, |(_, command)| command).trim());
             block.push('\n');
             continue;
         }

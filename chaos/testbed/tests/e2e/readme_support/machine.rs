@@ -16,7 +16,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     net::Ipv4Addr,
-    os::unix::fs::{PermissionsExt as _, symlink},
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
     time::{Duration, Instant},
@@ -53,7 +53,7 @@ impl DocCommandRunner {
     pub async fn new(demo: &Path, aliases: &[&str]) -> Self {
         let dir = tempfile::Builder::new().prefix("mux-readme-").tempdir().unwrap();
         let base = dir.path();
-        for sub in ["bin", "ports", "logs", "target/release", "lnd"] {
+        for sub in ["bin", "ports", "logs", "lnd"] {
             fs::create_dir_all(base.join(sub)).unwrap();
         }
         let fifo = base.join("life");
@@ -375,7 +375,7 @@ fn ports(base: &Path) -> BTreeMap<u64, u16> {
     raft_ports
 }
 
-/// Writes the `muxd`, `muxcli`, `cargo` and `lncli` stand-ins that are on the operator's `PATH`.
+/// Writes the `muxd`, `muxcli` and `lncli` stand-ins that are on the operator's `PATH`.
 fn scripts(base: &Path, demo: &Path) {
     let (life, ports, demo) = (base.join("life"), base.join("ports"), demo.display());
     for program in ["muxd", "muxcli"] {
@@ -395,9 +395,6 @@ fn scripts(base: &Path, demo: &Path) {
         );
         script(&base.join("bin").join(program), &text);
     }
-    // The binary is already built, so `cargo` only checks its arguments.
-    script(&base.join("bin/cargo"), "#!/bin/sh\n[ \"$*\" = 'build --release -p muxd' ]\n");
-    symlink(base.join("bin/muxd"), base.join("target/release/muxd")).unwrap();
     // The fake `lncli` creates the macaroon only if the requested permissions are exactly the calls in the code.
     let calls: Vec<_> = lnd::calls().into_iter().collect();
     let lncli = format!(
