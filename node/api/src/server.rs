@@ -2,8 +2,8 @@
 
 use crate::dispatch::{Dispatcher, dispatch};
 use crate::handlers::{
-    AddressApi, ApplicationApi, BooksApi, Cluster, ConsoleApi, Context, FirewallApi, Invoices, LedgerApi,
-    LnmuxService, RouteHints, SendingApi, Webhooks, add_lnd_services, answer_elsewhere,
+    AddressApi, ApplicationApi, BooksApi, Cluster, ConsoleApi, Context, FirewallApi, Invoices, JoinApi,
+    LedgerApi, LnmuxService, RouteHints, SendingApi, Webhooks, add_lnd_services, answer_elsewhere,
 };
 use crate::instrument::InstrumentLayer;
 use crate::rest::connection::Http1;
@@ -15,7 +15,9 @@ use mux_proto::mux::v1::books_service_server::BooksServiceServer;
 use mux_proto::mux::v1::cluster_service_server::ClusterServiceServer;
 use mux_proto::mux::v1::console_service_server::ConsoleServiceServer;
 use mux_proto::mux::v1::firewall_service_server::FirewallServiceServer;
+use mux_proto::mux::v1::inspection_service_server::InspectionServiceServer;
 use mux_proto::mux::v1::invoice_service_server::InvoiceServiceServer;
+use mux_proto::mux::v1::join_service_server::JoinServiceServer;
 use mux_proto::mux::v1::ledger_service_server::LedgerServiceServer;
 use mux_proto::mux::v1::paying_node_service_server::PayingNodeServiceServer;
 use mux_proto::mux::v1::route_hint_service_server::RouteHintServiceServer;
@@ -98,8 +100,10 @@ fn reflection() -> Result<Routes, String> {
         .with_service_name("mux.v1.ClusterService")
         .with_service_name("mux.v1.ConsoleService")
         .with_service_name("mux.v1.FirewallService")
+        .with_service_name("mux.v1.InspectionService")
         .with_service_name("mux.v1.InvoiceService")
         .with_service_name("mux.v1.LedgerService")
+        .with_service_name("mux.v1.JoinService")
         .with_service_name("mux.v1.PayingNodeService")
         .with_service_name("mux.v1.RouteHintService")
         .with_service_name("mux.v1.SendingService")
@@ -127,9 +131,11 @@ fn add_services(routes: Routes, context: Arc<Context>) -> axum::Router {
         .add_service(BooksServiceServer::new(BooksApi(Arc::clone(&context))))
         .add_service(ClusterServiceServer::new(Cluster(Arc::clone(&context))))
         .add_service(ConsoleServiceServer::new(ConsoleApi(Arc::clone(&context))))
+        .add_service(InspectionServiceServer::new(ConsoleApi(Arc::clone(&context))))
         .add_service(WebhookServiceServer::new(Webhooks(Arc::clone(&context))))
         .add_service(FirewallServiceServer::new(FirewallApi(Arc::clone(&context))))
         .add_service(RouteHintServiceServer::new(RouteHints(Arc::clone(&context))))
+        .add_service(JoinServiceServer::new(JoinApi(Arc::clone(&context))))
         .add_service(PayingNodeServiceServer::new(SendingApi(Arc::clone(&context))))
         .add_service(SendingServiceServer::new(SendingApi(Arc::clone(&context))))
         .add_service(InvoiceServiceServer::new(Invoices(Arc::clone(&context))));

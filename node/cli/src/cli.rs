@@ -24,8 +24,8 @@ use muxd_replica::config::{
     CheckedConfig, Cluster, Config, FEW_OR_EVEN_REMEDY, Problem, cluster_name, few_or_even, first_id,
 };
 use muxd_replica::init::{
-    API_PORT, AddReplica, ClusterPlan, METRICS_PORT, ReplicaPlan, SecretName, add_replica, next_steps,
-    next_steps_of_added, write_cluster,
+    API_PORT, AddReplica, ClusterPlan, FixedPorts, METRICS_PORT, ReplicaPlan, SecretName, add_replica,
+    next_steps_of_added, next_steps_of_joined, plan_joins, write_joined_cluster,
 };
 use muxd_replica::telemetry;
 use muxd_server::restore::{JournalCopy, restore_with_copies};
@@ -144,6 +144,10 @@ struct InitArgs {
     /// Directory for the cluster's files. It must be empty or not exist yet.
     #[arg(long, value_name = "DIR", required_unless_present = "kubernetes")]
     dir: Option<PathBuf>,
+    /// Join file from `muxd setup`, once per front node. The cluster uses the nodes' network, and avoids ports that are
+    /// taken. The Helm chart takes join files as a Secret instead.
+    #[arg(long, value_name = "FILE", conflicts_with = "kubernetes")]
+    join: Vec<PathBuf>,
     /// Print the Secret for the Helm chart, to pipe into `kubectl create -f -` or to seal. No files are written unless
     /// --dir is set.
     #[arg(long)]
@@ -158,9 +162,10 @@ struct InitArgs {
     /// Name of the cluster. Can contain lower-case letters, digits and '-'.
     #[arg(long, default_value = "mux", value_parser = cluster_name)]
     cluster_name: String,
-    /// Bitcoin network: mainnet, testnet, testnet4, signet, regtest or simnet.
-    #[arg(long, default_value = "regtest")]
-    network: Network,
+    /// Bitcoin network: mainnet, testnet, testnet4, signet, regtest or simnet. Default: the network of the join files, or
+    /// regtest without any.
+    #[arg(long)]
+    network: Option<Network>,
     /// Number of replicas. Use 3 or 5: a single replica tolerates no failure, and an even number tolerates no more
     /// failures than the odd number below it. With --kubernetes, this is the number of replica certificates, and the
     /// default is the chart's maximum of 7.
@@ -381,7 +386,7 @@ fn restore(args: RestoreArgs, formats: &dyn Formats) -> Result<(), String> {
 }
 
 fn init(args: &InitArgs) -> Result<(), String> {
-    let plan = plan(args)?;
+    let mut plan = plan(args)?;
     if let Some(wrong) = few_or_even(plan.replicas.len()) {
         eprintln!("warning: --replicas: {wrong}\n    -> {FEW_OR_EVEN_REMEDY}");
     }
@@ -389,15 +394,21 @@ fn init(args: &InitArgs) -> Result<(), String> {
         let name = SecretName { name: args.secret_name.clone(), namespace: Some(args.namespace.clone()) };
         return kubernetes::init(plan, args.dir.is_some(), &name);
     }
-    let written = write_cluster(&plan).map_err(|error| error.to_string())?;
-    print!("{}", next_steps(&plan, &written));
+    let fixed = FixedPorts {
+        raft: !args.raft_address.is_empty() || !args.raft_listen.is_empty(),
+        api: !args.api_listen.is_empty(),
+        metrics: !args.metrics_listen.is_empty(),
+    };
+    let joins = plan_joins(&mut plan, &args.join, args.network, fixed).map_err(|error| error.to_string())?;
+    let written = write_joined_cluster(&plan, &joins).map_err(|error| error.to_string())?;
+    print!("{}", next_steps_of_joined(&plan, &written, &joins));
     Ok(())
 }
 
 fn plan(args: &InitArgs) -> Result<ClusterPlan, String> {
     let mut plan = ClusterPlan::loopback(args.dir.clone().unwrap_or_default(), args.replicas);
     plan.name.clone_from(&args.cluster_name);
-    plan.network = args.network;
+    plan.network = args.network.unwrap_or(plan.network);
     if is_in_tilde(&plan.dir) {
         return Err(format!("--dir {}: {TILDE_REMEDY}", plan.dir.display()));
     }
@@ -459,8 +470,14 @@ fn create_replica_files(args: &AddReplicaArgs) -> Result<(), String> {
     replica.api_listen = args.api_listen.unwrap_or(replica.api_listen);
     replica.metrics_listen = args.metrics_listen.unwrap_or(replica.metrics_listen);
     replica.zone.clone_from(&args.zone);
-    let plan =
+    let mut plan =
         AddReplica { dir: args.dir.clone(), like: args.like.clone(), replica, hosts: args.host.clone() };
+    let fixed = FixedPorts {
+        raft: args.raft_address.is_some() || args.raft_listen.is_some(),
+        api: args.api_listen.is_some(),
+        metrics: args.metrics_listen.is_some(),
+    };
+    plan.fit_to_join_files(fixed).map_err(|error| error.to_string())?;
     let added = add_replica(&plan).map_err(|error| error.to_string())?;
     print!("{}", next_steps_of_added(&added));
     Ok(())

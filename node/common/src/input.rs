@@ -9,12 +9,14 @@
 //! * [`payment_request`] parses BOLT 11, and recognizes formats that are mistaken for it.
 //! * [`encoded`] decodes bytes that were saved as hexadecimal or Base64 text. For text files, see
 //!   [`mux_raft_io::text_file`].
+//! * [`credential`] reads a front node's certificate or macaroon, which may be inside a join file.
 //! * `mounted` checks the permissions of secret files. `mask` redacts a secret that was given in place of its path.
 //! * [`shown`] escapes untrusted text for output to a terminal.
 
 pub mod address;
 pub mod amount;
 pub mod count;
+pub mod credential;
 pub mod duration;
 pub mod encoded;
 pub mod foreign_invoice;

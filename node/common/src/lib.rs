@@ -2,6 +2,7 @@
 //! macaroons, an HTTP server and the JSON encoding of the REST API.
 
 pub mod config;
+pub mod connect_error;
 pub mod error_chain;
 pub mod http;
 pub mod input;

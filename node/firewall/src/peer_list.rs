@@ -25,7 +25,8 @@ pub fn select(mut peers: Vec<FirewallPeer>, request: &ListFirewallPeersRequest) 
     peers.sort_by_cached_key(|peer| {
         let alias =
             (request.order() == Order::Alias).then(|| (peer.alias.is_empty(), peer.alias.to_lowercase()));
-        (number(peer, request.order()), alias, peer.peer.clone())
+        let usage = request.by_slot_usage.then(|| slot_usage(peer.slots_used, peer.slots));
+        (usage, number(peer, request.order()), alias, peer.peer.clone())
     });
     if request.descending {
         peers.reverse();
@@ -47,6 +48,11 @@ pub fn rules_for(mut rules: FirewallRules, page: &[FirewallPeer]) -> FirewallRul
     FirewallRules { listed_peers: Vec::new(), ..rules }
 }
 
+/// Returns the occupied share of a channel's slots, in thousandths.
+pub(crate) fn slot_usage(used: u32, slots: u32) -> u32 {
+    used.saturating_mul(1_000) / slots.max(1)
+}
+
 fn number(peer: &FirewallPeer, order: Order) -> u64 {
     let incoming: HtlcTraffic = peer.incoming.unwrap_or_default();
     let day: HtlcCounts = incoming.last_day.unwrap_or_default();
@@ -63,6 +69,15 @@ fn number(peer: &FirewallPeer, order: Order) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_small_channel_sorts_before_a_busy_large_one() {
+        let peer = |(slots_used, slots)| FirewallPeer { slots_used, slots, ..Default::default() };
+        let request =
+            ListFirewallPeersRequest { by_slot_usage: true, descending: true, ..Default::default() };
+        let (page, _) = select([(100, 483), (30, 30), (0, 0)].map(peer).to_vec(), &request);
+        assert_eq!(page, [(30, 30), (100, 483), (0, 0)].map(peer));
+    }
 
     #[test]
     fn peers_are_found_by_alias_or_key_and_paged_in_order() {

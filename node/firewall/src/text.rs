@@ -72,6 +72,12 @@ pub fn parse_mode(text: &str) -> Result<Mode, String> {
         .ok_or_else(|| format!("{text:?} is not a mode: write fail, queue, queue_peer_initiated or block"))
 }
 
+/// Returns the `state` in the status of a running firewall.
+#[must_use]
+pub const fn state_name(is_enforcing: bool) -> &'static str {
+    if is_enforcing { "enforces" } else { "observes" }
+}
+
 /// Returns the name of a mode.
 #[must_use]
 pub fn mode_name(mode: Mode) -> &'static str {

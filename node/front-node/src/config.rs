@@ -1,6 +1,7 @@
 use mux_machine::machine::model::FrontNodePolicy;
 use mux_machine::types::NodePubkey;
-use mux_raft_io::text_file::read_pem;
+use mux_raft_io::text_file;
+use muxd_common::input::credential;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -49,7 +50,7 @@ impl CertificateSource {
     /// Returns the certificate as PEM text.
     pub fn read(&self) -> std::io::Result<Vec<u8>> {
         match self {
-            Self::File(path) => read_pem(path),
+            Self::File(path) => credential::read(path).map(|file| text_file::pem(&file).into_owned()),
             Self::Log(pem) => Ok(pem.clone().into_bytes()),
         }
     }

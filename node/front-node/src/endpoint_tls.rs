@@ -58,7 +58,7 @@ impl EndpointTls {
     pub(super) async fn config(&self) -> Result<Arc<ClientConfig>, TlsError> {
         let pem = match &self.endpoint.tls_cert {
             // Read asynchronously, because the file system may hang.
-            CertificateSource::File(path) => tokio::fs::read(path).await?,
+            CertificateSource::File(path) => muxd_common::input::credential::read_async(path).await?,
             CertificateSource::Log(pem) => pem.clone().into_bytes(),
         };
         let identity = match &self.identity {

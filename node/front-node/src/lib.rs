@@ -47,7 +47,9 @@ pub use client_identity::ClientIdentity;
 pub use config::{CertificateSource, EndpointConfig, FrontNodeConfig};
 pub use endpoint_tls::EndpointTls;
 pub use endpoints::{Dialer, EndpointConnection};
-pub use error::{LndError, NO_RECORDS, Refusal, are_macaroons_disabled, is_macaroon_missing, is_no_route};
+pub use error::{
+    LndError, NO_RECORDS, RENEW_JOIN_FILE, Refusal, are_macaroons_disabled, is_macaroon_missing, is_no_route,
+};
 pub use gate::NodeVersion;
 pub use kind::{BackendProperties, DeliveryOrder, FRONT_NODE_KIND, ForwardRefusal, NodeKind, ReplayScope};
 pub use listing::{commitment, listing};

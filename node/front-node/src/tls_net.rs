@@ -67,7 +67,7 @@ impl LndNet for TlsNet {
     }
 
     async fn macaroon(&self, file: &Path) -> io::Result<Vec<u8>> {
-        tokio::fs::read(file).await
+        muxd_common::input::credential::read_async(file).await
     }
 }
 

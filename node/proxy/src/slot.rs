@@ -39,7 +39,7 @@ pub(super) const PERMISSION_RETRY: Duration = Duration::from_secs(10);
 
 /// The warning for a macaroon from before the firewall existed.
 pub(super) const LACKS_EVENTS: &str = "the firewall cannot enforce limits or count outcomes, because the proxy's macaroon \
-     does not permit HTLC events: add uri:/routerrpc.Router/SubscribeHtlcEvents to lnd.macaroon";
+     does not permit HTLC events: run `muxd setup` again, or add uri:/routerrpc.Router/SubscribeHtlcEvents to lnd.macaroon";
 
 /// A function that the slot task calls with the firewall and the current Unix time.
 type FirewallCall = Box<dyn FnOnce(&mut Firewall, Duration) + Send>;

@@ -10,6 +10,7 @@ pub mod founding_order;
 pub mod grpc_timeout;
 pub mod init;
 mod ip_network;
+pub mod joined;
 pub mod kubernetes;
 pub mod link;
 pub mod lnurl;

@@ -110,6 +110,7 @@ pub const RPCS: &[Rpc] = &[
     rpc("/mux.v1.ClusterService/SaveBackup", OPERATE).without_quorum().long_lived(),
     rpc("/mux.v1.ClusterService/AcceptRestoration", OPERATE),
     rpc("/mux.v1.ClusterService/ConfirmBackup", OPERATE).without_quorum(),
+    rpc("/mux.v1.JoinService/JoinFrontNode", OPERATE),
     rpc("/mux.v1.ClusterService/AddFrontNode", OPERATE),
     granted(Administration, "/mux.v1.ClusterService/SetFrontNodeMode", OPERATE)
         .post("/mux/v1/front-node/mode"),
@@ -154,6 +155,10 @@ pub const RPCS: &[Rpc] = &[
     scoped("/mux.v1.ConsoleService/GetQrCode", READ_INVOICES).post("/mux/v1/invoice/qr").without_quorum(),
     scoped("/mux.v1.ConsoleService/ExportInvoices", READ_INVOICES).get("/mux/v1/invoices/export"),
     granted(Administration, "/mux.v1.ConsoleService/DrainReplica", OPERATE).post("/mux/v1/replica/drain"),
+    rpc("/mux.v1.InspectionService/ListChannelBalances", OFFCHAIN).get("/mux/v1/channels").without_quorum(),
+    granted(Administration, "/mux.v1.InspectionService/GetClusterTimeline", INFO)
+        .get("/mux/v1/timeline")
+        .without_quorum(),
     // Webhooks make replicas send requests, and their URLs can be secret.
     granted(Webhooks, "/mux.v1.WebhookService/AddWebhook", OPERATE),
     granted(Webhooks, "/mux.v1.WebhookService/ListWebhooks", OPERATE).get("/mux/v1/webhooks"),

@@ -136,7 +136,7 @@ impl Sender {
                     return Err(SendError::Unavailable(why));
                 }
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "timed out".to_owned(),
+                Err(_) => "timed out waiting for a quorum".to_owned(),
             };
             is_unknown = true;
             if Instant::now() + RETRY_PAUSE >= deadline || self.stop.is_cancelled() {

@@ -5,6 +5,7 @@
 
 mod applications;
 mod books;
+mod doctor;
 mod exits;
 mod golden_files;
 mod hold;

@@ -7,7 +7,7 @@ use super::peer_status::KnownPeers;
 use super::propose::Proposer;
 use super::read_rounds::LinearizableReader;
 use crate::beat::Ticker;
-use crate::consensus::{RaftStatus, RelayHandler, StateCell, TakeoverRequests};
+use crate::consensus::{ProposeError, RaftStatus, RelayHandler, StateCell, TakeoverRequests};
 use crate::latch::FatalErrorLatch;
 use crate::log::LogStore;
 use crate::machine::State;
@@ -122,6 +122,17 @@ impl LocalReplica {
 
     pub(crate) fn leader(&self) -> Option<ReplicaId> {
         self.with_metrics(|metrics| metrics.current_leader)
+    }
+
+    /// Returns the error for a call that no leader handled. Without a quorum, `last_failure` is only a symptom.
+    pub(crate) fn leader_unavailable(&self, last_failure: String) -> ProposeError {
+        if self.status.borrow().quorum {
+            return ProposeError::Unavailable(last_failure);
+        }
+        ProposeError::Unavailable(
+            "no quorum: this replica cannot reach a majority of the replicas; use another replica, or start those that are down"
+                .into(),
+        )
     }
 
     /// Returns the configured addresses, keyed by the id of the replica that currently holds each member slot.

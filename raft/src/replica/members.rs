@@ -160,7 +160,7 @@ impl Membership {
                 ChangeOutcome::NotLeader(reason) => reason,
             };
             if Instant::now() + PAUSE >= deadline {
-                return Err(ProposeError::Unavailable(reason).into());
+                return Err(self.local.leader_unavailable(reason).into());
             }
             sleep(PAUSE).await;
         }
@@ -362,7 +362,7 @@ impl Membership {
 
     /// Lists the members as the leader sees them.
     pub(crate) async fn members(&self) -> Result<Vec<MemberView>, ProposeError> {
-        let unavailable = |reason: String| ProposeError::Unavailable(reason);
+        let unavailable = |reason: String| self.local.leader_unavailable(reason);
         if self.local.status.borrow().leads {
             return Ok(self.member_views());
         }

@@ -187,7 +187,7 @@ impl Proposer {
             };
             tracing::trace!(%reason, leader = ?hint, "no leader accepted the proposal");
             if Instant::now() + LAST_TRY >= deadline {
-                return Err(ProposeError::Unavailable(reason));
+                return Err(self.local.leader_unavailable(reason));
             }
             sleep(RETRY_PAUSE).await;
         }

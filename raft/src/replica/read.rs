@@ -49,7 +49,7 @@ impl LinearizableReader {
                 }
             };
             if Instant::now() + RETRY_PAUSE >= deadline {
-                return Err(ProposeError::Unavailable(reason));
+                return Err(self.local.leader_unavailable(reason));
             }
             sleep(RETRY_PAUSE).await;
         }

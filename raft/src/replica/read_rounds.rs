@@ -120,7 +120,7 @@ pub(crate) async fn read_barrier(reader: &Arc<LinearizableReader>) -> Result<Log
         })
         .boxed()
     });
-    let late = || Err(ProposeError::Unavailable("the linearizable read timed out".into()));
+    let late = || Err(reader.local.leader_unavailable("the linearizable read timed out".into()));
     timeout_at(deadline, round.answer()).await.unwrap_or_else(|_| late())
 }
 

@@ -32,8 +32,13 @@ async fn without_a_quorum_proposals_and_reads_end_as_unavailable() {
         async { while !matches!(cluster.propose(leader).await, Err(ProposeError::Unavailable(_))) {} };
     tokio::time::timeout(WAIT_TIMEOUT, unavailable).await.expect("its lease ends");
     let (proposed, read) = tokio::join!(cluster.propose(leader), cluster.replica(leader).read_barrier());
-    assert!(matches!(proposed, Err(ProposeError::Unavailable(_))), "{proposed:?}");
-    assert!(matches!(read, Err(ProposeError::Unavailable(_))), "{read:?}");
+    let members = cluster.replica(leader).members().await;
+    for error in [proposed.err(), read.err(), members.err()] {
+        assert!(
+            matches!(&error, Some(ProposeError::Unavailable(why)) if why.starts_with("no quorum: ")),
+            "{error:?}"
+        );
+    }
     cluster.start_one(others[0]).await;
     cluster.commit(leader).await;
 }

@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 const CHECK: [&str; 3] = ["books", "check", "--json"];
+const DOCTOR: [&str; 2] = ["doctor", "--json"];
 
 fn proxy(world: &mut TestCluster, lnd: usize) -> &mut ProxyProcess {
     world.cluster.lnds[lnd].proxy.as_mut().unwrap()
@@ -51,6 +52,8 @@ async fn receive(world: &mut TestCluster) -> String {
 async fn the_books_are_equal_under_load_and_a_lost_journal_raises_an_alarm_until_the_next_backup() {
     let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
     wait_equal(&world).await;
+    let fresh = wait_for(&world, &DOCTOR, 0, |report| report["checks"]["proxies"] == "ok").await;
+    assert!(fresh["last_backup_ms"] == 0 && fresh["disks"][2]["free_bytes"].as_u64() > Some(0), "{fresh}");
     let load = BackgroundPayments::with_pause(&world, Duration::ZERO);
     for at in 0..3 {
         load.wait_for_more(2).await;
@@ -95,6 +98,17 @@ async fn the_books_are_equal_under_load_and_a_lost_journal_raises_an_alarm_until
     wait_for(&world, &CHECK, 3, |report| has_gap(report, "did not exist yet") && report["gaps"][1].is_null())
         .await;
     wait_alarms(&world, &[]).await;
+
+    world.step("another replica restarts alone, and still knows the backup");
+    let before = wait_for(&world, &DOCTOR, 0, |report| report["last_backup_ms"].as_u64() > Some(0)).await;
+    kill_all(&mut world).await;
+    for lnd in [ALICE, BOB] {
+        proxy(&mut world, lnd).kill_all().await.unwrap();
+    }
+    world.cluster.restart_replica(0).unwrap();
+    let alone = wait_for(&world, &DOCTOR, 1, |report| report["findings"][0]["name"] == "MuxNoQuorum").await;
+    assert_eq!(alone["last_backup_ms"], before["last_backup_ms"]);
+    assert_eq!(alone["checks"]["clocks"], "unchecked");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

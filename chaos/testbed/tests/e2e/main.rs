@@ -22,6 +22,7 @@ mod failover;
 mod faults;
 mod firewall;
 mod guarantees;
+mod join;
 mod lnd;
 mod lnd_api;
 mod members;

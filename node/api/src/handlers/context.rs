@@ -4,9 +4,10 @@
 
 mod ownership;
 
-use super::console::PaymentHistory;
+use super::console::{ClusterEventLog, PaymentHistory};
 use super::drain::DrainOrder;
 use super::error::ApiError;
+use super::last_backup::BackupRecord;
 use super::lnd::{InvoiceEventFeed, Relay};
 use super::shared_lookup::LookupBatchQueue;
 use mux_proto::mux::v1::Consistency;
@@ -22,6 +23,7 @@ use muxd_lightning::keys::{ClusterKeys, Network};
 use muxd_replica::NodeWiring;
 use muxd_replica::config::{FrontNode, Invoices};
 use muxd_replica::grpc_timeout::parse_timeout;
+use muxd_replica::joined::JoinedMacaroons;
 use muxd_replica::link::{LinkStatus, Links};
 use muxd_replica::lnurl::{AddressDirectory, Payees};
 use muxd_replica::sending::Sender;
@@ -110,6 +112,9 @@ pub struct SharedContext {
     /// The links themselves. Unset if only the API runs.
     #[doc(hidden)]
     pub running_links: OnceLock<Links>,
+    /// The macaroons of `muxcli front-node join`. Unset without a data directory.
+    #[doc(hidden)]
+    pub joined: OnceLock<Arc<JoinedMacaroons>>,
     /// The failures of the webhook dispatcher. Unset if only the API runs.
     #[doc(hidden)]
     pub webhook_failures: OnceLock<LatestFailures>,
@@ -125,6 +130,9 @@ pub struct SharedContext {
     pub(super) address_turn: Mutex<()>,
     /// The log time of the latest backup that a client confirmed to this process, or 0.
     pub(super) verified_backup_ms: AtomicU64,
+    /// Unset if the replica has no data directory.
+    pub(super) backup_record: OnceLock<BackupRecord>,
+    pub(super) cluster_events: parking_lot::Mutex<ClusterEventLog>,
     /// Keeps the console's expensive calls to one at a time.
     console_turn: Arc<Mutex<()>>,
     shared_lookup: LookupBatchQueue,
@@ -166,12 +174,15 @@ impl Context {
             drains: OnceLock::new(),
             zones: OnceLock::new(),
             running_links: OnceLock::new(),
+            joined: OnceLock::new(),
             webhook_failures: OnceLock::new(),
             relay: Relay::default(),
             outages: OnceLock::new(),
             books_check: Arc::default(),
             address_turn: Mutex::default(),
             verified_backup_ms: AtomicU64::new(0),
+            backup_record: OnceLock::new(),
+            cluster_events: parking_lot::Mutex::default(),
             console_turn: Arc::default(),
             shared_lookup: LookupBatchQueue::default(),
         });
@@ -311,6 +322,20 @@ impl Context {
         job.await
     }
 
+    /// Reads one page of a list in `scope`, which the caller must be allowed to see. A search is [`Self::console_work`].
+    pub(super) async fn read_page<T: Send + 'static>(
+        &self,
+        scope: Scope,
+        is_search: bool,
+        reader: impl FnOnce(ScopedCell<'_>) -> Result<T, ArchiveUnreadable> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        if is_search {
+            self.console_work(move |cell, _| reader(cell.unscoped().scoped(scope))).await
+        } else {
+            self.look_up_cluster(move |cell| reader(cell.scoped(scope))).await
+        }
+    }
+
     /// Finds one of the caller's invoices in memory or in the archive.
     pub(super) async fn find_invoice(&self, hash: PaymentHash) -> Result<Option<FoundInvoice>, ApiError> {
         Ok(self.find_any_invoice(hash).await?.filter(|found| self.scope.includes(found.invoice.owner())))
@@ -393,7 +418,7 @@ impl Context {
                 // the earlier attempt may still be committed.
                 Ok(Err(error)) if unknown.is_none() => return Err(error.into()),
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "timed out".to_owned(),
+                Err(_) => "timed out waiting for a quorum".to_owned(),
             };
             let again = Instant::now() + RETRY_PAUSE;
             if again >= deadline || self.stop.is_cancelled() {

@@ -82,8 +82,9 @@ const NODE_RULES: [NodeRule; 8] = [
         is_off: |node| node.protection.cannot_close,
         summary: "Hold invoices are unprotected at {nodes}: the macaroon of replica {replica} cannot force-close a \
                   channel, so a peer that stops signing gets a settled HTLC back.",
-        remedy: "Give the replica a macaroon that also permits uri:/lnrpc.Lightning/CloseChannel and \
-                 uri:/lnrpc.Lightning/AddInvoice. The proxy's macaroon does not.",
+        remedy: "Run `muxd setup` on the node's machine, and pass its join file to `muxcli front-node join`. The \
+                 replica's macaroon needs uri:/lnrpc.Lightning/CloseChannel and \
+                 uri:/lnrpc.Lightning/AddInvoice. The proxy's macaroon lacks them.",
     },
     NodeRule {
         cause: Cause::Permission,
@@ -91,14 +92,16 @@ const NODE_RULES: [NodeRule; 8] = [
         is_off: |node| node.protection.cannot_store_preimages,
         summary: "A protective force-close at {nodes} may confirm too late: the macaroon of replica {replica} cannot \
                   store preimages, so LND does not bump the fee.",
-        remedy: "Give the replica a macaroon that also permits uri:/lnrpc.Lightning/AddInvoice.",
+        remedy: "Run `muxd setup` on the node's machine, and pass its join file to `muxcli front-node join`. The \
+                 replica's macaroon needs uri:/lnrpc.Lightning/AddInvoice.",
     },
     NodeRule {
         cause: Cause::Permission,
         affects_hold_invoices: false,
         is_off: |node| node.protection.cannot_read_blocks,
         summary: "An on-chain claim at {nodes} may stay UNCONFIRMED: the macaroon of replica {replica} cannot read blocks.",
-        remedy: "Give the replica a macaroon that also permits uri:/chainrpc.ChainKit/GetBlockHash and \
+        remedy: "Run `muxd setup` on the node's machine, and pass its join file to `muxcli front-node join`. The \
+                 replica's macaroon needs uri:/chainrpc.ChainKit/GetBlockHash and \
                  uri:/chainrpc.ChainKit/GetBlock.",
     },
     NodeRule {

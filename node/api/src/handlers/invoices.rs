@@ -3,11 +3,12 @@
 use super::cancel_invoice::payment_hash;
 use super::context::Context;
 use super::error::ApiError;
+use super::search::SearchText;
 use super::{RpcResult, view};
 use mux_proto::mux::v1 as proto;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage, ScopedCell};
 use mux_raft::machine::ArchiveUnreadable;
-use mux_raft::machine::model::InvoiceState;
+use mux_raft::machine::model::{Invoice, InvoiceState};
 use mux_raft::types::Scope;
 use tonic::Response;
 
@@ -17,7 +18,7 @@ const PAGE_MAX: usize = 1_000;
 /// Minimum number of invoices to read from storage at a time.
 const SCAN_BATCH_MIN: usize = 250;
 
-/// Maximum number of batches that one list call reads while it filters invoices by state. At the limit, the call
+/// Maximum number of batches that one list call reads while it filters invoices. At the limit, the call
 /// returns the index from which the client can continue.
 const SCAN_BATCHES_MAX: usize = 20;
 
@@ -50,14 +51,34 @@ pub(super) async fn list_invoices(
         "" => context.scope(),
         name => Scope::Application(context.application_named(name)?),
     };
-    let scan =
-        InvoiceScan { after: request.after_add_index, newest_first: request.newest_first, limit, wanted };
-    let (found, next_add_index) = context.look_up_cluster(move |cell| scan.run(cell.scoped(scope))).await?;
+    let scan = InvoiceScan {
+        after: request.after_add_index,
+        newest_first: request.newest_first,
+        limit,
+        wanted,
+        search: SearchText::parse(&request.search)?,
+        from_ms: request.from_ms,
+    };
+    let (found, next) = context.read_page(scope, scan.search.is_some(), move |cell| scan.run(cell)).await?;
+    let Cursor { add_index: next_add_index, created_at_ms: reached_ms } = next.unwrap_or_default();
     let invoices = found.iter().map(|found| view::invoice(context, found)).collect();
-    Ok(Response::new(proto::ListInvoicesResponse { invoices, next_add_index }))
+    Ok(Response::new(proto::ListInvoicesResponse { invoices, next_add_index, reached_ms }))
 }
 
-/// A query for one page of invoices, filtered by state.
+/// The last invoice that a scan examined.
+#[derive(Clone, Copy, Default)]
+struct Cursor {
+    add_index: u64,
+    created_at_ms: u64,
+}
+
+impl Cursor {
+    fn at(invoice: &Invoice) -> Self {
+        Self { add_index: invoice.add_index, created_at_ms: invoice.created_at_ms }
+    }
+}
+
+/// A query for one filtered page of invoices.
 struct InvoiceScan {
     /// The add index to start after (exclusive). With `newest_first`, the scan runs downwards and 0 starts at the
     /// newest invoice.
@@ -66,28 +87,32 @@ struct InvoiceScan {
     limit: usize,
     /// The states to include. Empty means all states.
     wanted: Vec<InvoiceState>,
+    search: Option<SearchText>,
+    /// The earliest creation time to include.
+    from_ms: u64,
 }
 
 impl InvoiceScan {
-    /// Returns the page and the cursor for the next page, which is 0 after the last page.
-    fn run(&self, cell: ScopedCell<'_>) -> Result<(Vec<FoundInvoice>, u64), ArchiveUnreadable> {
-        let (mut page, mut last) = (Vec::new(), self.after);
+    /// Returns the page, and the cursor if there is another page.
+    fn run(&self, cell: ScopedCell<'_>) -> Result<(Vec<FoundInvoice>, Option<Cursor>), ArchiveUnreadable> {
+        let (mut page, mut last) = (Vec::new(), Cursor { add_index: self.after, created_at_ms: 0 });
         if !self.wanted.is_empty() && self.wanted.iter().all(|state| IN_FLIGHT.contains(state)) {
             return Ok(self.in_flight(cell));
         }
         let counts = cell.read(|state| state.invoice_counts());
         if !self.wanted.is_empty() && !self.wanted.iter().any(|state| counts.contains_key(state)) {
-            return Ok((page, 0));
+            return Ok((page, None));
         }
         for _ in 0..SCAN_BATCHES_MAX {
-            let batch = cell.list_invoices(self.batch_after(last))?;
-            if batch.is_empty() {
-                return Ok((page, 0));
+            let batch = cell.list_invoices(self.batch_after(last.add_index))?;
+            let is_past = |found: &FoundInvoice| found.invoice.created_at_ms < self.from_ms;
+            if batch.is_empty() || (self.newest_first && batch.iter().all(is_past)) {
+                return Ok((page, None));
             }
             let mut batch = batch.into_iter();
             for found in batch.by_ref() {
-                last = found.invoice.add_index;
-                if self.wanted.is_empty() || self.wanted.contains(&found.invoice.state) {
+                last = Cursor::at(&found.invoice);
+                if self.includes(&found.invoice) {
                     page.push(found);
                 }
                 if page.len() == self.limit {
@@ -95,29 +120,35 @@ impl InvoiceScan {
                 }
             }
             if page.len() == self.limit {
-                let more = batch.next().is_some() || !cell.list_invoices(self.batch_after(last))?.is_empty();
-                return Ok((page, if more { last } else { 0 }));
+                let more = batch.next().is_some()
+                    || !cell.list_invoices(self.batch_after(last.add_index))?.is_empty();
+                return Ok((page, more.then_some(last)));
             }
         }
-        Ok((page, last))
+        Ok((page, Some(last)))
+    }
+
+    fn includes(&self, invoice: &Invoice) -> bool {
+        (self.wanted.is_empty() || self.wanted.contains(&invoice.state))
+            && invoice.created_at_ms >= self.from_ms
+            && self.search.as_ref().is_none_or(|text| text.matches(&invoice.hash, &invoice.description))
     }
 
     /// Lists invoices in the states of [`IN_FLIGHT`] without reading the archive.
-    fn in_flight(&self, cell: ScopedCell<'_>) -> (Vec<FoundInvoice>, u64) {
+    fn in_flight(&self, cell: ScopedCell<'_>) -> (Vec<FoundInvoice>, Option<Cursor>) {
         let range = self.batch_after(self.after);
         let mut matching: Vec<_> = cell.read(|state| {
             let invoices = state.accepted_sets().chain(state.invoices_decided(0..=u64::MAX));
             let invoices = invoices.filter(|invoice| {
-                self.wanted.contains(&invoice.state)
-                    && (range.first..=range.last).contains(&invoice.add_index)
+                (range.first..=range.last).contains(&invoice.add_index) && self.includes(invoice)
             });
-            invoices.map(|invoice| (invoice.add_index, invoice.hash)).collect()
+            invoices.map(|invoice| (Cursor::at(invoice), invoice.hash)).collect()
         });
-        matching.sort_unstable();
+        matching.sort_unstable_by_key(|(at, _)| at.add_index);
         if self.newest_first {
             matching.reverse();
         }
-        let next = if matching.len() > self.limit { matching[self.limit - 1].0 } else { 0 };
+        let next = (matching.len() > self.limit).then(|| matching[self.limit - 1].0);
         let page = matching.iter().take(self.limit).filter_map(|(_, hash)| cell.invoice_in_memory(hash));
         (page.filter(|found| self.wanted.contains(&found.invoice.state)).collect(), next)
     }

@@ -34,7 +34,7 @@ impl ClusterService for Cluster {
         &self,
         request: Request<ConfirmBackupRequest>,
     ) -> RpcResult<ConfirmBackupResponse> {
-        super::verified_backup::confirm_backup(&self.0, request.get_ref());
+        super::verified_backup::confirm_backup(&self.0, request.get_ref()).await;
         Ok(Response::new(ConfirmBackupResponse {}))
     }
 

@@ -1,6 +1,6 @@
-//! Records a verified backup in the metrics and in the proxies' journals.
+//! Records a verified backup in the metrics, on the replicas and in the proxies' journals.
 //!
-//! The backup's time is kept only in memory. If this replica restarts before it reaches a proxy, that journal's alarms
+//! Only this process tells the journals. If this replica restarts before it reaches a proxy, that journal's alarms
 //! stay on until the next backup.
 
 use super::backup::{record_backup_saved, record_backup_stored};
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) fn confirm_backup(context: &Arc<Context>, request: &ConfirmBackupRequest) {
+pub(super) async fn confirm_backup(context: &Arc<Context>, request: &ConfirmBackupRequest) {
     let now_ms = context.wiring.clock.wall_ms();
     record_backup_saved(now_ms);
     record_backup_stored(now_ms);
@@ -26,6 +26,10 @@ pub(super) fn confirm_backup(context: &Arc<Context>, request: &ConfirmBackupRequ
     let is_own = time_ms > 0 && request.cluster_id[..] == context.config.cluster_id;
     if is_own && context.verified_backup_ms.fetch_max(time_ms, Ordering::Relaxed) == 0 {
         tokio::spawn(context.stop().run_until_cancelled_owned(update_journals(Arc::clone(context))));
+    }
+    // A client before 0.8.0 names neither the cluster nor the time.
+    if is_own || request.cluster_id.is_empty() {
+        context.announce_backup(if is_own { time_ms } else { now_ms }).await;
     }
 }
 

@@ -37,7 +37,13 @@ pub(super) fn run(args: &SetupArgs) -> Result<(), String> {
     // A new program has no admin macaroon in its memory, and has the command line that a standby and a reload repeat.
     let name = std::env::args_os().next().unwrap_or_else(|| "muxd".into());
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
-    let error = Command::new(program).arg0(name).args(["proxy", "--config"]).arg(&outcome.config).exec();
+    let leading = std::env::args_os().skip(1).take_while(|argument| argument != "setup");
+    let error = Command::new(program)
+        .arg0(name)
+        .args(leading)
+        .args(["proxy", "--config"])
+        .arg(&outcome.config)
+        .exec();
     Err(format!("cannot start the proxy: {error}"))
 }
 

@@ -454,6 +454,8 @@ fn parse_keep(text: &str) -> Result<InvoiceRetention, String> {
 pub enum FrontNodeCommand {
     /// List the front nodes with their endpoints and link state.
     List,
+    /// Add a front node from its join file, or renew its macaroon.
+    Join(JoinFrontNodeArgs),
     /// Add a front node to the running cluster, or update one that was added with this command.
     Add(Box<AddFrontNodeArgs>),
     /// Exclude a front node from the route hints of new invoices.
@@ -480,6 +482,25 @@ pub enum FrontNodeCommand {
         #[arg(long)]
         force: bool,
     },
+}
+
+/// `muxcli front-node join`
+#[derive(Debug, Args)]
+pub struct JoinFrontNodeArgs {
+    /// The join file that `muxd setup` wrote.
+    pub file: PathBuf,
+    /// Zone of the front node. Default: unchanged, or none.
+    #[arg(long)]
+    pub zone: Option<String>,
+    /// Base fee of the hop to the virtual node. Default: unchanged, or 0.
+    #[arg(long, value_name = "MSAT", value_parser = millisat)]
+    pub fee_base_msat: Option<u32>,
+    /// Proportional fee of that hop, in parts per million. Default: unchanged, or 0.
+    #[arg(long, value_name = "PPM", value_parser = count::<u32>)]
+    pub fee_ppm: Option<u32>,
+    /// CLTV expiry delta of that hop. Default: unchanged, or 80.
+    #[arg(long, value_name = "BLOCKS", value_parser = blocks::<u16>)]
+    pub cltv_delta: Option<u16>,
 }
 
 /// `muxcli front-node add`

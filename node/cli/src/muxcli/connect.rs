@@ -13,6 +13,7 @@ use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::console_service_client::ConsoleServiceClient;
 use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
+use mux_proto::mux::v1::join_service_client::JoinServiceClient;
 use mux_proto::mux::v1::paying_node_service_client::PayingNodeServiceClient;
 use mux_proto::mux::v1::route_hint_service_client::RouteHintServiceClient;
 use mux_proto::mux::v1::sending_service_client::SendingServiceClient;
@@ -236,6 +237,10 @@ impl Client {
 
     pub(super) fn cluster(&self) -> ClusterServiceClient<Channel> {
         ClusterServiceClient::new(self.channel.clone())
+    }
+
+    pub(super) fn joins(&self) -> JoinServiceClient<Channel> {
+        JoinServiceClient::new(self.channel.clone())
     }
 
     pub(super) fn paying_nodes(&self) -> PayingNodeServiceClient<Channel> {

@@ -96,6 +96,7 @@ async fn list(client: &mut Client, args: &ListArgs, as_json: bool) -> Result<(),
             newest_first: !args.oldest_first,
             consistency: consistency(args.stale),
             application: args.app.clone().unwrap_or_default(),
+            ..Default::default()
         };
         let page = client.call(CallEffect::Reads, request, InvoiceApi::list_invoices).await?;
         let has_owners = page.invoices.iter().any(|invoice| !invoice.application.is_empty());

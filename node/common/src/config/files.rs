@@ -1,6 +1,7 @@
 //! Checks that the files in a configuration exist, are readable, have the right format and match each other.
 
 use super::problem::Problem;
+use crate::input::credential;
 use crate::input::encoded;
 use crate::input::mask;
 use crate::input::mounted::{self, closing, is_open};
@@ -49,7 +50,7 @@ impl FileChecker {
     }
 
     fn read(&mut self, key: &str, path: &Path) -> Option<Vec<u8>> {
-        match std::fs::read(path) {
+        match credential::read(path) {
             Ok(bytes) => Some(bytes),
             Err(error) => {
                 let remedy = match error.kind() {
@@ -127,13 +128,14 @@ impl FileChecker {
     /// Checks that a file looks like an LND macaroon. Only LND can verify that the macaroon is valid.
     pub fn macaroon(&mut self, key: &str, path: &Path) {
         let Some(bytes) = self.read(key, path) else { return };
-        let remedy = "create a macaroon with `lncli bakemacaroon --save_to` (see docs/getting-started.md)";
+        let remedy = "create a macaroon with `lncli bakemacaroon --save_to` (see docs/manual-setup.md)";
         if bytes.is_empty() {
             self.problem(key, format!("{} is empty", path.display()), remedy);
         } else if !encoded::is_of_lnd(&encoded::macaroon(&bytes)) {
             let wrong = format!("{} does not look like an LND macaroon", path.display());
             self.warnings.push(Problem::new(key, wrong, remedy));
         }
+        let (path, _) = credential::split(path);
         if is_open(path) {
             let wrong = format!("{} is accessible to all users", path.display());
             self.warnings.push(Problem::new(key, wrong, closing(path)));

@@ -3,7 +3,9 @@
 use super::{Firewall, HtlcState, TrackedHtlc};
 use crate::Channel;
 use crate::counts::RecentCounts;
+use crate::peer_list::slot_usage;
 use crate::score::{ForwardRecord, score};
+use crate::text::state_name;
 use mux_machine::types::NodePubkey;
 use mux_proto::mux::v1::{
     ChannelSlots, FirewallPeer, FirewallStatus, HtlcTraffic, ListChannelSlotsResponse, RuleCounts, SlotHolder,
@@ -43,6 +45,7 @@ impl Firewall {
         });
         FirewallStatus {
             enforcing: self.is_enforcing(),
+            state: state_name(self.is_enforcing()).into(),
             forwards: Some(forwards),
             receiving: Some(receiving),
             rules: rules.collect(),
@@ -118,7 +121,7 @@ impl Firewall {
                 outgoing,
                 receiving,
                 score: Some(score(&peer.channels, record, self.height)),
-                alias: String::new(),
+                ..FirewallPeer::default()
             };
             reports.insert(*key, report);
         }
@@ -132,9 +135,26 @@ impl Firewall {
                 add_htlc(to.outgoing.get_or_insert_default(), htlc);
             }
         }
+        self.add_slot_usage(&mut reports);
         let mut reports: Vec<_> = reports.into_values().collect();
         reports.sort_by_key(|report| Reverse(report.score.map(|score| score.total)));
         reports
+    }
+
+    /// Reports the slots of each peer's fullest channel.
+    fn add_slot_usage(&self, reports: &mut BTreeMap<NodePubkey, FirewallPeer>) {
+        let mut pending: BTreeMap<u64, u32> = BTreeMap::new();
+        for id in self.htlcs.keys() {
+            *pending.entry(id.chan_id).or_default() += 1;
+        }
+        for channel in self.channels.values().map(|channel| &channel.listed) {
+            let (used, slots) = (pending.get(&channel.id).copied().unwrap_or(0), u32::from(channel.slots));
+            if let Some(report) = reports.get_mut(&channel.peer)
+                && slot_usage(used, slots) >= slot_usage(report.slots_used, report.slots)
+            {
+                (report.slots_used, report.slots) = (used, slots);
+            }
+        }
     }
 
     /// Returns each peer's record at this time. It includes the time for which the peer has held its pending forwards.

@@ -141,6 +141,7 @@ fn forwards_leave_the_reserve_and_receiving_is_only_counted() {
     for htlc_id in [100, 100, 101] {
         node.firewall.count_receiving(node.now, HtlcId { chan_id: 1, htlc_id }, INBOUND_MSAT);
     }
+    assert_eq!([1, 2].map(|number| node.peer(number).slots_used), [2, 0]);
     assert_eq!(node.peer(1).receiving.unwrap().pending, 2);
     assert_eq!((node.send(1, 2), node.send(1, 3)), ([Forward; 6], [Refuse]));
     assert_eq!([750_001, 750_000, 1].map(|msat| node.send_amount(3, 2, msat)), [Refuse, Forward, Refuse]);

@@ -18,7 +18,7 @@ const RETRY: Duration = Duration::from_millis(100);
 const REFUSED_WITHIN: Duration = Duration::from_secs(2);
 
 const LACKS_PERMISSION: &str = "the channel acceptance policy has no effect, because the proxy's macaroon does not permit \
-     it: add uri:/lnrpc.Lightning/ChannelAcceptor to lnd.macaroon";
+     it: run `muxd setup` again, or add uri:/lnrpc.Lightning/ChannelAcceptor to lnd.macaroon";
 
 pub(super) async fn run(shared: &SharedFirewallState) {
     for result in ["accepted", "rejected"] {

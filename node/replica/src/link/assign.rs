@@ -6,6 +6,7 @@
 //! ([`RaftStatus::silent`](mux_raft::consensus::RaftStatus::silent)).
 
 mod liveness;
+mod mistaken;
 mod planner;
 mod vacancy;
 

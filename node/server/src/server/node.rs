@@ -202,6 +202,12 @@ impl Node {
         AbortOnDropHandle::new(tokio::spawn(net.maintain(move || links.front_nodes())))
     }
 
+    /// Keeps the time of the last backup in this directory.
+    pub(crate) fn with_backup_time_in(self, dir: &std::path::Path) -> Self {
+        self.context.keep_backup_time_in(dir);
+        self
+    }
+
     /// Returns the client API.
     #[must_use]
     pub fn api(&self) -> &ApiRoutes {
@@ -362,6 +368,7 @@ async fn update_gauges_and_health(
         sampler.sample(|reader| cell.read(|state| reader(state)), clock.wall_ms());
         context.record_receivable();
         context.record_guarantees();
+        context.record_cluster_events();
         context.record_restore_gaps();
         context.sender.tick();
         let raft = consensus.status().borrow().clone();

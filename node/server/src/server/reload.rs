@@ -130,7 +130,8 @@ impl Reloader {
     }
 
     fn examine(&mut self, what: &str, path: &Path, sound: &dyn Fn(&[u8]) -> Result<(), String>) -> bool {
-        let read = std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
+        let read = muxd_common::input::credential::read(path)
+            .map_err(|error| format!("{}: {error}", path.display()));
         let read = read.and_then(|bytes| sound(&bytes).map(|()| bytes));
         let digest = match &read {
             Ok(bytes) => sha256(&[b"sound", bytes]),

@@ -143,7 +143,7 @@ async fn start(
     let (pages_clock, net) = (Arc::clone(&clock), lnd_net(&config, &consensus));
     let wiring = NodeWiring { lnd: net.clone(), clock, met, webhooks, ..NodeWiring::default() };
     let node = Node::start_with(of_node, security.clone(), Arc::clone(&keys), consensus, readiness, wiring);
-    let node = node.await.map_err(RunError::Config)?;
+    let node = node.await.map_err(RunError::Config)?.with_backup_time_in(&config.raft.data_dir);
     let _joins = node.serve_joins(net);
     let _kubernetes = kubernetes::spawn(node.links().zones(), record, replica.status());
     let open_files = open_files::raise_limit();

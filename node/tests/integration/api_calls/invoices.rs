@@ -215,6 +215,34 @@ async fn lists_page_in_both_directions_and_filter() {
 }
 
 #[tokio::test]
+async fn a_search_finds_descriptions_and_short_hashes_in_its_period() {
+    let server = Server::start().await;
+    let mut made = Vec::new();
+    for text in ["Coffee", "tea", "iced coffee"] {
+        let what = Some(What::Description(text.into()));
+        let request = AddInvoiceRequest { amount_msat: 1_000, what, ..Default::default() };
+        let added = server.invoices().await.add_invoice(request).await.unwrap().into_inner();
+        made.push(server.get(&added.hash).await);
+    }
+    let search = async |text: &str, from_ms, limit| {
+        let request = ListInvoicesRequest {
+            search: text.into(),
+            from_ms,
+            limit,
+            newest_first: true,
+            ..Default::default()
+        };
+        let page = server.invoices().await.list_invoices(request).await.unwrap().into_inner();
+        let numbers: Vec<_> = page.invoices.iter().map(|invoice| invoice.add_index).collect();
+        (numbers, page.next_add_index, page.reached_ms)
+    };
+    assert_eq!(search("COFFEE", made[0].created_at_ms, 9).await, (vec![3, 1], 0, 0));
+    assert_eq!(search("coffee", 0, 1).await, (vec![3], 3, made[2].created_at_ms));
+    assert_eq!(search("coffee", made[2].created_at_ms + 1, 9).await, (vec![], 0, 0));
+    assert_eq!(search(&format!("{}…", hex::encode(&made[1].hash[..5])), 0, 9).await, (vec![2], 0, 0));
+}
+
+#[tokio::test]
 async fn cancelling_is_final_for_an_invoice_and_not_for_a_set() {
     let server = Server::start().await;
     let made = server.add_and_pay().await;

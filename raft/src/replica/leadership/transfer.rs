@@ -64,7 +64,7 @@ impl LeaderTransfer {
         target: Option<ReplicaId>,
     ) -> Result<ReplicaId, ProposeError> {
         use pb::hand_over_response::Outcome;
-        let unavailable = |reason: &str| ProposeError::Unavailable(format!("leader {leader}: {reason}"));
+        let unavailable = |reason: &str| self.local.leader_unavailable(format!("leader {leader}: {reason}"));
         let mut client = self.local.gateway_of(leader).map_err(|status| unavailable(status.message()))?;
         let header = Some(self.local.peers.header(leader));
         let message = pb::HandOverRequest { header, target: target.unwrap_or(0) };

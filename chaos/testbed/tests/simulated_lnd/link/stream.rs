@@ -117,6 +117,7 @@ async fn a_taken_slot_is_tried_again_until_it_is_free() {
         rig.phase() == LinkPhase::Opening && front.is_some_and(|front| front.session.is_none())
     })
     .await;
+    until("the status advises the proxy's port", || rig.error().contains("cluster.listen")).await;
     drop(other_client);
     rig.until_phase(LinkPhase::Up).await;
 }

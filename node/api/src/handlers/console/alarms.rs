@@ -86,7 +86,7 @@ const RULES: &[MetricRule] = &[
         metric: "mux_outgoing_payments_in_doubt",
         condition: Condition::Above(0.0),
         summary: "A front node has not confirmed an outgoing payment for two minutes.",
-        remedy: "Reconnect the node that the Payments page names. If it is lost for good, use `muxcli payment resolve`.",
+        remedy: "Reconnect the node that the Sending page names. If it is lost for good, use `muxcli payment resolve`.",
     },
     MetricRule {
         name: "MuxSendingNeedsReconciliation",
@@ -102,7 +102,7 @@ const RULES: &[MetricRule] = &[
         metric: "mux_budget_used_msat",
         condition: Condition::ShareOf("mux_budget_day_max_msat", 0.9),
         summary: "The budget of root key {} has used more than 90% of its limit per day.",
-        remedy: "Check its payments on the Payments page. If you expected them, raise the limit with `muxcli budget set`.",
+        remedy: "Check its payments on the Sending page. If you expected them, raise the limit with `muxcli budget set`.",
     },
     MetricRule {
         name: "MuxStateDiffers",

@@ -23,7 +23,13 @@ const LAG_MAX: u64 = 1_000;
 pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
     let views = context.running_links.get().map(Links::views).unwrap_or_default();
     let (reports, leaders_view, proxies) = tokio::join!(
-        call_all(context, Call::Report(ReportRequest::default())),
+        call_all(
+            context,
+            Call::Report(ReportRequest {
+                last_backup_ms: context.last_backup_ms().unwrap_or(0),
+                ..Default::default()
+            })
+        ),
         timeout(RESPONSE_TIMEOUT, context.consensus.members()),
         proxy_statuses(&views)
     );
@@ -63,15 +69,7 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
         alarms: Vec::new(),
         ..Default::default()
     };
-    let mut all = alarms::of_cluster(&overview, in_doubt);
-    all.extend(context.restore_alarm());
-    for alarm in reports.into_values().flat_map(|report| report.alarms) {
-        if !all.contains(&alarm) {
-            all.push(alarm);
-        }
-    }
-    all.sort_by_key(|alarm| !alarm.critical);
-    overview.alarms = all;
+    alarms::add_findings(context, &mut overview, &reports, &proxies, in_doubt).await;
     overview
 }
 

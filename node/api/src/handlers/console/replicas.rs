@@ -41,7 +41,7 @@ impl Context {
     /// Records a verified backup here and on the reachable replicas. The others learn of it with a later overview.
     pub(in crate::handlers) async fn announce_backup(&self, last_backup_ms: u64) {
         self.note_backup(last_backup_ms);
-        Box::pin(call_all(self, Call::Report(ReportRequest { last_backup_ms }))).await;
+        Box::pin(call_all(self, Call::Report(ReportRequest { last_backup_ms, ..Default::default() }))).await;
     }
 }
 
@@ -67,6 +67,13 @@ impl RelayHandler for Context {
     async fn handle(&self, source: ReplicaId, call: Call) -> Result<RelayResponse, Status> {
         let mut response = RelayResponse::default();
         match call {
+            Call::Report(request) if request.timeline_only => {
+                response.timeline = self.cluster_events.lock().report();
+            }
+            Call::Report(request) if request.joined_macaroons => {
+                response.joined_macaroons =
+                    self.joined.get().map(|joined| joined.store.all()).unwrap_or_default();
+            }
             Call::Report(request) => {
                 self.note_backup(request.last_backup_ms);
                 response.last_backup_ms = self.last_backup_ms();
@@ -74,6 +81,7 @@ impl RelayHandler for Context {
                 let id = self.consensus.status().borrow().id;
                 response.alarms = alarms::of_replica(id, &now, &earlier, self.wiring.clock.wall_ms());
                 response.alarms.extend(self.guarantee_alarms());
+                response.alarms.extend(self.missing_macaroon_alarms());
                 response.alarms.extend(self.journal_alarms());
                 response.alarms.extend(self.paying_node_alarms());
                 let failures = self.webhook_failures.get().map(LatestFailures::all).unwrap_or_default();

@@ -93,8 +93,8 @@ impl Failure {
 /// Returns the error for a call that a front node's macaroon does not permit.
 pub(super) fn denied(alias: &str, path: &str) -> Status {
     Status::failed_precondition(format!(
-        "the cluster's macaroon for front node {alias} does not permit this call: bake it again on that node with \
-         uri:{path} added, and replace the file on every replica (docs/security.md)"
+        "the cluster's macaroon for front node {alias} does not permit this call: to add uri:{path}, {}",
+        muxd_front_node::RENEW_JOIN_FILE
     ))
 }
 
@@ -153,6 +153,25 @@ where
         return Err(worst.status(path));
     }
     Ok(with_missing(all, &missing))
+}
+
+/// Calls every front node, and returns each one's alias and result. Use it only for RPCs that are closed to applications.
+pub(in crate::handlers) async fn call_each<In, Out>(
+    context: &Context,
+    path: &'static str,
+    request: In,
+) -> Vec<(String, Result<Out, Status>)>
+where
+    In: Message + Clone + 'static,
+    Out: Message + Default + 'static,
+{
+    let nodes = serving(context, path);
+    let responses = join_all(nodes.iter().map(|node| call(context, node, path, request.clone()))).await;
+    let status = |failure: Failure| match failure {
+        Failure::Unreachable => Status::unavailable("this replica cannot reach the front node"),
+        other => other.status(path),
+    };
+    nodes.into_iter().zip(responses).map(|(node, response)| (node.alias, response.map_err(status))).collect()
 }
 
 /// Calls every front node, and returns the first successful response.

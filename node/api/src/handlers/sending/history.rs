@@ -3,6 +3,7 @@
 use super::view;
 use crate::handlers::context::Context;
 use crate::handlers::error::ApiError;
+use crate::handlers::search::SearchText;
 use crate::handlers::{AFTER_SEQUENCE, RpcResult};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -56,6 +57,7 @@ pub(super) async fn list(
         name => Scope::Application(context.application_named(name)?),
     };
     let limit = if request.limit == 0 { PAGE_DEFAULT } else { PAGE_MAX.min(request.limit as usize) };
+    let search = SearchText::parse(&request.search)?;
     let (last, wanted) = (request.before_index.wrapping_sub(1), request.state());
     let (events, is_cut) = if wanted == OutgoingPaymentState::InFlight {
         let mut events: Vec<_> = context.read_cluster(|state| {
@@ -65,12 +67,13 @@ pub(super) async fn list(
         events.sort_by_key(|(index, _)| std::cmp::Reverse(*index));
         (events, false)
     } else {
-        let is_filtered = wanted != OutgoingPaymentState::Unspecified || request.to_ms != 0;
+        let is_filtered =
+            wanted != OutgoingPaymentState::Unspecified || request.to_ms != 0 || search.is_some();
         // A payment has two events.
         let scan = if is_filtered { SCAN_MAX } else { 2 * limit + BATCH };
-        let events = context
-            .look_up_cluster(move |cell| cell.scoped(scope).payment_events(1..=last, true, scan))
-            .await?;
+        let read =
+            context.read_page(scope, search.is_some(), move |cell| cell.payment_events(1..=last, true, scan));
+        let events = read.await?;
         // The log time never decreases, so a payment that started before the period ends the search.
         let is_past =
             events.iter().any(|(sequence, one)| *sequence == one.index && one.created_at_ms < period.start);
@@ -78,19 +81,30 @@ pub(super) async fn list(
         (events, is_cut)
     };
     let mut next_before_index = events.last().filter(|_| is_cut).map_or(0, |(sequence, _)| *sequence);
+    let oldest = events.iter().rfind(|(sequence, payment)| *sequence == payment.index);
+    let mut reached_ms = oldest.filter(|_| is_cut).map_or(0, |(_, payment)| payment.created_at_ms);
     let starts = events.into_iter().filter(|(sequence, payment)| *sequence == payment.index);
     let mut found: Vec<_> = starts
         .map(|(_, payment)| payment)
         .filter(|payment| period.contains(&payment.created_at_ms))
         .filter(|payment| wanted == OutgoingPaymentState::Unspecified || view::state(payment) == wanted)
         .collect();
+    if let Some(text) = search {
+        // Decoding thousands of payment requests takes too long for an async thread.
+        let matches = move |payment: &OutgoingPayment| {
+            text.matches(&payment.hash, &view::description(payment).unwrap_or_default())
+        };
+        let matching = found.into_iter().filter(matches).take(limit + 1);
+        found = context.console_work(move |_, _| Ok(matching.collect::<Vec<_>>())).await?;
+    }
     if found.len() > limit {
         found.truncate(limit);
-        next_before_index = found.last().map_or(0, |payment| payment.index);
+        (next_before_index, reached_ms) =
+            found.last().map_or((0, 0), |payment| (payment.index, payment.created_at_ms));
     }
     let doubts = context.sender.doubts();
     let payments = found.iter().map(|payment| view::payment(context, payment, &doubts)).collect();
-    Ok(v1::ListOutgoingPaymentsResponse { payments, next_before_index })
+    Ok(v1::ListOutgoingPaymentsResponse { payments, next_before_index, reached_ms })
 }
 
 pub(super) async fn subscribe(

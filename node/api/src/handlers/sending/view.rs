@@ -99,6 +99,11 @@ pub(super) fn state(payment: &OutgoingPayment) -> OutgoingPaymentState {
     }
 }
 
+pub(super) fn description(payment: &OutgoingPayment) -> Option<String> {
+    let invoice = payment.order.payment_request.parse::<SignedRawBolt11Invoice>().ok()?;
+    Some(invoice.raw_invoice().description()?.as_inner().0.clone())
+}
+
 pub(super) fn payment(
     context: &Context,
     payment: &OutgoingPayment,
@@ -109,9 +114,6 @@ pub(super) fn payment(
         front_node_alias: context.sender.alias(&attempt.request.node),
         failure: attempt.failure.as_ref().map(|failure| failure.detail.clone()).unwrap_or_default(),
     });
-    let invoice = payment.order.payment_request.parse::<SignedRawBolt11Invoice>().ok();
-    let description =
-        invoice.and_then(|invoice| Some(invoice.raw_invoice().description()?.as_inner().0.clone()));
     // An application can track a payment that is not its own, but does not learn the sender.
     let root_key = if context.scope().includes(payment.owner()) { payment.root_key } else { 0 };
     let budget_name =
@@ -125,7 +127,7 @@ pub(super) fn payment(
         fee_limit_msat: payment.fee_limit_msat.0,
         preimage: payment.success().map(|success| bytes(&success.preimage.0)).unwrap_or_default(),
         payment_request: payment.order.payment_request.clone(),
-        description: description.unwrap_or_default(),
+        description: description(payment).unwrap_or_default(),
         root_key_id: root_key,
         application: context.application_name(ApplicationId::of_budget_key(root_key)),
         budget_name: budget_name.unwrap_or_default(),

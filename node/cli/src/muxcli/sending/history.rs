@@ -50,6 +50,7 @@ pub(super) async fn list(client: &mut Client, args: &PaymentListArgs, as_json: b
             from_ms,
             to_ms,
             application,
+            ..Default::default()
         };
         let page = client.call(CallEffect::Reads, request, SendingApi::list_outgoing_payments).await?;
         let is_wanted = |one: &OutgoingPayment| {

@@ -1,4 +1,5 @@
 use super::liveness::FollowerLiveness;
+use super::mistaken;
 use crate::link::config::LinksConfig;
 use crate::link::targets::is_removed;
 use crate::zones::ZonesById;
@@ -219,7 +220,8 @@ impl AssignmentPlanner {
             alias: front.alias.clone(),
             policy: front.policy,
         };
-        let commands: Vec<Command> = self.config.front_nodes.iter().filter(differs).map(put).collect();
+        let mut commands: Vec<Command> = self.config.front_nodes.iter().filter(differs).map(put).collect();
+        commands.extend(mistaken::removals(&self.config.front_nodes, state));
         if !commands.is_empty() {
             self.registered_at = Some(now);
         }
