@@ -2894,7 +2894,25 @@ pub mod relay_request {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReportRequest {}
+pub struct ReportRequest {
+    /// Requests the stored macaroons instead of alarms and links. Never set on behalf of an API client.
+    #[prost(bool, tag = "10")]
+    pub joined_macaroons: bool,
+    /// Requests the replica's `timeline` instead of its alarms and links. A version before 0.8.0 ignores it.
+    #[prost(bool, tag = "15")]
+    pub timeline_only: bool,
+    /// The time of the latest verified backup that the sender knows of, or 0.
+    #[prost(uint64, tag = "1")]
+    pub last_backup_ms: u64,
+}
+/// A secret from `muxcli front-node join`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinedMacaroon {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub macaroon: ::prost::bytes::Bytes,
+}
 /// Only the fields of the request's call are set.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RelayResponse {
@@ -2902,12 +2920,24 @@ pub struct RelayResponse {
     pub alarms: ::prost::alloc::vec::Vec<super::super::v1::Alarm>,
     #[prost(message, repeated, tag = "2")]
     pub links: ::prost::alloc::vec::Vec<LinkReport>,
+    #[prost(message, repeated, tag = "10")]
+    pub joined_macaroons: ::prost::alloc::vec::Vec<JoinedMacaroon>,
     #[prost(message, repeated, tag = "3")]
     pub refusals: ::prost::alloc::vec::Vec<super::super::v1::TimelineEntry>,
     #[prost(message, optional, tag = "4")]
     pub drained: ::core::option::Option<super::super::v1::DrainResponse>,
     #[prost(message, repeated, tag = "5")]
     pub webhook_failures: ::prost::alloc::vec::Vec<super::super::v1::WebhookFailure>,
+    #[prost(message, optional, tag = "15")]
+    pub timeline: ::core::option::Option<super::super::v1::ClusterTimeline>,
+    /// As in `mux.v1.ReplicaOverview`.
+    #[prost(uint64, optional, tag = "20")]
+    pub disk_free_bytes: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "21")]
+    pub disk_size_bytes: ::core::option::Option<u64>,
+    /// As in `ReportRequest`. Absent before version 0.8.0.
+    #[prost(uint64, optional, tag = "22")]
+    pub last_backup_ms: ::core::option::Option<u64>,
 }
 /// One replica's link to one front node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -609,6 +609,13 @@ pub struct ListInvoicesRequest {
     /// Return only the invoices of the application with this name or id. An application always gets only its own.
     #[prost(string, tag = "6")]
     pub application: ::prost::alloc::string::String,
+    /// Return only invoices whose description contains this text, or whose hash starts with these 6 or more hexadecimal
+    /// digits. Case and a trailing ellipsis are ignored. At most 1024 bytes. A version before 0.8.0 ignores it.
+    #[prost(string, tag = "7")]
+    pub search: ::prost::alloc::string::String,
+    /// Return only invoices that were created at or after this time, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "8")]
+    pub from_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListInvoicesResponse {
@@ -618,6 +625,9 @@ pub struct ListInvoicesResponse {
     /// empty, because each call scans a limited number of invoices for the requested states.
     #[prost(uint64, tag = "2")]
     pub next_add_index: u64,
+    /// If there is a next page, the creation time of the last invoice that this call examined.
+    #[prost(uint64, tag = "3")]
+    pub reached_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SubscribeEventsRequest {
@@ -4540,6 +4550,10 @@ pub struct FirewallStatus {
     /// As in `FrontNodeStatus`. Empty in a proxy's response.
     #[prost(string, tag = "10")]
     pub kind: ::prost::alloc::string::String,
+    /// What the firewall does now: "enforces", "observes", "absent" if the node has no proxy, or "unreachable". Also set
+    /// with an `error`. Empty before version 0.8.0.
+    #[prost(string, tag = "11")]
+    pub state: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HtlcTraffic {
@@ -4605,6 +4619,12 @@ pub struct FirewallPeer {
     /// The peer's alias in LND's graph. Empty if the proxy's macaroon does not permit GetNodeInfo.
     #[prost(string, tag = "7")]
     pub alias: ::prost::alloc::string::String,
+    /// The peer's pending HTLCs on its fullest channel, and that channel's slots. Both are 0 if the peer has no channel,
+    /// and from a proxy before version 0.8.0.
+    #[prost(uint32, tag = "8")]
+    pub slots_used: u32,
+    #[prost(uint32, tag = "9")]
+    pub slots: u32,
 }
 /// Every value is from 0 (worst) to 100.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4641,6 +4661,9 @@ pub struct ListFirewallPeersRequest {
     /// 0 means 25. A page has at most 1000.
     #[prost(uint32, tag = "6")]
     pub limit: u32,
+    /// Sorts by `slots_used` as a share of `slots` first, and then by `order`. A proxy before version 0.8.0 ignores it.
+    #[prost(bool, tag = "7")]
+    pub by_slot_usage: bool,
 }
 /// Nested message and enum types in `ListFirewallPeersRequest`.
 pub mod list_firewall_peers_request {
@@ -5905,6 +5928,342 @@ pub mod route_hint_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct JoinFrontNodeRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub pub_key: ::prost::bytes::Bytes,
+    /// A node in the replica's configuration keeps its alias and endpoints.
+    #[prost(string, tag = "2")]
+    pub alias: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "3")]
+    pub endpoints: ::prost::alloc::vec::Vec<FrontNodeEndpoint>,
+    /// The binary macaroon for the node's link.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub macaroon: ::prost::bytes::Bytes,
+    /// Without one of the following fields, a known node keeps its value, and a new node gets the default.
+    #[prost(string, optional, tag = "5")]
+    pub zone: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, optional, tag = "6")]
+    pub fee_base_msat: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "7")]
+    pub fee_ppm: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "8")]
+    pub cltv_delta: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct JoinFrontNodeResponse {
+    #[prost(message, optional, tag = "1")]
+    pub front_node: ::core::option::Option<FrontNodeInfo>,
+    /// Whether the cluster already had the node.
+    #[prost(bool, tag = "2")]
+    pub renewed: bool,
+    /// The replicas that have not confirmed that they stored the macaroon.
+    #[prost(uint64, repeated, tag = "3")]
+    pub unconfirmed_replicas: ::prost::alloc::vec::Vec<u64>,
+}
+/// Generated client implementations.
+pub mod join_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct JoinServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl JoinServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> JoinServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> JoinServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            JoinServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Adds a front node, or renews its macaroon. The replicas keep the macaroon outside the Raft log, and no call
+        /// returns it. Safe to repeat. Requires feature level 12.
+        pub async fn join_front_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::JoinFrontNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::JoinFrontNodeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.JoinService/JoinFrontNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.JoinService", "JoinFrontNode"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod join_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with JoinServiceServer.
+    #[async_trait]
+    pub trait JoinService: std::marker::Send + std::marker::Sync + 'static {
+        /// Adds a front node, or renews its macaroon. The replicas keep the macaroon outside the Raft log, and no call
+        /// returns it. Safe to repeat. Requires feature level 12.
+        async fn join_front_node(
+            &self,
+            request: tonic::Request<super::JoinFrontNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::JoinFrontNodeResponse>,
+            tonic::Status,
+        >;
+    }
+    #[derive(Debug)]
+    pub struct JoinServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> JoinServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for JoinServiceServer<T>
+    where
+        T: JoinService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.JoinService/JoinFrontNode" => {
+                    #[allow(non_camel_case_types)]
+                    struct JoinFrontNodeSvc<T: JoinService>(pub Arc<T>);
+                    impl<
+                        T: JoinService,
+                    > tonic::server::UnaryService<super::JoinFrontNodeRequest>
+                    for JoinFrontNodeSvc<T> {
+                        type Response = super::JoinFrontNodeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::JoinFrontNodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as JoinService>::join_front_node(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = JoinFrontNodeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for JoinServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.JoinService";
+    impl<T> tonic::server::NamedService for JoinServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateLoginTicketRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5969,6 +6328,20 @@ pub struct GetOverviewResponse {
     /// The zones whose loss would cost the quorum now.
     #[prost(string, repeated, tag = "6")]
     pub critical_zones: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The log time of the called replica's state. Without a quorum, all that comes from that state may be out of date:
+    /// a front node's `healthy`, `disabled`, `block_height` and `held_htlcs`, and all invoices, payments and their sums.
+    #[prost(uint64, tag = "7")]
+    pub state_time_ms: u64,
+    /// The time of the latest verified backup, in milliseconds since the Unix epoch. 0 if none is recorded, and absent if
+    /// that is unknown.
+    #[prost(uint64, optional, tag = "20")]
+    pub last_backup_ms: ::core::option::Option<u64>,
+    /// The checks that could not be made, each with the reason and a remedy. They have no runbooks.
+    #[prost(message, repeated, tag = "21")]
+    pub unchecked: ::prost::alloc::vec::Vec<Alarm>,
+    /// The called replica's wall clock. 0 before version 0.8.0, which makes fewer checks.
+    #[prost(uint64, tag = "22")]
+    pub checked_at_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaOverview {
@@ -5989,6 +6362,11 @@ pub struct ReplicaOverview {
     /// Whether the replica keeps up with the leader and is not shutting down. Without a leader, whether it responded.
     #[prost(bool, tag = "7")]
     pub ready: bool,
+    /// The file system of the data directory, without its reserved blocks. Absent if the replica did not report it.
+    #[prost(uint64, optional, tag = "20")]
+    pub disk_free_bytes: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "21")]
+    pub disk_size_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FrontNodeOverview {
@@ -6017,7 +6395,7 @@ pub struct FrontNodeOverview {
     pub problem: ::prost::alloc::string::String,
     #[prost(uint32, tag = "10")]
     pub block_height: u32,
-    /// The HTLCs without a settle or fail decision.
+    /// The HTLCs in the replicated state without a settle or fail decision.
     #[prost(uint64, tag = "11")]
     pub held_htlcs: u64,
     /// The inbound liquidity that a payer without a channel to the node can use. Absent if it is unknown.
@@ -6026,10 +6404,17 @@ pub struct FrontNodeOverview {
     /// As in `FrontNodeStatus`.
     #[prost(string, tag = "13")]
     pub kind: ::prost::alloc::string::String,
+    /// As `state` in `FirewallStatus`.
+    #[prost(string, tag = "14")]
+    pub firewall: ::prost::alloc::string::String,
+    /// The unresolved HTLCs for the virtual node that the proxy counts now, including those that the cluster could not
+    /// record without a quorum. Absent if there is no proxy, or it did not respond.
+    #[prost(uint64, optional, tag = "15")]
+    pub proxy_htlcs: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Alarm {
-    /// The name of the corresponding Prometheus alert, and of its runbook.
+    /// The name of the runbook, and of the corresponding Prometheus alert if there is one.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// Whether payments are failing or funds are at risk now.
@@ -6188,6 +6573,84 @@ pub struct WebhookFailure {
 pub struct DrainReplicaRequest {
     #[prost(uint64, tag = "1")]
     pub replica_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListChannelBalancesRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListChannelBalancesResponse {
+    /// Ordered by alias.
+    #[prost(message, repeated, tag = "1")]
+    pub front_nodes: ::prost::alloc::vec::Vec<FrontNodeChannels>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FrontNodeChannels {
+    /// The front node's alias.
+    #[prost(string, tag = "1")]
+    pub front_node: ::prost::alloc::string::String,
+    /// Why the channels are unknown. Empty if they are known.
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+    /// The open channels, the largest first.
+    #[prost(message, repeated, tag = "3")]
+    pub channels: ::prost::alloc::vec::Vec<ChannelBalance>,
+}
+/// The amounts are rounded down to whole satoshis. The balances include the channel reserves.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChannelBalance {
+    #[prost(uint64, tag = "1")]
+    pub chan_id: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub peer: ::prost::bytes::Bytes,
+    /// The peer's alias. Empty if it is unknown.
+    #[prost(string, tag = "3")]
+    pub alias: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub active: bool,
+    #[prost(bool, tag = "5")]
+    pub private: bool,
+    #[prost(uint64, tag = "6")]
+    pub capacity_msat: u64,
+    #[prost(uint64, tag = "7")]
+    pub local_msat: u64,
+    #[prost(uint64, tag = "8")]
+    pub remote_msat: u64,
+    /// The pending HTLCs in both directions. Their amount is in neither balance.
+    #[prost(uint64, tag = "9")]
+    pub pending_htlcs: u64,
+    #[prost(uint64, tag = "10")]
+    pub pending_msat: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetClusterTimelineRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterTimeline {
+    /// Newest first, at most 500.
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<ClusterEvent>,
+    /// The time before which nothing is known.
+    #[prost(uint64, tag = "2")]
+    pub since_ms: u64,
+    /// The replicas that contributed nothing, because they did not respond or run a version before 0.8.0.
+    #[prost(uint64, repeated, tag = "3")]
+    pub missing_replicas: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterEvent {
+    /// When a replica first noticed the event, by its clock. Each checks once a second.
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    /// One of: election, link_up, link_down, replica_up, replica_down, quorum_regained, quorum_lost, started.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// A human-readable sentence.
+    #[prost(string, tag = "3")]
+    pub summary: ::prost::alloc::string::String,
+    /// An opaque name of what changed. An outage and its end have the same subject.
+    #[prost(string, tag = "4")]
+    pub subject: ::prost::alloc::string::String,
+    /// Orders the events of one subject without a clock. 0 if the subject has no such order.
+    #[prost(uint64, tag = "5")]
+    pub revision: u64,
 }
 /// Generated client implementations.
 pub mod console_service_client {
@@ -7275,6 +7738,398 @@ pub mod console_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Generated client implementations.
+pub mod inspection_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Neither call needs a quorum.
+    #[derive(Debug, Clone)]
+    pub struct InspectionServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl InspectionServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> InspectionServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InspectionServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            InspectionServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the balances of the front nodes' channels. Closed to applications. REST: GET /mux/v1/channels.
+        pub async fn list_channel_balances(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListChannelBalancesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListChannelBalancesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.InspectionService/ListChannelBalances",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.InspectionService", "ListChannelBalances"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the elections, link moves and outages that the reachable replicas remember. Each keeps its last 500 events
+        /// in memory. REST: GET /mux/v1/timeline.
+        pub async fn get_cluster_timeline(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetClusterTimelineRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClusterTimeline>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.InspectionService/GetClusterTimeline",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("mux.v1.InspectionService", "GetClusterTimeline"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod inspection_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with InspectionServiceServer.
+    #[async_trait]
+    pub trait InspectionService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the balances of the front nodes' channels. Closed to applications. REST: GET /mux/v1/channels.
+        async fn list_channel_balances(
+            &self,
+            request: tonic::Request<super::ListChannelBalancesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListChannelBalancesResponse>,
+            tonic::Status,
+        >;
+        /// Returns the elections, link moves and outages that the reachable replicas remember. Each keeps its last 500 events
+        /// in memory. REST: GET /mux/v1/timeline.
+        async fn get_cluster_timeline(
+            &self,
+            request: tonic::Request<super::GetClusterTimelineRequest>,
+        ) -> std::result::Result<tonic::Response<super::ClusterTimeline>, tonic::Status>;
+    }
+    /// Neither call needs a quorum.
+    #[derive(Debug)]
+    pub struct InspectionServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> InspectionServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for InspectionServiceServer<T>
+    where
+        T: InspectionService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.InspectionService/ListChannelBalances" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListChannelBalancesSvc<T: InspectionService>(pub Arc<T>);
+                    impl<
+                        T: InspectionService,
+                    > tonic::server::UnaryService<super::ListChannelBalancesRequest>
+                    for ListChannelBalancesSvc<T> {
+                        type Response = super::ListChannelBalancesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListChannelBalancesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as InspectionService>::list_channel_balances(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListChannelBalancesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.InspectionService/GetClusterTimeline" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetClusterTimelineSvc<T: InspectionService>(pub Arc<T>);
+                    impl<
+                        T: InspectionService,
+                    > tonic::server::UnaryService<super::GetClusterTimelineRequest>
+                    for GetClusterTimelineSvc<T> {
+                        type Response = super::ClusterTimeline;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetClusterTimelineRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as InspectionService>::get_cluster_timeline(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetClusterTimelineSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for InspectionServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.InspectionService";
+    impl<T> tonic::server::NamedService for InspectionServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetExclusiveRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -7456,6 +8311,10 @@ pub struct ListOutgoingPaymentsRequest {
     /// another application had sent the hash.
     #[prost(string, tag = "6")]
     pub application: ::prost::alloc::string::String,
+    /// Returns only payments whose description contains this text, or whose hash starts with these 6 or more hexadecimal
+    /// digits. Case and a trailing ellipsis are ignored. At most 1024 bytes. A version before 0.8.0 ignores it.
+    #[prost(string, tag = "7")]
+    pub search: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListOutgoingPaymentsResponse {
@@ -7464,6 +8323,9 @@ pub struct ListOutgoingPaymentsResponse {
     /// The `before_index` of the next page, or 0 at the end. With a filter, a page that is not the last can be short.
     #[prost(uint64, tag = "2")]
     pub next_before_index: u64,
+    /// If there is a next page, the start of the oldest payment that this call examined, or 0 if it examined none.
+    #[prost(uint64, tag = "3")]
+    pub reached_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetOutgoingPaymentRequest {
