@@ -5,6 +5,9 @@ use muxd_common::input::credential;
 use std::fmt;
 use std::path::PathBuf;
 
+/// What messages show instead of a path for a certificate from the Raft log.
+pub(crate) const LOGGED_CERTIFICATE: &str = "the file given to `muxcli front-node add` or `join`";
+
 /// The configuration of one front node: its Lightning identity and how to reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FrontNodeConfig {
@@ -60,7 +63,7 @@ impl fmt::Display for CertificateSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File(path) => path.display().fmt(f),
-            Self::Log(_) => f.write_str("the certificate given to `muxcli front-node add`"),
+            Self::Log(_) => f.write_str(LOGGED_CERTIFICATE),
         }
     }
 }

@@ -116,8 +116,8 @@ pub enum Refusal {
     /// The certificate presented is not the pinned one.
     #[error(
         "the certificate that {endpoint} presents is not the one in {path}, and no CA in that file issued it for this address: check the \
-         address; if it is right, copy the node's current tls.cert there or, with a join file, {}",
-        RENEW_JOIN_FILE
+         address; if it is right, {}",
+        wording::renew_certificate(.path)
     )]
     Certificate {
         /// The endpoint's `host:port`.

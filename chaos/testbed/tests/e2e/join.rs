@@ -136,6 +136,13 @@ async fn a_join_renews_the_macaroon_of_a_configured_node() {
     wait_healthy(&world, 1).await;
     world.cli(0, &["front-node", "join", &write_join_file(&world, ALICE, &full)]).await;
     wait_status(&world, MISSING, false).await;
+
+    world.step("a file with sending does not turn it on, and the command says so");
+    let mut sending = JoinFile::read(Path::new(&file)).unwrap();
+    sending.paying_macaroon = Some(fs::read(&world.cluster.lnds[ALICE].paying_macaroon).unwrap());
+    fs::write(&file, sending.to_toml()).unwrap();
+    let joined = world.try_cli(0, &["front-node", "join", &file]).await;
+    assert!(joined.done() && joined.err.contains("sending through alice is not on yet"), "{}", joined.err);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

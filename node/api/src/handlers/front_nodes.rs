@@ -14,7 +14,7 @@ use mux_raft::machine::model::{
 use mux_raft::machine::{Command, State};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::address::{Address, GRPC_PORT};
-use muxd_common::input::mask;
+use muxd_common::input::{credential, mask};
 use muxd_front_node::{self as lnd, PinnedCertificates};
 use muxd_lightning::invoice::blocks_needed;
 use muxd_lightning::keys::policy_version;
@@ -22,6 +22,7 @@ use muxd_replica::NodeWiring;
 use muxd_replica::config::{ALIAS_LEN_MAX, wrong_alias};
 use muxd_replica::joined::reference::is_joined;
 use muxd_replica::link::{LinkStatus, from_log};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response};
@@ -141,6 +142,10 @@ fn macaroon_path(request: &proto::AddFrontNodeRequest) -> Result<String, ApiErro
     // A macaroon that is passed instead of its path would stay in every replica's Raft log forever.
     if mask::is_secret(&request.macaroon_path) {
         let why = "macaroon_path: expected a path, got a macaroon: save it in a file on every replica, and pass the path";
+        return invalid(why.into());
+    }
+    if credential::split(Path::new(&request.macaroon_path)).1.is_some() {
+        let why = "macaroon_path: a join file's macaroon goes only to that file's endpoints: use `muxcli front-node join`";
         return invalid(why.into());
     }
     Ok(request.macaroon_path.clone())

@@ -1,15 +1,32 @@
 //! The texts of errors whose remedy depends on the call or on the node's response.
 
 use super::SLOT_TAKEN;
+use crate::config::LOGGED_CERTIFICATE;
+use muxd_common::input::credential;
+use std::path::Path;
 use tonic::Code;
 
 /// The prefixes of the errors that tonic and hyper return for a broken connection.
 const CONNECTION_LOST: [&str; 4] =
     ["transport error", "h2 protocol error", "http2 error", "connection error"];
 
-/// How the replicas get a node's current macaroons and certificate.
+/// How the replicas get a node's current macaroon for its link.
 pub const RENEW_JOIN_FILE: &str =
     "run `muxd setup` on the node's machine, and pass its join file to `muxcli front-node join`";
+
+/// Returns how to replace the certificate at `path`. A join does not replace that of a configured node.
+pub(super) fn renew_certificate(path: &Path) -> String {
+    match credential::split(path) {
+        (file, Some(_)) => format!(
+            "run `muxd setup` on the node's machine, and copy its join file over {} on every replica",
+            file.display()
+        ),
+        _ if path == Path::new(LOGGED_CERTIFICATE) => {
+            format!("repeat `muxcli front-node add` with the node's current tls.cert, or {RENEW_JOIN_FILE}")
+        }
+        _ => "copy the node's current tls.cert there, or the certificate of the CA that issues it".to_owned(),
+    }
+}
 
 /// Returns the name by which an operator knows a call. The proxy's own RPCs are internal.
 pub(super) fn call_name(call: &str) -> &str {
@@ -64,7 +81,7 @@ pub(super) fn refused_macaroon(call: &str, reason: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::{LndError, Refusal};
+    use crate::{CertificateSource, LndError, Refusal};
     use tonic::Status;
 
     fn text(call: &'static str, response: &str) -> String {
@@ -116,10 +133,22 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_network_or_certificate_names_the_command_to_repeat() {
+    fn a_wrong_network_names_the_command_to_repeat() {
         let network = Refusal::WrongNetwork { expected: "regtest".into(), actual: "mainnet".into() };
         assert!(network.to_string().contains("`muxd init --network mainnet`"), "{network}");
-        let certificate = Refusal::Certificate { endpoint: "a:1".into(), path: "alice.join".into() };
-        assert!(certificate.to_string().contains("`muxd setup`"), "{certificate}");
+    }
+
+    #[test]
+    fn the_remedy_for_a_certificate_depends_on_its_source() {
+        let logged = CertificateSource::Log(String::new()).to_string();
+        for (path, remedy) in [
+            ("alice.join#endpoints.0.tls_cert", "over alice.join on every replica"),
+            ("alice.cert", "copy the node's current tls.cert there"),
+            (logged.as_str(), "repeat `muxcli front-node add`"),
+        ] {
+            let text = Refusal::Certificate { endpoint: "a:1".into(), path: path.into() }.to_string();
+            assert!(text.contains(remedy), "{text}");
+            assert_eq!(text.contains("front-node join"), path == logged, "{text}");
+        }
     }
 }

@@ -8,7 +8,7 @@
 
 use mux_raft::machine::model::FrontNodeAccess;
 use mux_raft::types::NodePubkey;
-use muxd_common::input::encoded;
+use muxd_common::input::{credential, encoded};
 use sha2::{Digest as _, Sha256};
 use std::path::{Path, PathBuf};
 
@@ -45,13 +45,27 @@ pub fn name(node: &NodePubkey, access: &FrontNodeAccess) -> String {
     digest([node.0.as_slice(), access.macaroon.as_bytes()].into_iter().chain(endpoints))
 }
 
-/// Returns the pseudo-path for a joined node that is not in the configuration.
-pub(crate) fn path(node: &NodePubkey, access: &FrontNodeAccess) -> Option<PathBuf> {
-    is_joined(access).then(|| format!("{PREFIX}{}", name(node, access)).into())
+/// Returns whether a join brought the macaroon that was already configured. The links then keep using their file.
+pub fn is_unchanged(access: &FrontNodeAccess) -> bool {
+    let fingerprints = access.macaroon.strip_prefix(PREFIX).and_then(|rest| rest.split_once(':'));
+    fingerprints.is_some_and(|(joined, replaced)| joined == replaced)
+}
+
+/// Returns the macaroon's path or pseudo-path for a node that is not in the configuration.
+pub(crate) fn path(node: &NodePubkey, access: &FrontNodeAccess, dir: &Path) -> PathBuf {
+    if is_joined(access) {
+        return format!("{PREFIX}{}", name(node, access)).into();
+    }
+    // An administrator chose the endpoints, so drop a key such as `#macaroon`. A link never sends a whole join file.
+    // The API refuses such a path, but that of a 0.7.0 replica does not.
+    credential::split(&dir.join(&access.macaroon)).0.to_owned()
 }
 
 /// Returns the pseudo-path for a configured node whose macaroon `file` was renewed.
 pub(crate) fn renewed_path(node: &NodePubkey, access: &FrontNodeAccess, file: &Path) -> Option<PathBuf> {
+    if is_unchanged(access) {
+        return None;
+    }
     // The fingerprint must have no colon, or a marker could select the file.
     let (_, replaced) = access.macaroon.strip_prefix(PREFIX)?.rsplit_once(':')?;
     Some(format!("{PREFIX}{}:{replaced}:{}", name(node, access), file.to_str()?).into())
@@ -86,10 +100,10 @@ mod tests {
     #[test]
     fn a_copied_reference_does_not_reach_the_macaroon() {
         let marker = marker(&[2; 40], None);
-        let own = path(&NODE, &access("a:1", "A", &marker)).unwrap();
+        let own = path(&NODE, &access("a:1", "A", &marker), Path::new(""));
         let pseudo = own.to_str().unwrap();
         for other in [access("b:1", "A", &marker), access("a:1", "B", &marker), access("b:1", "B", pseudo)] {
-            assert_ne!(path(&NODE, &other).unwrap(), own);
+            assert_ne!(path(&NODE, &other, Path::new("")), own);
         }
     }
 
@@ -97,6 +111,28 @@ mod tests {
     fn a_marker_cannot_select_a_file() {
         let (access, file) = (access("a:1", "A", "joined:1:2:/other"), Path::new("/a:b/alice.macaroon"));
         assert_eq!(file_of(&renewed_path(&NODE, &access, file).unwrap()), Some(file));
-        assert_eq!(file_of(&path(&NODE, &access).unwrap()), None);
+        assert_eq!(file_of(&path(&NODE, &access, Path::new(""))), None);
+    }
+
+    #[test]
+    fn the_log_cannot_select_a_macaroon_in_a_join_file() {
+        let (dir, secret) = (tempfile::tempdir().unwrap(), hex::encode([2_u8; 40]));
+        let text = format!("macaroon = {secret:?}\npaying_macaroon = {secret:?}\n");
+        std::fs::write(dir.path().join("a.join"), text).unwrap();
+        std::fs::write(dir.path().join("a.macaroon"), secret).unwrap();
+        for given in ["a.macaroon", "a.join#macaroon", "./a.join#paying_macaroon", "a.join#macaroon#x"] {
+            let file = credential::read(&path(&NODE, &access("b:1", "B", given), dir.path()));
+            let is_sent = file.is_ok_and(|file| encoded::is_of_lnd(&encoded::macaroon(&file)));
+            assert_eq!(is_sent, given == "a.macaroon", "{given}");
+        }
+    }
+
+    #[test]
+    fn joining_with_the_configured_macaroon_leaves_the_link_alone() {
+        let configured = hex::encode([2_u8; 40]);
+        for (length, is_renewed) in [(40, false), (41, true)] {
+            let access = access("a:1", "A", &marker(&vec![2; length], Some(configured.as_bytes())));
+            assert_eq!(renewed_path(&NODE, &access, Path::new("a.join#macaroon")).is_some(), is_renewed);
+        }
     }
 }

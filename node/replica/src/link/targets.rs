@@ -47,7 +47,7 @@ pub fn from_log(front: &FrontNode, access: &FrontNodeAccess, dir: &Path) -> Fron
         node: front.node,
         alias: front.alias.clone(),
         endpoints: endpoints.collect(),
-        macaroon: reference::path(&front.node, access).unwrap_or_else(|| dir.join(&access.macaroon)),
+        macaroon: reference::path(&front.node, access, dir),
         zone: access.zone.clone(),
         policy: front.policy,
     }

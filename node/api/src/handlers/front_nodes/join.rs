@@ -94,10 +94,11 @@ async fn join(
         return Err(ApiError::Precondition(why + hint).into());
     }
     let renewed = context.read_cluster(|state| state.front_node(&node).is_some());
+    let is_unchanged = reference::is_unchanged(&access);
     let command = Command::PutFrontNodeAccess { node, alias: settings.alias.clone(), policy, access };
     context.submit(command, fresh_request(), deadline).await?;
     tracing::info!(front_node = settings.alias, renewed, "front node joined");
-    let unconfirmed_replicas = joined.unconfirmed(&name).await;
+    let unconfirmed_replicas = if is_unchanged { Vec::new() } else { joined.unconfirmed(&name).await };
     Ok(Response::new(JoinFrontNodeResponse {
         front_node: find(context, &node),
         renewed,
