@@ -3,6 +3,7 @@
 use super::cln::{ClnConfig, MACAROON, SOCKET_BYTES_MAX, TLS_CERT, TLS_KEY};
 use super::firewall::FirewallConfig;
 use super::journal::JournalConfig;
+use super::left_journal;
 use super::listener::ListenerKind;
 use super::spending::SendingConfig;
 use muxd_common::config::{
@@ -199,7 +200,12 @@ impl ProxyConfig {
             let remedy = "add [cluster] for the replicas of a cluster, an [[interceptors]] block for each other interceptor, or [firewall]";
             wrong.push(Problem::new("(file)", "no gRPC listener is configured", remedy));
         }
-        let (checked, warnings) = config.check();
+        let (checked, mut warnings) = config.check();
+        if let Some(unit_dir) = std::env::var_os("STATE_DIRECTORY").map(PathBuf::from)
+            && config.lnd.journal.as_ref().is_some_and(|journal| journal.dir == unit_dir.join("journal"))
+        {
+            warnings.extend(left_journal::check(base, &unit_dir, &mut wrong));
+        }
         wrong.extend(checked);
         // Do not report problems with the placeholders that replaced invalid values.
         let sound = |problem: &Problem| !replaced.iter().any(|key| is_below(&problem.key, key));

@@ -7,6 +7,7 @@
 //! * `routing` decides which client gets each HTLC and whose response counts. `slot` is the task that holds the slot.
 //! * `firewall` connects the HTLC firewall to its API, its files and LND's channel acceptor.
 //! * `journal` makes a receipt durable before each of the cluster's settles reaches the node. `journal_api` serves the receipts.
+//!   `left_journal` notices a journal that was left behind in a move to systemd.
 //! * `clients` serves the interceptor RPCs, and `access` authorizes callers.
 //! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client. `event_filter` hides the
 //!   cluster's settlements from other interceptors. `spending` caps the replicas' outgoing payments.
@@ -36,6 +37,7 @@ mod hot_restart;
 mod http_server;
 mod journal;
 mod journal_api;
+mod left_journal;
 mod listener;
 mod listener_tls;
 mod passthrough;

@@ -21,10 +21,11 @@ pub use options::SetupOptions;
 
 use crate::config::ProxyConfig;
 use crate::connection_check::check_connection;
+use crate::left_journal::SETUP_RECORD;
 use document::Document;
 use files::Files;
 use mux_raft_io::text_file::read_pem;
-use muxd_common::input::address::Address;
+use muxd_common::input::address::{Address, listener};
 use muxd_front_node::join::{JoinEndpoint, JoinFile, parse_alias};
 use node::{Backend, Node};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -32,8 +33,8 @@ use std::path::{Path, PathBuf};
 
 const CONFIG: &str = "proxy.toml";
 
-/// The file that remembers `--alias` and `--host`, because the join file may be moved away.
-const RECORD: &str = "setup.toml";
+/// A file that exists during a run. It tells the next run that nobody was asked to reload the proxy.
+const UNFINISHED: &str = "setup.unfinished";
 
 /// What [`set_up`] did, and what is left to the operator.
 #[derive(Debug)]
@@ -50,6 +51,8 @@ pub struct SetupOutcome {
     pub warnings: Vec<String>,
     /// Whether the proxy is running.
     pub is_running: bool,
+    /// The systemd unit that has the proxy's journal. A proxy that is started by hand would not use that journal.
+    pub unit: Option<&'static str>,
     /// Whether the proxy's configuration or its own macaroon has changed.
     pub needs_reload: bool,
     /// Whether the join file makes the node a paying node.
@@ -64,22 +67,27 @@ pub struct SetupOutcome {
 /// A message with the problem and the remedy. The call can then be repeated.
 pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> Result<SetupOutcome, String> {
     let node = Box::pin(Node::find(options)).await?;
-    let dir = node.proxy_dir(options)?;
+    let dir = node.proxy_dir(options, join_dir)?;
     // Concurrent commands must see each other's ports. Some network file systems cannot lock a directory.
     let _lock = std::fs::File::open(join_dir).ok().filter(|dir| dir.lock().is_ok());
-    let (mut document, mut record) = (Document::read(dir.join(CONFIG))?, Document::read(dir.join(RECORD))?);
+    let (mut document, mut record) =
+        (Document::read(dir.join(CONFIG))?, Document::read(dir.join(SETUP_RECORD))?);
     node.claim(&mut document)?;
-    let (alias, host) = choose_names(options, &node, &mut record)?;
+    let (alias, host) = choose_names(options, &node, &document, &mut record)?;
     let join_file = join_dir.join(format!("{alias}.join"));
     if JoinFile::read(&join_file).is_ok_and(|other| other.pubkey != node.pubkey) {
-        return Err(format!(
-            "{} belongs to another node: remove it, or pass another --alias",
-            join_file.display()
+        return Err(files::at(
+            &join_file,
+            "this belongs to another node: remove it, or pass another --alias",
         ));
     }
     configure(&mut document, options, &host, [node.ports.clone(), ports::of_join_files(join_dir)].concat())?;
 
     let mut files = Files::in_new_dir(&dir)?;
+    let unfinished = dir.join(UNFINISHED);
+    let was_interrupted = std::fs::File::create_new(&unfinished).is_err() && unfinished.exists();
+    // A running proxy still listens where the former configuration says.
+    let former = load(&document.path).ok().map(|(config, _)| config);
     let baked = match &node.backend {
         Backend::Lnd(lnd) => Some(Box::pin(lnd.bake_all(&document, &mut files)).await?),
         Backend::Cln(_) => None,
@@ -113,10 +121,13 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> Result<SetupOutc
         ports: listeners.map(|listen| listen.port()).chain(node.ports.iter().copied()).collect(),
     };
     files.write_checked(&join_file, join.to_toml().as_bytes(), |draft| JoinFile::read(draft).map(drop))?;
+    let _ = std::fs::remove_file(unfinished);
+    let has_changed = files.written.contains(&document.path) || files.written.contains(&config.lnd.macaroon);
     Ok(SetupOutcome {
         summary: summary(&join, &config),
-        is_running: Box::pin(is_running(&config)).await,
-        needs_reload: files.written.contains(&document.path) || files.written.contains(&config.lnd.macaroon),
+        is_running: Box::pin(is_running(former.as_ref().unwrap_or(&config))).await,
+        unit: node.unit_with_journal(Path::new("/"), &dir),
+        needs_reload: has_changed || was_interrupted,
         is_paying: join.paying_macaroon.is_some(),
         config: document.path,
         join_file,
@@ -130,6 +141,7 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> Result<SetupOutc
 fn choose_names(
     options: &SetupOptions,
     node: &Node,
+    config: &Document,
     record: &mut Document,
 ) -> Result<(String, String), String> {
     let known = record.string("join", "alias");
@@ -142,11 +154,18 @@ fn choose_names(
             record.path.display()
         ));
     }
+    // A listener on one interface does not answer on loopback.
+    let bound = cluster_listener(config).map(|listen| listen.ip()).filter(|ip| !ip.is_unspecified());
+    let default = bound.map_or_else(|| "127.0.0.1".to_owned(), |ip| ip.to_string());
     let host =
-        options.host.as_deref().or_else(|| record.string("join", "host")).unwrap_or("127.0.0.1").to_owned();
+        options.host.as_deref().or_else(|| record.string("join", "host")).unwrap_or(&default).to_owned();
     record.set("join", "alias", alias.as_str())?;
     record.set("join", "host", host.as_str())?;
     Ok((alias, host))
+}
+
+fn cluster_listener(config: &Document) -> Option<SocketAddr> {
+    listener(config.string("cluster", "listen")?).ok()
 }
 
 /// Adds the listeners that are missing, and applies the options. New listeners avoid the ports in `taken`.
@@ -156,9 +175,13 @@ fn configure(
     host: &str,
     taken: Vec<u16>,
 ) -> Result<(), String> {
-    let port = match document.string("cluster", "listen").map(muxd_common::input::address::listener) {
+    let needs_ipv6 = host.contains(':') && !address(host, ports::CLUSTER)?.is_loopback();
+    let port = match cluster_listener(document) {
         None if !document.has("cluster") => Some(ports::free(ports::CLUSTER, &taken)?),
-        Some(Ok(listen)) if listen.ip().is_loopback() && options.host.is_some() => Some(listen.port()),
+        Some(listen) if options.host.is_some() => {
+            let lacks_ipv6 = needs_ipv6 && listen.ip() == Ipv4Addr::UNSPECIFIED;
+            (listen.ip().is_loopback() || lacks_ipv6).then_some(listen.port())
+        }
         _ => None,
     };
     if let Some(port) = port {

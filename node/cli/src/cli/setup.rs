@@ -34,6 +34,11 @@ pub(super) fn run(args: &SetupArgs) -> Result<(), String> {
         println!("\nThe proxy is already running.");
         return Ok(());
     }
+    if let Some(unit) = outcome.unit {
+        return Err(format!(
+            "this proxy's journal is in systemd's state directory: run `systemctl start {unit}`"
+        ));
+    }
     // A new program has no admin macaroon in its memory, and has the command line that a standby and a reload repeat.
     let name = std::env::args_os().next().unwrap_or_else(|| "muxd".into());
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
@@ -56,7 +61,10 @@ fn next_steps(outcome: &SetupOutcome, starts_proxy: bool) -> Vec<String> {
     if outcome.is_running && outcome.needs_reload {
         steps.push("Reload the proxy: send it SIGHUP, or run `systemctl reload` for its unit.".to_owned());
     } else if !outcome.is_running && !starts_proxy {
-        steps.push(format!("Start the proxy:\n     muxd proxy --config {config}"));
+        steps.push(match outcome.unit {
+            Some(unit) => format!("Start the proxy:\n     systemctl start {unit}"),
+            None => format!("Start the proxy:\n     muxd proxy --config {config}"),
+        });
     }
     if outcome.written.contains(&outcome.join_file) {
         steps.push(format!(

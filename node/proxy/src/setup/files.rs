@@ -32,6 +32,12 @@ impl Files {
         if fs::read(path).is_ok_and(|old| old == content) {
             return Ok(());
         }
+        if path.is_symlink() {
+            return Err(at(
+                path,
+                "this file must change, but is a symbolic link: replace the link with the file",
+            ));
+        }
         let draft = path.with_extension(format!("new-{:08x}", rand::random::<u32>()));
         let create = || -> io::Result<()> {
             let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;

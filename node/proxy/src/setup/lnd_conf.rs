@@ -1,6 +1,6 @@
 //! Derives LND's address, files and ports from `lnd.conf`, by the rules of LND's config.go.
 
-use super::files::{absolute, list, read_or_empty};
+use super::files::{absolute, at, list, read_or_empty};
 use muxd_common::input::address::{Address, GRPC_PORT};
 use std::path::{Path, PathBuf};
 
@@ -20,6 +20,9 @@ impl LndConf {
     /// Reads the configuration of the LND in `dir`. `flags` replace the file's options of the same name.
     pub(super) fn read(dir: &Path, flags: &[(String, String)]) -> Result<Self, String> {
         let mut options = Options(flags.to_vec());
+        if let Some(missing) = options.path("configfile").filter(|path| !path.exists()) {
+            return Err(at(&missing, "cannot find this file: correct --lnd-option configfile"));
+        }
         let file = read_or_empty(&options.path("configfile").unwrap_or_else(|| dir.join("lnd.conf")))?;
         // A comment's key starts with ';' or '#', so it matches no option.
         for (key, value) in String::from_utf8_lossy(&file).lines().filter_map(|line| line.split_once('=')) {
@@ -110,6 +113,8 @@ fn reachable_at(listen: &str, default_port: u16) -> Option<Address> {
         _ => listen.parse::<u16>().map_or((listen, default_port), |port| ("", port)),
     };
     let host = match host.trim_matches(['[', ']']) {
+        // LND binds ":PORT" to IPv6 only. See parseNetwork in its lncfg/address.go.
+        "" if listen.starts_with(':') => "::1",
         "" | "0.0.0.0" | "localhost" => "127.0.0.1",
         "::" => "::1",
         host => host,

@@ -6,6 +6,7 @@ use super::files::{absolute, at};
 use super::lnd::Lnd;
 use super::{CONFIG, SetupOptions};
 use crate::connection_check::check_front_node;
+use crate::left_journal::has_journal;
 use mux_machine::types::NodePubkey;
 use muxd_front_node::NodeKind;
 use muxd_lightning::keys::Network;
@@ -15,9 +16,6 @@ use std::path::{Path, PathBuf};
 
 const LND_DIRS: [&str; 2] = ["~/.lnd", "/var/lib/lnd"];
 const CLN_DIRS: [&str; 2] = ["~/.lightning", "/var/lib/lightning"];
-
-/// The directories in which the systemd units expect `proxy.toml`.
-const UNIT_DIRS: [&str; 2] = ["/etc/mux-proxy", "/etc/mux-cln-proxy"];
 
 /// A running node whose version and flags suit a cluster.
 pub(super) struct Node {
@@ -81,13 +79,37 @@ impl Node {
         }
     }
 
+    /// Returns the proxy's systemd unit, and the name of its directories in `/etc` and `/var/lib`.
+    fn unit(&self) -> (&'static str, &'static str) {
+        match self.backend {
+            Backend::Lnd(_) => ("muxd-proxy", "mux-proxy"),
+            Backend::Cln(_) => ("muxd-cln-proxy", "mux-cln-proxy"),
+        }
+    }
+
+    /// Returns the systemd unit, if it reads `dir` and has a journal.
+    pub(super) fn unit_with_journal(&self, root: &Path, dir: &Path) -> Option<&'static str> {
+        let (unit, name) = self.unit();
+        let reads_dir = fs::canonicalize(root.join("etc").join(name)).ok()? == fs::canonicalize(dir).ok()?;
+        (reads_dir && has_journal(&root.join("var/lib").join(name))).then_some(unit)
+    }
+
     /// Prefers the directory of an existing proxy, because a second one would compete with it for the node's HTLCs.
-    pub(super) fn proxy_dir(&self, options: &SetupOptions) -> Result<PathBuf, String> {
+    pub(super) fn proxy_dir(&self, options: &SetupOptions, current: &Path) -> Result<PathBuf, String> {
         let own = self.dir.join("mux-proxy");
         let has_proxy =
             |dir: &PathBuf| Document::read(dir.join(CONFIG)).is_ok_and(|file| self.is_named_in(&file));
-        let existing =
-            UNIT_DIRS.map(PathBuf::from).into_iter().chain([own.clone(), self.dir.clone()]).find(has_proxy);
+        let usual = [Path::new("/etc").join(self.unit().1), own.clone(), self.dir.clone()];
+        let existing = usual.iter().cloned().chain([absolute(current)]).find(has_proxy);
+        if existing.is_none()
+            && options.dir.is_none()
+            && let Some(why) = usual.iter().find_map(|dir| Document::read(dir.join(CONFIG)).err())
+        {
+            return Err(format!(
+                "{why}\nIf that file is for another node's proxy, pass --dir {}",
+                own.display()
+            ));
+        }
         match (options.dir.as_deref().map(absolute), existing) {
             (Some(given), Some(existing)) if !has_proxy(&given) => Err(format!(
                 "this node already has a proxy in {}: omit --dir, or move its files",

@@ -2,7 +2,7 @@ use super::lnd_conf::LndConf;
 use super::*;
 use muxd_cln::frames::FrameReader;
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixListener;
 
@@ -74,6 +74,66 @@ async fn two_nodes_share_no_port_and_no_file() {
     assert!(first.ports.iter().all(|port| !second.ports.contains(port)));
 }
 
+#[tokio::test]
+async fn a_hand_written_proxy_is_adopted_with_its_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = start_cln(dir.path(), "carol", "02");
+    let broken = dir.path().join("carol/bitcoin").join(CONFIG);
+    put(broken.clone(), "[cln");
+    assert!(run(&options, dir.path()).await.unwrap_err().contains("another node's proxy"));
+    fs::remove_file(broken).unwrap();
+
+    let text = "[cln]\nsocket = 'carol/bitcoin/mux.sock'\ncredentials_dir = 'own'\n[cluster]\nlisten = '127.0.0.2:10019'\n";
+    put(dir.path().join(CONFIG), text);
+    let (outcome, join) = run(&options, dir.path()).await.unwrap();
+    assert_eq!(fs::read_to_string(outcome.config).unwrap(), text);
+    assert_eq!(join.endpoints[0].address, "127.0.0.2:10019");
+}
+
+#[tokio::test]
+async fn a_change_by_a_failed_run_still_needs_a_reload() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = start_cln(dir.path(), "carol", "02");
+    assert!(run(&options, &dir.path().join("missing")).await.unwrap_err().contains("carol.join"));
+    assert!(run(&options, dir.path()).await.unwrap().0.needs_reload);
+    assert!(!run(&options, dir.path()).await.unwrap().0.needs_reload);
+}
+
+#[tokio::test]
+async fn a_unit_is_recognized_by_its_link_and_its_journal() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (root, dir) = (temporary.path(), temporary.path().join("carol"));
+    let node = Box::pin(Node::find(&start_cln(root, "carol", "02"))).await.unwrap();
+    fs::create_dir(root.join("etc")).unwrap();
+    symlink(&dir, root.join("etc/mux-cln-proxy")).unwrap();
+    assert_eq!(node.unit_with_journal(root, &dir), None);
+    put(root.join("var/lib/mux-cln-proxy/journal/entry"), "");
+    assert_eq!(node.unit_with_journal(root, &dir), Some("muxd-cln-proxy"));
+    assert_eq!(node.unit_with_journal(root, root), None);
+}
+
+#[test]
+fn an_ipv6_host_widens_the_listener_and_no_host_narrows_it() {
+    let dir = tempfile::tempdir().unwrap();
+    put(dir.path().join(CONFIG), "[cluster]\nlisten = '0.0.0.0:7'\n");
+    let mut document = Document::read(dir.path().join(CONFIG)).unwrap();
+    for (host, expected) in [("::1", "0.0.0.0:7"), ("2001:db8::1", "[::]:7"), ("a.example", "[::]:7")] {
+        let options = SetupOptions { host: Some(host.to_owned()), ..SetupOptions::default() };
+        configure(&mut document, &options, host, Vec::new()).unwrap();
+        assert_eq!(document.string("cluster", "listen"), Some(expected));
+    }
+}
+
+#[test]
+fn a_symbolic_link_is_not_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let (link, mut files) = (dir.path().join(CONFIG), Files::in_new_dir(dir.path()).unwrap());
+    put(dir.path().join("real"), "old");
+    symlink("real", &link).unwrap();
+    files.write(&link, b"old").unwrap();
+    assert!(files.write(&link, b"new").unwrap_err().contains("symbolic link"));
+}
+
 #[test]
 fn a_port_with_a_listener_is_not_free() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -101,7 +161,7 @@ fn lnd_conf_gives_the_address_and_the_network() {
         ("rpclisten=7", "127.0.0.1:7"),
         ("rpclisten = \"0.0.0.0:7\"\r", "127.0.0.1:7"),
         ("rpclisten=[::]", "[::1]:10009"),
-        ("rpclisten=unix:///a\nrpclisten=192.0.2.1\nrpclisten=:7", "127.0.0.1:7"),
+        ("rpclisten=unix:///a\nrpclisten=192.0.2.1\nrpclisten=:7", "[::1]:7"),
     ] {
         put(dir.path().join("lnd.conf"), &format!("{lines}\nbitcoin.mainnet=false\nbitcoin.signet=1\n"));
         let conf = LndConf::read(dir.path(), &[]).unwrap();
@@ -110,6 +170,8 @@ fn lnd_conf_gives_the_address_and_the_network() {
     }
     let flags = [("rpclisten".to_owned(), "8".to_owned())];
     assert_eq!(LndConf::read(dir.path(), &flags).unwrap().ports, [8, 8_080, 9_735]);
+    let typo = [("configfile".to_owned(), dir.path().join("typo.conf").display().to_string())];
+    assert!(LndConf::read(dir.path(), &typo).unwrap_err().contains("typo.conf"));
 }
 
 #[test]

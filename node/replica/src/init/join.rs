@@ -61,7 +61,7 @@ fn conflict(one: &JoinFile, other: &JoinFile) -> Option<String> {
     // The alias names a file, and some file systems ignore case.
     if one.alias.eq_ignore_ascii_case(&other.alias) {
         return Some(format!(
-            "have the same alias, {}: run `muxd setup` for one node again with another --alias",
+            "have the same alias, {}: change it in the setup.toml next to one node's proxy.toml, and run `muxd setup` there again",
             one.alias
         ));
     }

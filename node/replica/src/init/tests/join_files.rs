@@ -68,7 +68,7 @@ fn conflicts_are_refused_before_anything_is_written() {
         (JoinFile { network: Network::Signet, ..node("bob", 2, "b.example:1") }, None, "different networks"),
         (node("bob", 2, "b.example:1"), Some(Network::Regtest), "omit --network"),
         (node("bob", 1, "b.example:1"), None, "the same node"),
-        (node("Alice", 2, "b.example:1"), None, "the same alias"),
+        (node("Alice", 2, "b.example:1"), None, "the same alias, alice: change it in the setup.toml"),
         (node("bob", 2, "a.example:1"), None, "the same address"),
         (node("bob", 2, "localhost:1"), None, "loopback address"),
     ] {
