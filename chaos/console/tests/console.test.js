@@ -151,6 +151,9 @@ describe("a cluster's console", () => {
     await page.getByRole("link", { name: "Newer" }).press("Enter");
     await sees(page, "Order 29.");
     assert.match(await page.locator("tbody").innerText(), /Order 29\.[\s\S]*Order 5\./);
+    await page.getByRole("searchbox").fill("order");
+    await click(page, "Find");
+    await sees(page, /Searched back to .+ Older ones may match/);
     await page.getByRole("searchbox").fill("tea");
     await click(page, "Find");
     await sees(page, "No invoices match");

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
-import { PHONE, audit, click, go, sees, until, withDemo } from "./support.js";
+import { PHONE, alter, audit, click, go, sees, until, withDemo } from "./support.js";
 
 /** The demo's actions that inject no fault. */
 const HARMLESS = ["start", "pay", "add_peer"];
@@ -103,6 +103,17 @@ describe("the Overview under each of the demo's faults", () => {
     const [, expected] = (await (await demo.act("unknown")).text()).split("expected one of");
     const actions = [...expected.matchAll(/`(\w+)`/g)].map((match) => match[1]);
     assert.deepEqual(actions.sort(), [...Object.keys(FAULTS), ...HARMLESS].sort());
+  });
+
+  test("what the replica could not check is shown neither as healthy nor as zero", async () => {
+    const page = await demo.page("overview");
+    await alter(page, "overview", ({ front_nodes: nodes }) => ({
+      front_nodes: nodes.map((node) => ({ ...node, reachable_msat: undefined })),
+      unchecked: [{ name: "MuxLiquidityUnchecked", summary: "The amount is unknown." }],
+    }));
+    await sees(page.locator(".verdict.warn"), "Some checks could not be made");
+    await showsFigures(page, { ...HEALTHY, "Largest payment now": /^Unknown$/, "If a front node fails": /^Unknown$/ });
+    await page.unrouteAll({ behavior: "wait" });
   });
 
   for (const [name, fault] of Object.entries(FAULTS)) {

@@ -3,7 +3,7 @@ import { execFile } from "node:child_process";
 import { describe, test } from "node:test";
 import { promisify } from "node:util";
 import { DEMO } from "../harness.js";
-import { DESKTOP, PHONE, audit, go, sees, until, withDemo } from "./support.js";
+import { DESKTOP, PHONE, alter, audit, go, sees, until, withDemo } from "./support.js";
 
 const HOSTILE = `<img src=x onerror=alert(1)>"'&amp;`;
 
@@ -37,14 +37,6 @@ describe("the Sending page", () => {
       await page.emulateMedia({ colorScheme });
       await audit(page, `${name}-${size}`);
     }
-  }
-
-  /** Changes the responses of a route, for states that take minutes or a restore to reach. */
-  function alter(page, route, change) {
-    return page.route(new RegExp(`/mux/v1/${route}\\?`), async (request) => {
-      const json = await (await request.fetch()).json();
-      await request.fulfill({ json: { ...json, ...change(json) } });
-    });
   }
 
   test("shows the paying nodes and the budget before the first payment", async () => {
@@ -118,6 +110,11 @@ describe("the Sending page", () => {
     await hasRows(page, 1);
     await page.getByLabel("State").selectOption("In flight");
     await sees(page, "No payments match");
+    await alter(page, "sending/payments", () => ({ next_before_index: "9", reached_ms: "1000000000000" }));
+    await sees(page, /Searched back to .*2001.* Older ones may match/);
+    await alter(page, "sending/payments", () => ({ reached_ms: undefined }));
+    await sees(page, "A replica before version 0.8.0 cannot search.");
+    await page.unrouteAll({ behavior: "wait" });
   });
 
   test("explains a payment in doubt, a restore, sending that is off, and an error", async () => {

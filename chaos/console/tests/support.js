@@ -121,3 +121,11 @@ export async function audit(page, name) {
     `${name} is wider than the screen`,
   );
 }
+
+/** Changes the responses of a route, for states that take minutes or a restore to reach. */
+export function alter(page, route, change) {
+  return page.route(new RegExp(`/mux/v1/${route}\\?`), async (request) => {
+    const json = await (await request.fetch()).json();
+    await request.fulfill({ json: { ...json, ...change(json) } });
+  });
+}

@@ -281,6 +281,29 @@ export function searchForm(label, value, find) {
 }
 
 /**
+ * Rejects a page from a replica that ignored the search, so that its rows are not taken for matches.
+ * @template {{ reached_ms?: string }} T
+ * @param {string | undefined} search
+ * @param {Promise<T>} response
+ * @returns {Promise<T>}
+ */
+export async function searched(search, response) {
+  const page = await response;
+  if (search && page.reached_ms === undefined) throw new Error("A replica before version 0.8.0 cannot search.");
+  return page;
+}
+
+/**
+ * Says how far a search got that has not examined every record.
+ * @param {string | undefined} reachedMs
+ * @param {boolean} [isForward]
+ */
+export function searchExtent(reachedMs = "0", isForward = false) {
+  const [direction, rest] = isForward ? ["up", "Newer"] : ["back", "Older"];
+  return `${reachedMs === "0" ? "" : `Searched ${direction} to ${time(reachedMs)}. `}${rest} ones may match.`;
+}
+
+/**
  * Shows the result of an action for a few seconds.
  * @param {string} text
  * @param {Tone} [tone]

@@ -74,10 +74,7 @@ impl FirewallService for FirewallApi {
         let proto::GetFirewallStatusRequest { front_node, with_peers } = request.into_inner();
         let revision = self.0.read_cluster(State::firewall_revision);
         let status_of = async |view: FrontNodeView| {
-            let mut status = proxy_status(&view, with_peers, STATUS_TIMEOUT).await;
-            if status.error.is_empty() && status.revision < revision {
-                status.warnings.push("the proxy has not received the latest rules yet".into());
-            }
+            let status = proxy_status(&view, with_peers, revision, STATUS_TIMEOUT).await;
             proto::FirewallStatus { kind: self.0.kind_of(&view.node), front_node: view.alias, ..status }
         };
         let front_nodes = join_all(self.views(&front_node)?.into_iter().map(status_of)).await;
@@ -157,20 +154,29 @@ impl FirewallApi {
 pub(super) async fn proxy_status(
     view: &FrontNodeView,
     with_peers: bool,
+    revision: u64,
     limit: Duration,
 ) -> proto::FirewallStatus {
     let call =
         async { proxy_of(view)?.firewall_status(with_peers).await.map_err(|error| failed(view, &error)) };
     let status = timeout(limit, call).await;
     match status.unwrap_or_else(|_| Err(ApiError::Unavailable("its proxy did not respond in time".into()))) {
-        // A proxy before version 0.8.0 sends no state.
-        Ok(status) => proto::FirewallStatus { state: text::state_name(status.enforcing).into(), ..status },
+        Ok(status) => completed(status, revision),
         Err(error) => proto::FirewallStatus {
             state: if is_direct(view) { "absent" } else { UNREACHABLE }.into(),
             error: error.to_string(),
             ..Default::default()
         },
     }
+}
+
+/// Adds the state, which a proxy before version 0.8.0 omits, and a warning if its rules are older than `revision`.
+fn completed(mut status: proto::FirewallStatus, revision: u64) -> proto::FirewallStatus {
+    status.state = text::state_name(status.enforcing).into();
+    if status.revision < revision {
+        status.warnings.push("the proxy has not received the latest rules yet".into());
+    }
+    status
 }
 
 fn is_direct(view: &FrontNodeView) -> bool {
@@ -224,4 +230,16 @@ fn summary(request: &proto::UpdateFirewallRulesRequest) -> String {
     let unlisted = request.unlist_peers.iter().map(|peer| format!("unlist {}", hex::encode(peer)));
     let all = settings.chain(set.limits.iter().map(limit)).chain(set.listed_peers.iter().map(listed));
     all.chain(cleared).chain(unlisted).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_with_older_rules_gets_a_warning() {
+        let status = |revision| completed(proto::FirewallStatus { revision, ..Default::default() }, 5);
+        assert_eq!([4, 5, 6].map(|revision| status(revision).warnings.len()), [1, 0, 0]);
+        assert_eq!(status(5).state, "observes");
+    }
 }

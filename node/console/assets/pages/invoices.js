@@ -4,13 +4,25 @@ import { ApiError, CODE, consistency, get, may, post } from "../api.js";
 import { h } from "../dom.js";
 import { hex, sat, short, time } from "../format.js";
 import { Live } from "../live.js";
-import { amount, badge, button, empty, foreign, loaded, ownedTable, searchForm, select } from "../parts.js";
+import {
+  amount,
+  badge,
+  button,
+  empty,
+  foreign,
+  loaded,
+  ownedTable,
+  searchExtent,
+  searchForm,
+  searched,
+  select,
+} from "../parts.js";
 import { openCreateDialog, openExportDialog } from "./invoice-dialogs.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location, Page } from "../live.js" */
 /** @typedef {Message<"Invoice">} Invoice */
-/** @typedef {{ invoices: Invoice[], next_add_index: string, complete: boolean }} Listing */
+/** @typedef {{ invoices: Invoice[], next_add_index: string, reached_ms: string, complete: boolean }} Listing */
 
 const PAGE_SIZE = 25;
 
@@ -63,14 +75,17 @@ export function invoicesPage({ query, signal }) {
   let [resumeAt, sweepAt] = [start, start];
   /** @param {string} after */
   const read = (after) =>
-    get("invoices", {
-      after_add_index: after,
-      newest_first: !newer,
-      limit: PAGE_SIZE,
-      consistency: consistency(),
-      states: state ? [state] : [],
-      search: search || undefined,
-    });
+    searched(
+      search,
+      get("invoices", {
+        after_add_index: after,
+        newest_first: !newer,
+        limit: PAGE_SIZE,
+        consistency: consistency(),
+        states: state ? [state] : [],
+        search: search || undefined,
+      }),
+    );
   /** @type {Live<Listing>} */
   const list = new Live(signal, 2_000, async (previous) => {
     let page = await read(sweepAt);
@@ -89,8 +104,9 @@ export function invoicesPage({ query, signal }) {
   /** @param {string} chosen */
   const filter = (chosen) => (location.hash = link({ state: chosen }));
   /** @param {Listing} listing */
-  const rows = ({ invoices, next_add_index: next, complete }) => {
-    if (!complete) return empty("Searching…", `No match down to invoice number ${next}.`);
+  const rows = ({ invoices, next_add_index: next, reached_ms: reached, complete }) => {
+    const extent = searchExtent(reached, Boolean(newer));
+    if (!complete) return empty("Searching…", extent);
     if (!invoices.length && start === "0" && !state && !search)
       return empty("No invoices yet", "Invoices appear here as your applications create them.");
     const [first, last] = [invoices[0]?.add_index, invoices.at(-1)?.add_index];
@@ -102,7 +118,7 @@ export function invoicesPage({ query, signal }) {
       h(
         "nav.pager",
         { "aria-label": "Pages of invoices" },
-        search && hasOlder && h("span.muted", {}, "Older invoices may match too."),
+        search && next !== "0" && h("span.muted", {}, extent),
         start !== "0" && h("a.button", { key: "newest", id: "newest", href: link({}) }, "Newest"),
         hasNewer && first && h("a.button", { key: "newer", id: "newer", href: link({ newer: first }) }, "Newer"),
         hasOlder &&

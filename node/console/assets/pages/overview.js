@@ -55,7 +55,7 @@ export function overviewPage({ signal }) {
 function summary(overview, hints, isStale) {
   // A replica before version 0.8.0 does not say what it could not check.
   const { alarms, unchecked = [] } = overview;
-  const { tone, title, text } = isStale ? UNKNOWN : verdict(overview, hints, alarms);
+  const { tone, title, text } = isStale ? UNKNOWN : verdict(overview, hints, unchecked);
   const healthy = overview.front_nodes.filter((node) => node.healthy);
   const { spare_replicas: spare, critical_zones: zones, quorum } = overview;
   const hasZones = overview.replicas.every((replica) => replica.zone);
@@ -71,14 +71,10 @@ function summary(overview, hints, isStale) {
       {},
       tile(
         "Largest payment now",
-        wholeSat(quorum ? hints.receivable_msat : 0),
+        receivable(overview, hints.receivable_msat),
         quorum && `Through ${healthy.length} of ${plural(overview.front_nodes.length, "front node")}.`,
       ),
-      tile(
-        "If a front node fails",
-        wholeSat(quorum ? hints.receivable_after_loss_msat : 0),
-        "Without the largest one.",
-      ),
+      tile("If a front node fails", receivable(overview, hints.receivable_after_loss_msat), "Without the largest one."),
       tile("Replicas that can still fail", spare, quorum ? zoneNote && foreign(zoneNote) : "The quorum is lost."),
       heldTile(overview),
       backupTile(overview),
@@ -97,9 +93,10 @@ function summary(overview, hints, isStale) {
 /**
  * @param {Overview} overview
  * @param {Hints} hints
- * @param {Message<"Alarm">[]} alarms
+ * @param {Message<"Alarm">[]} unchecked
  */
-function verdict(overview, hints, alarms) {
+function verdict(overview, hints, unchecked) {
+  const { alarms } = overview;
   /** @param {string} text */
   const stopped = (text) => ({ tone: "bad", title: "Not receiving payments", text });
   if (!overview.quorum) {
@@ -112,14 +109,34 @@ function verdict(overview, hints, alarms) {
   if (!overview.front_nodes.length)
     return stopped("There is no front node yet. Add one with `muxcli front-node join`.");
   if (!overview.front_nodes.some((node) => node.healthy)) return stopped("No front node is both healthy and enabled.");
-  const isKnown = overview.front_nodes.every((node) => !node.healthy || node.reachable_msat !== undefined);
-  if (isKnown && hints.receivable_msat === "0")
+  if (isLiquidityKnown(overview) && hints.receivable_msat === "0")
     return stopped("No front node has inbound liquidity that payers can reach.");
+  // Zones are optional.
+  if (!alarms.length && unchecked.some((one) => one.name !== "MuxZonesUnset"))
+    return {
+      tone: "warn",
+      title: "Receiving payments",
+      text: "Some checks could not be made, so an alarm may be missing.",
+    };
   const tone = alarms.some((one) => one.critical) ? "bad" : alarms.length ? "warn" : "good";
   const text = alarms.length
     ? `${plural(alarms.length, "alarm")} ${alarms.length === 1 ? "needs" : "need"} your attention.`
     : "No alarm is active.";
   return { tone, title: "Receiving payments", text };
+}
+
+/** @param {Overview} overview */
+function isLiquidityKnown({ front_nodes: nodes }) {
+  return nodes.every((node) => !node.healthy || node.reachable_msat !== undefined);
+}
+
+/**
+ * @param {Overview} overview
+ * @param {string} msat Lacks the front nodes whose channels this replica cannot list.
+ */
+function receivable(overview, msat) {
+  if (!overview.quorum) return wholeSat(0);
+  return isLiquidityKnown(overview) ? wholeSat(msat) : "Unknown";
 }
 
 /** @param {Overview} overview */

@@ -2,9 +2,21 @@
 
 import { get } from "../api.js";
 import { h } from "../dom.js";
-import { count, hex, sat, short, time } from "../format.js";
+import { hex, sat, short, time } from "../format.js";
 import { Live } from "../live.js";
-import { amount, badge, card, empty, foreign, loaded, ownedTable, searchForm, select } from "../parts.js";
+import {
+  amount,
+  badge,
+  card,
+  empty,
+  foreign,
+  loaded,
+  ownedTable,
+  searchExtent,
+  searchForm,
+  searched,
+  select,
+} from "../parts.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location } from "../live.js" */
@@ -53,22 +65,20 @@ export function paymentList({ query, signal }) {
   const link = (cursor) =>
     `#/payments?${new URLSearchParams({ ...(state && { state }), ...(search && { search }), ...cursor })}`;
   const list = new Live(signal, 2_000, () =>
-    get("sending/payments", { before_index: start, limit: PAGE_SIZE, state, search }),
+    searched(search, get("sending/payments", { before_index: start, limit: PAGE_SIZE, state, search })),
   );
   /** @param {Message<"ListOutgoingPaymentsResponse">} page */
-  const rows = ({ payments, next_before_index: next }) => {
+  const rows = ({ payments, next_before_index: next, reached_ms: reached }) => {
     if (!payments.length && start === "0" && !state && !search)
       return empty("No payments yet", "Payments appear here as your applications send them.");
     return [
       payments.length
         ? ownedTable("Outgoing payments", ["Payment", "State", "Amount#", "Description", "Started"], payments, row)
-        : empty(
-            "No payments match",
-            next !== "0" && `The search ended at number ${count(next)}. Older ones may match.`,
-          ),
+        : empty("No payments match"),
       h(
         "nav.pager",
         { "aria-label": "Pages of payments" },
+        (search || state) && next !== "0" && h("span.muted", {}, searchExtent(reached)),
         start !== "0" && h("a.button", { key: "newest", id: "newest", href: link({}) }, "Newest"),
         next !== "0" && h("a.button", { key: "older", id: "older", href: link({ older: next }) }, "Older"),
       ),

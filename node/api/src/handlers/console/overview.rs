@@ -22,6 +22,7 @@ const LAG_MAX: u64 = 1_000;
 
 pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
     let views = context.running_links.get().map(Links::views).unwrap_or_default();
+    let revision = context.read_cluster(State::firewall_revision);
     let (reports, leaders_view, proxies) = tokio::join!(
         call_all(
             context,
@@ -31,7 +32,7 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
             })
         ),
         timeout(RESPONSE_TIMEOUT, context.consensus.members()),
-        proxy_statuses(&views)
+        proxy_statuses(&views, revision)
     );
     let leaders_view = leaders_view.ok().and_then(Result::ok).unwrap_or_default();
     let raft = context.consensus.status().borrow().clone();
@@ -73,8 +74,9 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
     overview
 }
 
-async fn proxy_statuses(views: &[FrontNodeView]) -> BTreeMap<NodePubkey, FirewallStatus> {
-    let statuses = join_all(views.iter().map(|view| proxy_status(view, false, RESPONSE_TIMEOUT))).await;
+async fn proxy_statuses(views: &[FrontNodeView], revision: u64) -> BTreeMap<NodePubkey, FirewallStatus> {
+    let statuses =
+        join_all(views.iter().map(|view| proxy_status(view, false, revision, RESPONSE_TIMEOUT))).await;
     views.iter().map(|view| view.node).zip(statuses).collect()
 }
 

@@ -16,7 +16,11 @@ const AREAS: [(&str, &str); 15] = [
     ("versions", "VersionsDiffer ReplicaUnchecked"),
     ("nodes", "NoStream FrontNodeUnused LinkDown NodeCannotPay ClusterUnchecked NodeUnchecked"),
     ("proxies", "FirewallDegraded NodeUnchecked ProxyAbsent"),
-    ("channels", "ChannelJammed ChannelsUnderPressure ChannelUnverified NodeUnchecked ProxyAbsent"),
+    (
+        "channels",
+        "ChannelJammed ChannelsUnderPressure ChannelUnverified NodeUnchecked ProxyAbsent ClusterUnchecked \
+         ReplicaUnchecked",
+    ),
     ("guarantees", "GuaranteeOff ReplicaUnchecked NodeUnchecked"),
     ("certificates", "CertificateEnds ReloadFails ReplicaUnchecked"),
     (
@@ -29,9 +33,10 @@ const AREAS: [(&str, &str); 15] = [
     ("liquidity", "ReceivableLow LiquidityUnchecked ClusterUnchecked"),
     (
         "payments",
-        "MoneyAtStake PaymentNearDeadline PaymentInDoubt SendingNeedsReconciliation BudgetNearlyUsed ClusterUnchecked",
+        "MoneyAtStake PaymentNearDeadline PaymentInDoubt SendingNeedsReconciliation BudgetNearlyUsed ClusterUnchecked \
+         ReplicaUnchecked",
     ),
-    ("webhooks", "WebhookFails ClusterUnchecked"),
+    ("webhooks", "WebhookFails ClusterUnchecked ReplicaUnchecked"),
 ];
 
 /// The checks of optional parts that are not set up. They change the exit code only with `--strict`.
@@ -87,6 +92,15 @@ impl Report {
                     "Use this cluster's admin or read-only macaroon, and a replica at version 0.8.0 or later.",
                 ),
             }
+        }
+        // The others may not know of such a replica, for example after its removal.
+        if overviews.iter().any(|one| one.quorum) && overviews.iter().any(|one| !one.quorum) {
+            report.add(
+                Severity::Warning,
+                "MuxNoQuorum",
+                "A listed replica has no quorum, although another has one.".into(),
+                "Run `muxcli status` with each address to find it. Repair its network, or stop sending clients to it.",
+            );
         }
         let best = overviews
             .into_iter()
@@ -221,7 +235,11 @@ mod tests {
             (vec![down(), Ok(healthy())], [0, 1], "replicas", "warning"),
             (vec![down(), down()], [4, 4], "disks", "unchecked"),
             (vec![cut_off()], [1, 1], "replicas", "critical"),
-            (vec![cut_off(), Ok(healthy())], [0, 0], "clocks", "ok"),
+            (vec![cut_off(), Ok(healthy())], [0, 1], "clocks", "ok"),
+            (vec![cut_off(), Ok(healthy())], [0, 1], "replicas", "warning"),
+            (vec![unchecked("MuxReplicaUnchecked")], [3, 3], "payments", "unchecked"),
+            (vec![unchecked("MuxReplicaUnchecked")], [3, 3], "webhooks", "unchecked"),
+            (vec![unchecked("MuxClusterUnchecked")], [3, 3], "channels", "unchecked"),
             (vec![unchecked("MuxZonesUnset")], [0, 3], "zones", "unchecked"),
             (vec![unchecked("MuxNodeUnchecked")], [3, 3], "journals", "unchecked"),
             (vec![Ok(GetOverviewResponse { checked_at_ms: 0, ..healthy() })], [3, 3], "backups", "unchecked"),

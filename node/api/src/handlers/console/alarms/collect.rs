@@ -44,8 +44,7 @@ pub(in crate::handlers::console) async fn add_findings(
     }
     all.sort_by_key(|alarm| !alarm.critical);
     overview.alarms = all;
-    overview.unchecked = unchecked::of_cluster(overview);
-    overview.unchecked.extend(probed.iter().filter_map(unchecked::of_node));
+    overview.unchecked = [unchecked::of_cluster(overview), unchecked::of_nodes(overview, &probed)].concat();
 }
 
 fn add_storage(overview: &mut GetOverviewResponse, reports: &Reports) {

@@ -46,7 +46,19 @@ pub(super) fn of_cluster(cluster: &GetOverviewResponse) -> Vec<Alarm> {
     all
 }
 
-pub(super) fn of_node(node: &ProbedNode) -> Option<Alarm> {
+pub(super) fn of_nodes(cluster: &GetOverviewResponse, probed: &[ProbedNode]) -> Vec<Alarm> {
+    let mut all: Vec<_> = probed.iter().filter_map(of_node).collect();
+    for front in &cluster.front_nodes {
+        if !probed.iter().any(|one| front.pub_key[..] == one.node.0) {
+            let summary = format!("{} was not checked, because this replica has no link to it.", front.alias);
+            let remedy = "Give this replica the node's join file or configuration, or query another replica.";
+            all.push(alarm("MuxNodeUnchecked", false, summary, remedy));
+        }
+    }
+    all
+}
+
+fn of_node(node: &ProbedNode) -> Option<Alarm> {
     let alias = &node.alias;
     let (name, summary, remedy) = match (&node.proxy, &node.journal) {
         (ProxyProbe::Failed(why), _) => (
@@ -72,4 +84,28 @@ pub(super) fn of_node(node: &ProbedNode) -> Option<Alarm> {
         _ => return None,
     };
     Some(alarm(name, false, summary, remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mux_proto::mux::v1::FrontNodeOverview;
+    use mux_raft::types::NodePubkey;
+
+    #[test]
+    fn a_registered_node_without_a_link_at_this_replica_is_unchecked() {
+        let front = FrontNodeOverview { pub_key: vec![2_u8; 33].into(), ..Default::default() };
+        let cluster = GetOverviewResponse { front_nodes: vec![front], ..Default::default() };
+        let names = |probed: &[ProbedNode]| {
+            of_nodes(&cluster, probed).into_iter().map(|found| found.name).collect::<Vec<_>>()
+        };
+        assert_eq!(names(&[]), ["MuxNodeUnchecked"]);
+        let direct = ProbedNode {
+            node: NodePubkey([2; 33]),
+            alias: "alice".into(),
+            journal: JournalView::Absent,
+            proxy: ProxyProbe::Absent,
+        };
+        assert_eq!(names(&[direct]), ["MuxProxyAbsent"]);
+    }
 }
