@@ -277,7 +277,8 @@ fn of_cluster(cluster: &GetOverviewResponse, in_doubt: usize) -> Vec<Alarm> {
     for node in cluster.front_nodes.iter().filter(|node| cluster.quorum && !node.problem.is_empty()) {
         let (alias, problem) = (&node.alias, &node.problem);
         if node.link_owner == 0 {
-            let remedy = "Check that this LND and its proxy are running and reachable, and that its wallet is unlocked.";
+            let remedy = "Follow the advice in this message. If it has none, check that the node and its proxy are \
+                          running and reachable, and that its wallet is unlocked.";
             raise("MuxNoStream", true, format!("{alias} cannot receive payments: {problem}."), remedy);
         } else {
             let summary = format!("New invoices have no route hint for {alias}: {problem}.");
@@ -290,7 +291,17 @@ fn of_cluster(cluster: &GetOverviewResponse, in_doubt: usize) -> Vec<Alarm> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mux_proto::mux::v1::FrontNodeOverview;
     use muxd_replica::telemetry::CATALOGUE;
+
+    #[test]
+    fn the_remedy_for_a_node_without_a_link_defers_to_the_advice_in_its_error() {
+        let node = FrontNodeOverview { problem: "correct the pubkey".into(), ..Default::default() };
+        let cluster = GetOverviewResponse { quorum: true, front_nodes: vec![node], ..Default::default() };
+        let found = of_cluster(&cluster, 0).remove(0);
+        assert!(found.summary.ends_with("correct the pubkey."), "{found:?}");
+        assert!(found.remedy.starts_with("Follow the advice"), "{found:?}");
+    }
 
     #[test]
     fn each_rule_reads_a_metric_with_at_most_one_label() {

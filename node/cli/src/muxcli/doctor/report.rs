@@ -28,7 +28,7 @@ const AREAS: [(&str, &str); 15] = [
         "JournalFailing JournalGap JournalNeedsBackup JournalVolatile JournalUnchecked JournalAbsent NodeUnchecked \
          ProxyAbsent",
     ),
-    ("backups", "BackupOld RestoreIncomplete BackupUnchecked"),
+    ("backups", "BackupOld RestoreIncomplete BackupUnchecked BackupAbsent"),
     ("disks", "RoomEnds ReplicaUnchecked"),
     ("liquidity", "ReceivableLow LiquidityUnchecked ClusterUnchecked"),
     (
@@ -40,7 +40,7 @@ const AREAS: [(&str, &str); 15] = [
 ];
 
 /// The checks of optional parts that are not set up. They change the exit code only with `--strict`.
-const OPTIONAL: [&str; 3] = ["MuxZonesUnset", "MuxProxyAbsent", "MuxJournalAbsent"];
+const OPTIONAL: [&str; 4] = ["MuxZonesUnset", "MuxProxyAbsent", "MuxJournalAbsent", "MuxBackupAbsent"];
 
 /// The most serious comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -132,6 +132,16 @@ impl Report {
                 "MuxReplicaUnchecked",
                 summary.into(),
                 "Upgrade it, or query another replica.",
+            );
+        }
+        // A new cluster raises no alarm for a day, but it has not passed the check either.
+        if overview.last_backup_ms == Some(0) && overview.alarms.iter().all(|one| one.name != "MuxBackupOld")
+        {
+            self.add(
+                Severity::Unchecked,
+                "MuxBackupAbsent",
+                "No verified backup has been recorded yet.".into(),
+                "Take a backup with `muxcli backup save`, and schedule one at least daily.",
             );
         }
         self.overview = overview;
@@ -230,7 +240,12 @@ mod tests {
         let unchecked = |name| Ok(GetOverviewResponse { unchecked: named(name, false), ..healthy() });
         let cut_off =
             || Ok(GetOverviewResponse { quorum: false, alarms: named("MuxNoQuorum", true), ..healthy() });
+        let backup =
+            |time_ms, alarms| Ok(GetOverviewResponse { last_backup_ms: Some(time_ms), alarms, ..healthy() });
         for (responses, codes, area, result) in [
+            (vec![backup(0, vec![])], [0, 3], "backups", "unchecked"),
+            (vec![backup(0, named("MuxBackupOld", false))], [0, 1], "backups", "warning"),
+            (vec![backup(1, vec![])], [0, 0], "backups", "ok"),
             (vec![Ok(healthy())], [0, 0], "disks", "ok"),
             (vec![down(), Ok(healthy())], [0, 1], "replicas", "warning"),
             (vec![down(), down()], [4, 4], "disks", "unchecked"),

@@ -101,7 +101,8 @@ pub(super) fn of_liquidity(cluster: &GetOverviewResponse, hints: usize) -> Optio
     let (msat, when) =
         cases.into_iter().take(amounts.len()).find(|(msat, _)| msat / 1_000 < RECEIVABLE_MIN_SAT)?;
     let summary = format!("The largest receivable payment is {} sat {when}.", msat / 1_000);
-    let remedy = "Run `muxcli hints` to see which front node lacks inbound liquidity, and open or rebalance a channel.";
+    let remedy = "Run `muxcli hints` for the cause at each front node. A new channel may not count until it is \
+                  announced, after six confirmations. If inbound liquidity is lacking, open or rebalance a channel.";
     Some(alarm("MuxReceivableLow", false, summary, remedy))
 }
 
@@ -125,6 +126,13 @@ mod tests {
         let summary = of_channel("alice", &channel(28)).unwrap().summary;
         assert!(summary.contains("mallory\\n (020202020202) uses 30 of 30"), "{summary}");
         assert!(summary.contains("to peer 030303030303 hold 28"), "{summary}");
+    }
+
+    #[test]
+    fn the_remedy_for_low_liquidity_allows_for_a_new_channel() {
+        let node = FrontNodeOverview { healthy: true, reachable_msat: Some(0), ..Default::default() };
+        let cluster = GetOverviewResponse { quorum: true, front_nodes: vec![node], ..Default::default() };
+        assert!(of_liquidity(&cluster, 3).unwrap().remedy.contains("until it is announced"));
     }
 
     #[test]
