@@ -20,7 +20,7 @@ describe("a cluster's console", () => {
     await go(page, "invoices");
     await click(page, "New invoice");
     await page.getByLabel("Amount in sat").fill(amount);
-    await page.getByLabel("Description").fill(description);
+    await page.getByLabel("Description", { exact: true }).fill(description);
     if (hash) {
       await page.getByText("Hold invoice").click();
       await page.getByLabel(/^Payment hash\s*The payment/).fill(hash);

@@ -68,7 +68,7 @@ fn of_journal(alias: &str, journal: &JournalView, can_bypass: bool) -> Vec<Alarm
         let summary = format!(
             "The receipt journal at {alias} is reaching its limit with receipts that no verified backup covers."
         );
-        let remedy = "Take a backup with `muxcli backup save`. If this repeats, back up more often or raise the journal's limits.";
+        let remedy = "Take a backup with `muxcli backup save FILE`. If this repeats, back up more often or raise the journal's limits.";
         alarms.push(alarm("MuxJournalNeedsBackup", summary, remedy));
     }
     let since_ms = status.backup_time_ms.max(AFTER_BOOTSTRAP_MS);
@@ -78,7 +78,7 @@ fn of_journal(alias: &str, journal: &JournalView, can_bypass: bool) -> Vec<Alarm
     if !causes.is_empty() {
         let summary =
             format!("The receipt journal at {alias} has a gap that no verified backup covers: {causes}.");
-        alarms.push(alarm("MuxJournalGap", summary, "Take a backup with `muxcli backup save`."));
+        alarms.push(alarm("MuxJournalGap", summary, "Take a backup with `muxcli backup save FILE`."));
     }
     alarms
 }

@@ -184,3 +184,8 @@ pub(super) fn event(event: &Event, address: String, application: String) -> prot
 pub(super) fn bytes(of: &[u8]) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(of)
 }
+
+/// Formats a short channel id as BOLT 7 does: block, transaction and output.
+pub(super) fn channel_id(id: u64) -> String {
+    format!("{}x{}x{}", id >> 40, (id >> 16) & 0xff_ffff, id & 0xffff)
+}

@@ -63,7 +63,7 @@ export function frontNodesPage({ signal }) {
  * @param {() => unknown} refresh
  */
 function nodeCard(node, overview, refresh) {
-  const { tone, text } = nodeState(node);
+  const { tone, text } = nodeState(node, overview.quorum);
   const most = Math.max(1, ...overview.front_nodes.map((one) => Number(one.reachable_msat ?? 0)));
   const link =
     node.link_owner === "0" ? "None" : `Replica ${node.link_owner}${node.has_proxy ? ", through a proxy" : ""}`;

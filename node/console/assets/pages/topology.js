@@ -42,7 +42,7 @@ export function topology(overview) {
       viewBox: `0 0 ${width} ${HEIGHT}`,
       width: width > fitted ? width : "100%",
       role: "img",
-      "aria-label": description(replicas, nodes),
+      "aria-label": description(replicas, nodes, overview.quorum),
     },
     zones,
     links,
@@ -57,7 +57,7 @@ export function topology(overview) {
         h("rect", { x: x - 30, y: PROXY_Y, width: 60, height: PROXY_HEIGHT, rx: 12 }),
         h("text", { x, y: PROXY_Y + 16 }, "proxy"),
       );
-      const { tone, text } = nodeState(node);
+      const { tone, text } = nodeState(node, overview.quorum);
       return [
         node.has_proxy && proxy,
         box(x, NODE_Y, nodeColumn, node.alias, { tone, text: [text, node.zone].filter(Boolean).join(" · ") }),
@@ -87,11 +87,14 @@ export function replicaState(replica) {
 
 /**
  * @param {FrontNode} node
+ * @param {boolean} hasQuorum
  * @returns {{ tone: import("../parts.js").Tone, text: string }}
  */
-export function nodeState(node) {
+export function nodeState(node, hasQuorum) {
   if (node.link_owner === "0") return { tone: "bad", text: "No link" };
   if (node.disabled) return { tone: "plain", text: "Disabled" };
+  // A node's health comes from the replicated state, but its link is observed directly.
+  if (!hasQuorum) return { tone: "plain", text: "Connected" };
   return node.healthy ? { tone: "good", text: "Healthy" } : { tone: "warn", text: "Unhealthy" };
 }
 
@@ -104,7 +107,7 @@ export function heldHtlcs(nodes, hasQuorum) {
   // Without a link, the cluster does not learn of a node's HTLCs either.
   const counts = nodes.map((node) => (hasQuorum && node.link_owner !== "0" ? node.held_htlcs : node.proxy_htlcs));
   const sum = counts.reduce((sum, htlcs) => sum + BigInt(htlcs ?? 0), 0n);
-  if (!counts.includes(undefined)) return count(sum);
+  if (counts.every((htlcs) => htlcs !== undefined)) return count(sum);
   return sum > 0n ? `At least ${count(sum)}` : "Unknown";
 }
 
@@ -139,15 +142,16 @@ function clipped(text, width) {
 /**
  * @param {Replica[]} replicas
  * @param {FrontNode[]} nodes
+ * @param {boolean} hasQuorum
  */
-function description(replicas, nodes) {
+function description(replicas, nodes, hasQuorum) {
   const ofReplicas = replicas.map(
     (one) => `Replica ${one.id}${one.zone && ` in ${one.zone}`}: ${replicaState(one).text}.`,
   );
   const ofNodes = nodes.map((one) => {
     const link =
       one.link_owner === "0" ? "" : `, linked to replica ${one.link_owner}${one.has_proxy ? " through a proxy" : ""}`;
-    return `${one.alias}: ${nodeState(one).text}${link}.`;
+    return `${one.alias}: ${nodeState(one, hasQuorum).text}${link}.`;
   });
   return [...ofReplicas, ...ofNodes].join(" ");
 }

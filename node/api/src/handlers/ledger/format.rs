@@ -3,6 +3,7 @@
 use super::entry::{Entry, EntryKind};
 use crate::handlers::context::Context;
 use crate::handlers::spreadsheet::{as_text, as_time, csv_page};
+use crate::handlers::view::channel_id;
 use mux_proto::mux::v1::{ExportLedgerResponse, LedgerFormat, LedgerTotal};
 use muxd_common::time::format_ms;
 use serde_json::Value;
@@ -102,9 +103,7 @@ fn count(total: &mut LedgerTotal, entry: &Entry) {
 }
 
 fn fields<'a>(entry: &'a Entry, names: &'a LedgerTotal) -> [Field<'a>; COLUMNS.len()] {
-    let htlc = entry.htlc.map(|(channel, index)| {
-        format!("{}x{}x{}/{index}", channel >> 40, (channel >> 16) & 0xff_ffff, channel & 0xffff)
-    });
+    let htlc = entry.htlc.map(|(channel, index)| format!("{}/{index}", channel_id(channel)));
     [
         Field::Text(&entry.description),
         Field::Time(entry.time_ms),

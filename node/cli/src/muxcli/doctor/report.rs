@@ -141,7 +141,7 @@ impl Report {
                 Severity::Unchecked,
                 "MuxBackupAbsent",
                 "No verified backup has been recorded yet.".into(),
-                "Take a backup with `muxcli backup save`, and schedule one at least daily.",
+                "Take a backup with `muxcli backup save FILE`, and schedule one at least daily.",
             );
         }
         self.overview = overview;
@@ -186,7 +186,7 @@ impl Report {
         }
         let backup = match self.overview.last_backup_ms {
             None => "unknown".to_owned(),
-            Some(0) => "none recorded; take one with `muxcli backup save`".to_owned(),
+            Some(0) => "none recorded; take one with `muxcli backup save FILE`".to_owned(),
             Some(time_ms) => format_ms(time_ms),
         };
         let [critical, warning, unchecked] =

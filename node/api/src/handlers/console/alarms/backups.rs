@@ -17,7 +17,7 @@ pub(super) fn latest(reported: &[Option<u64>]) -> Option<u64> {
 pub(super) fn of_age(backup_ms: u64, since_ms: u64, now_ms: u64) -> Option<Alarm> {
     let age_ms = now_ms.saturating_sub(if backup_ms == 0 { since_ms } else { backup_ms });
     let summary = format!("No verified backup has been recorded for {} hours.", age_ms / HOUR_MS);
-    let remedy = "Take a backup with `muxcli backup save`, and schedule one at least daily.";
+    let remedy = "Take a backup with `muxcli backup save FILE`, and schedule one at least daily.";
     (age_ms > AGE_MAX_MS).then(|| alarm("MuxBackupOld", false, summary, remedy))
 }
 

@@ -1,6 +1,7 @@
 //! Checks the front nodes' links, channels, firewalls and liquidity.
 
 use super::{Reports, alarm};
+use crate::handlers::view::channel_id;
 use mux_proto::mux::v1::{Alarm, ChannelSlots, GetOverviewResponse};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::shown;
@@ -46,7 +47,7 @@ fn of_channel(alias: &str, channel: &ChannelSlots) -> Option<Alarm> {
         "A channel of {alias} is jammed: {} uses {slots} of {slots} HTLC slots, so no payment can arrive through \
          channel {}.",
         peer_name(&channel.alias, &channel.peer),
-        channel.chan_id
+        channel_id(channel.chan_id)
     );
     if let Some(holder) = channel.forwards.first().filter(|holder| !holder.peer.is_empty()) {
         let name = peer_name(&holder.alias, &holder.peer);
@@ -116,6 +117,7 @@ mod tests {
         let channel = |htlcs| ChannelSlots {
             peer: vec![2_u8; 33].into(),
             alias: "mallory\n".into(),
+            chan_id: 137_439_054_528_512,
             slots: 30,
             receiving: 1,
             queued: 1,
@@ -125,6 +127,7 @@ mod tests {
         assert_eq!(of_channel("alice", &channel(27)), None);
         let summary = of_channel("alice", &channel(28)).unwrap().summary;
         assert!(summary.contains("mallory\\n (020202020202) uses 30 of 30"), "{summary}");
+        assert!(summary.contains("channel 125x1542x0."), "{summary}");
         assert!(summary.contains("to peer 030303030303 hold 28"), "{summary}");
     }
 
