@@ -1,6 +1,6 @@
 use super::report::MutantResult;
 use crate::sim::command::SeedProcess;
-use crate::sim::swarm::RunConfig;
+use crate::sim::swarm::{FaultKind, RunConfig};
 use mux_raft::mutant::Mutant;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -23,9 +23,15 @@ fn problem_of(result: Result<Vec<String>, String>) -> Option<SeedFailure> {
     }
 }
 
-/// Returns whether a mutant can have an effect in the run of a seed. Only some seeds send payments.
+/// Returns whether a mutant can have an effect in the run of a seed. Some need payments or faults that few seeds have.
 fn can_act(mutant: Mutant, seed: u64) -> bool {
-    !mutant.name().starts_with("send-") || RunConfig::draw(seed).sends()
+    let run = RunConfig::draw(seed);
+    match mutant {
+        Mutant::GivesAllAtOnce => run.has(FaultKind::Leaves) && run.lnds.nodes > 1,
+        Mutant::InfoIsLife => run.has(FaultKind::BackendStops),
+        Mutant::ProxyResumesReplay => run.has(FaultKind::HostilePeer) && run.lnds.proxies,
+        _ => !mutant.name().starts_with("send-") || run.sends(),
+    }
 }
 
 /// Returns the check of [`crate::check::disaster`] that must detect a mutant, if the mutant needs a restore.
