@@ -121,3 +121,28 @@ fn reachable_at(listen: &str, default_port: u16) -> Option<Address> {
     };
     super::address(host, port).ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_mutation_of_a_file_gives_a_valid_address_or_an_error() {
+        let valid = b"[a]\r\nrpclisten=tcp://[::]:10010\nlisten=9\nadminmacaroonpath=\"~/a\"\n";
+        let dir = tempfile::tempdir().unwrap();
+        let read = |file: &[u8]| {
+            std::fs::write(dir.path().join("lnd.conf"), file).unwrap();
+            LndConf::read(dir.path(), &[])
+        };
+        assert_eq!(read(valid).unwrap().address, "[::1]:10010");
+        for at in 0..valid.len() {
+            for byte in *b"\0\n\"9:=]\xff" {
+                let mut file = *valid;
+                file[at] = byte;
+                let Ok(conf) = read(&file) else { continue };
+                let again = reachable_at(&conf.address, 1).map(|address| address.to_string());
+                assert_eq!(again, Some(conf.address), "{}", file.escape_ascii());
+            }
+        }
+    }
+}
