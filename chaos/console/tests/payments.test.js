@@ -3,11 +3,11 @@ import { execFile } from "node:child_process";
 import { describe, test } from "node:test";
 import { promisify } from "node:util";
 import { DEMO } from "../harness.js";
-import { DESKTOP, PHONE, audit, go, sees, until, withDemo } from "./support.js";
+import { DESKTOP, PHONE, alter, audit, go, sees, until, withDemo } from "./support.js";
 
 const HOSTILE = `<img src=x onerror=alert(1)>"'&amp;`;
 
-describe("the Payments page", () => {
+describe("the Sending page", () => {
   const demo = withDemo();
   const region = (page, name) => page.getByRole("region", { name, exact: true });
   const rows = (page) => region(page, "History").locator("tbody tr");
@@ -37,14 +37,6 @@ describe("the Payments page", () => {
       await page.emulateMedia({ colorScheme });
       await audit(page, `${name}-${size}`);
     }
-  }
-
-  /** Changes the responses of a route, for states that take minutes or a restore to reach. */
-  function alter(page, route, change) {
-    return page.route(new RegExp(`/mux/v1/${route}\\?`), async (request) => {
-      const json = await (await request.fetch()).json();
-      await request.fulfill({ json: { ...json, ...change(json) } });
-    });
   }
 
   test("shows the paying nodes and the budget before the first payment", async () => {
@@ -97,7 +89,7 @@ describe("the Payments page", () => {
     await sees(region(page, "Budgets"), HOSTILE);
     await sees(region(page, "Budgets"), "Nearly used");
     await sees(rows(page), HOSTILE);
-    assert.equal(await page.locator("main :is(img, button)").count(), 0);
+    assert.equal(await page.locator("main :is(img, button:not([role=search] *))").count(), 0);
     await auditBoth(page, "payments");
     await page.unrouteAll({ behavior: "wait" });
     await go(page, `payments/${paid.hash}`);
@@ -113,8 +105,16 @@ describe("the Payments page", () => {
     await hasRows(page, 2);
     await page.getByRole("link", { name: "Newest" }).click();
     await hasRows(page, 25);
+    await page.getByRole("searchbox").fill(paid.hash.slice(0, 10));
+    await page.keyboard.press("Enter");
+    await hasRows(page, 1);
     await page.getByLabel("State").selectOption("In flight");
     await sees(page, "No payments match");
+    await alter(page, "sending/payments", () => ({ next_before_index: "9", reached_ms: "1000000000000" }));
+    await sees(page, /Searched back to .*2001.* Older ones may match/);
+    await alter(page, "sending/payments", () => ({ reached_ms: undefined }));
+    await sees(page, "A replica before version 0.8.0 cannot search.");
+    await page.unrouteAll({ behavior: "wait" });
   });
 
   test("explains a payment in doubt, a restore, sending that is off, and an error", async () => {

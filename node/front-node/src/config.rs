@@ -1,8 +1,12 @@
 use mux_machine::machine::model::FrontNodePolicy;
 use mux_machine::types::NodePubkey;
-use mux_raft_io::text_file::read_pem;
+use mux_raft_io::text_file;
+use muxd_common::input::credential;
 use std::fmt;
 use std::path::PathBuf;
+
+/// What messages show instead of a path for a certificate from the Raft log.
+pub(crate) const LOGGED_CERTIFICATE: &str = "the file given to `muxcli front-node add` or `join`";
 
 /// The configuration of one front node: its Lightning identity and how to reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +53,7 @@ impl CertificateSource {
     /// Returns the certificate as PEM text.
     pub fn read(&self) -> std::io::Result<Vec<u8>> {
         match self {
-            Self::File(path) => read_pem(path),
+            Self::File(path) => credential::read(path).map(|file| text_file::pem(&file).into_owned()),
             Self::Log(pem) => Ok(pem.clone().into_bytes()),
         }
     }
@@ -59,7 +63,7 @@ impl fmt::Display for CertificateSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File(path) => path.display().fmt(f),
-            Self::Log(_) => f.write_str("the certificate given to `muxcli front-node add`"),
+            Self::Log(_) => f.write_str(LOGGED_CERTIFICATE),
         }
     }
 }

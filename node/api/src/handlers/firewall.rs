@@ -23,6 +23,9 @@ use tonic::{Request, Response};
 /// The time for one proxy's status, so that an unresponsive proxy does not hide the others.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The state of a firewall that this replica cannot query.
+pub(super) const UNREACHABLE: &str = "unreachable";
+
 /// The implementation of `mux.v1.FirewallService`.
 #[derive(Clone)]
 pub(crate) struct FirewallApi(pub(crate) Arc<Context>);
@@ -57,7 +60,6 @@ impl FirewallService for FirewallApi {
         self.0
             .submit(Command::ChangeFirewall { changes }, fresh_request(), deadline(request.metadata()))
             .await?;
-        let is_direct = |view: &FrontNodeView| view.client.as_ref().is_some_and(|client| !client.is_shared());
         let warning = |view: FrontNodeView| {
             format!("front node {} has no proxy, so the rules do not apply to it", view.alias)
         };
@@ -72,19 +74,7 @@ impl FirewallService for FirewallApi {
         let proto::GetFirewallStatusRequest { front_node, with_peers } = request.into_inner();
         let revision = self.0.read_cluster(State::firewall_revision);
         let status_of = async |view: FrontNodeView| {
-            let call = async {
-                proxy_of(&view)?.firewall_status(with_peers).await.map_err(|error| failed(&view, &error))
-            };
-            let status = timeout(STATUS_TIMEOUT, call).await;
-            let status = status
-                .unwrap_or_else(|_| Err(ApiError::Unavailable("its proxy did not respond in time".into())));
-            let mut status = status.unwrap_or_else(|error| proto::FirewallStatus {
-                error: error.to_string(),
-                ..Default::default()
-            });
-            if status.error.is_empty() && status.revision < revision {
-                status.warnings.push("the proxy has not received the latest rules yet".into());
-            }
+            let status = proxy_status(&view, with_peers, revision, STATUS_TIMEOUT).await;
             proto::FirewallStatus { kind: self.0.kind_of(&view.node), front_node: view.alias, ..status }
         };
         let front_nodes = join_all(self.views(&front_node)?.into_iter().map(status_of)).await;
@@ -160,6 +150,39 @@ impl FirewallApi {
     }
 }
 
+/// Asks a front node's proxy for its status, and sets its `state` even if that fails.
+pub(super) async fn proxy_status(
+    view: &FrontNodeView,
+    with_peers: bool,
+    revision: u64,
+    limit: Duration,
+) -> proto::FirewallStatus {
+    let call =
+        async { proxy_of(view)?.firewall_status(with_peers).await.map_err(|error| failed(view, &error)) };
+    let status = timeout(limit, call).await;
+    match status.unwrap_or_else(|_| Err(ApiError::Unavailable("its proxy did not respond in time".into()))) {
+        Ok(status) => completed(status, revision),
+        Err(error) => proto::FirewallStatus {
+            state: if is_direct(view) { "absent" } else { UNREACHABLE }.into(),
+            error: error.to_string(),
+            ..Default::default()
+        },
+    }
+}
+
+/// Adds the state, which a proxy before version 0.8.0 omits, and a warning if its rules are older than `revision`.
+fn completed(mut status: proto::FirewallStatus, revision: u64) -> proto::FirewallStatus {
+    status.state = text::state_name(status.enforcing).into();
+    if status.revision < revision {
+        status.warnings.push("the proxy has not received the latest rules yet".into());
+    }
+    status
+}
+
+fn is_direct(view: &FrontNodeView) -> bool {
+    view.client.as_ref().is_some_and(|client| !client.is_shared())
+}
+
 fn aliases(views: &[FrontNodeView]) -> String {
     views.iter().map(|view| view.alias.as_str()).collect::<Vec<_>>().join(", ")
 }
@@ -207,4 +230,16 @@ fn summary(request: &proto::UpdateFirewallRulesRequest) -> String {
     let unlisted = request.unlist_peers.iter().map(|peer| format!("unlist {}", hex::encode(peer)));
     let all = settings.chain(set.limits.iter().map(limit)).chain(set.listed_peers.iter().map(listed));
     all.chain(cleared).chain(unlisted).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_with_older_rules_gets_a_warning() {
+        let status = |revision| completed(proto::FirewallStatus { revision, ..Default::default() }, 5);
+        assert_eq!([4, 5, 6].map(|revision| status(revision).warnings.len()), [1, 0, 0]);
+        assert_eq!(status(5).state, "observes");
+    }
 }

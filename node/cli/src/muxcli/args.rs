@@ -51,7 +51,7 @@ pub struct Cli {
 }
 
 /// Options for connecting to a cluster.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct ConnectionArgs {
     /// Address of a replica's API. For several replicas, repeat the flag or separate the addresses with commas. The
     /// next replica is tried when one is unreachable, has no quorum or does not respond.
@@ -90,6 +90,15 @@ pub struct ConnectionArgs {
 pub enum Command {
     /// Show the status of the cluster, its replicas and its front nodes.
     Status,
+    /// Check the whole installation, and print a remedy for each finding. Needs no quorum.
+    ///
+    /// The exit code is 0 if nothing is critical, 1 after a critical finding, 3 if a check could not be made, and 4 if
+    /// no replica responds.
+    Doctor {
+        /// Also exit with 1 after a warning, and with 3 if zones, proxies or journals are not set up.
+        #[arg(long)]
+        strict: bool,
+    },
     /// Print a link that logs a browser in to the web console. It is valid for five minutes.
     Console {
         /// The address at which browsers reach the replicas, such as that of an Ingress. Default: the replica's API.
@@ -445,6 +454,8 @@ fn parse_keep(text: &str) -> Result<InvoiceRetention, String> {
 pub enum FrontNodeCommand {
     /// List the front nodes with their endpoints and link state.
     List,
+    /// Add a front node from its join file, or renew its macaroon.
+    Join(JoinFrontNodeArgs),
     /// Add a front node to the running cluster, or update one that was added with this command.
     Add(Box<AddFrontNodeArgs>),
     /// Exclude a front node from the route hints of new invoices.
@@ -471,6 +482,25 @@ pub enum FrontNodeCommand {
         #[arg(long)]
         force: bool,
     },
+}
+
+/// `muxcli front-node join`
+#[derive(Debug, Args)]
+pub struct JoinFrontNodeArgs {
+    /// The join file that `muxd setup` wrote.
+    pub file: PathBuf,
+    /// Zone of the front node. Default: unchanged, or none.
+    #[arg(long)]
+    pub zone: Option<String>,
+    /// Base fee of the hop to the virtual node. Default: unchanged, or 0.
+    #[arg(long, value_name = "MSAT", value_parser = millisat)]
+    pub fee_base_msat: Option<u32>,
+    /// Proportional fee of that hop, in parts per million. Default: unchanged, or 0.
+    #[arg(long, value_name = "PPM", value_parser = count::<u32>)]
+    pub fee_ppm: Option<u32>,
+    /// CLTV expiry delta of that hop. Default: unchanged, or 80.
+    #[arg(long, value_name = "BLOCKS", value_parser = blocks::<u16>)]
+    pub cltv_delta: Option<u16>,
 }
 
 /// `muxcli front-node add`

@@ -13,6 +13,7 @@ use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::console_service_client::ConsoleServiceClient;
 use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
 use mux_proto::mux::v1::invoice_service_client::InvoiceServiceClient;
+use mux_proto::mux::v1::join_service_client::JoinServiceClient;
 use mux_proto::mux::v1::paying_node_service_client::PayingNodeServiceClient;
 use mux_proto::mux::v1::route_hint_service_client::RouteHintServiceClient;
 use mux_proto::mux::v1::sending_service_client::SendingServiceClient;
@@ -20,6 +21,7 @@ use mux_proto::mux::v1::webhook_service_client::WebhookServiceClient;
 use mux_raft::text_file;
 use muxd_api::handlers::{AdminToken, METADATA_KEY};
 use muxd_common::config::FileChecker;
+use muxd_common::connect_error;
 use muxd_common::error_chain::chain;
 use muxd_common::input::address::{Address, AddressError, GRPC_PORT};
 use muxd_common::input::{encoded, mask};
@@ -235,6 +237,10 @@ impl Client {
 
     pub(super) fn cluster(&self) -> ClusterServiceClient<Channel> {
         ClusterServiceClient::new(self.channel.clone())
+    }
+
+    pub(super) fn joins(&self) -> JoinServiceClient<Channel> {
+        JoinServiceClient::new(self.channel.clone())
     }
 
     pub(super) fn paying_nodes(&self) -> PayingNodeServiceClient<Channel> {
@@ -471,9 +477,12 @@ fn missing(flag: &str) -> Failure {
     ))
 }
 
-/// Formats an error with its causes, and appends a remedy for known TLS errors.
+/// Describes a failed connection, with a remedy if the cause is a known one.
 fn explained(error: &dyn std::error::Error) -> String {
-    let mut text = chain(error);
+    if let Some(text) = connect_error::explain(error, "replica") {
+        return text;
+    }
+    let mut text = chain(error).trim_start_matches("transport error: ").to_owned();
     // These fragments come from rustls' error messages.
     if text.contains("certificate expired") {
         text.push_str(
@@ -483,7 +492,7 @@ fn explained(error: &dyn std::error::Error) -> String {
     } else if text.contains("invalid peer certificate") {
         text.push_str(
             " (the server's certificate does not match --tls-cert or is not valid for this address: pass the replica's current \
-             api.tls_cert)",
+             api.tls_cert, and check that the port is not LND's)",
         );
     } else {
         text.push_str(client_certificate_remedy(error));
@@ -501,6 +510,15 @@ mod tests {
         assert_eq!(of("localhost"), ["localhost:10009", "localhost:443"]);
         assert_eq!(of("https://mux.example/"), ["mux.example:10009", "mux.example:443"]);
         assert_eq!(of("localhost:7"), ["localhost:7"]);
+    }
+
+    #[test]
+    fn connection_errors_have_a_remedy() {
+        let of = |cause| explained(&std::io::Error::other(format!("transport error: {cause}")));
+        let refused = of("tcp connect error: Connection refused (os error 111)");
+        assert_eq!(refused, "connection refused: start the replica, or correct the address");
+        let other = of("invalid peer certificate: UnknownIssuer");
+        assert!(other.starts_with("invalid peer certificate") && other.contains("not LND's"), "{other}");
     }
 
     #[tokio::test]

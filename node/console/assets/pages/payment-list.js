@@ -2,9 +2,21 @@
 
 import { get } from "../api.js";
 import { h } from "../dom.js";
-import { count, hex, sat, short, time } from "../format.js";
+import { hex, sat, short, time } from "../format.js";
 import { Live } from "../live.js";
-import { amount, badge, card, empty, foreign, loaded, ownedTable, select } from "../parts.js";
+import {
+  amount,
+  badge,
+  card,
+  empty,
+  foreign,
+  loaded,
+  ownedTable,
+  searchExtent,
+  searchForm,
+  searched,
+  select,
+} from "../parts.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Location } from "../live.js" */
@@ -47,24 +59,26 @@ export function paymentList({ query, signal }) {
   const state = /** @type {Payment["state"][]} */ (Object.keys(STATES))
     .slice(1)
     .find((one) => one === query.get("state"));
+  const search = query.get("search") || undefined;
   const start = query.get("older") ?? "0";
   /** @param {Record<string, string>} cursor */
-  const link = (cursor) => `#/payments?${new URLSearchParams({ ...(state && { state }), ...cursor })}`;
-  const list = new Live(signal, 2_000, () => get("sending/payments", { before_index: start, limit: PAGE_SIZE, state }));
+  const link = (cursor) =>
+    `#/payments?${new URLSearchParams({ ...(state && { state }), ...(search && { search }), ...cursor })}`;
+  const list = new Live(signal, 2_000, () =>
+    searched(search, get("sending/payments", { before_index: start, limit: PAGE_SIZE, state, search })),
+  );
   /** @param {Message<"ListOutgoingPaymentsResponse">} page */
-  const rows = ({ payments, next_before_index: next }) => {
-    if (!payments.length && start === "0" && !state)
+  const rows = ({ payments, next_before_index: next, reached_ms: reached }) => {
+    if (!payments.length && start === "0" && !state && !search)
       return empty("No payments yet", "Payments appear here as your applications send them.");
     return [
       payments.length
         ? ownedTable("Outgoing payments", ["Payment", "State", "Amount#", "Description", "Started"], payments, row)
-        : empty(
-            "No payments match",
-            next !== "0" && `The search ended at number ${count(next)}. Older ones may match.`,
-          ),
+        : empty("No payments match"),
       h(
         "nav.pager",
         { "aria-label": "Pages of payments" },
+        (search || state) && next !== "0" && h("span.muted", {}, searchExtent(reached)),
         start !== "0" && h("a.button", { key: "newest", id: "newest", href: link({}) }, "Newest"),
         next !== "0" && h("a.button", { key: "older", id: "older", href: link({ older: next }) }, "Older"),
       ),
@@ -74,10 +88,15 @@ export function paymentList({ query, signal }) {
     { id: "payment-state", "aria-label": "State" },
     Object.entries(STATES).map(([value, [, name]]) => [value, name]),
     state ?? "OUTGOING_PAYMENT_STATE_UNSPECIFIED",
-    (chosen) => (location.hash = `#/payments?state=${chosen}`),
+    (chosen) => (location.hash = link({ state: chosen })),
+  );
+  const form = searchForm(
+    "Description or hash",
+    search ?? "",
+    async (text) => (location.hash = link({ search: text })),
   );
   // The class gives the rows the same layout on a phone as those of invoices.
-  return () => card("History", filter, h("div.invoices", {}, loaded(list, rows)));
+  return () => card("History", null, h("div.invoices", {}, h("div.toolbar", {}, form(), filter), loaded(list, rows)));
 }
 
 /**

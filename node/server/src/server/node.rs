@@ -12,6 +12,7 @@ use muxd_lightning::keys::ClusterKeys;
 use muxd_lightning::screen::ClusterScreener;
 use muxd_replica::NodeWiring;
 use muxd_replica::config::{ApiAuth, Config, Security};
+use muxd_replica::joined::JoinedNet;
 use muxd_replica::link::{Links, LinksConfig};
 use muxd_replica::lnurl::{AddressDirectory, Issuer};
 use muxd_replica::macaroon::{Admission, Bakery, RevokedCredentials};
@@ -192,6 +193,21 @@ impl Node {
         })
     }
 
+    /// Lets the API store the macaroons of join files, and starts the task that fetches missing ones.
+    pub(super) fn serve_joins(&self, net: Arc<JoinedNet>) -> AbortOnDropHandle<()> {
+        if let Some(macaroons) = &net.macaroons {
+            self.context.joined.get_or_init(|| Arc::clone(macaroons));
+        }
+        let links = self.links();
+        AbortOnDropHandle::new(tokio::spawn(net.maintain(move || links.front_nodes())))
+    }
+
+    /// Keeps the time of the last backup in this directory.
+    pub(crate) fn with_backup_time_in(self, dir: &std::path::Path) -> Self {
+        self.context.keep_backup_time_in(dir);
+        self
+    }
+
     /// Returns the client API.
     #[must_use]
     pub fn api(&self) -> &ApiRoutes {
@@ -352,6 +368,7 @@ async fn update_gauges_and_health(
         sampler.sample(|reader| cell.read(|state| reader(state)), clock.wall_ms());
         context.record_receivable();
         context.record_guarantees();
+        context.record_cluster_events();
         context.record_restore_gaps();
         context.sender.tick();
         let raft = consensus.status().borrow().clone();
