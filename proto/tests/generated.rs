@@ -26,9 +26,11 @@ const FILES: &[&str] = &[
     "mux/v1/address.proto",
     "mux/v1/application.proto",
     "mux/v1/ledger.proto",
+    "mux/v1/offer.proto",
     "mux/raft/v1/raft.proto",
     "mux/raft/v1/relay.proto",
     "mux/proxy/v1/proxy.proto",
+    "mux/proxy/v1/onion_messages.proto",
     "lndsim/v1/control.proto",
 ];
 

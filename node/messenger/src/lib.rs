@@ -1,0 +1,1 @@
+//! The proxy's transport of onion messages.

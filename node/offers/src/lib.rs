@@ -1,0 +1,1 @@
+//! BOLT 12 offers, invoices and onion messages, without I/O.
