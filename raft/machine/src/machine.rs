@@ -29,6 +29,7 @@
 //! * `Recovery` ([`recovery`]): the numbers and invoices from before a restore. [`receipt`] has the journals' records.
 //! * `ApplicationHandler` ([`applications`], `raised_indexes`): the applications that share the cluster. `Ownership`
 //!   (`ownership`): the indexes and totals of their records. [`ScopedState`] (`scoped`): what one of them sees.
+//! * `OfferBook` ([`offers`]): BOLT 12 offers.
 //! * `ApplicationData` (`clients`): macaroon root keys and deleted invoices. `WebhookRegistry` (`webhooks`,
 //!   `delivery_cursor`): webhooks and their delivery progress. `FirewallRules` (`firewall`): the proxies' rules.
 //!
@@ -56,6 +57,7 @@ pub mod level;
 mod links;
 mod member_slots;
 pub mod model;
+pub mod offers;
 mod ownership;
 pub mod parts;
 mod raised_indexes;

@@ -12,7 +12,7 @@ mod secret;
 pub use amount::Msat;
 pub use application::{ApplicationId, Scope};
 pub use circuit_key::CircuitKey;
-pub use hash::{NodePubkey, ParseHexError, PaymentHash, SetId, StoreId, WrongLength};
+pub use hash::{NodePubkey, OfferId, ParseHexError, PaymentHash, SetId, StoreId, WrongLength};
 pub use secret::{PaymentSecret, Preimage};
 
 /// A replica's id, which is never reused within a cluster. A replica whose disk was wiped rejoins under a new id.

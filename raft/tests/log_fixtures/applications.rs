@@ -1,8 +1,11 @@
 //! The commands for applications in a fixture's log.
 
-use crate::support::{add_application, app, hash, owned_invoice};
+use crate::support::bolt12::{offer_payment, offer_record, put_offer, set_disabled};
+use crate::support::{add_application, app, hash, offer, owned_invoice, owned_offer};
 use mux_raft::machine::applications::*;
 use mux_raft::machine::model::InvoiceKind;
+use mux_raft::machine::offers::OfferRecord;
+use mux_raft::machine::parts::CustomRecords;
 use mux_raft::machine::sending::*;
 use mux_raft::machine::{Command, DeadLetter, DeliveryCursor, State};
 use mux_raft::types::Msat;
@@ -61,7 +64,24 @@ pub(crate) fn commands_of_applications(state: &State) -> Vec<Command> {
         ApplicationCommand::Remove { id: app(2) },
     ];
     let commands = commands.into_iter().map(|command| Command::Application(Box::new(command)));
-    commands.chain(owned_records(state)).collect()
+    commands.chain(owned_records(state)).chain(commands_of_offers(state)).collect()
+}
+
+/// Returns two BOLT 12 offers, and an HTLC for the first at each connected front node.
+fn commands_of_offers(state: &State) -> Vec<Command> {
+    let expires_at_ms = state.time_ms() + 3_600_000;
+    let expiring = OfferRecord { expires_at_ms: Some(expires_at_ms), ..offer_record(1, 11) };
+    let commands = [ApplicationCommand::PutOffer(expiring), put_offer(0, 12), set_disabled(12, true)];
+    let htlcs = state.front_nodes().filter_map(|front| {
+        let (session, height) = (front.session.as_ref()?.id, front.tip?.height);
+        let mut htlc = owned_offer(1, offer(232, 9_000));
+        htlc.terms.expires_at_ms = expires_at_ms;
+        (htlc.outgoing_expiry, htlc.incoming_expiry) = (height + 200, height + 280);
+        htlc.auto_fail_height = height + 261;
+        let records = vec![CustomRecords(vec![offer_payment(11).to_record()])];
+        Some(Command::OfferHtlcsWithRecords { node: front.node, session, offers: vec![htlc], records })
+    });
+    commands.into_iter().map(|command| Command::Application(Box::new(command))).chain(htlcs).collect()
 }
 
 fn owned_records(state: &State) -> [Command; 3] {

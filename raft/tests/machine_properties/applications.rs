@@ -1,5 +1,6 @@
 //! Random commands for applications. They share a few ids and names, so that many of them conflict.
 
+use super::super::support::bolt12::{put_offer, set_disabled};
 use super::super::support::{add_application, app};
 use mux_raft::machine::applications::*;
 use mux_raft::machine::sending::BudgetLimits;
@@ -7,7 +8,7 @@ use proptest::prelude::*;
 
 /// Omits `RaiseIndexes`, because an invariant requires indexes without gaps.
 pub fn application_commands() -> impl Strategy<Value = Vec<ApplicationCommand>> {
-    let one = (0..10_u8, 1..=2_u8, 1..=3_u64, any::<bool>());
+    let one = (0..12_u8, 1..=2_u8, 1..=3_u64, any::<bool>());
     prop::collection::vec(
         one.prop_map(|(kind, owner, number, flag)| command(kind, owner, number, flag)),
         1..8,
@@ -41,6 +42,8 @@ fn command(kind: u8, application: u8, number: u64, flag: bool) -> ApplicationCom
             payments: flag,
         }),
         7 => ApplicationCommand::SetWebhookPayments { id: number, enabled: flag },
+        8 => put_offer(application, number),
+        9 => set_disabled(number, flag),
         _ => add_application(application),
     }
 }

@@ -4,6 +4,7 @@
 
 mod applications;
 mod archive;
+mod bolt12_offers;
 mod channels;
 mod clients;
 mod commitments;

@@ -8,7 +8,7 @@ fn records(bytes: usize) -> CustomRecords {
     CustomRecords(vec![(65_537, vec![7; bytes])])
 }
 
-fn offer_with(world: &mut MachineHarness, offer: HtlcOffer, records: CustomRecords) -> Reply {
+pub(crate) fn offer_with(world: &mut MachineHarness, offer: HtlcOffer, records: CustomRecords) -> Reply {
     let (offers, records) = (vec![offer], vec![records]);
     world.run(Command::OfferHtlcsWithRecords { node: node(1), session: world.session(1), offers, records })
 }

@@ -2,6 +2,8 @@
 
 #![allow(dead_code, clippy::unwrap_used, clippy::panic, unreachable_pub)]
 
+pub mod bolt12;
+
 use mux_raft::archive::{Archive, MemoryArchive};
 use mux_raft::machine::applications::ApplicationCommand;
 use mux_raft::machine::archive::ArchiveLookup as _;

@@ -8,7 +8,8 @@ use super::{RpcResult, view};
 use mux_proto::mux::v1 as proto;
 use mux_raft::archive::EventPage;
 use mux_raft::machine::model::Event;
-use mux_raft::types::{ApplicationId, PaymentHash};
+use mux_raft::types::{ApplicationId, PaymentHash, Scope};
+use muxd_replica::paid_offers::{self, PaidOffers};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -109,6 +110,16 @@ async fn owners_of(
     read.await
 }
 
+/// Maps the payment hashes of events to what their payers asked of an offer.
+pub(super) async fn offers_of(
+    context: &Context,
+    scope: Scope,
+    events: &[Event],
+) -> Result<PaidOffers, ApiError> {
+    let found = paid_offers::of_events(events, scope, &context.consensus, &context.wiring.blocking).await;
+    found.map_err(ApiError::Internal)
+}
+
 async fn deliver(
     context: &Context,
     mut after: u64,
@@ -132,10 +143,12 @@ async fn deliver(
         events.retain(|event| only.is_none_or(|hash| hash == event.hash));
         let addresses = context.addresses_of(events.iter()).await?;
         let owners = owners_of(context, &events).await?;
+        let offers = offers_of(context, context.scope(), &events).await?;
         for event in &events {
             let address = addresses.get(&event.hash).cloned().unwrap_or_default();
             let application = context.application_name(owners.get(&event.hash).copied());
-            if sender.send(Ok(view::event(event, address, application))).await.is_err() {
+            let message = view::event(event, address, application, offers.get(&event.hash));
+            if sender.send(Ok(message)).await.is_err() {
                 return Ok(());
             }
         }

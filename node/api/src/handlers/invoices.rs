@@ -131,7 +131,7 @@ impl InvoiceScan {
     fn includes(&self, invoice: &Invoice) -> bool {
         (self.wanted.is_empty() || self.wanted.contains(&invoice.state))
             && invoice.created_at_ms >= self.from_ms
-            && self.search.as_ref().is_none_or(|text| text.matches(&invoice.hash, &invoice.description))
+            && self.search.as_ref().is_none_or(|text| text.matches_invoice(invoice))
     }
 
     /// Lists invoices in the states of [`IN_FLIGHT`] without reading the archive.

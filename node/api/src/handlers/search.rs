@@ -1,6 +1,7 @@
 //! Matches invoices and outgoing payments against a text that a person typed or pasted.
 
 use super::error::ApiError;
+use mux_raft::machine::model::Invoice;
 use mux_raft::types::PaymentHash;
 
 const TEXT_BYTES_MAX: usize = 1_024;
@@ -27,8 +28,18 @@ impl SearchText {
     }
 
     pub(super) fn matches(&self, hash: &PaymentHash, description: &str) -> bool {
-        description.to_lowercase().contains(&self.0)
-            || (self.0.len() >= HASH_DIGITS_MIN && hex::encode(hash.0).starts_with(&self.0))
+        self.matches_either(&hash.0, description)
+    }
+
+    /// Also matches the id of the invoice's offer, and the payer's note.
+    pub(super) fn matches_invoice(&self, invoice: &Invoice) -> bool {
+        self.matches(&invoice.hash, &invoice.description)
+            || invoice.offer_payment().is_some_and(|paid| self.matches_either(&paid.offer.0, &paid.note))
+    }
+
+    fn matches_either(&self, id: &[u8], text: &str) -> bool {
+        text.to_lowercase().contains(&self.0)
+            || (self.0.len() >= HASH_DIGITS_MIN && hex::encode(id).starts_with(&self.0))
     }
 }
 

@@ -7,6 +7,7 @@ use mux_raft::archive::FoundInvoice;
 use mux_raft::machine::model::{
     Event, EventKind, FailReason, FinalState, Htlc, Invoice, InvoiceKind, InvoiceState, Verdict,
 };
+use mux_raft::machine::offers::OfferPayment;
 use mux_raft::types::{Msat, Preimage};
 use muxd_lightning::keys::ClusterKeys;
 
@@ -41,7 +42,7 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
             _ => set.map_or(0, |set| set.sum_msat.0),
         },
         amount_received_msat: invoice.received_msat.0,
-        payment_request: invoice.payment_request.clone(),
+        payment_request: invoice.bolt11().to_owned(),
         description: description.to_owned(),
         description_hash: invoice.description_hash.map_or_else(Default::default, |hash| bytes(&hash)),
         created_at_ms: invoice.created_at_ms,
@@ -60,6 +61,16 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
         lightning_address: address.to_owned(),
         application: context.application_name(invoice.owner()),
         set_timeout_at_ms: context.read_cluster(|state| state.set_timeout_at_ms(invoice)).unwrap_or(0),
+        offer: invoice.offer_payment().as_ref().map(offer_payment),
+    }
+}
+
+fn offer_payment(payment: &OfferPayment) -> proto::OfferPayment {
+    proto::OfferPayment {
+        offer_id: bytes(&payment.offer.0),
+        quantity: payment.quantity.unwrap_or(0),
+        payer_key: bytes(&payment.payer_key.0),
+        payer_note: payment.note.clone(),
     }
 }
 
@@ -138,8 +149,13 @@ pub(super) fn invoice_state(state: InvoiceState) -> proto::InvoiceState {
     }
 }
 
-/// Converts an event to the API message. `address` and `application` are those of its invoice.
-pub(super) fn event(event: &Event, address: String, application: String) -> proto::SubscribeEventsResponse {
+/// Converts an event to the API message. `address`, `application` and `offer` are those of its invoice.
+pub(super) fn event(
+    event: &Event,
+    address: String,
+    application: String,
+    offer: Option<&OfferPayment>,
+) -> proto::SubscribeEventsResponse {
     use proto::EventKind as Kind;
     let (kind, amount_msat) = match event.kind {
         EventKind::Added => (Kind::Added, Msat::ZERO),
@@ -178,6 +194,7 @@ pub(super) fn event(event: &Event, address: String, application: String) -> prot
         detail,
         lightning_address: address,
         application,
+        offer: offer.map(offer_payment),
     }
 }
 

@@ -3,6 +3,7 @@
 use super::RpcResult;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
+use super::events::offers_of;
 use super::view::bytes;
 use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::webhook_service_server::WebhookService;
@@ -268,7 +269,8 @@ async fn invoice_message(
             "event {sequence} is not an invoice state change, so webhooks do not receive it"
         ))
     })?;
-    Ok(Message::of(&change))
+    let offers = offers_of(context, scope, &events).await?;
+    Ok(Message::with_offer(&change, offers.get(&change.hash)))
 }
 
 /// Builds the message of an outgoing payment's event, like [`invoice_message`].

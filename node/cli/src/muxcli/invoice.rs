@@ -214,9 +214,28 @@ fn to_text(invoice: &proto::Invoice) -> String {
         };
         rows.push(("Settle before", format!("block {}{about}", invoice.settle_deadline_height)));
     }
-    rows.extend(optional.into_iter().filter(|(_, text)| !text.is_empty()));
+    let of_offer = invoice.offer.iter().flat_map(offer_rows);
+    rows.extend(optional.into_iter().chain(of_offer).filter(|(_, text)| !text.is_empty()));
     let text = pairs(rows);
     if invoice.htlcs.is_empty() { text } else { format!("{text}\n{}", htlc::to_table(&invoice.htlcs)) }
+}
+
+fn offer_rows(offer: &proto::OfferPayment) -> [(&'static str, String); 4] {
+    [
+        ("Offer", hex::encode(&offer.offer_id)),
+        ("Quantity", if offer.quantity == 0 { String::new() } else { offer.quantity.to_string() }),
+        ("Payer's key", hex::encode(&offer.payer_key)),
+        ("Payer's note", offer.payer_note.clone()),
+    ]
+}
+
+pub(super) fn offer_json(offer: &proto::OfferPayment) -> Value {
+    value!({
+        "offer_id": hex::encode(&offer.offer_id),
+        "quantity": offer.quantity,
+        "payer_key": hex::encode(&offer.payer_key),
+        "payer_note": offer.payer_note,
+    })
 }
 
 fn to_json(invoice: &proto::Invoice) -> Value {
@@ -243,6 +262,7 @@ fn to_json(invoice: &proto::Invoice) -> Value {
         "settle_deadline_ms": invoice.settle_deadline_ms,
         "lightning_address": invoice.lightning_address,
         "application": invoice.application,
+        "offer": invoice.offer.as_ref().map(offer_json),
         "htlcs": invoice.htlcs.iter().map(htlc::to_json).collect::<Vec<_>>(),
     })
 }

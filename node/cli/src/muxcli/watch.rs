@@ -3,7 +3,7 @@
 use super::args::WatchArgs;
 use super::connect::Client;
 use super::failure::Failure;
-use super::invoice::state_name;
+use super::invoice::{offer_json, state_name};
 use super::output;
 use super::resubscribe::{resubscribing, start_position, stream_failure};
 use mux_proto::mux::v1::{
@@ -114,6 +114,9 @@ fn to_line(event: &SubscribeEventsResponse) -> String {
     if !event.application.is_empty() {
         line.push_str(&format!("  [{}]", shown::line(&event.application)));
     }
+    if let Some(offer) = &event.offer {
+        line.push_str(&format!("  offer {}", output::short(&offer.offer_id)));
+    }
     if !event.detail.is_empty() {
         line.push_str(&format!("  {}", shown::line(&event.detail)));
     }
@@ -132,6 +135,7 @@ fn to_json(event: &SubscribeEventsResponse) -> Value {
         "detail": event.detail,
         "lightning_address": event.lightning_address,
         "application": event.application,
+        "offer": event.offer.as_ref().map(offer_json),
     })
 }
 

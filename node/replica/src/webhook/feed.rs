@@ -4,6 +4,7 @@
 use super::deliveries::ScheduledChange;
 use super::message::{Change, Message, payment_event_time};
 use crate::lnurl::AddressDirectory;
+use crate::paid_offers;
 use mux_raft::archive::ScopedCell;
 use mux_raft::blocking::{BlockingRunner, BlockingWork};
 use mux_raft::consensus::Consensus;
@@ -100,9 +101,10 @@ impl FeedReader<'_> {
         };
         let addresses =
             self.addresses.current().of_events(page.events.iter(), self.consensus, self.blocking).await?;
+        let offers = paid_offers::of_events(&page.events, self.scope, self.consensus, self.blocking).await?;
         let notification = |change: Change| {
             let Change { sequence, time_ms, hash, .. } = change;
-            Notification { sequence, time_ms, hash, message: Message::of(&change) }
+            Notification { sequence, time_ms, hash, message: Message::with_offer(&change, offers.get(&hash)) }
         };
         let changes = page.events.iter().filter_map(|event| Change::of(event, &addresses));
         let first =

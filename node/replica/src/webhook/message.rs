@@ -1,7 +1,9 @@
 //! The messages that webhook receivers get. Fields may be added but never changed or removed; `docs/webhooks.md` lists
 //! them.
 
+use crate::paid_offers;
 use mux_raft::machine::model::{Event, EventKind, InvoiceState};
+use mux_raft::machine::offers::OfferPayment;
 use mux_raft::machine::sending::{Outcome, OutgoingPayment, PaymentEnd};
 use mux_raft::types::{LogTimeMs, Msat, PaymentHash, SetId};
 use serde::Serialize;
@@ -77,6 +79,8 @@ struct InvoiceData {
     amount_msat: Option<u64>,
     set_id: Option<String>,
     lightning_address: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    offer: Option<serde_json::Value>,
 }
 
 #[derive(Serialize)]
@@ -104,6 +108,12 @@ impl Message {
     /// Builds the message for a state change.
     #[must_use]
     pub fn of(change: &Change) -> Self {
+        Self::with_offer(change, None)
+    }
+
+    /// Builds the message for a state change of an invoice that may be for a BOLT 12 offer.
+    #[must_use]
+    pub fn with_offer(change: &Change, offer: Option<&OfferPayment>) -> Self {
         let state = state_name(change.state);
         let data = InvoiceData {
             sequence: change.sequence,
@@ -112,6 +122,7 @@ impl Message {
             amount_msat: change.amount_msat.map(|amount| amount.0),
             set_id: change.set_id.map(|id| hex::encode(id.0)),
             lightning_address: change.lightning_address.clone(),
+            offer: offer.map(paid_offers::to_json),
         };
         // The id includes the time, because a restore by version 0.7.0 or earlier reused sequence numbers.
         let id = format!("evt_{}_{}", change.sequence, change.time_ms);

@@ -22,6 +22,7 @@ pub use root_keys::{KEYS_PER_APPLICATION_MAX, NewRootKey, PERMISSION_BYTES_MAX, 
 pub use webhooks::{NewWebhook, PaymentDeliveries, WEBHOOKS_PER_APPLICATION_MAX};
 
 use super::clients::ApplicationData;
+use super::offers::OfferBook;
 use super::raised_indexes::RaisedIndexes;
 use super::reply::{Rejection, Reply};
 use super::sending::Sending;
@@ -63,6 +64,7 @@ pub(super) struct ApplicationHandler<'a> {
     pub(super) clients: &'a mut ApplicationData,
     pub(super) sending: &'a mut Sending,
     pub(super) raised: &'a mut RaisedIndexes,
+    pub(super) offers: &'a mut OfferBook,
 }
 
 impl ApplicationHandler<'_> {
@@ -89,6 +91,12 @@ impl ApplicationHandler<'_> {
                 ApplicationCommand::RaiseIndexes { add_index, settle_index, payment_index } => self
                     .raised
                     .raise(self.core, self.payment_sequence, [*add_index, *settle_index, *payment_index]),
+                ApplicationCommand::PutOffer(record) => {
+                    self.offers.put(self.applications, record, self.core.time_ms)
+                }
+                ApplicationCommand::SetOfferDisabled { id, disabled } => {
+                    self.offers.set_disabled(self.applications, id, *disabled)
+                }
             };
         result.unwrap_or_else(Reply::Rejected)
     }

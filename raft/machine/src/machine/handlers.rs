@@ -47,6 +47,7 @@ impl State {
             clients: &mut self.clients,
             sending: &mut self.sending,
             raised: &mut self.raised,
+            offers: &mut self.offers,
         }
     }
 
@@ -110,6 +111,7 @@ impl State {
             deadlines: &mut self.deadlines,
             competing: &mut self.competing,
             settle_modes: &mut self.settle_modes,
+            offers: &mut self.offers,
             parts: &mut self.parts,
             recovery: &mut self.recovery,
             step,

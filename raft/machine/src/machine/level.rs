@@ -17,7 +17,7 @@
 //! | 9 | 0.7.0 | each total has its own set; junk parts give way; incomplete sets get half of a channel's slots; firewall rules |
 //! | 10 | 0.7.0 | a part that goes on chain leaves an incomplete set, instead of failing it |
 //! | 11 | 0.7.0 | outgoing payments and budgets; the arrival and custom records of each HTLC, and the HTLCs that were failed back |
-//! | 12 | 0.8.0 | a restored cluster continues above all earlier numbers, and has rules for earlier invoices; applications |
+//! | 12 | 0.8.0 | a restored cluster continues above all earlier numbers, and has rules for earlier invoices; applications; BOLT 12 offers |
 
 use super::command::{COMMAND_FORMAT, Command};
 
@@ -84,6 +84,9 @@ pub const RECOVERY: u16 = 12;
 pub const EXCLUSIVE_NODES: u16 = 12;
 /// The feature level from which records can have owners: see [`super::applications`].
 pub const APPLICATIONS: u16 = 12;
+
+/// The feature level from which the state holds BOLT 12 offers: see [`super::offers`].
+pub const OFFERS: u16 = 12;
 
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]

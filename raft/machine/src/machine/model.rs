@@ -195,7 +195,8 @@ pub struct Invoice {
     pub terms: InvoiceTerms,
     /// The lifecycle state.
     pub state: InvoiceState,
-    /// The BOLT 11 payment request. Empty for a stateless invoice, whose request is never stored.
+    /// The BOLT 11 payment request. That of a stateless invoice is never stored, so the field is then empty or holds
+    /// the [`Self::offer_payment`]. Show only [`Self::bolt11`].
     pub payment_request: String,
     /// The description text, which may be empty.
     pub description: String,

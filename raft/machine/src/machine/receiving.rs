@@ -35,6 +35,7 @@ use super::front_nodes::FrontNodeView;
 use super::heights::HeightView;
 use super::index::{RecordHandler, StateIndexes};
 use super::model::{Htlc, Invoice, InvoiceState};
+use super::offers::OfferBook;
 use super::ownership::Ownership;
 use super::parts::Part;
 use super::recovery::Recovery;
@@ -59,6 +60,7 @@ pub(super) struct ReceivingHandler<'a> {
     pub(super) deadlines: &'a mut PinnedDeadlines,
     pub(super) competing: &'a mut CompetingSets,
     pub(super) settle_modes: &'a mut Vec<SettleModeChange>,
+    pub(super) offers: &'a mut OfferBook,
     pub(super) parts: &'a mut BTreeMap<PaymentHash, Vec<Part>>,
     pub(super) recovery: &'a mut Recovery,
     pub(super) step: &'a mut ApplyEffects,

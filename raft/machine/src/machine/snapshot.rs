@@ -104,6 +104,7 @@ impl State {
                 encode(&self.ownership),
             ),
             (self.raised.is_empty(), encode(&self.raised)),
+            (self.offers.is_empty(), encode(&self.offers)),
         ];
         let empty = sections.iter().rev().take_while(|(is_empty, _)| *is_empty).count();
         for (_, section) in sections.iter().rev().skip(empty).rev() {
@@ -135,6 +136,7 @@ impl State {
             applications: self.applications.clone(),
             ownership: self.ownership.clone(),
             raised: self.raised.clone(),
+            offers: self.offers.clone(),
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }
@@ -207,6 +209,7 @@ impl State {
             applications: later.decode(level::APPLICATIONS)?,
             ownership: later.decode(level::APPLICATIONS)?,
             raised: later.decode(level::APPLICATIONS)?,
+            offers: later.decode(level::OFFERS)?,
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         };

@@ -18,6 +18,7 @@ use super::model::{
     Event, FrontNode, FrontNodeAccess, FrontNodeExtra, FrontNodeMode, Htlc, Invoice, InvoiceState, Settings,
     Verdict,
 };
+use super::offers::OfferBook;
 use super::ownership::Ownership;
 use super::parts::Part;
 use super::raised_indexes::RaisedIndexes;
@@ -88,6 +89,8 @@ pub struct State {
     pub(super) ownership: Ownership,
     /// The indexes that an operator has skipped, from feature level 12 on.
     pub(super) raised: RaisedIndexes,
+    /// The BOLT 12 offers, from feature level 12 on.
+    pub(super) offers: OfferBook,
     pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,

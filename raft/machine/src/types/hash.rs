@@ -111,6 +111,11 @@ hex_newtype!(
     32
 );
 hex_newtype!(
+    /// The SHA-256 hash of a BOLT 12 offer's TLV stream.
+    OfferId,
+    32
+);
+hex_newtype!(
     /// The compressed public key of a Lightning node.
     NodePubkey,
     33

@@ -1,8 +1,10 @@
-//! Owners and raised indexes in backups and restores.
+//! Owners, offers and raised indexes in backups and restores.
 
 use super::*;
 use crate::applications::{raise_to, shared_cluster};
+use crate::bolt12_offers::propose_for;
 use crate::ownership::assert_views_match;
+use crate::support::bolt12::{offer_payment, put_offer};
 use mux_raft::backup::{BackupFrames, BackupLabel, inspect};
 
 #[test]
@@ -10,6 +12,7 @@ fn a_backup_file_keeps_applications_and_owners() {
     let mut world = shared_cluster();
     world.add_owned(1, 1, InvoiceKind::Stored);
     pay(&mut world, owned_offer(2, offer(2, 2)));
+    world.manage(put_offer(1, 1));
     let frames = BackupFrames::of(&cell(&world), [7; 32], BackupLabel::default(), 1, 0);
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), frames.flat_map(Result::unwrap).collect::<Vec<u8>>()).unwrap();
@@ -79,4 +82,20 @@ fn raised_indexes_are_no_gap_and_hide_none() {
     let (new, _) = restore.run();
     assert!(new.state.restore_gaps().is_empty() && new.state.generation() > old.find(2).settle_index);
     assert_eq!(new.find(2).settle_index, old.find(2).settle_index);
+}
+
+#[test]
+fn a_receipt_without_parts_brings_back_the_payment_of_an_offer_that_the_backup_lacks() {
+    let mut old = raised(2);
+    let mut restore = Restore::backup_of(&old);
+    old.manage(put_offer(0, 1));
+    propose_for(&mut old, 1, offer(1, 1));
+    old.end(1, 1, FinalOutcome::Settled);
+    let mut receipt = cell(&old).find_receipt(&hash(1)).unwrap().unwrap();
+    receipt.parts.clear();
+    restore.records.push(JournalRecord::Receipt(Box::new(receipt)));
+    let (new, _) = restore.run();
+    assert_eq!((new.state.offers().count(), new.find(1).description.as_str()), (0, "tea"));
+    assert_eq!(new.find(1).offer_payment(), Some(offer_payment(1)));
+    assert!(settled_events(&new).last().unwrap().sequence <= new.state.last_offer_event());
 }

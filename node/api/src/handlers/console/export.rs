@@ -15,7 +15,7 @@ use mux_raft::types::Scope;
 use muxd_common::time::format_ms;
 use muxd_replica::lnurl::Addresses;
 
-const HEADER: [&str; 9] = [
+const HEADER: [&str; 12] = [
     "description",
     "finished_at_utc",
     "state",
@@ -25,6 +25,9 @@ const HEADER: [&str; 9] = [
     "payment_hash",
     "lightning_address",
     "settle_index",
+    "offer_id",
+    "quantity",
+    "payer_note",
 ];
 
 const ROWS_PER_PAGE: usize = 1_000;
@@ -110,6 +113,7 @@ fn write(rows: &[Row], with_header: bool, addresses: &Addresses) -> Result<Strin
         let (address, description) =
             invoice.as_ref().map(|invoice| addresses.read(invoice)).unwrap_or_default();
         let of_invoice = |field: &dyn Fn(&Invoice) -> String| invoice.as_ref().map(field).unwrap_or_default();
+        let offer = invoice.as_ref().and_then(Invoice::offer_payment);
         [
             as_text(description),
             as_time(event.time_ms),
@@ -120,6 +124,9 @@ fn write(rows: &[Row], with_header: bool, addresses: &Addresses) -> Result<Strin
             event.hash.to_string(),
             as_text(address),
             of_invoice(&|invoice| invoice.settle_index.to_string()),
+            offer.as_ref().map(|paid| paid.offer.to_string()).unwrap_or_default(),
+            offer.as_ref().and_then(|paid| paid.quantity).unwrap_or(0).to_string(),
+            offer.map(|paid| as_text(&paid.note)).unwrap_or_default(),
         ]
     });
     csv_page(with_header.then_some(HEADER), records)

@@ -104,7 +104,7 @@ fn entry(state: &State, event: &Event) -> TimelineEntry {
         _ => (None, ""),
     };
     let front_node = key.and_then(|key| state.all_front_nodes().find(|front| front.node == key.node));
-    let converted = view::event(event, String::new(), String::new());
+    let converted = view::event(event, String::new(), String::new(), None);
     TimelineEntry {
         time_ms: event.time_ms,
         kind: converted.kind,

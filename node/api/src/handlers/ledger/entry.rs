@@ -2,6 +2,7 @@
 
 use lightning_invoice::SignedRawBolt11Invoice;
 use mux_raft::machine::model::{Event, FinalState, Htlc, Invoice, Verdict};
+use mux_raft::machine::offers::OfferPayment;
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::types::{ApplicationId, NodePubkey, PaymentHash};
 
@@ -45,6 +46,7 @@ pub(super) struct Entry {
     pub(super) sent_msat: u64,
     pub(super) routing_fee_msat: u64,
     pub(super) lost_msat: u64,
+    pub(super) offer: Option<OfferPayment>,
 }
 
 impl Entry {
@@ -59,6 +61,7 @@ impl Entry {
             time_ms: Some(event.time_ms),
             owner: invoice.map_or(owner, Invoice::owner),
             hash: Some(event.hash),
+            offer: invoice.and_then(Invoice::offer_payment),
             ..Self::default()
         }
     }

@@ -9,7 +9,7 @@ use muxd_common::time::format_ms;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-const COLUMNS: [&str; 14] = [
+const COLUMNS: [&str; 17] = [
     "description",
     "time_utc",
     "kind",
@@ -24,6 +24,9 @@ const COLUMNS: [&str; 14] = [
     "payment_hash",
     "front_node_key",
     "htlc",
+    "offer_id",
+    "quantity",
+    "payer_note",
 ];
 
 enum Field<'a> {
@@ -104,6 +107,7 @@ fn count(total: &mut LedgerTotal, entry: &Entry) {
 
 fn fields<'a>(entry: &'a Entry, names: &'a LedgerTotal) -> [Field<'a>; COLUMNS.len()] {
     let htlc = entry.htlc.map(|(channel, index)| format!("{}/{index}", channel_id(channel)));
+    let offer = entry.offer.as_ref();
     [
         Field::Text(&entry.description),
         Field::Time(entry.time_ms),
@@ -119,6 +123,9 @@ fn fields<'a>(entry: &'a Entry, names: &'a LedgerTotal) -> [Field<'a>; COLUMNS.l
         Field::Identifier(entry.hash.map(|hash| hash.to_string()).unwrap_or_default()),
         Field::Identifier(names.front_node_key.clone()),
         Field::Identifier(htlc.unwrap_or_default()),
+        Field::Identifier(offer.map(|paid| paid.offer.to_string()).unwrap_or_default()),
+        Field::Amount(offer.and_then(|paid| paid.quantity).unwrap_or(0).into()),
+        Field::Text(offer.map_or("", |paid| paid.note.as_str())),
     ]
 }
 

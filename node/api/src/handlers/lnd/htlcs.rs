@@ -6,10 +6,12 @@ use bytes::Bytes;
 use mux_proto::lndapi::lnrpc::{InvoiceHtlc, InvoiceHtlcState};
 use mux_raft::archive::FoundInvoice;
 use mux_raft::machine::model::{FinalState, Htlc, HtlcSet, InvoiceKind, LND_INTERCEPT_DELTA, Verdict};
+use mux_raft::machine::offers::OFFER_RECORD;
 use mux_raft::machine::parts::{CustomRecords, Part};
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::LogTimeMs;
 use muxd_lightning::invoice::LND_HOLD_EXPIRY_DELTA;
+use muxd_replica::paid_offers;
 use serde_json::json;
 
 /// Lists the HTLCs of the invoice's set, and those that were failed back.
@@ -57,6 +59,8 @@ fn message(
     (state, resolved_ms): (InvoiceHtlcState, LogTimeMs),
 ) -> InvoiceHtlc {
     let height = |height: u32| i32::try_from(height).unwrap_or(i32::MAX);
+    let custom_channel_data = custom_channel_data(context, found, &part);
+    let records = part.custom_records.0.into_iter().filter(|(kind, _)| *kind != OFFER_RECORD);
     InvoiceHtlc {
         chan_id: part.key.chan_id,
         htlc_index: part.key.htlc_id,
@@ -68,8 +72,8 @@ fn message(
         state: state.into(),
         mpp_total_amt_msat: part.total_msat.0,
         amp: None,
-        custom_channel_data: custom_channel_data(context, found, &part),
-        custom_records: part.custom_records.0.into_iter().map(|(kind, value)| (kind, value.into())).collect(),
+        custom_channel_data,
+        custom_records: records.map(|(kind, value)| (kind, value.into())).collect(),
     }
 }
 
@@ -115,7 +119,7 @@ fn htlc_state(htlc: &Htlc) -> InvoiceHtlcState {
     }
 }
 
-/// Returns JSON with the HTLC's front node and the application's settle deadline. LND's own extensions also put JSON in
+/// Returns JSON with the HTLC's front node, the settle deadline and the offer. LND's own extensions also put JSON in
 /// this field, and `lncli` prints it as JSON. Other clients ignore the field.
 fn custom_channel_data(context: &Context, found: &FoundInvoice, part: &Part) -> Bytes {
     let node = part.key.node;
@@ -125,6 +129,9 @@ fn custom_channel_data(context: &Context, found: &FoundInvoice, part: &Part) -> 
     if let (Some(height), Some(at_ms)) = (found.settle_deadline_height, found.settle_deadline_ms) {
         data["settle_deadline_height"] = height.into();
         data["settle_deadline_time"] = seconds(at_ms).into();
+    }
+    if let Some(payment) = found.invoice.offer_payment() {
+        data["offer"] = paid_offers::to_json(&payment);
     }
     data.to_string().into()
 }

@@ -2,6 +2,9 @@
 //!
 //! The original is never stored. The replacement has the same hash, secret, amount and time of expiry, and for a
 //! Lightning address the same description hash. It is dated at the first HTLC, and has hints for the current front nodes.
+//!
+//! An invoice for a BOLT 12 offer also gets one, because applications decode it. Paying it pays that same invoice, at
+//! most once, and changes none of the offer's details.
 
 use crate::handlers::context::Context;
 use mux_raft::machine::model::Invoice;
@@ -13,7 +16,7 @@ pub(super) fn payment_request(context: &Context, invoice: &Invoice, address: &st
     let created_s = invoice.created_at_ms / 1_000;
     let description = match context.addresses.current().payee(address) {
         Some(payee) => InvoiceDescription::Hash(payee.description_hash()),
-        None => InvoiceDescription::Plain(String::new()),
+        None => InvoiceDescription::Plain(invoice.description.clone()),
     };
     let hints = context.read_cluster(|state| {
         let fronts = state.front_nodes().take(context.config.invoices.hints);

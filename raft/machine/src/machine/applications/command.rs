@@ -1,6 +1,7 @@
 //! The commands for applications.
 
 use super::{ApplicationSettings, LightningAddress, NewRootKey, NewWebhook};
+use crate::machine::offers::{OfferId, OfferRecord};
 use crate::machine::sending::BudgetLimits;
 use crate::machine::{DeadLetter, DeliveryCursor};
 use crate::types::ApplicationId;
@@ -26,8 +27,8 @@ pub enum ApplicationCommand {
         /// The new limits and privileges.
         settings: ApplicationSettings,
     },
-    /// Revokes an application's root keys, and removes its budget, webhooks and Lightning addresses. Its invoices and
-    /// payments stay.
+    /// Revokes an application's root keys, and removes its budget, webhooks and Lightning addresses. Its offers are
+    /// disabled, and its invoices and payments stay.
     Remove {
         /// The application's id.
         id: ApplicationId,
@@ -82,5 +83,14 @@ pub enum ApplicationCommand {
         settle_index: u64,
         /// The node's last `payment_index`.
         payment_index: u64,
+    },
+    /// Adds a BOLT 12 offer. Changes nothing if its owner has an offer with the same nonce.
+    PutOffer(OfferRecord),
+    /// Stops or resumes answering the requests for an offer.
+    SetOfferDisabled {
+        /// The offer's id.
+        id: OfferId,
+        /// Whether requests are refused.
+        disabled: bool,
     },
 }

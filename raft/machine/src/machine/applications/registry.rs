@@ -93,6 +93,7 @@ impl ApplicationHandler<'_> {
         self.revoke_keys_of(id);
         self.remove_webhooks_of(id);
         self.remove_addresses_of(id);
+        self.offers.disable_all_of(id);
         self.sending.remove_budget(id.budget_key());
         Ok(Reply::Done)
     }

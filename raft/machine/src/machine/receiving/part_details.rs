@@ -3,7 +3,8 @@
 use super::ReceivingHandler;
 use crate::machine::command::{HtlcOffer, OFFERS_PER_ENTRY_MAX};
 use crate::machine::level;
-use crate::machine::model::{DetailsCause, FailReason, Htlc};
+use crate::machine::model::{DetailsCause, FailReason, Htlc, Invoice, InvoiceKind};
+use crate::machine::offers::OfferPayment;
 use crate::machine::parts::{CustomRecords, FAILED_PARTS_MAX, Part, RECORD_BYTES_PER_ENTRY_MAX};
 use crate::machine::reply::{Reply, invalid};
 use crate::types::{CircuitKey, Msat, NodePubkey, SessionId};
@@ -64,8 +65,31 @@ impl ReceivingHandler<'_> {
             if let Some(part) = self.parts.get_mut(&offer.hash).and_then(|parts| unfailed(parts, &key)) {
                 part.custom_records.clone_from(records);
             }
+            if let Some(payment) = OfferPayment::in_records(records) {
+                self.record_offer_payment(offer, &payment);
+            }
         }
         reply
+    }
+
+    /// Describes the invoice that an HTLC created for a BOLT 12 offer, even if that HTLC was failed.
+    fn record_offer_payment(&mut self, htlc: &HtlcOffer, payment: &OfferPayment) {
+        let is_blank = |invoice: &Invoice| {
+            invoice.terms.kind == InvoiceKind::Stateless
+                && invoice.secret == htlc.secret
+                && invoice.payment_request.is_empty()
+        };
+        if self.extended.feature_level() < level::OFFERS
+            || !self.core.invoice(&htlc.hash).is_some_and(is_blank)
+        {
+            return;
+        }
+        let description = self.offers.get(&payment.offer).map(|offer| offer.record.description.clone());
+        self.offers.last_event = Some(self.core.last_event);
+        self.records().change_invoice(&htlc.hash, |invoice| {
+            invoice.description = description.unwrap_or_default();
+            invoice.set_offer_payment(payment);
+        });
     }
 }
 

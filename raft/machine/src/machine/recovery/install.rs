@@ -51,6 +51,9 @@ impl State {
             self.parts.insert(hash, parts);
         }
         settle_mode.into_iter().for_each(|mode| recover_settle_mode(&mut self.settle_modes, mode));
+        if invoice.offer_payment().is_some() {
+            self.offers.last_event = Some(self.core.last_event);
+        }
         self.records().insert_invoice(invoice);
         self.archiving(&mut step).archive_finished();
         step.archived
@@ -93,6 +96,7 @@ impl State {
     pub fn install_event(&mut self, event: Event, owner: Option<ApplicationId>) -> Vec<NewRecord> {
         let mut step = ApplyEffects::default();
         self.core.last_event = event.sequence;
+        self.offers.last_event = self.offers.last_event.and(Some(event.sequence));
         self.ownership.note_event(event.sequence, owner);
         self.core.events.push_back(event);
         self.archiving(&mut step).archive_finished();

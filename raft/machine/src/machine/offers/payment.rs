@@ -1,0 +1,94 @@
+//! What a payer asked of an offer.
+//!
+//! It arrives with each HTLC, and the first one copies it to the invoice. The invoice's layout is frozen, so it takes
+//! the place of the payment request, which a stateless invoice does not store. Every copy of the invoice in the archive,
+//! a backup or a receipt therefore has it, even if the details of the parts were dropped.
+
+use crate::machine::model::{Invoice, InvoiceKind};
+use crate::machine::parts::{CustomRecords, Part};
+use crate::types::{NodePubkey, OfferId};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The length to which a payer's note is truncated, because every blinded path repeats it.
+pub const NOTE_BYTES_MAX: usize = 64;
+
+/// The type of the record that holds an [`OfferPayment`]. A payer's custom records start at 65,536.
+pub const OFFER_RECORD: u64 = 65_535;
+
+/// The details of an invoice request. This is a stored format.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OfferPayment {
+    /// The offer.
+    pub offer: OfferId,
+    /// The number of items, if the offer has a quantity.
+    pub quantity: Option<u64>,
+    /// The key that signed the request.
+    pub payer_key: NodePubkey,
+    /// The payer's note, which is untrusted text.
+    pub note: String,
+}
+
+impl OfferPayment {
+    /// Encodes the details, with the whole characters in the first [`NOTE_BYTES_MAX`] bytes of the note.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut short = self.clone();
+        short.note.truncate(self.note.floor_char_boundary(NOTE_BYTES_MAX));
+        postcard::to_stdvec(&short).expect("serializing an offer's payment should not fail")
+    }
+
+    /// Decodes the result of [`Self::encode`].
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (payment, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        (rest.is_empty() && payment.note.len() <= NOTE_BYTES_MAX).then_some(payment)
+    }
+
+    /// Returns the record that a link proposes with an HTLC.
+    #[must_use]
+    pub fn to_record(&self) -> (u64, Vec<u8>) {
+        (OFFER_RECORD, self.encode())
+    }
+
+    /// Returns the details that these parts arrived with. Most failed parts lose them: see [`Invoice::offer_payment`].
+    #[must_use]
+    pub fn of(parts: &[Part]) -> Option<Self> {
+        parts.iter().find_map(|part| Self::in_records(&part.custom_records))
+    }
+
+    pub(in crate::machine) fn in_records(records: &CustomRecords) -> Option<Self> {
+        Self::decode(&records.0.iter().find(|(kind, _)| *kind == OFFER_RECORD)?.1)
+    }
+}
+
+impl fmt::Debug for OfferPayment {
+    /// Omits the payer's key and note, which are private.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OfferPayment")
+            .field("offer", &self.offer)
+            .field("quantity", &self.quantity)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Invoice {
+    /// Returns what the payer asked for, if the invoice is for an offer.
+    #[must_use]
+    pub fn offer_payment(&self) -> Option<OfferPayment> {
+        if self.terms.kind != InvoiceKind::Stateless {
+            return None;
+        }
+        OfferPayment::decode(&hex::decode(&self.payment_request).ok()?)
+    }
+
+    /// Returns the BOLT 11 payment request, which is empty for a stateless invoice.
+    #[must_use]
+    pub fn bolt11(&self) -> &str {
+        if self.terms.kind == InvoiceKind::Stateless { "" } else { &self.payment_request }
+    }
+
+    pub(in crate::machine) fn set_offer_payment(&mut self, payment: &OfferPayment) {
+        self.payment_request = hex::encode(payment.encode());
+    }
+}
