@@ -32,6 +32,7 @@ mod ledger;
 mod lnurl;
 mod macaroon;
 mod member;
+mod offer;
 mod output;
 mod paged_list;
 mod qr;
@@ -109,9 +110,10 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         Command::TransferLeader { target } => status::transfer_leader(&mut client, target, json).await?,
         Command::Invoice(command) => return invoice::run(client, command, json).await,
         Command::App(command) => return Box::pin(app::run(&mut client, command, json)).await,
+        Command::Offer(command) => return Box::pin(offer::run(&mut client, command, json)).await,
         Command::Address(command) => address::run(&mut client, command, json).await?,
         Command::Ledger(command) => ledger::run(&mut client, command, json).await?,
-        Command::Pay(args) => sending::pay(&mut client, &args, json).await?,
+        Command::Pay(args) => Box::pin(sending::pay(&mut client, &args, json)).await?,
         Command::Payment(command) => return sending::payment(client, command, json).await,
         Command::Budget(command) => sending::budget(&mut client, command, json).await?,
         Command::Htlc(command) => htlc::run(&mut client, command, json).await?,

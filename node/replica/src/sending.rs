@@ -8,7 +8,7 @@
 //! * `start`: starts a payment. `attempt`: sends and tracks one attempt. `watch`: takes over attempts and reports
 //!   doubts. `reconcile`: adopts the payments that a backup lacks, and `exclusive` those of other clients.
 //! * `survey` and `quotes`: what the choice of a node needs. `progress`: the HTLCs in flight. `draining`: the shutdown.
-//! * `isolation`: what an application may learn about a hash.
+//! * `isolation`: what an application may learn about a hash. `paths`: the blinded paths of each attempt.
 
 mod attempt;
 mod core;
@@ -17,6 +17,7 @@ mod exclusive;
 mod guard;
 mod isolation;
 mod nodes;
+mod paths;
 mod progress;
 mod quotes;
 mod reconcile;

@@ -4,7 +4,7 @@ mod invoice;
 
 pub(super) use invoice::{
     AddArgs, HoldArgs, InvoiceCommand, InvoiceStateArg, InvoiceTermsArgs, ListArgs, PreimageArg, WatchArgs,
-    parse_hash,
+    nothing_more, parse_hash,
 };
 
 use super::address::AddressCommand;
@@ -14,6 +14,7 @@ use super::firewall::FirewallArgs;
 use super::indexes::RaiseIndexesArgs;
 use super::ledger::LedgerCommand;
 use super::macaroon::{BakeArgs, MacaroonCommand};
+use super::offer::OfferCommand;
 use super::rollout::RolloutArgs;
 use super::sending::{BudgetCommand, PayArgs, PaymentCommand};
 use super::webhook::WebhookCommand;
@@ -34,7 +35,7 @@ use std::path::PathBuf;
 ///   0  success
 ///   1  the request was rejected, or a local error occurred
 ///   2  invalid command line
-///   3  outcome unknown: the request may have taken effect; repeat the command to find out
+///   3  outcome unknown: the request may have taken effect; repeat the command to find out (but never `pay` with an offer)
 ///   4  unavailable: the request had no effect; try again
 #[derive(Debug, Parser)]
 #[command(name = "muxcli", version, verbatim_doc_comment)]
@@ -111,11 +112,16 @@ pub enum Command {
     /// Create, show, list, export, watch, settle or cancel invoices.
     #[command(subcommand)]
     Invoice(InvoiceCommand),
-    /// Pay an invoice from a budget. Needs a macaroon from `muxcli app add` or `muxcli budget add`.
+    /// Create, list or disable BOLT 12 offers, or fetch a payment request for one.
+    #[command(subcommand)]
+    Offer(OfferCommand),
+    /// Pay an invoice or an offer from a budget. Needs a macaroon from `muxcli app add` or `muxcli budget add`.
     ///
     /// The cluster tries routes until --timeout expires, and the command waits 15 seconds longer. If the connection
     /// breaks, it tracks the payment at another replica and never sends it again. After exit code 3, the payment may
     /// still succeed: check it with `muxcli payment show`.
+    ///
+    /// Each run with an offer is a new payment. To continue one, use the command that is printed before it starts.
     Pay(PayArgs),
     /// Show, list, watch, resolve or reconcile outgoing payments.
     #[command(subcommand)]
@@ -190,10 +196,10 @@ pub enum Command {
     /// Manage webhooks and their failed deliveries.
     #[command(subcommand)]
     Webhook(WebhookCommand),
-    /// Decode any BOLT 11 payment request. Works offline.
+    /// Decode any BOLT 11 payment request or BOLT 12 offer. Works offline.
     Decode {
-        /// The payment request. Default: read it from standard input.
-        #[arg(value_name = "BOLT11")]
+        /// The payment request or offer. Default: read it from standard input.
+        #[arg(value_name = "TEXT")]
         text: Vec<String>,
         /// Also print a QR code.
         #[arg(long)]

@@ -151,7 +151,18 @@ impl Client {
         message: Q,
         method: impl AsyncFn(&mut C, tonic::Request<Q>) -> Result<tonic::Response<A>, Status>,
     ) -> Result<A, Failure> {
-        let ends = Instant::now() + self.timeout_or(ANSWER_TIMEOUT);
+        self.call_within(self.timeout_or(ANSWER_TIMEOUT), effect, message, method).await
+    }
+
+    /// Like [`Self::call`], with this timeout.
+    pub(super) async fn call_within<C: GrpcClient, Q: Clone, A>(
+        &mut self,
+        limit: Duration,
+        effect: CallEffect,
+        message: Q,
+        method: impl AsyncFn(&mut C, tonic::Request<Q>) -> Result<tonic::Response<A>, Status>,
+    ) -> Result<A, Failure> {
+        let ends = Instant::now() + limit;
         let left = || ends.saturating_duration_since(Instant::now());
         let mut failover = Failover::new(effect, self.replicas.len());
         loop {

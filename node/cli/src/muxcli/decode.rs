@@ -1,6 +1,7 @@
-//! `muxcli decode`: prints the fields of a payment request. Works offline.
+//! `muxcli decode`: prints the fields of a payment request or an offer. Works offline.
 
 use super::failure::Failure;
+use super::offer::foreign;
 use super::output::{self, json, pairs, table, yes};
 use super::qr;
 use bitcoin::hashes::Hash as _;
@@ -12,6 +13,7 @@ use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_common::input::payment_request::parse_foreign_invoice;
 use muxd_common::time::format_ms;
 use muxd_lightning::invoice::fallback_text;
+use muxd_offers::offer::looks_like_offer;
 use serde_json::{Value, json as value};
 use std::io::{IsTerminal as _, Read as _};
 use std::time::Duration;
@@ -22,8 +24,11 @@ const INPUT_BYTES_MAX: u64 = 64 << 10;
 /// Decodes the payment request in `words`, or in standard input if `words` is empty.
 pub(super) fn run(words: &[String], with_qr: bool, as_json: bool) -> Result<(), Failure> {
     let text = if words.is_empty() { from_input()? } else { words.join(" ") };
-    let invoice = parse_foreign_invoice(&text).map_err(|error| Failure::Usage(error.to_string()))?;
     let now_ms = SystemClock::new().wall_ms();
+    if looks_like_offer(&text) {
+        return foreign::decode(&text, now_ms, with_qr, as_json);
+    }
+    let invoice = parse_foreign_invoice(&text).map_err(|error| Failure::Usage(error.to_string()))?;
     output::print(&if as_json { json(&to_json(&invoice, now_ms)) } else { to_text(&invoice, now_ms) })?;
     if with_qr { qr::show(invoice.text(), as_json) } else { Ok(()) }
 }
@@ -50,7 +55,7 @@ fn to_text(invoice: &ForeignInvoice, now_ms: u64) -> String {
         ("Created", format_ms(milliseconds(invoice.data.timestamp.as_duration_since_epoch()))),
         ("Expires", format!("{}{end}", format_ms(expires_at_ms(invoice)))),
         ("Final CLTV", format!("{} blocks", min_final_cltv(invoice))),
-        ("Multi-part", yes(takes_parts(invoice))),
+        ("Multi-part", yes(invoice.allows_parts())),
     ];
     if !description_hash.is_empty() {
         rows.push(("Descr. hash", description_hash));
@@ -173,11 +178,6 @@ fn network(invoice: &ForeignInvoice) -> &'static str {
         Currency::Regtest => "regtest",
         Currency::Simnet => "simnet",
     }
-}
-
-/// Returns whether the `basic_mpp` feature is set, either as required or as optional.
-fn takes_parts(invoice: &ForeignInvoice) -> bool {
-    invoice.feature_bits().iter().any(|bit| matches!(bit, 16 | 17))
 }
 
 fn is_over(invoice: &ForeignInvoice, now_ms: u64) -> bool {

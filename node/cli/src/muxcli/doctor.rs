@@ -4,11 +4,16 @@ mod report;
 
 use super::args::ConnectionArgs;
 use super::connect::Client;
+use super::failover::CallEffect;
 use super::failure::Failure;
+use super::offer::OfferApi;
 use super::output;
 use futures::future::join_all;
-use mux_proto::mux::v1::{GetOverviewRequest, GetOverviewResponse};
+use mux_proto::mux::v1::{
+    CheckOfferPathsRequest, CheckOfferPathsResponse, GetOverviewRequest, GetOverviewResponse,
+};
 use report::Report;
+use tonic::Code;
 
 pub(super) async fn run(target: &ConnectionArgs, is_strict: bool, as_json: bool) -> Result<(), Failure> {
     let mut targets: Vec<_> = target
@@ -19,7 +24,12 @@ pub(super) async fn run(target: &ConnectionArgs, is_strict: bool, as_json: bool)
     if targets.is_empty() {
         targets.push(target.clone());
     }
-    let report = Report::of(join_all(targets.iter().map(ask)).await)?;
+    let responses = join_all(targets.iter().map(ask)).await;
+    let with_quorum = responses.iter().position(|response| response.as_ref().is_ok_and(|one| one.quorum));
+    let mut report = Report::of(responses)?;
+    if let Some(at) = with_quorum {
+        report.add_offer_paths(Box::pin(check_offer_paths(&targets[at])).await);
+    }
     output::print(&output::render(as_json, &report.to_json(), &report.to_text()))?;
     report.outcome(is_strict)
 }
@@ -31,4 +41,15 @@ async fn ask(target: &ConnectionArgs) -> Result<GetOverviewResponse, Failure> {
         Failure::Unavailable(why) => Failure::Unavailable(format!("{}: {why}", client.address())),
         refusal => Failure::Refused(format!("{}: {refusal}", client.address())),
     })
+}
+
+/// Returns no paths if the cluster's version or feature level has no offers.
+async fn check_offer_paths(target: &ConnectionArgs) -> Result<CheckOfferPathsResponse, Failure> {
+    let check = async |api: &mut OfferApi, request| match api.check_offer_paths(request).await {
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
+            Ok(tonic::Response::new(CheckOfferPathsResponse::default()))
+        }
+        response => response,
+    };
+    Client::connect(target).await?.call(CallEffect::Reads, CheckOfferPathsRequest {}, check).await
 }

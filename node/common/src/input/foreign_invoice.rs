@@ -16,7 +16,7 @@ use std::str::FromStr;
 const TRAILER_CHARS: usize = 104 + 6;
 
 /// The tag of a field with a blinded path (bLIP 39).
-const BLINDED_PATH_TAG: u8 = 20;
+pub const BLINDED_PATH_TAG: u8 = 20;
 
 const PICO_BTC_PER_MSAT: u64 = 10;
 
@@ -53,6 +53,12 @@ impl ForeignInvoice {
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
+    }
+
+    /// Returns whether the `basic_mpp` feature is set, either as required or as optional.
+    #[must_use]
+    pub fn allows_parts(&self) -> bool {
+        self.feature_bits().iter().any(|bit| matches!(bit, 16 | 17))
     }
 
     /// Returns the numbers of the feature bits that are set (BOLT 9).

@@ -72,13 +72,16 @@ fn parse_with<T: FromStr>(
     text: &str,
     classify: impl FnOnce(T::Err) -> ForeignInvoiceError,
 ) -> Result<T, PaymentRequestError> {
-    let text = bare(text);
+    let (pasted, text) = (text, bare(text));
     // Normalizing the case is safe, because the checksum detects any other change.
     let lower = text.to_lowercase();
     let wrong = match lower.parse() {
         Ok(invoice) => return Ok(invoice),
         Err(wrong) => classify(wrong),
     };
+    if let Some(error) = bolt12_error(pasted) {
+        return Err(error);
+    }
     if text.is_empty() {
         return Err(PaymentRequestError::Empty);
     }
@@ -90,6 +93,22 @@ fn parse_with<T: FromStr>(
         ForeignInvoiceError::Syntax(Bolt11ParseError::Bech32Error(_)) => PaymentRequestError::Damaged,
         wrong => PaymentRequestError::Invalid(wrong.to_string()),
     })
+}
+
+/// Returns what to do instead, if a BOLT 12 text was given as a payment request.
+#[must_use]
+pub fn bolt12_error(text: &str) -> Option<PaymentRequestError> {
+    let lower = text.to_lowercase();
+    let (what, remedy) = match bare(&lower).get(..4) {
+        Some("lni1") => ("a BOLT 12 invoice", "pay the `payment_request` that was fetched with it"),
+        Some("lnr1") => ("a BOLT 12 refund", "ask the payee for an offer or a BOLT 11 invoice"),
+        prefix if prefix == Some("lno1") || lower.contains("lno=lno1") => (
+            "a BOLT 12 offer",
+            "fetch a payment request for it with `muxcli offer fetch` or mux.v1.OfferService/FetchInvoice",
+        ),
+        _ => return None,
+    };
+    Some(PaymentRequestError::Other { what, remedy })
 }
 
 /// Strips whitespace, surrounding punctuation and a URI wrapper.
@@ -116,9 +135,6 @@ fn related_format(text: &str, lower: &str) -> Option<(&'static str, &'static str
     let (user, host) = lower.split_once('@').unwrap_or((lower, ""));
     if begins(&LNURL) || begins(&["http"]) && lower.contains("lightning=lnurl") {
         return Some(("an LNURL", "use a wallet to fetch a payment request from it"));
-    }
-    if begins(&["lno1", "lni1", "lnr1"]) {
-        return Some(("a BOLT 12 offer or invoice", "only BOLT 11 is supported"));
     }
     if user.len() == PUBKEY_DIGITS && is_hex(user) {
         return Some(("a node's public key", "ask the payee for an invoice"));
@@ -182,6 +198,8 @@ mod tests {
                 "lno1pg257enxv4ezqcneype82um50ynhxgrwdajx283qfwdpl28qqmc78ymlvhmxcsywdk5wrjnj36jryg488qwlrnzyjczlqs85ck65ycmkdk92smwt9zuewdzfe7v4aavvaz5kgv9mkk63v3s0ge0f099kssh3yc95qztx504hu92hnx8ctzhtt08pgk0texz0509tk",
                 "BOLT 12",
             ),
+            ("bitcoin:?lno=lno1pg257", "muxcli offer fetch"),
+            ("LNI1QQG", "this is a BOLT 12 invoice"),
             ("bc1qar0srrr7xfkvy5l643lydnw9re59gtzzwf5mdq", "this is an on-chain address"),
             ("bitcoin:bc1qar0srrr7xfkvy5l643lydnw9re59gtzzwf5mdq?amount=1", "this is an on-chain address"),
             ("1RustyRX2oai4EYYDpQGWvEL62BBGqN9T", "this is an on-chain address"),

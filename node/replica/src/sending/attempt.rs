@@ -85,13 +85,14 @@ impl Sender {
         let Outcome::Failed(failure) = outcome else { return None };
         let mut payment = self.open_payment(hash, tag)?;
         let left_ms = payment.retry_until_ms.checked_sub(self.read(State::time_ms))?;
-        if !core::is_retryable(&payment, failure.reason) {
+        let destination = Destination::of(&payment.order.payment_request.parse().ok()?, payment.amount_msat);
+        let is_path_failure = failure.reason == FailureReason::Error && !destination.paths.is_empty();
+        if !is_path_failure && !core::is_retryable(&payment, failure.reason) {
             return None;
         }
         payment.attempts.last_mut()?.failure = Some(failure.clone());
-        let destination = Destination::of(&payment.order.payment_request.parse().ok()?, payment.amount_msat);
         let survey = self.survey(hash, &destination, &payment.attempts).await;
-        let node = core::choose(&survey.candidates, &payment.attempts)?;
+        let node = destination.paths.choose(&survey.candidates, &payment.attempts)?;
         Some(core::plan(node, AttemptTag(rand::random()), self.now_ms(), left_ms))
     }
 

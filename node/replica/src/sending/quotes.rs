@@ -2,6 +2,7 @@
 //!
 //! LND can take seconds to find a route. An estimate that comes too late is kept for the next payment to that node.
 
+use super::paths::BlindedPaths;
 use futures::future::{JoinAll, join_all};
 use mux_proto::lndapi::routerrpc::RouteFeeRequest;
 use mux_raft::types::{Msat, NodePubkey};
@@ -33,6 +34,7 @@ pub struct Destination {
     pub(super) amount_msat: u64,
     /// `None` if blinded paths hide the payee.
     pub(super) payee: Option<NodePubkey>,
+    pub(super) paths: BlindedPaths,
     /// The nodes to find a route to, each with the fee from there to the payee.
     targets: Vec<(NodePubkey, u64)>,
 }
@@ -55,7 +57,7 @@ impl Destination {
         });
         let targets =
             payee.map(|payee| (payee, 0)).into_iter().chain(hints).chain(paths).take(TARGETS_MAX).collect();
-        Self { amount_msat, payee, targets }
+        Self { amount_msat, payee, paths: BlindedPaths::of(invoice), targets }
     }
 
     /// Returns the keys of a node's estimates, each with the fee to add. LND ignores a hint that starts at itself.

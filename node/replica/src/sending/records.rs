@@ -1,18 +1,21 @@
 //! Converts between LND's payment messages and the cluster's records.
 
 use super::core::{PaymentRecord, RecordStatus};
+use super::paths::{BlindedPaths, explain_failure};
 use bytes::Bytes;
 use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::lnrpc::{HtlcAttempt, Payment, PaymentFailureReason as LndReason};
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
 use mux_raft::machine::sending::{
-    AttemptRequest, AttemptTag, DETAIL_BYTES_MAX, Failure, FailureReason, HTLCS_BYTES_MAX, Outcome,
+    Attempt, AttemptRequest, AttemptTag, DETAIL_BYTES_MAX, Failure, FailureReason, HTLCS_BYTES_MAX, Outcome,
     OutgoingPayment, Success,
 };
 use mux_raft::mutant::{Mutant, planted};
-use mux_raft::types::{Msat, Preimage};
+use mux_raft::types::{Msat, NodePubkey, Preimage};
+use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_front_node::TAG_RECORD;
+use muxd_lightning::wrapper;
 use prost::Message as _;
 
 /// Creates a failure whose explanation fits into the Raft log.
@@ -32,7 +35,30 @@ pub(super) fn send_request(
     // Without this, LND would ignore the gRPC deadline.
     message.cancelable = !planted(Mutant::SendNotCancelable);
     message.first_hop_custom_records.insert(TAG_RECORD, request.tag.0.to_vec().into());
+    restrict_paths(&mut message, payment.amount_msat, request.node, &payment.attempts);
     Ok(message)
+}
+
+/// Adapts a message to the blinded paths that remain for a node after these attempts.
+pub(super) fn restrict_paths(
+    message: &mut SendPaymentRequest,
+    amount: Msat,
+    node: NodePubkey,
+    attempts: &[Attempt],
+) {
+    let Ok(invoice) = message.payment_request.parse::<ForeignInvoice>() else { return };
+    let paths = BlindedPaths::of(&invoice);
+    let positions = paths.for_attempt(node, attempts);
+    if (1..invoice.blinded_paths.len()).contains(&positions.len()) {
+        message.payment_request = wrapper::with_paths(&invoice, &positions, &mut rand::rng());
+    }
+    if let Some(part_msat) = paths.part_msat(&positions, amount.0)
+        && invoice.allows_parts()
+        && (message.max_parts == 0 || part_msat.saturating_mul(message.max_parts.into()) >= amount.0)
+        && !(1..part_msat).contains(&message.max_shard_size_msat)
+    {
+        message.max_shard_size_msat = part_msat;
+    }
 }
 
 /// Returns the tag of the attempt that created LND's record, if the cluster did.
@@ -47,7 +73,7 @@ pub(super) fn record(payment: Payment) -> PaymentRecord {
             has_htlc: payment.htlcs.iter().any(|htlc| htlc.status() != HtlcStatus::Failed),
         },
         PaymentStatus::Succeeded => success(payment).map_or(RecordStatus::Invalid, RecordStatus::Succeeded),
-        PaymentStatus::Failed => RecordStatus::Failed(failure_of(payment.failure_reason())),
+        PaymentStatus::Failed => RecordStatus::Failed(failure_of(&payment)),
         PaymentStatus::Unknown => RecordStatus::Invalid,
     };
     PaymentRecord { tag, status }
@@ -77,8 +103,9 @@ fn stored_htlcs(mut htlcs: Vec<HtlcAttempt>) -> Vec<u8> {
     stored.encode_to_vec()
 }
 
-fn failure_of(reason: LndReason) -> Failure {
-    let (reason, detail) = match reason {
+fn failure_of(payment: &Payment) -> Failure {
+    let in_path = explain_failure(&payment.htlcs);
+    let (reason, detail) = match payment.failure_reason() {
         LndReason::FailureReasonTimeout => (FailureReason::Timeout, "the payment timed out"),
         LndReason::FailureReasonNoRoute => {
             (FailureReason::NoRoute, "no route was found within the fee limit")
@@ -91,7 +118,7 @@ fn failure_of(reason: LndReason) -> Failure {
         }
         LndReason::FailureReasonCanceled => (FailureReason::Canceled, "the sending replica disconnected"),
         LndReason::FailureReasonError | LndReason::FailureReasonNone => {
-            (FailureReason::Error, "LND reported an error: see its log output")
+            (FailureReason::Error, in_path.as_deref().unwrap_or("LND reported an error: see its log output"))
         }
     };
     failure(reason, detail)

@@ -7,6 +7,7 @@ use super::core;
 use super::draining::SendPermit;
 use super::isolation::HashView;
 use super::nodes::{NodeRecord, STALLED};
+use super::paths::STARTS_AT_PAYER;
 use super::quotes::Destination;
 use super::records::failure;
 use super::survey::NodeSurvey;
@@ -119,12 +120,13 @@ impl Sender {
             return Err(not_reconciled());
         }
         let id = AttemptTag(rand::random());
-        let attempt =
-            match (order.refusal.or_else(|| is_taken.then_some(TAKEN)), core::choose(&candidates, &[])) {
-                (Some(why), _) => Err(failure(FailureReason::Refused, why)),
-                (None, Some(node)) => Ok(core::plan(node, id, self.now_ms(), order.timeout_ms)),
-                (None, None) => Err(failure(FailureReason::NoRoute, &self.why_no_node(&records))),
-            };
+        let node = order.destination.paths.choose(&candidates, &[]);
+        let attempt = match (order.refusal.or_else(|| is_taken.then_some(TAKEN)), node) {
+            (Some(why), _) => Err(failure(FailureReason::Refused, why)),
+            (None, Some(node)) => Ok(core::plan(node, id, self.now_ms(), order.timeout_ms)),
+            (None, None) if !candidates.is_empty() => Err(failure(FailureReason::NoRoute, STARTS_AT_PAYER)),
+            (None, None) => Err(failure(FailureReason::NoRoute, &self.why_no_node(&records))),
+        };
         let Order { root_key, payment_request, amount_msat, fee_limit_msat, timeout_ms, options, .. } = order;
         let order = PaymentOrder { payment_request, options: options.encode_to_vec() };
         let payment = NewPayment { hash, id, root_key, order, amount_msat, fee_limit_msat, timeout_ms };

@@ -1,7 +1,7 @@
 //! Asks the paying nodes what is needed to choose one: their record of the hash, their health and their fee.
 
 use super::Sender;
-use super::core::{self, Candidate};
+use super::core::Candidate;
 use super::nodes::{NodeRecord, NodeState, PayingNodes};
 use super::quotes::Destination;
 use futures::StreamExt as _;
@@ -60,7 +60,7 @@ impl Sender {
         loop {
             let left = PROBE_TIMEOUT.saturating_sub(started.elapsed());
             let survey = Box::pin(self.survey_once(nodes, hash, destination, left)).await;
-            let may_improve = core::choose(&survey.candidates, failed).is_none()
+            let may_improve = destination.paths.choose(&survey.candidates, failed).is_none()
                 && survey.records.iter().any(|(_, record)| record.is_err());
             if !may_improve || started.elapsed() >= RECONNECT_TIMEOUT {
                 return survey;

@@ -1,5 +1,7 @@
 //! Tests `muxcli pay` and `muxcli payment` against two replicas whose responses are scripted.
 
+mod offers;
+
 use super::server::Server;
 use super::{assert_golden, assert_stderr, bare, connecting, run, succeeded, text};
 use crate::foreign_invoice::foreign_invoice;

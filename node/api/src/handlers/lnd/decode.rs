@@ -7,6 +7,7 @@ use bytes::Bytes;
 use lightning_invoice::RawBolt11Invoice;
 use mux_proto::lndapi::lnrpc;
 use muxd_common::input::foreign_invoice::{ForeignInvoice, ForeignInvoiceError};
+use muxd_common::input::payment_request::bolt12_error;
 use muxd_lightning::invoice::{fallback_text, network_of};
 use muxd_lightning::keys::Network;
 use std::collections::HashMap;
@@ -49,7 +50,8 @@ pub(super) fn parse(network: Network, text: &str) -> Result<ForeignInvoice, LndE
     let text = text.trim();
     let text = text.strip_prefix("lightning:").unwrap_or(text);
     let invoice: ForeignInvoice = text.parse().map_err(|error: ForeignInvoiceError| {
-        LndError::Refused(bech32::error_text(text).unwrap_or_else(|| error.to_string()))
+        let known = bolt12_error(text).map(|error| error.to_string()).or_else(|| bech32::error_text(text));
+        LndError::Refused(known.unwrap_or_else(|| error.to_string()))
     })?;
     if network_of(invoice.currency(), network) != Some(network) {
         let name = match network {
@@ -161,6 +163,7 @@ mod tests {
         assert_eq!(error_of(Network::Testnet, DONATION), "invoice not for current active network 'testnet3'");
         assert!(error_of(Network::Mainnet, &DONATION.replace("pvjl", "pvjq")).starts_with("checksum failed"));
         assert!(!error_of(Network::Mainnet, "").is_empty());
+        assert!(error_of(Network::Mainnet, "lightning:LNO1PG257ENXV4EZQ").contains("FetchInvoice"));
         // An amount of 1.5 msat, which is not a whole number of millisatoshis.
         let signed = |build: fn(RawBolt11Invoice) -> RawBolt11Invoice| {
             let raw = DONATION.parse::<SignedRawBolt11Invoice>().unwrap().raw_invoice().clone();

@@ -5,7 +5,9 @@
 //!
 //! * `send`: starts payments. `order`: validates requests. `legacy`: the calls of LND 0.20 and earlier.
 //! * `unpayable`: the requests that the cluster fails without sending them. `track`: follows payments. `list`: lists them.
+//! * `blinded_fee`: estimates the fee over blinded paths.
 
+mod blinded_fee;
 pub(super) mod legacy;
 pub(super) mod list;
 mod order;

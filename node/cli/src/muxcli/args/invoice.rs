@@ -200,7 +200,7 @@ pub enum InvoiceStateArg {
     Expired,
 }
 
-fn nothing_more(_: &str) -> Result<String, String> {
+pub(in crate::muxcli) fn nothing_more(_: &str) -> Result<String, String> {
     Err("unexpected argument: write the amount as one word, such as 2500sat, and pass a description with --description".to_owned())
 }
 

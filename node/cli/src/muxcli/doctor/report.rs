@@ -3,7 +3,8 @@
 use crate::muxcli::failure::Failure;
 use crate::muxcli::output::table;
 use crate::muxcli::status::alarm_text;
-use mux_proto::mux::v1::{Alarm, GetOverviewResponse};
+use mux_proto::mux::v1::{Alarm, CheckOfferPathsResponse, GetOverviewResponse};
+use muxd_common::input::shown;
 use muxd_common::time::format_ms;
 use serde_json::{Value, json};
 
@@ -14,7 +15,11 @@ const AREAS: [(&str, &str); 15] = [
     ("zones", "ZoneMajority ZonesUnset"),
     ("clocks", "ClockWrong ClusterUnchecked ReplicaUnchecked"),
     ("versions", "VersionsDiffer ReplicaUnchecked"),
-    ("nodes", "NoStream FrontNodeUnused LinkDown NodeCannotPay ClusterUnchecked NodeUnchecked"),
+    (
+        "nodes",
+        "NoStream FrontNodeUnused LinkDown NodeCannotPay OfferSinglePath OfferUnreachable OfferPathFails \
+         ClusterUnchecked NodeUnchecked",
+    ),
     ("proxies", "FirewallDegraded NodeUnchecked ProxyAbsent"),
     (
         "channels",
@@ -64,6 +69,8 @@ pub(super) struct Report {
     /// Empty if no replica sent one.
     overview: GetOverviewResponse,
     findings: Vec<(Severity, Alarm)>,
+    /// Remarks that change neither the result nor the exit code.
+    notes: Vec<String>,
     is_unreachable: bool,
 }
 
@@ -110,6 +117,29 @@ impl Report {
         }
         report.findings.sort_by_key(|(severity, _)| *severity);
         Ok(report)
+    }
+
+    /// Adds the test of the front nodes' onion messages. A problem is only a note while there are no offers.
+    pub(super) fn add_offer_paths(&mut self, checked: Result<CheckOfferPathsResponse, Failure>) {
+        let checked = checked.unwrap_or_else(|why| {
+            // The overview's alarms already cover the paths of active offers.
+            self.notes.push(format!("The front nodes were not tested for BOLT 12 offers: {why}"));
+            CheckOfferPathsResponse::default()
+        });
+        for path in checked.paths {
+            let summary = format!("{} cannot carry requests for BOLT 12 offers", path.alias);
+            match (path.problem.as_str(), checked.active_offers) {
+                ("", _) => {}
+                (problem, 0) => self.notes.push(format!("{summary}: {problem}")),
+                (problem, _) => {
+                    self.add(Severity::Warning, "MuxOfferPathFails", format!("{summary}."), problem)
+                }
+            }
+            self.notes.extend(
+                path.warnings.iter().map(|why| format!("BOLT 12 offers through {}: {why}", path.alias)),
+            );
+        }
+        self.findings.sort_by_key(|(severity, _)| *severity);
     }
 
     fn add(&mut self, severity: Severity, name: &str, summary: String, remedy: &str) {
@@ -184,6 +214,7 @@ impl Report {
         for (severity, alarm) in &self.findings {
             text.push_str(&alarm_text(&label(Some(*severity)).to_uppercase(), alarm));
         }
+        text.extend(self.notes.iter().map(|note| format!("\nNOTE {}\n", shown::line(note))));
         let backup = match self.overview.last_backup_ms {
             None => "unknown".to_owned(),
             Some(0) => "none recorded; take one with `muxcli backup save FILE`".to_owned(),
@@ -216,6 +247,7 @@ impl Report {
             "result": label(self.findings.first().map(|(severity, _)| *severity)),
             "checks": Value::from_iter(self.areas()),
             "findings": findings.collect::<Vec<_>>(),
+            "notes": self.notes,
             "last_backup_ms": self.overview.last_backup_ms,
             "disks": disks.collect::<Vec<_>>(),
         })
@@ -225,6 +257,7 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mux_proto::mux::v1::OfferPath;
 
     fn healthy() -> GetOverviewResponse {
         GetOverviewResponse { quorum: true, checked_at_ms: 1, ..Default::default() }
@@ -232,6 +265,18 @@ mod tests {
 
     fn named(name: &str, critical: bool) -> Vec<Alarm> {
         vec![Alarm { name: name.into(), critical, ..Alarm::default() }]
+    }
+
+    #[test]
+    fn a_node_without_onion_messages_is_a_warning_only_while_there_are_offers() {
+        for (active_offers, result) in [(0, "ok"), (1, "warning")] {
+            let paths = vec![OfferPath { problem: "upgrade LND".into(), ..OfferPath::default() }];
+            let mut report = Report::of(vec![Ok(healthy())]).unwrap();
+            report.add_offer_paths(Ok(CheckOfferPathsResponse { paths, active_offers }));
+            assert_eq!(report.to_json()["checks"]["nodes"], result);
+            assert_eq!(report.outcome(true).is_ok(), active_offers == 0);
+            assert!(report.to_text().contains("upgrade LND"));
+        }
     }
 
     #[test]

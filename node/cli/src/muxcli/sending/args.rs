@@ -3,6 +3,7 @@
 use crate::muxcli::app::parse_name;
 use crate::muxcli::args::{PreimageArg, parse_hash};
 use crate::muxcli::export::parse_period;
+use crate::muxcli::offer::RequestArgs;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use mux_raft::types::{Msat, PaymentHash};
 use muxd_common::input::amount::parse_amount;
@@ -13,15 +14,18 @@ use std::path::PathBuf;
 /// `muxcli pay`
 #[derive(Debug, Args)]
 pub struct PayArgs {
-    /// The BOLT 11 payment request.
+    /// The BOLT 11 payment request or BOLT 12 offer.
     #[arg(value_name = "INVOICE")]
     pub invoice: String,
-    /// Amount with a unit, such as 2500sat. Required if the invoice has no amount.
+    /// Amount with a unit, such as 2500sat. Required if the invoice or offer has no amount.
     #[arg(long, value_parser = parse_amount)]
     pub amount: Option<Msat>,
     /// Largest routing fee, with a unit. The budget can lower it. Default: the amount up to 1,000 sat, and 5% above.
     #[arg(long, value_name = "AMOUNT", value_parser = parse_amount)]
     pub fee_limit: Option<Msat>,
+    /// The quantity and the note for an offer.
+    #[command(flatten)]
+    pub request: RequestArgs,
     /// Pay without asking for confirmation. Required if standard input is not a terminal.
     #[arg(long, short)]
     pub yes: bool,

@@ -1,4 +1,4 @@
-//! `muxcli pay`: validates the invoice, asks for confirmation, and reports the result.
+//! `muxcli pay`: validates or fetches the invoice, asks for confirmation, and reports the result.
 
 use super::args::PayArgs;
 use super::confirm::confirm;
@@ -8,15 +8,17 @@ use crate::muxcli::connect::{Client, SendingApi};
 use crate::muxcli::decode;
 use crate::muxcli::failover::CallEffect;
 use crate::muxcli::failure::Failure;
+use crate::muxcli::offer::foreign;
 use crate::muxcli::output::{self, pairs, render};
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
-use mux_proto::mux::v1::{GetOutgoingPaymentRequest, OutgoingPaymentState};
+use mux_proto::mux::v1::{FetchInvoiceResponse, GetOutgoingPaymentRequest, OutgoingPaymentState};
 use mux_raft::types::{Msat, PaymentHash};
 use muxd_common::input::amount::format_amount;
 use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_common::input::payment_request::parse_foreign_invoice;
+use muxd_offers::offer::looks_like_offer;
 use serde_json::json as value;
 use std::time::Duration;
 use tonic::Code;
@@ -30,12 +32,16 @@ const FULL_FEE_MSAT_MAX: u64 = 1_000_000;
 const NO_BUDGET: &str = "nothing was paid, because this credential has no budget: pass the macaroon from \
     `muxcli budget add` as --macaroon, or one that `muxcli app add` or `muxcli app rotate` baked with a budget";
 
+const NEVER_REFETCH: &str = "do not pay the offer again, because a new invoice could pay the receiver twice";
+
 pub(in crate::muxcli) async fn run(
     client: &mut Client,
     args: &PayArgs,
     as_json: bool,
 ) -> Result<String, Failure> {
-    let invoice = parse_foreign_invoice(&args.invoice).map_err(|error| Failure::Usage(error.to_string()))?;
+    let fetched = fetch_for_offer(client, args).await?;
+    let text = fetched.as_ref().map_or(&args.invoice, |fetched| &fetched.payment_request);
+    let invoice = parse_foreign_invoice(text).map_err(|error| Failure::Usage(error.to_string()))?;
     let hash = invoice.hash;
     let amount_msat = amount(invoice.amount_msat, args.amount)?;
     let fee_limit_msat = args.fee_limit.map_or_else(|| default_fee_limit(amount_msat), |limit| limit.0);
@@ -48,28 +54,73 @@ pub(in crate::muxcli) async fn run(
         ..SendPaymentRequest::default()
     };
     let earlier_index = earlier_failure(client, &hash).await?;
+    let terms = terms(&invoice, fetched.as_ref(), amount_msat, fee_limit_msat);
     if !args.yes {
-        confirm(&terms(&invoice, amount_msat, fee_limit_msat), "Pay this invoice?")?;
+        confirm(&terms, "Pay this invoice?")?;
+    } else if fetched.is_some() {
+        output::note(&terms);
     }
-    let payment = outcome::send_once(client, request, hash, earlier_index).await?;
+    if fetched.is_some() {
+        // Printed first, so that it is there however this process ends.
+        output::note(&format!(
+            "muxcli: if this command is interrupted, {NEVER_REFETCH}. Check `muxcli payment show {hash}`, or continue \
+             with the same connection flags and:\n  muxcli pay --fee-limit {fee_limit_msat}msat {}\n",
+            invoice.text()
+        ));
+    }
+    let payment = match outcome::send_once(client, request, hash, earlier_index).await {
+        Err(Failure::Unknown(why)) if fetched.is_some() => {
+            return Err(Failure::Unknown(format!("{why}, and {NEVER_REFETCH}")));
+        }
+        outcome => outcome?,
+    };
     if payment.status() != PaymentStatus::Succeeded {
         return Err(Failure::Refused(failure_text(client, &hash, &payment).await));
     }
+    Ok(receipt(&hash, &payment, fetched, as_json))
+}
+
+/// Fetches an invoice if the argument is an offer.
+async fn fetch_for_offer(
+    client: &mut Client,
+    args: &PayArgs,
+) -> Result<Option<FetchInvoiceResponse>, Failure> {
+    if looks_like_offer(&args.invoice) {
+        return foreign::fetch(client, &args.invoice, args.amount, &args.request).await.map(Some);
+    }
+    if args.request.quantity.is_some() || args.request.note.is_some() {
+        return Err(Failure::Usage(
+            "--quantity and --note need an offer (lno1…): pass one, or omit them".into(),
+        ));
+    }
+    Ok(None)
+}
+
+fn receipt(
+    hash: &PaymentHash,
+    payment: &Payment,
+    fetched: Option<FetchInvoiceResponse>,
+    as_json: bool,
+) -> String {
     let (amount_msat, fee_msat) = (payment.value_msat.unsigned_abs(), payment.fee_msat.unsigned_abs());
-    let text = pairs([
+    let mut rows = vec![
         ("Paid", format_amount(amount_msat)),
         ("Fee", format_amount(fee_msat)),
         ("Hash", hash.to_string()),
         ("Preimage", payment.payment_preimage.clone()),
-    ]);
-    let result = value!({
+    ];
+    let mut result = value!({
         "hash": hash.to_string(),
         "index": payment.payment_index,
         "amount_msat": amount_msat,
         "fee_msat": fee_msat,
         "preimage": payment.payment_preimage,
     });
-    Ok(render(as_json, &result, &text))
+    if let Some(fetched) = fetched {
+        result["invoice"] = fetched.invoice.as_str().into();
+        rows.push(("Signed invoice", fetched.invoice));
+    }
+    render(as_json, &result, &pairs(rows))
 }
 
 fn amount(invoice_msat: Option<u64>, given: Option<Msat>) -> Result<u64, Failure> {
@@ -113,16 +164,24 @@ async fn earlier_failure(client: &mut Client, hash: &PaymentHash) -> Result<u64,
     }
 }
 
-fn terms(invoice: &ForeignInvoice, amount_msat: u64, fee_limit_msat: u64) -> String {
+fn terms(
+    invoice: &ForeignInvoice,
+    fetched: Option<&FetchInvoiceResponse>,
+    amount_msat: u64,
+    fee_limit_msat: u64,
+) -> String {
     let (description, description_hash) = decode::description(invoice);
     let rows = [
         ("Amount", format_amount(amount_msat)),
         ("Fee limit", format!("{}, or less if the budget requires it", format_amount(fee_limit_msat))),
         ("Description", description),
         ("Descr. hash", description_hash),
+        ("Issuer (unverified)", fetched.map(|fetched| fetched.issuer.clone()).unwrap_or_default()),
         (
             "Payee",
-            if invoice.blinded_paths.is_empty() {
+            if let Some(fetched) = fetched {
+                hex::encode(&fetched.node_id)
+            } else if invoice.blinded_paths.is_empty() {
                 invoice.payee.to_string()
             } else {
                 "hidden by blinded paths".into()

@@ -2,14 +2,15 @@
 
 use super::order::{hash_of, order};
 use super::track::{self, failed_payment};
-use super::{Call, Updates};
+use super::{Call, Updates, blinded_fee};
 use crate::handlers::error::ApiError;
 use crate::handlers::lnd::decode::decode;
-use futures::stream;
+use futures::{FutureExt as _, stream};
 use mux_proto::lndapi::lnrpc::{Payment, PaymentFailureReason};
 use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse, SendPaymentRequest};
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::types::{NodePubkey, PaymentHash};
+use muxd_common::input::payment_request::bolt12_error;
 use muxd_replica::sending::{START_WITHIN, Started};
 use tonic::Status;
 
@@ -96,16 +97,26 @@ pub(in crate::handlers::lnd) async fn estimate_route_fee(
     call: Call,
     request: RouteFeeRequest,
 ) -> Result<RouteFeeResponse, Status> {
+    if let Some(error) = bolt12_error(&request.payment_request) {
+        return Err(Status::unknown(error.to_string()));
+    }
     let Some(nodes) = call.context.sender.nodes() else {
         return Err(Status::failed_precondition("sending is off: add [[paying_nodes]] to the configuration"));
     };
     let mut usable = nodes.status(call.context.consensus.state());
     usable.retain(|node| node.connected && !node.disabled && node.problem.is_empty());
     usable.sort_by_key(|node| std::cmp::Reverse(node.outbound_msat));
+    let blinded = decode(call.context.config.network, &request.payment_request).ok().filter(|invoice| {
+        request.dest.is_empty() && invoice.num_msat > 0 && !invoice.blinded_paths.is_empty()
+    });
     let mut result = Err(Status::unavailable("no paying node is available"));
     for node in usable.iter().filter_map(|node| NodePubkey::try_from(node.pub_key.as_ref()).ok()) {
         let Ok(client) = nodes.client(&node).await else { continue };
-        let estimate = call.context.stop.run_until_cancelled(client.estimate(request.clone())).await;
+        let estimate = match &blinded {
+            Some(invoice) => blinded_fee::estimate(invoice, node, |leg| client.estimate(leg)).boxed(),
+            None => client.estimate(request.clone()).boxed(),
+        };
+        let estimate = call.context.stop.run_until_cancelled(estimate).await;
         let estimate = estimate.ok_or_else(|| Status::unavailable("this replica is shutting down"))?;
         result = estimate.map_err(|status| Status::new(status.code(), status.message()));
         if result

@@ -23,6 +23,9 @@ pub(super) fn why_unpayable(invoice: &ForeignInvoice, request: &SendPaymentReque
     if paths().flatten().any(|hop| hop.encrypted_data.is_empty()) {
         return Some("a hop of the invoice's blinded paths has no data: ask for another invoice");
     }
+    if paths().next().is_some() && !request.route_hints.is_empty() {
+        return Some("LND cannot combine route hints with blinded paths: leave the hints out");
+    }
     let hints = invoice.private_routes().into_iter().flat_map(|hint| &hint.0).map(|hop| hop.short_channel_id);
     let more_hints = request.route_hints.iter().flat_map(|hint| &hint.hop_hints).map(|hop| hop.chan_id);
     if hints.chain(more_hints).any(|chan_id| chan_id == 0) {

@@ -1,0 +1,191 @@
+//! Wraps an invoice with blinded paths in a BOLT 11 payment request (bLIP 39), which LND pays with `SendPaymentV2`.
+//!
+//! LND needs no link between the signer and the paths, so a one-time key signs. A wrapper has no payment secret, because
+//! with one LND would leave the payment in flight until it restarts.
+
+use crate::blinding::{BlindedInvoice, PaymentPath};
+use crate::invoice::currency;
+use crate::keys::Network;
+use bitcoin::bech32::{ByteIterExt as _, Fe32};
+use bitcoin::hashes::{Hash as _, sha256};
+use lightning_invoice::{
+    InvoiceBuilder, MinFinalCltvExpiryDelta, RawBolt11Invoice, RawTaggedField, TaggedField,
+};
+use mux_machine::machine::sending::ORDER_BYTES_MAX;
+use muxd_common::input::foreign_invoice::{BLINDED_PATH_TAG, ForeignInvoice};
+use rand::RngCore;
+use secp256k1::{SECP256K1, SecretKey};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+/// The blocks that may be mined during a payment. LND adds none for blinded paths, and CLN's invoices have no margin.
+const PADDING_BLOCKS: u16 = 3;
+
+/// LND's default for the longest time lock of a route.
+const CLTV_DELTA_MAX: u16 = 2_016;
+
+/// The capacity of a BOLT 11 field.
+const FIELD_BYTES_MAX: usize = 639;
+
+/// The most data per hop that LND decodes.
+const HOP_DATA_BYTES_MAX: usize = 535;
+
+/// The characters for all paths. The rest of a payment's record is for the other fields and the caller's options.
+const PATHS_CHARS_MAX: usize = ORDER_BYTES_MAX - 1_500;
+
+const FEATURES_TAG: u8 = 5;
+
+/// The reason why LND cannot pay an invoice.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WrapError {
+    /// The invoice has no path whose first node is known.
+    #[error("no payment path of the invoice starts at a known node: ask the receiver for a BOLT 11 invoice")]
+    NoPath,
+    /// No path is usable. The text explains the first one.
+    #[error("LND can use none of the invoice's payment paths, because {0}")]
+    UnusablePaths(&'static str),
+    /// BOLT 11 cannot express the invoice.
+    #[error("the invoice's amount or creation time is out of range")]
+    OutOfRange,
+}
+
+/// Returns a payment request for a verified invoice. It leaves out the paths that LND cannot use and the last ones that
+/// do not fit, and truncates the description.
+///
+/// # Errors
+/// [`WrapError`].
+pub fn wrap(
+    invoice: &BlindedInvoice,
+    network: Network,
+    description: &str,
+    rng: &mut impl RngCore,
+) -> Result<String, WrapError> {
+    // Without an amount, the wrapper would let its payer choose one.
+    if invoice.amount_msat.0 == 0 {
+        return Err(WrapError::OutOfRange);
+    }
+    let mut raw = InvoiceBuilder::new(currency(network))
+        .amount_milli_satoshis(invoice.amount_msat.0)
+        .payment_hash(sha256::Hash::from_byte_array(invoice.hash.0))
+        .description(description[..description.floor_char_boundary(FIELD_BYTES_MAX)].to_owned())
+        .duration_since_epoch(Duration::from_secs(invoice.created_at_s))
+        .expiry_time(Duration::from_secs(invoice.expiry_s.into()))
+        .build_raw()
+        .map_err(|_| WrapError::OutOfRange)?;
+    // Bits 9 and 15, without which LND does not accept bit 17.
+    let features = [if invoice.allows_mpp { 0b101 } else { 0b001 }, 0, 0b1_0000, 0];
+    raw.data.tagged_fields.push(RawTaggedField::UnknownSemantics(field(FEATURES_TAG, &features.map(group))));
+    raw.data.tagged_fields.extend(path_fields(invoice)?);
+    Ok(sign(raw, rng))
+}
+
+/// Returns a payment request that has only the blinded paths at these positions, and otherwise the same terms.
+pub fn with_paths(invoice: &ForeignInvoice, positions: &[usize], rng: &mut impl RngCore) -> String {
+    let mut raw = RawBolt11Invoice::clone(invoice);
+    let mut counter = 0..;
+    raw.data.tagged_fields.retain(|field| match field {
+        RawTaggedField::UnknownSemantics(field)
+            if field.first().is_some_and(|tag| tag.to_u8() == BLINDED_PATH_TAG) =>
+        {
+            counter.next().is_some_and(|position| positions.contains(&position))
+        }
+        field => !matches!(field, RawTaggedField::KnownSemantics(TaggedField::PayeePubKey(_))),
+    });
+    sign(raw, rng)
+}
+
+fn path_fields(invoice: &BlindedInvoice) -> Result<Vec<RawTaggedField>, WrapError> {
+    let (mut fields, mut chars, mut problem, mut final_delta) = (Vec::new(), 0, None, None);
+    for path in &invoice.paths {
+        match check(path, invoice).and_then(|()| encode(path)) {
+            Err(why) => problem = problem.or(Some(why)),
+            Ok(encoded) if chars + encoded.len() > PATHS_CHARS_MAX => break,
+            Ok(encoded) => {
+                chars += encoded.len();
+                fields.push(RawTaggedField::UnknownSemantics(encoded));
+                final_delta = final_delta.max((path.hops.len() == 1).then_some(path.cltv_delta));
+            }
+        }
+    }
+    if fields.is_empty() {
+        return Err(problem.map_or(WrapError::NoPath, WrapError::UnusablePaths));
+    }
+    // For a path of one hop, LND checks the caller's `cltv_limit` against this field instead of the path's delta.
+    let final_delta = final_delta.map(|delta| MinFinalCltvExpiryDelta(delta.into()));
+    fields.extend(final_delta.map(TaggedField::MinFinalCltvExpiryDelta).map(RawTaggedField::KnownSemantics));
+    Ok(fields)
+}
+
+/// Checks for paths that cannot carry the payment. Some of them would make LND refuse the other paths too.
+fn check(path: &PaymentPath, invoice: &BlindedInvoice) -> Result<(), &'static str> {
+    let nodes: BTreeSet<_> =
+        path.hops.iter().skip(1).map(|hop| hop.node_id).chain([path.first_node]).collect();
+    if nodes.len() != path.hops.len() || path.hops.iter().any(|hop| hop.encrypted_data.is_empty()) {
+        return Err("a path is malformed: ask the receiver for a BOLT 11 invoice");
+    }
+    if path.cltv_delta > CLTV_DELTA_MAX - PADDING_BLOCKS {
+        return Err(
+            "a path could lock the funds for more than 2,016 blocks: ask the receiver for a BOLT 11 invoice",
+        );
+    }
+    let part_msat = path.htlc_max_msat.min(invoice.amount_msat.0);
+    if part_msat < path.htlc_min_msat || (part_msat < invoice.amount_msat.0 && !invoice.allows_mpp) {
+        return Err("the amount is outside a path's limits: try another amount");
+    }
+    Ok(())
+}
+
+fn encode(path: &PaymentPath) -> Result<Vec<Fe32>, &'static str> {
+    const TOO_LONG: &str =
+        "a path is too long: use a shorter note, or ask the receiver for a BOLT 11 invoice";
+    let mut bytes = Vec::new();
+    bytes.extend(path.fee_base_msat.to_be_bytes());
+    bytes.extend(path.fee_ppm.to_be_bytes());
+    bytes.extend(path.cltv_delta.saturating_add(PADDING_BLOCKS).to_be_bytes());
+    bytes.extend(path.htlc_min_msat.to_be_bytes());
+    bytes.extend(path.htlc_max_msat.to_be_bytes());
+    // The path has no features.
+    bytes.extend(0_u16.to_be_bytes());
+    bytes.extend(path.path_key.serialize());
+    bytes.push(u8::try_from(path.hops.len()).map_err(|_| TOO_LONG)?);
+    for (position, hop) in path.hops.iter().enumerate() {
+        let node = if position == 0 { path.first_node } else { hop.node_id };
+        bytes.extend(node.serialize());
+        let [.., high, low] = hop.encrypted_data.len().to_be_bytes();
+        match hop.encrypted_data.len() {
+            0..0xfd => bytes.push(low),
+            0xfd..=HOP_DATA_BYTES_MAX => bytes.extend([0xfd, high, low]),
+            _ => return Err(TOO_LONG),
+        }
+        bytes.extend_from_slice(&hop.encrypted_data);
+    }
+    if bytes.len() > FIELD_BYTES_MAX {
+        return Err(TOO_LONG);
+    }
+    Ok(field(BLINDED_PATH_TAG, &bytes.into_iter().bytes_to_fes().collect::<Vec<_>>()))
+}
+
+fn field(tag: u8, data: &[Fe32]) -> Vec<Fe32> {
+    [&[usize::from(tag), data.len() / 32, data.len()].map(group)[..], data].concat()
+}
+
+/// Returns the five lowest bits of a number.
+fn group(number: usize) -> Fe32 {
+    Fe32::try_from(number.to_le_bytes()[0] % 32).unwrap_or(Fe32::Q)
+}
+
+fn sign(raw: RawBolt11Invoice, rng: &mut impl RngCore) -> String {
+    let key = loop {
+        let mut bytes = [0; 32];
+        rng.fill_bytes(&mut bytes);
+        if let Ok(key) = SecretKey::from_slice(&bytes) {
+            break key;
+        }
+    };
+    let Ok(signed) = raw.sign(|hash| Ok::<_, Infallible>(SECP256K1.sign_ecdsa_recoverable(hash, &key)));
+    signed.to_string()
+}
+
+#[cfg(test)]
+mod tests;
