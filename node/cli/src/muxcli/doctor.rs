@@ -25,9 +25,11 @@ pub(super) async fn run(target: &ConnectionArgs, is_strict: bool, as_json: bool)
         targets.push(target.clone());
     }
     let responses = join_all(targets.iter().map(ask)).await;
-    let with_quorum = responses.iter().position(|response| response.as_ref().is_ok_and(|one| one.quorum));
+    // A replica before 0.8.0 reports no time of its checks.
+    let can_test = |one: &GetOverviewResponse| one.quorum && one.checked_at_ms != 0;
+    let tester = responses.iter().position(|response| response.as_ref().is_ok_and(can_test));
     let mut report = Report::of(responses)?;
-    if let Some(at) = with_quorum {
+    if let Some(at) = tester {
         report.add_offer_paths(Box::pin(check_offer_paths(&targets[at])).await);
     }
     output::print(&output::render(as_json, &report.to_json(), &report.to_text()))?;
