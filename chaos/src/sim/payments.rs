@@ -7,12 +7,14 @@
 //! * `host`: the host that runs them.
 //! * `kind`: the kinds of payments.
 //! * `runner`: runs one payment, from its invoice to its resolution.
+//! * `blinded`: the invoices for offers.
 //! * `flood`: the HTLCs of jamming peers.
 //! * `after_recovery`: the payments made after all faults have ended.
 //! * `replica_views`: each replica's view of the invoices at the end of a run.
 //! * `webhook`: the webhook receiver.
 
 mod after_recovery;
+mod blinded;
 mod flood;
 mod host;
 mod kind;
@@ -20,6 +22,7 @@ mod replica_views;
 mod runner;
 mod webhook;
 
+pub use blinded::BlindedIssuer;
 pub use flood::{JUNK_MAX_MSAT, JammingAttack};
 pub use host::PaymentsHost;
 pub(super) use host::client;

@@ -141,7 +141,8 @@ pub struct PaymentMix {
     pub multi_part: u32,
     /// Payments that are accepted and then settled or cancelled by the application.
     pub two_phase: u32,
-    /// Payments of stateless invoices, for which nothing is stored before the first HTLC.
+    /// Payments of stateless invoices, for which nothing is stored before the first HTLC. Blinded payments have the
+    /// same weight.
     pub stateless: u32,
     /// Payments of more than the invoice amount.
     pub overpaid: u32,

@@ -11,7 +11,7 @@ mod view;
 pub use excluded_routes::{ExcludedRoute, ExclusionReason};
 pub use view::{ClusterView, HtlcView, InvoiceView, LndView, ReplicaView};
 
-use crate::bolt4::INCORRECT_DETAILS;
+use crate::bolt4::{INCORRECT_DETAILS, INVALID_ONION_HMAC, INVALID_ONION_KEY, INVALID_ONION_VERSION};
 use mux_raft::types::{NodePubkey, PaymentHash};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -74,6 +74,13 @@ pub struct PartFailure {
 }
 
 impl PartFailure {
+    /// Returns whether this is the cluster's one failure for blinded HTLCs. Unlike a real node, a simulated front node does
+    /// not replace it with `invalid_onion_blinding`, so that the ledger shows what the cluster sent.
+    #[must_use]
+    pub fn is_blinded(&self) -> bool {
+        self.source == FailureSource::FrontNode && self.code == INVALID_ONION_HMAC
+    }
+
     /// Returns the block height in the virtual node's `incorrect_or_unknown_payment_details` failure (BOLT 4). Returns
     /// `None` for other failures, or if the virtual node knew no height.
     #[must_use]
@@ -152,6 +159,8 @@ pub struct PaymentSpec {
     pub stored: bool,
     /// Whether this is a forwarded HTLC that is not for the virtual node. The cluster must resume it.
     pub foreign: bool,
+    /// Whether the payment uses blinded paths.
+    pub blinded: bool,
 }
 
 /// A payment, from the payer's side.
@@ -170,6 +179,17 @@ pub struct PaymentRecord {
 }
 
 impl PaymentRecord {
+    /// Describes a failure of a blinded payment that is from the cluster, but is not [the usual one](PartFailure::is_blinded).
+    #[must_use]
+    pub fn revealing_failure(&self) -> Option<String> {
+        self.parts.iter().filter(|_| self.order.blinded).find_map(|part| {
+            let Some(PartOutcome::Failed(failure)) = &part.end else { return None };
+            let reveals = matches!(failure.source, FailureSource::VirtualNode | FailureSource::Unreadable)
+                || [INVALID_ONION_KEY, INVALID_ONION_VERSION].contains(&failure.code);
+            reveals.then(|| format!("hash {}: a blinded HTLC was failed with {failure:?}", self.order.hash))
+        })
+    }
+
     /// Returns whether the payer received a valid preimage.
     #[must_use]
     pub fn has_preimage(&self) -> bool {

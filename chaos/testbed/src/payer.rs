@@ -3,13 +3,14 @@
 //! It parses a BOLT 11 invoice, splits the amount, and sends each part through a front node from the route hints. It
 //! retries a temporary failure through another hint, starts over after `mpp_timeout`, and treats
 //! `incorrect_or_unknown_payment_details` as final. Time and attempts are limited. It sends nothing more once any part
-//! has settled, so it never overpays.
+//! has settled, so it never overpays. It also pays over [blinded paths](PaymentPlan::blinded).
 //!
 //! There are two modes. A payer [with mission control](Payer::remembering) behaves like LND: all of its payments avoid
 //! a failed route for minutes, and a payment fails when no route is left (`mission_control`, `wallet`). A payer
 //! [without mission control](Payer::forgiving) retries after a delay, which suits measuring when one front node becomes
 //! usable again.
 
+mod blinded;
 pub mod failure;
 mod foreign;
 pub mod invoice;
@@ -29,6 +30,7 @@ mod remembering_tests;
 #[cfg(test)]
 mod tests;
 
+pub use blinded::BlindedTarget;
 pub use failure::{Action, INCORRECT_DETAILS, MPP_TIMEOUT, TEMPORARY_CHANNEL_FAILURE};
 pub use lnd::LndPeer;
 pub use outcomes::OutcomeRegistry;

@@ -1,4 +1,4 @@
-//! BOLT 11 invoices of the virtual node.
+//! BOLT 11 invoices of the virtual node, and their counterpart for offers ([`create_blinded`]).
 //!
 //! [`create`] issues a payment secret that carries the invoice terms ([`crate::secrets`]), adds one route hint per
 //! chosen front node, and signs as the virtual node. It needs no quorum and no state. [`parse`] decodes an invoice that
@@ -7,6 +7,7 @@
 //! An invoice sets exactly three features: variable-length onions, payment secrets (both required) and basic multi-path
 //! payments. The terms in the secret match the fields of the payment request.
 
+mod blinded;
 mod create;
 mod fallback;
 mod parse;
@@ -14,6 +15,7 @@ mod payable;
 mod selection;
 
 pub use crate::secrets::Issuer;
+pub use blinded::create_blinded;
 pub use create::{
     DEFAULT_EXPIRY_S, DEFAULT_MIN_FINAL_CLTV, DESCRIPTION_BYTES_MAX, EXPIRY_S_MAX, HINTS_MAX, Hint,
     InvoiceDescription, InvoiceError, InvoiceHash, InvoiceSpec, IssuedInvoice, MIN_FINAL_CLTV_RANGE,

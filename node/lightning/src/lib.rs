@@ -1,5 +1,6 @@
 //! Lightning primitives of the virtual node: keys, payment secrets, invoices, onions, HTLC types, and the stateless validation of HTLCs.
 
+pub mod blinding;
 mod compat;
 pub mod htlc;
 pub mod invoice;

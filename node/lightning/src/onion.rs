@@ -10,6 +10,8 @@
 //! All input is untrusted. No input causes a panic, and errors map to BOLT 4 failure codes. HMACs are compared in
 //! constant time before anything is decrypted. Shared secrets are never printed.
 
+pub(crate) mod blinded_payload;
+pub(crate) mod blinding;
 mod cipher;
 mod failure;
 mod failure_key;

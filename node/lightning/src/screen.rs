@@ -13,6 +13,11 @@
 //! `incorrect_cltv_expiry`, but only the front node could send those, and LND's interceptor API does not allow it. A
 //! payer that follows the route hint never causes that case.
 //!
+//! **Blinded HTLCs.** An onion that the node key cannot decrypt is tried with the key of a [payment
+//! path](crate::blinding), and then gets the same checks. Its only failure is `INVALID_ONION_HMAC`, as for an unknown
+//! key, and the front node turns that into `invalid_onion_blinding`. The conversion alone would not hide the cause: LND
+//! stores the original failure, and sends it unchanged if it has to retransmit it after a reconnect.
+//!
 //! These results are not decisions in the Raft log. An HTLC that is already in the Raft log is never validated again:
 //! it gets its recorded decision, and [`answer_for`] builds the failure.
 //!

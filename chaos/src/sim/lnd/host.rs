@@ -112,6 +112,10 @@ impl LndHost {
         this
     }
 
+    pub(in crate::sim) fn secret_key(&self) -> secp256k1::SecretKey {
+        crate::lndsim::node_secret(&self.config.alias, self.config.seed)
+    }
+
     /// Returns the node's gRPC addresses, including that of its standby, if any.
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {

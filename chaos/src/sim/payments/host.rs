@@ -1,6 +1,6 @@
-use super::PaymentWorkload;
 use super::flood::JammingAttack;
 use super::runner::PaymentRunner;
+use super::{BlindedIssuer, PaymentWorkload};
 use super::{after_recovery, replica_views};
 use crate::cluster::ReplicaClient;
 use crate::nemesis::clients::watcher::EventSubscriber;
@@ -61,6 +61,7 @@ impl PaymentsHost {
         payments: &PaymentWorkload,
         peers: Vec<Arc<dyn FrontPeer>>,
         replicas: Vec<(u64, String)>,
+        blinded: BlindedIssuer,
     ) -> Self {
         let mut host = Host::new(id, network.clone());
         let (attacks, requested) = mpsc::channel(ATTACKS_MAX);
@@ -69,6 +70,7 @@ impl PaymentsHost {
             peers,
             replicas: replicas.clone(),
             attacks: requested,
+            blinded,
         };
         host.start(now, 0, |port, _| main.run(port));
         Self { host, payments: payments.clone(), replicas, attacks }
@@ -164,6 +166,7 @@ struct PaymentsProcess {
     peers: Vec<Arc<dyn FrontPeer>>,
     replicas: Vec<(u64, String)>,
     attacks: mpsc::Receiver<JammingAttack>,
+    blinded: BlindedIssuer,
 }
 
 fn channel(port: &NetEndpoint, address: &str) -> PeerChannel {
@@ -209,7 +212,7 @@ impl PaymentsProcess {
         let payer =
             Payer::new(self.peers, Arc::clone(&shared.ledger), patience, rng.random()).remembering(PAYERS);
         *shared.payer.lock() = Some(payer.clone());
-        let runner = PaymentRunner { payments: self.payments, clients, payer };
+        let runner = PaymentRunner { payments: self.payments, clients, payer, blinded: self.blinded };
         tokio::spawn(begin_attacks(runner.clone(), self.attacks, random::stream(seed, "attacks")));
         pay_until_stopped(&runner, &mut rng).await;
     }

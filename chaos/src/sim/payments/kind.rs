@@ -12,6 +12,8 @@ pub enum PaymentKind {
     TwoPhase(usize),
     /// A payment of a stateless invoice, in this many parts.
     Stateless(usize),
+    /// A payment over blinded paths, in this many parts. It may be invalid or repeated.
+    Blinded(usize),
     /// A payment of more than the invoice amount.
     Overpaid,
     /// Two concurrent payments of one invoice.
@@ -53,6 +55,7 @@ impl PaymentKind {
             (mix.multi_part, Self::Pay(parts)),
             (mix.two_phase, Self::TwoPhase(parts - 1)),
             (mix.stateless, Self::Stateless(parts - 1)),
+            (mix.stateless, Self::Blinded(parts - 1)),
             (mix.overpaid, Self::Overpaid),
             (mix.duplicate, again),
             (mix.probe, Self::Probe(PROBES[rng.random_range(0..PROBES.len())])),

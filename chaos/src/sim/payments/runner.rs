@@ -1,5 +1,5 @@
 use super::kind::PaymentKind;
-use super::{InFlightGuard, PaymentWorkload};
+use super::{BlindedIssuer, InFlightGuard, PaymentWorkload};
 use crate::check::invoice::{Action, Outcome};
 use crate::ledger::check::HOLD_LABEL;
 use crate::ledger::{ExpectedOutcome, PaymentOutcome};
@@ -43,6 +43,7 @@ pub(super) struct PaymentRunner {
     pub(super) payments: PaymentWorkload,
     pub(super) clients: ClientContext,
     pub(super) payer: Payer,
+    pub(super) blinded: BlindedIssuer,
 }
 
 impl PaymentRunner {
@@ -72,7 +73,7 @@ impl PaymentRunner {
         let avoids_dust = self.payments.shared.plan.avoids_dust;
         let amount = rng.random_range(if avoids_dust { DUST_FREE_AMOUNT_MSAT } else { AMOUNT_MSAT });
         let expiry_secs = if kind == PaymentKind::Expired { SHORT_S } else { 0 };
-        let stateless = matches!(kind, PaymentKind::Stateless(_));
+        let stateless = matches!(kind, PaymentKind::Stateless(_) | PaymentKind::Blinded(_));
         // For an invoice without an amount, the payer chooses the amount.
         let open = matches!(kind, PaymentKind::Pay(_) | PaymentKind::Stateless(_)) && rng.random_bool(OPEN);
         // The payment hash or preimage, if the application chooses it.
@@ -129,6 +130,7 @@ impl PaymentRunner {
                 self.pay(&plan("two-phase", parts).expecting(ExpectedOutcome::Any)).await
             }
             PaymentKind::Stateless(parts) => self.pay(&plan("stateless", parts).of(amount).stateless()).await,
+            PaymentKind::Blinded(parts) => Box::pin(self.pay_blinded(invoice, parts, rng)).await,
             PaymentKind::Overpaid => {
                 let more = amount + rng.random_range(1..amount);
                 self.pay(&plan("overpaid", 1 + usize::from(more.is_multiple_of(2))).of(more)).await;
@@ -142,14 +144,7 @@ impl PaymentRunner {
                     self.pay(&other).await;
                 });
             }
-            PaymentKind::Again => {
-                let Ok(first) = self.payer.pay(&plan("paid once", 1)).await else { return };
-                let paid = self.payer.ledger().payment(first).ends == [PaymentOutcome::Settled];
-                let mut again = plan("paid again", 1).deviating(PaymentDefect::AlreadyPaid);
-                // If the first payment did not settle, the second one may.
-                again.expect = (!paid).then_some(ExpectedOutcome::Any);
-                self.pay(&again).await;
-            }
+            PaymentKind::Again => self.pay_twice(plan("paid once", 1), "paid again").await,
             PaymentKind::Probe(deviation) => {
                 let parts = if deviation == PaymentDefect::Incomplete { 3 } else { 1 };
                 let mut bad = plan("probe", parts).deviating(deviation);
@@ -186,6 +181,35 @@ impl PaymentRunner {
             }
             PaymentKind::Given(parts) => self.pay(&plan("given", parts)).await,
             PaymentKind::Forward => {}
+        }
+    }
+
+    /// Pays an invoice, and then pays it again in one part under another label.
+    async fn pay_twice(&self, plan: PaymentPlan, label: &str) {
+        let Ok(first) = self.payer.pay(&plan).await else { return };
+        let paid = self.payer.ledger().payment(first).ends == [PaymentOutcome::Settled];
+        // If the first payment did not settle, the second one may.
+        let expect = (!paid).then_some(ExpectedOutcome::Any);
+        let again = PaymentPlan { label: label.into(), parts: 1, expect, ..plan };
+        self.pay(&again.deviating(PaymentDefect::AlreadyPaid)).await;
+    }
+
+    async fn pay_blinded(&self, stateless: &AddInvoiceResponse, parts: usize, rng: &mut StdRng) {
+        use PaymentDefect::{Incomplete, TooLittle, Underfunded, UnknownHash, WrongSecret};
+        if !BlindedIssuer::is_supported(self.clients.roster.any(rng)).await {
+            return;
+        }
+        let Some((_, plan)) = self.blinded.issue(&stateless.payment_request, rng) else { return };
+        // A blinded failure has no block height, which would excuse a payment that ran out of blocks.
+        let expect = self.payments.shared.plan.blocks_jump.then_some(ExpectedOutcome::Any);
+        match rng.random_range(0..16_usize) {
+            defect @ 0..5 => {
+                let deviation = [UnknownHash, WrongSecret, TooLittle, Underfunded, Incomplete][defect];
+                let parts = if deviation == Incomplete { 3 } else { 1 };
+                self.pay(&PaymentPlan { deviation, parts, ..plan }).await;
+            }
+            5..7 => self.pay_twice(PaymentPlan { expect, ..plan }, "blinded").await,
+            _ => self.pay(&PaymentPlan { expect, parts, ..plan }).await,
         }
     }
 

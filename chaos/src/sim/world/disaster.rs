@@ -111,6 +111,7 @@ impl Disaster {
             &clients,
             replicas.into(),
             &lnds,
+            payments::BlindedIssuer::new(&fronts.keys, &lnds, &chain),
             (trace.clone(), coverage.clone()),
             rng.random(),
         );

@@ -5,7 +5,7 @@ use super::load::ProposalRecord;
 use super::replica_host::{self, ReplicaHost, RunningReplica, SharedReplicaConfig};
 use crate::lndsim::core::Command;
 use crate::sim::lnd::{FORWARD_CHANNEL, LndHost, RunningLnd, SimChain};
-use crate::sim::payments::{PaymentWorkload, PaymentsHost, RECEIVER};
+use crate::sim::payments::{BlindedIssuer, PaymentWorkload, PaymentsHost, RECEIVER};
 use crate::sim::trace::{self, Trace};
 use crate::sim::{coverage::Coverage, host::HostId, net::Network, sending::SendingWorkload};
 use crate::sim::{swarm::RunConfig, time::SimTime};
@@ -54,6 +54,7 @@ pub(super) struct Environment {
     pub(super) chain: SimChain,
     pub(super) payments: PaymentWorkload,
     pub(super) payers: PaymentsHost,
+    pub(super) blinded: BlindedIssuer,
     /// `None` in a run that sends no payments.
     pub(super) sending: Option<SendingWorkload>,
     pub(super) proposed: ProposalRecord,
@@ -73,6 +74,7 @@ impl Environment {
         let chain = SimChain::at(front_nodes::HEIGHT);
         let lnds = front_nodes::nodes(&swarm, ids.len() + 1, &chain, &network);
         let fronts = Arc::new(FrontNodeConfig::new(&swarm, &lnds));
+        let blinded = BlindedIssuer::new(&fronts.keys, &lnds, &chain);
         let sending =
             swarm.sends().then(|| SendingWorkload::new(seed, Arc::clone(&fronts.keys), coverage.clone()));
         let cluster = SharedReplicaConfig::new(&ids, dir, &swarm, fronts, sending.clone());
@@ -90,7 +92,14 @@ impl Environment {
         let peers = lnds.iter().map(LndHost::peer).collect();
         let replicas = ids.iter().map(|id| (*id, replica_host::api_of(*id))).collect();
         network.name(&RECEIVER.to_string(), clients);
-        let payers = PaymentsHost::start((clients, &network), SimTime::ZERO, &payments, peers, replicas);
+        let payers = PaymentsHost::start(
+            (clients, &network),
+            SimTime::ZERO,
+            &payments,
+            peers,
+            replicas,
+            blinded.clone(),
+        );
         if let Some(sending) = sending.clone() {
             let replicas = (0..hosts.len()).filter_map(|at| payers.replica_channel(at)).collect();
             drop(payers.call(Box::pin(sending.run(replicas, front_nodes::aliases(&swarm).collect()))));
@@ -106,6 +115,7 @@ impl Environment {
             chain,
             payments,
             payers,
+            blinded,
             sending,
             proposed,
             violations,

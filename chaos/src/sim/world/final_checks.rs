@@ -9,6 +9,7 @@ use crate::ledger::{ClusterView, HtlcView, LndView, PartOutcome, PartRecord, Pay
 use crate::sim::host::{CrashKind, HostClock};
 use crate::sim::{coverage::Condition, lnd::LndHost, payments::ReplicaViews};
 use mux_proto::lndsim::v1::HtlcEntry;
+use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::State;
 use mux_raft::machine::level::CLIENTS;
 use mux_raft::machine::model::InvoiceState;
@@ -97,6 +98,7 @@ impl World {
         self.env.log(format_args!("read the invoices from all replicas"));
         self.converge_again()?;
         state_replay::compare_states(&self.env);
+        check_offer_details(&self.env);
         state_replay::replay_everything(&self.env, &self.checker);
         let newest = self.env.replicas().map(|seen| seen.read(State::event_sequence)).max();
         let mut view = view(&self.env, &self.checker, &self.settlements, books);
@@ -177,6 +179,13 @@ fn wait_for_events(driver: &mut impl Driver, newest: u64) {
         driver.run_for(CHECK_INTERVAL);
     }
     driver.env().coverage.met_times(Condition::ToldAgain, driver.env().payments.told_again());
+}
+
+fn check_offer_details(env: &Environment) {
+    for hash in env.blinded.hashes() {
+        let found = env.replicas().filter_map(|seen| seen.replica.state().find_invoice(&hash).ok()?);
+        found.filter_map(|found| env.blinded.check(&found.invoice)).for_each(|text| env.violated(text));
+    }
 }
 
 fn check_idle(env: &Environment, checker: &InvariantChecker) -> Result<(), String> {

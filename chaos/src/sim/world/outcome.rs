@@ -133,7 +133,15 @@ mod tests {
         let begin = |expect, foreign| {
             let hash = PaymentHash([1; 32]);
             let label = String::new();
-            payments.ledger().begin(PaymentSpec { label, hash, total_msat: 1, expect, stored: true, foreign })
+            payments.ledger().begin(PaymentSpec {
+                label,
+                hash,
+                total_msat: 1,
+                expect,
+                stored: true,
+                foreign,
+                blinded: false,
+            })
         };
         let failed = || {
             PaymentOutcome::Failed(PartFailure {

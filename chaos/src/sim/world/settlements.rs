@@ -283,6 +283,10 @@ fn condition_of_payment(payment: &PaymentRecord) -> Option<Condition> {
         ("overpaid", _) if payment.has_preimage() => Some(Condition::Overpaid),
         ("any amount", PaymentOutcome::Settled) => Some(Condition::AnyAmountPaid),
         ("stateless", PaymentOutcome::Settled) => Some(Condition::StatelessPaid),
+        ("blinded", PaymentOutcome::Settled) => Some(Condition::BlindedPaid),
+        ("blinded", PaymentOutcome::Failed(failure)) if failure.is_blinded() => {
+            Some(Condition::BlindedFailed)
+        }
         ("two-phase", PaymentOutcome::Settled) => Some(Condition::TwoPhasePaid),
         ("held", PaymentOutcome::Settled) => Some(Condition::HeldPaid),
         ("held", PaymentOutcome::Failed(_)) => Some(Condition::HeldReturned),

@@ -60,6 +60,7 @@ pub fn check(payments: &[PaymentRecord], view: &ClusterView) -> Vec<Violation> {
     payments::one_outcome_each(&mut cx);
     payments::outcomes_are_as_expected(&mut cx);
     payments::honest_payments_are_taken(&mut cx);
+    payments::blinded_failures_are_alike(&mut cx);
     payments::one_paid_payment_per_hash(&mut cx);
     payments::preimage_means_decided(&mut cx);
     replicas::preimages_are_shown_when_decided(&mut cx);

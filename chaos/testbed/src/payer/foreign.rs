@@ -29,6 +29,7 @@ pub(super) async fn pay(payer: &Payer, peer: usize, outgoing_chan_id: u64, amoun
         expect: ExpectedOutcome::Settle,
         stored: false,
         foreign: true,
+        blinded: false,
     });
     let htlc = TransitHtlc { hash, preimage, onion, outgoing_chan_id, amount_msat };
     let sent = retry(payer, id, peer, &htlc);

@@ -13,6 +13,9 @@ pub enum InvoiceError {
     /// The invoice has no usable route hint, and a node without channels is unreachable without one.
     #[error("the invoice has no single-hop route hint")]
     NoHint,
+    /// A front node cannot follow its hop of a blinded path.
+    #[error("a front node's hop of a blinded path is unreadable, or has another fee than the path")]
+    BlindedPath,
 }
 
 /// A route hint: one hop from a front node to the payee.

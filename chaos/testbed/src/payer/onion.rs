@@ -124,7 +124,7 @@ pub fn build_last_hop(hop: &HintedHop, terms: &PartTerms) -> Result<LastHopOnion
     Ok(LastHopOnion { packet: onion.packet.to_vec(), amount_msat: terms.amount_msat, expiry })
 }
 
-fn session_key() -> Result<SecretKey, secp256k1::Error> {
+pub(super) fn session_key() -> Result<SecretKey, secp256k1::Error> {
     SecretKey::from_slice(&rand::random::<[u8; 32]>())
 }
 
@@ -245,7 +245,7 @@ fn big_size(bytes: &[u8]) -> Result<(u64, usize), OnionError> {
     Ok((truncated_u64(value), start + width))
 }
 
-fn truncated_u64(bytes: &[u8]) -> u64 {
+pub(super) fn truncated_u64(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |value, byte| (value << 8) | u64::from(*byte))
 }
 

@@ -1,7 +1,8 @@
 //! Sends one part of a payment: builds the onion, locks in the HTLC, and waits for and decodes the outcome.
 
 use super::{
-    FrontPeer, HtlcOutcome, NewHtlc, Payer, PeerError, failure, onion, plan::PaymentParams, wallet::Wallet,
+    FrontPeer, HtlcOutcome, NewHtlc, Payer, PeerError, blinded, failure, onion, plan::PaymentParams,
+    wallet::Wallet,
 };
 use crate::ledger::{ExcludedRoute, PartFailure, PartOutcome, PartRecord, PaymentId};
 use mux_raft::types::{PaymentHash, Preimage};
@@ -93,7 +94,11 @@ async fn try_send(
         hash: route.hash,
         secret: route.secret.clone(),
     };
-    let built = onion::build(&hop, &terms).map_err(|error| PeerError::Refused(error.to_string()))?;
+    let built = match route.last_hops.get(&hint.front) {
+        Some(last) => blinded::build(&hop, last, &terms),
+        None => onion::build(&hop, &terms),
+    };
+    let built = built.map_err(|error| PeerError::Refused(error.to_string()))?;
     let incoming_amount_msat =
         if route.underfunded { built.outgoing_amount_msat / 2 } else { built.incoming_amount_msat };
     let htlc = NewHtlc {

@@ -2,11 +2,14 @@
 
 use super::{
     INCORRECT_DETAILS, MPP_TIMEOUT, Payer,
+    blinded::{BlindedTarget, LastHops},
     invoice::{InvoiceError, InvoiceRouteHint, PayableInvoice},
 };
 use crate::ledger::{ExpectedOutcome, PaymentSpec};
 use mux_raft::types::{NodePubkey, PaymentHash, PaymentSecret};
+use muxd_lightning::blinding::BlindedInvoice;
 use rand::{Rng as _, RngCore};
+use secp256k1::SecretKey;
 use std::time::Duration;
 
 /// Blocks that a payer adds to the final CLTV delta, in case a block is mined while the HTLC is in flight (BOLT 4). LND
@@ -67,6 +70,8 @@ pub struct PaymentPlan {
     pub label: String,
     /// The BOLT 11 invoice.
     pub payment_request: String,
+    /// If set, the invoice to pay instead of `payment_request`.
+    pub blinded: Option<Box<BlindedTarget>>,
     /// The amount to pay. Required if the invoice has none; otherwise it overrides the invoice amount.
     pub amount_msat: Option<u64>,
     /// Initial number of HTLCs.
@@ -90,6 +95,7 @@ impl PaymentPlan {
         Self {
             label: label.into(),
             payment_request: payment_request.into(),
+            blinded: None,
             amount_msat: None,
             parts,
             deviation: PaymentDefect::None,
@@ -98,6 +104,19 @@ impl PaymentPlan {
             only_through: None,
             between_parts: Duration::ZERO,
         }
+    }
+
+    /// Creates a plan for a valid payment over blinded paths. `node_keys` are the simulated front nodes' private keys: see
+    /// [`node_secret`](crate::lndsim::node_secret).
+    #[must_use]
+    pub fn blinded(
+        label: impl Into<String>,
+        invoice: BlindedInvoice,
+        node_keys: &[SecretKey],
+        parts: usize,
+    ) -> Self {
+        let blinded = Some(Box::new(BlindedTarget { invoice, node_keys: node_keys.to_vec() }));
+        Self { blinded, ..Self::new(label, "", parts).stateless() }
     }
 
     /// Sets the delay between the initial parts.
@@ -147,16 +166,20 @@ impl PaymentPlan {
     }
 
     pub(super) fn prepare(&self, payer: &Payer) -> Result<(PaymentSpec, PaymentParams), PlanError> {
-        let invoice = PayableInvoice::parse(&self.payment_request)?;
+        let ((invoice, last_hops), reserve) = match &self.blinded {
+            Some(target) => (target.unblind()?, 0),
+            None => ((PayableInvoice::parse(&self.payment_request)?, LastHops::new()), FINAL_CLTV_RESERVE),
+        };
         let amount_msat = self.amount_msat.or(invoice.amount_msat).ok_or(PlanError::NoAmount)?;
         let mut route = PaymentParams {
             hash: invoice.hash,
             secret: invoice.secret.clone(),
             payee: invoice.payee,
-            final_cltv: invoice.min_final_cltv.saturating_add(FINAL_CLTV_RESERVE),
+            final_cltv: invoice.min_final_cltv.saturating_add(reserve),
             total_msat: amount_msat,
             amounts: Vec::new(),
             hints: invoice.hints.into_iter().filter(|hint| self.reaches(payer, hint)).collect(),
+            last_hops,
             underfunded: false,
             multi_part: invoice.multi_part,
             between_parts: self.between_parts,
@@ -166,7 +189,10 @@ impl PaymentPlan {
         }
         let mut rng = payer.rng.lock();
         match self.deviation {
-            PaymentDefect::WrongSecret => route.secret = PaymentSecret(rng.random()),
+            PaymentDefect::WrongSecret => {
+                route.secret = PaymentSecret(rng.random());
+                route.last_hops.values_mut().for_each(|hop| hop.encrypted_data.reverse());
+            }
             PaymentDefect::UnknownHash => route.hash = PaymentHash(rng.random()),
             PaymentDefect::TooLittle => route.total_msat = amount_msat / 2,
             PaymentDefect::TooMuch => route.total_msat = amount_msat.saturating_mul(2).saturating_add(1),
@@ -193,6 +219,7 @@ impl PaymentPlan {
             expect: self.expect.unwrap_or_else(|| self.deviation.expectation()),
             stored: self.stored && self.deviation != PaymentDefect::UnknownHash,
             foreign: false,
+            blinded: self.blinded.is_some(),
         };
         Ok((order, route))
     }
@@ -222,6 +249,8 @@ pub(super) struct PaymentParams {
     pub(super) total_msat: u64,
     pub(super) amounts: Vec<u64>,
     pub(super) hints: Vec<InvoiceRouteHint>,
+    /// Empty unless the payment uses blinded paths.
+    pub(super) last_hops: LastHops,
     pub(super) underfunded: bool,
     /// Whether the payee accepts multi-part payments.
     pub(super) multi_part: bool,

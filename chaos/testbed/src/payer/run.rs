@@ -105,6 +105,13 @@ impl<'a> PaymentRun<'a> {
                 self.close();
                 return Vec::new();
             }
+            // The payer cannot tell whether the cause is temporary, so it tries again, as CLN and LDK do.
+            AttemptOutcome::Ended(PartOutcome::Failed(failure))
+                if failure.is_blinded() && !self.shared.route.last_hops.is_empty() =>
+            {
+                self.last_failure = Some(failure);
+                (Action::OtherHint, BTreeMap::new())
+            }
             AttemptOutcome::Ended(PartOutcome::Failed(failure)) => {
                 let next = self.remember(&piece, &PartOutcome::Failed(failure.clone()));
                 let action = next.unwrap_or_else(|| failure::action(&failure));

@@ -180,6 +180,19 @@ pub fn create_with_entry_hops(
     now_s: u64,
     rng: &mut (impl CryptoRng + ?Sized),
 ) -> Result<IssuedInvoice, InvoiceError> {
+    let (secret, hash, terms) = issue_secret(keys, spec, issuer, now_s, rng)?;
+    let payment_request = sign(keys, network, (spec, entry_hops), now_s, (&hash, &secret))?.to_string();
+    Ok(IssuedInvoice { payment_request, hash, secret, terms })
+}
+
+/// Validates the parameters, and issues the payment secret that carries them.
+pub(super) fn issue_secret(
+    keys: &ClusterKeys,
+    spec: &InvoiceSpec,
+    issuer: Issuer,
+    now_s: u64,
+    rng: &mut (impl CryptoRng + ?Sized),
+) -> Result<(PaymentSecret, PaymentHash, InvoiceTerms), InvoiceError> {
     check(spec)?;
     let expires_at_s = now_s.checked_add(spec.expiry_s).ok_or(InvoiceError::Timestamp(now_s))?;
     let terms = InvoiceTerms {
@@ -207,9 +220,7 @@ pub fn create_with_entry_hops(
             InvoiceError::Timestamp(now_s)
         }
     })?;
-    let payment_request = sign(keys, network, (spec, entry_hops), now_s, (&hash, &secret))?.to_string();
-    let terms = InvoiceTerms { key_epoch: issuer.key_epoch(terms.kind), ..terms };
-    Ok(IssuedInvoice { payment_request, hash, secret, terms })
+    Ok((secret, hash, InvoiceTerms { key_epoch: issuer.key_epoch(terms.kind), ..terms }))
 }
 
 /// Signs another payment request for an existing hash and secret. `created_s` is in seconds since the Unix epoch.
@@ -305,11 +316,13 @@ fn sign(
     })
 }
 
+pub(super) fn node_key(hint: &Hint) -> Result<PublicKey, InvoiceError> {
+    PublicKey::from_slice(&hint.node.0).map_err(|_| InvoiceError::InvalidHint(hint.node))
+}
+
 fn hop(hint: &Hint) -> Result<RouteHintHop, InvoiceError> {
-    let src_node_id =
-        PublicKey::from_slice(&hint.node.0).map_err(|_| InvoiceError::InvalidHint(hint.node))?;
     Ok(RouteHintHop {
-        src_node_id,
+        src_node_id: node_key(hint)?,
         short_channel_id: hint.policy.scid,
         fees: RoutingFees {
             base_msat: hint.policy.fee_base_msat,

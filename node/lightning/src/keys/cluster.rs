@@ -34,6 +34,7 @@ pub struct ClusterKeys {
     scid: Zeroizing<[u8; 32]>,
     macaroon_root: Zeroizing<[u8; 32]>,
     webhooks: Zeroizing<[u8; 32]>,
+    offers: Zeroizing<[u8; 32]>,
     journal: JournalKey,
     fingerprint: Fingerprint,
 }
@@ -58,6 +59,7 @@ impl ClusterKeys {
             scid: sub_key(&hkdf, b"virtual short channel id"),
             macaroon_root: sub_key(&hkdf, b"macaroon root"),
             webhooks: sub_key(&hkdf, b"webhook signatures"),
+            offers: sub_key(&hkdf, b"offers"),
             journal: JournalKey(sub_key(&hkdf, b"receipt journal")),
             fingerprint: Fingerprint(fingerprint),
         }
@@ -110,6 +112,15 @@ impl ClusterKeys {
     #[must_use]
     pub fn owned_webhook_key(&self, id: u64, owner: ApplicationId) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(hmac(self.webhooks.as_slice(), &[&id.to_be_bytes(), &owner.get().to_be_bytes()]))
+    }
+
+    /// Derives a key for BOLT 12. Published offers depend on such keys, so the derivation must never change.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn offer_key(&self, purpose: &str, data: &[u8]) -> SecretKey {
+        let for_purpose = Zeroizing::new(hmac(self.offers.as_slice(), &[purpose.as_bytes()]));
+        let bytes = Zeroizing::new(hmac(for_purpose.as_slice(), &[data]));
+        SecretKey::from_slice(bytes.as_slice()).expect("a hash should be a valid secp256k1 key")
     }
 
     /// Returns the key of the proxies' receipt journals.
@@ -203,6 +214,10 @@ mod tests {
         assert_eq!(
             hex::encode(keys.webhook_key(1).as_slice()),
             "f3737e5486babfded1d2596892466965fd037f19953973bd412d6d6c4f25a5ab"
+        );
+        assert_eq!(
+            hex::encode(keys.offer_key("purpose", b"data").secret_bytes()),
+            "89bcd68efdf66e0fa1d9063dc47be55b8778dc49ab3b9ca1d5ca90e1e57ba0a3"
         );
         assert_eq!(keys.virtual_scid(&NodePubkey([2; 33]), 0, &|_| false), 9_644_659_715_784_336_633);
     }

@@ -103,8 +103,8 @@ impl FinalPayload {
                 custom if custom >= CUSTOM_TYPES_FROM => {
                     read.custom.push((custom, record.value.to_vec()));
                 }
-                // This also rejects the blinded path records (10, 12, 18), because the virtual node never issues a
-                // blinded path.
+                // This also rejects the blinded path records (10, 12, 18), because a blinded path never ends in the
+                // node key.
                 even if even % 2 == 0 => return Err(record.error(PayloadFault::UnknownEven)),
                 _odd => {}
             }

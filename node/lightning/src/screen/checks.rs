@@ -1,7 +1,9 @@
 use super::htlc::InterceptedHtlc;
+use crate::blinding::LastHop;
 use crate::htlc::{Failure, FrontNodeCode};
 use crate::keys::ClusterKeys;
-use crate::onion::{FailureKey, FailureMessage, FinalPayload, PeelError, peel};
+use crate::onion::blinded_payload::{BlindedFault, BlindedPayload};
+use crate::onion::{FailureKey, FailureMessage, FinalPayload, PaymentData, PeelError, peel};
 use mux_machine::machine::command::HtlcOffer;
 use mux_machine::machine::model::FrontNodePolicy;
 use mux_machine::machine::parts::CustomRecords;
@@ -91,6 +93,18 @@ enum FailedCheck {
     IncorrectDetails(RejectCause),
 }
 
+impl FailedCheck {
+    fn cause(&self) -> RejectCause {
+        match self {
+            Self::Onion(PeelError::Length(_)) => RejectCause::OnionLength,
+            Self::Onion(PeelError::Version(_)) => RejectCause::OnionVersion,
+            Self::Onion(PeelError::Key) => RejectCause::OnionKey,
+            Self::Onion(PeelError::Hmac) => RejectCause::OnionHmac,
+            Self::Message(cause, _) | Self::IncorrectDetails(cause) => *cause,
+        }
+    }
+}
+
 /// Validates an HTLC that is not in the Raft log.
 ///
 /// `policy_of` returns the front node's current or former policy for a virtual scid. `height` is the front node's block
@@ -118,6 +132,13 @@ pub(super) fn screen_with_records(
         return (if on_chain { Screened::Silent } else { Screened::Foreign }, none);
     };
     let (rejection, failure_key) = match peel(keys.node_secret(), &htlc.hash, htlc.onion) {
+        Err(error @ PeelError::Hmac) => {
+            return match check_blinded(keys, htlc, &policy) {
+                Ok((offer, records)) => (Screened::Offer(Box::new(offer)), records),
+                Err(_) if on_chain => (Screened::Silent, none),
+                Err(cause) => (Screened::Reject { failure: Failure::Code(error.into()), cause }, none),
+            };
+        }
         Err(error) => (FailedCheck::Onion(error), None),
         Ok(peeled) => {
             let checked = match &peeled.payload {
@@ -142,8 +163,35 @@ pub(super) fn screen_with_records(
     if on_chain {
         return (Screened::Silent, none);
     }
-    let (failure, cause) = build_failure(rejection, failure_key.as_ref(), htlc, height);
-    (Screened::Reject { failure, cause }, none)
+    let failure = build_failure(&rejection, failure_key.as_ref(), htlc, height);
+    (Screened::Reject { failure, cause: rejection.cause() }, none)
+}
+
+/// Validates an HTLC that may have arrived over a blinded path. Its only record has the details of the BOLT 12 offer.
+fn check_blinded(
+    keys: &ClusterKeys,
+    htlc: &InterceptedHtlc<'_>,
+    policy: &FrontNodePolicy,
+) -> Result<(HtlcOffer, CustomRecords), RejectCause> {
+    let hop = LastHop::derive(keys, &htlc.hash, htlc.scid);
+    let blinded =
+        BlindedPayload::peel(&hop.onion_key, &htlc.hash, htlc.onion).map_err(|fault| match fault {
+            BlindedFault::OtherKey => RejectCause::OnionHmac,
+            BlindedFault::NotFinal => RejectCause::NotFinal,
+            BlindedFault::Payload => RejectCause::Payload,
+        })?;
+    let (secret, payment) = hop.open(&blinded.encrypted_data).ok_or(RejectCause::SecretNotGenuine)?;
+    let payload = FinalPayload {
+        amt_to_forward: blinded.amt_to_forward,
+        outgoing_cltv: blinded.outgoing_cltv,
+        payment_data: Some(PaymentData { secret, total_msat: blinded.total_msat }),
+        payment_metadata: None,
+        has_keysend_preimage: false,
+        has_amp: false,
+        custom: Vec::new(),
+    };
+    let checked = check_payload(keys, htlc, policy, &payload).map_err(|failed| failed.cause())?;
+    Ok((checked, CustomRecords(vec![payment.to_record()])))
 }
 
 /// Validates the payload in the same order as an ordinary final node: first against the HTLC, then against the invoice.
@@ -210,34 +258,18 @@ fn check_hop(htlc: &InterceptedHtlc<'_>, policy: &FrontNodePolicy) -> Result<(),
 }
 
 fn build_failure(
-    rejection: FailedCheck,
+    rejection: &FailedCheck,
     key: Option<&FailureKey>,
     htlc: &InterceptedHtlc<'_>,
     height: Option<BlockHeight>,
-) -> (Failure, RejectCause) {
-    let (cause, message) = match rejection {
-        FailedCheck::Onion(error) => {
-            let cause = match error {
-                PeelError::Length(_) => RejectCause::OnionLength,
-                PeelError::Version(_) => RejectCause::OnionVersion,
-                PeelError::Key => RejectCause::OnionKey,
-                PeelError::Hmac => RejectCause::OnionHmac,
-            };
-            return (Failure::Code(error.into()), cause);
-        }
-        FailedCheck::Message(cause, message) => (cause, message),
-        FailedCheck::IncorrectDetails(cause) => (
-            cause,
-            height.map_or(FailureMessage::MppTimeout, |height| {
-                FailureMessage::IncorrectOrUnknownPaymentDetails {
-                    htlc_msat: htlc.outgoing_amount_msat,
-                    height,
-                }
-            }),
-        ),
+) -> Failure {
+    let message = match *rejection {
+        FailedCheck::Onion(error) => return Failure::Code(error.into()),
+        FailedCheck::Message(_, message) => message,
+        FailedCheck::IncorrectDetails(_) => height.map_or(FailureMessage::MppTimeout, |height| {
+            FailureMessage::IncorrectOrUnknownPaymentDetails { htlc_msat: htlc.outgoing_amount_msat, height }
+        }),
     };
     // These rejections come from a decrypted onion, so the failure key is always present.
-    let failure =
-        key.map_or(Failure::Code(FrontNodeCode::InvalidOnionKey), |key| Failure::message(key, &message));
-    (failure, cause)
+    key.map_or(Failure::Code(FrontNodeCode::InvalidOnionKey), |key| Failure::message(key, &message))
 }

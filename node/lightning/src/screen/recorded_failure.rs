@@ -33,8 +33,7 @@ pub fn answer_for(reason: FailReason, outgoing_amount_msat: Msat, key: &FailureK
 pub fn answer_recorded(keys: &ClusterKeys, htlc: &InterceptedHtlc<'_>, reason: FailReason) -> Failure {
     match peel(keys.node_secret(), &htlc.hash, htlc.onion) {
         Ok(peeled) => answer_for(reason, htlc.outgoing_amount_msat, &peeled.failure_key),
-        // The onion was decrypted successfully when the HTLC was recorded, so LND must have replayed the circuit key
-        // with a different onion. LND is not known to do that, but the HTLC must still be failed.
+        // The node key does not decrypt the onion of a blinded HTLC, so its failure is the same for every reason.
         Err(error) => Failure::Code(error.into()),
     }
 }

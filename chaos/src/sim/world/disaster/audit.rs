@@ -44,7 +44,7 @@ impl Disaster {
             self.run_for(STEP)?;
             let violations = self.shop.history().check(&records);
             if violations.is_empty() || self.now >= deadline {
-                return Ok(violations);
+                return Ok([violations, self.shop.check_blinded(&records.books)].concat());
             }
         }
     }

@@ -3,20 +3,22 @@
 use super::{TIMEOUT, subscriber};
 use crate::check::disaster::{DisasterHistory, IssuedInvoice};
 use crate::cluster::ReplicaClient;
-use crate::ledger::{ExpectedOutcome, Ledger, PaymentOutcome};
+use crate::ledger::{ExpectedOutcome, Ledger, PaymentOutcome, PaymentRecord};
 use crate::payer::{Payer, PaymentPlan, RetryPolicy};
 use crate::sim::coverage::{Condition, Coverage};
 use crate::sim::host::{Host, HostClock};
 use crate::sim::lnd::LndHost;
+use crate::sim::payments::BlindedIssuer;
 use crate::sim::random;
 use crate::sim::trace::{Trace, TraceColumn};
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState, Settings, add_invoice_request::What};
+use mux_raft::archive::FoundInvoice;
 use mux_raft::clock::Clock as _;
 use mux_raft::types::{PaymentHash, Preimage, ReplicaId};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::fmt::Arguments;
 use std::ops::Range;
@@ -35,6 +37,7 @@ const SHORT_EXPIRY_SECS: u64 = 8;
 enum OrderKind {
     Stored,
     Stateless,
+    Blinded,
     /// The application supplies the preimage when it creates the invoice.
     OwnPreimage,
     /// The application pays out at ACCEPTED, and settles later.
@@ -47,7 +50,7 @@ struct Order {
     kind: OrderKind,
     hash: PaymentHash,
     preimage: Preimage,
-    payment_request: String,
+    plan: PaymentPlan,
 }
 
 struct MerchantState {
@@ -67,6 +70,7 @@ pub(super) struct MerchantWorkload {
     state: Arc<Mutex<MerchantState>>,
     replicas: Arc<[ReplicaClient]>,
     payer: Payer,
+    blinded: BlindedIssuer,
     clock: HostClock,
     column: TraceColumn,
     trace: Trace,
@@ -78,6 +82,7 @@ impl MerchantWorkload {
         host: &Host,
         replicas: Arc<[ReplicaClient]>,
         lnds: &[LndHost],
+        blinded: BlindedIssuer,
         (trace, coverage): (Trace, Coverage),
         seed: u64,
     ) -> Self {
@@ -104,6 +109,7 @@ impl MerchantWorkload {
             state: Arc::new(Mutex::new(state)),
             replicas,
             payer,
+            blinded,
             clock,
             column: host.id().0,
             trace,
@@ -125,6 +131,17 @@ impl MerchantWorkload {
 
     pub(super) fn is_paid_out(&self, hash: &[u8]) -> bool {
         self.history().invoices.iter().any(|(known, invoice)| invoice.is_paid_out && known.0 == hash)
+    }
+
+    /// Checks the failures and the offer details of blinded payments, and returns the violations.
+    pub(super) fn check_blinded(&self, books: &BTreeMap<PaymentHash, FoundInvoice>) -> Vec<String> {
+        let MerchantState { history, paid, .. } = &*self.state.lock();
+        for hash in self.blinded.hashes().iter().filter(|hash| paid.contains(*hash)) {
+            let is_earlier = history.invoices.get(hash).is_some_and(|one| one.restores < history.restores);
+            self.coverage.met_if(Condition::BlindedRestored, is_earlier && books.contains_key(hash));
+        }
+        let lost = books.values().filter_map(|found| self.blinded.check(&found.invoice));
+        self.ledger().snapshot().iter().filter_map(PaymentRecord::revealing_failure).chain(lost).collect()
     }
 
     pub(super) fn note_restore(&self) {
@@ -221,13 +238,14 @@ impl MerchantWorkload {
     }
 
     async fn serve_customer(self) {
-        use OrderKind::{CanceledHold, Hold, OwnPreimage, Stateless, Stored};
-        let order = match self.draw(|rng| rng.random_range(0..13)) {
+        use OrderKind::{Blinded, CanceledHold, Hold, OwnPreimage, Stateless, Stored};
+        let order = match self.draw(|rng| rng.random_range(0..15)) {
             0..3 => self.issue(Stored).await,
             3..6 => self.issue(Stateless).await,
             6..9 => self.issue(Hold).await,
             9 => self.issue(CanceledHold).await,
             10 => self.issue(OwnPreimage).await,
+            11..13 => self.issue(Blinded).await,
             _ => {
                 let MerchantState { orders, rng, .. } = &mut *self.state.lock();
                 Some(orders[rng.random_range(0..orders.len())].clone())
@@ -241,6 +259,9 @@ impl MerchantWorkload {
     }
 
     async fn issue(&self, kind: OrderKind) -> Option<Order> {
+        if kind == OrderKind::Blinded && !Box::pin(BlindedIssuer::is_supported(self.replica())).await {
+            return None;
+        }
         let (preimage, amount_msat) =
             self.draw(|rng| (Preimage(rng.random()), rng.random_range(AMOUNT_MSAT)));
         let mut request = AddInvoiceRequest {
@@ -251,16 +272,20 @@ impl MerchantWorkload {
         };
         match kind {
             OrderKind::Stored => {}
-            OrderKind::Stateless => request.stateless = true,
+            OrderKind::Stateless | OrderKind::Blinded => request.stateless = true,
             OrderKind::OwnPreimage => request.preimage = preimage.0.to_vec().into(),
             OrderKind::Hold | OrderKind::CanceledHold => {
                 request.payment_hash = preimage.payment_hash().0.to_vec().into()
             }
         }
         let added = self.replica().add_invoice(request).await.ok()?;
-        let hash = PaymentHash::try_from(&*added.hash).ok()?;
+        let (hash, plan) = if kind == OrderKind::Blinded {
+            self.draw(|rng| self.blinded.issue(&added.payment_request, rng))?
+        } else {
+            (PaymentHash::try_from(&*added.hash).ok()?, PaymentPlan::new("order", &added.payment_request, 1))
+        };
         self.log(format_args!("{hash} is issued: {kind:?}, expires at {}", added.expires_at_ms));
-        let order = Order { kind, hash, preimage, payment_request: added.payment_request };
+        let order = Order { kind, hash, preimage, plan };
         let MerchantState { history, orders, .. } = &mut *self.state.lock();
         history.note_number("add_index", added.add_index, &hash);
         history
@@ -278,7 +303,7 @@ impl MerchantWorkload {
             return false;
         }
         let restores = self.history().restores;
-        let plan = PaymentPlan::new("order", &order.payment_request, parts).expecting(ExpectedOutcome::Any);
+        let plan = PaymentPlan { parts, ..order.plan.clone() }.expecting(ExpectedOutcome::Any);
         let plan = plan.slowly(self.draw(|rng| random::time_in(rng, &(0..=400))));
         let paid = tokio::select! {
             biased;

@@ -36,6 +36,7 @@ fn left_of(htlc: HtlcEntry, is_decided: bool, htlcs: Vec<HtlcView>) -> (usize, u
         expect: ExpectedOutcome::Fail,
         stored: true,
         foreign: false,
+        blinded: false,
     };
     let part = |htlc_id| PartRecord {
         front: NODE,

@@ -105,6 +105,13 @@ pub(super) fn honest_payments_are_taken(cx: &mut CheckContext<'_>) {
     }
 }
 
+/// Checks that the failures of blinded payments do not reveal their cause.
+pub(super) fn blinded_failures_are_alike(cx: &mut CheckContext<'_>) {
+    for evidence in cx.payments.iter().filter_map(PaymentRecord::revealing_failure) {
+        cx.report("revealing_failure", evidence);
+    }
+}
+
 /// Checks that at most one payment settles per hash.
 pub(super) fn one_paid_payment_per_hash(cx: &mut CheckContext<'_>) {
     let mut paid = BTreeMap::new();

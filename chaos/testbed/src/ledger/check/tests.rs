@@ -90,6 +90,7 @@ fn balanced() -> (Vec<PaymentRecord>, ClusterView) {
             expect: ExpectedOutcome::Settle,
             stored: true,
             foreign: false,
+            blinded: false,
         },
         parts: vec![part(1, 100), part(2, 200)],
         started_unix_ms: 1,
@@ -139,6 +140,14 @@ fn each_replica(view: &mut ClusterView, change: impl Fn(&mut InvoiceView)) {
 fn balanced_books_have_no_violation() {
     let (payments, view) = balanced();
     assert_eq!(check(&payments, &view), []);
+}
+
+#[test]
+fn a_blinded_payment_gets_no_failure_from_the_virtual_node() {
+    assert_breaks("revealing_failure", |payment, _| {
+        payment.order.blinded = true;
+        payment.parts[1].end = Some(PartOutcome::Failed(failure(FailureSource::VirtualNode, 23)));
+    });
 }
 
 #[test]
