@@ -69,6 +69,12 @@ impl Chain {
         self.call("getblockheader", json!([hash, true])).await.unwrap()["time"].as_i64().unwrap()
     }
 
+    pub async fn block(&self, height: u32) -> bitcoin::Block {
+        let hash = self.call("getblockhash", json!([height])).await.unwrap();
+        let block = self.call("getblock", json!([hash, 0])).await.unwrap();
+        bitcoin::consensus::encode::deserialize_hex(block.as_str().unwrap()).unwrap()
+    }
+
     pub async fn mine(&self, blocks: u32) {
         self.call("generate", json!([blocks])).await.unwrap();
     }

@@ -86,18 +86,13 @@ impl Cln {
             "--dev-fast-reconnect",
             "--dev-allow-localhost",
         ];
-        let arguments: Vec<OsString> = flags.iter().chain(more_flags).map(Into::into).collect();
+        let peer = Peer::at(name, peers, backend.round_trip).await;
+        let arguments: Vec<OsString> =
+            flags.iter().chain(more_flags).map(|flag| peer.expand(flag).into()).collect();
         let executable = Executable::at(backend.release.program());
         let process = Process::start(name, &executable, &arguments, &base).unwrap();
         let client = ClnClient(dir.join("lightning-rpc"));
-        let mut cln = Self {
-            peer: Peer::at(name, peers, backend.round_trip).await,
-            client,
-            process,
-            dir,
-            executable,
-            arguments,
-        };
+        let mut cln = Self { peer, client, process, dir, executable, arguments };
         let info = cln.wait_info(|_| true).await;
         backend.release.check(info["version"].as_str().unwrap());
         cln.peer.pubkey = info["id"].as_str().unwrap().to_owned();

@@ -18,7 +18,7 @@ pub const HELD_MSAT: u64 = 400_000_000;
 const LND_CLTV_DELTA: u64 = 160;
 
 /// The time that nodes get to publish their transactions after a block.
-const BLOCK_INTERVAL: Duration = Duration::from_millis(1_500);
+pub const BLOCK_INTERVAL: Duration = Duration::from_millis(1_500);
 
 /// More blocks than a force-close and a claim need together.
 const CLAIM_BLOCKS: u32 = 20;
@@ -176,11 +176,15 @@ impl Lnd {
         self.force_close_channel(self.channels().await[0].chan_id).await;
     }
 
-    pub async fn force_close_channel(&self, chan_id: u64) {
+    pub async fn channel_point(&self, chan_id: u64) -> ChannelPoint {
         let channel = self.channels().await.into_iter().find(|channel| channel.chan_id == chan_id).unwrap();
         let (txid, index) = channel.channel_point.split_once(':').unwrap();
         let funding_txid = Some(FundingTxid::FundingTxidStr(txid.to_owned()));
-        let channel_point = Some(ChannelPoint { funding_txid, output_index: index.parse().unwrap() });
+        ChannelPoint { funding_txid, output_index: index.parse().unwrap() }
+    }
+
+    pub async fn force_close_channel(&self, chan_id: u64) {
+        let channel_point = Some(self.channel_point(chan_id).await);
         let request = CloseChannelRequest { channel_point, force: true };
         self.client.first_update("/lnrpc.Lightning/CloseChannel", request).await.unwrap();
     }

@@ -28,6 +28,7 @@ mod jamming_figures;
 mod ledger;
 mod mixed;
 mod node;
+mod offers;
 mod payments;
 mod payout_choice;
 mod payout_differential;
@@ -39,6 +40,7 @@ mod receiving;
 mod relayed_calls;
 mod rpc;
 mod store;
+mod wallet;
 
 pub use backend::Backend;
 pub use hold_invoice::{HELD_MSAT, HoldInvoice, Payee};

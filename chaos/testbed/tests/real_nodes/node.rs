@@ -38,8 +38,8 @@ pub struct Lnd {
 }
 
 impl Lnd {
-    /// Starts LND with a new wallet. Returns once RPC is active, which may be before LND has synced. `{name}` in a
-    /// flag stands for the node's name.
+    /// Starts LND with a new wallet. Returns once RPC is active, which may be before LND has synced. The flags go
+    /// through [`Peer::expand`].
     pub async fn start(
         backend: Backend,
         dir: &Path,
@@ -49,6 +49,7 @@ impl Lnd {
     ) -> Self {
         let dir = dir.join(name);
         let [grpc, peers] = free_ports();
+        let peer = Peer::at(name, peers, backend.round_trip).await;
         let own = [
             format!("--lnddir={}", dir.display()),
             format!("--rpclisten={grpc}"),
@@ -62,19 +63,15 @@ impl Lnd {
             "--bitcoin.defaultchanconfs=1",
             "--maxbackoff=1s",
         ];
-        let arguments = always
-            .iter()
-            .chain(flags)
-            .map(|flag| flag.replace("{name}", name))
-            .chain(own)
-            .chain(chain.for_lnd());
+        let arguments =
+            always.iter().chain(flags).map(|flag| peer.expand(flag)).chain(own).chain(chain.for_lnd());
         let arguments: Vec<OsString> = arguments.map(Into::into).collect();
         let executable = Executable::at(backend.release.program());
         let process = Process::start(name, &executable, &arguments, &dir).unwrap();
         let tls_cert = dir.join("tls.cert");
         let client = rpc::Client::new(grpc, &tls_cert);
         let mut lnd = Self {
-            peer: Peer::at(name, peers, backend.round_trip).await,
+            peer,
             grpc,
             tls_cert,
             client,

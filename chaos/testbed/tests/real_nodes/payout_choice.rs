@@ -3,21 +3,10 @@
 use super::payouts::{Order, PayingSetup, Payouts, payments, succeeded};
 use super::{Backend, CAPACITY, Lnd, TIMEOUT, rpc, wait_until};
 use mux_proto::lndapi::lnrpc;
-use prost::Message;
 use tonic::Code;
 
-#[derive(Clone, PartialEq, Message)]
-struct PolicyUpdate {
-    #[prost(bool, optional, tag = "1")]
-    global: Option<bool>,
-    #[prost(int64, tag = "3")]
-    base_fee_msat: i64,
-    #[prost(uint32, tag = "5")]
-    time_lock_delta: u32,
-}
-
 async fn set_base_fee(lnd: &Lnd, base_fee_msat: i64) {
-    let update = PolicyUpdate { global: Some(true), base_fee_msat, time_lock_delta: 80 };
+    let update = rpc::PolicyUpdate { global: true, base_fee_msat, time_lock_delta: 80, max_htlc_msat: 0 };
     let _: rpc::EmptyMessage = lnd.client.call("/lnrpc.Lightning/UpdateChannelPolicy", update).await.unwrap();
 }
 

@@ -11,6 +11,7 @@ use muxd::input::payment_request::parse_foreign_invoice;
 use muxd::keys::{ClusterKeys, ClusterSeed};
 use muxd::macaroon::{Bakery, Macaroon};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use tonic::Status;
 
@@ -77,11 +78,10 @@ impl Payouts {
             network.fronts[1].restart_with(network.chain.for_lnd()).await;
         }
         open_channels(&network).await;
-        let mut blocks = String::new();
+        let mut accesses = Vec::new();
         for (at, front) in network.fronts.iter().enumerate() {
             front.wait_in_graph(front, &network.payers[0]).await;
-            let mut paying =
-                network.bake_to("paying.macaroon", front, &[&TRACKING[..], &[SEND]].concat()).await;
+            let mut paying = bake_paying(&network, front).await;
             let mut address = front.grpc;
             if let Some((payment, day)) = cap_sat.filter(|_| at == 0) {
                 let tracking = network.bake_to("tracking.macaroon", front, &TRACKING).await;
@@ -101,6 +101,19 @@ impl Payouts {
                 address = proxy.address;
                 network.proxies.push(proxy);
             }
+            accesses.push((address, paying));
+        }
+        Box::pin(Self::configure(network, accesses, hint_fee_msat)).await
+    }
+
+    /// Makes the first LND front nodes paying nodes, given the address and the paying macaroon of each.
+    pub(super) async fn configure(
+        mut network: Network,
+        accesses: Vec<(SocketAddr, PathBuf)>,
+        hint_fee_msat: u32,
+    ) -> Self {
+        let mut blocks = String::new();
+        for (front, (address, paying)) in network.fronts.iter().zip(accesses) {
             let (Lnd { peer: Peer { name, pubkey, .. }, tls_cert, .. }, link) =
                 (front, network.bake(front, PERMISSIONS).await);
             blocks += &format!(
@@ -191,6 +204,10 @@ impl Payouts {
         }
         sum
     }
+}
+
+pub(super) async fn bake_paying(network: &Network, front: &Lnd) -> PathBuf {
+    network.bake_to("paying.macaroon", front, &[&TRACKING[..], &[SEND]].concat()).await
 }
 
 fn append(file: &Path, text: &str) {

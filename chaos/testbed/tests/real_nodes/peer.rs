@@ -9,6 +9,8 @@ pub struct Peer {
     pub pubkey: String,
     /// The address that other nodes connect to.
     pub peers: SocketAddr,
+    /// The address without the delay.
+    pub listener: SocketAddr,
     _relay: Option<TcpRelay>,
 }
 
@@ -23,7 +25,13 @@ impl Peer {
             name,
             pubkey: String::new(),
             peers: relay.as_ref().map_or(listener, TcpRelay::address),
+            listener,
             _relay: relay,
         }
+    }
+
+    /// Replaces `{name}` and `{address}` in one of this node's flags.
+    pub fn expand(&self, flag: &str) -> String {
+        flag.replace("{name}", self.name).replace("{address}", &self.peers.to_string())
     }
 }

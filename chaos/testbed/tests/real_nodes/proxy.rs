@@ -24,6 +24,17 @@ pub async fn start(executable: &Executable, dir: &Path, lnd: &Lnd) -> ProxyProce
     proxy
 }
 
+/// Starts a proxy that knows where LND listens for peers, as it must to carry onion messages.
+pub async fn start_with_peer_address(executable: &Executable, dir: &Path, lnd: &Lnd) -> ProxyProcess {
+    let mut proxy = start(executable, dir, lnd).await;
+    let section = format!("[lnd]\npeer_address = \"{}\"\n", lnd.listener);
+    let config = std::fs::read_to_string(&proxy.config).unwrap().replace("[lnd]\n", &section);
+    std::fs::write(&proxy.config, config).unwrap();
+    proxy.restart().await.unwrap();
+    wait_attached(&proxy).await;
+    proxy
+}
+
 /// Starts a proxy and waits until it has reached CLN's plugin.
 pub async fn start_for_cln(executable: &Executable, dir: &Path, cln: &Cln) -> ProxyProcess {
     let (place, dir, socket) = (ProcessPlacement::here(), dir.join(cln.name), cln.dir.join("mux.sock"));

@@ -102,6 +102,19 @@ impl OpenChannel {
 }
 
 #[derive(Clone, PartialEq, Message)]
+pub struct PolicyUpdate {
+    #[prost(bool, tag = "1")]
+    pub global: bool,
+    #[prost(int64, tag = "3")]
+    pub base_fee_msat: i64,
+    #[prost(uint32, tag = "5")]
+    pub time_lock_delta: u32,
+    /// 0 keeps the current limit.
+    #[prost(uint64, tag = "6")]
+    pub max_htlc_msat: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
 pub struct SendPayment {
     #[prost(string, tag = "5")]
     pub payment_request: String,

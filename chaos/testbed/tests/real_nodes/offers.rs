@@ -1,0 +1,101 @@
+//! BOLT 12 offers with CLN and LDK as payers and as receivers. `setup` has the map of the network.
+
+mod calls;
+mod customer;
+mod faults;
+mod gossip;
+mod paying;
+mod receiving;
+mod setup;
+
+use super::Backend;
+use super::backend::LND_0_20;
+use mux_proto::mux::v1::{CheckOfferPathsRequest, CheckOfferPathsResponse, CreateOfferRequest};
+use setup::{OfferNetwork, RELAY_ALL};
+
+/// The amount of most offers. It is not a whole number of satoshis, so that any rounding shows.
+const PRICE_MSAT: u64 = 20_000_123;
+
+scenario!(cln: cln_and_ldk_pay_one_offer_through_every_fault);
+async fn cln_and_ldk_pay_one_offer_through_every_fault(backend: Backend) {
+    let mut net = OfferNetwork::start(backend).await;
+    let (before_msat, offer) = (net.fronts_balance_msat().await, net.open_offer(&[]).await);
+    assert_eq!(offer.paths.len(), 2, "{offer:?}");
+    for front in ["alice", "carol"] {
+        receiving::through_one_node(&net, &offer, front).await;
+        net.network.step(&format!("{front} also carries the requests and the replies"));
+        receiving::through_one_node(&net, &net.open_offer(&[front]).await, front).await;
+    }
+    receiving::in_parts(&net, &offer).await;
+    receiving::with_a_quantity_and_a_note(&net).await;
+    receiving::only_while_enabled(&net, &offer).await;
+    faults::kill_each_replica(&mut net, &offer).await;
+    receiving::check_books(&net, before_msat).await;
+    faults::stop_each_front_node(&mut net, &offer).await;
+    net.end().await;
+}
+
+scenario!(cln: the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed);
+async fn the_cluster_pays_offers_and_blinded_htlcs_fail_or_are_claimed(backend: Backend) {
+    let mut net = OfferNetwork::start(backend).await;
+    net.add_private_cln(backend).await;
+    paying::each_receiver(&net).await;
+    paying::with_muxcli(&net).await;
+    paying::after_a_failed_path(&net).await;
+    paying::beyond_the_budget(&net).await;
+    let offer = net.open_offer(&[]).await;
+    for front in ["alice", "carol"] {
+        faults::refuse_a_payment(&net, &offer, front).await;
+    }
+    faults::claim_on_chain(&mut net, &offer, "carol").await;
+    net.end().await;
+}
+
+scenario!(lnd: an_lnd_without_onion_messages_is_reported_and_still_receives_and_pays);
+async fn an_lnd_without_onion_messages_is_reported_and_still_receives_and_pays(backend: Backend) {
+    let mut net = OfferNetwork::start(backend).await;
+    let is_too_old = backend.release == LND_0_20;
+    assert_alice_needs(&net, if is_too_old { "0.21" } else { "onion-msg-relay-all" }).await;
+    let offer = net.open_offer(&[]).await;
+    assert_eq!(offer.paths.iter().map(|path| &*path.alias).collect::<Vec<_>>(), ["bob"]);
+    let before_msat = net.fronts_balance_msat().await;
+    receiving::through_one_node(&net, &offer, "alice").await;
+    receiving::in_parts(&net, &offer).await;
+    receiving::check_books(&net, before_msat).await;
+    paying::each_receiver(&net).await;
+    if !is_too_old {
+        net.network.step("alice restarts with the missing flag");
+        net.network.fronts[0].restart_with(vec![RELAY_ALL.to_owned()]).await;
+        net.wait_front_nodes().await;
+        net.wait_for("alice carries messages", async || {
+            let problem = problem_of_alice(&net).await;
+            problem.is_empty().then_some(()).ok_or(problem)
+        })
+        .await;
+        receiving::through_one_node(&net, &net.open_offer(&["alice"]).await, "alice").await;
+    }
+    paying::after_a_failed_path(&net).await;
+    faults::claim_on_chain(&mut net, &offer, "alice").await;
+    net.end().await;
+}
+
+async fn problem_of_alice(net: &OfferNetwork) -> String {
+    let checked = net.admins[0].call("/mux.v1.OfferService/CheckOfferPaths", CheckOfferPathsRequest {}).await;
+    let CheckOfferPathsResponse { paths, .. } = checked.unwrap();
+    paths.into_iter().find(|path| path.alias == "alice").unwrap().problem
+}
+
+async fn assert_alice_needs(net: &OfferNetwork, remedy: &str) {
+    net.network.step(&format!("the cluster reports that alice needs {remedy}, and gives her no offer"));
+    net.wait_for("the check names the remedy", async || {
+        let problem = problem_of_alice(net).await;
+        problem.contains(remedy).then_some(()).ok_or(problem)
+    })
+    .await;
+    let request = CreateOfferRequest { front_nodes: vec!["alice".to_owned()], ..Default::default() };
+    let refused = net.try_create(request).await.unwrap_err();
+    assert!(
+        refused.code() == tonic::Code::FailedPrecondition && refused.message().contains(remedy),
+        "{refused}"
+    );
+}
