@@ -5,6 +5,7 @@ use super::firewall::FirewallConfig;
 use super::journal::JournalConfig;
 use super::left_journal;
 use super::listener::ListenerKind;
+use super::peer_address;
 use super::spending::SendingConfig;
 use muxd_common::config::{
     ConfigError, ConfigReader, ConfigSources, FileChecker, Problem, TILDE_REMEDY, example_of, is_below,
@@ -66,6 +67,9 @@ pub struct ProxyConfig {
 pub struct LndConfig {
     /// The `host:port` of LND's gRPC listener.
     pub address: String,
+    /// The `host:port` at which LND listens for peers. The default is the host of `address`, with port 9735.
+    #[serde(default)]
+    pub peer_address: Option<String>,
     /// LND's TLS certificate. The proxy presents it too, because clients pin it.
     pub tls_cert: PathBuf,
     /// The private key of LND's TLS certificate.
@@ -126,12 +130,19 @@ pub struct MetricsConfig {
     pub listen: SocketAddr,
 }
 
+impl LndConfig {
+    pub(super) fn peer_address_or_default(&self) -> String {
+        self.peer_address.clone().unwrap_or_else(|| peer_address::default_for(&self.address))
+    }
+}
+
 impl ClnConfig {
     /// Resolves the paths against `base`, and describes the node as the rest of the proxy sees it.
     fn into_node(self, base: &Path) -> LndConfig {
         let (socket, dir) = (base.join(self.socket), base.join(self.credentials_dir));
         LndConfig {
             address: socket.display().to_string(),
+            peer_address: None,
             tls_cert: dir.join(TLS_CERT),
             tls_key: dir.join(TLS_KEY),
             macaroon: dir.join(MACAROON),
@@ -194,7 +205,7 @@ impl ProxyConfig {
         let (misread, replaced) = reader.finish(&given);
         problems.extend(misread);
         if !is_cln {
-            config.resolve(base);
+            config.resolve(base, &mut wrong);
         }
         if config.cluster.is_none() && config.interceptors.is_empty() && !has_firewall {
             let remedy = "add [cluster] for the replicas of a cluster, an [[interceptors]] block for each other interceptor, or [firewall]";
@@ -245,7 +256,7 @@ impl ProxyConfig {
         LocalLnd::new(Arc::new(TlsNet), &endpoint, self.lnd.macaroon.clone())
     }
 
-    fn resolve(&mut self, base: &Path) {
+    fn resolve(&mut self, base: &Path, problems: &mut Vec<Problem>) {
         let lnd = &mut self.lnd;
         for path in
             [&mut lnd.tls_cert, &mut lnd.tls_key, &mut lnd.macaroon].into_iter().chain(&mut lnd.client_ca)
@@ -256,6 +267,10 @@ impl ProxyConfig {
         // Leave an invalid address unchanged, so that `check` reports it.
         if let Ok(settled) = Address::parse(&lnd.address, Some(GRPC_PORT)) {
             lnd.address = settled.to_string();
+        }
+        match lnd.peer_address.as_ref().map(|text| peer_address::parse(text, &lnd.address)).transpose() {
+            Ok(address) => lnd.peer_address = address,
+            Err(problem) => problems.push(problem),
         }
     }
 

@@ -11,6 +11,7 @@
 //! * `clients` serves the interceptor RPCs, and `access` authorizes callers.
 //! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client. `event_filter` hides the
 //!   cluster's settlements from other interceptors. `spending` caps the replicas' outgoing payments.
+//! * `onion_messages` carries the messages of BOLT 12 offers with [`muxd_messenger`], through LND's `peer_address`.
 //! * `service` combines these parts, `run` adds the listeners, and `config` loads `proxy.toml`.
 //! * `cln` configures a Core Lightning node in the place of LND. [`muxd_cln::backend`] then serves LND's calls.
 //! * `setup` writes `proxy.toml`, the credentials and the join file. `connection_check` tries them on the node.
@@ -40,7 +41,9 @@ mod journal_api;
 mod left_journal;
 mod listener;
 mod listener_tls;
+mod onion_messages;
 mod passthrough;
+mod peer_address;
 mod routing;
 mod run;
 mod service;

@@ -99,8 +99,10 @@ impl Proxy {
         let has_cluster = config.cluster.is_some();
         let firewall = FirewallSetup::load(&config.lnd.firewall, has_cluster);
         let journal = config.lnd.journal.as_ref().map(|journal| Journal::in_directory(journal, stop.clone()));
+        let dialer = lnd.0.clone();
         let service = Service::start(lnd, &config.interceptors, has_cluster, firewall, journal, stop.clone())
             .with_remote_unlock(config.lnd.allow_remote_unlock)
+            .with_onion_messages(&config.lnd, dialer, &stop)
             .with_sending(config.lnd.sending.clone());
         let pages = http_server::serve(http, metrics, service.slot_status());
         let pages = pages.map_err(|error| ProxyError::Listen(config.metrics.listen, error))?;

@@ -1,12 +1,13 @@
 //! The proxy's logic without its listeners, so that the simulation can supply its own.
 
-use super::config::Interceptor;
+use super::config::{Interceptor, LndConfig};
 use super::console::with_console;
 use super::firewall::{FirewallHandle, FirewallSetup};
 use super::held_calls::HeldCalls;
 use super::journal::{Journal, MemoryJournalDisk};
 use super::journal_api;
 use super::listener::ListenerKind;
+use super::onion_messages::{self, OnionMessages};
 use super::passthrough::{self, Passthrough};
 use super::routing::WaitPolicy;
 use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
@@ -25,6 +26,7 @@ pub struct Service {
     passthrough: Passthrough,
     firewall: FirewallHandle,
     journal: Option<Arc<Journal>>,
+    onion_messages: Option<Arc<OnionMessages>>,
     pub(super) held_calls: HeldCalls,
     has_cluster: bool,
     serves_others: bool,
@@ -98,6 +100,7 @@ impl Service {
             passthrough,
             firewall,
             journal,
+            onion_messages: None,
             held_calls: HeldCalls::default(),
             has_cluster,
             serves_others: !interceptors.is_empty(),
@@ -116,6 +119,17 @@ impl Service {
         self
     }
 
+    /// Lets replicas exchange onion messages through the node.
+    pub(super) fn with_onion_messages(
+        mut self,
+        config: &LndConfig,
+        lnd: LocalLnd,
+        stop: &CancellationToken,
+    ) -> Self {
+        self.onion_messages = Some(Arc::new(OnionMessages::new(config, lnd, self.slot.clone(), stop)));
+        self
+    }
+
     /// Lets replicas start no more payments with the proxy's macaroon.
     pub(super) fn close_cap(&self) {
         self.passthrough.cap.iter().for_each(|cap| cap.close());
@@ -131,6 +145,8 @@ impl Service {
         let routes = passthrough::router(self.slot.clone(), (side, self.serves_others), passthrough);
         let journal = self.journal.clone().filter(|_| side == ListenerKind::Cluster);
         let routes = routes.merge(journal_api::routes(journal, self.slot.clone()));
+        let messages = self.onion_messages.clone().filter(|_| side == ListenerKind::Cluster);
+        let routes = routes.merge(onion_messages::routes(messages, self.slot.clone()));
         routes.merge(self.firewall.routes(side == ListenerKind::Cluster)).into()
     }
 
@@ -139,8 +155,9 @@ impl Service {
         with_console(self.firewall.routes(false), self.firewall.clone()).into()
     }
 
-    /// Releases LND's interceptor slot permanently.
+    /// Releases LND's interceptor slot and the peer connection permanently.
     pub(super) async fn resign(&self) {
+        self.onion_messages.iter().for_each(|messages| messages.messenger.resign());
         self.slot.resign().await;
     }
 

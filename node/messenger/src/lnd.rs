@@ -1,0 +1,125 @@
+//! Exchanges onion messages with LND as one of its peers.
+
+#[cfg(test)]
+mod tests;
+
+use crate::node::{MessageConnection, MessageNode, NodeProblem};
+use crate::peer::{Peer, PeerError};
+use async_trait::async_trait;
+use futures::future::BoxFuture;
+use muxd_offers::message::OnionMessage;
+use secp256k1::{PublicKey, SecretKey};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+/// A little less than the default of LND's `protocol.onion-msg-peer-kbps`.
+const BYTES_PER_SECOND: u32 = 60_000;
+
+/// How long the sender of a probe stays connected, because LND discards the waiting messages of a peer that leaves.
+const STRANGER_STAY: Duration = Duration::from_millis(750);
+
+const NO_FEATURE: &str = "LND does not support onion messages: upgrade it to 0.21 or later, and remove \
+    protocol.no-onion-messages from lnd.conf";
+const NO_SLOT: &str = "LND refuses new peers without a channel, probably because its slots for them are full: raise \
+    num-restricted-slots in lnd.conf, and restart LND";
+const NO_RELAY: &str = "LND does not relay onion messages from peers without a channel: set \
+    protocol.onion-msg-relay-all=true in lnd.conf, and restart LND. If it is set, raise protocol.onion-msg-global-kbps";
+const CLOSED: &str = "the proxy lost its peer connection to LND and is reconnecting: if this continues, check LND's log, \
+    and that only one proxy uses this LND";
+
+/// An LND, reached on its port for Lightning peers.
+pub struct LndNode {
+    address: String,
+    node_id: Box<dyn Fn() -> BoxFuture<'static, Result<PublicKey, NodeProblem>> + Send + Sync>,
+    /// The sender of all of this process's probes, because LND keeps a record of each peer that it has seen.
+    stranger_key: SecretKey,
+}
+
+impl LndNode {
+    /// Describes the LND at `host:port`. It calls `node_id` before each connection, and does not connect if that fails.
+    pub fn new<F>(address: String, node_id: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<PublicKey, NodeProblem>> + Send + 'static,
+    {
+        let stranger_key = SecretKey::new(&mut secp256k1::rand::thread_rng());
+        Self { address, node_id: Box::new(move || Box::pin(node_id())), stranger_key }
+    }
+}
+
+#[async_trait]
+impl MessageNode for LndNode {
+    async fn connect(
+        &self,
+        transport_key: SecretKey,
+        inbox: mpsc::Sender<OnionMessage>,
+    ) -> Result<Box<dyn MessageConnection>, NodeProblem> {
+        let node_id = (self.node_id)().await?;
+        let peer = Peer::new(transport_key, move |_, message| drop(inbox.try_send(message)));
+        peer.connect(node_id, &self.address).await.map_err(|error| explain(&error, &self.address))?;
+        if !peer.takes_messages(node_id) {
+            return Err(NodeProblem(NO_FEATURE.to_owned()));
+        }
+        Ok(Box::new(LndConnection {
+            peer,
+            node_id,
+            address: self.address.clone(),
+            stranger_key: self.stranger_key,
+        }))
+    }
+}
+
+struct LndConnection {
+    peer: Peer,
+    node_id: PublicKey,
+    address: String,
+    stranger_key: SecretKey,
+}
+
+#[async_trait]
+impl MessageConnection for LndConnection {
+    fn node_id(&self) -> PublicKey {
+        self.node_id
+    }
+
+    async fn send(&self, message: OnionMessage) -> Result<(), NodeProblem> {
+        self.peer.send(self.node_id, &message).map_err(|error| explain(&error, &self.address))
+    }
+
+    async fn send_as_stranger(&self, message: OnionMessage) -> Result<(), NodeProblem> {
+        let stranger = Peer::without_inbox(self.stranger_key);
+        let connected = stranger.connect(self.node_id, &self.address).await;
+        let sent = connected.and_then(|()| stranger.send(self.node_id, &message));
+        sent.map_err(|error| explain(&error, &self.address))?;
+        tokio::spawn(async move {
+            sleep(STRANGER_STAY).await;
+            drop(stranger);
+        });
+        Ok(())
+    }
+
+    fn silence_advice(&self) -> String {
+        NO_RELAY.to_owned()
+    }
+
+    fn bytes_per_second(&self) -> u32 {
+        BYTES_PER_SECOND
+    }
+
+    async fn closed(&self) -> NodeProblem {
+        self.peer.disconnected(self.node_id).await;
+        NodeProblem(CLOSED.to_owned())
+    }
+}
+
+fn explain(error: &PeerError, address: &str) -> NodeProblem {
+    NodeProblem(match error {
+        PeerError::Io(_) | PeerError::WrongNode => format!(
+            "the proxy cannot connect to LND as a peer at {address}: {error}: set lnd.peer_address in proxy.toml to \
+             a listen address from lnd.conf, and do not use nolisten"
+        ),
+        PeerError::Refused => NO_SLOT.to_owned(),
+        PeerError::NotConnected => CLOSED.to_owned(),
+        PeerError::Congested | PeerError::Malformed => format!("cannot give LND an onion message: {error}"),
+    })
+}

@@ -1,0 +1,240 @@
+//! The messenger with a fake node, in paused time.
+
+use super::*;
+use crate::node::{MessageConnection, NodeProblem};
+use crate::testing::{message, public, secret};
+use crate::transport::LINGER;
+use async_trait::async_trait;
+use exchange_request::Kind::{Attach, Done, TakesRequests};
+use exchange_response::Kind;
+use mux_proto::mux::proxy::v1::MessageTransport;
+use muxd_lightning::blinding::Unblinder;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+
+const NODE: u8 = 1;
+const TRANSPORT: u8 = 2;
+const REQUESTS: u8 = 3;
+const REPLIES: u8 = 4;
+
+#[derive(Default)]
+struct NodeState {
+    connects: usize,
+    inbox: Option<mpsc::Sender<OnionMessage>>,
+    closed: CancellationToken,
+    ignores_strangers: bool,
+    refuses_strangers: bool,
+    sent: usize,
+}
+
+#[derive(Clone, Default)]
+struct FakeNode(Arc<Mutex<NodeState>>);
+
+impl FakeNode {
+    fn forward(&self, path_key: PublicKey) {
+        self.0.lock().inbox.as_ref().unwrap().try_send(message(path_key, 1_366)).unwrap();
+    }
+
+    /// The test and the messenger each have one reference, and a connection is the third.
+    fn is_connected(&self) -> bool {
+        Arc::strong_count(&self.0) > 2
+    }
+}
+
+#[async_trait]
+impl MessageNode for FakeNode {
+    async fn connect(
+        &self,
+        _: SecretKey,
+        inbox: mpsc::Sender<OnionMessage>,
+    ) -> Result<Box<dyn MessageConnection>, NodeProblem> {
+        let mut state = self.0.lock();
+        state.connects += 1;
+        state.inbox = Some(inbox);
+        state.closed = CancellationToken::new();
+        Ok(Box::new(self.clone()))
+    }
+}
+
+#[async_trait]
+impl MessageConnection for FakeNode {
+    fn node_id(&self) -> PublicKey {
+        public(NODE)
+    }
+
+    async fn send(&self, _: OnionMessage) -> Result<(), NodeProblem> {
+        self.0.lock().sent += 1;
+        Ok(())
+    }
+
+    async fn send_as_stranger(&self, probe: OnionMessage) -> Result<(), NodeProblem> {
+        if self.0.lock().refuses_strangers {
+            return Err(NodeProblem("full".into()));
+        }
+        if !self.0.lock().ignores_strangers {
+            self.forward(Unblinder::new(&secret(NODE), &probe.path_key).next_path_key());
+        }
+        Ok(())
+    }
+
+    fn silence_advice(&self) -> String {
+        "silent".into()
+    }
+
+    fn bytes_per_second(&self) -> u32 {
+        1_000
+    }
+
+    async fn closed(&self) -> NodeProblem {
+        let closed = self.0.lock().closed.clone();
+        closed.cancelled().await;
+        NodeProblem("closed".into())
+    }
+}
+
+struct Replica {
+    requests: mpsc::Sender<exchange_request::Kind>,
+    responses: ExchangeStream,
+}
+
+impl Replica {
+    async fn open(messenger: &Messenger, first: exchange_request::Kind) -> Result<Self, Code> {
+        let (requests, stream) = mpsc::channel(8);
+        requests.try_send(first).unwrap();
+        let stream = ReceiverStream::new(stream).map(|kind| Ok(ExchangeRequest { kind: Some(kind) }));
+        Ok(Self { requests, responses: messenger.exchange(stream).await.map_err(|status| status.code())? })
+    }
+
+    async fn attach(messenger: &Messenger) -> (Self, MessageTransportStatus) {
+        let mut replica = Self::open(messenger, attach(TRANSPORT)).await.unwrap();
+        let status = replica.status().await;
+        replica.requests.try_send(TakesRequests(true)).unwrap();
+        (replica, status)
+    }
+
+    async fn receive(&mut self) -> Option<Kind> {
+        timeout(2 * LINGER, self.responses.next()).await.ok()?.unwrap().unwrap().kind
+    }
+
+    async fn status(&mut self) -> MessageTransportStatus {
+        let Some(Kind::Status(status)) = self.receive().await else { panic!("expected a status") };
+        status
+    }
+
+    async fn request(&mut self) -> u64 {
+        let Some(Kind::Request(request)) = self.receive().await else { panic!("expected a request") };
+        request.id
+    }
+}
+
+fn attach(key: u8) -> exchange_request::Kind {
+    let request_path_key = public(REQUESTS).serialize().to_vec().into();
+    Attach(MessageTransport { transport_key: vec![key; 32].into(), request_path_key })
+}
+
+fn start() -> (FakeNode, Messenger) {
+    let node = FakeNode::default();
+    (node.clone(), Messenger::new(Arc::new(node), || ready(Vec::new()), &CancellationToken::new()))
+}
+
+async fn send(messenger: &Messenger, reply_to: Option<u64>) -> Result<(), Code> {
+    let request = SendMessageRequest {
+        message: Some(message(public(9), 1_366).into()),
+        reply_path_key: reply_to.map(|_| public(REPLIES).serialize().to_vec()).unwrap_or_default().into(),
+        exchange_id: reply_to.unwrap_or_default(),
+    };
+    messenger.send(request).await.map_err(|status| status.code())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_node_is_connected_only_while_replicas_need_it() {
+    let (node, messenger) = start();
+    for connects in 0..2 {
+        assert_eq!(send(&messenger, None).await, Err(Code::Unavailable));
+        assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
+        assert_eq!(node.0.lock().connects, connects);
+        let (replica, status) = Replica::attach(&messenger).await;
+        assert_eq!(status.problem, "");
+        sleep(2 * LINGER).await;
+        drop(replica);
+        sleep(LINGER / 2).await;
+        assert!(node.is_connected());
+        sleep(LINGER).await;
+        assert!(!node.is_connected());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_survives_an_outage_a_crash_and_a_pause() {
+    let (node, messenger) = start();
+    drop(Replica::attach(&messenger).await);
+    node.forward(public(REQUESTS));
+    sleep(Duration::from_secs(10)).await;
+    let started_at = Instant::now();
+    let (mut crashing, _) = Replica::attach(&messenger).await;
+    let id = crashing.request().await;
+    let (mut pausing, _) = Replica::attach(&messenger).await;
+    drop(crashing);
+    assert_eq!((pausing.request().await, started_at.elapsed()), (id, Duration::ZERO));
+    let (mut working, _) = Replica::attach(&messenger).await;
+    assert_eq!((working.request().await, started_at.elapsed().as_secs()), (id, 1));
+    working.requests.try_send(Done(id)).unwrap();
+    assert_eq!(Replica::attach(&messenger).await.0.receive().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_status_follows_the_self_test_and_the_connection() {
+    let (node, messenger) = start();
+    node.0.lock().ignores_strangers = true;
+    let (mut replica, status) = Replica::attach(&messenger).await;
+    assert_eq!(status.problem, "silent");
+    node.0.lock().ignores_strangers = false;
+    assert_eq!(replica.status().await.problem, "");
+    node.0.lock().refuses_strangers = true;
+    let status = replica.status().await;
+    assert_eq!((status.problem, status.warnings), (String::new(), vec!["full".to_owned()]));
+    node.0.lock().closed.cancel();
+    assert_eq!(replica.status().await.problem, "closed");
+    assert_eq!(send(&messenger, None).await, Err(Code::Unavailable));
+    assert_eq!(replica.status().await.problem, "full");
+    assert_eq!(node.0.lock().connects, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_gets_its_reply_when_answers_have_used_up_the_rate() {
+    let (node, messenger) = start();
+    let (mut replica, status) = Replica::attach(&messenger).await;
+    for expected in [Ok(()), Ok(()), Err(Code::ResourceExhausted)] {
+        assert_eq!(send(&messenger, None).await, expected);
+    }
+    assert_eq!(send(&messenger, Some(0)).await, Err(Code::Unavailable));
+    assert_eq!(send(&messenger, Some(status.exchange_id)).await, Ok(()));
+    assert_eq!(node.0.lock().sent, 3);
+    node.forward(public(REPLIES));
+    assert!(matches!(replica.receive().await, Some(Kind::Reply(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proxy_that_has_handed_over_never_connects_again() {
+    let (node, messenger) = start();
+    let (mut replica, _) = Replica::attach(&messenger).await;
+    messenger.resign();
+    assert_eq!(replica.responses.next().await.unwrap().unwrap_err().code(), Code::Unavailable);
+    assert_eq!(Replica::open(&messenger, attach(TRANSPORT)).await.err(), Some(Code::Unavailable));
+    sleep(Duration::from_secs(10)).await;
+    assert!(!node.is_connected());
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_keys_and_a_second_cluster_are_refused() {
+    let (_, messenger) = start();
+    for first in [Done(1), attach(0)] {
+        assert_eq!(Replica::open(&messenger, first).await.err(), Some(Code::InvalidArgument));
+    }
+    let first_cluster = Replica::attach(&messenger).await;
+    assert_eq!(Replica::open(&messenger, attach(9)).await.err(), Some(Code::FailedPrecondition));
+    drop(first_cluster);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(Replica::open(&messenger, attach(9)).await.unwrap().status().await.problem, "");
+}

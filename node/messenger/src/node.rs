@@ -1,0 +1,49 @@
+//! What the transport needs from a front node.
+
+use async_trait::async_trait;
+use muxd_offers::message::OnionMessage;
+use secp256k1::{PublicKey, SecretKey};
+use tokio::sync::mpsc;
+
+/// Why a front node does not relay onion messages, and what the operator can do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct NodeProblem(pub String);
+
+/// A front node that relays onion messages.
+#[async_trait]
+pub trait MessageNode: Send + Sync {
+    /// Starts receiving the messages that the node forwards to `transport_key`. They are dropped while `inbox` is full.
+    async fn connect(
+        &self,
+        transport_key: SecretKey,
+        inbox: mpsc::Sender<OnionMessage>,
+    ) -> Result<Box<dyn MessageConnection>, NodeProblem>;
+}
+
+/// A connection to a front node. Dropping it disconnects. Every future may be dropped before it completes.
+#[async_trait]
+pub trait MessageConnection: Send + Sync {
+    /// Returns the front node's public key.
+    fn node_id(&self) -> PublicKey;
+
+    /// Gives the node a message whose first hop is that node.
+    async fn send(&self, message: OnionMessage) -> Result<(), NodeProblem>;
+
+    /// Gives the node the self-test's probe, as a payer without a channel would.
+    async fn send_as_stranger(&self, message: OnionMessage) -> Result<(), NodeProblem>;
+
+    /// Returns whether the probe arrives in the inbox. If not, the result of [`Self::send_as_stranger`] is the whole test.
+    fn returns_probe(&self) -> bool {
+        true
+    }
+
+    /// Returns the likely cause and the remedy if the probe did not arrive.
+    fn silence_advice(&self) -> String;
+
+    /// Returns the rate at which the node accepts messages from [`Self::send`], in bursts of three seconds.
+    fn bytes_per_second(&self) -> u32;
+
+    /// Waits until the connection is lost.
+    async fn closed(&self) -> NodeProblem;
+}

@@ -1,0 +1,92 @@
+//! Rate limits. Times come from a monotonic clock.
+
+use std::time::Duration;
+
+/// The bytes of an `onion_message` before its packet: the type, the path key and the length.
+const HEADER_BYTES: usize = 37;
+
+/// How long an answer to a stranger may wait for its turn. It is shorter than the delay before a redelivery.
+const ANSWER_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// How long a client's message may wait. Strangers cannot take the turns beyond [`ANSWER_WAIT_MAX`].
+const CLIENT_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// A token bucket that can go into debt.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Bucket {
+    per_second: u32,
+    burst: Duration,
+    full_at: Duration,
+}
+
+impl Bucket {
+    /// Creates a full bucket that holds the tokens of the period `burst`.
+    pub(crate) fn new(per_second: u32, burst: Duration) -> Self {
+        Self { per_second: per_second.max(1), burst, full_at: Duration::ZERO }
+    }
+
+    /// Takes tokens if they are available within `wait_max`, and returns how long to wait for them.
+    pub(crate) fn take(&mut self, tokens: usize, wait_max: Duration, now: Duration) -> Option<Duration> {
+        let full_at = self.full_at.max(now) + Duration::from_secs(tokens as u64) / self.per_second;
+        let wait = full_at.saturating_sub(now + self.burst);
+        if wait > wait_max {
+            return None;
+        }
+        self.full_at = full_at;
+        Some(wait)
+    }
+}
+
+/// Keeps outgoing messages below the limits at which a node silently drops them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SendPace {
+    bytes: Bucket,
+    /// Allows bursts of 20, because LND starts to drop when 40 messages of one peer are waiting.
+    messages: Bucket,
+}
+
+impl SendPace {
+    pub(crate) fn new(bytes_per_second: u32) -> Self {
+        Self {
+            bytes: Bucket::new(bytes_per_second, Duration::from_secs(3)),
+            messages: Bucket::new(400, Duration::from_millis(50)),
+        }
+    }
+
+    /// Reserves a turn for a packet, and returns how long to wait for it.
+    pub(crate) fn reserve(&mut self, bytes: usize, is_for_client: bool, now: Duration) -> Option<Duration> {
+        let wait_max = if is_for_client { CLIENT_WAIT_MAX } else { ANSWER_WAIT_MAX };
+        let mut after = *self;
+        let for_bytes = after.bytes.take(HEADER_BYTES + bytes, wait_max, now)?;
+        let for_message = after.messages.take(1, wait_max, now)?;
+        *self = after;
+        Some(for_bytes.max(for_message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_answers_keeps_to_the_rate_and_leaves_turns_for_clients() {
+        let (mut pace, mut sent) = (SendPace::new(50_000), 0);
+        for now in (0..10_000).map(Duration::from_millis) {
+            if let Some(wait) = pace.reserve(2_000 - HEADER_BYTES, false, now) {
+                sent += 2_000;
+                assert!(sent <= 150_000 + 50 * (now + wait).as_millis());
+            }
+        }
+        assert!(sent >= 650_000, "{sent}");
+        let now = Duration::from_secs(10);
+        assert_eq!(pace.reserve(32_834, false, now), None);
+        assert!(pace.reserve(32_834, true, now).is_some());
+    }
+
+    #[test]
+    fn a_burst_of_small_messages_is_spread_out() {
+        let mut pace = SendPace::new(50_000);
+        let waits = (0..60).map(|_| pace.reserve(100, false, Duration::ZERO).unwrap());
+        assert_eq!(waits.filter(Duration::is_zero).count(), 20);
+    }
+}

@@ -1,0 +1,57 @@
+//! The address at which LND listens for Lightning peers.
+
+use muxd_common::config::Problem;
+use muxd_common::input::address::Address;
+
+const PEER_PORT: u16 = 9_735;
+
+/// Returns the default of `lnd.peer_address` for the `host:port` of LND's gRPC listener.
+pub(crate) fn default_for(grpc: &str) -> String {
+    format!("{}:{PEER_PORT}", grpc.rsplit_once(':').map_or(grpc, |(host, _)| host))
+}
+
+/// Converts `lnd.peer_address` to `host:port`. It also accepts a node URI, and the forms of `listen` in lnd.conf.
+pub(crate) fn parse(text: &str, grpc: &str) -> Result<String, Problem> {
+    let problem = |wrong: &str| {
+        Problem::new(
+            "lnd.peer_address",
+            wrong,
+            "use a listen address from lnd.conf, such as \"127.0.0.1:9735\"",
+        )
+    };
+    let text = text.rsplit_once('@').map_or(text, |(_, address)| address).trim();
+    let text = match (text.strip_prefix(':').unwrap_or(text).parse::<u32>(), grpc.rsplit_once(':')) {
+        (Ok(port), Some((host, _))) => format!("{host}:{port}"),
+        _ => text.to_owned(),
+    };
+    let address = Address::parse(&text, Some(PEER_PORT)).map_err(|error| problem(&error.wrong))?.to_string();
+    if address == grpc {
+        return Err(problem("this is LND's gRPC address"));
+    }
+    if address.contains(".onion:") {
+        return Err(problem("the proxy does not connect through Tor"));
+    }
+    Ok(address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_forms_that_lnd_shows_are_understood() {
+        assert_eq!(default_for("[::1]:10009"), "[::1]:9735");
+        let uri = format!("{}@lnd:9736", "02".repeat(33));
+        for text in ["lnd:9736", " :9736 ", "9736", uri.as_str()] {
+            assert_eq!(parse(text, "lnd:10009").unwrap(), "lnd:9736");
+        }
+        assert_eq!(parse("other", "lnd:10009").unwrap(), "other:9735");
+    }
+
+    #[test]
+    fn unusable_addresses_are_refused() {
+        for text in ["", "lnd:10009", "70000", "lnd:port", "abc.onion"] {
+            assert_eq!(parse(text, "lnd:10009").unwrap_err().key, "lnd.peer_address", "{text}");
+        }
+    }
+}
