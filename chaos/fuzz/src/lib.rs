@@ -4,11 +4,18 @@
 //! run seeded mutations of these; `.ci/run fuzz` runs libFuzzer.
 
 pub mod backup;
+pub mod blinded_htlc;
+pub mod invoice;
+pub mod invoice_request;
 pub mod journal;
 pub mod macaroon;
+pub mod offer;
 pub mod onion;
+pub mod onion_message;
+mod payee;
 pub mod plugin;
 pub mod rest;
+pub mod wrapper;
 
 /// A fuzz target.
 pub struct Target {
@@ -21,13 +28,19 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 6] = [
+pub const TARGETS: [Target; 12] = [
     Target { name: "backup", run: backup::run, seeds: backup::seeds },
+    Target { name: "blinded_htlc", run: blinded_htlc::run, seeds: blinded_htlc::seeds },
+    Target { name: "invoice", run: invoice::run, seeds: invoice::seeds },
+    Target { name: "invoice_request", run: invoice_request::run, seeds: invoice_request::seeds },
     Target { name: "journal", run: journal::run, seeds: journal::seeds },
     Target { name: "macaroon", run: macaroon::run, seeds: macaroon::seeds },
+    Target { name: "offer", run: offer::run, seeds: offer::seeds },
     Target { name: "onion", run: onion::run, seeds: onion::seeds },
+    Target { name: "onion_message", run: onion_message::run, seeds: onion_message::seeds },
     Target { name: "plugin", run: plugin::run, seeds: plugin::seeds },
     Target { name: "rest", run: rest::run, seeds: rest::seeds },
+    Target { name: "wrapper", run: wrapper::run, seeds: wrapper::seeds },
 ];
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The payer's side of BOLT 4: builds onions and decodes failures. Used only in simulations and tests. Payloads are not
-//! validated, so tests can send invalid ones.
+//! The payer's side of BOLT 4: builds onions and decodes failures. Only simulations and tests build payment onions.
+//! Payloads are not validated, so tests can send invalid ones.
 
 use super::cipher::{self, KeyType};
 use super::failure_key::FailureKey;
@@ -95,30 +95,45 @@ pub fn build_onion(
     hops: &[(PublicKey, Vec<u8>)],
     hash: &PaymentHash,
 ) -> Result<Onion, OnionError> {
-    let total = hops.iter().map(|(_, payload)| payload.len() + HMAC_BYTES).sum::<usize>();
-    if hops.is_empty() || total > HOP_PAYLOADS_BYTES {
+    let (packet, shared_secrets) = build_sized(session_key, hops, &hash.0, HOP_PAYLOADS_BYTES)?;
+    Ok(Onion { packet: packet.try_into().map_err(|_| OnionError::DoesNotFit)?, shared_secrets })
+}
+
+/// Returns the bytes that the hops occupy in a packet.
+pub(super) fn occupied_bytes(hops: &[(PublicKey, Vec<u8>)]) -> usize {
+    hops.iter().map(|(_, payload)| payload.len() + HMAC_BYTES).sum()
+}
+
+/// Builds a packet with `capacity` bytes of hop payloads. Also returns each hop's shared secret.
+pub(super) fn build_sized(
+    session_key: &SecretKey,
+    hops: &[(PublicKey, Vec<u8>)],
+    associated_data: &[u8],
+    capacity: usize,
+) -> Result<(Vec<u8>, Vec<[u8; 32]>), OnionError> {
+    if hops.is_empty() || occupied_bytes(hops) > capacity {
         return Err(OnionError::DoesNotFit);
     }
     let shared_secrets = shared_secrets(session_key, hops.iter().map(|(key, _)| key))?;
-    let filler = filler(hops, &shared_secrets);
-    let mut payloads = vec![0; HOP_PAYLOADS_BYTES];
+    let filler = filler(hops, &shared_secrets, capacity);
+    let mut payloads = vec![0; capacity];
     let session_bytes = Zeroizing::new(session_key.secret_bytes());
     cipher::xor_stream(&cipher::derive(KeyType::Pad, &session_bytes), &mut payloads);
     let mut hmac = [0; HMAC_BYTES];
     for (at, ((_, payload), shared)) in hops.iter().zip(&shared_secrets).enumerate().rev() {
         let size = payload.len() + HMAC_BYTES;
-        payloads.copy_within(..HOP_PAYLOADS_BYTES - size, size);
+        payloads.copy_within(..capacity - size, size);
         payloads[..payload.len()].copy_from_slice(payload);
         payloads[payload.len()..size].copy_from_slice(&hmac);
         cipher::xor_stream(&cipher::derive(KeyType::Rho, shared), &mut payloads);
         if at + 1 == hops.len() {
-            payloads[HOP_PAYLOADS_BYTES - filler.len()..].copy_from_slice(&filler);
+            payloads[capacity - filler.len()..].copy_from_slice(&filler);
         }
         let mu = cipher::derive(KeyType::Mu, shared);
-        hmac = cipher::mac(mu.as_slice(), &[&payloads, &hash.0]);
+        hmac = cipher::mac(mu.as_slice(), &[&payloads, associated_data]);
     }
     let packet = assemble(&session_key.public_key(SECP256K1), &payloads, &hmac);
-    Ok(Onion { packet, shared_secrets })
+    Ok((packet, shared_secrets))
 }
 
 /// Derives the secret that the payer shares with each hop.
@@ -162,13 +177,13 @@ pub fn read_failure(shared_secrets: &[[u8; 32]], packet: &[u8]) -> Option<Receiv
 
 /// Computes the BOLT 4 filler: the padding that the forwarding hops append and that the final hop sees after its
 /// payload.
-fn filler(hops: &[(PublicKey, Vec<u8>)], shared_secrets: &[[u8; 32]]) -> Vec<u8> {
+fn filler(hops: &[(PublicKey, Vec<u8>)], shared_secrets: &[[u8; 32]], capacity: usize) -> Vec<u8> {
     let mut filler: Vec<u8> = Vec::new();
     let forwarding = hops.len().saturating_sub(1);
     for ((_, payload), shared) in hops.iter().zip(shared_secrets).take(forwarding) {
         let size = payload.len() + HMAC_BYTES;
-        let start = HOP_PAYLOADS_BYTES - filler.len();
-        let mut stream = vec![0; HOP_PAYLOADS_BYTES + size];
+        let start = capacity - filler.len();
+        let mut stream = vec![0; capacity + size];
         cipher::xor_stream(&cipher::derive(KeyType::Rho, shared), &mut stream);
         filler.resize(filler.len() + size, 0);
         for (byte, pad) in filler.iter_mut().zip(&stream[start..]) {

@@ -1,6 +1,70 @@
 //! Strict parsing and encoding of BOLT 1 TLV streams.
 
 use super::payload::{PayloadError, PayloadFault};
+use std::collections::BTreeMap;
+
+/// The records of a TLV stream, by type. A stream has only one valid encoding, so decoding loses nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TlvStream(BTreeMap<u64, Vec<u8>>);
+
+impl TlvStream {
+    /// Returns `None` unless the types increase, and all records are complete and minimally encoded.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut reader, mut records) = (TlvReader::new(bytes, 0), BTreeMap::new());
+        while let Some(record) = reader.next().ok()? {
+            records.insert(record.tlv_type, record.value.to_vec());
+        }
+        Some(Self(records))
+    }
+
+    /// Returns the stream's bytes.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for (tlv_type, value) in &self.0 {
+            write_record(&mut bytes, *tlv_type, value);
+        }
+        bytes
+    }
+
+    /// Returns the value of a record.
+    #[must_use]
+    pub fn get(&self, tlv_type: u64) -> Option<&[u8]> {
+        self.0.get(&tlv_type).map(Vec::as_slice)
+    }
+
+    /// Returns the types in increasing order.
+    pub fn types(&self) -> impl Iterator<Item = u64> {
+        self.0.keys().copied()
+    }
+
+    /// Adds or replaces a record.
+    #[must_use]
+    pub fn with(self, tlv_type: u64, value: impl Into<Vec<u8>>) -> Self {
+        self.with_optional(tlv_type, Some(value))
+    }
+
+    /// Adds or replaces a record if there is a value.
+    #[must_use]
+    pub fn with_optional(mut self, tlv_type: u64, value: Option<impl Into<Vec<u8>>>) -> Self {
+        self.0.extend(value.map(|value| (tlv_type, value.into())));
+        self
+    }
+
+    /// Adds or replaces a truncated integer if there is a value.
+    #[must_use]
+    pub fn with_number(self, tlv_type: u64, value: Option<u64>) -> Self {
+        self.with_optional(tlv_type, value.map(truncated_bytes))
+    }
+
+    /// Keeps only the records whose type `is_kept`.
+    #[must_use]
+    pub fn only(mut self, is_kept: impl Fn(u64) -> bool) -> Self {
+        self.0.retain(|tlv_type, _| is_kept(*tlv_type));
+        self
+    }
+}
 
 pub(super) struct TlvRecord<'a> {
     pub(super) tlv_type: u64,
