@@ -3,7 +3,7 @@
 use crate::dispatch::{Dispatcher, dispatch};
 use crate::handlers::{
     AddressApi, ApplicationApi, BooksApi, Cluster, ConsoleApi, Context, FirewallApi, Invoices, JoinApi,
-    LedgerApi, LnmuxService, RouteHints, SendingApi, Webhooks, add_lnd_services, answer_elsewhere,
+    LedgerApi, LnmuxService, OfferApi, RouteHints, SendingApi, Webhooks, add_lnd_services, answer_elsewhere,
 };
 use crate::instrument::InstrumentLayer;
 use crate::rest::connection::Http1;
@@ -19,6 +19,7 @@ use mux_proto::mux::v1::inspection_service_server::InspectionServiceServer;
 use mux_proto::mux::v1::invoice_service_server::InvoiceServiceServer;
 use mux_proto::mux::v1::join_service_server::JoinServiceServer;
 use mux_proto::mux::v1::ledger_service_server::LedgerServiceServer;
+use mux_proto::mux::v1::offer_service_server::OfferServiceServer;
 use mux_proto::mux::v1::paying_node_service_server::PayingNodeServiceServer;
 use mux_proto::mux::v1::route_hint_service_server::RouteHintServiceServer;
 use mux_proto::mux::v1::sending_service_server::SendingServiceServer;
@@ -104,6 +105,7 @@ fn reflection() -> Result<Routes, String> {
         .with_service_name("mux.v1.InvoiceService")
         .with_service_name("mux.v1.LedgerService")
         .with_service_name("mux.v1.JoinService")
+        .with_service_name("mux.v1.OfferService")
         .with_service_name("mux.v1.PayingNodeService")
         .with_service_name("mux.v1.RouteHintService")
         .with_service_name("mux.v1.SendingService")
@@ -136,6 +138,7 @@ fn add_services(routes: Routes, context: Arc<Context>) -> axum::Router {
         .add_service(FirewallServiceServer::new(FirewallApi(Arc::clone(&context))))
         .add_service(RouteHintServiceServer::new(RouteHints(Arc::clone(&context))))
         .add_service(JoinServiceServer::new(JoinApi(Arc::clone(&context))))
+        .add_service(OfferServiceServer::new(OfferApi(Arc::clone(&context))))
         .add_service(PayingNodeServiceServer::new(SendingApi(Arc::clone(&context))))
         .add_service(SendingServiceServer::new(SendingApi(Arc::clone(&context))))
         .add_service(InvoiceServiceServer::new(Invoices(Arc::clone(&context))));

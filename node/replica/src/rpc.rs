@@ -30,6 +30,7 @@ pub(crate) const OPERATE: &[RequiredPermission] = &[("info", "write"), ("offchai
 pub(crate) const CREATE_TICKET: &str = "/mux.v1.ConsoleService/CreateLoginTicket";
 pub(crate) const LOGIN: &str = "/mux.v1.ConsoleService/Login";
 pub(crate) const GET_SESSION: &str = "/mux.v1.ConsoleService/GetSession";
+const FETCH_INVOICE: &str = "/mux.v1.OfferService/FetchInvoice";
 
 /// Every RPC that a replica serves, except gRPC health checks and reflection.
 pub const RPCS: &[Rpc] = &[
@@ -93,6 +94,13 @@ pub const RPCS: &[Rpc] = &[
         .unlimited()
         .audited()
         .post("/mux/v1/invoice/cancel"),
+    scoped("/mux.v1.OfferService/CreateOffer", WRITE_INVOICES).audited().post("/mux/v1/offers"),
+    scoped("/mux.v1.OfferService/ListOffers", READ_INVOICES).get("/mux/v1/offers"),
+    scoped("/mux.v1.OfferService/DisableOffer", WRITE_INVOICES).audited().post("/mux/v1/offers/disable"),
+    scoped("/mux.v1.OfferService/EnableOffer", WRITE_INVOICES).audited().post("/mux/v1/offers/enable"),
+    rpc("/mux.v1.OfferService/CheckOfferPaths", OVERVIEW).get("/mux/v1/offers/paths"),
+    // The handler requires a macaroon that may pay. A refusal costs no money.
+    Rpc { is_limited: true, ..payment(FETCH_INVOICE) }.post("/mux/v1/offers/fetch"),
     scoped("/mux.v1.ClusterService/GetStatus", INFO).get("/mux/v1/status").without_quorum(),
     granted(Administration, "/mux.v1.ClusterService/ListMembers", INFO).without_quorum(),
     granted(Administration, "/mux.v1.ClusterService/ListFrontNodes", INFO).without_quorum(),
@@ -452,7 +460,11 @@ mod tests {
                 !path.starts_with("/mux.") && (path.contains("Payment") || path.contains("/SendToRoute"));
             let is_login = [CREATE_TICKET, LOGIN, GET_SESSION].contains(path);
             assert_eq!(permissions.is_none(), path.starts_with("/lnrpc.State/"), "{path}");
-            assert_eq!(*permissions == Some(ANY_MACAROON), is_payment || is_login, "{path}");
+            assert_eq!(
+                *permissions == Some(ANY_MACAROON),
+                is_payment || is_login || *path == FETCH_INVOICE,
+                "{path}"
+            );
         }
     }
 }

@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 use tonic::{Request, Response};
 
-const KEY_BYTES_MAX: usize = 64;
+pub(super) const KEY_BYTES_MAX: usize = 64;
 
 /// The minimum time until a new stored invoice expires, in seconds. Its timestamp is rounded down, and comes from a log
 /// time that can be a second old.
@@ -249,7 +249,7 @@ impl Context {
     /// Returns the current Unix time in seconds for a new invoice. Expiry is based on log time. With a quorum, log time
     /// is accurate to about a second even if this replica's clock is wrong. Without a quorum, log time stalls and the
     /// local clock is the better estimate.
-    fn now_secs(&self) -> u64 {
+    pub(super) fn now_secs(&self) -> u64 {
         let (log_ms, wall_ms) = (self.read_cluster(State::time_ms), self.wiring.clock.wall_ms());
         let quorum = self.consensus.status().borrow().quorum;
         (if quorum && log_ms > 0 { log_ms } else { wall_ms.max(log_ms) }) / 1_000

@@ -26,6 +26,7 @@ use muxd_replica::grpc_timeout::parse_timeout;
 use muxd_replica::joined::JoinedMacaroons;
 use muxd_replica::link::{LinkStatus, Links};
 use muxd_replica::lnurl::{AddressDirectory, Payees};
+use muxd_replica::offers::OfferMessenger;
 use muxd_replica::sending::Sender;
 use muxd_replica::webhook::LatestFailures;
 use muxd_replica::zones::Zones;
@@ -35,7 +36,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{Mutex, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
@@ -57,6 +58,9 @@ const DRAINS_QUEUED_MAX: usize = 1;
 
 /// The number of characters of an unknown name that an error repeats.
 const NAME_SHOWN_MAX: usize = 64;
+
+/// The most concurrent `FetchInvoice` calls of one scope. The replica allows four times as many.
+pub(super) const FETCHES_MAX: usize = 16;
 
 /// A callback that returns the status of this replica's links. The list is empty while there are no links.
 pub type LinkView = Arc<dyn Fn() -> Vec<LinkStatus> + Send + Sync>;
@@ -89,6 +93,7 @@ pub struct Context {
     /// The event reader that the scope's subscriptions of the LND-compatible API share.
     pub(super) feed: InvoiceEventFeed,
     payment_history: Arc<Mutex<PaymentHistory>>,
+    pub(super) own_fetches: Semaphore,
 }
 
 /// The state that the calls of all scopes share.
@@ -120,6 +125,9 @@ pub struct SharedContext {
     pub webhook_failures: OnceLock<LatestFailures>,
     #[doc(hidden)]
     pub sender: Arc<Sender>,
+    /// Unset if only the API runs.
+    pub(super) offers: OnceLock<Arc<OfferMessenger>>,
+    pub(super) all_fetches: Semaphore,
     /// The state of the calls that the LND-compatible API passes on to the front nodes.
     pub(super) relay: Relay,
     /// Notifies subscriptions of a lost quorum. The first subscription creates the channel.
@@ -176,6 +184,8 @@ impl Context {
             running_links: OnceLock::new(),
             joined: OnceLock::new(),
             webhook_failures: OnceLock::new(),
+            offers: OnceLock::new(),
+            all_fetches: Semaphore::new(4 * FETCHES_MAX),
             relay: Relay::default(),
             outages: OnceLock::new(),
             books_check: Arc::default(),
@@ -190,7 +200,13 @@ impl Context {
     }
 
     fn in_scope(shared: Arc<SharedContext>, scope: Scope) -> Arc<Self> {
-        Arc::new(Self { shared, scope, feed: InvoiceEventFeed::default(), payment_history: Arc::default() })
+        Arc::new(Self {
+            shared,
+            scope,
+            feed: InvoiceEventFeed::default(),
+            payment_history: Arc::default(),
+            own_fetches: Semaphore::new(FETCHES_MAX),
+        })
     }
 
     /// Creates an application's context, with empty caches.

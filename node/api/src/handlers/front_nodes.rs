@@ -6,6 +6,7 @@ pub(crate) use join::JoinApi;
 
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
+use super::offers::Dependents;
 use super::{RpcResult, view};
 use mux_proto::mux::v1 as proto;
 use mux_raft::machine::model::{
@@ -103,6 +104,9 @@ pub(super) async fn remove_front_node(
              (`muxcli htlc list --unresolved`), or use --force, which writes off their amounts"
         );
         return Err(ApiError::Precondition(why).into());
+    }
+    if !request.force {
+        context.read_cluster(|state| Dependents::of(state, context.scope(), &node)).check_removal()?;
     }
     let command = Command::RemoveFrontNode { node, force: request.force };
     context.submit(command, fresh_request(), deadline).await?;
@@ -280,5 +284,6 @@ fn info(context: &Context, state: &State, links: &[LinkStatus], front: &FrontNod
             .find(|link| link.node == front.node)
             .map_or_else(String::new, LinkStatus::text),
         kind: context.kind_of(&front.node),
+        offer_warning: Dependents::of(state, context.scope(), &front.node).warning(),
     }
 }

@@ -10,8 +10,10 @@
 //! front node is used and the client gets a warning. The node may be back when the invoice is paid, so this is better
 //! than issuing no invoice.
 
+mod blinded;
 mod explain;
 
+pub(super) use blinded::choose_for_offer;
 pub(crate) use explain::RouteHints;
 
 use super::context::Context;
@@ -40,6 +42,8 @@ pub(super) struct NodeFacts {
     zone: String,
     kind: Option<NodeKind>,
     reach: Option<Reach>,
+    /// Whether this replica is connected to the node through a proxy.
+    is_proxied: bool,
 }
 
 type FactsByNode = BTreeMap<NodePubkey, NodeFacts>;
@@ -50,7 +54,10 @@ impl Context {
             Some(links) => links
                 .views()
                 .into_iter()
-                .map(|one| (one.node, NodeFacts { zone: one.zone, kind: one.kind, reach: one.reach }))
+                .map(|one| {
+                    let is_proxied = one.client.is_some_and(|client| client.is_shared());
+                    (one.node, NodeFacts { zone: one.zone, kind: one.kind, reach: one.reach, is_proxied })
+                })
                 .collect(),
             None => (self.links)().iter().map(|link| (link.node, NodeFacts::of_status(link))).collect(),
         }
@@ -64,6 +71,7 @@ impl NodeFacts {
         Self {
             zone: String::new(),
             kind: None,
+            is_proxied: false,
             reach: liquidity_msat.map(|liquidity_msat| Reach { liquidity_msat, ..Reach::default() }),
         }
     }
@@ -144,13 +152,7 @@ fn choose_among(
     let interrupted = state.interrupted_front_nodes().filter(is_usable).collect();
     let last_resort = if healthy.is_empty() { all.clone() } else { Vec::new() };
     let is_healthy = !healthy.is_empty();
-    let mut chosen: Vec<&FrontNode> = Vec::new();
-    for mut tier in [healthy, interrupted, last_resort] {
-        tier.retain(|front| chosen.iter().all(|other| other.node != front.node));
-        let candidates: Vec<_> = tier.iter().map(|front| candidate(front, facts, amount)).collect();
-        let places = count.saturating_sub(chosen.len());
-        chosen.extend(select_hints(&candidates, amount, places, turn).into_iter().map(|at| tier[at]));
-    }
+    let chosen = fill([healthy, interrupted, last_resort], facts, amount, count, turn);
     let warning = if is_healthy {
         liquidity_warning(&chosen, facts, amount)
     } else {
@@ -182,6 +184,24 @@ fn choose_among(
         entry_hops,
         warnings,
     })
+}
+
+/// Selects at most `count` nodes. A tier gets only the places that the earlier ones leave.
+pub(super) fn fill<'a>(
+    tiers: impl IntoIterator<Item = Vec<&'a FrontNode>>,
+    facts: &FactsByNode,
+    amount: Msat,
+    count: usize,
+    turn: usize,
+) -> Vec<&'a FrontNode> {
+    let mut chosen: Vec<&FrontNode> = Vec::new();
+    for mut tier in tiers {
+        tier.retain(|front| chosen.iter().all(|other| other.node != front.node));
+        let candidates: Vec<_> = tier.iter().map(|front| candidate(front, facts, amount)).collect();
+        let places = count.saturating_sub(chosen.len());
+        chosen.extend(select_hints(&candidates, amount, places, turn).into_iter().map(|at| tier[at]));
+    }
+    chosen
 }
 
 fn names(nodes: &[&FrontNode]) -> String {
@@ -260,6 +280,25 @@ mod tests {
         let entry_hops = chosen([with(1), Reach { entry_hop: Some(entry), ..with(1) }]).entry_hops;
         assert_eq!(entry_hops, [(NodePubkey([2; 33]), entry)].into());
         assert_eq!(chosen([Reach { entry_hop: Some(entry), ..with(1) }; 2]).entry_hops.len(), 1);
+    }
+
+    #[test]
+    fn an_offer_gets_enough_paths_and_keeps_a_node_whose_link_moves_behind_a_proxy() {
+        let consensus = cluster();
+        consensus.commit(Command::LinkDown { node: NodePubkey([2; 33]), session: 1 }, None);
+        let named = |amount_msat, is_proxied| {
+            let known = |(number, liquidity_msat)| {
+                let reach = Some(Reach { liquidity_msat, ..Reach::default() });
+                (NodePubkey([number; 33]), NodeFacts { reach, is_proxied, ..NodeFacts::default() })
+            };
+            let facts = [(1, 400), (2, 900)].map(known).into();
+            let (hints, _) =
+                consensus.state().read(|state| choose_for_offer(state, &facts, Msat(amount_msat), 1, 0));
+            hints.iter().map(|hint| hint.node.0[0]).collect::<Vec<_>>()
+        };
+        assert_eq!(named(400, true), [2]);
+        assert_eq!(named(400, false), [1]);
+        assert_eq!(named(1_000, true), [2, 1]);
     }
 
     #[test]

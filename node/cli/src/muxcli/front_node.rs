@@ -105,7 +105,14 @@ async fn set_mode(client: &mut Client, node: &str, mode: FrontNodeMode) -> Resul
     let pub_key = pubkey(client, node).await?.0.to_vec().into();
     let request = client.request(SetFrontNodeModeRequest { pub_key, mode: mode.into() });
     let answer = client.cluster().set_front_node_mode(request).await.map_err(Failure::of_write)?.into_inner();
-    Ok(answer.front_node.unwrap_or_default())
+    let front = answer.front_node.unwrap_or_default();
+    if front.disabled && !front.offer_warning.is_empty() {
+        note(&format!(
+            "warning: the node still carries requests for offers until it stops, and {}",
+            line(&front.offer_warning)
+        ));
+    }
+    Ok(front)
 }
 
 /// Disables a front node and waits until it holds no HTLCs for the cluster.
@@ -137,9 +144,17 @@ async fn disable_and_wait(client: &mut Client, node: &str, as_json: bool) -> Res
 }
 
 async fn remove(client: &mut Client, node: &str, force: bool, as_json: bool) -> Result<String, Failure> {
-    let pub_key = pubkey(client, node).await?.0.to_vec().into();
-    let request = client.request(RemoveFrontNodeRequest { pub_key, force });
+    let key = pubkey(client, node).await?.0;
+    // A macaroon may permit the removal but not the list.
+    let listed = client.cluster().list_front_nodes(client.request(ListFrontNodesRequest {})).await;
+    let listed = listed.map(|listed| listed.into_inner().front_nodes).unwrap_or_default();
+    let request = client.request(RemoveFrontNodeRequest { pub_key: key.to_vec().into(), force });
     let answer = client.cluster().remove_front_node(request).await.map_err(Failure::of_write)?.into_inner();
+    if let Some(front) =
+        listed.iter().find(|front| front.pub_key[..] == key && !front.offer_warning.is_empty())
+    {
+        note(&format!("warning: {}", line(&front.offer_warning)));
+    }
     let open = answer.open_invoices;
     Ok(if as_json {
         json(&value!({ "removed": true, "open_invoices": open }))

@@ -16,6 +16,7 @@ use muxd_replica::joined::JoinedNet;
 use muxd_replica::link::{Links, LinksConfig};
 use muxd_replica::lnurl::{AddressDirectory, Issuer};
 use muxd_replica::macaroon::{Admission, Bakery, RevokedCredentials};
+use muxd_replica::offers::OfferMessenger;
 use muxd_replica::sending::{GuardedNet, PayingNodes};
 use muxd_replica::telemetry::Sampler;
 use muxd_replica::webhook::{self, Dispatcher};
@@ -172,6 +173,7 @@ impl Node {
             readiness.set_serving();
             let housekeeping = update_gauges_and_health(
                 Arc::clone(&context),
+                context.serve_offers(Arc::new(links.clone())),
                 clock,
                 zones,
                 api.clone(),
@@ -258,6 +260,7 @@ impl Node {
     pub async fn hand_over(&self, deadline: Instant) -> DrainReport {
         self.readiness.drain();
         self.context.sender.begin_drain();
+        self.context.drain_offers();
         self.api.set_ready(|_| false).await;
         let mut not_done = Vec::new();
         let left = || deadline.saturating_duration_since(Instant::now());
@@ -351,9 +354,10 @@ fn paying_macaroons(links: &LinksConfig, security: &Security) -> BTreeMap<NodePu
     nodes.filter_map(|paying| Some((node_of(&paying.alias)?, paying.macaroon.clone()))).collect()
 }
 
-/// Updates the gauges and the health status, and checks the outgoing payments, periodically. Never returns.
+/// Updates the gauges and the health status, and checks the outgoing payments and the offers, periodically. Never returns.
 async fn update_gauges_and_health(
     context: Arc<Context>,
+    offers: Arc<OfferMessenger>,
     clock: Arc<dyn Clock>,
     zones: Zones,
     api: ApiRoutes,
@@ -371,6 +375,7 @@ async fn update_gauges_and_health(
         context.record_cluster_events();
         context.record_restore_gaps();
         context.sender.tick();
+        offers.tick();
         let raft = consensus.status().borrow().clone();
         zone_gauge.record(&raft, cell.read(|state| zones.of_members(&raft, state)));
         let in_doubt = cell.read(|state| state.restored().map_or(0, |restored| restored.in_doubt.len()));

@@ -4,6 +4,7 @@
 mod backups;
 mod collect;
 mod nodes;
+mod offers;
 mod unchecked;
 
 pub(super) use collect::add_findings;

@@ -71,6 +71,12 @@ fn check_privileged(state: &State, caller: ApplicationId, command: &Command) -> 
                 let in_use = || ApiError::Exists(format!("root key {} is in use: use another id", key.id));
                 (Privilege::Baking, require(is_free, in_use))
             }
+            // Offers need no privilege.
+            ApplicationCommand::PutOffer(offer) => return require(is_own(offer.owner), closed),
+            ApplicationCommand::SetOfferDisabled { id, .. } => {
+                let owner = state.offer(id).and_then(|offer| offer.record.owner);
+                return require(is_own(owner), || ApiError::NotFound(format!("unknown offer {id}")));
+            }
             ApplicationCommand::AddWebhook(new) if is_own(new.owner) => (Privilege::Webhooks, Ok(())),
             ApplicationCommand::SetWebhookPayments { id, .. }
             | ApplicationCommand::RemovePaymentDeadLetter { id, .. } => webhook(*id),

@@ -1,7 +1,7 @@
 //! Gathers the facts for the checks, and adds their results to the overview.
 
 use super::nodes::{self, ProbedNode, ProxyProbe};
-use super::{Reports, backups, of_cluster, unchecked};
+use super::{Reports, backups, of_cluster, offers, unchecked};
 use crate::handlers::console::replicas::RESPONSE_TIMEOUT;
 use crate::handlers::context::Context;
 use futures::future::join_all;
@@ -36,6 +36,10 @@ pub(in crate::handlers::console) async fn add_findings(
         all.extend(nodes::of_proxy(node));
     }
     all.extend(nodes::of_liquidity(overview, context.config.invoices.hints));
+    if let Some(health) = context.offers.get().map(|messenger| messenger.health()) {
+        let down: Vec<_> = health.down.iter().map(|node| context.offer_path(node)).collect();
+        all.extend(offers::of_paths(&health, &down));
+    }
     all.extend(overview.last_backup_ms.and_then(|backup_ms| backups::of_age(backup_ms, since_ms, now_ms)));
     for alarm in reports.values().flat_map(|report| &report.alarms) {
         if !all.contains(alarm) {

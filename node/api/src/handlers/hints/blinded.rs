@@ -1,0 +1,39 @@
+//! Selects the front nodes for the payment paths of an offer's invoice.
+
+use super::{EntryHops, FactsByNode, candidate, fill};
+use mux_raft::machine::State;
+use mux_raft::machine::model::FrontNode;
+use mux_raft::types::Msat;
+use muxd_lightning::invoice::{Hint, Receivable};
+
+/// Each path enlarges the reply, and LND limits the bytes per second.
+const PATHS_MAX: usize = 6;
+
+/// Selects like [`super::choose`], with two differences. It exceeds `count` if that makes the amount payable. And a
+/// node whose link is moving counts as healthy behind a proxy, which holds its HTLCs meanwhile.
+pub(in crate::handlers) fn choose_for_offer(
+    state: &State,
+    facts: &FactsByNode,
+    amount: Msat,
+    count: usize,
+    turn: usize,
+) -> (Vec<Hint>, EntryHops) {
+    let is_proxied = |front: &&FrontNode| facts.get(&front.node).is_some_and(|known| known.is_proxied);
+    let (mut usable, interrupted): (Vec<_>, Vec<_>) = state.interrupted_front_nodes().partition(is_proxied);
+    usable.extend(state.healthy_front_nodes());
+    let last_resort = state.active_front_nodes().filter(|_| usable.is_empty()).collect();
+    let (tiers, count) = ([usable, interrupted, last_resort], count.min(PATHS_MAX));
+    let select = |count| fill(tiers.clone(), facts, amount, count, turn);
+    let is_enough = |nodes: &Vec<&FrontNode>| {
+        Receivable::of(nodes.iter().map(|front| candidate(front, facts, amount).liquidity_msat)).all_msat
+            >= amount.0
+    };
+    let chosen = (count..=PATHS_MAX).map(select).find(is_enough).unwrap_or_else(|| select(count));
+    (
+        chosen.iter().map(|front| Hint { node: front.node, policy: front.policy }).collect(),
+        chosen
+            .iter()
+            .filter_map(|front| Some((front.node, facts.get(&front.node)?.reach?.entry_hop?)))
+            .collect(),
+    )
+}

@@ -1,0 +1,203 @@
+//! Creates an offer, and chooses the front nodes that carry its requests.
+
+use super::{registry, view};
+use crate::handlers::add_invoice::KEY_BYTES_MAX;
+use crate::handlers::context::Context;
+use crate::handlers::error::ApiError;
+use crate::handlers::hints;
+use mux_proto::mux::v1::{CreateOfferRequest, CreateOfferResponse, Offer, OfferState};
+use mux_raft::machine::applications::ApplicationCommand;
+use mux_raft::machine::model::FrontNode;
+use mux_raft::machine::offers::{OfferRecord, PATHS_MAX};
+use mux_raft::machine::{State, level};
+use mux_raft::types::{ApplicationId, Msat, NodePubkey};
+use muxd_common::input::identifier::parse_identifier;
+use muxd_offers::offer::{self, OfferSpec};
+use tokio::time::Instant;
+
+/// With more paths, an offer's QR code is hard to scan.
+const PATHS_DEFAULT: usize = 3;
+
+const EXPIRY_YEARS_MAX: u64 = 50;
+
+/// The difference between an offer's stored lifetime and the requested one that a slow commit can explain.
+const LIFETIME_SLACK_S: u64 = 30;
+
+pub(super) async fn create(
+    context: &Context,
+    request: CreateOfferRequest,
+    deadline: Instant,
+) -> Result<CreateOfferResponse, ApiError> {
+    check_limits(&request)?;
+    let owner = context.requested_owner(&request.application).await?;
+    context.consensus.read_barrier().await?;
+    if context.read_cluster(State::feature_level) < level::OFFERS {
+        return Err(ApiError::Precondition(format!(
+            "offers need feature level {}: finish the upgrade to version {}, whose progress `muxcli status` shows",
+            level::OFFERS,
+            level::version_of(level::OFFERS)
+        )));
+    }
+    let named = context.read_cluster(|state| named_nodes(state, &request.front_nodes))?;
+    let nonce = nonce(context, &request.idempotency_key);
+    let earlier = context.read_cluster(|state| state.offer_with_nonce(owner, &nonce).cloned());
+    let (offer, is_new) = match view::checked(context, earlier.as_slice(), deadline).await.pop() {
+        Some(offer) => (offer, false),
+        None => {
+            // Refuse invalid terms before any proxy has to connect.
+            record(context, &request, owner, nonce, vec![context.keys.node_pubkey()])?;
+            let nodes = choose_nodes(context, &named, deadline).await?;
+            let record = record(context, &request, owner, nonce, nodes)?;
+            let offer =
+                registry::commit(context, ApplicationCommand::PutOffer(record.clone()), &record, deadline)
+                    .await?;
+            let is_new = offer.id[..] == record.id.0;
+            (offer, is_new)
+        }
+    };
+    if !is_new && !is_same(&request, &named, &offer) {
+        return Err(ApiError::Exists(
+            "the idempotency key was already used for an offer with different parameters".into(),
+        ));
+    }
+    Ok(CreateOfferResponse { warnings: warnings(&offer), offer: Some(offer) })
+}
+
+fn check_limits(request: &CreateOfferRequest) -> Result<(), ApiError> {
+    Err(ApiError::Invalid(if request.idempotency_key.len() > KEY_BYTES_MAX {
+        format!("idempotency_key is longer than {KEY_BYTES_MAX} bytes")
+    } else if request.front_nodes.len() > PATHS_MAX {
+        format!("front_nodes: an offer has at most {PATHS_MAX}")
+    } else if request.expiry_seconds > EXPIRY_YEARS_MAX * 366 * 86_400 {
+        format!(
+            "expiry_seconds exceeds {EXPIRY_YEARS_MAX} years: pass a duration, or 0 for an offer that never expires"
+        )
+    } else {
+        return Ok(());
+    }))
+}
+
+/// The nonce is part of the offer, so it must not reveal the key. The result for a key must never change.
+fn nonce(context: &Context, key: &str) -> [u8; 12] {
+    if key.is_empty() {
+        return rand::random();
+    }
+    let derived = context.keys.offer_key("idempotency key", key.as_bytes()).secret_bytes();
+    std::array::from_fn(|at| derived[at])
+}
+
+fn record(
+    context: &Context,
+    request: &CreateOfferRequest,
+    owner: Option<ApplicationId>,
+    nonce: [u8; 12],
+    front_nodes: Vec<NodePubkey>,
+) -> Result<OfferRecord, ApiError> {
+    let now_s = context.read_cluster(State::time_ms).div_ceil(1_000);
+    let spec = OfferSpec {
+        nonce,
+        owner,
+        amount_msat: Msat(request.amount_msat),
+        description: request.description.clone(),
+        expires_at_ms: (request.expiry_seconds > 0).then(|| (now_s + request.expiry_seconds) * 1_000),
+        quantity_max: Some(request.quantity_max).filter(|most| *most > 1),
+        front_nodes,
+    };
+    offer::create(&context.keys, context.config.network, &spec)
+        .map_err(|error| ApiError::Invalid(error.to_string()))
+}
+
+fn named_nodes(state: &State, names: &[String]) -> Result<Vec<NodePubkey>, ApiError> {
+    let mut nodes = Vec::new();
+    for name in names {
+        let key = parse_identifier::<NodePubkey>(name).ok();
+        let mut found =
+            state.front_nodes().filter(|front| front.alias == name.trim() || Some(front.node) == key);
+        match (found.next(), found.next()) {
+            (Some(front), None) if nodes.contains(&front.node) => {}
+            (Some(front), None) => nodes.push(front.node),
+            (Some(_), Some(_)) => {
+                return Err(ApiError::Invalid(format!(
+                    "several front nodes are called {name:?}: use the public key"
+                )));
+            }
+            (None, _) => {
+                let shown: String = name.chars().take(66).collect();
+                return Err(ApiError::NotFound(format!(
+                    "unknown front node {shown:?}: `muxcli status` lists them"
+                )));
+            }
+        }
+    }
+    Ok(nodes)
+}
+
+/// Returns the named nodes or else a selection. The best is first, because Core Lightning tries only one.
+async fn choose_nodes(
+    context: &Context,
+    named: &[NodePubkey],
+    deadline: Instant,
+) -> Result<Vec<NodePubkey>, ApiError> {
+    let mut nodes = named.to_vec();
+    if nodes.is_empty() {
+        nodes = context.read_cluster(|state| state.active_front_nodes().map(|front| front.node).collect());
+    }
+    context.check_offer_paths(nodes.clone(), deadline).await;
+    let mut paths: Vec<_> = nodes.into_iter().map(|node| (node, context.offer_path(&node))).collect();
+    if paths.iter().all(|(_, path)| !path.problem.is_empty()) {
+        let causes: Vec<_> =
+            paths.iter().map(|(_, path)| format!("{}: {}", path.alias, path.problem)).collect();
+        let causes = if causes.is_empty() {
+            "add or enable one with `muxcli front-node`".into()
+        } else {
+            causes.join("; ")
+        };
+        return Err(ApiError::Precondition(format!(
+            "no front node can carry the offer's requests: {causes}"
+        )));
+    }
+    if !named.is_empty() {
+        paths.sort_by_key(|(_, path)| !path.problem.is_empty());
+        return Ok(paths.into_iter().map(|(node, _)| node).collect());
+    }
+    paths.retain(|(_, path)| path.problem.is_empty());
+    let facts = context.node_facts();
+    Ok(context.read_cluster(|state| {
+        let tiers: [Vec<&FrontNode>; 2] = [true, false].map(|is_flawless| {
+            let tier = paths.iter().filter(|(_, path)| path.warnings.is_empty() == is_flawless);
+            tier.filter_map(|(node, _)| state.front_node(node)).collect()
+        });
+        // With the smallest amount, diversity counts more than today's liquidity.
+        hints::fill(tiers, &facts, Msat(1), PATHS_DEFAULT, 0).iter().map(|front| front.node).collect()
+    }))
+}
+
+fn is_same(request: &CreateOfferRequest, named: &[NodePubkey], offer: &Offer) -> bool {
+    let lifetime_s = offer.expires_at_ms.saturating_sub(offer.created_at_ms) / 1_000;
+    let has_node = |node: &NodePubkey| offer.paths.iter().any(|path| path.node[..] == node.0);
+    (offer.amount_msat, &offer.description) == (request.amount_msat, &request.description)
+        && offer.quantity_max.max(1) == request.quantity_max.max(1)
+        && (offer.expires_at_ms == 0) == (request.expiry_seconds == 0)
+        && lifetime_s.abs_diff(request.expiry_seconds) <= LIFETIME_SLACK_S
+        && (named.is_empty() || (named.len() == offer.paths.len() && named.iter().all(has_node)))
+}
+
+fn warnings(offer: &Offer) -> Vec<String> {
+    if offer.state() != OfferState::Active {
+        return vec![
+            "the offer is disabled or has expired: use another idempotency key to create a new one".into(),
+        ];
+    }
+    let mut warnings = Vec::new();
+    if let [only] = offer.paths.as_slice() {
+        warnings.push(format!(
+            "the offer has only one front node, so it cannot be paid while {} is down, and no node can be added later",
+            only.alias
+        ));
+    }
+    for path in &offer.paths {
+        let texts = [&path.problem].into_iter().chain(&path.warnings).filter(|text| !text.is_empty());
+        warnings.extend(texts.map(|text| format!("{}: {text}", path.alias)));
+    }
+    warnings
+}

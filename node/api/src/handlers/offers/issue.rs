@@ -1,0 +1,76 @@
+//! Creates the invoices with which this replica answers invoice requests.
+
+use crate::handlers::context::Context;
+use crate::handlers::hints::choose_for_offer;
+use crate::handlers::lnd::best_tip;
+use mux_raft::machine::offers::OfferPayment;
+use mux_raft::types::{ApplicationId, Msat};
+use muxd_lightning::blinding::BlindedInvoice;
+use muxd_lightning::invoice::{self, InvoiceDescription, InvoiceHash, InvoiceSpec, Issuer};
+use muxd_replica::offers::{BlindedIssuer, MessageProxies, MessengerSetup, OfferMessenger};
+use std::sync::Arc;
+
+impl Context {
+    /// Lets the API use onion messages. The caller must tick the result.
+    #[doc(hidden)]
+    pub fn serve_offers(self: &Arc<Self>, proxies: Arc<dyn MessageProxies>) -> Arc<OfferMessenger> {
+        let setup = MessengerSetup {
+            consensus: self.consensus(),
+            keys: Arc::clone(&self.keys),
+            network: self.config.network,
+            wiring: self.wiring.clone(),
+            proxies,
+            issuer: Arc::<Self>::downgrade(self),
+            stop: self.stop(),
+        };
+        Arc::clone(self.offers.get_or_init(|| OfferMessenger::new(setup)))
+    }
+
+    /// Leaves new invoice requests to other replicas.
+    #[doc(hidden)]
+    pub fn drain_offers(&self) {
+        if let Some(messenger) = self.offers.get() {
+            messenger.begin_drain();
+        }
+    }
+}
+
+impl BlindedIssuer for Context {
+    fn issue_blinded(
+        &self,
+        owner: Option<ApplicationId>,
+        amount: Msat,
+        payment: &OfferPayment,
+    ) -> Result<BlindedInvoice, String> {
+        let (defaults, facts) = (&self.config.invoices, self.node_facts());
+        // Strangers must not be able to steer the rotation of BOLT 11 invoices.
+        let turn = usize::from(rand::random::<u16>());
+        let (hints, entry_hops) =
+            self.read_cluster(|state| choose_for_offer(state, &facts, amount, defaults.hints, turn));
+        let (tip, mark, margin_blocks) = self
+            .read_cluster(|state| (best_tip(state), state.restore_mark(), state.settings().margin_blocks));
+        let height = tip.ok_or("no front node has reported a block height")?.height;
+        let mut spec = InvoiceSpec {
+            hash: InvoiceHash::Stateless,
+            amount_msat: amount,
+            description: InvoiceDescription::Plain(String::new()),
+            label: None,
+            expiry_s: defaults.expiry_secs,
+            min_final_cltv: defaults.min_final_cltv,
+            fallback: None,
+            hints,
+        };
+        invoice::make_payable(&mut spec, margin_blocks);
+        let (issuer, now_s) = (Issuer { mark, owner }, self.now_secs());
+        invoice::create_blinded(
+            &self.keys,
+            (&spec, &entry_hops),
+            issuer,
+            payment,
+            height,
+            now_s,
+            &mut rand::rng(),
+        )
+        .map_err(|error| error.to_string())
+    }
+}

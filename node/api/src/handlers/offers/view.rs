@@ -1,0 +1,77 @@
+//! Describes offers and their paths.
+
+use crate::handlers::context::Context;
+use crate::handlers::view::bytes;
+use mux_proto::mux::v1::{Offer, OfferPath, OfferState};
+use mux_raft::machine::State;
+use mux_raft::machine::offers::StoredOffer;
+use mux_raft::types::NodePubkey;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The longest wait for a proxy's first test of its node.
+const CHECK_WAIT_MAX: Duration = Duration::from_secs(15);
+
+/// The same wait for a call that only shows the result.
+const SHOW_WAIT_MAX: Duration = Duration::from_secs(1);
+
+impl Context {
+    /// Waits for the status of these paths, but leaves a quarter of the time until `deadline`.
+    pub(super) async fn check_offer_paths(&self, mut nodes: Vec<NodePubkey>, deadline: Instant) {
+        let Some(messenger) = self.offers.get() else { return };
+        self.read_cluster(|state| nodes.retain(|node| state.front_node(node).is_some()));
+        let wait = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
+        messenger.check(&nodes, Instant::now() + wait.min(CHECK_WAIT_MAX)).await;
+    }
+
+    pub(in crate::handlers) fn offer_path(&self, node: &NodePubkey) -> OfferPath {
+        let (alias, is_member) = self.read_cluster(|state| {
+            let known = state.all_front_nodes().find(|front| front.node == *node);
+            (
+                known.map_or_else(|| node.to_string(), |front| front.alias.clone()),
+                state.front_node(node).is_some(),
+            )
+        });
+        let (problem, warnings) = match self.offers.get().and_then(|messenger| messenger.path(node)) {
+            _ if !is_member => {
+                ("the node is no longer a front node: add it again, or replace the offer".into(), Vec::new())
+            }
+            Some(status) => (status.problem, status.warnings),
+            None => ("the path is not in use, so it has not been tested".into(), Vec::new()),
+        };
+        OfferPath { node: bytes(&node.0), alias, problem, warnings }
+    }
+}
+
+/// Describes offers. This replica may not have attached yet for a new one, so it first waits briefly for their paths.
+pub(super) async fn checked(context: &Context, offers: &[StoredOffer], deadline: Instant) -> Vec<Offer> {
+    let now_ms = context.read_cluster(State::time_ms);
+    let mut nodes = BTreeSet::new();
+    for offer in offers.iter().filter(|offer| offer.is_active(now_ms)) {
+        nodes.extend(offer.record.front_nodes.iter().copied());
+    }
+    context.check_offer_paths(Vec::from_iter(nodes), deadline.min(Instant::now() + SHOW_WAIT_MAX)).await;
+    offers.iter().map(|offer| describe(context, offer, now_ms)).collect()
+}
+
+fn describe(context: &Context, offer: &StoredOffer, now_ms: u64) -> Offer {
+    let record = &offer.record;
+    let state = match (offer.is_active(now_ms), offer.is_disabled) {
+        (true, _) => OfferState::Active,
+        (false, true) => OfferState::Disabled,
+        (false, false) => OfferState::Expired,
+    };
+    Offer {
+        id: bytes(&record.id.0),
+        offer: muxd_offers::offer::text(&record.encoded),
+        state: state.into(),
+        amount_msat: record.amount_msat.0,
+        description: record.description.clone(),
+        created_at_ms: offer.created_at_ms,
+        expires_at_ms: record.expires_at_ms.unwrap_or(0),
+        quantity_max: record.quantity_max.unwrap_or(0),
+        application: context.application_name(record.owner),
+        paths: record.front_nodes.iter().map(|node| context.offer_path(node)).collect(),
+    }
+}

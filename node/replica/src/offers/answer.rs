@@ -1,0 +1,202 @@
+//! Answers one invoice request, without writing to the Raft log.
+
+use super::{MessengerSetup, OfferMessenger};
+use mux_proto::mux::proxy::v1::{FindMessageRouteRequest, QueuedMessage, SendMessageRequest};
+use mux_raft::machine::State;
+use mux_raft::machine::offers::{OfferId, OfferPayment};
+use mux_raft::types::{ApplicationId, Msat, NodePubkey};
+use muxd_lightning::blinding::BlindedInvoice;
+use muxd_offers::message::{Contents, MessagePath, OnionMessage, Received, open, seal};
+use muxd_offers::request::{Request, refusal};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// Payers do not wait longer for a reply.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The time for a reply over a node's existing connections, so that a stalled node does not block the others.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A request is confirmed after this time even if its reply is still unsent. Otherwise, a few slow routes would stop the
+/// proxy from delivering more requests.
+const CONFIRM_AFTER: Duration = Duration::from_millis(800);
+
+/// Creates the invoices for offers.
+pub trait BlindedIssuer: Send + Sync {
+    /// Creates a stateless invoice with a new hash. Runs on a blocking thread.
+    ///
+    /// # Errors
+    /// The reason, which is not for payers.
+    fn issue_blinded(
+        &self,
+        owner: Option<ApplicationId>,
+        amount: Msat,
+        payment: &OfferPayment,
+    ) -> Result<BlindedInvoice, String>;
+}
+
+/// What became of a request. The metric catalogue explains each value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Invoice,
+    Refused,
+    Invalid,
+    Limited,
+    Deferred,
+    Undelivered,
+    Failed,
+}
+
+impl Outcome {
+    pub(super) fn count(self) {
+        let result = match self {
+            Self::Invoice => "invoice",
+            Self::Refused => "refused",
+            Self::Invalid => "invalid",
+            Self::Limited => "limited",
+            Self::Deferred => "deferred",
+            Self::Undelivered => "undelivered",
+            Self::Failed => "failed",
+        };
+        metrics::counter!("mux_offer_requests_total", "result" => result).increment(1);
+    }
+}
+
+impl OfferMessenger {
+    /// Answers a request that arrived through `arrival`. Runs `confirm`, unless another replica should answer instead.
+    pub(super) async fn answer(
+        self: Arc<Self>,
+        arrival: NodePubkey,
+        request: QueuedMessage,
+        confirm: impl Future<Output = ()>,
+    ) {
+        let started = Instant::now();
+        let Ok(prepared) = timeout(ANSWER_TIMEOUT, Box::pin(self.prepare(request))).await else {
+            return Outcome::Deferred.count();
+        };
+        let Some((outcome, reply, path)) = prepared else {
+            Outcome::Invalid.count();
+            return confirm.await;
+        };
+        let mut delivery = Box::pin(self.deliver(arrival, path, reply));
+        let mut is_sent = timeout(CONFIRM_AFTER, &mut delivery).await;
+        confirm.await;
+        if is_sent.is_err() {
+            is_sent = timeout(ANSWER_TIMEOUT, delivery).await;
+        }
+        let outcome = if is_sent == Ok(true) { outcome } else { Outcome::Undelivered };
+        outcome.count();
+        if outcome == Outcome::Invoice {
+            metrics::histogram!("mux_offer_request_seconds").record(started.elapsed());
+        }
+    }
+
+    async fn prepare(self: &Arc<Self>, request: QueuedMessage) -> Option<(Outcome, Contents, MessagePath)> {
+        let (request, path) = self.paced(move |setup| read_request(setup, request)).await.ok()??;
+        let (outcome, reply) = match request {
+            Ok(request) => self.decide(request).await,
+            Err(why) => (Outcome::Refused, refusal(&why)),
+        };
+        Some((outcome, reply, path))
+    }
+
+    /// Returns whether a front node took the reply.
+    async fn deliver(self: &Arc<Self>, arrival: NodePubkey, path: MessagePath, reply: Contents) -> bool {
+        let mut nodes = self.working_nodes();
+        nodes.retain(|node| *node != arrival);
+        nodes.insert(0, arrival);
+        for (may_connect, limit) in [(false, RELAY_TIMEOUT), (true, ANSWER_TIMEOUT)] {
+            for node in &nodes {
+                match timeout(limit, self.send_reply(*node, may_connect, path.clone(), reply.clone())).await {
+                    Ok(Ok(())) => return true,
+                    failure => {
+                        tracing::debug!(front_node = %node.short(), ?failure, "could not send the reply to an invoice request")
+                    }
+                }
+            }
+        }
+        false
+    }
+
+    async fn decide(self: &Arc<Self>, request: Box<Request>) -> (Outcome, Contents) {
+        let id = request.offer_id();
+        if self.read(|state| owner_if_active(state, &id)).is_err() {
+            // Another replica may just have created or enabled the offer.
+            self.barrier.wait(&*self.setup.consensus).await;
+        }
+        let owner = match self.read(|state| owner_if_active(state, &id)) {
+            Ok(owner) => owner,
+            Err(why) => return (Outcome::Refused, refusal(why)),
+        };
+        match self.paced(move |setup| sign_invoice(setup, owner, &request)).await {
+            Ok(Ok(invoice)) => (Outcome::Invoice, invoice),
+            Ok(Err(error)) | Err(error) => {
+                tracing::debug!(offer = %id, error, "could not create an invoice for an offer");
+                (Outcome::Failed, refusal("the receiver cannot create this invoice now"))
+            }
+        }
+    }
+
+    async fn send_reply(
+        self: &Arc<Self>,
+        node: NodePubkey,
+        may_connect: bool,
+        path: MessagePath,
+        reply: Contents,
+    ) -> Result<(), String> {
+        let query = FindMessageRouteRequest {
+            first_node: path.first_node.encode().into(),
+            may_connect,
+            is_for_client: false,
+        };
+        let route = self.setup.proxies.route(node, query).await?;
+        let sealed = self.paced(move |_| seal(&route, &path, &reply, None, &mut rand::rng())).await?;
+        let message = Some(sealed.map_err(|error| error.to_string())?.into());
+        self.setup.proxies.send(node, SendMessageRequest { message, ..Default::default() }).await
+    }
+
+    /// Runs a job that a stranger caused.
+    async fn paced<T: Send + 'static>(
+        self: &Arc<Self>,
+        job: impl FnOnce(&MessengerSetup) -> T + Send + 'static,
+    ) -> Result<T, String> {
+        let turn = self.pacer.turn().await;
+        let running = self.compute(move |setup| {
+            let _turn = turn;
+            job(setup)
+        });
+        running.await
+    }
+}
+
+/// Returns the request or why it is invalid, with its reply path. Returns `None` if there is nothing to answer.
+fn read_request(
+    setup: &MessengerSetup,
+    queued: QueuedMessage,
+) -> Option<(Result<Box<Request>, String>, MessagePath)> {
+    let message = OnionMessage::try_from(queued.message?).ok()?;
+    let Received { contents, reply_path } = open(setup.keys.node_secret(), &message).ok()?;
+    let (Contents::InvoiceRequest(bytes), Some(path)) = (contents, reply_path) else { return None };
+    let request = Request::parse(&bytes, setup.network, setup.consensus.state().read(State::time_ms));
+    Some((request.map(Box::new).map_err(|error| error.to_string()), path))
+}
+
+fn owner_if_active(state: &State, id: &OfferId) -> Result<Option<ApplicationId>, &'static str> {
+    match state.offer(id) {
+        Some(offer) if offer.is_active(state.time_ms()) => Ok(offer.record.owner),
+        Some(offer) if offer.is_disabled => Err("the offer is disabled"),
+        Some(_) => Err("the offer has expired"),
+        None => Err("the offer is unknown"),
+    }
+}
+
+fn sign_invoice(
+    setup: &MessengerSetup,
+    owner: Option<ApplicationId>,
+    request: &Request,
+) -> Result<Contents, String> {
+    let issuer = setup.issuer.upgrade().ok_or("this replica is shutting down")?;
+    let invoice = issuer.issue_blinded(owner, request.amount_msat(), &request.payment())?;
+    request.respond(&setup.keys, &invoice).map_err(|error| error.to_string())
+}

@@ -1,0 +1,104 @@
+//! Which message paths the active offers need, and whether they work.
+
+use mux_proto::mux::proxy::v1::MessageTransportStatus;
+use mux_raft::machine::State;
+use mux_raft::types::NodePubkey;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a path may fail before it counts as down. A replica or a proxy starts within this time.
+pub(super) const GRACE: Duration = Duration::from_secs(20);
+
+/// Whether a front node carries onion messages for this replica.
+#[derive(Clone, Debug)]
+pub struct PathStatus {
+    /// Why the path does not work, and what to do. Empty if it works.
+    pub problem: String,
+    /// What keeps some payers from using the path.
+    pub warnings: Vec<String>,
+    pub(super) is_checked: bool,
+    pub(super) exchange_id: u64,
+    failing_since: Option<Instant>,
+}
+
+impl PathStatus {
+    pub(super) fn unchecked() -> Self {
+        Self {
+            problem: "its proxy has not finished testing the node: try again in a few seconds".into(),
+            warnings: Vec::new(),
+            is_checked: false,
+            exchange_id: 0,
+            failing_since: Some(Instant::now()),
+        }
+    }
+
+    pub(super) fn update(&mut self, status: MessageTransportStatus) {
+        let MessageTransportStatus { problem, warnings, exchange_id } = status;
+        let failing_since = (!problem.is_empty()).then(|| self.failing_since.unwrap_or_else(Instant::now));
+        *self = Self { problem, warnings, is_checked: true, exchange_id, failing_since };
+    }
+
+    pub(super) fn works(&self) -> bool {
+        self.problem.is_empty()
+    }
+
+    pub(super) fn is_down(&self) -> bool {
+        self.failing_since.is_some_and(|since| since.elapsed() >= GRACE)
+    }
+}
+
+/// The numbers of active offers by their working paths. A short interruption of a path does not count.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OfferHealth {
+    /// The offers without a working path.
+    pub none: u32,
+    /// The offers with exactly one.
+    pub one: u32,
+    /// The other offers.
+    pub several: u32,
+    /// The failed front nodes of the offers that have fewer than two working paths.
+    pub down: BTreeSet<NodePubkey>,
+}
+
+/// A summary of the active offers, so that they need not be read every second.
+#[derive(Default)]
+pub(super) struct Demand {
+    revision: Option<u64>,
+    next_expiry_ms: Option<u64>,
+    offers_by_nodes: BTreeMap<Vec<NodePubkey>, u32>,
+}
+
+impl Demand {
+    pub(super) fn update(&mut self, state: &State) {
+        let (revision, now_ms) = (Some(state.offers_revision()), state.time_ms());
+        if self.revision == revision && self.next_expiry_ms.is_none_or(|at_ms| now_ms < at_ms) {
+            return;
+        }
+        *self = Self { revision, ..Self::default() };
+        for offer in state.offers().filter(|offer| offer.is_active(now_ms)) {
+            *self.offers_by_nodes.entry(offer.record.front_nodes.clone()).or_default() += 1;
+            self.next_expiry_ms = self.next_expiry_ms.into_iter().chain(offer.record.expires_at_ms).min();
+        }
+    }
+
+    pub(super) fn nodes(&self) -> BTreeSet<NodePubkey> {
+        self.offers_by_nodes.keys().flatten().copied().collect()
+    }
+
+    pub(super) fn health(&self, is_down: impl Fn(&NodePubkey) -> bool) -> OfferHealth {
+        let mut health = OfferHealth::default();
+        for (nodes, offers) in &self.offers_by_nodes {
+            let (down, working): (Vec<_>, Vec<_>) = nodes.iter().copied().partition(&is_down);
+            match working.len() {
+                0 => health.none += offers,
+                1 => health.one += offers,
+                _ => health.several += offers,
+            }
+            if working.len() < 2 {
+                health.down.extend(down);
+            }
+        }
+        health
+    }
+}

@@ -1,0 +1,273 @@
+//! One messenger fetches invoices for its own offers, which tests both directions.
+
+mod network;
+
+use super::*;
+use mux_proto::mux::proxy::v1::QueuedMessage;
+use mux_proto::mux::proxy::v1::exchange_response::Kind as FromProxy;
+use mux_raft::blocking::BlockingRunner;
+use mux_raft::local::{LocalConsensus, SimulatedOutcome};
+use mux_raft::machine::applications::ApplicationCommand;
+use mux_raft::machine::model::FrontNodePolicy;
+use mux_raft::machine::offers::{OfferPayment, OfferRecord};
+use mux_raft::machine::{Command, Reply};
+use mux_raft::types::{ApplicationId, Msat};
+use muxd_lightning::blinding::BlindedInvoice;
+use muxd_lightning::invoice::{Hint, InvoiceDescription, InvoiceHash, InvoiceSpec, Issuer, create_blinded};
+use muxd_lightning::keys::ClusterSeed;
+use muxd_offers::fetch::Fetch;
+use muxd_offers::message::FirstNode;
+use muxd_offers::offer::{self, OfferSpec};
+use network::{Proxies, node};
+use tokio::time::sleep;
+
+/// In the year 2096, so that no invoice has expired by the wall clock.
+const NOW_MS: u64 = 4_000_000_000_000;
+const LIFETIME_MS: u64 = 60_000;
+const SECOND: Duration = Duration::from_secs(1);
+
+fn policy(number: u8) -> FrontNodePolicy {
+    FrontNodePolicy { scid: number.into(), fee_base_msat: 0, fee_ppm: 0, cltv_delta: 80 }
+}
+
+impl BlindedIssuer for ClusterKeys {
+    fn issue_blinded(
+        &self,
+        owner: Option<ApplicationId>,
+        amount: Msat,
+        payment: &OfferPayment,
+    ) -> Result<BlindedInvoice, String> {
+        let spec = InvoiceSpec {
+            hash: InvoiceHash::Stateless,
+            amount_msat: amount,
+            description: InvoiceDescription::Plain(String::new()),
+            label: None,
+            expiry_s: 600,
+            min_final_cltv: 80,
+            fallback: None,
+            hints: vec![Hint { node: node(1), policy: policy(1) }],
+        };
+        let issuer = Issuer { owner, ..Issuer::default() };
+        Ok(create_blinded(
+            self,
+            (&spec, &BTreeMap::new()),
+            issuer,
+            payment,
+            800_000,
+            NOW_MS / 1_000,
+            &mut rand::rng(),
+        )
+        .unwrap())
+    }
+}
+
+struct Replica {
+    log: Arc<LocalConsensus>,
+    proxies: Proxies,
+    messenger: Arc<OfferMessenger>,
+}
+
+impl Replica {
+    fn new() -> Self {
+        let (log, proxies) = (Arc::new(LocalConsensus::new(1, NOW_MS)), Proxies::default());
+        log.commit(Command::raise_feature_level(), None);
+        for number in [1, 2] {
+            log.commit(
+                Command::PutFrontNode {
+                    node: node(number),
+                    alias: format!("n{number}"),
+                    policy: policy(number),
+                },
+                None,
+            );
+        }
+        let keys = Arc::new(ClusterKeys::derive(&ClusterSeed::from_bytes([7; 32])));
+        let messenger = OfferMessenger::new(MessengerSetup {
+            consensus: Arc::<LocalConsensus>::clone(&log),
+            issuer: Arc::<ClusterKeys>::downgrade(&keys),
+            keys,
+            network: Network::Regtest,
+            wiring: NodeWiring {
+                blocking: BlockingRunner::inline(|_| Duration::ZERO),
+                ..NodeWiring::default()
+            },
+            proxies: Arc::new(proxies.clone()),
+            stop: CancellationToken::new(),
+        });
+        Self { log, proxies, messenger }
+    }
+
+    fn unstored(&self, nodes: &[u8]) -> OfferRecord {
+        let spec = OfferSpec {
+            nonce: [nodes.iter().sum(); 12],
+            owner: None,
+            amount_msat: Msat(5_000),
+            description: "tea".into(),
+            expires_at_ms: Some(NOW_MS + LIFETIME_MS),
+            quantity_max: None,
+            front_nodes: nodes.iter().copied().map(node).collect(),
+        };
+        offer::create(&self.messenger.setup.keys, Network::Regtest, &spec).unwrap()
+    }
+
+    fn add(&self, nodes: &[u8]) -> OfferRecord {
+        let record = self.unstored(nodes);
+        self.commit(ApplicationCommand::PutOffer(record.clone()));
+        record
+    }
+
+    fn commit(&self, command: ApplicationCommand) {
+        assert_eq!(self.log.commit(Command::Application(Box::new(command)), None).reply, Reply::Done);
+    }
+
+    async fn run_for(&self, time: Duration) {
+        for _ in 0..time.as_secs() {
+            self.messenger.tick();
+            sleep(SECOND).await;
+        }
+    }
+
+    async fn fetch(&self, record: &OfferRecord) -> Result<BlindedInvoice, FetchFailure> {
+        let offer = offer::parse(&offer::text(&record.encoded)).unwrap();
+        let fetch = Fetch::new(&offer, Network::Regtest, None, None, "", NOW_MS, &mut rand::rng()).unwrap();
+        Ok(self.messenger.fetch(fetch, Instant::now() + 10 * SECOND).await?.1)
+    }
+
+    fn stop_proxy(&self, number: u8) {
+        self.proxies.at(number, |proxy| (proxy.is_stopped, proxy.stream) = (true, None));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_attaches_only_to_the_proxies_of_active_offers() {
+    let replica = Replica::new();
+    let attached = || [1, 2].map(|number| replica.proxies.at(number, |proxy| proxy.is_attached()));
+    replica.run_for(SECOND).await;
+    assert_eq!(attached(), [false, false]);
+    replica.add(&[2]);
+    replica.run_for(2 * LINGER).await;
+    assert_eq!(attached(), [false, true]);
+    replica.log.advance(LIFETIME_MS);
+    replica.run_for(2 * LINGER).await;
+    assert_eq!(attached(), [false, false]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_takes_no_requests_without_a_quorum_or_during_a_drain() {
+    let replica = Replica::new();
+    replica.add(&[1]);
+    for (weather, takes) in
+        [(SimulatedOutcome::Fair, true), (SimulatedOutcome::NoQuorum, false), (SimulatedOutcome::Fair, true)]
+    {
+        replica.log.set_weather(weather);
+        replica.run_for(SECOND).await;
+        assert_eq!(replica.proxies.at(1, |proxy| proxy.takes_requests), takes);
+    }
+    replica.messenger.begin_drain();
+    replica.run_for(SECOND).await;
+    assert!(replica.proxies.at(1, |proxy| proxy.is_attached() && !proxy.takes_requests));
+    replica.messenger.setup.stop.cancel();
+    replica.run_for(SECOND).await;
+    assert!(!replica.proxies.at(1, |proxy| proxy.is_attached()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_path_counts_as_down_only_after_the_grace_period() {
+    let replica = Replica::new();
+    replica.stop_proxy(1);
+    replica.add(&[1]);
+    replica.add(&[1, 2]);
+    let healthy = OfferHealth { one: 1, several: 1, ..OfferHealth::default() };
+    replica.run_for(paths::GRACE / 2).await;
+    assert_eq!(replica.messenger.health(), healthy);
+    replica.run_for(paths::GRACE).await;
+    assert_eq!(
+        replica.messenger.health(),
+        OfferHealth { none: 1, one: 1, several: 0, down: [node(1)].into() }
+    );
+    replica.proxies.at(1, |proxy| proxy.is_stopped = false);
+    replica.run_for(SECOND).await;
+    assert_eq!(replica.messenger.health(), healthy);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reply_uses_the_arrival_node_then_another_and_then_a_new_connection() {
+    for (unconnected, routes) in
+        [(0, [vec![false], vec![]]), (1, [vec![], vec![false]]), (2, [vec![true], vec![]])]
+    {
+        let replica = Replica::new();
+        (1..=unconnected).for_each(|number| replica.proxies.at(number, |proxy| proxy.must_connect = true));
+        let offer = replica.add(&[1, 2]);
+        replica.run_for(SECOND).await;
+        let applied = replica.messenger.read(State::applied);
+        assert_eq!(replica.fetch(&offer).await.unwrap().amount_msat, Msat(5_000));
+        assert_eq!(
+            [1, 2].map(|number| replica.proxies.at(number, |proxy| proxy.reply_routes.clone())),
+            routes
+        );
+        assert_eq!(replica.messenger.read(State::applied), applied);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_payer_learns_why_an_offer_is_not_served() {
+    let replica = Replica::new();
+    let offer = replica.unstored(&[1]);
+    let refusal = async || replica.fetch(&offer).await.unwrap_err().to_string();
+    assert!(refusal().await.contains("is unknown"));
+    replica.add(&[1]);
+    replica.commit(ApplicationCommand::SetOfferDisabled { id: offer.id, disabled: true });
+    assert!(refusal().await.contains("is disabled"));
+    replica.log.advance(LIFETIME_MS);
+    assert!(refusal().await.contains("has expired"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lagging_replica_catches_up_before_it_answers() {
+    let replica = Replica::new();
+    let offer = replica.unstored(&[1]);
+    replica.log.set_weather(SimulatedOutcome::AnswerLost);
+    let catch_up = async {
+        sleep(SECOND / 2).await;
+        assert_eq!(replica.proxies.at(1, |proxy| proxy.confirmed), 0, "another replica may answer");
+        replica.add(&[1]);
+        replica.log.set_weather(SimulatedOutcome::Fair);
+    };
+    assert_eq!(tokio::join!(replica.fetch(&offer), catch_up).0.unwrap().amount_msat, Msat(5_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fetch_tries_every_path_and_says_why_it_failed() {
+    let replica = Replica::new();
+    let offer = replica.add(&[1, 2]);
+    replica.proxies.at(1, |proxy| proxy.loses_requests = true);
+    assert_ne!(replica.fetch(&offer).await.unwrap().hash, replica.fetch(&offer).await.unwrap().hash);
+    replica.proxies.at(2, |proxy| proxy.loses_requests = true);
+    assert_eq!(replica.fetch(&offer).await.unwrap_err(), FetchFailure::Silent);
+    (1..=2).for_each(|number| replica.stop_proxy(number));
+    replica.run_for(SECOND).await;
+    assert!(replica.fetch(&offer).await.unwrap_err().to_string().contains("; n2: stopped"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_front_node_may_know_the_channel_at_which_a_path_starts() {
+    let first = FirstNode::Channel { scid: 9, is_second: true };
+    assert!(Replica::new().messenger.channel_ends(vec![first]).await.contains_key(&9));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_is_paced_and_builds_no_backlog() {
+    let replica = Replica::new();
+    replica.add(&[1]);
+    replica.run_for(SECOND).await;
+    let started = Instant::now();
+    for _ in 0..5 * limits::JOBS_PER_SECOND {
+        drop(replica.messenger.pacer.turn().await);
+    }
+    assert!(started.elapsed() > 2 * SECOND);
+    for id in 0..5_000 {
+        replica.proxies.at(1, |proxy| proxy.emit(FromProxy::Request(QueuedMessage { id, message: None })));
+    }
+    replica.run_for(SECOND).await;
+    assert_eq!(replica.proxies.at(1, |proxy| proxy.confirmed), 5_000);
+}

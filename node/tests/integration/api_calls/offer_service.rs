@@ -1,0 +1,176 @@
+//! `mux.v1.OfferService`, and removing a front node that offers name.
+
+use super::server::{AuthenticatedChannel, Bearer, Server, ServerOptions, front_node};
+use futures::stream::{self, BoxStream, StreamExt as _};
+use mux_proto::mux::proxy::v1 as proxy;
+use mux_proto::mux::v1::offer_service_client::OfferServiceClient;
+use mux_proto::mux::v1::*;
+use mux_raft::machine::offers::{OfferId, OfferPayment};
+use mux_raft::types::{Msat, NodePubkey};
+use muxd::keys::{ClusterKeys, ClusterSeed, Network};
+use muxd::macaroon::Bakery;
+use muxd_offers::offer::{self, OfferSpec};
+use muxd_replica::offers::{BlindedIssuer as _, MessageProxies};
+use secp256k1::PublicKey;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tonic::{Code, Status};
+
+/// Front nodes without peers. The third has no proxy.
+struct IsolatedNodes;
+
+#[tonic::async_trait]
+impl MessageProxies for IsolatedNodes {
+    async fn exchange(
+        &self,
+        node: NodePubkey,
+        _: mpsc::Receiver<proxy::ExchangeRequest>,
+    ) -> Result<BoxStream<'static, Result<proxy::ExchangeResponse, String>>, String> {
+        let kind = Some(proxy::exchange_response::Kind::Status(Default::default()));
+        let responses = stream::iter([Ok(proxy::ExchangeResponse { kind })]).chain(stream::pending());
+        if node == front_node(3) { Err("no proxy".into()) } else { Ok(responses.boxed()) }
+    }
+
+    async fn route(
+        &self,
+        _: NodePubkey,
+        _: proxy::FindMessageRouteRequest,
+    ) -> Result<Vec<PublicKey>, String> {
+        Err("no peers".into())
+    }
+
+    async fn send(&self, _: NodePubkey, _: proxy::SendMessageRequest) -> Result<(), String> {
+        Err("no peers".into())
+    }
+
+    async fn channel_ends(&self, _: NodePubkey, _: u64) -> Option<[PublicKey; 2]> {
+        None
+    }
+}
+
+async fn start() -> (Server, OfferServiceClient<AuthenticatedChannel>) {
+    let server = Server::start_with(ServerOptions { front_nodes: 3, ..ServerOptions::default() }).await;
+    server.context.serve_offers(Arc::new(IsolatedNodes));
+    let client = OfferServiceClient::new(server.link().await);
+    (server, client)
+}
+
+/// Returns an offer of the cluster with these keys, which that cluster has not stored.
+fn unstored(keys: &ClusterKeys) -> String {
+    let spec = OfferSpec {
+        nonce: [1; 12],
+        owner: None,
+        amount_msat: Msat(1_000),
+        description: String::new(),
+        expires_at_ms: None,
+        quantity_max: None,
+        front_nodes: vec![front_node(1)],
+    };
+    offer::text(&offer::create(keys, Network::Regtest, &spec).unwrap().encoded)
+}
+
+fn foreign() -> String {
+    unstored(&ClusterKeys::derive(&ClusterSeed::from_bytes([9; 32])))
+}
+
+#[track_caller]
+fn assert_refused<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, text: &str) {
+    let status = result.unwrap_err();
+    assert!(status.code() == code && status.message().contains(text), "{status:?}");
+}
+
+#[tokio::test]
+async fn an_offer_is_created_once_and_names_the_nodes_that_work() {
+    let (_server, mut client) = start().await;
+    let keyed = CreateOfferRequest { idempotency_key: "a".into(), expiry_seconds: 600, ..Default::default() };
+    let created = client.create_offer(keyed.clone()).await.unwrap().into_inner();
+    assert_eq!(client.create_offer(keyed.clone()).await.unwrap().into_inner(), created);
+    assert_eq!((created.offer.unwrap().paths.len(), created.warnings.len()), (2, 0));
+    let through = |names: &[&str]| CreateOfferRequest {
+        front_nodes: names.iter().map(ToString::to_string).collect(),
+        ..Default::default()
+    };
+    let mixed = client.create_offer(through(&["n3", "n1"])).await.unwrap().into_inner();
+    assert_eq!(mixed.offer.unwrap().paths[0].alias, "n1");
+    assert_eq!(mixed.warnings, ["n3: no proxy"]);
+    for (request, code, text) in [
+        (CreateOfferRequest { amount_msat: 1, ..keyed }, Code::AlreadyExists, "different parameters"),
+        (through(&["n3"]), Code::FailedPrecondition, "n3: no proxy"),
+        (through(&["n4"]), Code::NotFound, "unknown front node"),
+        (through(&["n1"; 5]), Code::InvalidArgument, "at most 4"),
+        (
+            CreateOfferRequest { quantity_max: 2, ..through(&["n3"]) },
+            Code::InvalidArgument,
+            "needs an amount",
+        ),
+        (CreateOfferRequest { expiry_seconds: u64::MAX, ..through(&[]) }, Code::InvalidArgument, "50 years"),
+    ] {
+        assert_refused(client.create_offer(request).await, code, text);
+    }
+    let checked = client.check_offer_paths(CheckOfferPathsRequest {}).await.unwrap().into_inner();
+    assert_eq!((checked.active_offers, checked.paths[2].problem.as_str()), (2, "no proxy"));
+}
+
+#[tokio::test]
+async fn a_lost_offer_is_taken_back_and_listed_first() {
+    let (server, mut client) = start().await;
+    let older = client.create_offer(CreateOfferRequest::default()).await.unwrap().into_inner().offer.unwrap();
+    assert_refused(
+        client.enable_offer(EnableOfferRequest { offer: foreign() }).await,
+        Code::NotFound,
+        "unknown offer",
+    );
+    client.enable_offer(EnableOfferRequest { offer: unstored(&server.keys) }).await.unwrap();
+    client.disable_offer(DisableOfferRequest { offer: hex::encode_upper(&older.id[..4]) }).await.unwrap();
+    let mut before = 0;
+    for expected in [(unstored(&server.keys), OfferState::Active), (older.offer, OfferState::Disabled)] {
+        let request = ListOffersRequest { limit: 1, before, ..Default::default() };
+        let page = client.list_offers(request).await.unwrap().into_inner();
+        assert_eq!((page.offers[0].offer.clone(), page.offers[0].state()), expected);
+        before = page.next_before;
+    }
+    assert_eq!(before, 0);
+}
+
+#[tokio::test]
+async fn removing_the_last_node_of_an_offer_needs_force() {
+    let (server, mut client) = start().await;
+    let offer = client.create_offer(CreateOfferRequest::default()).await.unwrap().into_inner().offer.unwrap();
+    let (mut cluster, id) = (server.cluster().await, hex::encode(&offer.id[..8]));
+    for node in cluster.list_front_nodes(ListFrontNodesRequest {}).await.unwrap().into_inner().front_nodes {
+        assert_eq!(node.offer_warning.contains(&id), node.alias != "n3", "{node:?}");
+    }
+    let removal =
+        |number, force| RemoveFrontNodeRequest { pub_key: front_node(number).0.to_vec().into(), force };
+    cluster.remove_front_node(removal(1, false)).await.unwrap();
+    assert_refused(cluster.remove_front_node(removal(2, false)).await, Code::FailedPrecondition, &id);
+    cluster.remove_front_node(removal(2, true)).await.unwrap();
+}
+
+#[tokio::test]
+async fn payments_may_use_a_node_that_carries_no_messages() {
+    let (server, _) = start().await;
+    let payment = OfferPayment {
+        offer: OfferId([1; 32]),
+        quantity: None,
+        payer_key: front_node(9),
+        note: String::new(),
+    };
+    assert_eq!(server.context.issue_blinded(None, Msat(1_000), &payment).unwrap().paths.len(), 3);
+}
+
+#[tokio::test]
+async fn fetches_need_a_paying_macaroon_and_are_limited() {
+    let (server, mut admin) = start().await;
+    let request = |offer| FetchInvoiceRequest { offer, timeout_seconds: 2, ..Default::default() };
+    assert_refused(admin.fetch_invoice(request(foreign())).await, Code::PermissionDenied, "no budget");
+    let macaroon = hex::encode(Bakery::new(&server.keys).bake_spending(77, &rand::random()).to_bytes());
+    let payer =
+        OfferServiceClient::with_interceptor(server.channel().await, Bearer(macaroon.parse().unwrap()));
+    let fetch = async |offer| payer.clone().fetch_invoice(request(offer)).await;
+    assert_refused(fetch(unstored(&server.keys)).await, Code::FailedPrecondition, "own offers");
+    let mut results = futures::future::join_all((0..17).map(|_| fetch(foreign()))).await;
+    results.retain(|result| !result.as_ref().is_err_and(|status| status.message().ends_with("no peers")));
+    assert_eq!(results.len(), 1, "{results:?}");
+    assert_refused(results.remove(0), Code::ResourceExhausted, "at most 16");
+}
