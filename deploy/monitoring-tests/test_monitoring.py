@@ -92,7 +92,9 @@ def test_every_panel_has_data_and_a_single_failed_payment_shows(stack, shop, tmp
         values = ((title, stack.query(stack.substitute(query))) for title, query in queries())
         missing = {title for title, found in values if all(math.isnan(float(series["value"][1])) for series in found)}
         print("without data:", missing)
-        return missing - {"Voters by zone"}  # Zones come from Kubernetes.
+        # This cluster has no offers.
+        unused = {title for title, query in queries() if "mux_offer" in query or "mux_proxy_onion" in query}
+        return missing - unused - {"Voters by zone"}  # Zones come from Kubernetes.
 
     until("every panel has data", lambda: not empty())
     # These depend on the machine that runs the test.

@@ -665,3 +665,37 @@ tests:
               summary: "mux: the restore may have missed payments; reconcile them and accept the gaps"
               runbook_url: deploy/runbooks/MuxRestoreIncomplete.md
       - {eval_time: 25m, alertname: MuxRestoreIncomplete}
+
+  - name: the paths of offers count as the best replica with a quorum sees them
+    interval: 1m
+    input_series:
+      - {series: 'mux_raft_has_quorum{job="mux",instance="mux-0"}', values: '1x100'}
+      - {series: 'mux_offers_active{job="mux",instance="mux-0",working_paths="one"}', values: '2x79 0x20'}
+      - {series: 'mux_offers_active{job="mux",instance="mux-0",working_paths="none"}', values: '0x79 2x9 0x10'}
+      - {series: 'mux_raft_has_quorum{job="mux",instance="mux-1"}', values: '1x100'}
+      - {series: 'mux_offers_active{job="mux",instance="mux-1",working_paths="one"}', values: '0x39 2x29 0x30'}
+      - {series: 'mux_offers_active{job="mux",instance="mux-1",working_paths="none"}', values: '0x69 2x19 0x10'}
+      - {series: 'mux_raft_has_quorum{job="mux",instance="mux-2"}', values: '0x100'}
+      - {series: 'mux_offers_active{job="mux",instance="mux-2",working_paths="one"}', values: '0x100'}
+      - {series: 'mux_offers_active{job="mux",instance="mux-2",working_paths="none"}', values: '0x100'}
+    alert_rule_test:
+      - {eval_time: 39m, alertname: MuxOfferSinglePath}
+      - {eval_time: 69m, alertname: MuxOfferSinglePath}
+      - {eval_time: 81m, alertname: MuxOfferSinglePath}
+      - eval_time: 75m
+        alertname: MuxOfferSinglePath
+        exp_alerts:
+          - exp_labels: {job: mux, severity: warning}
+            exp_annotations:
+              summary: "mux: only one path works for 2 of the active offers"
+              runbook_url: deploy/runbooks/MuxOfferSinglePath.md
+      - {eval_time: 79m, alertname: MuxOfferUnreachable}
+      - {eval_time: 84m, alertname: MuxOfferUnreachable}
+      - {eval_time: 91m, alertname: MuxOfferUnreachable}
+      - eval_time: 86m
+        alertname: MuxOfferUnreachable
+        exp_alerts:
+          - exp_labels: {job: mux, severity: critical}
+            exp_annotations:
+              summary: "mux: payers cannot reach 2 of the active offers"
+              runbook_url: deploy/runbooks/MuxOfferUnreachable.md

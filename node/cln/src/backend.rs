@@ -6,6 +6,7 @@
 //! * `channel_ids` gives each channel an id that never changes. `channels` and `graph` convert CLN's lists.
 //! * `polling` reports the changes for which CLN sends no notification.
 //! * `block_age` reads the time of CLN's last block.
+//! * `messages` carries onion messages, and `message_graph` reads what their routes need.
 //! * `store` keeps the ledger and the ids in CLN's datastore, so the proxy needs no state of its own.
 
 mod block_age;
@@ -16,6 +17,8 @@ mod client;
 mod graph;
 mod interceptor;
 mod ledger;
+mod message_graph;
+mod messages;
 mod polling;
 mod service;
 mod session;
@@ -55,7 +58,7 @@ pub async fn check_plugin(socket: &Path) -> Result<(), String> {
     in_time(check).await?.map_err(|status| status.message().to_owned())
 }
 
-/// The transport from a proxy to its CLN. Clones share one backend.
+/// The transport from a proxy to its CLN. Clones share one backend. It also carries and routes onion messages.
 #[derive(Clone, derive_more::Debug)]
 #[debug("ClnNet")]
 pub struct ClnNet(Arc<Backend>);

@@ -23,6 +23,8 @@ pub struct ClnSettings {
     pub network: Network,
     /// The ports for peers and for gRPC.
     pub ports: Vec<u16>,
+    /// Whether the node announces an address.
+    pub has_address: bool,
     /// The option `cltv-delta`.
     pub cltv_delta: Option<u64>,
     /// The option `conf`. If it is set, CLN does not read its usual configuration files.
@@ -49,6 +51,7 @@ impl ClnSettings {
             alias: text("alias").to_owned(),
             network: text("network").parse::<Network>().map_err(|error| error.to_string())?,
             ports: ports.filter_map(|port| u16::try_from(port.as_u64()?).ok()).collect(),
+            has_address: info["address"].get(0).is_some(),
             cltv_delta: options["cltv-delta"]["value_int"].as_u64(),
             conf: options["conf"]["value_str"].as_str().map(PathBuf::from),
             plugin_socket: options

@@ -1,8 +1,11 @@
 //! The plugin, which holds a cluster's HTLCs inside CLN and offers them to a proxy over a Unix socket.
 //!
-//! `core` has the rules, this module has the I/O, and `process` keeps a crash from failing HTLCs.
+//! `core` has the rules, with `methods` and `hook_result`. This module has the I/O, and `process` keeps a crash from
+//! failing HTLCs.
 
 mod core;
+mod hook_result;
+mod methods;
 mod process;
 
 pub use process::main;
@@ -27,6 +30,9 @@ const SOCKET_OPTION: &str = "mux-socket";
 
 /// The capacity of each outgoing queue. A proxy whose queue is full is disconnected.
 const FRAMES_QUEUED_MAX: usize = 1 << 17;
+
+/// Onion messages for a proxy are dropped while its queue is this long.
+const DROPPABLE_QUEUED_MAX: usize = 128;
 
 /// The capacity of the queue of messages from all proxies.
 const INPUTS_QUEUED_MAX: usize = 1_024;
@@ -132,6 +138,13 @@ async fn run(
             match output {
                 Output::Lightningd(message) => drop(to_cln.send(message).await),
                 Output::Rpc(request) => drop(to_rpc.send(request).await),
+                Output::Droppable(client, message) => {
+                    if let Some(sender) = clients.get(&client)
+                        && FRAMES_QUEUED_MAX - sender.capacity() < DROPPABLE_QUEUED_MAX
+                    {
+                        let _ = sender.try_send(message);
+                    }
+                }
                 Output::Proxy(client, message) => {
                     if clients.get(&client).is_some_and(|sender| sender.try_send(message).is_err()) {
                         clients.remove(&client);

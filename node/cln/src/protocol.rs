@@ -26,6 +26,10 @@ pub(crate) const DATASTORE_PREFIX: &str = "mux";
 /// The method of CLN's chain backend that returns a block.
 pub(crate) const BLOCK_METHOD: &str = "getrawblockbyheight";
 
+/// The plugin's own method that subscribes a connection to the onion messages for the node `id`. It is a request,
+/// because the plugin of 0.7.0 refuses an unknown method, but ignores an unknown message.
+pub(crate) const RECEIVE_METHOD: &str = "mux-receive-onion-messages";
+
 /// The start of the error for a method that the plugin does not relay.
 pub(crate) const NOT_PERMITTED: &str = "the plugin does not permit";
 
@@ -88,6 +92,8 @@ pub(crate) enum FromPlugin {
     /// The result of a request, or CLN's error message.
     Response(u64, Result<Box<RawValue>, String>),
     Event(Event),
+    /// A whole `onion_message` in hexadecimal. Sent only after [`RECEIVE_METHOD`].
+    OnionMessage(String),
 }
 
 /// A hook call or a notification.

@@ -51,6 +51,19 @@ pub const PROXY: MacaroonRole = MacaroonRole {
     ],
 };
 
+/// The calls that the proxy's macaroon must also permit to route onion messages.
+pub const OFFERS: MacaroonRole = MacaroonRole {
+    root_key_id: PROXY.root_key_id,
+    methods: &[
+        "/lnrpc.Lightning/ListPeers",
+        "/lnrpc.Lightning/GetChanInfo",
+        "/lnrpc.Lightning/GetNodeInfo",
+        "/lnrpc.Lightning/ConnectPeer",
+        "/lnrpc.Lightning/DisconnectPeer",
+        "/lnrpc.Lightning/PendingChannels",
+    ],
+};
+
 /// The calls of [`PROXY`] that only the firewall makes.
 pub const FIREWALL_METHODS: [&str; 3] = [
     "/lnrpc.Lightning/ChannelAcceptor",
@@ -76,6 +89,13 @@ pub const TRACKING: MacaroonRole = MacaroonRole {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+
+    #[test]
+    fn the_manual_lists_the_permissions_for_offers() {
+        for method in OFFERS.methods {
+            assert!(include_str!("../../../docs/setup.md").contains(&format!("uri:{method}")), "{method}");
+        }
+    }
 
     #[test]
     fn the_manual_steps_list_the_same_permissions() {

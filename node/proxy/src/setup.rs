@@ -4,6 +4,7 @@
 //! signals a process, so it is safe next to a running proxy.
 //!
 //! * `options` is the command line. `node` finds the node, with `lnd`, `lnd_conf` and `cln` for each kind.
+//! * `offers` checks what BOLT 12 offers need.
 //! * `document` edits TOML without losing comments, `files` writes, and `ports` picks ports.
 
 mod cln;
@@ -12,6 +13,7 @@ mod files;
 mod lnd;
 mod lnd_conf;
 mod node;
+mod offers;
 mod options;
 mod ports;
 #[cfg(test)]
@@ -73,6 +75,7 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> Result<SetupOutc
     let (mut document, mut record) =
         (Document::read(dir.join(CONFIG))?, Document::read(dir.join(SETUP_RECORD))?);
     node.claim(&mut document)?;
+    let peer_warning = node.add_peer_address(&mut document);
     let (alias, host) = choose_names(options, &node, &document, &mut record)?;
     let join_file = join_dir.join(format!("{alias}.join"));
     if JoinFile::read(&join_file).is_ok_and(|other| other.pubkey != node.pubkey) {
@@ -121,10 +124,11 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> Result<SetupOutc
         ports: listeners.map(|listen| listen.port()).chain(node.ports.iter().copied()).collect(),
     };
     files.write_checked(&join_file, join.to_toml().as_bytes(), |draft| JoinFile::read(draft).map(drop))?;
+    let advice = node.offer_advice(&config.lnd.macaroon).await?;
     let _ = std::fs::remove_file(unfinished);
     let has_changed = files.written.contains(&document.path) || files.written.contains(&config.lnd.macaroon);
     Ok(SetupOutcome {
-        summary: summary(&join, &config),
+        summary: summary(&join, &config) + offers::summary(&advice).as_str(),
         is_running: Box::pin(is_running(former.as_ref().unwrap_or(&config))).await,
         unit: node.unit_with_journal(Path::new("/"), &dir),
         needs_reload: has_changed || was_interrupted,
@@ -132,7 +136,7 @@ pub async fn set_up(options: &SetupOptions, join_dir: &Path) -> Result<SetupOutc
         config: document.path,
         join_file,
         written: files.written,
-        warnings,
+        warnings: warnings.into_iter().chain(peer_warning).collect(),
         needs_node_restart,
     })
 }

@@ -227,6 +227,32 @@ groups:
           summary: "{{ $labels.job }}: a guarantee does not hold ({{ $labels.cause }}); muxcli status gives the remedy"
           runbook_url: deploy/runbooks/MuxGuaranteeOff.md
 
+      - alert: MuxOfferUnreachable
+        # One replica with a quorum is enough to answer, so the best view counts.
+        expr: |
+          min by (job, namespace) (
+            mux_offers_active{working_paths="none"} and on (job, namespace, instance) mux_raft_has_quorum == 1
+          ) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: payers cannot reach {{ $value }} of the active offers"
+          runbook_url: deploy/runbooks/MuxOfferUnreachable.md
+
+      - alert: MuxOfferSinglePath
+        # The second clause keeps quiet while some replica has several paths for every offer.
+        expr: |
+          max by (job, namespace) (mux_offers_active{working_paths="one"}) > 0
+          and min by (job, namespace) (
+            sum without (working_paths) (mux_offers_active{working_paths!="several"})
+            and on (job, namespace, instance) mux_raft_has_quorum == 1
+          ) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: only one path works for {{ $value }} of the active offers"
+          runbook_url: deploy/runbooks/MuxOfferSinglePath.md
+
       - alert: MuxReceivableLow
         # The threshold is in satoshis, and the chart replaces it with monitoring.minReceivableSat. The second clause needs two healthy
         # front nodes, because losing the only one always leaves nothing. Other alerts cover a cluster without any.

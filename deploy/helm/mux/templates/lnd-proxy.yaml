@@ -10,6 +10,9 @@
 {{- $patch = regexReplaceAll "(?m)^ *- .name: mux-proxy-state, emptyDir.*\n" $patch "" }}
 {{- $patch = $patch | replace "name: mux-proxy-state," (printf "name: %s, subPath: mux-proxy," (quote .)) }}
 {{- end }}
+{{- with .Values.lndProxy.peerAddress }}
+{{- $patch = $patch | replace "--standby, peer," (printf "--set, \"lnd.peer_address=%s\",\n%s--standby, peer," . (repeat 17 " ")) }}
+{{- end }}
 {{- $sending := .Values.lndProxy.sending | default dict }}
 {{- if $sending.enabled }}
 {{- if not (and $sending.paymentMaxSat $sending.dayMaxSat) }}

@@ -45,6 +45,14 @@ impl PluginMessages {
         }
     }
 
+    pub(super) async fn next_onion_message(&mut self) -> Option<String> {
+        loop {
+            if let FromPlugin::OnionMessage(message) = self.0.recv().await? {
+                return Some(message);
+            }
+        }
+    }
+
     async fn handshake(&mut self) -> Result<FromPlugin, Status> {
         let message = timeout(HANDSHAKE_TIMEOUT, self.0.recv()).await.ok().flatten();
         message.ok_or_else(|| {

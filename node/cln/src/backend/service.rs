@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use std::sync::{Arc, Weak};
 use subtle::ConstantTimeEq as _;
-use tokio::sync::{broadcast, mpsc};
+use tokio::sync::{Semaphore, broadcast, mpsc};
 use tokio_stream::wrappers::{BroadcastStream, ReceiverStream, WatchStream};
 use tonic::body::Body;
 use tonic::server::Grpc;
@@ -38,6 +38,9 @@ const REQUESTS_QUEUED_MAX: usize = 1 << 17;
 /// The maximum number of channel openings that wait for the firewall. Further ones are accepted unchecked.
 const OPENINGS_QUEUED_MAX: usize = 1_024;
 
+/// The maximum number of concurrent calls for the routes of onion messages.
+const GRAPH_CALLS_MAX: usize = 16;
+
 type Reply<'a> = BoxFuture<'a, http::Response<Body>>;
 
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
@@ -49,11 +52,19 @@ pub(super) struct Backend {
     session: Mutex<Weak<Session>>,
     /// Held while a session starts. The proxy takes the response to a later call as proof that it intercepts.
     starting: tokio::sync::Mutex<()>,
+    pub(super) graph_calls: Arc<Semaphore>,
 }
 
 impl Backend {
     pub(super) fn new(connect: Connect, macaroon: Vec<u8>, clock: UnixClock) -> Self {
-        Self { connect, macaroon, clock, session: Mutex::default(), starting: tokio::sync::Mutex::default() }
+        Self {
+            connect,
+            macaroon,
+            clock,
+            session: Mutex::default(),
+            starting: tokio::sync::Mutex::default(),
+            graph_calls: Arc::new(Semaphore::new(GRAPH_CALLS_MAX)),
+        }
     }
 
     pub(super) fn macaroon(&self) -> &[u8] {
@@ -108,13 +119,17 @@ impl Backend {
         self.session.lock().upgrade().filter(|session| !session.plugin.closed.is_cancelled())
     }
 
-    async fn open(&self) -> Result<(PluginClient, PluginMessages, Info), Status> {
+    pub(super) async fn open_plugin(&self) -> Result<(PluginClient, PluginMessages), Status> {
         let socket = (self.connect)().await.map_err(|error| {
             Status::unavailable(format!(
                 "cannot reach Core Lightning's plugin ({error}): start lightningd with important-plugin=PATH/mux-cln-plugin"
             ))
         })?;
-        let (plugin, inbox) = PluginClient::open(socket).await?;
+        PluginClient::open(socket).await
+    }
+
+    pub(super) async fn open(&self) -> Result<(PluginClient, PluginMessages, Info), Status> {
+        let (plugin, inbox) = self.open_plugin().await?;
         let info = Info::checked(&plugin).await?;
         Ok((plugin, inbox, info))
     }

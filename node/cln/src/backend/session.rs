@@ -29,7 +29,7 @@ const PEERS_MAX: usize = 8;
 /// The result of `getinfo`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Info {
-    id: NodePubkey,
+    pub(super) id: NodePubkey,
     #[serde(default)]
     alias: String,
     version: String,

@@ -6,33 +6,35 @@
 //!
 //! The plugin never responds with an error or a malformed result, because either aborts `lightningd`.
 
+use super::hook_result::hook_result;
+use super::methods::{is_for_messages, is_permitted};
 use crate::frames::frame;
 use crate::protocol::{
-    Answer, BLOCK_METHOD, CallId, DATASTORE_PREFIX, Event, FromPlugin, NOT_PERMITTED, ToPlugin, VERSION,
+    Answer, BLOCK_METHOD, CallId, Event, FromPlugin, NOT_PERMITTED, RECEIVE_METHOD, ToPlugin, VERSION,
 };
 use crate::rpc::{Block, HookCall, PeerChannel, PeerChannels};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 
 pub(super) const HOOKS: [&str; 3] = ["htlc_accepted", "openchannel", "openchannel2"];
 
-pub(super) const NOTIFICATIONS: [&str; 6] =
-    ["block_added", "channel_state_changed", "coin_movement", "connect", "disconnect", "forward_event"];
-
-/// The RPC methods that a proxy may call besides those of the datastore. The proxy faces the network, so it gets no
-/// method that moves funds.
-const READ_METHODS: [&str; 7] = [
-    "getinfo",
-    "listchainmoves",
-    "listchannelmoves",
-    "listchannels",
-    "listnodes",
-    "listpeerchannels",
-    "wait",
+pub(super) const NOTIFICATIONS: [&str; 7] = [
+    "block_added",
+    "channel_state_changed",
+    "coin_movement",
+    "connect",
+    "disconnect",
+    "forward_event",
+    UNDELIVERED_MESSAGE,
 ];
+
+/// CLN cannot forward an onion message to the cluster's transport key, because no such peer is connected.
+const UNDELIVERED_MESSAGE: &str = "onionmessage_forward_fail";
+
+/// The number of calls for onion messages that may wait for CLN, ahead of those that HTLCs need.
+const MESSAGE_CALLS_MAX: usize = 64;
 
 /// A forward with fewer blocks before its auto-fail height skips the firewall, because the proxy would not resume it.
 /// CLN accepts such a forward only if `cltv-delta` is far below its default on mainnet.
@@ -44,9 +46,6 @@ const REMEMBERED_BLOCKS: u32 = 80;
 /// A pruned chain backend keeps at least this many blocks.
 const UNPRUNED_BLOCKS: u64 = 288;
 
-/// `temporary_channel_failure` with an empty channel update.
-const TEMPORARY_CHANNEL_FAILURE: &str = "10070000";
-
 /// The identifier of a proxy's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClientId(u64);
@@ -57,6 +56,8 @@ pub(super) enum Output {
     Lightningd(String),
     Rpc(String),
     Proxy(ClientId, String),
+    /// An onion message, which is dropped if the proxy is behind.
+    Droppable(ClientId, String),
 }
 
 /// A hook call that has no answer yet.
@@ -123,6 +124,8 @@ enum RequestPurpose {
     Info(ClientId, u64),
     /// A proxy's request for a block.
     Block(ClientId, u64),
+    /// A proxy's call for onion messages.
+    Message(ClientId, u64),
     /// The check of the deadlines of all calls up to this one, which existed when CLN was asked.
     Deadlines(CallId),
 }
@@ -142,6 +145,8 @@ pub(super) struct Plugin {
     interceptor: Option<ClientId>,
     /// Whether the interceptor has sent [`ToPlugin::NamePeers`].
     names_peers: bool,
+    /// The node id whose onion messages each proxy receives.
+    receivers: BTreeMap<ClientId, String>,
     block: Option<Block>,
     /// The height in the last result of `getinfo`. CLN may start without announcing a block.
     reported_height: u64,
@@ -163,6 +168,7 @@ impl Plugin {
     }
 
     pub(super) fn disconnect(&mut self, client: ClientId) {
+        self.receivers.remove(&client);
         if self.interceptor.take_if(|interceptor| *interceptor == client).is_none() {
             return;
         }
@@ -210,6 +216,7 @@ impl Plugin {
     fn notified(&mut self, topic: &str, payload: &Value) {
         let event = match topic {
             "block_added" => Block::deserialize(payload).ok().map(Event::Block),
+            UNDELIVERED_MESSAGE => return self.deliver_message(payload),
             "coin_movement" => Some(Event::CoinsMoved),
             "forward_event" => Deserialize::deserialize(payload).ok().map(Event::Forward),
             "connect" | "disconnect" if self.names_peers => Some(
@@ -224,6 +231,15 @@ impl Plugin {
         event.into_iter().for_each(|event| self.publish(event));
     }
 
+    fn deliver_message(&mut self, payload: &Value) {
+        let Some(message) = payload["outgoing"].as_str() else { return };
+        for (client, _) in self.receivers.iter().filter(|(_, node)| payload["next_node_id"] == node.as_str())
+        {
+            self.outputs
+                .push(Output::Droppable(*client, frame(&FromPlugin::OnionMessage(message.to_owned()))));
+        }
+    }
+
     pub(super) fn handle_proxy(&mut self, client: ClientId, message: &str) {
         match serde_json::from_str(message) {
             Ok(ToPlugin::Intercept) => self.intercept(client),
@@ -235,6 +251,19 @@ impl Plugin {
             }
             Ok(ToPlugin::Request { id, method, params }) if method == BLOCK_METHOD => {
                 self.request_block(client, id, &params["height"]);
+            }
+            Ok(ToPlugin::Request { id, method, params }) if method == RECEIVE_METHOD => {
+                self.receivers.insert(client, params["id"].as_str().unwrap_or_default().to_owned());
+                self.send(client, &FromPlugin::Response(id, Ok(Box::default())));
+            }
+            Ok(ToPlugin::Request { id, method, params }) if is_for_messages(&method, &params) => {
+                let pending =
+                    self.requests.values().filter(|call| matches!(call, RequestPurpose::Message(..)));
+                if pending.count() < MESSAGE_CALLS_MAX {
+                    self.request(RequestPurpose::Message(client, id), &method, &params);
+                } else {
+                    self.send(client, &FromPlugin::Response(id, Err("the node is busy".to_owned())));
+                }
             }
             Ok(ToPlugin::Request { id, method, .. }) => {
                 self.send(client, &FromPlugin::Response(id, Err(format!("{NOT_PERMITTED} {method}"))));
@@ -281,6 +310,7 @@ impl Plugin {
             Some(
                 RequestPurpose::Proxy(client, id)
                 | RequestPurpose::Info(client, id)
+                | RequestPurpose::Message(client, id)
                 | RequestPurpose::Block(client, id),
             ) => {
                 let result = result.ok_or_else(|| error["message"].as_str().unwrap_or_default().to_owned());
@@ -325,23 +355,7 @@ impl Plugin {
 
     fn answer(&mut self, call: CallId, answer: &Answer) {
         let Some(OpenCall { id, htlc, .. }) = self.calls.remove(&call) else { return };
-        let result = match (answer, htlc) {
-            (Answer::Settle(preimage), Some(_)) => {
-                json!({ "result": "resolve", "payment_key": hex::encode(preimage) })
-            }
-            (Answer::FailOnion(onion), Some(_)) => {
-                json!({ "result": "fail", "failure_onion": hex::encode(&onion[..]) })
-            }
-            (Answer::FailBadOnion(code), Some(htlc)) => {
-                let message = format!("{code:04x}{}", hex::encode(Sha256::digest(&htlc.onion.next_onion)));
-                json!({ "result": "fail", "failure_message": message })
-            }
-            (Answer::Fail, Some(_)) => {
-                json!({ "result": "fail", "failure_message": TEMPORARY_CHANNEL_FAILURE })
-            }
-            (Answer::Reject(why), None) => json!({ "result": "reject", "error_message": why }),
-            _ => json!({ "result": "continue" }),
-        };
+        let result = hook_result(answer, htlc.as_deref());
         self.outputs
             .push(Output::Lightningd(frame(&json!({ "jsonrpc": "2.0", "id": id, "result": result }))));
     }
@@ -373,11 +387,6 @@ impl Plugin {
 fn opening(call: CallId, payload: &Value) -> Option<Event> {
     let funding_msat = payload.get("funding_msat").or_else(|| payload.get("their_funding_msat"))?.as_u64()?;
     Some(Event::Opening { call, peer: payload["id"].as_str()?.parse().ok()?, funding_msat })
-}
-
-fn is_permitted(method: &str, params: &Value) -> bool {
-    let is_own_key = params["key"][0] == DATASTORE_PREFIX;
-    READ_METHODS.contains(&method) || (matches!(method, "datastore" | "listdatastore") && is_own_key)
 }
 
 #[cfg(test)]

@@ -5,19 +5,22 @@ use crate::permissions::MacaroonRole;
 use mux_proto::lndapi::lnrpc::{
     BakeMacaroonRequest, BakeMacaroonResponse, CheckMacPermRequest, MacaroonPermission,
 };
+use std::collections::BTreeSet;
 use tonic::Code;
 
 const BAKE: &str = "/lnrpc.Lightning/BakeMacaroon";
 const CHECK: &str = "/lnrpc.Lightning/CheckMacaroonPermissions";
 
 impl LndClient {
-    /// Bakes a macaroon that permits exactly the calls of `role`. Earlier macaroons stay valid.
+    /// Bakes a macaroon that permits exactly the calls of `role` and `extra`. Earlier macaroons stay valid.
     #[doc(hidden)]
-    pub async fn bake(&self, role: MacaroonRole) -> Result<Vec<u8>, LndError> {
+    pub async fn bake(&self, role: MacaroonRole, extra: Option<MacaroonRole>) -> Result<Vec<u8>, LndError> {
+        let methods: BTreeSet<&str> =
+            extra.into_iter().chain([role]).flat_map(|role| role.methods).copied().collect();
         let permission =
             |method: &&str| MacaroonPermission { entity: "uri".into(), action: (*method).into() };
         let request = BakeMacaroonRequest {
-            permissions: role.methods.iter().map(permission).collect(),
+            permissions: methods.iter().map(permission).collect(),
             root_key_id: role.root_key_id,
             allow_external_permissions: false,
         };
@@ -27,6 +30,13 @@ impl LndClient {
             code: Code::Internal,
             message: error.to_string(),
         })
+    }
+
+    /// Returns the calls of `role` that this client's macaroon does not permit.
+    #[doc(hidden)]
+    pub async fn own_denied_methods(&self, role: MacaroonRole) -> Result<Vec<&'static str>, LndError> {
+        let macaroon = hex::decode(self.macaroon.0.read().as_bytes()).unwrap_or_default();
+        self.denied_methods(&macaroon, role).await
     }
 
     /// Returns the calls of `role` for which LND would reject `macaroon`, without making them.

@@ -3,15 +3,17 @@
 use super::document::Document;
 use super::files::{Files, at, read_or_empty};
 use super::lnd_conf::LndConf;
+use super::offers::OfferSettings;
 use mux_proto::lnrpc::GetInfoResponse;
 use muxd_common::input::encoded;
-use muxd_front_node::permissions::{LINK, MacaroonRole, PAYING, PROXY, TRACKING};
+use muxd_front_node::permissions::{LINK, MacaroonRole, OFFERS, PAYING, PROXY, TRACKING};
 use muxd_front_node::{EndpointConfig, LndClient, LndError, LocalLnd, Refusal, TlsNet};
 use std::path::Path;
 use std::sync::Arc;
 
 pub(super) struct Lnd {
     pub(super) conf: LndConf,
+    pub(super) offers: OfferSettings,
     admin: LndClient,
 }
 
@@ -26,7 +28,18 @@ impl Lnd {
         let dialer = LocalLnd::new(Arc::new(TlsNet), &endpoint, conf.admin_macaroon.clone());
         let admin = Box::pin(dialer.connect_authorized()).await.map_err(explain)?;
         let info = admin.checked_info().await.map_err(explain)?;
-        Ok((Self { conf, admin }, info))
+        let offers = Box::pin(OfferSettings::read(&admin, &info)).await;
+        Ok((Self { conf, offers, admin }, info))
+    }
+
+    /// Returns what the operator should change before creating offers. `macaroon` is the proxy's.
+    pub(super) async fn offer_advice(&self, macaroon: &Path) -> Result<Vec<String>, String> {
+        let (mut advice, file) = (self.offers.advice.clone(), read_or_empty(macaroon)?);
+        if !self.suits(&encoded::macaroon(&file), OFFERS).await.map_err(explain)? {
+            advice
+                .push("name a new file as lnd.macaroon in proxy.toml, and run this command again".to_owned());
+        }
+        Ok(advice)
     }
 
     /// Brings all macaroons up to date, and returns those for the replicas: the link's, and the one for payments.
@@ -55,16 +68,21 @@ impl Lnd {
     ) -> Result<Vec<u8>, String> {
         let old = encoded::macaroon(&read_or_empty(path)?).into_owned();
         let is_macaroon = encoded::is_of_lnd(&old);
-        if is_macaroon && self.suits(&old, role).await.map_err(explain)? {
-            return Ok(old);
-        }
         // A wrong path in proxy.toml must not destroy one of LND's own files.
         let is_own = is_macaroon && path.parent() == config.path.parent() && path != self.conf.admin_macaroon;
+        let extra = (role == PROXY).then_some(OFFERS);
+        if is_macaroon && self.suits(&old, role).await.map_err(explain)? {
+            // Offers are optional, so a file that cannot be replaced need not permit them.
+            let Some(extra) = extra.filter(|_| is_own && !path.is_symlink()) else { return Ok(old) };
+            if self.suits(&old, extra).await.map_err(explain)? {
+                return Ok(old);
+            }
+        }
         if !old.is_empty() && !is_own {
             let why = "this file lacks the right permissions, and may have other uses: name a new file in proxy.toml";
             return Err(at(path, why));
         }
-        let new = self.admin.bake(role).await.map_err(explain)?;
+        let new = self.admin.bake(role, extra).await.map_err(explain)?;
         files.write(path, &new)?;
         Ok(new)
     }

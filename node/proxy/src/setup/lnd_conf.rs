@@ -4,8 +4,10 @@ use super::files::{absolute, at, list, read_or_empty};
 use muxd_common::input::address::{Address, GRPC_PORT};
 use std::path::{Path, PathBuf};
 
+pub(super) const PEER_PORT: u16 = 9_735;
+
 /// The options for listeners, with their default ports.
-const LISTENERS: [(&str, u16); 3] = [("rpclisten", GRPC_PORT), ("restlisten", 8_080), ("listen", 9_735)];
+const LISTENERS: [(&str, u16); 3] = [("rpclisten", GRPC_PORT), ("restlisten", 8_080), ("listen", PEER_PORT)];
 
 #[derive(Debug)]
 pub(super) struct LndConf {
@@ -103,7 +105,7 @@ impl Options {
 }
 
 /// Returns the address at which this machine reaches a listener, unless that is a Unix socket.
-fn reachable_at(listen: &str, default_port: u16) -> Option<Address> {
+pub(super) fn reachable_at(listen: &str, default_port: u16) -> Option<Address> {
     if listen.starts_with("unix:") || listen.starts_with("unixpacket:") {
         return None;
     }

@@ -146,6 +146,24 @@ impl Node {
         }
     }
 
+    /// Adds LND's address for peers to `proxy.toml`, unless it has one. Returns a warning if that fails.
+    pub(super) fn add_peer_address(&self, config: &mut Document) -> Option<String> {
+        let Backend::Lnd(lnd) = &self.backend else { return None };
+        let is_missing = config.string("lnd", "peer_address").is_none();
+        config.set("lnd", "peer_address", lnd.offers.peer_address.as_deref().filter(|_| is_missing)?).err()
+    }
+
+    /// Returns what the operator should change before creating offers. `macaroon` is the proxy's.
+    pub(super) async fn offer_advice(&self, macaroon: &Path) -> Result<Vec<String>, String> {
+        match &self.backend {
+            Backend::Lnd(lnd) => Box::pin(lnd.offer_advice(macaroon)).await,
+            Backend::Cln(cln) if cln.settings.has_address => Ok(Vec::new()),
+            Backend::Cln(_) => {
+                Ok(vec!["announce an address with announce-addr, so that payers can connect".to_owned()])
+            }
+        }
+    }
+
     fn is_named_in(&self, config: &Document) -> bool {
         let real = |path: PathBuf| fs::canonicalize(&path).unwrap_or(path);
         match &self.backend {

@@ -38,6 +38,7 @@ async fn a_second_run_keeps_edits_ports_credentials_and_the_host() {
     let options = start_cln(dir.path(), "carol", "02");
     let (first, local) = run(&options, dir.path()).await.unwrap();
     assert!(first.needs_node_restart);
+    assert!(first.summary.contains("announce-addr"), "{}", first.summary);
     assert_eq!(fs::metadata(&first.join_file).unwrap().mode() & 0o777, 0o600);
     let edited = fs::read_to_string(&first.config).unwrap() + "# mine\n[log]\nformat = 'json'\n";
     fs::write(&first.config, &edited).unwrap();

@@ -33,7 +33,7 @@ fn outputs(plugin: &mut Plugin) -> (Vec<String>, Vec<Value>, Vec<Event>) {
                 ));
             }
             Output::Rpc(text) => requests.push(serde_json::from_str(&text).unwrap()),
-            Output::Proxy(_, text) => {
+            Output::Proxy(_, text) | Output::Droppable(_, text) => {
                 if let FromPlugin::Event(event) = serde_json::from_str(&text).unwrap() {
                     events.push(event);
                 }
@@ -143,6 +143,14 @@ fn a_proxy_can_neither_spend_nor_touch_other_plugins_data() {
         ("datastore", json!({ "key": ["commando"] }), false),
         ("listdatastore", json!({}), false),
         ("listdatastore", json!([["mux"]]), false),
+        ("listpeers", json!({}), true),
+        ("listpeers", json!({ "level": "io" }), false),
+        ("connect", json!({ "id": "02".repeat(33) }), true),
+        ("connect", json!({ "id": "02".repeat(33) + "@localhost" }), false),
+        ("connect", json!({ "id": "02".repeat(33), "host": "localhost" }), false),
+        ("disconnect", json!({ "id": "02".repeat(33), "force": true }), false),
+        ("injectonionmessage", json!({ "message": "00".repeat(65_498) }), true),
+        ("injectonionmessage", json!({ "message": "00".repeat(65_499) }), false),
         ("withdraw", json!({ "key": ["mux"] }), false),
     ] {
         plugin.handle_proxy(client, &frame(&ToPlugin::Request { id: 1, method: method.into(), params }));
@@ -187,4 +195,51 @@ fn a_proxy_reads_one_recent_block_at_a_time() {
     assert_eq!(ask(&mut plugin, 1_000), None);
     plugin.handle_response(&json!({ "id": relayed["id"], "result": {} }).to_string());
     assert_eq!(ask(&mut plugin, 1_000).unwrap()["params"]["height"], 1_000);
+}
+
+#[test]
+fn every_failure_of_a_blinded_htlc_is_the_same() {
+    let onion = Answer::FailOnion([1; muxd_lightning::onion::FAILURE_PACKET_BYTES]);
+    let hidden = json!({ "result": "fail", "failure_message": format!("c018{}", "00".repeat(32)) });
+    for (payload, is_blinded) in
+        [("030a0100", true), ("fd01000a", true), ("0a02010a", false), ("fd010a02", false)]
+    {
+        let call = hook(0, &json!({ "short_channel_id": VIRTUAL, "payload": payload }));
+        let call = HookCall::deserialize(&call["params"]).unwrap();
+        for answer in [&Answer::Fail, &Answer::FailBadOnion(0xc005), &onion] {
+            assert_eq!(hook_result(answer, Some(&call)) == hidden, is_blinded, "{payload}");
+        }
+        assert_eq!(hook_result(&Answer::Settle([7; 32]), Some(&call))["result"], "resolve");
+    }
+}
+
+#[test]
+fn onion_messages_reach_neither_the_interceptor_nor_a_proxy_that_left() {
+    let mut plugin = Plugin::default();
+    let (_, client) = (intercept(&mut plugin), plugin.connect());
+    let (method, params) = (RECEIVE_METHOD.into(), json!({ "id": "02" }));
+    plugin.handle_proxy(client, &frame(&ToPlugin::Request { id: 1, method, params }));
+    plugin.take_outputs();
+    let params = json!({ UNDELIVERED_MESSAGE: { "next_node_id": "02", "outgoing": "ab" } });
+    for _ in 0..2 {
+        plugin.handle_lightningd(&json!({ "method": UNDELIVERED_MESSAGE, "params": params }).to_string());
+        plugin.disconnect(client);
+    }
+    assert_eq!(
+        plugin.take_outputs(),
+        [Output::Droppable(client, frame(&FromPlugin::OnionMessage("ab".into())))]
+    );
+}
+
+#[test]
+fn calls_for_onion_messages_leave_room_for_others() {
+    let mut plugin = Plugin::default();
+    let client = plugin.connect();
+    for method in ["listpeers"; 2 * MESSAGE_CALLS_MAX].into_iter().chain(["getinfo"]) {
+        plugin.handle_proxy(
+            client,
+            &frame(&ToPlugin::Request { id: 1, method: method.into(), params: json!({}) }),
+        );
+    }
+    assert_eq!(outputs(&mut plugin).1[MESSAGE_CALLS_MAX]["method"], "getinfo");
 }

@@ -1,0 +1,119 @@
+//! Carries onion messages over a connection to the plugin that carries no HTLCs.
+
+use super::ClnNet;
+use super::client::{PluginClient, PluginMessages, lost};
+use crate::inspect::in_time;
+use crate::protocol::{NOT_PERMITTED, RECEIVE_METHOD};
+use async_trait::async_trait;
+use muxd_messenger::node::{MessageConnection, MessageNode, NodeProblem};
+use muxd_offers::message::OnionMessage;
+use secp256k1::{PublicKey, SECP256K1, SecretKey};
+use serde::de::IgnoredAny;
+use serde_json::json;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+/// The type of `onion_message` in BOLT 4.
+const MESSAGE_TYPE: u16 = 513;
+
+/// CLN accepts any rate, but `lightningd` also handles HTLCs.
+const BYTES_PER_SECOND: u32 = 256_000;
+
+/// CLN's error for an injected message whose next hop is not connected (connectd/onion_message.c).
+const UNKNOWN_PEER: &str = "unknown next peer";
+
+const OLD_PLUGIN: &str =
+    "this mux-cln-plugin carries no onion messages: install version 0.8.0 or later, and restart lightningd";
+
+struct ClnConnection {
+    plugin: PluginClient,
+    node: PublicKey,
+}
+
+#[async_trait]
+impl MessageNode for ClnNet {
+    async fn connect(
+        &self,
+        transport_key: SecretKey,
+        inbox: mpsc::Sender<OnionMessage>,
+    ) -> Result<Box<dyn MessageConnection>, NodeProblem> {
+        let (plugin, messages, info) = explained(self.0.open()).await?;
+        let node = PublicKey::from_slice(&info.id.0)
+            .map_err(|_| NodeProblem("Core Lightning reports an invalid node id".to_owned()))?;
+        tokio::spawn(receive(messages, inbox));
+        let params = json!({ "id": transport_key.public_key(SECP256K1).to_string() });
+        explained(plugin.call::<IgnoredAny>(RECEIVE_METHOD, params)).await?;
+        Ok(Box::new(ClnConnection { plugin, node }))
+    }
+}
+
+#[async_trait]
+impl MessageConnection for ClnConnection {
+    fn node_id(&self) -> PublicKey {
+        self.node
+    }
+
+    async fn send(&self, message: OnionMessage) -> Result<(), NodeProblem> {
+        let params =
+            json!({ "path_key": message.path_key.to_string(), "message": hex::encode(message.packet) });
+        explained(self.plugin.call::<IgnoredAny>("injectonionmessage", params)).await.map(drop)
+    }
+
+    /// CLN sends no notification for an injected message, but its error shows that it tried to forward the probe.
+    async fn send_as_stranger(&self, message: OnionMessage) -> Result<(), NodeProblem> {
+        match self.send(message).await {
+            Err(problem) if problem.0.contains(UNKNOWN_PEER) => Ok(()),
+            Err(problem) => Err(problem),
+            Ok(()) => Err(NodeProblem(self.silence_advice())),
+        }
+    }
+
+    fn returns_probe(&self) -> bool {
+        false
+    }
+
+    fn silence_advice(&self) -> String {
+        "Core Lightning forwards the cluster's onion messages to a peer with the transport key: stop the proxy whose \
+         lnd.peer_address names this node"
+            .to_owned()
+    }
+
+    fn bytes_per_second(&self) -> u32 {
+        BYTES_PER_SECOND
+    }
+
+    async fn closed(&self) -> NodeProblem {
+        self.plugin.closed.cancelled().await;
+        NodeProblem(lost().message().to_owned())
+    }
+}
+
+async fn explained<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, NodeProblem> {
+    in_time(call).await.map_err(NodeProblem)?.map_err(|status| {
+        NodeProblem(
+            if status.message().contains(NOT_PERMITTED) { OLD_PLUGIN } else { status.message() }.to_owned(),
+        )
+    })
+}
+
+/// Runs until the connection closes.
+async fn receive(mut messages: PluginMessages, inbox: mpsc::Sender<OnionMessage>) {
+    while let Some(text) = messages.next_onion_message().await {
+        if let Ok(room) = inbox.try_reserve()
+            && let Some(message) = decode(&text)
+        {
+            room.send(message);
+        }
+    }
+}
+
+fn decode(text: &str) -> Option<OnionMessage> {
+    let bytes = hex::decode(text).ok()?;
+    let (path_key, rest) = bytes.strip_prefix(&MESSAGE_TYPE.to_be_bytes())?.split_first_chunk::<33>()?;
+    let (length, rest) = rest.split_first_chunk::<2>()?;
+    let packet = rest.get(..usize::from(u16::from_be_bytes(*length)))?.to_vec();
+    Some(OnionMessage { path_key: PublicKey::from_slice(path_key).ok()?, packet })
+}
+
+#[cfg(test)]
+mod tests;

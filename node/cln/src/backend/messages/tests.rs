@@ -1,0 +1,111 @@
+//! Runs the backend against the plugin and a scripted `lightningd`.
+
+use super::*;
+use crate::frames::{FrameReader, Socket, frame};
+use crate::plugin::{Sockets, serve};
+use futures::StreamExt as _;
+use mux_machine::types::NodePubkey;
+use muxd_messenger::routes::{ChannelPeers, Graph, Peers};
+use serde_json::Value;
+use tokio::io::{AsyncWriteExt as _, DuplexStream, duplex, split};
+use tokio_stream::wrappers::ReceiverStream;
+
+const BUFFER_BYTES: usize = 4_096;
+
+fn secret(byte: u8) -> SecretKey {
+    SecretKey::from_slice(&[byte; 32]).unwrap()
+}
+
+fn id(byte: u8) -> NodePubkey {
+    NodePubkey(secret(byte).public_key(SECP256K1).serialize())
+}
+
+fn respond(method: &str) -> Value {
+    let (onion_messages, other) = ("018000000000", "802000000080");
+    let result = match method {
+        "getinfo" => {
+            json!({ "id": id(1), "version": "v26.06.6", "network": "regtest", "blockheight": 1, "address": [] })
+        }
+        "listpeers" => json!({ "peers": [
+            { "id": id(2), "connected": true, "features": onion_messages },
+            { "id": id(3), "connected": true, "features": other },
+            { "id": id(4), "connected": false },
+        ] }),
+        "listpeerchannels" => json!({ "channels": [
+            { "peer_id": id(2), "state": "CHANNELD_NORMAL", "alias": { "local": "0x0x1", "remote": "0x0x2" } },
+            { "peer_id": id(3), "state": "ONCHAIN", "short_channel_id": "0x0x3" },
+        ] }),
+        "listchannels" => json!({ "channels": [
+            { "source": id(2), "destination": id(5), "active": true, "amount_msat": 7_000 },
+            { "source": id(3), "destination": id(5), "active": false, "amount_msat": 7_000 },
+        ] }),
+        "listnodes" => json!({ "nodes": [
+            { "features": onion_messages, "addresses": [{ "type": "ipv6", "address": "::1", "port": 7 }] },
+        ] }),
+        _ => return json!({ "error": { "message": "onion msg: unknown next peer 02" } }),
+    };
+    json!({ "result": result })
+}
+
+/// Returns the backend, and `lightningd`'s end of the plugin's pipes.
+async fn start() -> (ClnNet, DuplexStream) {
+    let [(mut lightningd, pipes), (server, rpc)] = [BUFFER_BYTES; 2].map(duplex);
+    let ((input, output), (listener, proxies)) = (split(pipes), mpsc::channel::<Socket>(8));
+    let sockets = Sockets { rpc: Box::new(rpc), proxies: ReceiverStream::new(proxies).boxed() };
+    tokio::spawn(serve(input, output, move |_, _| std::future::ready(Ok(sockets))));
+    tokio::spawn(async move {
+        let (requests, mut responses) = split(server);
+        let mut requests = FrameReader::new(requests);
+        while let Some(request) = requests.next().await {
+            let request: Value = serde_json::from_str(&request).unwrap();
+            let mut response = respond(request["method"].as_str().unwrap());
+            response["id"] = request["id"].clone();
+            responses.write_all(frame(&response).as_bytes()).await.unwrap();
+        }
+    });
+    lightningd.write_all(frame(&json!({ "id": 0, "method": "init" })).as_bytes()).await.unwrap();
+    let connect = move || {
+        let (ours, theirs) = duplex(BUFFER_BYTES);
+        listener.try_send(Box::new(theirs)).unwrap();
+        std::future::ready(Ok(Box::new(ours) as Socket))
+    };
+    (ClnNet::new(connect, Vec::new()), lightningd)
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_whole_messages_for_the_transport_key_arrive() {
+    let ((net, mut lightningd), (inbox, mut received)) = (start().await, mpsc::channel(8));
+    let connection = MessageNode::connect(&net, secret(2), inbox).await.unwrap();
+    assert_eq!(connection.node_id().serialize(), id(1).0);
+    for (next, packet) in [(3, "0001aa"), (2, "0002bb"), (2, "0001cc")] {
+        let topic = "onionmessage_forward_fail";
+        let payload = json!({ "next_node_id": id(next), "path_key": id(8), "outgoing": format!("0201{}{packet}", id(9)) });
+        let notification = frame(&json!({ "method": topic, "params": { topic: payload } }));
+        lightningd.write_all(notification.as_bytes()).await.unwrap();
+    }
+    let message = received.recv().await.unwrap();
+    assert_eq!((message.path_key.serialize(), message.packet.clone()), (id(9).0, vec![0xcc]));
+    assert!(connection.send(message.clone()).await.unwrap_err().0.contains(UNKNOWN_PEER));
+    connection.send_as_stranger(message).await.unwrap();
+    drop(lightningd);
+    assert!(connection.closed().await.0.contains("has closed"));
+}
+
+#[tokio::test]
+async fn an_older_plugins_refusal_asks_for_an_upgrade() {
+    let refusal = Status::unavailable(format!("the plugin does not permit {RECEIVE_METHOD}"));
+    assert_eq!(explained(async { Err::<(), _>(refusal) }).await.unwrap_err().0, OLD_PLUGIN);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_graph_reads_clns_lists() {
+    let (net, _lightningd) = start().await;
+    assert_eq!(net.node_id().await.unwrap(), id(1));
+    assert_eq!(net.peers().await.unwrap(), Peers::from([(id(2), true), (id(3), false)]));
+    assert_eq!(net.channel_peers().await.unwrap(), ChannelPeers::from([(1, id(2)), (2, id(2))]));
+    assert_eq!(net.channel_ends(1).await.unwrap(), Some([id(2), id(5)]));
+    assert_eq!(net.neighbors(id(5)).await.unwrap(), [(id(2), 7)]);
+    let node = net.node(id(5)).await.unwrap();
+    assert_eq!((node.relays, node.addresses), (true, vec!["[::1]:7".to_owned()]));
+    assert!(net.warnings().await.unwrap()[0].contains("announce-addr"));
+}

@@ -1,0 +1,111 @@
+//! Checks LND's settings for BOLT 12 offers. The findings are only advice, because offers are optional.
+
+use super::lnd_conf::{PEER_PORT, reachable_at};
+use mux_proto::lnrpc::{GetDebugInfoResponse, GetInfoResponse};
+use muxd_common::input::address::Address;
+use muxd_front_node::{LndClient, NodeVersion};
+use std::collections::HashMap;
+
+/// LND's default for `num-restricted-slots`.
+const DEFAULT_SLOTS: u64 = 100;
+
+#[derive(Debug)]
+pub(super) struct OfferSettings {
+    /// The address at which this machine reaches LND's port for peers.
+    pub(super) peer_address: Option<String>,
+    /// What the operator should change before creating offers.
+    pub(super) advice: Vec<String>,
+}
+
+impl OfferSettings {
+    /// Asks LND for its options, because they may be flags, and `lnd.conf` may have changed since its start.
+    pub(super) async fn read(admin: &LndClient, info: &GetInfoResponse) -> Self {
+        let only = |advice: String| Self { peer_address: None, advice: vec![advice] };
+        if info.version.parse::<NodeVersion>().is_ok_and(|version| (version.major, version.minor) < (0, 21)) {
+            return only("upgrade LND to 0.21.2 or later, and run this command again".to_owned());
+        }
+        match admin.relay::<_, GetDebugInfoResponse>("/lnrpc.Lightning/GetDebugInfo", ()).await {
+            Ok(debug) => Self::of(&debug.config, !info.uris.is_empty()),
+            Err(error) => {
+                only(format!("check the options in docs/setup.md, which LND did not report ({error})"))
+            }
+        }
+    }
+
+    fn of(options: &HashMap<String, String>, is_announced: bool) -> Self {
+        let value = |key: &str| options.get(key).map_or("", String::as_str);
+        let findings = [
+            (value("nolisten") == "true", "remove nolisten, because the proxy connects as a peer"),
+            (value("protocol.no-onion-messages") == "true", "remove protocol.no-onion-messages"),
+            (
+                value("protocol.onion-msg-relay-all") != "true",
+                "add protocol.onion-msg-relay-all=true to the section [protocol] of lnd.conf, and restart LND",
+            ),
+            (
+                value("num-restricted-slots").parse::<u64>().is_ok_and(|slots| slots <= DEFAULT_SLOTS),
+                "raise num-restricted-slots, for example to 1000, because the proxy and payers share these connections",
+            ),
+            (!is_announced, "announce an address with externalip, so that payers can connect"),
+        ];
+        let advice =
+            findings.into_iter().filter(|(applies, _)| *applies).map(|(_, advice)| advice.to_owned());
+        Self {
+            peer_address: peer_address(value("listen")).map(|address| address.to_string()),
+            advice: advice.collect(),
+        }
+    }
+}
+
+/// Picks a listener from a list in Go's notation, such as `[:9735 [::1]:9736]`.
+fn peer_address(listeners: &str) -> Option<Address> {
+    let addresses = listeners.strip_prefix('[')?.strip_suffix(']')?.split_whitespace().filter_map(|listen| {
+        // Unlike the gRPC listener, ":PORT" also accepts IPv4.
+        let port = listen.strip_prefix(':').filter(|port| !port.contains(':'));
+        reachable_at(port.unwrap_or(listen), PEER_PORT)
+    });
+    addresses.min_by_key(|address| !address.is_loopback())
+}
+
+/// Returns the lines that follow the summary.
+pub(super) fn summary(advice: &[String]) -> String {
+    if advice.is_empty() {
+        return "\noffers:  the node's settings suit BOLT 12 offers".to_owned();
+    }
+    format!("\noffers:  only if you want BOLT 12 offers:\n         - {}", advice.join("\n         - "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_unsuitable_option_gets_its_advice() {
+        let advice = |change: (&str, &str), is_announced| {
+            let options = [("protocol.onion-msg-relay-all", "true"), ("num-restricted-slots", "500"), change];
+            let options = options.map(|(key, value)| (key.to_owned(), value.to_owned()));
+            OfferSettings::of(&HashMap::from(options), is_announced).advice
+        };
+        assert!(advice(("nolisten", "false"), true).is_empty());
+        assert!(advice(("nolisten", "false"), false)[0].contains("externalip"));
+        for change in [
+            ("nolisten", "true"),
+            ("protocol.no-onion-messages", "true"),
+            ("protocol.onion-msg-relay-all", "false"),
+            ("num-restricted-slots", "100"),
+        ] {
+            assert!(matches!(&advice(change, true)[..], [one] if one.contains(change.0)), "{change:?}");
+        }
+    }
+
+    #[test]
+    fn the_peer_address_prefers_loopback() {
+        for (listeners, expected) in [
+            ("[:9735]", Some("127.0.0.1:9735")),
+            ("[192.0.2.1]", Some("192.0.2.1:9735")),
+            ("[192.0.2.1:7 [::]:8]", Some("[::1]:8")),
+            ("[]", None),
+        ] {
+            assert_eq!(peer_address(listeners).map(|address| address.to_string()).as_deref(), expected);
+        }
+    }
+}
