@@ -4,7 +4,7 @@
 //! * `onions` builds payments in advance, for the stateless invoices of `generator` or the API's invoices of `shop`.
 //!   `drive` submits them in bulk and collects the timestamps that the simulated LND nodes record.
 //! * `compare`, `zones`, `idle`, `latency`, `throughput` (with `invoices`), `failover`, `stability`, `restart`, `clients`,
-//!   `api`, `history`, `lost_disk` (with `catch_up`), `open`, `applications`, `proxy` and `receipts` are the measurements.
+//!   `api`, `history`, `lost_disk` (with `catch_up`), `open`, `applications`, `offers`, `proxy` and `receipts` are the measurements.
 //! * `firewall` and `hints` are measurements that run inside this process, without a cluster.
 //! * `console` prepares a cluster for a measurement in a browser.
 //! * `machine` describes the host, `usage` reads resource usage, and `report` prints the results.
@@ -28,6 +28,7 @@ mod invoices;
 mod latency;
 mod lost_disk;
 mod machine;
+mod offers;
 mod onions;
 mod open;
 mod proxy;
@@ -58,6 +59,7 @@ pub use invoices::InvoiceCreationStats;
 pub use latency::LatencyResults;
 pub use lost_disk::LostDiskResults;
 pub use machine::{HostInfo, commit, commit_time, machine_in_words};
+pub use offers::{FloodResults, OfferResults};
 pub use open::{ExpiryResults, OpenInvoiceResults};
 pub use proxy::ProxyResults;
 pub use quantiles::Quantiles;
@@ -140,6 +142,7 @@ async fn measure(command: Measurement, options: &BenchOptions) -> Result<()> {
     run_if_selected!(LostDisk, lost_disk, lost_disk);
     run_if_selected!(Open, open, open);
     run_if_selected!(Applications, applications, applications);
+    run_if_selected!(Offers, offers, offers);
     run_if_selected!(Proxy, proxy, proxy);
     run_if_selected!(Receipts, receipts, receipts);
     report.print(&progress);

@@ -29,6 +29,7 @@ pub struct BenchOptions {
     #[arg(long, global = true, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Number of payments through each link in `latency`. `compare` makes half as many at low load, and `zones` a tenth.
+    /// `offers` makes a fifth per round.
     #[arg(long, global = true, value_name = "N", default_value_t = 2_000)]
     pub samples: usize,
     /// Duration of the observation in `idle` and `stability`, of each saturation run in `throughput` and `history`, or of the timed
@@ -73,7 +74,7 @@ pub struct BenchOptions {
     /// Append these YAML settings, such as lnmux's `db` section, to the generated configuration of `--server`.
     #[arg(long, global = true, value_name = "FILE", requires = "server")]
     pub server_config: Option<PathBuf>,
-    /// Number of rounds in `compare`.
+    /// Number of rounds in `compare` and `offers`.
     #[arg(long, global = true, value_name = "N", default_value = "3")]
     pub rounds: NonZero<usize>,
     /// Make `compare` write a plot of latency against load to this SVG file.
@@ -126,4 +127,6 @@ pub enum Measurement {
     Stability,
     /// Measure an application's first page and resumed subscriptions among many invoices of others, and a ledger export.
     Applications,
+    /// Measure the time to answer an invoice request, and payments during 1,000 junk requests per second at one proxy.
+    Offers,
 }

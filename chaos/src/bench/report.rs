@@ -3,14 +3,15 @@
 mod applications;
 mod firewall;
 mod hints;
+mod offers;
 mod payments;
 
 use super::{
     ApiResults, ApplicationResults, BenchOptions, CatchUpResults, ClientResults, CpuUsage, ExpiryResults,
     FailoverResults, FirewallResults, HintResults, HistoryResults, HostInfo, IdleResults, LatencyResults,
-    LostDiskResults, OpenInvoiceResults, ProxyResults, Quantiles, ReceiptResults, RestartResult,
-    RollingRestartResults, SaturationResults, ServerResults, StabilityResults, ThroughputResults,
-    UsageSample, ZoneResults, setup,
+    LostDiskResults, OfferResults, OpenInvoiceResults, ProxyResults, Quantiles, ReceiptResults,
+    RestartResult, RollingRestartResults, SaturationResults, ServerResults, StabilityResults,
+    ThroughputResults, UsageSample, ZoneResults, setup,
 };
 use crate::progress::ProgressLog;
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
@@ -79,6 +80,9 @@ pub struct BenchReport {
     /// Results of `bench applications`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applications: Option<ApplicationResults>,
+    /// Results of `bench offers`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offers: Option<OfferResults>,
 }
 
 impl BenchReport {
@@ -123,6 +127,7 @@ impl BenchReport {
         if let Some(open) = &self.open {
             print_open(progress, open);
         }
+        self.offers.iter().for_each(|results| offers::print(progress, results));
         self.applications.iter().for_each(|results| applications::print(progress, results));
         if let Some(proxy) = &self.proxy {
             print_proxy(progress, proxy);

@@ -12,8 +12,8 @@ use mux_proto::mux::v1::{
     ListWebhooksRequest, MemberInfo, RemoveMemberRequest, Settings, SettleInvoiceRequest,
     SubscribeEventsRequest, SubscribeEventsResponse, TransferLeaderRequest, UpdateSettingsRequest, Webhook,
     cluster_service_client::ClusterServiceClient, console_service_client::ConsoleServiceClient,
-    invoice_service_client::InvoiceServiceClient, sending_service_client::SendingServiceClient,
-    webhook_service_client::WebhookServiceClient,
+    invoice_service_client::InvoiceServiceClient, offer_service_client::OfferServiceClient,
+    sending_service_client::SendingServiceClient, webhook_service_client::WebhookServiceClient,
 };
 use mux_raft::{
     network::{ChannelError, PeerChannel},
@@ -78,6 +78,8 @@ pub struct ReplicaClient {
     pub holds: InvoicesClient<Service>,
     /// A client for the replica's LND-compatible `Router` service, for outgoing payments.
     pub router: RouterClient<Service>,
+    /// A client for BOLT 12 offers.
+    pub offers: OfferServiceClient<Service>,
     /// A client for budgets and the administration of outgoing payments.
     pub sending: SendingServiceClient<Service>,
 }
@@ -124,6 +126,7 @@ impl ReplicaClient {
             lightning: LightningClient::with_interceptor(channel.clone(), macaroon.clone()),
             holds: InvoicesClient::with_interceptor(channel.clone(), macaroon.clone()),
             router: RouterClient::with_interceptor(channel.clone(), macaroon.clone()),
+            offers: OfferServiceClient::with_interceptor(channel.clone(), macaroon.clone()),
             sending: SendingServiceClient::with_interceptor(channel.clone(), macaroon),
             channel,
         }

@@ -34,6 +34,8 @@ pub struct Lnd {
     pub grpc: SocketAddr,
     /// The address that replicas dial to reach LND's gRPC services. It differs from `grpc` if the traffic is relayed.
     pub reached: SocketAddr,
+    /// The address at which the node accepts Lightning peers.
+    pub peer_address: SocketAddr,
     /// The plaintext address of the control API.
     pub control_address: SocketAddr,
     /// The TLS certificate that clients pin.
@@ -80,7 +82,8 @@ impl Lnd {
         } else if options.lnd_proxies {
             let spot = options.site.spot(Host::Lnd(number)).await?;
             let (grpc, tls_cert, macaroon) = (ready.grpc, &*ready.tls_cert, &*ready.macaroon);
-            let own = LndEndpoint { alias: &alias, grpc, tls_cert, macaroon };
+            let own =
+                LndEndpoint { alias: &alias, grpc, peer_address: ready.peer_address, tls_cert, macaroon };
             Some(ProxyProcess::start(&options.executable, (&spot, dir), &own, 0)?)
         } else {
             None
@@ -91,6 +94,7 @@ impl Lnd {
             node: peer.node(),
             grpc: ready.grpc,
             reached: options.site.reached(Host::Lnd(number), listener).await?,
+            peer_address: ready.peer_address,
             control_address: ready.control,
             tls_cert: ready.tls_cert,
             macaroon: ready.macaroon,

@@ -44,6 +44,8 @@ pub struct LndEndpoint<'a> {
     pub alias: &'a str,
     /// The node's gRPC address.
     pub grpc: SocketAddr,
+    /// The address at which the node accepts peers. The proxy's default could be another node on this machine.
+    pub peer_address: SocketAddr,
     /// The node's TLS certificate. The key is in the same directory.
     pub tls_cert: &'a Path,
     /// A macaroon with all permissions.
@@ -63,8 +65,8 @@ impl ProxyProcess {
     ) -> Result<Self, ClusterError> {
         let (tls_cert, tls_key) = (lnd.tls_cert, lnd.tls_cert.with_file_name("tls.key"));
         let node = format!(
-            "[lnd]\naddress = \"{}\"\ntls_cert = {tls_cert:?}\ntls_key = {tls_key:?}\nmacaroon = {:?}\n",
-            lnd.grpc, lnd.macaroon,
+            "[lnd]\naddress = \"{}\"\npeer_address = \"{}\"\ntls_cert = {tls_cert:?}\ntls_key = {tls_key:?}\nmacaroon = {:?}\n",
+            lnd.grpc, lnd.peer_address, lnd.macaroon,
         );
         Self::start_with(executable, (spot, dir), (lnd.alias, &node), interceptors)
     }
@@ -135,6 +137,15 @@ impl ProxyProcess {
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.successor.as_ref().map_or_else(|| self.process.pid(), SuccessorProcess::pid)
+    }
+
+    /// Returns the sum of the samples whose name and labels start with `series`, or `None` if the proxy does not respond.
+    pub async fn metric(&self, series: &str) -> Option<f64> {
+        let page = String::from_utf8(fetch(self.metrics, "/metrics").await.ok()?).ok()?;
+        page.lines()
+            .filter(|line| line.starts_with(series))
+            .map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok())
+            .sum()
     }
 
     /// Triggers a hot restart, as after an upgrade, and waits until the new process has taken over.

@@ -1,8 +1,8 @@
 //! The gRPC services around the [`Core`], with its clock, connections and journal.
 //!
 //! [`InProcessNode`] is a node without sockets or files, for single-threaded simulations. It exposes LND's services and the
-//! control API as routes. [`Server::start`] serves a node on two ports: LND's services with TLS, and the control API in
-//! plaintext. Every input goes through `NodeRuntime::apply`, which writes the journal before any effect is visible. As
+//! control API as routes. [`Server::start`] serves a node on three ports: LND's services with TLS, its `peers`, and the
+//! plaintext control API. Every input goes through `NodeRuntime::apply`, which writes the journal before any effect is visible. As
 //! in LND, a stream's response headers are sent only with its first message (see `lazy_headers`).
 
 mod caveats;
@@ -26,6 +26,7 @@ mod macaroon;
 mod neighbour;
 mod node;
 mod paying;
+mod peers;
 mod router;
 mod running;
 mod state;
@@ -34,6 +35,7 @@ mod versioner;
 
 pub use config::Config;
 pub use conn::ConnId;
+pub use identity::node_secret;
 pub use in_process::InProcessNode;
 pub use journal::MemoryJournal;
 pub use running::{ReadyInfo, RunningNode, Server, StartError};

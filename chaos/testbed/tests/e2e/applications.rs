@@ -2,6 +2,6 @@
 
 mod cases;
 mod isolation;
-mod json_client;
+pub(crate) mod json_client;
 mod lifecycle;
 mod records;

@@ -1,7 +1,7 @@
 //! Runs and stops the README's first command, `demo`, as a user would.
 
 use crate::support::cluster_permit;
-use mux_proto::mux::v1::AddInvoiceRequest;
+use mux_proto::mux::v1::{AddInvoiceRequest, CreateOfferRequest};
 use mux_testbed::cluster::{ReplicaClient, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -104,6 +104,9 @@ async fn kept_cluster_can_be_paid_until_it_is_told_to_end() {
     let client = ReplicaClient::new(address, &kept.dir().join("cluster")).unwrap();
     let request = AddInvoiceRequest { amount_msat: 50_000, ..AddInvoiceRequest::default() };
     let invoice = client.add_invoice(request).await.unwrap().payment_request;
+    let created =
+        client.offers.clone().create_offer(CreateOfferRequest::default()).await.unwrap().into_inner();
+    assert_eq!((created.offer.unwrap().paths.len(), created.warnings), (2, vec![]));
     for metrics in kept.all("replicas", "metrics") {
         std::net::TcpStream::connect(metrics).unwrap();
     }

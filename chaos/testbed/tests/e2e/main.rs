@@ -27,6 +27,7 @@ mod lnd;
 mod lnd_api;
 mod members;
 mod observability;
+mod offers;
 mod payments;
 mod proxy;
 mod readme_support;

@@ -85,6 +85,9 @@ async fn replicas_and_proxies_of_the_previous_release_are_upgraded_in_any_order(
     let installed = world.cluster.dir().join("installed-proxy");
     std::fs::copy(old.join("demo"), &installed).unwrap();
     let proxy = world.cluster.lnds[ALICE].proxy.as_mut().unwrap();
+    let (config, settings) = (proxy.config.clone(), std::fs::read_to_string(&proxy.config).unwrap());
+    // The old proxy does not know this key.
+    std::fs::write(&config, settings.replace("peer_address", "# peer_address")).unwrap();
     let new = std::mem::replace(&mut proxy.executable, Executable::at(&installed));
     proxy.restart().await.unwrap();
     proxy.wait_for_standby(SOON).await.unwrap();
@@ -120,6 +123,7 @@ async fn replicas_and_proxies_of_the_previous_release_are_upgraded_in_any_order(
     .await;
 
     world.step("the old proxy's program is replaced, and it hands over");
+    std::fs::write(config, settings).unwrap();
     std::fs::remove_file(&installed).unwrap();
     std::os::unix::fs::symlink(new.path(), &installed).unwrap();
     world.cluster.lnds[ALICE].proxy.as_mut().unwrap().hand_over(SOON).await.unwrap();

@@ -11,6 +11,12 @@ pub(super) fn new_pubkey(alias: &str, seed: u64) -> Result<String, StartError> {
     pubkey(&new_secret(alias, seed))
 }
 
+/// Returns the private key of the simulated node with this alias and seed.
+#[must_use]
+pub fn node_secret(alias: &str, seed: u64) -> SecretKey {
+    new_secret(alias, seed).parse().expect("a hash should be a valid secret key")
+}
+
 /// Derives a secret key from the alias and the seed, in hex.
 fn new_secret(alias: &str, seed: u64) -> String {
     let mut hasher = Sha256::new();
@@ -31,5 +37,10 @@ pub(super) fn load_or_create(dir: &Path, alias: &str, seed: u64) -> Result<Strin
     if !path.exists() {
         std::fs::write(&path, new_secret(alias, seed)).map_err(StartError::Disk)?;
     }
-    pubkey(&std::fs::read_to_string(&path).map_err(StartError::Disk)?)
+    Ok(load(dir)?.public_key(SECP256K1).to_string())
+}
+
+pub(super) fn load(dir: &Path) -> Result<SecretKey, StartError> {
+    let text = std::fs::read_to_string(dir.join(KEY_FILE)).map_err(StartError::Disk)?;
+    text.trim().parse().map_err(|_| StartError::BadKey)
 }

@@ -34,7 +34,8 @@ impl Lightning for NodeService {
     async fn get_info(&self, request: Request<GetInfoRequest>) -> RpcResult<GetInfoResponse> {
         guard::check(&self.node, &request, "/lnrpc.Lightning/GetInfo")?;
         self.node.until_unblocked(BlockingQuery::BestBlock).await;
-        Ok(Response::new(self.node.read(|core| core.get_info())))
+        let uris = self.node.uri.get().into_iter().cloned().collect();
+        Ok(Response::new(GetInfoResponse { uris, ..self.node.read(|core| core.get_info()) }))
     }
 
     async fn list_channels(&self, request: Request<ListChannelsRequest>) -> RpcResult<ListChannelsResponse> {

@@ -12,7 +12,7 @@ use super::{conn::FaultyTlsStream, node::NodeRuntime, tls::TlsIdentity};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after a failed `accept`, for example when file descriptors run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the server stops. While the node is down, resets them immediately.
 pub(super) async fn accept(

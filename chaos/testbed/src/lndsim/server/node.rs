@@ -1,7 +1,7 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc,
+        Arc, OnceLock, Weak,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
@@ -13,6 +13,7 @@ use mux_proto::lndsim::{
     routerrpc::{ForwardHtlcInterceptRequest, HtlcEvent},
     v1::{GetPayoutsResponse, Power},
 };
+use muxd_messenger::peer::Peer;
 use parking_lot::Mutex;
 use tokio::{
     io::DuplexStream,
@@ -75,6 +76,10 @@ pub(super) struct NodeRuntime {
     streams_total: AtomicU64,
     /// The aliases of peers, by public key in hexadecimal.
     pub(super) aliases: Mutex<HashMap<String, String>>,
+    /// The connections of Lightning peers.
+    pub(super) peers: Mutex<Weak<Peer>>,
+    /// The `pubkey@host:port` at which they connect. An in-process node has none.
+    pub(super) uri: OnceLock<String>,
     pub(super) connections: Connections,
     pub(super) htlc_events: broadcast::Sender<HtlcEvent>,
     blocks: broadcast::Sender<BlockEpoch>,
@@ -125,6 +130,8 @@ impl NodeRuntime {
             }),
             streams: Mutex::default(),
             aliases: Mutex::default(),
+            peers: Mutex::default(),
+            uri: OnceLock::new(),
             streams_total: AtomicU64::new(0),
             connections: Connections::default(),
             htlc_events: broadcast::channel(events_max).0,

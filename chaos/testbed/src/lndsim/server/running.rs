@@ -21,8 +21,9 @@ use super::{
     super::core::{Command, Rejected},
     cln,
     config::Config,
+    identity,
     in_process::InProcessNode,
-    listener, macaroon,
+    listener, macaroon, peers,
     tls::TlsIdentity,
 };
 
@@ -67,6 +68,9 @@ pub struct ReadyInfo {
     pub grpc: SocketAddr,
     /// The address of the control API.
     pub control: SocketAddr,
+    /// The address at which a simulated LND accepts Lightning peers.
+    #[serde(default = "no_address")]
+    pub peer_address: SocketAddr,
     /// The node's public key, in hex.
     pub identity_pubkey: String,
     /// The TLS certificate that clients pin.
@@ -78,6 +82,11 @@ pub struct ReadyInfo {
     pub paying_macaroon: PathBuf,
     /// The process ID.
     pub pid: u32,
+}
+
+/// Stands for an address that an earlier version did not write.
+fn no_address() -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], 0))
 }
 
 /// Starts simulated nodes.
@@ -105,9 +114,12 @@ impl Server {
         let node = InProcessNode::in_dir(&config, &dir, Arc::clone(&tls), started)?;
         let listener = bind(config.listen, before.as_ref().map(|ready| ready.grpc)).await?;
         let control = bind(config.control, before.as_ref().map(|ready| ready.control)).await?;
+        let any_port = SocketAddr::new(config.listen.ip(), 0);
+        let for_peers = bind(any_port, before.as_ref().map(|ready| ready.peer_address)).await?;
         let ready = ReadyInfo {
             grpc: listener.local_addr().map_err(StartError::Disk)?,
             control: control.local_addr().map_err(StartError::Disk)?,
+            peer_address: for_peers.local_addr().map_err(StartError::Disk)?,
             identity_pubkey: node.identity_pubkey().to_owned(),
             tls_cert: dir.join("tls.cert"),
             macaroon: dir.join(macaroon::ADMIN_FILE),
@@ -122,6 +134,9 @@ impl Server {
                 Arc::clone(&node.node),
                 UnixListener::bind(path).map_err(StartError::Disk)?,
             ));
+        } else {
+            node.node.uri.get_or_init(|| format!("{}@{}", ready.identity_pubkey, ready.peer_address));
+            tasks.spawn(peers::serve(Arc::clone(&node.node), identity::load(&dir)?, for_peers));
         }
         node.turn_on(&config)?;
         let text = serde_json::to_vec(&ready).map_err(|error| StartError::Disk(error.into()))?;
@@ -157,7 +172,7 @@ fn spawn(
         .initial_stream_window_size(config.stream_window_bytes)
         .http2_keepalive_interval(Some(config.ping_interval))
         .http2_keepalive_timeout(Some(config.ping_timeout))
-        .add_routes(hosted.services())
+        .add_routes(peers::with_list_peers(hosted.services(), Arc::clone(&hosted.node)))
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop());
     let controls = tonic::transport::Server::builder()
         .add_routes(hosted.control_routes())

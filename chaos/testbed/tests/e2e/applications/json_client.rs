@@ -26,7 +26,7 @@ static DESCRIPTORS: LazyLock<MessageDescriptors> = LazyLock::new(|| {
 
 /// Returns the value of a string field or a 64-bit integer field.
 #[track_caller]
-pub(super) fn text(field: &Value) -> &str {
+pub(crate) fn text(field: &Value) -> &str {
     field.as_str().unwrap()
 }
 
@@ -35,7 +35,7 @@ pub(super) fn bytes_of(field: &Value) -> Vec<u8> {
     BASE64_STANDARD.decode(text(field)).unwrap()
 }
 
-pub(super) struct JsonClient {
+pub(crate) struct JsonClient {
     channel: Channel,
     /// A macaroon in hexadecimal, or a console token.
     credential: String,
@@ -43,7 +43,7 @@ pub(super) struct JsonClient {
 
 impl JsonClient {
     /// Returns a client of the first replica that sends the macaroon in this file.
-    pub(super) fn new(cluster: &Cluster, macaroon: &Path) -> Self {
+    pub(crate) fn new(cluster: &Cluster, macaroon: &Path) -> Self {
         let certificate = Certificate::from_pem(std::fs::read(&cluster.tls_cert).unwrap());
         let tls = ClientTlsConfig::new().ca_certificate(certificate).domain_name("localhost");
         let endpoint = Endpoint::from_shared(format!("https://{}", cluster.replicas[0].grpc)).unwrap();
@@ -80,7 +80,7 @@ impl JsonClient {
     }
 
     /// Returns a call's first message.
-    pub(super) async fn call(&self, rpc: &str, request: Value) -> Value {
+    pub(crate) async fn call(&self, rpc: &str, request: Value) -> Value {
         let call = self.expect(rpc, request, "{\"").await;
         serde_json::from_str(&call.messages[0]).unwrap()
     }

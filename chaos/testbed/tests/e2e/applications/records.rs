@@ -4,10 +4,12 @@ use super::json_client::{JsonClient, bytes_of, text};
 use crate::support::{SOON, TestCluster};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use mux_proto::mux::v1::InvoiceState;
-use mux_raft::types::{PaymentHash, Preimage};
+use mux_raft::types::{Msat, PaymentHash, Preimage};
 use mux_testbed::cluster::until;
 use mux_testbed::lndsim::payee::ForeignInvoice;
 use mux_testbed::payer::PaymentPlan;
+use muxd_lightning::keys::{ClusterKeys, ClusterSeed, Network};
+use muxd_offers::offer::{self, OfferSpec};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -114,6 +116,27 @@ impl Application {
         has_failed.await.unwrap();
     }
 
+    /// Builds two offers from the seed and stores one, which needs no working message path.
+    pub(super) async fn add_offers(&mut self, world: &TestCluster) {
+        let seed = ClusterSeed::load(&world.cluster.macaroon.with_file_name("seed")).unwrap();
+        for label in ["offer", "lost_offer"] {
+            let spec = OfferSpec {
+                nonce: rand::random(),
+                owner: Some(self.private["id"].parse().unwrap()),
+                amount_msat: Msat(RECEIVED_MSAT),
+                description: self.private["name"].clone(),
+                expires_at_ms: None,
+                quantity_max: None,
+                front_nodes: vec![world.cluster.lnds[0].node],
+            };
+            let record = offer::create(&ClusterKeys::derive(&seed), Network::Regtest, &spec).unwrap();
+            self.note(&format!("{label}.text"), &offer::text(&record.encoded));
+            self.note_bytes(&format!("{label}.hash"), &record.id.0);
+        }
+        let request = json!({ "offer": self.private["offer.text"] });
+        self.client.call("mux.v1.OfferService/EnableOffer", request).await;
+    }
+
     /// Adds an accepted hold invoice.
     pub(super) async fn hold(&mut self, world: &mut TestCluster, label: &str) {
         let preimage = Preimage(rand::random());
@@ -165,6 +188,7 @@ impl Application {
             "mux.v1.SendingService/ListOutgoingPayments",
             "mux.v1.WebhookService/ListWebhooks",
             "mux.v1.AddressService/ListAddresses",
+            "mux.v1.OfferService/ListOffers",
             "mux.v1.ApplicationService/ListRootKeys",
             "mux.v1.ApplicationService/ListApplications",
         ] {
@@ -193,12 +217,14 @@ fn long_number() -> String {
     rand::random_range(1_u64 << 48..1 << 52).to_string()
 }
 
-/// Removes the fields with a hold invoice's estimated deadline, which moves with the clock.
+/// Removes the fields with a hold invoice's estimated deadline, which moves with the clock, and an offer's path status.
 fn remove_estimates(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(remove_estimates),
         Value::Object(fields) => {
-            fields.retain(|name, _| name != "settle_deadline_ms" && name != "custom_channel_data");
+            fields.retain(|name, _| {
+                !["settle_deadline_ms", "custom_channel_data", "paths"].contains(&name.as_str())
+            });
             fields.values_mut().for_each(remove_estimates);
         }
         _ => {}

@@ -39,6 +39,7 @@ pub struct Lnd {
     pub pubkey: String,
     /// `host:port` of LND's gRPC services.
     pub grpc: String,
+    pub peer_address: String,
     /// Address of the control API that payers use.
     pub control: String,
     pub proxy: Option<Proxy>,
@@ -65,6 +66,7 @@ impl Lnd {
             alias: alias.to_owned(),
             pubkey: text("identity_pubkey"),
             grpc: text("grpc"),
+            peer_address: text("peer_address"),
             control: text("control"),
             dir,
             proxy: None,

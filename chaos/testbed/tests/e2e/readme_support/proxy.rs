@@ -34,6 +34,7 @@ impl Proxy {
         let mut shell = Command::new("bash");
         shell.arg("-c").arg(format!("exec {line}")).current_dir(&lnd.dir).kill_on_drop(true);
         shell.env("PATH", path).env("MUX__METRICS__LISTEN", "127.0.0.1:0").env_remove("RUST_LOG");
+        shell.env("MUX__LND__PEER_ADDRESS", &lnd.peer_address);
         let process = shell.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
         let output = || fs::read_to_string(&log).unwrap();
         let address = poll_until("the proxy and its standby", START_MAX, async || {

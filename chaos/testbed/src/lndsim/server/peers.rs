@@ -1,0 +1,98 @@
+//! Accepts Lightning peers (BOLT 8) and relays their onion messages, like LND with `protocol.onion-msg-relay-all`.
+//!
+//! Only a node on real ports has such peers. It has no rate limits, and never connects to another node.
+
+use super::{guard, listener::ACCEPT_PAUSE, node::NodeRuntime};
+use mux_proto::lndapi::lnrpc::{self, Feature, ListPeersRequest, ListPeersResponse};
+use muxd_messenger::peer::Peer;
+use muxd_offers::message::{OnionMessage, relay};
+use secp256k1::{PublicKey, SecretKey};
+use std::sync::Arc;
+use tokio::{net::TcpListener, sync::mpsc};
+use tonic::{Request, Response, server::Grpc, service::Routes};
+use tonic_prost::ProstCodec;
+
+const LIST_PEERS: &str = "/lnrpc.Lightning/ListPeers";
+const ONION_MESSAGES_OPTIONAL: u32 = 39;
+
+/// Further messages are dropped while this many wait to be relayed.
+const INBOX_MAX: usize = 256;
+
+/// Serves until the server stops. While the node is down, it has no peers.
+pub(super) async fn serve(node: Arc<NodeRuntime>, key: SecretKey, listener: TcpListener) {
+    let mut listening = node.listening.subscribe();
+    let (inbox, mut messages) = mpsc::channel(INBOX_MAX);
+    let mut peers: Option<Arc<Peer>> = None;
+    loop {
+        tokio::select! {
+            () = node.stop.cancelled() => return,
+            _ = listening.changed() => peers = peers.filter(|_| node.is_up()),
+            Some((from, message)) = messages.recv() => {
+                if let Some((peers, (to, next))) = peers.as_ref().zip(next_hop(&key, from, &message)) {
+                    drop(peers.send(to, &next));
+                }
+            }
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) if node.is_up() => {
+                    drop(peers.get_or_insert_with(|| start(&node, key, inbox.clone())).accept(stream));
+                }
+                Ok(_) => {}
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            },
+        }
+    }
+}
+
+fn start(node: &NodeRuntime, key: SecretKey, inbox: mpsc::Sender<(PublicKey, OnionMessage)>) -> Arc<Peer> {
+    let peers = Arc::new(Peer::new(key, move |from, message| drop(inbox.try_send((from, message)))));
+    *node.peers.lock() = Arc::downgrade(&peers);
+    peers
+}
+
+/// LND does not relay a message to the peer that it came from.
+fn next_hop(key: &SecretKey, from: PublicKey, message: &OnionMessage) -> Option<(PublicKey, OnionMessage)> {
+    relay(key, message).ok().filter(|(to, _)| *to != from)
+}
+
+/// Adds `ListPeers` as a route of its own, because another method would break the released `Lightning` trait.
+#[allow(clippy::result_large_err)] // tonic's own error type
+pub(super) fn with_list_peers(routes: Routes, node: Arc<NodeRuntime>) -> Routes {
+    let service = tower::service_fn(move |request: Request<ListPeersRequest>| {
+        std::future::ready(guard::check(&node, &request, LIST_PEERS).map(|()| Response::new(list(&node))))
+    });
+    let handler = move |request: axum::extract::Request| async move {
+        let codec = ProstCodec::<ListPeersResponse, ListPeersRequest>::default();
+        Grpc::new(codec).unary(service, request).await
+    };
+    routes.into_axum_router().route(LIST_PEERS, axum::routing::post(handler)).into()
+}
+
+fn list(node: &NodeRuntime) -> ListPeersResponse {
+    let Some(peers) = node.peers.lock().upgrade() else { return ListPeersResponse::default() };
+    let describe = |key: PublicKey| {
+        let feature = peers.takes_messages(key).then(|| (ONION_MESSAGES_OPTIONAL, Feature::default()));
+        lnrpc::Peer {
+            pub_key: key.to_string(),
+            inbound: true,
+            features: feature.into_iter().collect(),
+            ..Default::default()
+        }
+    };
+    ListPeersResponse { peers: peers.nodes().into_iter().map(describe).collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use muxd_offers::message::probe;
+    use secp256k1::SECP256K1;
+
+    #[test]
+    fn a_message_is_not_relayed_back_to_its_sender() {
+        let keys = [1, 2, 3].map(|byte| SecretKey::from_slice(&[byte; 32]).unwrap());
+        let [node, recipient, other] = keys.map(|key| key.public_key(SECP256K1));
+        let (message, _) = probe(&node, &recipient, &mut rand::rng());
+        assert_eq!(next_hop(&keys[0], other, &message).unwrap().0, recipient);
+        assert_eq!(next_hop(&keys[0], recipient, &message), None);
+    }
+}
