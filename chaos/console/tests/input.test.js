@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { bip353Record } from "../../../node/console/assets/bip353.js";
 import { sat } from "../../../node/console/assets/format.js";
 import { amountText, parseAmount, parseHash, readMacaroon } from "../../../node/console/assets/input.js";
 
@@ -69,5 +70,15 @@ test("a macaroon file can be binary or saved as text", async () => {
   }
   for (const other of ["", "-----BEGIN CERTIFICATE-----\nMII=\n-----END CERTIFICATE-----", "a".repeat(100_000)]) {
     await assert.rejects(readMacaroon(new Blob([other])), /not a macaroon/);
+  }
+});
+
+test("a name that DNS cannot hold is refused with the cause", () => {
+  for (const [cause, names] of [
+    [/NAME@DOMAIN/, ["", "tips", "@example.com", "tips@", "a..b@example.com"]],
+    [/can contain only/, ["café@example.com", "a@b@example.com", "a@example.com\nb"]],
+    [/too long/, [`${"a".repeat(64)}@example.com`, `a@${"b.".repeat(120)}com`]],
+  ]) {
+    for (const name of names) assert.throws(() => bip353Record(name, "lno1"), cause, name);
   }
 });

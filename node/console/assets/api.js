@@ -2,6 +2,8 @@
 //
 // The credential is a header and never a cookie, so another site cannot make the browser send it.
 
+import { hexOfBytes } from "./format.js";
+
 /** @import { paths, components } from "#openapi" */
 /** @typedef {components["schemas"]} Schemas */
 /** @template {string} Name @typedef {Schemas[`mux.v1.${Name}` & keyof Schemas]} Message */
@@ -107,6 +109,20 @@ export function get(route, query) {
 export function post(route, body, { idempotent = false } = {}) {
   const call = () => send("POST", route, body);
   return /** @type {never} */ (idempotent ? retried(call) : call());
+}
+
+/**
+ * Returns a function that gives equal requests the same key, so that submitting a form again creates nothing twice.
+ * @returns {<T>(request: T) => T & { idempotency_key: string }}
+ */
+export function idempotencyKeys() {
+  /** @type {Map<string, string>} */
+  const keys = new Map();
+  return (request) => {
+    const key = keys.get(JSON.stringify(request)) ?? hexOfBytes(crypto.getRandomValues(new Uint8Array(16)));
+    keys.set(JSON.stringify(request), key);
+    return { ...request, idempotency_key: key };
+  };
 }
 
 /**

@@ -10,6 +10,8 @@ import { frontNodesPage } from "./pages/front-nodes.js";
 import { invoicePage } from "./pages/invoice.js";
 import { invoicesPage } from "./pages/invoices.js";
 import { ledgerPage } from "./pages/ledger.js";
+import { offerPage } from "./pages/offer.js";
+import { offersPage } from "./pages/offers.js";
 import { overviewPage } from "./pages/overview.js";
 import { paymentPage } from "./pages/payment.js";
 import { paymentsPage } from "./pages/payments.js";
@@ -27,6 +29,12 @@ const SECTIONS = [
     name: "Invoices",
     needs: "InvoiceService/ListInvoices",
     open: (location) => (location.id ? invoicePage(location) : invoicesPage(location)),
+  },
+  {
+    path: "offers",
+    name: "Offers",
+    needs: "OfferService/ListOffers",
+    open: (location) => (location.id ? offerPage(location) : offersPage(location)),
   },
   {
     path: "payments",

@@ -14,6 +14,7 @@ macro_rules! embedded {
 /// Each file's name and contents.
 const FILES: &[(&str, &str)] = &embedded![
     "api.js",
+    "bip353.js",
     "console.css",
     "dialog.js",
     "dom.js",
@@ -38,10 +39,13 @@ const FILES: &[(&str, &str)] = &embedded![
     "pages/invoice.js",
     "pages/invoices.js",
     "pages/ledger.js",
+    "pages/offer.js",
+    "pages/offers.js",
     "pages/overview.js",
     "pages/payment-list.js",
     "pages/payment.js",
     "pages/payments.js",
+    "pages/qr.js",
     "pages/topology.js",
     "pages/webhooks.js",
     "parts.js",

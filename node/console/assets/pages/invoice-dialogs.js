@@ -1,10 +1,10 @@
 // The dialogs that create, export, settle and cancel invoices.
 
-import { get, post } from "../api.js";
+import { get, idempotencyKeys, post } from "../api.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { fetchPage, periodFields, periodOf, saveFile } from "../export.js";
-import { count, hex, hexOfBytes, plural, sat, short } from "../format.js";
+import { count, hex, plural, sat, short } from "../format.js";
 import { parseAmount, parseHash } from "../input.js";
 import { field, notify, select } from "../parts.js";
 
@@ -39,8 +39,7 @@ export function openCreateDialog() {
       ),
     ),
   ];
-  /** The idempotency key of each request, so that submitting it again cannot create a second invoice. @type {Map<string, string>} */
-  const keys = new Map();
+  const withKey = idempotencyKeys();
   openDialog({ title: "New invoice", content, action: "Create" }, async (text) => {
     const request = {
       amount_msat: text("amount").trim() ? String(parseAmount("Amount", text("amount"))) : "0",
@@ -48,9 +47,7 @@ export function openCreateDialog() {
       expiry_secs: text("expiry"),
       payment_hash: text("hash").trim() && parseHash("Payment hash", text("hash")),
     };
-    const key = keys.get(JSON.stringify(request)) ?? hexOfBytes(crypto.getRandomValues(new Uint8Array(16)));
-    keys.set(JSON.stringify(request), key);
-    const created = await post("invoices", { ...request, idempotency_key: key }, { idempotent: true });
+    const created = await post("invoices", withKey(request), { idempotent: true });
     created.warnings.forEach((warning) => notify(warning, "warn"));
     location.hash = `#/invoices/${hex(created.hash)}`;
   });

@@ -7,6 +7,8 @@ import { Live } from "../live.js";
 import { amount, badge, button, card, copyButton, empty, foreign, loaded, table } from "../parts.js";
 import { openCancelDialog, openSettleDialog } from "./invoice-dialogs.js";
 import { amountOf, stateBadge } from "./invoices.js";
+import { offerLink } from "./offers.js";
+import { qrCode, qrPlaceholder } from "./qr.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Child } from "../dom.js" */
@@ -120,32 +122,11 @@ export function invoicePage({ id, signal }) {
  */
 function outcome(invoice, qr) {
   const waiting = ["info", "…", "Waiting for a payment", "There is no QR code for this invoice."];
-  const [tone, sign, title, text] = OUTCOMES[invoice.state] ?? waiting;
   const content =
     invoice.state === "INVOICE_STATE_OPEN" && qr
-      ? [qrCode(qr), copyButton("Copy payment request", invoice.payment_request)]
-      : h(
-          `div.outcome.${tone}`,
-          {},
-          h("p.sign", { "aria-hidden": "true" }, sign),
-          h("p.title", {}, title),
-          h("p", {}, text),
-        );
+      ? [qrCode(qr, "payment request"), copyButton("Copy payment request", invoice.payment_request)]
+      : qrPlaceholder(OUTCOMES[invoice.state] ?? waiting);
   return h("div.pay", { "aria-live": "polite" }, content);
-}
-
-/** @param {string[]} rows */
-function qrCode(rows) {
-  const runs = rows.flatMap((row, y) =>
-    [...row.matchAll(/1+/g)].map((run) => `M${run.index} ${y}h${run[0].length}v1h-${run[0].length}z`),
-  );
-  // Scanners need a light margin of four modules.
-  const viewBox = `-4 -4 ${rows.length + 8} ${rows.length + 8}`;
-  return h(
-    "svg.qr",
-    { viewBox, role: "img", "aria-label": "QR code of the payment request" },
-    h("path", { d: runs.join("") }),
-  );
 }
 
 /**
@@ -163,12 +144,16 @@ function terms(invoice) {
   const isOpen = invoice.state === "INVOICE_STATE_OPEN";
   const expiresMs = Number(invoice.expires_at_ms);
   const deadline = deadlineOf(invoice);
+  const { offer } = invoice;
   /** @type {[string, Child][]} */
   const facts = [
     ["Application", invoice.application && foreign(invoice.application)],
     ["Description", invoice.description && foreign(invoice.description)],
     ["Description hash", invoice.description_hash && h("code", {}, hex(invoice.description_hash))],
     ["Lightning address", invoice.lightning_address && foreign(invoice.lightning_address)],
+    ["Offer", offer && offerLink(offer.offer_id)],
+    ["Quantity", offer && offer.quantity !== "0" && count(offer.quantity)],
+    ["Payer's note", offer?.payer_note && foreign(offer.payer_note)],
     [
       "Requested",
       invoice.amount_msat !== "0" && sat(invoice.amount_msat) !== amountOf(invoice) && sat(invoice.amount_msat),

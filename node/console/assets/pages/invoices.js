@@ -171,7 +171,11 @@ function row(invoice, owner) {
     h("td", {}, invoiceLink(invoice.hash)),
     h("td", {}, stateBadge(invoice)),
     h("td.number", {}, amount(amountOf(invoice))),
-    h("td.clip", {}, text ? foreign(text) : invoice.stateless && h("span.muted", {}, "Stateless")),
+    h(
+      "td.clip",
+      {},
+      text ? foreign(text) : invoice.stateless && h("span.muted", {}, invoice.offer ? "Offer" : "Stateless"),
+    ),
     owner,
     h("td.muted", {}, time(invoice.created_at_ms)),
   );
