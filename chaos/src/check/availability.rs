@@ -16,7 +16,8 @@
 //! * A valid payment (one that follows its invoice) succeeds if the nodes that carried its parts were available
 //!   throughout.
 //! * No HTLC fails with a code that makes payers penalize a node. The virtual node returns only `mpp_timeout` and
-//!   `incorrect_or_unknown_payment_details`, and the cluster never fails an HTLC in the front node's name.
+//!   `incorrect_or_unknown_payment_details`, and the cluster never fails an HTLC in the front node's name. Blinded
+//!   HTLCs are exempt: the ledger checks their failures.
 //!
 //! A failed payment is **excused** if no node accepted its HTLCs (as reported by the nodes themselves), if its payer
 //! remembered earlier rejections (each is checked separately), if a node that carried a part was not available
@@ -164,7 +165,10 @@ pub fn judge(
     open: &BTreeMap<NodePubkey, AvailabilityIntervals>,
     taken_within_ms: u64,
 ) -> AvailabilityReport {
-    let mut judge = AvailabilityChecker { open, taken_within_ms, judged: AvailabilityReport::default() };
+    let blinded =
+        payments.iter().filter(|one| one.order.blinded).map(|one| one.order.hash.0.as_slice()).collect();
+    let mut judge =
+        AvailabilityChecker { open, taken_within_ms, blinded, judged: AvailabilityReport::default() };
     for lnd in lnds {
         lnd.htlcs.iter().for_each(|htlc| judge.check_htlc(lnd, htlc));
     }
@@ -190,6 +194,8 @@ pub fn judge(
 struct AvailabilityChecker<'a> {
     open: &'a BTreeMap<NodePubkey, AvailabilityIntervals>,
     taken_within_ms: u64,
+    /// The hashes of blinded payments.
+    blinded: BTreeSet<&'a [u8]>,
     judged: AvailabilityReport,
 }
 
@@ -214,7 +220,7 @@ impl AvailabilityChecker<'_> {
                 self.report(format!("{} was rejected: the stream had no client for {unheld_ms} ms", name()));
             }
         }
-        if is_failed_by_cluster_in_nodes_name(htlc) {
+        if is_failed_by_cluster_in_nodes_name(htlc) && !self.blinded.contains(&htlc.payment_hash[..]) {
             self.judged.counts.in_bad_words += 1;
             self.report(format!(
                 "{} was failed by the cluster with an error attributed to the front node",

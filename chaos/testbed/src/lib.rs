@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod demo;
 pub mod ledger;
 pub mod lndsim;
+pub mod offer_wallet;
 pub mod payer;
 pub mod receiver;
 

@@ -16,4 +16,6 @@ pub mod core;
 pub mod payee;
 pub mod server;
 
-pub use server::{Config, ConnId, InProcessNode, MemoryJournal, ReadyInfo, RunningNode, Server, StartError};
+pub use server::{
+    Config, ConnId, InProcessNode, MemoryJournal, ReadyInfo, RunningNode, Server, StartError, node_secret,
+};

@@ -267,3 +267,16 @@ fn an_applications_reads_are_timed_and_the_export_has_every_row() {
     assert_eq!(count(export, "rows"), count(results, "invoices") + 100);
     assert!(count(export, "progress_lines") > 0 && count(export, "muxcli_bytes") > 0, "{export}");
 }
+
+#[test]
+#[ignore = "saturates the CPU; run by `.ci/run bench`"]
+fn invoice_requests_are_timed_and_payments_settle_during_floods() {
+    let results = &bench(&["offers", "--quick", "--json"])["offers"];
+    assert_quantiles(&results["request"], 10);
+    for at in 0..3 {
+        let flood = &results["floods"][at];
+        assert_quantiles(&flood["htlc"], 20);
+        assert_quantiles(&flood["add_invoice"], 20);
+        assert_eq!(flood["junk_per_s"].as_f64().unwrap() > 0.0, at > 0, "{flood}");
+    }
+}

@@ -8,6 +8,7 @@ pub mod http;
 pub mod input;
 pub mod logs;
 pub mod macaroon;
+pub mod public_ip;
 pub mod rest;
 pub mod time;
 pub mod tls;

@@ -6,6 +6,7 @@ mod firewall_calls;
 mod graph_calls;
 mod journal_calls;
 mod macaroon_calls;
+mod message_calls;
 mod payment_calls;
 mod permissions;
 mod preimages;

@@ -249,7 +249,11 @@ pub fn is_no_route(status: &Status) -> bool {
 
 /// A proxy before 0.8.0 passes the call on to its node. litd has its own errors for a method that it does not know.
 pub(crate) fn is_unknown_method(status: &Status) -> bool {
-    let errors_of_litd = ["unknown request", "UpdateJournal: unknown permissions required for method"];
+    let errors_of_litd = [
+        "unknown request",
+        "UpdateJournal: unknown permissions required for method",
+        "Exchange: unknown permissions required for method",
+    ];
     status.code() == Code::Unimplemented
         || errors_of_litd.iter().any(|error| status.message().ends_with(error))
 }

@@ -32,7 +32,7 @@ use crate::keys::Network;
 use lightning_invoice::Currency;
 
 /// Returns the BOLT 11 prefix of a network. Testnet4 uses the testnet3 prefix, as in LND.
-fn currency(network: Network) -> Currency {
+pub(crate) fn currency(network: Network) -> Currency {
     match network {
         Network::Mainnet => Currency::Bitcoin,
         Network::Testnet | Network::Testnet4 => Currency::BitcoinTestnet,

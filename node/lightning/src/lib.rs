@@ -9,3 +9,4 @@ mod mac;
 pub mod onion;
 pub mod screen;
 pub mod secrets;
+pub mod wrapper;

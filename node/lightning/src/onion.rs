@@ -16,6 +16,8 @@ mod cipher;
 mod failure;
 mod failure_key;
 pub mod forwarder;
+#[doc(hidden)]
+pub mod message;
 mod packet;
 pub mod payer;
 mod payload;

@@ -128,6 +128,12 @@ impl Peer {
         Ok(())
     }
 
+    /// Returns the connected nodes.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<PublicKey> {
+        self.manager.list_peers().iter().map(|peer| peer.counterparty_node_id).collect()
+    }
+
     /// Returns whether `node` is connected and advertises onion messages.
     #[must_use]
     pub fn takes_messages(&self, node: PublicKey) -> bool {

@@ -15,6 +15,8 @@ pub mod kubernetes;
 pub mod link;
 pub mod lnurl;
 pub mod macaroon;
+pub mod offers;
+pub mod paid_offers;
 mod rate;
 pub mod rpc;
 pub mod sending;

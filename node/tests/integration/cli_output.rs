@@ -13,6 +13,7 @@ mod import;
 mod ledger;
 mod macaroons;
 mod offline;
+mod paid_offers;
 mod paying;
 mod replicas;
 mod typed;

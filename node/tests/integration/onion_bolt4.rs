@@ -2,6 +2,8 @@
 //! onion-error-test.json, CC-BY 4.0). The inputs and the hashes of the expected packets are embedded here. One ignored
 //! test compares them with the original files.
 
+mod blinding;
+
 use mux_raft::types::{Msat, PaymentHash};
 use muxd::onion::payer::{OnionError, build_onion, frame, read_failure, shared_secrets};
 use muxd::onion::{FailureKey, FailureMessage, ONION_PACKET_BYTES, PayloadFault, PeelError, forwarder, peel};

@@ -5,6 +5,7 @@
 //! it authenticates the whole packet before it logs the source and the code, so the tests read the data from the bytes
 //! that LDK authenticated.
 
+mod blinded;
 mod nodes;
 
 use lightning::events::{Event, PathFailure};

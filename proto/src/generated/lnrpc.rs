@@ -619,6 +619,35 @@ pub struct ChannelAcceptResponse {
     #[prost(uint64, tag = "9")]
     pub min_htlc_in: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LightningAddress {
+    #[prost(string, tag = "1")]
+    pub pubkey: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub host: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConnectPeerRequest {
+    #[prost(message, optional, tag = "1")]
+    pub addr: ::core::option::Option<LightningAddress>,
+    /// In seconds.
+    #[prost(uint64, tag = "3")]
+    pub timeout: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DisconnectPeerRequest {
+    #[prost(string, tag = "1")]
+    pub pub_key: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetDebugInfoResponse {
+    /// The options in effect, by their names in lnd.conf.
+    #[prost(map = "string, string", tag = "1")]
+    pub config: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
 /// Generated client implementations.
 pub mod lightning_client {
     #![allow(

@@ -521,6 +521,24 @@ pub struct Invoice {
     /// The name of the application that owns the invoice, or its id if the cluster does not know it. Empty without an owner.
     #[prost(string, tag = "24")]
     pub application: ::prost::alloc::string::String,
+    /// Set if the payer requested the invoice for a BOLT 12 offer.
+    #[prost(message, optional, tag = "25")]
+    pub offer: ::core::option::Option<OfferPayment>,
+}
+/// What a payer asked of a BOLT 12 offer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OfferPayment {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub offer_id: ::prost::bytes::Bytes,
+    /// 0 if the offer has no quantity.
+    #[prost(uint64, tag = "2")]
+    pub quantity: u64,
+    /// The key that signed the request. Most wallets use a new one for each payment.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub payer_key: ::prost::bytes::Bytes,
+    /// Untrusted text, truncated to 64 bytes.
+    #[prost(string, tag = "4")]
+    pub payer_note: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddInvoiceRequest {
@@ -668,6 +686,9 @@ pub struct SubscribeEventsResponse {
     /// See Invoice.application. Can be empty in an old event whose invoice was deleted or pruned.
     #[prost(string, tag = "10")]
     pub application: ::prost::alloc::string::String,
+    /// See Invoice.offer. Like `application`, it can be missing in an old event.
+    #[prost(message, optional, tag = "11")]
+    pub offer: ::core::option::Option<OfferPayment>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SettleInvoiceRequest {
@@ -752,6 +773,9 @@ pub struct FrontNodeInfo {
     /// As in `FrontNodeStatus`.
     #[prost(string, tag = "16")]
     pub kind: ::prost::alloc::string::String,
+    /// Names the active offers whose requests arrive through the node. Empty if there are none.
+    #[prost(string, tag = "17")]
+    pub offer_warning: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListFrontNodesRequest {}
@@ -804,7 +828,7 @@ pub struct SetFrontNodeModeResponse {
 pub struct RemoveFrontNodeRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub pub_key: ::prost::bytes::Bytes,
-    /// Remove the node even if some of its HTLCs are unresolved.
+    /// Remove the node even if some of its HTLCs are unresolved, or if it is an active offer's last front node.
     #[prost(bool, tag = "2")]
     pub force: bool,
 }
@@ -11894,7 +11918,8 @@ pub struct ExportLedgerResponse {
     /// before the last can be empty.
     ///
     /// The columns are `description`, `time_utc`, `kind`, `application`, `front_node`, `received_msat`, `hint_fee_msat`,
-    /// `sent_msat`, `routing_fee_msat`, `lost_msat`, `net_msat`, `payment_hash`, `front_node_key` and `htlc`.
+    /// `sent_msat`, `routing_fee_msat`, `lost_msat`, `net_msat`, `payment_hash`, `front_node_key`, `htlc`, `offer_id`,
+    /// `quantity` and `payer_note`.
     /// `kind` is "received", "sent", "lost", "unexpected" or "gap". `front_node` is the alias, and the key is hexadecimal.
     #[prost(string, tag = "1")]
     pub text: ::prost::alloc::string::String,
@@ -12282,6 +12307,904 @@ pub mod ledger_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "mux.v1.LedgerService";
     impl<T> tonic::server::NamedService for LedgerServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Offer {
+    /// The SHA-256 of the offer's TLV stream.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    /// The text for payers, which starts with "lno1".
+    #[prost(string, tag = "2")]
+    pub offer: ::prost::alloc::string::String,
+    #[prost(enumeration = "OfferState", tag = "3")]
+    pub state: i32,
+    /// The amount per item. 0 if the payer chooses the amount.
+    #[prost(uint64, tag = "4")]
+    pub amount_msat: u64,
+    #[prost(string, tag = "5")]
+    pub description: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "6")]
+    pub created_at_ms: u64,
+    /// 0 if the offer never expires.
+    #[prost(uint64, tag = "7")]
+    pub expires_at_ms: u64,
+    /// The most items in one payment. 0 if the offer has no quantity.
+    #[prost(uint64, tag = "8")]
+    pub quantity_max: u64,
+    /// The application that owns the offer and its invoices. Empty if there is none.
+    #[prost(string, tag = "9")]
+    pub application: ::prost::alloc::string::String,
+    /// The front nodes to which payers send their requests, as the called replica sees them.
+    #[prost(message, repeated, tag = "10")]
+    pub paths: ::prost::alloc::vec::Vec<OfferPath>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OfferPath {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub alias: ::prost::alloc::string::String,
+    /// Why the path does not work, and what to do. Empty if it works.
+    #[prost(string, tag = "3")]
+    pub problem: ::prost::alloc::string::String,
+    /// What keeps some payers from using the path.
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateOfferRequest {
+    /// The amount per item. With 0, the payer chooses the amount.
+    #[prost(uint64, tag = "1")]
+    pub amount_msat: u64,
+    /// At most 500 bytes.
+    #[prost(string, tag = "2")]
+    pub description: ::prost::alloc::string::String,
+    /// The time until the offer expires. With 0, it never does.
+    #[prost(uint64, tag = "3")]
+    pub expiry_seconds: u64,
+    /// The most items in one payment. Needs an amount. With 0 or 1, the offer has no quantity.
+    #[prost(uint64, tag = "4")]
+    pub quantity_max: u64,
+    /// The name or id of the owning application. Defaults to the caller's application.
+    #[prost(string, tag = "5")]
+    pub application: ::prost::alloc::string::String,
+    /// The aliases or public keys of at most 4 front nodes. Defaults to up to 3 that work. They can never be changed.
+    #[prost(string, repeated, tag = "6")]
+    pub front_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A repeated call with the same key returns the first call's offer.
+    #[prost(string, tag = "7")]
+    pub idempotency_key: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateOfferResponse {
+    #[prost(message, optional, tag = "1")]
+    pub offer: ::core::option::Option<Offer>,
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListOffersRequest {
+    /// Selects one offer by its text, its id in hex, or at least 8 digits of that id. Fails with NOT_FOUND if there is none.
+    #[prost(string, tag = "1")]
+    pub offer: ::prost::alloc::string::String,
+    /// The name or id of an application whose offers to list.
+    #[prost(string, tag = "2")]
+    pub application: ::prost::alloc::string::String,
+    /// At most 1,000. Defaults to 100.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    /// The `next_before` of the previous page.
+    #[prost(uint64, tag = "4")]
+    pub before: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListOffersResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub offers: ::prost::alloc::vec::Vec<Offer>,
+    /// 0 on the last page.
+    #[prost(uint64, tag = "2")]
+    pub next_before: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DisableOfferRequest {
+    /// As in ListOffersRequest.
+    #[prost(string, tag = "1")]
+    pub offer: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DisableOfferResponse {
+    #[prost(message, optional, tag = "1")]
+    pub offer: ::core::option::Option<Offer>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnableOfferRequest {
+    /// As in ListOffersRequest. An offer that the cluster no longer lists needs its text.
+    #[prost(string, tag = "1")]
+    pub offer: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EnableOfferResponse {
+    #[prost(message, optional, tag = "1")]
+    pub offer: ::core::option::Option<Offer>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckOfferPathsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckOfferPathsResponse {
+    /// One for each front node.
+    #[prost(message, repeated, tag = "1")]
+    pub paths: ::prost::alloc::vec::Vec<OfferPath>,
+    #[prost(uint64, tag = "2")]
+    pub active_offers: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchInvoiceRequest {
+    /// The offer, or a `bitcoin:` or `lightning:` URI with one.
+    #[prost(string, tag = "1")]
+    pub offer: ::prost::alloc::string::String,
+    /// The total amount. Required if the offer has none. Defaults to the offer's amount times the quantity.
+    #[prost(uint64, tag = "2")]
+    pub amount_msat: u64,
+    /// Defaults to 1 if the offer has a quantity.
+    #[prost(uint64, tag = "3")]
+    pub quantity: u64,
+    /// A note for the receiver, of at most 512 bytes.
+    #[prost(string, tag = "4")]
+    pub payer_note: ::prost::alloc::string::String,
+    /// At most 120. Defaults to 30.
+    #[prost(uint32, tag = "5")]
+    pub timeout_seconds: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchInvoiceResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub hash: ::prost::bytes::Bytes,
+    /// A BOLT 11 payment request with the invoice's blinded paths, which every payment call of the cluster accepts.
+    #[prost(string, tag = "2")]
+    pub payment_request: ::prost::alloc::string::String,
+    /// The receiver's signed invoice, which starts with "lni1". With the preimage, it proves the payment.
+    #[prost(string, tag = "3")]
+    pub invoice: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub amount_msat: u64,
+    /// The offer's description and issuer. Both are untrusted text.
+    #[prost(string, tag = "5")]
+    pub description: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub issuer: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "7")]
+    pub expires_at_ms: u64,
+    /// The key that signed the invoice.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub node_id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum OfferState {
+    Unspecified = 0,
+    Active = 1,
+    Disabled = 2,
+    Expired = 3,
+}
+impl OfferState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "OFFER_STATE_UNSPECIFIED",
+            Self::Active => "OFFER_STATE_ACTIVE",
+            Self::Disabled => "OFFER_STATE_DISABLED",
+            Self::Expired => "OFFER_STATE_EXPIRED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "OFFER_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "OFFER_STATE_ACTIVE" => Some(Self::Active),
+            "OFFER_STATE_DISABLED" => Some(Self::Disabled),
+            "OFFER_STATE_EXPIRED" => Some(Self::Expired),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod offer_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The calls need feature level 12. An application sees and changes only its own offers.
+    #[derive(Debug, Clone)]
+    pub struct OfferServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl OfferServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> OfferServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> OfferServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            OfferServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Creates an offer. Fails with FAILED_PRECONDITION if no front node can carry its requests. Needs `invoices:write`.
+        pub async fn create_offer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateOfferResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.OfferService/CreateOffer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.OfferService", "CreateOffer"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists offers, newest first. Needs `invoices:read`.
+        pub async fn list_offers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListOffersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOffersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.OfferService/ListOffers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.OfferService", "ListOffers"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Stops answering requests for an offer. Its invoices stay payable until they expire. Needs `invoices:write`.
+        pub async fn disable_offer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DisableOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DisableOfferResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.OfferService/DisableOffer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.OfferService", "DisableOffer"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Serves an offer again that was disabled, or that a restore lost. Needs `invoices:write`.
+        pub async fn enable_offer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EnableOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EnableOfferResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.OfferService/EnableOffer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.OfferService", "EnableOffer"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Tests whether each front node carries onion messages. Needs the operator's read permission.
+        pub async fn check_offer_paths(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckOfferPathsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckOfferPathsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.OfferService/CheckOfferPaths",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.OfferService", "CheckOfferPaths"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Fetches and verifies an invoice for an offer, and moves no money. Each call yields a new hash: store the result,
+        /// and pay only that. Needs the same access as sending a payment.
+        pub async fn fetch_invoice(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FetchInvoiceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FetchInvoiceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.v1.OfferService/FetchInvoice",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.v1.OfferService", "FetchInvoice"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod offer_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with OfferServiceServer.
+    #[async_trait]
+    pub trait OfferService: std::marker::Send + std::marker::Sync + 'static {
+        /// Creates an offer. Fails with FAILED_PRECONDITION if no front node can carry its requests. Needs `invoices:write`.
+        async fn create_offer(
+            &self,
+            request: tonic::Request<super::CreateOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateOfferResponse>,
+            tonic::Status,
+        >;
+        /// Lists offers, newest first. Needs `invoices:read`.
+        async fn list_offers(
+            &self,
+            request: tonic::Request<super::ListOffersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOffersResponse>,
+            tonic::Status,
+        >;
+        /// Stops answering requests for an offer. Its invoices stay payable until they expire. Needs `invoices:write`.
+        async fn disable_offer(
+            &self,
+            request: tonic::Request<super::DisableOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DisableOfferResponse>,
+            tonic::Status,
+        >;
+        /// Serves an offer again that was disabled, or that a restore lost. Needs `invoices:write`.
+        async fn enable_offer(
+            &self,
+            request: tonic::Request<super::EnableOfferRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EnableOfferResponse>,
+            tonic::Status,
+        >;
+        /// Tests whether each front node carries onion messages. Needs the operator's read permission.
+        async fn check_offer_paths(
+            &self,
+            request: tonic::Request<super::CheckOfferPathsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckOfferPathsResponse>,
+            tonic::Status,
+        >;
+        /// Fetches and verifies an invoice for an offer, and moves no money. Each call yields a new hash: store the result,
+        /// and pay only that. Needs the same access as sending a payment.
+        async fn fetch_invoice(
+            &self,
+            request: tonic::Request<super::FetchInvoiceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FetchInvoiceResponse>,
+            tonic::Status,
+        >;
+    }
+    /// The calls need feature level 12. An application sees and changes only its own offers.
+    #[derive(Debug)]
+    pub struct OfferServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> OfferServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for OfferServiceServer<T>
+    where
+        T: OfferService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.v1.OfferService/CreateOffer" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateOfferSvc<T: OfferService>(pub Arc<T>);
+                    impl<
+                        T: OfferService,
+                    > tonic::server::UnaryService<super::CreateOfferRequest>
+                    for CreateOfferSvc<T> {
+                        type Response = super::CreateOfferResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateOfferRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OfferService>::create_offer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateOfferSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.OfferService/ListOffers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListOffersSvc<T: OfferService>(pub Arc<T>);
+                    impl<
+                        T: OfferService,
+                    > tonic::server::UnaryService<super::ListOffersRequest>
+                    for ListOffersSvc<T> {
+                        type Response = super::ListOffersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListOffersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OfferService>::list_offers(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListOffersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.OfferService/DisableOffer" => {
+                    #[allow(non_camel_case_types)]
+                    struct DisableOfferSvc<T: OfferService>(pub Arc<T>);
+                    impl<
+                        T: OfferService,
+                    > tonic::server::UnaryService<super::DisableOfferRequest>
+                    for DisableOfferSvc<T> {
+                        type Response = super::DisableOfferResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DisableOfferRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OfferService>::disable_offer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DisableOfferSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.OfferService/EnableOffer" => {
+                    #[allow(non_camel_case_types)]
+                    struct EnableOfferSvc<T: OfferService>(pub Arc<T>);
+                    impl<
+                        T: OfferService,
+                    > tonic::server::UnaryService<super::EnableOfferRequest>
+                    for EnableOfferSvc<T> {
+                        type Response = super::EnableOfferResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EnableOfferRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OfferService>::enable_offer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EnableOfferSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.OfferService/CheckOfferPaths" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckOfferPathsSvc<T: OfferService>(pub Arc<T>);
+                    impl<
+                        T: OfferService,
+                    > tonic::server::UnaryService<super::CheckOfferPathsRequest>
+                    for CheckOfferPathsSvc<T> {
+                        type Response = super::CheckOfferPathsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckOfferPathsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OfferService>::check_offer_paths(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckOfferPathsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.v1.OfferService/FetchInvoice" => {
+                    #[allow(non_camel_case_types)]
+                    struct FetchInvoiceSvc<T: OfferService>(pub Arc<T>);
+                    impl<
+                        T: OfferService,
+                    > tonic::server::UnaryService<super::FetchInvoiceRequest>
+                    for FetchInvoiceSvc<T> {
+                        type Response = super::FetchInvoiceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FetchInvoiceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OfferService>::fetch_invoice(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FetchInvoiceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for OfferServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.v1.OfferService";
+    impl<T> tonic::server::NamedService for OfferServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -20,6 +20,7 @@ fn payment(end: PaymentOutcome, over: &[NodePubkey]) -> PaymentRecord {
         expect: ExpectedOutcome::Settle,
         stored: true,
         foreign: false,
+        blinded: false,
     };
     let part = |front: &NodePubkey| PartRecord {
         front: *front,

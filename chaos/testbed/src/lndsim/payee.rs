@@ -4,6 +4,10 @@
 //! payment metadata describes how the network treats a payment. The receiver therefore accepts *every* payment, also a
 //! second one for the same hash, as any hop that has seen the preimage could.
 
+mod blinded;
+
+pub(super) use blinded::unblind;
+
 use bitcoin::hashes::{Hash as _, sha256};
 use lightning_invoice::{Bolt11Invoice, Currency, InvoiceBuilder, PaymentSecret};
 use mux_raft::types::{PaymentHash, Preimage};

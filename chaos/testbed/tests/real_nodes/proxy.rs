@@ -16,21 +16,16 @@ use tokio_stream::wrappers::ReceiverStream;
 /// Starts a proxy and waits until it holds LND's interceptor slot.
 pub async fn start(executable: &Executable, dir: &Path, lnd: &Lnd) -> ProxyProcess {
     let macaroon = lnd.macaroon_file();
-    let own = LndEndpoint { alias: lnd.name, grpc: lnd.grpc, tls_cert: &lnd.tls_cert, macaroon: &macaroon };
+    let own = LndEndpoint {
+        alias: lnd.name,
+        grpc: lnd.grpc,
+        peer_address: lnd.listener,
+        tls_cert: &lnd.tls_cert,
+        macaroon: &macaroon,
+    };
     // The firewall's state directory is next to the configuration file, so each proxy needs its own directory.
     let dir = dir.join(lnd.name);
     let proxy = ProxyProcess::start(executable, (&ProcessPlacement::here(), &dir), &own, 1).unwrap();
-    wait_attached(&proxy).await;
-    proxy
-}
-
-/// Starts a proxy that knows where LND listens for peers, as it must to carry onion messages.
-pub async fn start_with_peer_address(executable: &Executable, dir: &Path, lnd: &Lnd) -> ProxyProcess {
-    let mut proxy = start(executable, dir, lnd).await;
-    let section = format!("[lnd]\npeer_address = \"{}\"\n", lnd.listener);
-    let config = std::fs::read_to_string(&proxy.config).unwrap().replace("[lnd]\n", &section);
-    std::fs::write(&proxy.config, config).unwrap();
-    proxy.restart().await.unwrap();
     wait_attached(&proxy).await;
     proxy
 }

@@ -42,6 +42,7 @@ mod view;
 
 pub(crate) use elsewhere::answer_elsewhere;
 pub(super) use feed::InvoiceEventFeed;
+pub(super) use info::best_tip;
 pub(super) use relay::{Relay, call_each};
 pub(crate) use services::add_lnd_services;
 

@@ -60,7 +60,9 @@ fn needs_escape(c: char) -> bool {
 
 /// Returns whether `c` is an invisible formatting character. Zero-width joiners and non-joiners are excluded, because
 /// some scripts and emoji need them.
-pub(super) fn is_invisible(c: char) -> bool {
+#[doc(hidden)]
+#[must_use]
+pub fn is_invisible(c: char) -> bool {
     matches!(c,
         '\u{61c}' | '\u{180e}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}'
         | '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')

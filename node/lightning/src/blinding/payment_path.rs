@@ -53,6 +53,8 @@ pub struct BlindedInvoice {
     pub expiry_s: u32,
     /// The paths, most preferred first.
     pub paths: Vec<PaymentPath>,
+    /// Whether the payment may have several parts.
+    pub allows_mpp: bool,
 }
 
 impl PaymentPath {

@@ -43,5 +43,12 @@ pub fn create_blinded(
     if paths.is_empty() {
         return Err(InvoiceError::NoHints);
     }
-    Ok(BlindedInvoice { hash, amount_msat: spec.amount_msat, created_at_s: now_s, expiry_s, paths })
+    Ok(BlindedInvoice {
+        hash,
+        amount_msat: spec.amount_msat,
+        created_at_s: now_s,
+        expiry_s,
+        paths,
+        allows_mpp: true,
+    })
 }

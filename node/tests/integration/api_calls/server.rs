@@ -88,7 +88,7 @@ pub(crate) struct Server {
     pub(crate) routes: ApiRoutes,
     pub(crate) api: ApiServer,
     pub(crate) streams: CancellationToken,
-    context: Arc<Context>,
+    pub(crate) context: Arc<Context>,
     payees: Payees,
     bearer: Bearer,
     _dir: tempfile::TempDir,

@@ -63,7 +63,8 @@ impl Core {
     }
 
     pub(super) fn decode_invoice(&self, text: &str) -> Result<Bolt11Invoice, Rejected> {
-        let invoice: Bolt11Invoice = text.parse().map_err(|error| invalid(&format!("{error}")))?;
+        let invoice = text.parse::<Bolt11Invoice>().or_else(|error| payee::unblind(text).ok_or(error));
+        let invoice = invoice.map_err(|error| invalid(&format!("{error}")))?;
         let network = self.db.settings.network.as_str();
         let currency = match network {
             "mainnet" => Currency::Bitcoin,

@@ -185,7 +185,7 @@ async fn start_cluster(backend: Backend) -> Box<Payouts> {
     let mut network =
         Network::without_channels(of_alice, (&["hub", "edge"], LND_FLAGS), (&["alice"], &flags)).await;
     let (dir, executable) = (network.dir.0.path(), &network.cluster.options().executable);
-    network.proxies.push(proxy::start_with_peer_address(executable, dir, &network.fronts[0]).await);
+    network.proxies.push(proxy::start(executable, dir, &network.fronts[0]).await);
     add_second_front_node(&mut network, if backend.is_cln() { backend } else { newest_lnd }).await;
     for front in network.front_nodes() {
         network.open_channel(&network.payers[0], front, balanced(front)).await;
@@ -209,7 +209,7 @@ async fn add_second_front_node(network: &mut Network, backend: Backend) {
         let flags = [FRONT_NODE, LND_FLAGS, &[RELAY_ALL]].concat();
         let bob = Lnd::start(backend, dir, "bob", &network.chain, &flags).await;
         bob.wait_state(WalletState::ServerActive).await;
-        proxy = proxy::start_with_peer_address(executable, dir, &bob).await;
+        proxy = proxy::start(executable, dir, &bob).await;
         (address, cert, macaroon) =
             (bob.address().await, bob.tls_cert.clone(), network.bake(&bob, PERMISSIONS).await);
         network.fronts.push(bob);

@@ -26,7 +26,13 @@ pub(super) async fn start() -> (RunningNode, ProxyProcess) {
 async fn start_at(node: &RunningNode, grpc: SocketAddr, spot: &ProcessPlacement) -> ProxyProcess {
     let macaroon = macaroon_file(node);
     std::fs::copy(node.dir().join("multiplexer.macaroon"), &macaroon).unwrap();
-    let lnd = LndEndpoint { alias: "alice", grpc, tls_cert: &node.ready().tls_cert, macaroon: &macaroon };
+    let lnd = LndEndpoint {
+        alias: "alice",
+        grpc,
+        peer_address: node.ready().peer_address,
+        tls_cert: &node.ready().tls_cert,
+        macaroon: &macaroon,
+    };
     let executable = Executable::at(env!("CARGO_BIN_EXE_demo"));
     let proxy = ProxyProcess::start(&executable, (spot, node.dir()), &lnd, 1).unwrap();
     proxy.wait_for_standby(TIMEOUT).await.unwrap();

@@ -60,7 +60,7 @@ pub(super) fn get_info(context: &Context) -> lnrpc::GetInfoResponse {
 }
 
 /// Returns the highest chain tip among the front nodes whose height is plausible.
-pub(super) fn best_tip(state: &State) -> Option<Tip> {
+pub(in crate::handlers) fn best_tip(state: &State) -> Option<Tip> {
     let tips = state.front_nodes().filter(|front| !front.height_flagged).filter_map(|front| front.tip);
     // A Core Lightning node may not know the hash of its tip.
     tips.max_by_key(|tip| (tip.height, tip.hash != [0; 32]))

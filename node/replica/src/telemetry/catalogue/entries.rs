@@ -467,6 +467,26 @@ pub const CATALOGUE: &[Metric] = &[
              unknown (no such name or invoice), refused (invalid amount or comment), limited (rate limit), failed",
         ),
     ),
+    with(
+        &["invoice", "refused", "failed", "undelivered", "invalid", "limited", "deferred"],
+        counter(
+            "mux_offer_requests_total",
+            &["result"],
+            "Invoice requests for offers: invoice (sent), refused (wrong terms or inactive offer), failed (no invoice could be \
+             created), undelivered (no front node took the reply), invalid (unreadable), limited (too many at once), deferred \
+             (left to another replica)",
+        ),
+    ),
+    histogram(
+        "mux_offer_request_seconds",
+        &[],
+        "Time from receiving an invoice request until a proxy has taken the invoice",
+    ),
+    gauge(
+        "mux_offers_active",
+        &["working_paths"],
+        "Active offers by their working paths (none, one or several). A path counts as working until it has failed for 20 s",
+    ),
     // `muxd proxy` exports only these metrics and the process metrics.
     with(
         &["sent", "refused"],
@@ -500,6 +520,19 @@ pub const CATALOGUE: &[Metric] = &[
         &["kind"],
         "`muxd proxy`: gaps in the receipt journal that no verified backup covers, by kind: `not_started`, `pruned`, \
          `write_failed`, `no_receipt`, `damaged`, `crashed`, `unused` or `slot_not_held`",
+    ),
+    counter(
+        "mux_proxy_onion_messages_total",
+        &["result"],
+        "`muxd proxy`: onion messages, by result. To a replica: `delivered`, `redelivered` or `reply`. Dropped: \
+         `unknown_path`, `rate_limited`, `queue_full` or `expired`. To the node: `sent` or `not_sent`",
+    ),
+    gauge("mux_proxy_onion_queue_bytes", &[], "`muxd proxy`: size of the unanswered invoice requests"),
+    gauge(
+        "mux_proxy_onion_transport_up",
+        &[],
+        "`muxd proxy`: 1 if the node relays onion messages to the proxy. 0 if it does not, or if no replica needs them any \
+         more. Absent until one does",
     ),
     gauge("mux_proxy_standbys", &[], "`muxd proxy`: standby processes that are connected to LND"),
     histogram(
