@@ -60,7 +60,7 @@ fn message(
 ) -> InvoiceHtlc {
     let height = |height: u32| i32::try_from(height).unwrap_or(i32::MAX);
     let custom_channel_data = custom_channel_data(context, found, &part);
-    let records = part.custom_records.0.into_iter().filter(|(kind, _)| *kind != OFFER_RECORD);
+    let records = part.custom_records.0.iter().filter(|(kind, _)| *kind != OFFER_RECORD).cloned();
     InvoiceHtlc {
         chan_id: part.key.chan_id,
         htlc_index: part.key.htlc_id,
