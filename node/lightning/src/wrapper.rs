@@ -14,8 +14,8 @@ use lightning_invoice::{
 use mux_machine::machine::sending::ORDER_BYTES_MAX;
 use muxd_common::input::foreign_invoice::{BLINDED_PATH_TAG, ForeignInvoice};
 use rand::RngCore;
-use secp256k1::{SECP256K1, SecretKey};
-use std::collections::BTreeSet;
+use secp256k1::{PublicKey, SECP256K1, SecretKey};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -35,6 +35,11 @@ const HOP_DATA_BYTES_MAX: usize = 535;
 const PATHS_CHARS_MAX: usize = ORDER_BYTES_MAX - 1_500;
 
 const FEATURES_TAG: u8 = 5;
+
+/// The key that LND appends to every path. It refuses a whole invoice if one path contains it.
+const LND_TARGET_KEY: &str = "02667a98ef82ecb522f803b17a74f14508a48b25258f9831dd6e95f5e299dfd54e";
+
+const MALFORMED: &str = "a path is malformed: ask the receiver for a BOLT 11 invoice";
 
 /// The reason why LND cannot pay an invoice.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -95,13 +100,39 @@ pub fn with_paths(invoice: &ForeignInvoice, positions: &[usize], rng: &mut impl 
     sign(raw, rng)
 }
 
+/// Returns whether paths, given by their first node and blinded keys, share only first nodes and last hops.
+///
+/// LND merges all paths into one graph, and panics if its route through them has more hops than the path it ends on.
+#[must_use]
+pub fn are_separate<K: Ord>(paths: &[Vec<K>]) -> bool {
+    let mut roles = BTreeMap::new();
+    paths.iter().all(|keys| {
+        keys.iter().enumerate().all(|(at, key)| {
+            let (is_first, is_last) = (at == 0, at > 0 && at + 1 == keys.len());
+            let earlier = roles.insert(key, (is_first, is_last));
+            earlier.is_none_or(|role| role == (is_first, is_last) && (is_first || is_last))
+        })
+    })
+}
+
+fn keys(path: &PaymentPath) -> Vec<PublicKey> {
+    std::iter::once(path.first_node).chain(path.hops.iter().skip(1).map(|hop| hop.node_id)).collect()
+}
+
 fn path_fields(invoice: &BlindedInvoice) -> Result<Vec<RawTaggedField>, WrapError> {
     let (mut fields, mut chars, mut problem, mut final_delta) = (Vec::new(), 0, None, None);
+    let mut accepted = Vec::new();
     for path in &invoice.paths {
         match check(path, invoice).and_then(|()| encode(path)) {
             Err(why) => problem = problem.or(Some(why)),
             Ok(encoded) if chars + encoded.len() > PATHS_CHARS_MAX => break,
             Ok(encoded) => {
+                accepted.push(keys(path));
+                if !are_separate(&accepted) {
+                    accepted.pop();
+                    problem = problem.or(Some(MALFORMED));
+                    continue;
+                }
                 chars += encoded.len();
                 fields.push(RawTaggedField::UnknownSemantics(encoded));
                 final_delta = final_delta.max((path.hops.len() == 1).then_some(path.cltv_delta));
@@ -119,10 +150,11 @@ fn path_fields(invoice: &BlindedInvoice) -> Result<Vec<RawTaggedField>, WrapErro
 
 /// Checks for paths that cannot carry the payment. Some of them would make LND refuse the other paths too.
 fn check(path: &PaymentPath, invoice: &BlindedInvoice) -> Result<(), &'static str> {
-    let nodes: BTreeSet<_> =
-        path.hops.iter().skip(1).map(|hop| hop.node_id).chain([path.first_node]).collect();
-    if nodes.len() != path.hops.len() || path.hops.iter().any(|hop| hop.encrypted_data.is_empty()) {
-        return Err("a path is malformed: ask the receiver for a BOLT 11 invoice");
+    if path.hops.is_empty()
+        || path.hops.iter().any(|hop| hop.encrypted_data.is_empty())
+        || keys(path).iter().any(|key| key.to_string() == LND_TARGET_KEY)
+    {
+        return Err(MALFORMED);
     }
     if path.cltv_delta > CLTV_DELTA_MAX - PADDING_BLOCKS {
         return Err(

@@ -87,7 +87,8 @@ impl MessageConnection for LndConnection {
     }
 
     async fn send_as_stranger(&self, message: OnionMessage) -> Result<(), NodeProblem> {
-        let stranger = Peer::without_inbox(self.stranger_key);
+        // LND ignores the messages of a peer that does not advertise them.
+        let stranger = Peer::new(self.stranger_key, |_, _| ());
         let connected = stranger.connect(self.node_id, &self.address).await;
         let sent = connected.and_then(|()| stranger.send(self.node_id, &message));
         sent.map_err(|error| explain(&error, &self.address))?;

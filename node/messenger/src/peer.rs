@@ -78,9 +78,9 @@ impl Peer {
         Self::start(key, Some(Box::new(on_message)))
     }
 
-    /// Creates a peer that can send onion messages, but does not advertise or receive them.
-    #[must_use]
-    pub fn without_inbox(key: SecretKey) -> Self {
+    /// Creates a peer that neither advertises nor receives onion messages.
+    #[cfg(test)]
+    pub(crate) fn without_inbox(key: SecretKey) -> Self {
         Self::start(key, None)
     }
 

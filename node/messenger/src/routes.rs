@@ -40,6 +40,9 @@ const PEERS_AGE_MAX: Duration = Duration::from_secs(2);
 const CHANNELS_AGE_MAX: Duration = Duration::from_secs(10);
 const ROUTE_AGE_MAX: Duration = Duration::from_secs(60);
 
+/// How long a route is used if no new search is possible. A few requests per second use up the searches.
+const FALLBACK_AGE_MAX: Duration = Duration::from_secs(86_400);
+
 /// How long a search without a result is not repeated.
 const NO_ROUTE_AGE_MAX: Duration = Duration::from_secs(5);
 
@@ -55,6 +58,7 @@ pub struct RouteFinder {
     channel_ends: Cache<u64, [NodePubkey; 2]>,
     /// Each route starts at a peer of the front node.
     routes: Cache<NodePubkey, Vec<NodePubkey>>,
+    fallback_routes: Cache<NodePubkey, Vec<NodePubkey>>,
     without_route: Cache<NodePubkey, ()>,
     connections: Connections,
     strangers: Limits,
@@ -72,6 +76,7 @@ impl RouteFinder {
             channels: Snapshot::new(),
             channel_ends: Cache::new(IDENTITY_AGE_MAX),
             routes: Cache::new(ROUTE_AGE_MAX),
+            fallback_routes: Cache::new(FALLBACK_AGE_MAX),
             without_route: Cache::new(NO_ROUTE_AGE_MAX),
             connections: Connections::default(),
             strangers: Limits::new(),
@@ -184,16 +189,35 @@ impl RouteFinder {
         if self.without_route.get(&target).is_some() {
             return Ok(None);
         }
+        self.search(front, &peers, target, limits).await
+    }
+
+    async fn search(
+        &self,
+        front: NodePubkey,
+        peers: &Peers,
+        target: NodePubkey,
+        limits: &Limits,
+    ) -> Result<Option<Vec<NodePubkey>>, Status> {
         // By default, LND relays only for peers with a channel.
         let channels = self.channels().await?;
         let relays: BTreeSet<_> =
             channels.values().copied().filter(|peer| peers.get(peer) == Some(&true)).collect();
-        let route = search::search(&*self.graph, front, &relays, target, &limits.nodes).await?;
-        match &route {
-            Some(route) => self.routes.insert(target, route.clone()),
-            None => self.without_route.insert(target, ()),
+        match search::search(&*self.graph, front, &relays, target, &limits.nodes).await {
+            Ok(Some(route)) => {
+                self.routes.insert(target, route.clone());
+                self.fallback_routes.insert(target, route.clone());
+                Ok(Some(route))
+            }
+            Ok(None) => {
+                self.without_route.insert(target, ());
+                Ok(None)
+            }
+            Err(status) => {
+                let earlier = self.fallback_routes.get(&target).filter(|route| relays.contains(&route[0]));
+                earlier.map(Some).ok_or(status)
+            }
         }
-        Ok(route)
     }
 
     async fn connect(&self, target: NodePubkey, limits: &Limits) -> Result<(), Status> {

@@ -10,6 +10,12 @@ pub(crate) fn default_for(grpc: &str) -> String {
     format!("{}:{PEER_PORT}", grpc.rsplit_once(':').map_or(grpc, |(host, _)| host))
 }
 
+/// Returns whether the proxy reaches `address` without `lnd.peer_address`.
+pub(crate) fn is_default(address: &str, grpc: &str) -> bool {
+    let default = default_for(grpc);
+    address == default || address == default.replace("localhost:", "127.0.0.1:")
+}
+
 /// Converts `lnd.peer_address` to `host:port`. It also accepts a node URI, and the forms of `listen` in lnd.conf.
 pub(crate) fn parse(text: &str, grpc: &str) -> Result<String, Problem> {
     let problem = |wrong: &str| {
@@ -46,6 +52,15 @@ mod tests {
             assert_eq!(parse(text, "lnd:10009").unwrap(), "lnd:9736");
         }
         assert_eq!(parse("other", "lnd:10009").unwrap(), "other:9735");
+    }
+
+    #[test]
+    fn only_another_host_or_port_needs_the_key() {
+        for grpc in ["127.0.0.1:10009", "localhost:10009", "localhost"] {
+            assert!(is_default("127.0.0.1:9735", grpc), "{grpc}");
+            assert!(!is_default("127.0.0.1:9736", grpc), "{grpc}");
+            assert!(!is_default("192.0.2.1:9735", grpc), "{grpc}");
+        }
     }
 
     #[test]

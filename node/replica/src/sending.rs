@@ -9,8 +9,10 @@
 //!   doubts. `reconcile`: adopts the payments that a backup lacks, and `exclusive` those of other clients.
 //! * `survey` and `quotes`: what the choice of a node needs. `progress`: the HTLCs in flight. `draining`: the shutdown.
 //! * `isolation`: what an application may learn about a hash. `paths`: the blinded paths of each attempt.
+//! * `blinded_hops`: the paths that must not reach LND.
 
 mod attempt;
+mod blinded_hops;
 mod core;
 mod draining;
 mod exclusive;

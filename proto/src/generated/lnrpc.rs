@@ -8,6 +8,8 @@ pub struct Chain {
     #[prost(string, tag = "2")]
     pub network: ::prost::alloc::string::String,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Feature {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetInfoResponse {
     #[prost(string, tag = "1")]
@@ -38,6 +40,9 @@ pub struct GetInfoResponse {
     pub chains: ::prost::alloc::vec::Vec<Chain>,
     #[prost(bool, tag = "18")]
     pub synced_to_graph: bool,
+    /// The feature bits that are set.
+    #[prost(map = "uint32, message", tag = "19")]
+    pub features: ::std::collections::HashMap<u32, Feature>,
     /// Whether LND stops forwarding while no interceptor is connected: it holds replayed HTLCs and fails new ones. If
     /// false, LND resumes all HTLCs while no interceptor is connected.
     #[prost(bool, tag = "21")]

@@ -120,7 +120,7 @@ fn an_htlc_describes_no_other_invoice_and_none_at_an_earlier_level() {
     let mut old = MachineHarness::auto(1).at_level(level::OFFERS - 1);
     propose_for(&mut old, 1, offer(1, 1));
     assert_eq!(old.find(1).offer_payment(), None);
-    assert_eq!(OfferPayment::of(old.state.parts_of(&hash(1))), Some(offer_payment(1)));
+    assert_eq!(old.state.parts_of(&hash(1))[0].custom_records.0, [offer_payment(1).to_record()]);
     old.assert_snapshot_is_complete();
 }
 

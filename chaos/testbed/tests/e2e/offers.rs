@@ -146,10 +146,10 @@ impl Shop {
         let htlc: Value = serde_json::from_slice(&found.htlcs[0].custom_channel_data).unwrap();
         let shown = self.world.json(0, &["invoice", "show", &hash.to_string()]).await;
         let delivered = timeout(SOON, settled.recv()).await.unwrap().unwrap();
-        let row: Value =
-            serde_json::from_str(&self.world.cli(0, &["ledger", "export", "--format", "jsonl"]).await)
-                .unwrap();
-        for one in [&htlc["offer"], &shown["offer"], &delivered["offer"], &row] {
+        let ledger = self.world.cli(0, &["ledger", "export", "--format", "jsonl"]).await;
+        let rows: Vec<Value> = ledger.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        assert_eq!(rows.len(), 2, "one row per front node: {ledger}");
+        for one in [&htlc["offer"], &shown["offer"], &delivered["offer"], &rows[0], &rows[1]] {
             assert_eq!(
                 json!([one["offer_id"], one["quantity"], one["payer_note"]]),
                 json!([self.id, 3, NOTE]),

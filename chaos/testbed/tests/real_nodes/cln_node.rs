@@ -94,6 +94,7 @@ impl Cln {
         let client = ClnClient(dir.join("lightning-rpc"));
         let mut cln = Self { peer, client, process, dir, executable, arguments };
         let info = cln.wait_info(|_| true).await;
+        wait_until("CLN accepts peers", || async { tokio::net::TcpStream::connect(peers).await.ok() }).await;
         backend.release.check(info["version"].as_str().unwrap());
         cln.peer.pubkey = info["id"].as_str().unwrap().to_owned();
         cln

@@ -151,6 +151,8 @@ impl Reader {
             };
             symlink(dir.join(lnd.name), machines.home(machine_of(lnd.name)).join(name)).unwrap();
             machines.forward(machine_of(lnd.name), port, lnd.grpc.port()).await;
+            // `muxcli doctor` makes the proxy connect to the port for peers.
+            machines.forward(machine_of(lnd.name), lnd.listener.port(), lnd.listener.port()).await;
         }
         Self { machines, network, page, has_one_machine }
     }

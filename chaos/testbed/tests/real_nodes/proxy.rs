@@ -15,13 +15,17 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// Starts a proxy and waits until it holds LND's interceptor slot.
 pub async fn start(executable: &Executable, dir: &Path, lnd: &Lnd) -> ProxyProcess {
-    let macaroon = lnd.macaroon_file();
+    start_with(executable, dir, lnd, &lnd.macaroon_file()).await
+}
+
+/// Like [`start`], with another macaroon than the admin's.
+pub async fn start_with(executable: &Executable, dir: &Path, lnd: &Lnd, macaroon: &Path) -> ProxyProcess {
     let own = LndEndpoint {
         alias: lnd.name,
         grpc: lnd.grpc,
         peer_address: lnd.listener,
         tls_cert: &lnd.tls_cert,
-        macaroon: &macaroon,
+        macaroon,
     };
     // The firewall's state directory is next to the configuration file, so each proxy needs its own directory.
     let dir = dir.join(lnd.name);

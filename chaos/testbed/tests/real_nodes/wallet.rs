@@ -9,8 +9,10 @@ use lightning::chain::{BestBlock, Listen as _};
 use lightning::events::{Event, EventsProvider as _};
 use lightning::ln::channelmanager::{OptionalOfferPaymentParams, PaymentId, RecentPaymentDetails, Retry};
 use lightning::ln::msgs::OnionMessageHandler as _;
+use lightning::ln::msgs::UnsignedNodeAnnouncement;
 use lightning::ln::types::ChannelId;
 use lightning::offers::offer::Offer;
+use lightning::routing::gossip::NodeAlias;
 use parking_lot::Mutex;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -84,9 +86,25 @@ impl Wallet {
         graph.channel(chan_id).is_some_and(|one| one.one_to_two.is_some() && one.two_to_one.is_some())
     }
 
-    pub fn knows_address(&self, peer: &Peer) -> bool {
-        let addresses = self.node.ldk.graph.read_only().get_addresses(&peer.pubkey.parse().unwrap());
-        addresses.is_some_and(|addresses| !addresses.is_empty())
+    /// Adds a node's address, as Rapid Gossip Sync does. LDK drops an announcement that overtakes the node's first channel.
+    pub fn learn_address(&self, peer: &Peer) {
+        let (graph, key) = (&self.node.ldk.graph, peer.pubkey.parse().unwrap());
+        if graph.read_only().get_addresses(&key).is_some() {
+            return;
+        }
+        let mut features = self.node.ldk.manager.node_features();
+        features.set_onion_messages_optional();
+        // This fails if the real announcement has just arrived.
+        let _ = graph.update_node_from_unsigned_announcement(&UnsignedNodeAnnouncement {
+            features,
+            timestamp: 1,
+            node_id: key.into(),
+            rgb: [0; 3],
+            alias: NodeAlias([0; 32]),
+            addresses: vec![peer.peers.into()],
+            excess_address_data: Vec::new(),
+            excess_data: Vec::new(),
+        });
     }
 
     /// Pays an offer, and returns the preimage. Only the wait for the invoice has a timeout.

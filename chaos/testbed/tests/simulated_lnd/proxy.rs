@@ -2,6 +2,7 @@
 
 mod access;
 mod journal;
+mod onion_messages;
 mod revoking;
 mod standby;
 
@@ -52,6 +53,7 @@ async fn launch(node: &RunningNode) -> Proxy {
         r#"
         [lnd]
         address = "{}"
+        peer_address = "{}"
         tls_cert = "{}"
         tls_key = "{}"
         macaroon = "{}"
@@ -68,6 +70,7 @@ async fn launch(node: &RunningNode) -> Proxy {
         answer_within_ms = 5000
         "#,
         ready.grpc,
+        ready.peer_address,
         ready.tls_cert.display(),
         ready.tls_cert.with_file_name("tls.key").display(),
         ready.macaroon.display(),

@@ -13,7 +13,7 @@
 mod blinded;
 mod explain;
 
-pub(super) use blinded::choose_for_offer;
+pub(super) use blinded::{choose_for_offer, report_refusal};
 pub(crate) use explain::RouteHints;
 
 use super::context::Context;
@@ -23,7 +23,7 @@ use mux_raft::machine::model::FrontNode;
 use mux_raft::types::{Msat, NodePubkey};
 use muxd_front_node::NodeKind;
 use muxd_lightning::invoice::{Hint, HintCandidate, Receivable, excessive_fee_warning, select_hints};
-use muxd_replica::link::{LinkStatus, Reach};
+use muxd_replica::link::{FrontNodeView, LinkStatus, Reach};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first hop of each two-hop hint, by front node.
@@ -44,6 +44,7 @@ pub(super) struct NodeFacts {
     reach: Option<Reach>,
     /// Whether this replica is connected to the node through a proxy.
     is_proxied: bool,
+    refuses_blinded: bool,
 }
 
 type FactsByNode = BTreeMap<NodePubkey, NodeFacts>;
@@ -54,9 +55,9 @@ impl Context {
             Some(links) => links
                 .views()
                 .into_iter()
-                .map(|one| {
-                    let is_proxied = one.client.is_some_and(|client| client.is_shared());
-                    (one.node, NodeFacts { zone: one.zone, kind: one.kind, reach: one.reach, is_proxied })
+                .map(|FrontNodeView { node, zone, kind, reach, client, refuses_blinded, .. }| {
+                    let is_proxied = client.is_some_and(|client| client.is_shared());
+                    (node, NodeFacts { zone, kind, reach, is_proxied, refuses_blinded })
                 })
                 .collect(),
             None => (self.links)().iter().map(|link| (link.node, NodeFacts::of_status(link))).collect(),
@@ -72,6 +73,7 @@ impl NodeFacts {
             zone: String::new(),
             kind: None,
             is_proxied: false,
+            refuses_blinded: false,
             reach: liquidity_msat.map(|liquidity_msat| Reach { liquidity_msat, ..Reach::default() }),
         }
     }
@@ -299,6 +301,24 @@ mod tests {
         assert_eq!(named(400, true), [2]);
         assert_eq!(named(400, false), [1]);
         assert_eq!(named(1_000, true), [2, 1]);
+    }
+
+    #[test]
+    fn a_node_without_route_blinding_gets_no_payment_path_and_is_reported() {
+        let outcome = |refusing: &[u8]| {
+            let known = NodeFacts { refuses_blinded: true, ..NodeFacts::default() };
+            let facts = refusing.iter().map(|number| (NodePubkey([*number; 33]), known.clone())).collect();
+            let mut path = mux_proto::mux::v1::OfferPath::default();
+            let (hints, _) = cluster().state().read(|state| {
+                report_refusal(state, &facts, &NodePubkey([1; 33]), &mut path);
+                choose_for_offer(state, &facts, Msat(1), 2, 0)
+            });
+            let named: Vec<_> = hints.iter().map(|hint| hint.node.0[0]).collect();
+            (named, path.warnings.len(), path.problem.contains("protocol.no-route-blinding"))
+        };
+        assert_eq!(outcome(&[2]), (vec![1], 0, false));
+        assert_eq!(outcome(&[1]), (vec![2], 1, false));
+        assert_eq!(outcome(&[1, 2]), (vec![], 0, true));
     }
 
     #[test]

@@ -3,7 +3,6 @@ use crate::blinding::BlindedHop;
 use mux_machine::types::{Msat, PaymentHash};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use secp256k1::PublicKey;
 
 fn key(byte: u8) -> PublicKey {
     SecretKey::from_slice(&[byte; 32]).unwrap().public_key(SECP256K1)
@@ -76,6 +75,7 @@ fn an_unusable_path_is_skipped_or_explained() {
         (path(&[]), "malformed"),
         (path(&[50, 0]), "malformed"),
         (PaymentPath { first_node: key(4), ..good() }, "malformed"),
+        (PaymentPath { first_node: LND_TARGET_KEY.parse().unwrap(), ..good() }, "malformed"),
         (PaymentPath { cltv_delta: u16::MAX, ..good() }, "lock the funds"),
         (PaymentPath { htlc_min_msat: 12_346, ..good() }, "limits"),
         (PaymentPath { htlc_max_msat: 8, ..good() }, "limits"),
@@ -109,4 +109,18 @@ fn a_subset_of_the_paths_keeps_the_other_terms() {
     let some: ForeignInvoice = with_paths(&all, &[0, 2], &mut StdRng::seed_from_u64(2)).parse().unwrap();
     let expected = wrapped(&invoice(vec![path(&[1, 1]), path(&[3, 3])])).unwrap();
     assert_eq!(*some, *expected);
+}
+
+#[test]
+fn a_path_that_crosses_an_earlier_one_is_skipped() {
+    let over = |bytes: &[u8]| PaymentPath {
+        first_node: key(bytes[0]),
+        hops: bytes.iter().map(|byte| BlindedHop { node_id: key(*byte), encrypted_data: vec![1] }).collect(),
+        ..path(&[])
+    };
+    let kept = |second| wrapped(&invoice(vec![over(&[1, 2, 3]), over(second)])).unwrap().blinded_paths.len();
+    let crossing: [&[u8]; 5] = [&[1, 4, 2, 5], &[1, 2], &[3, 4], &[4, 1], &[4, 3, 5]];
+    assert_eq!(crossing.map(kept), [1; 5]);
+    let separate: [&[u8]; 3] = [&[1, 4, 5], &[4, 3], &[1]];
+    assert_eq!(separate.map(kept), [2; 3]);
 }

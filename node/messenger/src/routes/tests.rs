@@ -225,3 +225,15 @@ async fn an_older_macaroon_reaches_the_peers_of_channels() {
 async fn a_failed_check_is_a_warning() {
     assert_eq!(start(&[]).0.warnings().await, ["cannot check the node's settings for offers: locked"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_earlier_route_is_used_while_a_flood_prevents_searches() {
+    let (finder, _) = start(&[[8, 2], [9, 2]]);
+    assert_eq!(find(&finder, to(9)).await, Ok(vec![FRONT, 2, 9]));
+    sleep(ROUTE_AGE_MAX * 2).await;
+    for node in 10..250 {
+        assert!(find(&finder, to(node)).await.is_err());
+    }
+    assert_eq!(find(&finder, to(8)).await, Err(Code::ResourceExhausted));
+    assert_eq!(find(&finder, to(9)).await, Ok(vec![FRONT, 2, 9]));
+}

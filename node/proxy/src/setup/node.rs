@@ -7,6 +7,7 @@ use super::lnd::Lnd;
 use super::{CONFIG, SetupOptions};
 use crate::connection_check::check_front_node;
 use crate::left_journal::has_journal;
+use crate::peer_address;
 use mux_machine::types::NodePubkey;
 use muxd_front_node::NodeKind;
 use muxd_lightning::keys::Network;
@@ -147,10 +148,17 @@ impl Node {
     }
 
     /// Adds LND's address for peers to `proxy.toml`, unless it has one. Returns a warning if that fails.
+    ///
+    /// The default is left out, because a proxy of 0.7.0 does not start with this key.
     pub(super) fn add_peer_address(&self, config: &mut Document) -> Option<String> {
         let Backend::Lnd(lnd) = &self.backend else { return None };
-        let is_missing = config.string("lnd", "peer_address").is_none();
-        config.set("lnd", "peer_address", lnd.offers.peer_address.as_deref().filter(|_| is_missing)?).err()
+        let address = lnd.offers.peer_address.as_deref()?;
+        if config.string("lnd", "peer_address").is_some()
+            || config.string("lnd", "address").is_some_and(|grpc| peer_address::is_default(address, grpc))
+        {
+            return None;
+        }
+        config.set("lnd", "peer_address", address).err()
     }
 
     /// Returns what the operator should change before creating offers. `macaroon` is the proxy's.

@@ -1,9 +1,10 @@
 //! Checks LND's settings for BOLT 12 offers. The findings are only advice, because offers are optional.
 
 use super::lnd_conf::{PEER_PORT, reachable_at};
+use crate::onion_messages::is_too_old;
 use mux_proto::lnrpc::{GetDebugInfoResponse, GetInfoResponse};
 use muxd_common::input::address::Address;
-use muxd_front_node::{LndClient, NodeVersion};
+use muxd_front_node::LndClient;
 use std::collections::HashMap;
 
 /// LND's default for `num-restricted-slots`.
@@ -21,7 +22,7 @@ impl OfferSettings {
     /// Asks LND for its options, because they may be flags, and `lnd.conf` may have changed since its start.
     pub(super) async fn read(admin: &LndClient, info: &GetInfoResponse) -> Self {
         let only = |advice: String| Self { peer_address: None, advice: vec![advice] };
-        if info.version.parse::<NodeVersion>().is_ok_and(|version| (version.major, version.minor) < (0, 21)) {
+        if is_too_old(&info.version) {
             return only("upgrade LND to 0.21.2 or later, and run this command again".to_owned());
         }
         match admin.relay::<_, GetDebugInfoResponse>("/lnrpc.Lightning/GetDebugInfo", ()).await {
@@ -37,6 +38,7 @@ impl OfferSettings {
         let findings = [
             (value("nolisten") == "true", "remove nolisten, because the proxy connects as a peer"),
             (value("protocol.no-onion-messages") == "true", "remove protocol.no-onion-messages"),
+            (value("protocol.no-route-blinding") == "true", "remove protocol.no-route-blinding"),
             (
                 value("protocol.onion-msg-relay-all") != "true",
                 "add protocol.onion-msg-relay-all=true to the section [protocol] of lnd.conf, and restart LND",
@@ -90,6 +92,7 @@ mod tests {
         for change in [
             ("nolisten", "true"),
             ("protocol.no-onion-messages", "true"),
+            ("protocol.no-route-blinding", "true"),
             ("protocol.onion-msg-relay-all", "false"),
             ("num-restricted-slots", "100"),
         ] {

@@ -385,7 +385,7 @@ impl Supervisor {
                     }
                 });
                 self.parts.status.write().block_at_s = u64::try_from(info.best_header_timestamp).unwrap_or(0);
-                self.parts.connection.note_info();
+                self.parts.connection.note_info(&info);
                 if !std::mem::replace(&mut self.is_checked, true) {
                     self.begin();
                 }

@@ -3,6 +3,7 @@
 use super::journal::{JournalView, ReceiptSource, keep_journal};
 use super::lnd_calls::{firewall, graph};
 use super::reach::{ChannelList, ListedChannel, Reach};
+use mux_proto::lnrpc::GetInfoResponse;
 use mux_raft::types::NodePubkey;
 use muxd_front_node::{FrontNodeConfig, LndClient, NodeKind};
 use parking_lot::RwLock;
@@ -15,6 +16,9 @@ use tokio_util::task::AbortOnDropHandle;
 /// The time without a response to `GetInfo` after which the chain backend counts as stalled. The call waits for that
 /// backend, and is repeated every five seconds.
 const CHAIN_STALLED_AFTER: Duration = Duration::from_secs(9);
+
+/// The feature bits of `option_route_blinding` in BOLT 9.
+const ROUTE_BLINDING: [u32; 2] = [24, 25];
 
 /// This replica's connection to one front node, and what it learned through it.
 #[derive(Clone, Debug)]
@@ -31,6 +35,8 @@ pub struct FrontNodeView {
     pub reach: Option<Reach>,
     pub protection: ProtectionGaps,
     pub journal: JournalView,
+    /// Whether the node is known to fail every blinded HTLC.
+    pub refuses_blinded: bool,
     pub(crate) channels: Arc<[ListedChannel]>,
     /// Whether the node is connected, but its chain backend does not respond.
     pub(crate) is_chain_stalled: bool,
@@ -61,6 +67,7 @@ pub(super) struct CurrentConnection {
     kind: Arc<RwLock<Option<NodeKind>>>,
     /// The results of the latest permission checks, which also stay known.
     protection: Arc<RwLock<ProtectionGaps>>,
+    refuses_blinded: Arc<RwLock<bool>>,
 }
 
 /// A connection with its background task, which ends when this is dropped.
@@ -106,7 +113,10 @@ impl CurrentConnection {
         });
     }
 
-    pub(super) fn note_info(&self) {
+    pub(super) fn note_info(&self, info: &GetInfoResponse) {
+        // The proxy lists no features for Core Lightning, which always forwards blinded HTLCs.
+        *self.refuses_blinded.write() =
+            !info.features.is_empty() && !ROUTE_BLINDING.iter().any(|bit| info.features.contains_key(bit));
         self.connection.write().iter_mut().for_each(|connection| connection.info_at = Instant::now());
     }
 
@@ -145,6 +155,7 @@ impl CurrentConnection {
             client: connection.as_ref().map(|connection| connection.client.clone()),
             reach: connection.as_ref().and_then(|connection| *connection.reach.read()),
             protection: *self.protection.read(),
+            refuses_blinded: *self.refuses_blinded.read(),
             channels: connection
                 .as_ref()
                 .map(|one| Arc::clone(&one.lists.borrow().channels))
@@ -156,6 +167,23 @@ impl CurrentConnection {
                 .as_ref()
                 .map(|connection| connection.journal.read().clone())
                 .unwrap_or_default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mux_proto::lnrpc::Feature;
+
+    #[test]
+    fn the_latest_features_show_whether_a_node_refuses_blinded_htlcs() {
+        let connection = CurrentConnection::default();
+        for (bits, refuses) in [(vec![], false), (vec![9], true), (vec![9, 25], false), (vec![24], false)] {
+            let features = bits.iter().map(|bit| (*bit, Feature {})).collect();
+            connection.note_info(&GetInfoResponse { features, ..GetInfoResponse::default() });
+            connection.lost();
+            assert_eq!(*connection.refuses_blinded.read(), refuses, "{bits:?}");
         }
     }
 }

@@ -5,7 +5,7 @@ use super::draining::SendPermit;
 use super::nodes::describe;
 use super::quotes::Destination;
 use super::records::{self, failure};
-use super::{RETRY_PAUSE, Sender};
+use super::{RETRY_PAUSE, Sender, blinded_hops};
 use crate::macaroon::expiry_caveat;
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
@@ -15,6 +15,7 @@ use mux_raft::machine::sending::{
 };
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{NodePubkey, PaymentHash};
+use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_front_node::{HOLDS_CALL, PaymentClient, is_refusal};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -182,6 +183,12 @@ impl AttemptTracker<'_> {
             Ok(prepared) => prepared,
             Err(why) => return Some(Outcome::Failed(failure(FailureReason::Refused, &why))),
         };
+        let is_safe = Box::pin(self.has_safe_paths(&message.payment_request)).await;
+        match is_safe {
+            Ok(true) => {}
+            Ok(false) => return self.end_refused(blinded_hops::UNSAFE.into()).await,
+            Err(why) => return Some(Outcome::Failed(failure(FailureReason::Refused, why))),
+        }
         let deadline = core::deadline(&self.request);
         match timeout(deadline, client.try_send(message, deadline)).await.ok()? {
             Ok(None) => return Some(Outcome::Failed(failure(FailureReason::Refused, core::UNREACHABLE))),
@@ -192,16 +199,29 @@ impl AttemptTracker<'_> {
                     _ => self.doubt("the connection to the front node broke"),
                 }
             }
-            Err(status) if is_refusal(&status) => {
-                // Only this process knows of the refusal.
-                self.fate = RequestDelivery::Refused(describe(&status));
-                if let Ok(Ok(Verdict::Ended(outcome))) = timeout(CALL_TIMEOUT, self.track()).await {
-                    return Some(outcome);
-                }
-            }
+            Err(status) if is_refusal(&status) => return self.end_refused(describe(&status)).await,
             Err(status) => self.doubt(&describe(&status)),
         }
         None
+    }
+
+    async fn has_safe_paths(&self, payment_request: &str) -> Result<bool, &'static str> {
+        let paths = match payment_request.parse::<ForeignInvoice>() {
+            Ok(invoice) if !invoice.blinded_paths.is_empty() => invoice.blinded_paths,
+            _ => return Ok(true),
+        };
+        let client = self.sender.nodes().and_then(|nodes| nodes.link_client(&self.request.node));
+        let client = &client.ok_or(core::UNREACHABLE)?;
+        blinded_hops::are_safe(&paths, move |key| async move { client.node_info(&key, false).await }).await
+    }
+
+    /// Returns the outcome after a refusal, of which only this process knows. Another client may have paid the hash.
+    async fn end_refused(&mut self, why: String) -> Option<Outcome> {
+        self.fate = RequestDelivery::Refused(why);
+        match timeout(CALL_TIMEOUT, self.track()).await {
+            Ok(Ok(Verdict::Ended(outcome))) => Some(outcome),
+            _ => None,
+        }
     }
 
     /// Reads LND's record and its updates, and returns the last verdict.

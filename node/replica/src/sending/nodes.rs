@@ -11,7 +11,7 @@ use mux_raft::machine::model::FrontNodeMode;
 use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_common::input::encoded;
 use muxd_common::macaroon::Macaroon;
-use muxd_front_node::{LndNet, PaymentClient};
+use muxd_front_node::{LndClient, LndNet, PaymentClient};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -51,13 +51,17 @@ impl PayingNodes {
     pub async fn client(&self, node: &NodePubkey) -> Result<PaymentClient, String> {
         let path =
             self.macaroons.get(node).ok_or("the front node is not in this replica's [[paying_nodes]]")?;
-        let view = self.links.views().into_iter().find(|view| view.node == *node);
-        let client = view.and_then(|view| view.client).ok_or(super::core::UNREACHABLE)?;
+        let client = self.link_client(node).ok_or(super::core::UNREACHABLE)?;
         let unusable = |why: String| format!("cannot use the paying macaroon {}: {why}", path.display());
         let file = self.net.macaroon(path).await.map_err(|error| unusable(error.to_string()))?;
         let macaroon =
             Macaroon::parse(&encoded::macaroon(&file)).map_err(|error| unusable(error.to_string()))?;
         Ok(client.payments(macaroon))
+    }
+
+    /// Returns a client with the link's macaroon, if the node is connected.
+    pub(super) fn link_client(&self, node: &NodePubkey) -> Option<LndClient> {
+        self.links.views().into_iter().find(|view| view.node == *node)?.client
     }
 
     /// Reads the record of a hash from several nodes at once. Waits for `short` if a node has answered, else for `long`.

@@ -2,6 +2,7 @@
 
 use super::{Shop, call};
 use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
+use mux_testbed::cluster::until;
 use mux_testbed::offer_wallet::PreparedRequest;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -62,13 +63,15 @@ impl Shop {
     }
 
     async fn wait_for_alarms(&self, expected: &[&str]) {
-        wait_until(&format!("the alarms about offers are {expected:?}"), || async {
+        // A path counts as down only after 20 s.
+        until(&format!("the alarms about offers are {expected:?}"), 2 * SOON, || async {
             let overview = call(&self.world, "mux.v1.ConsoleService/GetOverview").await;
             let names = overview["alarms"].as_array()?.iter().filter_map(|alarm| alarm["name"].as_str());
             let names: Vec<_> = names.filter(|name| name.starts_with("MuxOffer")).collect();
             (names == expected).then_some(())
         })
-        .await;
+        .await
+        .unwrap();
     }
 
     async fn lose_front_node(&mut self) {

@@ -23,7 +23,7 @@ impl OfferNetwork {
             let page = fetch(address, "/metrics").await.unwrap_or_default();
             let prefixes = ["mux_offer_requests", "mux_offers", "mux_proxy_onion"];
             for line in String::from_utf8_lossy(&page).lines() {
-                if prefixes.iter().any(|prefix| line.starts_with(prefix)) {
+                if prefixes.iter().any(|prefix| line.starts_with(prefix)) && !line.ends_with("} 0") {
                     println!("{name}: {line}");
                 }
             }

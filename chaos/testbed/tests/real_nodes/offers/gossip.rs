@@ -23,6 +23,16 @@ async fn can_route(cln: &Cln, from: &Peer, to: &Peer) -> bool {
 }
 
 impl OfferNetwork {
+    /// Makes each CLN announce a new fee. Other CLN nodes reject the first policy that LND relays for it, and LND ignores
+    /// a repetition of the same policy.
+    pub async fn renew_cln_policies(&self) {
+        for cln in self.network.cln_fronts.iter().chain(&self.clns) {
+            let is_announced = async || known_to(cln, can_route(cln, cln, self.hub()).await);
+            self.wait_for("CLN has announced its channel", is_announced).await;
+            cln.client.call("setchannel", json!({ "id": "all", "feebase": 7 })).await;
+        }
+    }
+
     /// Waits until the front nodes and the customers know every announced channel and node.
     pub async fn wait_gossip(&self) {
         let mut spokes = vec![&self.edge().peer, &**self.near];
@@ -52,6 +62,9 @@ impl OfferNetwork {
     }
 
     async fn all_know_node(&self, node: &Peer) -> Result<(), String> {
+        if node.name == self.near.name {
+            self.near.announce();
+        }
         for lnd in &self.network.fronts {
             let request = NodeInfoRequest { pub_key: node.pubkey.clone(), ..Default::default() };
             let info = lnd.client.call::<_, NodeInfo>("/lnrpc.Lightning/GetNodeInfo", request).await;
@@ -61,7 +74,8 @@ impl OfferNetwork {
             let listed = cln.client.call("listnodes", json!({ "id": node.pubkey })).await;
             known_to(cln, listed["nodes"][0]["addresses"][0].is_object())?;
         }
-        [&self.near, &self.far].into_iter().try_for_each(|one| known_to(one, one.knows_address(node)))
+        [&self.near, &self.far].into_iter().for_each(|one| one.learn_address(node));
+        Ok(())
     }
 
     /// Makes the hub disable its channel to a front node, as LND does 20 minutes after it has lost a peer.

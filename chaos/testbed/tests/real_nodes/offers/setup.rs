@@ -17,6 +17,8 @@ use crate::network::{
     wait_until,
 };
 use mux_proto::lnrpc::WalletState;
+use mux_testbed::cluster::ProxyProcess;
+use muxd_front_node::permissions::{OFFERS, PROXY};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -35,6 +37,9 @@ const LND_FLAGS: &[&str] = &[
     "--numgraphsyncpeers=20",
     "--historicalsyncinterval=10s",
 ];
+
+/// Without the periodic sync, in which LND disconnects a CLN peer that lists channels out of order.
+const ROUTER_FLAGS: &[&str] = LND_FLAGS.split_at(LND_FLAGS.len() - 1).0;
 
 /// By default, CLN connects to announced nodes for their gossip, which would shorten the routes of messages.
 const CLN_FLAGS: &[&str] =
@@ -81,7 +86,7 @@ impl OfferNetwork {
         self.mine(self.network.backend.confirmations()).await;
         tokio::join!(self.near.wait_channels(1), self.far.wait_channels(1));
         self.edge().wait_in_graph(self.hub(), &self.near).await;
-        self.near.announce();
+        self.renew_cln_policies().await;
         self.wait_gossip().await;
         self.wait_front_nodes().await;
     }
@@ -183,9 +188,9 @@ async fn start_cluster(backend: Backend) -> Box<Payouts> {
         (backend, LND_FLAGS.to_vec())
     };
     let mut network =
-        Network::without_channels(of_alice, (&["hub", "edge"], LND_FLAGS), (&["alice"], &flags)).await;
-    let (dir, executable) = (network.dir.0.path(), &network.cluster.options().executable);
-    network.proxies.push(proxy::start(executable, dir, &network.fronts[0]).await);
+        Network::without_channels(of_alice, (&["hub", "edge"], ROUTER_FLAGS), (&["alice"], &flags)).await;
+    let proxy = start_proxy(&network, &network.fronts[0]).await;
+    network.proxies.push(proxy);
     add_second_front_node(&mut network, if backend.is_cln() { backend } else { newest_lnd }).await;
     for front in network.front_nodes() {
         network.open_channel(&network.payers[0], front, balanced(front)).await;
@@ -195,6 +200,12 @@ async fn start_cluster(backend: Backend) -> Box<Payouts> {
     let mut payouts = Box::new(Box::pin(Payouts::configure(network, vec![alice], HINT_FEE_MSAT)).await);
     payouts.network.cluster.wait_newest_level(TIMEOUT).await.unwrap();
     payouts
+}
+
+/// Starts a proxy with only the permissions that `muxd setup` gives it.
+async fn start_proxy(network: &Network, lnd: &Lnd) -> ProxyProcess {
+    let macaroon = network.bake_to("proxy.macaroon", lnd, &[PROXY.methods, OFFERS.methods].concat()).await;
+    proxy::start_with(&network.cluster.options().executable, network.dir.0.path(), lnd, &macaroon).await
 }
 
 async fn add_second_front_node(network: &mut Network, backend: Backend) {
@@ -209,7 +220,7 @@ async fn add_second_front_node(network: &mut Network, backend: Backend) {
         let flags = [FRONT_NODE, LND_FLAGS, &[RELAY_ALL]].concat();
         let bob = Lnd::start(backend, dir, "bob", &network.chain, &flags).await;
         bob.wait_state(WalletState::ServerActive).await;
-        proxy = proxy::start(executable, dir, &bob).await;
+        proxy = start_proxy(network, &bob).await;
         (address, cert, macaroon) =
             (bob.address().await, bob.tls_cert.clone(), network.bake(&bob, PERMISSIONS).await);
         network.fronts.push(bob);

@@ -134,7 +134,10 @@ impl MessageRouter for ChannelPeerPaths {
         mut peers: Vec<MessageForwardNode>,
         secp: &Secp256k1<T>,
     ) -> Result<Vec<BlindedMessagePath>, ()> {
-        peers.retain(|peer| peer.short_channel_id.is_some());
+        // For the reply path of an invoice, LDK names no channels.
+        if peers.iter().any(|peer| peer.short_channel_id.is_some()) {
+            peers.retain(|peer| peer.short_channel_id.is_some());
+        }
         self.0.create_blinded_paths(recipient, key, context, peers, secp)
     }
 }

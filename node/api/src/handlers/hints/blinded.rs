@@ -1,16 +1,19 @@
 //! Selects the front nodes for the payment paths of an offer's invoice.
 
 use super::{EntryHops, FactsByNode, candidate, fill};
+use mux_proto::mux::v1::OfferPath;
 use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNode;
-use mux_raft::types::Msat;
+use mux_raft::types::{Msat, NodePubkey};
 use muxd_lightning::invoice::{Hint, Receivable};
 
 /// Each path enlarges the reply, and LND limits the bytes per second.
 const PATHS_MAX: usize = 6;
 
-/// Selects like [`super::choose`], with two differences. It exceeds `count` if that makes the amount payable. And a
-/// node whose link is moving counts as healthy behind a proxy, which holds its HTLCs meanwhile.
+const REMEDY: &str = "remove protocol.no-route-blinding from lnd.conf, and restart LND";
+
+/// Selects like [`super::choose`] among the nodes that forward blinded HTLCs. It exceeds `count` if that makes the amount
+/// payable. A node whose link is moving counts as healthy behind a proxy, which holds its HTLCs meanwhile.
 pub(in crate::handlers) fn choose_for_offer(
     state: &State,
     facts: &FactsByNode,
@@ -19,9 +22,11 @@ pub(in crate::handlers) fn choose_for_offer(
     turn: usize,
 ) -> (Vec<Hint>, EntryHops) {
     let is_proxied = |front: &&FrontNode| facts.get(&front.node).is_some_and(|known| known.is_proxied);
-    let (mut usable, interrupted): (Vec<_>, Vec<_>) = state.interrupted_front_nodes().partition(is_proxied);
-    usable.extend(state.healthy_front_nodes());
-    let last_resort = state.active_front_nodes().filter(|_| usable.is_empty()).collect();
+    let forwards = |front: &&FrontNode| !refuses(facts, &front.node);
+    let (mut usable, interrupted): (Vec<_>, Vec<_>) =
+        state.interrupted_front_nodes().filter(forwards).partition(is_proxied);
+    usable.extend(state.healthy_front_nodes().filter(forwards));
+    let last_resort = state.active_front_nodes().filter(forwards).filter(|_| usable.is_empty()).collect();
     let (tiers, count) = ([usable, interrupted, last_resort], count.min(PATHS_MAX));
     let select = |count| fill(tiers.clone(), facts, amount, count, turn);
     let is_enough = |nodes: &Vec<&FrontNode>| {
@@ -36,4 +41,25 @@ pub(in crate::handlers) fn choose_for_offer(
             .filter_map(|front| Some((front.node, facts.get(&front.node)?.reach?.entry_hop?)))
             .collect(),
     )
+}
+
+/// Reports a node that fails blinded HTLCs. It is still useful for requests, unless no other node takes the payments.
+pub(in crate::handlers) fn report_refusal(
+    state: &State,
+    facts: &FactsByNode,
+    node: &NodePubkey,
+    path: &mut OfferPath,
+) {
+    if !refuses(facts, node) {
+        return;
+    }
+    if path.problem.is_empty() && state.active_front_nodes().all(|front| refuses(facts, &front.node)) {
+        path.problem = format!("no enabled front node forwards blinded payments: {REMEDY}");
+    } else {
+        path.warnings.push(format!("LND forwards no blinded payments, so invoices omit it: {REMEDY}"));
+    }
+}
+
+fn refuses(facts: &FactsByNode, node: &NodePubkey) -> bool {
+    facts.get(node).is_some_and(|known| known.refuses_blinded)
 }

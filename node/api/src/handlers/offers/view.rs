@@ -1,12 +1,13 @@
 //! Describes offers and their paths.
 
 use crate::handlers::context::Context;
+use crate::handlers::hints::report_refusal;
 use crate::handlers::view::bytes;
 use mux_proto::mux::v1::{Offer, OfferPath, OfferState};
 use mux_raft::machine::State;
 use mux_raft::machine::offers::StoredOffer;
 use mux_raft::types::NodePubkey;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -40,7 +41,10 @@ impl Context {
             Some(status) => (status.problem, status.warnings),
             None => ("the path is not in use, so it has not been tested".into(), Vec::new()),
         };
-        OfferPath { node: bytes(&node.0), alias, problem, warnings }
+        let mut path = OfferPath { node: bytes(&node.0), alias, problem, warnings };
+        let facts = self.node_facts();
+        self.read_cluster(|state| report_refusal(state, &facts, node, &mut path));
+        path
     }
 }
 
@@ -52,10 +56,17 @@ pub(super) async fn checked(context: &Context, offers: &[StoredOffer], deadline:
         nodes.extend(offer.record.front_nodes.iter().copied());
     }
     context.check_offer_paths(Vec::from_iter(nodes), deadline.min(Instant::now() + SHOW_WAIT_MAX)).await;
-    offers.iter().map(|offer| describe(context, offer, now_ms)).collect()
+    let mut known = BTreeMap::new();
+    let mut path = |node: &NodePubkey| known.entry(*node).or_insert_with(|| context.offer_path(node)).clone();
+    offers.iter().map(|offer| describe(context, offer, now_ms, &mut path)).collect()
 }
 
-fn describe(context: &Context, offer: &StoredOffer, now_ms: u64) -> Offer {
+fn describe(
+    context: &Context,
+    offer: &StoredOffer,
+    now_ms: u64,
+    path: impl FnMut(&NodePubkey) -> OfferPath,
+) -> Offer {
     let record = &offer.record;
     let state = match (offer.is_active(now_ms), offer.is_disabled) {
         (true, _) => OfferState::Active,
@@ -72,6 +83,6 @@ fn describe(context: &Context, offer: &StoredOffer, now_ms: u64) -> Offer {
         expires_at_ms: record.expires_at_ms.unwrap_or(0),
         quantity_max: record.quantity_max.unwrap_or(0),
         application: context.application_name(record.owner),
-        paths: record.front_nodes.iter().map(|node| context.offer_path(node)).collect(),
+        paths: record.front_nodes.iter().map(path).collect(),
     }
 }

@@ -14,6 +14,7 @@ fn sources() -> Vec<PathBuf> {
     let mut folders = [
         "../common",
         "../front-node",
+        "../messenger",
         "../proxy",
         "../replica",
         "../api",

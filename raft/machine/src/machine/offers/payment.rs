@@ -5,7 +5,7 @@
 //! a backup or a receipt therefore has it, even if the details of the parts were dropped.
 
 use crate::machine::model::{Invoice, InvoiceKind};
-use crate::machine::parts::{CustomRecords, Part};
+use crate::machine::parts::CustomRecords;
 use crate::types::{NodePubkey, OfferId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -49,12 +49,6 @@ impl OfferPayment {
     #[must_use]
     pub fn to_record(&self) -> (u64, Vec<u8>) {
         (OFFER_RECORD, self.encode())
-    }
-
-    /// Returns the details that these parts arrived with. Most failed parts lose them: see [`Invoice::offer_payment`].
-    #[must_use]
-    pub fn of(parts: &[Part]) -> Option<Self> {
-        parts.iter().find_map(|part| Self::in_records(&part.custom_records))
     }
 
     pub(in crate::machine) fn in_records(records: &CustomRecords) -> Option<Self> {
