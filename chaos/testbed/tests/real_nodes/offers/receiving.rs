@@ -127,7 +127,8 @@ pub async fn only_while_enabled(net: &OfferNetwork, offer: &Offer) {
     for (customer, outcome) in customers.iter().zip(outcomes) {
         let refusal = match customer {
             Customer::Cln(..) => "Remote node sent failure message",
-            Customer::Ldk(_) => "InvoiceRequestRejected",
+            // LDK 0.2 expects a length before an `invoice_error`, which BOLT 12 does not have.
+            Customer::Ldk(_) => "no valid reply",
         };
         assert!(outcome.as_ref().is_err_and(|error| error.contains(refusal)), "{customer}: {outcome:?}");
     }
