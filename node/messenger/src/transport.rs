@@ -110,7 +110,7 @@ impl Transport {
         for output in state.queue.poll(now) {
             count(state.carry_out(output));
         }
-        gauge!("mux_proxy_onion_queue_bytes").set(state.queue.bytes() as f64);
+        report_queue_size(state.queue.bytes());
     }
 
     /// Feeds the queue until no replica has been attached for [`LINGER`].
@@ -208,4 +208,8 @@ pub(crate) fn not_connected() -> Status {
 
 fn count(result: &'static str) {
     counter!("mux_proxy_onion_messages_total", "result" => result).increment(1);
+}
+
+pub(crate) fn report_queue_size(bytes: usize) {
+    gauge!("mux_proxy_onion_queue_bytes").set(bytes as f64);
 }

@@ -1,7 +1,7 @@
 //! Keeps a transport connected to its node, and tests that the node relays a stranger's message to it.
 
 use crate::node::{MessageConnection, MessageNode, NodeProblem};
-use crate::transport::Transport;
+use crate::transport::{Transport, report_queue_size};
 use futures::future::BoxFuture;
 use metrics::gauge;
 use mux_proto::mux::proxy::v1::MessageTransportStatus;
@@ -54,7 +54,7 @@ impl Upkeep {
         }
         self.transport.set_connection(None);
         gauge!("mux_proxy_onion_transport_up").set(0.0);
-        gauge!("mux_proxy_onion_queue_bytes").set(0.0);
+        report_queue_size(0);
     }
 
     async fn stay_connected(&self, inbox: mpsc::Sender<OnionMessage>) -> Infallible {

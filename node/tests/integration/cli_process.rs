@@ -150,6 +150,12 @@ fn what_is_planted_to_try_the_tests_is_no_part_of_the_program() {
     assert!(!has(&program, mux_raft::mutant::VARIABLE));
 }
 
+#[test]
+fn the_help_for_removing_a_front_node_mentions_offers() {
+    let help = Command::new(env!("CARGO_BIN_EXE_muxcli")).args(["front-node", "remove", "--help"]).output();
+    assert!(String::from_utf8(help.unwrap().stdout).unwrap().contains("offer's"));
+}
+
 /// The container image has one binary under both names.
 #[test]
 fn muxd_is_muxcli_if_it_is_called_so() {

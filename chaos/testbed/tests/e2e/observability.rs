@@ -31,8 +31,15 @@ const SPAN_ID: &str = "00f067aa0ba902b7";
 
 /// Prefixes of metrics that a short, fault-free run does not export. Counters are not required either, because they
 /// appear only after their first increment.
-const SILENT: [&str; 6] =
-    ["mux_budget_", "mux_archive_", "mux_snapshot_", "mux_proxy_", "mux_firewall_", "mux_zone_"];
+const SILENT: [&str; 7] = [
+    "mux_budget_",
+    "mux_archive_",
+    "mux_snapshot_",
+    "mux_proxy_",
+    "mux_firewall_",
+    "mux_zone_",
+    "mux_offer_",
+];
 
 impl TestCluster {
     fn lines(&self, at: usize, words: &[&str]) -> Vec<String> {

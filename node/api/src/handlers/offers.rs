@@ -28,7 +28,8 @@ impl OfferService for OfferApi {
             format!("{} msat, application {:?}", new.amount_msat, new.application)
         });
         let deadline = deadline(request.metadata());
-        Ok(Response::new(Box::pin(create::create(&self.0, request.into_inner(), deadline)).await?))
+        let request = create::with_header_key(request)?;
+        Ok(Response::new(Box::pin(create::create(&self.0, request, deadline)).await?))
     }
 
     async fn list_offers(&self, request: Request<ListOffersRequest>) -> RpcResult<ListOffersResponse> {

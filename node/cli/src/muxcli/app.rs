@@ -140,7 +140,7 @@ async fn remove(client: &mut Client, name: &str, is_confirmed: bool, as_json: bo
     if !is_confirmed {
         confirm(
             &view::to_text(&application),
-            "Revoke its macaroons, and delete its budget, webhooks and Lightning addresses?",
+            "Revoke its macaroons, disable its offers, and delete its budget, webhooks and Lightning addresses?",
         )?;
     }
     let request = proto::RemoveApplicationRequest { application: application.id };

@@ -484,7 +484,7 @@ pub enum FrontNodeCommand {
     Remove {
         /// Alias or public key of the front node.
         node: String,
-        /// Remove the node even if it has unresolved HTLCs.
+        /// Remove the node even if it has unresolved HTLCs, or is an active offer's last front node.
         #[arg(long)]
         force: bool,
     },

@@ -13,6 +13,10 @@ const SHARE_MIN: Duration = Duration::from_secs(1);
 /// Minimum remaining time for another attempt.
 const LEFT_MIN: Duration = Duration::from_millis(50);
 
+/// The same for [`CallEffect::Once`], whose timeout would hide the earlier errors. It exceeds the time that a replica
+/// reserves for its response.
+const LEFT_MIN_ONCE: Duration = Duration::from_millis(250);
+
 /// Pause between rounds, because the cluster may be electing a leader.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 
@@ -88,7 +92,8 @@ impl Failover {
         };
         self.errors.push(why);
         let is_round_over = self.errors.len() >= self.replicas;
-        if left < LEFT_MIN || is_round_over && (self.unknown.is_none() || left < SHARE_MIN) {
+        let left_min = if self.effect == CallEffect::Once { LEFT_MIN_ONCE } else { LEFT_MIN };
+        if left < left_min || is_round_over && (self.unknown.is_none() || left < SHARE_MIN) {
             return FailoverAction::End(self.failure());
         }
         if is_round_over {
@@ -142,6 +147,12 @@ mod tests {
         assert_eq!(failover.after(unavailable(), Duration::ZERO), FailoverAction::End(unknown()));
         let refused = Failure::Refused("there is none".into());
         assert_eq!(failover.after(refused.clone(), TEN), FailoverAction::End(refused));
+    }
+
+    #[test]
+    fn an_error_that_arrives_just_before_the_deadline_is_reported() {
+        let action = Failover::new(CallEffect::Once, 3).after(unavailable(), Duration::from_millis(200));
+        assert_eq!(action, FailoverAction::End(unavailable()));
     }
 
     #[test]

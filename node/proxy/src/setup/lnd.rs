@@ -117,6 +117,23 @@ fn explain(error: LndError) -> String {
             "this LND lacks calls that the cluster needs: use a release, or build it with the tag chainrpc"
                 .to_owned()
         }
+        LndError::NotActive { endpoint, state } if !matches!(state, "LOCKED" | "NON_EXISTING") => {
+            format!(
+                "LND at {endpoint} is starting, syncing or a standby: run this command again when it is active"
+            )
+        }
         other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn setup_does_not_claim_to_wait_for_an_inactive_node() {
+        let text = |state| explain(LndError::NotActive { endpoint: "lnd:10009".to_owned(), state });
+        assert!(text("RPC_ACTIVE").contains("run this command again"));
+        assert!(text("LOCKED").contains("lncli unlock"));
     }
 }

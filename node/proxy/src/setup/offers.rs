@@ -45,9 +45,10 @@ impl OfferSettings {
             ),
             (
                 value("num-restricted-slots").parse::<u64>().is_ok_and(|slots| slots <= DEFAULT_SLOTS),
-                "raise num-restricted-slots, for example to 1000, because the proxy and payers share these connections",
+                "raise num-restricted-slots in [Application Options], for example to 1000, because the proxy and \
+                 payers share these connections",
             ),
-            (!is_announced, "announce an address with externalip, so that payers can connect"),
+            (!is_announced, "set externalip in [Application Options], so that payers can connect"),
         ];
         let advice =
             findings.into_iter().filter(|(applies, _)| *applies).map(|(_, advice)| advice.to_owned());
@@ -88,7 +89,8 @@ mod tests {
             OfferSettings::of(&HashMap::from(options), is_announced).advice
         };
         assert!(advice(("nolisten", "false"), true).is_empty());
-        assert!(advice(("nolisten", "false"), false)[0].contains("externalip"));
+        assert!(advice(("nolisten", "false"), false)[0].contains("externalip in [Application Options]"));
+        assert!(advice(("num-restricted-slots", "100"), true)[0].contains("[Application Options]"));
         for change in [
             ("nolisten", "true"),
             ("protocol.no-onion-messages", "true"),

@@ -1,6 +1,7 @@
 //! `mux.v1.OfferService`, and removing a front node that offers name.
 
 use super::server::{AuthenticatedChannel, Bearer, Server, ServerOptions, front_node};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use mux_proto::mux::proxy::v1 as proxy;
 use mux_proto::mux::v1::offer_service_client::OfferServiceClient;
@@ -109,6 +110,18 @@ async fn an_offer_is_created_once_and_names_the_nodes_that_work() {
     }
     let checked = client.check_offer_paths(CheckOfferPathsRequest {}).await.unwrap().into_inner();
     assert_eq!((checked.active_offers, checked.paths[2].problem.as_str()), (2, "no proxy"));
+}
+
+#[tokio::test]
+async fn a_key_in_the_header_and_an_id_in_base64_are_understood() {
+    let (_server, mut client) = start().await;
+    let mut request = tonic::Request::new(CreateOfferRequest::default());
+    request.metadata_mut().insert("idempotency-key", "a".parse().unwrap());
+    let id = client.create_offer(request).await.unwrap().into_inner().offer.unwrap().id;
+    let again = CreateOfferRequest { idempotency_key: "a".into(), ..Default::default() };
+    assert_eq!(client.create_offer(again).await.unwrap().into_inner().offer.unwrap().id, id);
+    let disabled = client.disable_offer(DisableOfferRequest { offer: BASE64_STANDARD.encode(&id) }).await;
+    assert_eq!(disabled.unwrap().into_inner().offer.unwrap().id, id);
 }
 
 #[tokio::test]

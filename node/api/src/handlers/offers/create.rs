@@ -14,6 +14,7 @@ use mux_raft::types::{ApplicationId, Msat, NodePubkey};
 use muxd_common::input::identifier::parse_identifier;
 use muxd_offers::offer::{self, OfferSpec};
 use tokio::time::Instant;
+use tonic::Request;
 
 /// With more paths, an offer's QR code is hard to scan.
 const PATHS_DEFAULT: usize = 3;
@@ -61,6 +62,16 @@ pub(super) async fn create(
         ));
     }
     Ok(CreateOfferResponse { warnings: warnings(&offer), offer: Some(offer) })
+}
+
+/// Takes the idempotency key from the metadata if the message has none, because REST clients put it there for invoices.
+pub(super) fn with_header_key(call: Request<CreateOfferRequest>) -> Result<CreateOfferRequest, ApiError> {
+    let (metadata, _, mut request) = call.into_parts();
+    if let Some(key) = metadata.get("idempotency-key").filter(|_| request.idempotency_key.is_empty()) {
+        let invalid = |_| ApiError::Invalid("idempotency-key: use only printable ASCII characters".into());
+        request.idempotency_key.push_str(key.to_str().map_err(invalid)?);
+    }
+    Ok(request)
 }
 
 fn check_limits(request: &CreateOfferRequest) -> Result<(), ApiError> {

@@ -8,6 +8,7 @@ use mux_raft::machine::applications::ApplicationCommand;
 use mux_raft::machine::offers::{OfferRecord, StoredOffer};
 use mux_raft::machine::{Command, State};
 use mux_raft::types::Scope;
+use muxd_common::input::encoded::decode;
 use muxd_offers::offer::{self, ParsedOffer};
 use tokio::time::Instant;
 
@@ -23,6 +24,12 @@ pub(super) struct Reference {
 
 impl Reference {
     pub(super) fn parse(text: &str) -> Result<Self, ApiError> {
+        // REST returns the id in Base64.
+        if text.ends_with('=')
+            && let Some(id) = decode(text).filter(|id| id.len() == 32)
+        {
+            return Ok(Self { id_prefix: hex::encode(id.as_slice()), parsed: None });
+        }
         let digits = text.trim().trim_matches(['"', '\'', '…', '.', ',']).trim_start_matches("0x");
         if !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             let invalid =

@@ -44,8 +44,8 @@ pub enum AppCommand {
     /// The file is NAME.macaroon, or NAME-ROOTKEY.macaroon if that exists.
     /// With a budget, this needs --receive-only or the macaroon from `muxd bake-budget-admin`.
     Rotate(RotateAppArgs),
-    /// Revoke an application's macaroons, and delete its budget, webhooks and Lightning addresses. Its invoices and
-    /// payments stay.
+    /// Revoke an application's macaroons, disable its offers, and delete its budget, webhooks and Lightning addresses.
+    /// Its invoices and payments stay.
     Remove {
         /// Name or id of the application.
         #[arg(value_parser = parse_name)]

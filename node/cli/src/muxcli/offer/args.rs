@@ -67,10 +67,10 @@ pub struct NewOffer {
     #[arg(long, short)]
     pub description: Option<String>,
     /// Time until the offer expires, in seconds or with a unit such as 1h or 30d. Default: never.
-    #[arg(long, value_name = "TIME", value_parser = duration::seconds)]
+    #[arg(long, value_name = "TIME", value_parser = expiry)]
     pub expiry: Option<u64>,
     /// Most items in one payment.
-    #[arg(long, value_name = "NUMBER", requires = "amount", value_parser = count::<u64>)]
+    #[arg(long, value_name = "NUMBER", requires = "amount", value_parser = quantity)]
     pub max_quantity: Option<u64>,
     /// Application that owns the offer and its invoices.
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
@@ -114,12 +114,33 @@ fn selector(text: &str) -> Result<String, &'static str> {
     if text.trim().is_empty() { Err("pass an offer or its id") } else { Ok(text.to_owned()) }
 }
 
-/// The API would read 0 as the default, and one item would be paid.
+/// The API would read 0 as one item, although a maximum of 0 means "unlimited" in BOLT 12.
 fn quantity(text: &str) -> Result<u64, String> {
     Some(count::<u64>(text)?).filter(|items| *items > 0).ok_or_else(|| "use at least 1".to_owned())
+}
+
+fn expiry(text: &str) -> Result<u64, String> {
+    if text.trim().eq_ignore_ascii_case("never") {
+        return Ok(0);
+    }
+    duration::seconds(text)
 }
 
 /// Checks the name before an offer is created for it.
 fn bip353_name(text: &str) -> Result<String, String> {
     bip353_record(text, "lno1").map(|_| text.to_owned()).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_expiry_can_be_unlimited_but_the_quantity_cannot() {
+        let add = NewOffer::augment_args(clap::Command::new("add"));
+        let parse = |flag: &str| add.clone().try_get_matches_from(["add", "1sat", flag]);
+        assert_eq!(parse("--expiry=never").unwrap().get_one::<u64>("expiry"), Some(&0));
+        assert_eq!(parse("--expiry=1h").unwrap().get_one::<u64>("expiry"), Some(&3_600));
+        assert!(parse("--max-quantity=0").unwrap_err().to_string().contains("at least 1"));
+    }
 }
