@@ -53,6 +53,11 @@ impl SendPace {
         }
     }
 
+    /// Returns whether so much is waiting that the answer to another request would probably get no turn.
+    pub(crate) fn is_backlogged(mut self, now: Duration) -> bool {
+        self.bytes.take(0, ANSWER_WAIT_MAX / 4, now).is_none()
+    }
+
     /// Reserves a turn for a packet, and returns how long to wait for it.
     pub(crate) fn reserve(&mut self, bytes: usize, is_for_client: bool, now: Duration) -> Option<Duration> {
         let wait_max = if is_for_client { CLIENT_WAIT_MAX } else { ANSWER_WAIT_MAX };
@@ -81,6 +86,18 @@ mod tests {
         let now = Duration::from_secs(10);
         assert_eq!(pace.reserve(32_834, false, now), None);
         assert!(pace.reserve(32_834, true, now).is_some());
+    }
+
+    #[test]
+    fn every_request_that_is_admitted_during_a_flood_gets_a_turn_for_its_answer() {
+        let (mut pace, mut answers) = (SendPace::new(50_000), 0);
+        for now in (0..10_000).map(Duration::from_millis) {
+            if !pace.is_backlogged(now) {
+                assert!(pace.reserve(2_000 - HEADER_BYTES, false, now).is_some());
+                answers += 1;
+            }
+        }
+        assert!((325..=330).contains(&answers), "{answers}");
     }
 
     #[test]

@@ -139,8 +139,16 @@ impl Transport {
             Some((_, arrival)) => {
                 let _ = arrival.send(());
             }
+            // A replica would sign an invoice in vain, or use up another node's limit for it.
+            None if message.path_key == self.keys.request_path && self.is_backlogged() => {
+                count("rate_limited")
+            }
             None => self.update(|queue, now| queue.receive(message, now)),
         }
+    }
+
+    fn is_backlogged(&self) -> bool {
+        self.state.lock().pace.is_some_and(|pace| pace.is_backlogged(self.started_at.elapsed()))
     }
 
     /// Gives the node a message when its turn comes. `reply` is the path key of its replies, and their recipient.
