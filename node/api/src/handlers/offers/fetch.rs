@@ -25,12 +25,12 @@ pub(super) async fn fetch(
     context: &Context,
     request: Request<FetchInvoiceRequest>,
 ) -> Result<FetchInvoiceResponse, Status> {
-    let deadline = fetch_deadline(&request)?;
-    let offer =
-        offer::parse(&request.get_ref().offer).map_err(|error| ApiError::Invalid(error.to_string()))?;
     if PaymentCaller::of(&request).spending_key.is_none() {
         return Err(Status::permission_denied(NO_BUDGET));
     }
+    let deadline = fetch_deadline(&request)?;
+    let offer =
+        offer::parse(&request.get_ref().offer).map_err(|error| ApiError::Invalid(error.to_string()))?;
     let (Ok(_own), Ok(_any)) = (context.own_fetches.try_acquire(), context.all_fetches.try_acquire()) else {
         let why = format!(
             "this replica is fetching too many invoices: try again, with at most {FETCHES_MAX} calls at once"
