@@ -14,9 +14,13 @@ const REQUESTS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 4 << 20;
 const AGE_MAX: Duration = Duration::from_secs(30);
 
-/// The rate limit. A large request counts once for every [`BYTES_PER_REQUEST`].
-const REQUESTS_PER_SECOND: u32 = 200;
+/// The rate limit, which is about the rate at which LND relays replies. A large request counts once for every
+/// [`BYTES_PER_REQUEST`].
+const REQUESTS_PER_SECOND: u32 = 40;
 const BYTES_PER_REQUEST: usize = 4_096;
+
+/// A burst is spread over at most this time, because answering it at once would take the replicas' CPUs from HTLCs.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// How many unconfirmed requests a replica may have. They fill only a small part of the HTTP/2 connection's window, which
 /// HTLCs may share.
@@ -53,6 +57,7 @@ pub(crate) enum DropReason {
 struct Request {
     message: OnionMessage,
     arrived_at: Duration,
+    turn_at: Duration,
     /// The replica that got the request last, and when.
     delivery: Option<(ExchangeId, Duration)>,
 }
@@ -93,7 +98,7 @@ impl Queue {
     pub(crate) fn new(request_path_key: PublicKey) -> Self {
         Self {
             request_path_key,
-            rate: Bucket::new(REQUESTS_PER_SECOND, Duration::from_secs(1)),
+            rate: Bucket::new(REQUESTS_PER_SECOND, Duration::from_millis(100)),
             requests: BTreeMap::new(),
             last_id: 0,
             bytes: 0,
@@ -189,12 +194,13 @@ impl Queue {
 
     fn enqueue(&mut self, message: OnionMessage, now: Duration) {
         let bytes = message.packet.len();
-        if self.rate.take(bytes.div_ceil(BYTES_PER_REQUEST).max(1), Duration::ZERO, now).is_none() {
+        let Some(wait) = self.rate.take(bytes.div_ceil(BYTES_PER_REQUEST).max(1), TURN_WAIT_MAX, now) else {
             return self.outputs.push(Output::Dropped(DropReason::RateLimited));
-        }
+        };
         self.last_id += 1;
         self.bytes += bytes;
-        self.requests.insert(self.last_id, Request { message, arrived_at: now, delivery: None });
+        self.requests
+            .insert(self.last_id, Request { message, arrived_at: now, turn_at: now + wait, delivery: None });
     }
 
     fn remove(&mut self, id: u64) {
@@ -209,7 +215,7 @@ impl Queue {
             one.takes_requests && one.unconfirmed.len() < WINDOW && (are_all_silent || !one.is_silent(now))
         };
         for (&id, request) in &mut self.requests {
-            if !self.replicas.values().any(is_ready) {
+            if now < request.turn_at || !self.replicas.values().any(is_ready) {
                 break;
             }
             let has_it = |one: &Replica| one.unconfirmed.contains_key(&id);

@@ -20,8 +20,8 @@ use tonic::Status;
 /// How long the proxy stays connected without a replica.
 pub(crate) const LINGER: Duration = Duration::from_secs(300);
 
-/// How often a queue with requests is checked for redeliveries.
-const TICK: Duration = Duration::from_millis(100);
+/// How often a queue with requests is checked for requests that are due.
+const TICK: Duration = Duration::from_millis(25);
 
 /// The limits on attached replicas, and on the messages that wait in the stream of each.
 const EXCHANGES_MAX: usize = 64;

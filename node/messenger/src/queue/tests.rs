@@ -73,7 +73,7 @@ fn a_paused_replica_is_avoided_until_it_confirms() {
     assert_eq!(deliveries(&mut queue, 999), []);
     assert_eq!(deliveries(&mut queue, 1_000), [(B, 1)]);
     queue.confirm(B, 1, ms(1_001));
-    add(&mut queue, WINDOW + 1, 2_000);
+    add(&mut queue, WINDOW + 1, 1_500);
     assert_eq!(deliveries(&mut queue, 2_000), (2..10).map(|id| (B, id)).collect::<Vec<_>>());
     queue.confirm(A, 1, ms(2_001));
     assert_eq!(deliveries(&mut queue, 2_001), [(A, 10)]);
@@ -92,22 +92,36 @@ fn a_slow_request_reaches_each_replica_once_and_blocks_no_other() {
 fn lost_confirmations_do_not_close_the_window_for_good() {
     let mut queue = queue_with(&[A]);
     add(&mut queue, WINDOW, 0);
-    assert_eq!(deliveries(&mut queue, 0).len(), WINDOW);
-    add(&mut queue, 1, 30_000);
-    assert_eq!(deliveries(&mut queue, 30_000), [(A, 9)]);
+    assert_eq!(deliveries(&mut queue, 100).len(), WINDOW);
+    add(&mut queue, 1, 30_100);
+    assert_eq!(deliveries(&mut queue, 30_100), [(A, 9)]);
+}
+
+#[test]
+fn a_burst_is_spread_out_and_delivered_completely() {
+    let mut queue = queue_with(&[A, B]);
+    add(&mut queue, 104, 0);
+    for at in (0..=2_500).step_by(25) {
+        let delivered = deliveries(&mut queue, at);
+        assert_eq!(delivered.len(), if at == 0 { 4 } else { 1 });
+        for (to, id) in delivered {
+            queue.confirm(to, id, ms(at));
+        }
+    }
+    assert!(queue.is_empty());
 }
 
 #[test]
 fn a_flood_is_limited_in_rate_count_bytes_and_age() {
-    for (bytes, admitted, kept) in [(1_366, 2_200, REQUESTS_MAX), (32_768, 275, 128)] {
+    for (bytes, admitted, kept) in [(1_366, 1_284, REQUESTS_MAX), (32_768, 160, 128)] {
         let (mut queue, mut refused) = (queue_with(&[]), 0);
-        for at in 0..=10_000 {
+        for at in 0..=29_000 {
             queue.receive(message(queue.request_path_key, bytes), ms(at));
             refused += drops(&mut queue, DropReason::RateLimited, at);
             assert!(queue.bytes() <= BYTES_MAX);
         }
-        assert_eq!(10_001 - refused, admitted);
-        assert_eq!(drops(&mut queue, DropReason::Expired, 40_000), kept);
+        assert_eq!(29_001 - refused, admitted);
+        assert_eq!(drops(&mut queue, DropReason::Expired, 60_000), kept);
         assert_eq!(queue.bytes(), 0);
     }
 }
