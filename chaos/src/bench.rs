@@ -6,6 +6,7 @@
 //! * `compare`, `zones`, `idle`, `latency`, `throughput` (with `invoices`), `failover`, `stability`, `restart`, `clients`,
 //!   `api`, `history`, `lost_disk` (with `catch_up`), `open`, `applications`, `offers`, `proxy` and `receipts` are the measurements.
 //! * `firewall` and `hints` are measurements that run inside this process, without a cluster.
+//! * `real_lnd` compares the cluster with plain LND, on real nodes.
 //! * `console` prepares a cluster for a measurement in a browser.
 //! * `machine` describes the host, `usage` reads resource usage, and `report` prints the results.
 
@@ -33,6 +34,7 @@ mod onions;
 mod open;
 mod proxy;
 mod quantiles;
+mod real_lnd;
 mod receipts;
 mod report;
 mod restart;
@@ -63,6 +65,7 @@ pub use offers::{FloodResults, OfferResults};
 pub use open::{ExpiryResults, OpenInvoiceResults};
 pub use proxy::ProxyResults;
 pub use quantiles::Quantiles;
+pub use real_lnd::{Figure, FigureSummary, RealLndResults};
 pub use receipts::{JournalRun, ReceiptResults};
 pub use report::BenchReport;
 pub use restart::RollingRestartResults;
@@ -72,10 +75,11 @@ pub use throughput::{ConcurrencyTrial, SaturationResults, ThroughputResults};
 pub use usage::CpuUsage;
 pub use zones::ZoneResults;
 
-use crate::{child, progress::ProgressLog, signals};
+use crate::{child, progress::ProgressLog, signals, storage::NOT_RUN};
 use anyhow::Result;
 use clap::Parser as _;
 use futures::FutureExt as _;
+use mux_testbed::real::NodeError;
 use muxd::cli::TestOverrides;
 use std::{ffi::OsString, process::ExitCode};
 
@@ -97,7 +101,10 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
     };
     run().unwrap_or_else(|error| {
         eprintln!("bench: {error:#}");
-        ExitCode::FAILURE
+        match error.downcast_ref::<NodeError>() {
+            Some(NodeError::MissingProgram(_)) => ExitCode::from(NOT_RUN),
+            _ => ExitCode::FAILURE,
+        }
     })
 }
 
@@ -111,13 +118,19 @@ async fn interruptible(command: Measurement, options: BenchOptions) -> Result<Ex
 }
 
 async fn measure(command: Measurement, options: &BenchOptions) -> Result<()> {
-    let progress = ProgressLog::begin(
-        "Benchmark: three replicas with durable writes and two simulated LND nodes, as processes.",
-    );
+    let nodes = if command == Measurement::RealLnd { "five real" } else { "two simulated" };
+    let progress = ProgressLog::begin(&format!(
+        "Benchmark: three replicas with durable writes and {nodes} LND nodes, as processes."
+    ));
     if command == Measurement::Console {
         return Box::pin(console::prepare(options, &progress)).await;
     }
     let mut report = BenchReport::new(HostInfo::look(&setup::data_root(options)?)?, options);
+    if command == Measurement::RealLnd {
+        let results = Box::pin(real_lnd::measure(options, &progress)).await?;
+        report.settings = results.settings();
+        report.real_lnd = Some(results);
+    }
     macro_rules! run_if_selected {
         ($command:ident, $field:ident, $module:ident) => {
             if command == Measurement::All || command == Measurement::$command {

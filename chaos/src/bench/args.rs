@@ -29,14 +29,15 @@ pub struct BenchOptions {
     #[arg(long, global = true, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Number of payments through each link in `latency`. `compare` makes half as many at low load, and `zones` a tenth.
-    /// `offers` makes a fifth per round.
+    /// `offers` makes a fifth per round, and `real-lnd` a fortieth.
     #[arg(long, global = true, value_name = "N", default_value_t = 2_000)]
     pub samples: usize,
     /// Duration of the observation in `idle` and `stability`, of each saturation run in `throughput` and `history`, or of the timed
     /// calls in `open`.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 60)]
     pub seconds: u64,
-    /// Number of payments in flight in `throughput` and `history`. By default, `throughput` tries several values.
+    /// Number of payments in flight in `throughput`, `history` and `real-lnd`. By default, `throughput` tries several
+    /// values, and `real-lnd` uses 48.
     #[arg(long, global = true, value_name = "N")]
     pub window: Option<usize>,
     /// Number of failures of each kind in `failover` and `proxy`, or total number of restarts in `restart`.
@@ -49,7 +50,8 @@ pub struct BenchOptions {
     /// Make `restart` alternate between killing and pausing the replicas instead of shutting them down gracefully.
     #[arg(long, global = true)]
     pub abruptly: bool,
-    /// Run the replicas with this muxd binary, for example another version, instead of the built-in one.
+    /// Run the replicas with this muxd binary, for example another version, instead of the built-in one. In `real-lnd`,
+    /// it also runs the proxies.
     #[arg(long, global = true, value_name = "PROGRAM")]
     pub muxd: Option<PathBuf>,
     /// Run a `muxd proxy` next to each simulated LND node.
@@ -64,7 +66,7 @@ pub struct BenchOptions {
     /// Number of settled invoices in `history`, `lost-disk`, `applications` and `console`, or of open invoices in `open`.
     #[arg(long, global = true, value_name = "N", default_value_t = 1_000_000)]
     pub invoices: usize,
-    /// Number of payments for each rule and scenario in `hints`.
+    /// Number of payments for each rule and scenario in `hints`. `real-lnd` makes half as many per round and set-up.
     #[arg(long, global = true, value_name = "N", default_value_t = 2_000)]
     pub payments: u32,
     /// Make `compare` measure this server too. It must have lnmux's API, and is started as `PROGRAM --config FILE run`
@@ -74,7 +76,7 @@ pub struct BenchOptions {
     /// Append these YAML settings, such as lnmux's `db` section, to the generated configuration of `--server`.
     #[arg(long, global = true, value_name = "FILE", requires = "server")]
     pub server_config: Option<PathBuf>,
-    /// Number of rounds in `compare` and `offers`.
+    /// Number of rounds in `compare`, `offers` and `real-lnd`.
     #[arg(long, global = true, value_name = "N", default_value = "3")]
     pub rounds: NonZero<usize>,
     /// Make `compare` write a plot of latency against load to this SVG file.
@@ -117,7 +119,7 @@ pub enum Measurement {
     Hints,
     /// Prepare a cluster with many settled invoices and 2,000 peers for `chaos/console/measure.js`, and keep it running.
     Console,
-    /// Run all measurements except `console`.
+    /// Run all measurements except `console` and `real-lnd`.
     All,
     /// Measure invoices and their payments over lnmux's API at several loads, alternately with another server.
     Compare,
@@ -129,4 +131,7 @@ pub enum Measurement {
     Applications,
     /// Measure the time to answer an invoice request, and payments during 1,000 junk requests per second at one proxy.
     Offers,
+    /// Compare the cluster with plain LND on real nodes. Needs btcd on the PATH, and LND 0.21 there or in
+    /// `MUX_TEST_LND_0_21`. Exits with code 3 without them.
+    RealLnd,
 }

@@ -5,12 +5,13 @@ mod firewall;
 mod hints;
 mod offers;
 mod payments;
+mod real_lnd;
 
 use super::{
     ApiResults, ApplicationResults, BenchOptions, CatchUpResults, ClientResults, CpuUsage, ExpiryResults,
     FailoverResults, FirewallResults, HintResults, HistoryResults, HostInfo, IdleResults, LatencyResults,
-    LostDiskResults, OfferResults, OpenInvoiceResults, ProxyResults, Quantiles, ReceiptResults,
-    RestartResult, RollingRestartResults, SaturationResults, ServerResults, StabilityResults,
+    LostDiskResults, OfferResults, OpenInvoiceResults, ProxyResults, Quantiles, RealLndResults,
+    ReceiptResults, RestartResult, RollingRestartResults, SaturationResults, ServerResults, StabilityResults,
     ThroughputResults, UsageSample, ZoneResults, setup,
 };
 use crate::progress::ProgressLog;
@@ -83,6 +84,9 @@ pub struct BenchReport {
     /// Results of `bench offers`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offers: Option<OfferResults>,
+    /// Results of `bench real-lnd`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub real_lnd: Option<RealLndResults>,
 }
 
 impl BenchReport {
@@ -93,6 +97,7 @@ impl BenchReport {
     pub(super) fn print(&self, progress: &ProgressLog) {
         progress.print("");
         self.print_machine(progress);
+        self.real_lnd.iter().for_each(|results| real_lnd::print(progress, results));
         self.compare.iter().for_each(|servers| payments::print_comparison(progress, servers));
         self.zones.iter().for_each(|layouts| payments::print_zones(progress, layouts));
         self.stability.iter().for_each(|results| payments::print_stability(progress, results));

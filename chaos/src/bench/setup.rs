@@ -12,7 +12,7 @@ pub(super) const REPLICAS: u16 = 3;
 pub(super) const LNDS: u32 = 2;
 
 /// Timeout for links to be spread over the replicas. The leader rebalances them after two minutes.
-const SPREAD: Duration = Duration::from_secs(180);
+pub(super) const SPREAD: Duration = Duration::from_secs(180);
 
 /// Starts a new cluster for the measurement `name`.
 pub(super) async fn start(options: &BenchOptions, name: &str) -> Result<Cluster> {

@@ -1,7 +1,11 @@
 //! Reads the resource usage of processes from `/proc` (Linux). Unreadable values count as zero.
 
 use serde::Serialize;
-use std::{fs, path::Path};
+use std::{
+    collections::HashMap,
+    fs,
+    path::{Path, PathBuf},
+};
 
 /// `USER_HZ`: the unit of CPU times in `/proc`, 100 on every Linux that Rust runs on.
 const TICKS_PER_S: f64 = 100.0;
@@ -25,12 +29,23 @@ fn status_bytes(pid: u32, field: &str) -> u64 {
 }
 
 /// Returns the user and system CPU time so far, in seconds.
-fn cpu_seconds(pid: u32) -> f64 {
+pub(super) fn cpu_seconds(pid: u32) -> f64 {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The process name in parentheses may contain any character, so skip past it. utime and stime are fields 14 and 15.
     let fields = text.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
     let ticks: f64 = fields.skip(11).take(2).filter_map(|field| field.parse::<f64>().ok()).sum();
     ticks / TICKS_PER_S
+}
+
+/// Returns the voluntary context switches so far of each running thread of these processes.
+pub(super) fn context_switches(pids: &[u32]) -> HashMap<PathBuf, f64> {
+    let threads = pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok());
+    let read = |thread: fs::DirEntry| {
+        let text = fs::read_to_string(thread.path().join("status")).ok()?;
+        let count = text.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
+        Some((thread.path(), count.trim().parse::<f64>().ok()?))
+    };
+    threads.flatten().flatten().filter_map(read).collect()
 }
 
 /// Returns the disk space used by the files in a directory tree, in bytes.

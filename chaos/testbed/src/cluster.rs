@@ -27,7 +27,7 @@ mod wait;
 
 pub use client::{CallError, ReplicaClient};
 pub use faults::{FaultCounts, RandomFaultInjector};
-pub use leaks::{LeakReport, fetch};
+pub use leaks::{LeakReport, fetch, metric};
 pub use lnd::Lnd;
 pub use muxd_proxy::{LndEndpoint, ProxyProcess};
 pub use operator::CommandOutput;

@@ -12,6 +12,7 @@ pub mod ledger;
 pub mod lndsim;
 pub mod offer_wallet;
 pub mod payer;
+pub mod real;
 pub mod receiver;
 
 pub mod progress;

@@ -183,3 +183,12 @@ pub async fn fetch(address: SocketAddr, path: &str) -> Result<Vec<u8>, std::io::
     };
     tokio::time::timeout(FETCH_DEADLINE, fetch).await?
 }
+
+/// Returns the sum of the samples whose name and labels start with `series`, or `None` if `address` does not respond.
+pub async fn metric(address: SocketAddr, series: &str) -> Option<f64> {
+    let page = String::from_utf8(fetch(address, "/metrics").await.ok()?).ok()?;
+    page.lines()
+        .filter(|line| line.starts_with(series))
+        .map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok())
+        .sum()
+}

@@ -1,7 +1,7 @@
 //! Runs a `muxd proxy` next to an LND node.
 
-use super::successor::{STANDBY, SuccessorProcess, TAKEOVER};
-use super::{ClusterError, Executable, Process, ProcessError, ProcessPlacement, fetch, ports, until};
+use super::successor::{STANDBY, SuccessorProcess, TAKEOVER, logged_pid};
+use super::{ClusterError, Executable, Process, ProcessError, ProcessPlacement, fetch, metric, ports, until};
 use rustix::process::Signal;
 use std::{
     ffi::OsString,
@@ -139,13 +139,15 @@ impl ProxyProcess {
         self.successor.as_ref().map_or_else(|| self.process.pid(), SuccessorProcess::pid)
     }
 
+    /// Returns the pid of the standby that started last, unless it has taken over.
+    #[must_use]
+    pub fn standby_pid(&self) -> Option<u32> {
+        logged_pid(self.process.log(), STANDBY).map(i32::unsigned_abs).filter(|pid| *pid != self.pid())
+    }
+
     /// Returns the sum of the samples whose name and labels start with `series`, or `None` if the proxy does not respond.
     pub async fn metric(&self, series: &str) -> Option<f64> {
-        let page = String::from_utf8(fetch(self.metrics, "/metrics").await.ok()?).ok()?;
-        page.lines()
-            .filter(|line| line.starts_with(series))
-            .map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok())
-            .sum()
+        metric(self.metrics, series).await
     }
 
     /// Triggers a hot restart, as after an upgrade, and waits until the new process has taken over.

@@ -1,7 +1,7 @@
 //! Runs `muxd` and `muxcli` commands as separate processes, as an operator would.
 
 use super::{Cluster, ClusterError, ProcessError};
-use std::{ffi::OsStr, process::Stdio, time::Duration};
+use std::{ffi::OsStr, net::SocketAddr, path::Path, process::Stdio, time::Duration};
 use tokio::process::Command;
 
 /// Timeout for any command. Commands that wait for something are given a shorter timeout of their own.
@@ -40,6 +40,25 @@ impl Cluster {
         let arguments = arguments.iter().map(S::as_ref);
         let target = [OsStr::new("__muxcli"), OsStr::new("--config"), config.as_os_str()];
         self.run(target.into_iter().chain(arguments)).await
+    }
+
+    /// Runs `muxcli front-node add`.
+    ///
+    /// # Errors
+    /// See [`Cluster::muxcli`].
+    pub async fn add_front_node(
+        &self,
+        pubkey: &str,
+        alias: &str,
+        endpoint: SocketAddr,
+        (cert, macaroon): (&Path, &Path),
+    ) -> Result<CommandOutput, ClusterError> {
+        let address = endpoint.to_string();
+        let node =
+            ["front-node", "add", pubkey, "--alias", alias, "--endpoint", address.as_str()].map(OsStr::new);
+        let files =
+            [OsStr::new("--lnd-cert"), cert.as_os_str(), OsStr::new("--lnd-macaroon"), macaroon.as_os_str()];
+        self.muxcli(0, &[&node[..], &files[..]].concat()).await
     }
 
     /// Runs `muxd <arguments>`, for a subcommand that exits on its own.

@@ -20,12 +20,7 @@ impl SuccessorProcess {
     /// Finds the process whose pid is in the last log line that contains `text`. Returns `None` if that pid equals
     /// `before`, the pid that the caller already knows.
     pub(super) fn named_in(log: &Path, text: &str, before: u32, config: &Path) -> Option<Self> {
-        let output = std::fs::read_to_string(log).ok()?;
-        let line = output.lines().rfind(|line| line.contains(text))?;
-        let after = line.rsplit_once("pid")?.1;
-        let digits = after.trim_start_matches(|letter: char| !letter.is_ascii_digit());
-        let end = digits.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(digits.len());
-        let pid: i32 = digits[..end].parse().ok()?;
+        let pid = logged_pid(log, text)?;
         (pid.unsigned_abs() != before).then(|| Self { pid, config: config.to_owned() })
     }
 
@@ -53,4 +48,14 @@ impl Drop for SuccessorProcess {
     fn drop(&mut self) {
         self.signal(Signal::KILL);
     }
+}
+
+/// Returns the pid in the last log line that contains `text`.
+pub(super) fn logged_pid(log: &Path, text: &str) -> Option<i32> {
+    let output = std::fs::read_to_string(log).ok()?;
+    let line = output.lines().rfind(|line| line.contains(text))?;
+    let after = line.rsplit_once("pid")?.1;
+    let digits = after.trim_start_matches(|letter: char| !letter.is_ascii_digit());
+    let end = digits.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(digits.len());
+    digits[..end].parse().ok()
 }

@@ -18,7 +18,7 @@ pub struct WaitError {
 
 impl WaitError {
     /// Adds the last observed state to the error.
-    pub(super) fn because(mut self, seen: &str) -> Self {
+    pub(crate) fn because(mut self, seen: &str) -> Self {
         self.because = format!(" (last seen: {seen})");
         self
     }

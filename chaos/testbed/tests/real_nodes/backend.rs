@@ -1,7 +1,7 @@
 //! The matrix of backends on which the scenarios run.
 
 use super::store::Store;
-use std::path::PathBuf;
+use mux_testbed::real::{LND_0_21, Release};
 use std::time::Duration;
 
 /// Defines one test of a scenario for each backend: `all`, `lnd`, `cln`, or those in a list.
@@ -26,44 +26,11 @@ macro_rules! scenario {
     };
 }
 
-/// A release of LND or CLN.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Release {
-    /// The environment variable with the program's path.
-    variable: &'static str,
-    /// The program's name on the PATH, which applies without that variable.
-    command: &'static str,
-    /// The start of the version that the node must report.
-    version: &'static str,
-}
-
-/// The release of all LND nodes other than the front nodes.
-pub const LND_0_21: Release = Release { variable: "MUX_TEST_LND_0_21", command: "lnd", version: "0.21." };
 pub const LND_0_20: Release = Release { variable: "MUX_TEST_LND_0_20", command: "lnd", version: "0.20." };
 const CLN_26_06: Release =
     Release { variable: "MUX_TEST_CLN_26_06", command: "lightningd", version: "26.06" };
 const CLN_25_09: Release =
     Release { variable: "MUX_TEST_CLN_25_09", command: "lightningd", version: "25.09" };
-
-impl Release {
-    pub fn program(self) -> PathBuf {
-        let given = std::env::var_os(self.variable).map(PathBuf::from);
-        given.or_else(|| on_path(self.command)).unwrap_or_else(|| panic!("{}", self.remedy()))
-    }
-
-    /// Checks the version that a node reports, so that a test's name says what ran.
-    pub fn check(self, version: &str) {
-        assert!(
-            version.trim_start_matches('v').starts_with(self.version),
-            "found {version}: {}",
-            self.remedy()
-        );
-    }
-
-    fn remedy(self) -> String {
-        format!("set {} to the path of {} {}", self.variable, self.command, self.version)
-    }
-}
 
 /// What a scenario's front nodes run, and how far away their peers are.
 #[derive(Clone, Copy, Debug)]
@@ -107,9 +74,4 @@ impl Backend {
     pub fn of_peers(self) -> Self {
         Self { release: LND_0_21, store: Store::Bbolt, ..self.without_delay() }
     }
-}
-
-pub fn on_path(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file())
 }

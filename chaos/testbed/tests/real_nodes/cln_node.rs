@@ -59,7 +59,8 @@ impl Cln {
         let (base, [peers, _]) = (dir.join(name), free_ports());
         let dir = base.join("regtest");
         std::fs::create_dir_all(&dir).unwrap();
-        let btcd = json!({ "address": chain.rpc, "cert": chain.cert, "login": Chain::login() });
+        let btcd =
+            json!({ "address": chain.rpc, "cert": chain.cert, "login": mux_testbed::real::Chain::login() });
         std::fs::write(dir.join("btcd.json"), btcd.to_string()).unwrap();
         let script = base.join("btcd_backend.py");
         std::fs::write(&script, include_str!("btcd_backend.py")).unwrap();
@@ -86,16 +87,16 @@ impl Cln {
             "--dev-fast-reconnect",
             "--dev-allow-localhost",
         ];
-        let peer = Peer::at(name, peers, backend.round_trip).await;
+        let peer = Peer::at(name, peers, backend.round_trip).await.unwrap();
         let arguments: Vec<OsString> =
             flags.iter().chain(more_flags).map(|flag| peer.expand(flag).into()).collect();
-        let executable = Executable::at(backend.release.program());
+        let executable = Executable::at(backend.release.program().unwrap());
         let process = Process::start(name, &executable, &arguments, &base).unwrap();
         let client = ClnClient(dir.join("lightning-rpc"));
         let mut cln = Self { peer, client, process, dir, executable, arguments };
         let info = cln.wait_info(|_| true).await;
         wait_until("CLN accepts peers", || async { tokio::net::TcpStream::connect(peers).await.ok() }).await;
-        backend.release.check(info["version"].as_str().unwrap());
+        backend.release.check(info["version"].as_str().unwrap()).unwrap();
         cln.peer.pubkey = info["id"].as_str().unwrap().to_owned();
         cln
     }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 impl Network {
     pub(super) fn front_nodes(&self) -> impl Iterator<Item = &Peer> {
-        self.fronts.iter().map(|lnd| &**lnd).chain(self.cln_fronts.iter().map(|cln| &**cln))
+        self.fronts.iter().map(|lnd| &lnd.peer).chain(self.cln_fronts.iter().map(|cln| &**cln))
     }
 
     pub(super) fn front(&self, at: usize) -> &Peer {
@@ -48,17 +48,13 @@ impl Network {
         endpoint: SocketAddr,
         (cert, macaroon): (PathBuf, PathBuf),
     ) -> CommandOutput {
-        let (address, cert, macaroon) =
-            (endpoint.to_string(), cert.to_str().unwrap(), macaroon.to_str().unwrap());
-        let mut arguments = vec!["front-node", "add", pubkey, "--alias", alias];
-        arguments.extend(["--endpoint", &address, "--lnd-cert", cert, "--lnd-macaroon", macaroon]);
-        self.cluster.muxcli(0, &arguments).await.unwrap()
+        self.cluster.add_front_node(pubkey, alias, endpoint, (&cert, &macaroon)).await.unwrap()
     }
 
     /// Makes the first front node open a channel in which each side has half of the funds.
     pub(super) async fn open_from_front(&self, to: &Lnd, size_sat: i64) {
         // Only connections to a front node are delayed.
-        to.connect(self.front(0)).await;
+        to.connect(self.front(0)).await.unwrap();
         if let Some(cln) = self.cln_fronts.first() {
             let open = json!({ "id": to.pubkey, "amount": size_sat, "push_msat": size_sat * 500 });
             let opened = || async { cln.client.try_call("fundchannel", open.clone()).await.ok() };

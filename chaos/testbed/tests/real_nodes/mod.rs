@@ -34,22 +34,20 @@ mod payout_choice;
 mod payout_differential;
 mod payout_restarts;
 pub mod payouts;
-mod peer;
 mod proxy;
 mod receiving;
 mod relayed_calls;
-mod rpc;
 mod store;
 mod wallet;
 
 pub use backend::Backend;
 pub use hold_invoice::{HELD_MSAT, HoldInvoice, Payee};
+pub use mux_testbed::real::{PERMISSIONS, TIMEOUT};
 pub use node::Lnd;
 pub use payments::{BackgroundPayments, invoice};
 pub use proxy::Firewall;
 pub use rpc::{Client as RpcClient, Payment, SendPayment, tls};
 
-use backend::on_path;
 use chain::Chain;
 use cln_node::Cln;
 use mux_proto::{
@@ -58,8 +56,8 @@ use mux_proto::{
 };
 use mux_raft::types::PaymentHash;
 use mux_testbed::cluster::{Cluster, ClusterOptions, Executable, ProxyProcess, ReplicaClient, until};
+use mux_testbed::real::{BLOCKS_FIRST, CAPACITY, Peer, on_path, rpc};
 use payments::AMOUNT_MSAT;
-use peer::Peer;
 use std::{
     cell::RefCell,
     collections::HashMap,
@@ -69,17 +67,8 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// Timeout when waiting for a condition. Allows for a busy machine.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Environment variable: the `demo` executable that runs replicas and proxies. Defaults to the one from this build.
 const EXECUTABLE: &str = "MUX_TEST_EXECUTABLE";
-
-/// Number of blocks after which SegWit is active on simnet and on regtest.
-const BLOCKS_FIRST: u32 = 440;
-
-/// Capacity of each channel in satoshis, below LND's default maximum.
-const CAPACITY: i64 = 16_000_000;
 
 /// LND flags for payers. The commit interval batches concurrent payments into one forwarding package, and failed
 /// attempts stay visible.
@@ -92,22 +81,6 @@ const PAYER: &[&str] = &[
 /// The CSV delay in blocks that `PAYER` imposes on front nodes. It expires after the cluster would mark an unresolved
 /// HTLC as UNCONFIRMED.
 pub const CSV_DELAY: u32 = 200;
-
-/// The permissions that a replica's macaroon needs. Two-hop route hints need two more.
-pub const PERMISSIONS: &[&str] = &[
-    "/lnrpc.Lightning/GetInfo",
-    "/lnrpc.Lightning/ListChannels",
-    "/lnrpc.Lightning/SubscribeChannelEvents",
-    "/lnrpc.Lightning/LookupHtlcResolution",
-    "/lnrpc.Lightning/ClosedChannels",
-    "/routerrpc.Router/HtlcInterceptor",
-    "/routerrpc.Router/SubscribeHtlcEvents",
-    "/chainrpc.ChainNotifier/RegisterBlockEpochNtfn",
-    "/chainrpc.ChainKit/GetBlockHash",
-    "/chainrpc.ChainKit/GetBlock",
-    "/lnrpc.Lightning/CloseChannel",
-    "/lnrpc.Lightning/AddInvoice",
-];
 
 /// Payers with a channel to each front node, and a cluster that receives through those nodes.
 pub struct Network {
@@ -176,12 +149,7 @@ impl Network {
         let mut chain = Chain::start(backend, dir.0.path(), "btcd", None).await;
         let (first, others) = payers.split_at(1);
         let mut payers = start_all(backend.of_peers(), dir.0.path(), first, &chain, payer_flags).await;
-        let address = payers[0].address().await;
-        // LND's first rescan never ends if btcd restarts during it.
-        payers[0].stop().await;
-        chain.restart_for(&address).await;
-        chain.mine(BLOCKS_FIRST).await;
-        payers[0].restart().await;
+        payers[0].become_miner(&mut chain).await.unwrap();
         payers.extend(start_all(backend.of_peers(), dir.0.path(), others, &chain, payer_flags).await);
         let fronts_chain = Chain::start(backend, dir.0.path(), "btcd-of-front-nodes", Some(&chain)).await;
         wait_until("the front nodes' btcd has the blocks", || async {
@@ -266,7 +234,7 @@ impl Network {
     pub async fn mine(&self, blocks: u32) {
         self.chain.mine(blocks).await;
         for lnd in self.fronts.iter().chain(&self.payers).filter(|lnd| !lnd.is_stopped) {
-            lnd.follow(&self.chain).await;
+            lnd.follow(&self.chain).await.unwrap();
         }
         for cln in &self.cln_fronts {
             cln.follow(&self.chain).await;
@@ -298,8 +266,7 @@ impl Network {
     }
 
     async fn open_channel(&self, from: &Lnd, to: &Peer, open: rpc::OpenChannel) {
-        from.connect(to).await;
-        self.publish(from, "/lnrpc.Lightning/OpenChannelSync", &open).await;
+        from.open_channel(&self.chain, to, &open).await.unwrap();
         self.mine(1).await;
     }
 
@@ -332,18 +299,11 @@ impl Network {
         method: &'static str,
         ask: &Req,
     ) {
-        let refused = RefCell::new(None);
-        let sent = until(method, TIMEOUT, || async {
-            let said = payer.client.call::<Req, rpc::EmptyMessage>(method, ask.clone()).await;
-            said.map_err(|status| refused.replace(Some(status))).ok()
-        });
-        sent.await.unwrap_or_else(|error| panic!("{error}: {refused:?}"));
-        self.wait_mempool().await;
+        payer.publish(&self.chain, method, ask).await.unwrap();
     }
 
     async fn wait_mempool(&self) {
-        let known = || async { self.chain.has_transactions().await.then_some(()) };
-        wait_until("the transaction is in the mempool", known).await;
+        self.chain.wait_mempool().await.unwrap();
     }
 
     /// Writes the macaroon that replicas use for this front node, and returns its path.
@@ -352,15 +312,7 @@ impl Network {
     }
 
     async fn bake_to(&self, file_name: &str, front: &Lnd, calls: &[&str]) -> PathBuf {
-        let permission =
-            |call: &&str| rpc::MacaroonPermission { entity: "uri".to_owned(), action: (*call).to_owned() };
-        let permissions = calls.iter().map(permission).collect();
-        let bake = rpc::BakeMacaroonRequest { permissions, root_key_id: 0, allow_external_permissions: true };
-        let baked = front.client.call("/lnrpc.Lightning/BakeMacaroon", bake).await;
-        let rpc::BakeMacaroonResponse { macaroon: hex } = baked.unwrap();
-        let macaroon = self.dir.0.path().join(front.name).join(file_name);
-        std::fs::write(&macaroon, hex::decode(hex).unwrap()).unwrap();
-        macaroon
+        front.bake(file_name, calls).await.unwrap()
     }
 
     /// Prints the next step of the test, to show where a failure happened.
@@ -499,7 +451,7 @@ impl Drop for NetworkDir {
 
 /// Allocates two free ports.
 fn free_ports() -> [SocketAddr; 2] {
-    mux_testbed::cluster::ports::free(2).unwrap().try_into().unwrap()
+    mux_testbed::real::free_ports().unwrap()
 }
 
 /// Polls `look` until it returns a value, and panics after [`TIMEOUT`].

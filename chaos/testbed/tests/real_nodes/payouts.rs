@@ -114,8 +114,8 @@ impl Payouts {
     ) -> Self {
         let mut blocks = String::new();
         for (front, (address, paying)) in network.fronts.iter().zip(accesses) {
-            let (Lnd { peer: Peer { name, pubkey, .. }, tls_cert, .. }, link) =
-                (front, network.bake(front, PERMISSIONS).await);
+            let (Peer { name, pubkey, .. }, tls_cert) = (&front.peer, &front.tls_cert);
+            let link = network.bake(front, PERMISSIONS).await;
             blocks += &format!(
                 "\n[[paying_nodes]]\nalias = {name:?}\nmacaroon = \"{name}-paying.macaroon\"\n\
                  [[front_nodes]]\npubkey = {pubkey:?}\nalias = {name:?}\nmacaroon = {link:?}\nfee_base_msat = {hint_fee_msat}\n\

@@ -2,7 +2,7 @@
 
 use super::{Cln, Lnd, wait_until};
 use mux_proto::routerrpc::{ForwardHtlcInterceptResponse, ResolveHoldForwardAction};
-use mux_testbed::cluster::{Executable, LndEndpoint, ProcessPlacement, ProxyProcess, fetch};
+use mux_testbed::cluster::{Executable, ProcessPlacement, ProxyProcess, fetch};
 use std::{
     path::Path,
     sync::{
@@ -20,13 +20,7 @@ pub async fn start(executable: &Executable, dir: &Path, lnd: &Lnd) -> ProxyProce
 
 /// Like [`start`], with another macaroon than the admin's.
 pub async fn start_with(executable: &Executable, dir: &Path, lnd: &Lnd, macaroon: &Path) -> ProxyProcess {
-    let own = LndEndpoint {
-        alias: lnd.name,
-        grpc: lnd.grpc,
-        peer_address: lnd.listener,
-        tls_cert: &lnd.tls_cert,
-        macaroon,
-    };
+    let own = lnd.endpoint(macaroon);
     // The firewall's state directory is next to the configuration file, so each proxy needs its own directory.
     let dir = dir.join(lnd.name);
     let proxy = ProxyProcess::start(executable, (&ProcessPlacement::here(), &dir), &own, 1).unwrap();

@@ -49,7 +49,7 @@ impl Wallet {
         let tip = BestBlock::new(chain.block(height).await.block_hash(), height);
         let ldk = Ldk::new(std::fs::File::create(dir.join(format!("{name}.log"))).unwrap(), tip);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let mut peer = Peer::at(name, listener.local_addr().unwrap(), Duration::ZERO).await;
+        let mut peer = Peer::at(name, listener.local_addr().unwrap(), Duration::ZERO).await.unwrap();
         peer.pubkey = ldk.manager.get_our_node_id().to_string();
         let node = Arc::new(Node { ldk, events: Mutex::default(), broken: Mutex::new(BrokenChannel::None) });
         let task = tokio::spawn(Arc::clone(&node).run(listener));

@@ -1,10 +1,12 @@
-//! An LND client for the tests, including calls that the product never makes. The messages declare only the fields that
-//! the tests need.
+//! An LND client for tests and benchmarks, including calls that the product never makes. The messages declare only the
+//! fields in use.
+
+#![allow(missing_docs, reason = "LND's API reference describes the messages")]
 
 use mux_proto::mux::v1::AddInvoiceResponse;
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
 use mux_raft::types::PaymentHash;
-use muxd::lnd::PinnedCertificates;
+use muxd_front_node::PinnedCertificates;
 use prost::Message;
 use rustls::pki_types::ServerName;
 use std::{
@@ -96,7 +98,7 @@ pub struct OpenChannel {
 impl OpenChannel {
     /// Builds a request for a public channel with LND's default terms.
     pub fn to(pubkey: &str, local_funding_amount: i64) -> Self {
-        let node_pubkey = hex::decode(pubkey).unwrap();
+        let node_pubkey = hex::decode(pubkey).expect("a node should report its key in hex");
         Self { sat_per_vbyte: 10, node_pubkey, local_funding_amount, ..Self::default() }
     }
 }
@@ -176,7 +178,8 @@ pub struct Payment {
 
 impl Payment {
     pub fn hash(&self) -> PaymentHash {
-        PaymentHash::try_from(hex::decode(&self.payment_hash).unwrap().as_slice()).unwrap()
+        let bytes = hex::decode(&self.payment_hash).unwrap_or_default();
+        PaymentHash::try_from(bytes.as_slice()).expect("LND should report a payment hash in hex")
     }
 
     pub fn succeeded(&self) -> bool {
