@@ -1,5 +1,5 @@
 use super::memory::InMemoryLog;
-use super::writer::{LogWriter, PendingMetadataWrites, WriterJob};
+use super::writer::{LogWriter, PendingMetadataWrites, QueuedJob, WriterJob};
 use crate::blocking::BlockingRunner;
 use crate::codec::{entry, marks};
 use crate::fault;
@@ -11,7 +11,7 @@ use crate::store::{EngineError, Mark, OpenEngine, Record, StoreOwner};
 use crate::types::{LogIndex, StoreId};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
@@ -28,7 +28,9 @@ const READ_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct LogStore {
     memory: Arc<RwLock<InMemoryLog>>,
-    jobs: mpsc::Sender<WriterJob>,
+    jobs: mpsc::Sender<QueuedJob>,
+    /// The commit position that the next job takes to the writer, which is not woken up just for it.
+    unsent_commit: Arc<Mutex<Option<LogId>>>,
     urgent: PendingMetadataWrites,
     id: StoreId,
 }
@@ -65,7 +67,7 @@ impl LogStore {
                 reason: error.to_string(),
             })?;
         }
-        Ok(Self { memory: Arc::new(RwLock::new(memory)), jobs, urgent, id })
+        Ok(Self { memory: Arc::new(RwLock::new(memory)), jobs, unsent_commit: Arc::default(), urgent, id })
     }
 
     /// Returns whether nothing has ever been written to the store.
@@ -96,7 +98,7 @@ impl LogStore {
     /// Writes all queued jobs and closes the store.
     pub(crate) async fn close(&self) {
         let (done, closed) = oneshot::channel();
-        if self.jobs.send(WriterJob::Stop { done }).await.is_ok() {
+        if self.send(WriterJob::Stop { done }).await.is_ok() {
             let _ = closed.await;
         }
     }
@@ -120,7 +122,11 @@ impl LogStore {
     }
 
     async fn send(&self, job: WriterJob) -> io::Result<()> {
-        self.jobs.send(job).await.map_err(|_| io::Error::other("the Raft log writer has stopped"))
+        let committed = self.unsent_commit.lock().take();
+        self.jobs
+            .send(QueuedJob { committed, job })
+            .await
+            .map_err(|_| io::Error::other("the Raft log writer has stopped"))
     }
 }
 
@@ -168,7 +174,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // The commit index is written with the next batch and needs no sync of its own. It only affects how many
         // entries are re-applied at a restart.
         self.memory.write().committed = committed;
-        self.send(WriterJob::Committed(committed)).await
+        *self.unsent_commit.lock() = committed;
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {

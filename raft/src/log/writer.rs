@@ -63,6 +63,14 @@ impl Drop for PendingWriteGuard {
     }
 }
 
+/// A job, and the commit position if it has changed since the previous job.
+pub(super) struct QueuedJob {
+    /// Must not be written before the jobs that were queued earlier: the disk might still hold replaced entries at those
+    /// indexes, which would then appear committed.
+    pub(super) committed: Option<LogId>,
+    pub(super) job: WriterJob,
+}
+
 /// A request to the writer thread. Jobs run in queue order.
 pub(super) enum WriterJob {
     Append {
@@ -81,9 +89,6 @@ pub(super) enum WriterJob {
         upto: LogId,
         removed: Vec<RemovedEntry>,
     },
-    /// Updates the stored commit position. It must not be written before the jobs that were queued earlier: the disk
-    /// might still hold replaced entries at those indexes, which would then appear committed.
-    Committed(Option<LogId>),
     Stop {
         done: oneshot::Sender<()>,
     },
@@ -94,9 +99,9 @@ pub(super) enum WriterJob {
 /// time.
 pub(super) struct LogWriter {
     engine: Option<Box<dyn Engine>>,
-    jobs: mpsc::Receiver<WriterJob>,
+    jobs: mpsc::Receiver<QueuedJob>,
     urgent: PendingMetadataWrites,
-    /// The commit position that has not been written yet; see [`WriterJob::Committed`].
+    /// The commit position that has not been written yet; see [`QueuedJob::committed`].
     committed: Option<LogId>,
     latch: FatalErrorLatch,
     blocking: BlockingRunner,
@@ -143,7 +148,7 @@ impl WriteBatch {
 impl LogWriter {
     pub(super) fn new(
         engine: Box<dyn Engine>,
-        (jobs, urgent): (mpsc::Receiver<WriterJob>, PendingMetadataWrites),
+        (jobs, urgent): (mpsc::Receiver<QueuedJob>, PendingMetadataWrites),
         garbage: Vec<RemovedEntry>,
         (latch, dir): (FatalErrorLatch, PathBuf),
         blocking: BlockingRunner,
@@ -172,12 +177,12 @@ impl LogWriter {
         for waiting in std::mem::take(&mut self.batch.waiting) {
             waiting.notify(Err(io::Error::other(reason.clone())));
         }
-        while let Some(job) = self.jobs.recv().await {
+        while let Some(QueuedJob { job, .. }) = self.jobs.recv().await {
             match job {
                 WriterJob::Append { done, .. } => done.io_completed(Err(io::Error::other(reason.clone()))),
                 WriterJob::Mark { done, .. } => drop(done.send(Err(io::Error::other(reason.clone())))),
                 WriterJob::Stop { done } => drop(done.send(())),
-                WriterJob::Truncate(_) | WriterJob::Purge { .. } | WriterJob::Committed(_) => {}
+                WriterJob::Truncate(_) | WriterJob::Purge { .. } => {}
             }
         }
     }
@@ -232,8 +237,9 @@ impl LogWriter {
         }
     }
 
-    async fn take(&mut self, job: WriterJob) -> Result<Option<oneshot::Sender<()>>, EngineError> {
-        match job {
+    async fn take(&mut self, queued: QueuedJob) -> Result<Option<oneshot::Sender<()>>, EngineError> {
+        self.committed = queued.committed.or(self.committed);
+        match queued.job {
             WriterJob::Append { records, done } => {
                 self.delete_cut(0).await?;
                 for record in records {
@@ -277,7 +283,6 @@ impl LogWriter {
                     self.garbage.push_back((upto.index.saturating_add(1), 0));
                 }
             }
-            WriterJob::Committed(committed) => self.committed = committed,
             WriterJob::Stop { done } => return Ok(Some(done)),
         }
         Ok(None)
