@@ -7,28 +7,45 @@ use openraft::{BasicNode, Instant as _, RaftMetrics, ServerState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 /// Interval at which the status is polled. Polling is needed because openraft emits no event when quorum is lost.
 const REFRESH: Duration = Duration::from_millis(100);
-/// Minimum interval between status updates. Every commit changes the status, but readers need at most 100 updates per
-/// second.
-const PAUSE: Duration = Duration::from_millis(10);
+/// The same interval during [`SETTLING`] after a change of the [`Roles`], when a failover may wait for the status.
+const QUICK_REFRESH: Duration = Duration::from_millis(10);
+const SETTLING: Duration = Duration::from_secs(1);
 
 /// Interval at which the status is rebuilt even if no change was detected.
 const REPUBLISH: Duration = Duration::from_secs(1);
 
-/// Keeps the status and the gauges up to date until `stop` is cancelled.
+/// Keeps the status and the gauges up to date until `stop` is cancelled. An update wakes many tasks, so the progress of
+/// the log is published only every [`REFRESH`]. Other changes are published when they are noticed.
 pub(crate) async fn keep_status(core: Arc<ReplicaCore>, stop: CancellationToken) {
     // Subscribe to `server_metrics()`, because openraft updates `metrics()` on every timer tick, even without a change.
     let mut changes = core.local.raft.server_metrics();
     let mut applied = core.local.cell.watch();
     let mut silent = core.failover.silent.subscribe();
     let mut published: Option<(Instant, StatusInputs)> = None;
+    let (mut poll_at, mut roles_changed_at) = (Instant::now(), Instant::now());
     loop {
+        let is_poll = Instant::now() >= poll_at;
+        core.local.with_metrics(|metrics| core.confirmed.note(metrics));
         let basis = StatusInputs::of(&core);
-        let same = |(at, before): &(Instant, StatusInputs)| at.elapsed() < REPUBLISH && *before == basis;
+        if published.as_ref().is_none_or(|(_, before)| before.roles != basis.roles) {
+            roles_changed_at = Instant::now();
+        }
+        poll_at = core.local.beat.upcoming(if roles_changed_at.elapsed() < SETTLING {
+            QUICK_REFRESH
+        } else {
+            REFRESH
+        });
+        let same = |(at, before): &(Instant, StatusInputs)| {
+            at.elapsed() < REPUBLISH
+                && before.roles == basis.roles
+                && before.compacted == basis.compacted
+                && (!is_poll || before.progress == basis.progress)
+        };
         if !published.as_ref().is_some_and(same) {
             let metrics = core.local.metrics();
             if !stop.is_cancelled() {
@@ -36,7 +53,6 @@ pub(crate) async fn keep_status(core: Arc<ReplicaCore>, stop: CancellationToken)
             }
             publish(&core, &metrics);
             published = Some((Instant::now(), basis));
-            tokio::time::sleep(PAUSE).await;
         }
         tokio::select! {
             biased;
@@ -50,7 +66,7 @@ pub(crate) async fn keep_status(core: Arc<ReplicaCore>, stop: CancellationToken)
             },
             Ok(()) = applied.changed() => {}
             Ok(()) = silent.changed() => {}
-            () = core.local.beat.next(REFRESH) => {}
+            () = sleep_until(poll_at) => {}
         }
     }
 }
@@ -62,46 +78,63 @@ fn stop_if_raft_failed(local: &LocalReplica, metrics: &RaftMetrics<TypeConfig>) 
 }
 
 /// The values whose change triggers a rebuild of the status.
-#[derive(PartialEq)]
 struct StatusInputs {
+    roles: Roles,
+    /// The last snapshotted and purged log ids.
+    compacted: [Option<LogId>; 2],
+    progress: LogProgress,
+}
+
+/// What the replicas are and may do.
+#[derive(PartialEq)]
+struct Roles {
     term: u64,
     state: ServerState,
     leader: Option<ReplicaId>,
-    last_log_index: Option<LogIndex>,
-    /// The last committed, snapshotted and purged log ids.
-    ends: [Option<LogId>; 3],
     membership: Arc<StoredMembership>,
-    matched: Option<BTreeMap<ReplicaId, Option<LogId>>>,
+    feature_level: u16,
     quorum: bool,
     stopped: bool,
-    applied: LogIndex,
     leaving: BTreeSet<ReplicaId>,
     silent: BTreeSet<ReplicaId>,
     removed: bool,
 }
 
+#[derive(PartialEq)]
+struct LogProgress {
+    last_log_index: Option<LogIndex>,
+    committed: Option<LogId>,
+    matched: Option<BTreeMap<ReplicaId, Option<LogId>>>,
+    applied: LogIndex,
+}
+
 impl StatusInputs {
     fn of(core: &ReplicaCore) -> Self {
-        let of_metrics = |metrics: &RaftMetrics<TypeConfig>| Self {
-            term: metrics.current_term,
-            state: metrics.state,
-            leader: metrics.current_leader,
-            last_log_index: metrics.last_log_index,
-            ends: [metrics.local_committed, metrics.snapshot, metrics.purged],
-            membership: Arc::clone(&metrics.membership_config),
-            matched: metrics.replication.clone(),
-            quorum: has_quorum(&core.local, metrics),
-            stopped: metrics.running_state.is_err() || core.local.latch.reason().is_some(),
-            applied: 0,
-            leaving: BTreeSet::new(),
-            silent: BTreeSet::new(),
-            removed: core.local.removed.get().is_some(),
-        };
         // Read the state outside of `with_metrics`: waiting for the state lock there would block openraft.
-        let basis = core.local.with_metrics(of_metrics);
-        let applied = core.local.cell.read(|state| state.applied().index);
-        let silent = core.failover.silent.borrow().clone();
-        Self { applied, leaving: core.leaving.known(core.local.id), silent, ..basis }
+        let (applied, feature_level) =
+            core.local.cell.read(|state| (state.applied().index, state.feature_level()));
+        let (leaving, silent) = (core.leaving.known(core.local.id), core.failover.silent.borrow().clone());
+        core.local.with_metrics(|metrics| Self {
+            roles: Roles {
+                term: metrics.current_term,
+                state: metrics.state,
+                leader: metrics.current_leader,
+                membership: Arc::clone(&metrics.membership_config),
+                feature_level,
+                quorum: has_quorum(&core.local, metrics),
+                stopped: metrics.running_state.is_err() || core.local.latch.reason().is_some(),
+                leaving,
+                silent,
+                removed: core.local.removed.get().is_some(),
+            },
+            compacted: [metrics.snapshot, metrics.purged],
+            progress: LogProgress {
+                last_log_index: metrics.last_log_index,
+                committed: metrics.local_committed,
+                matched: metrics.replication.clone(),
+                applied,
+            },
+        })
     }
 }
 
@@ -117,7 +150,6 @@ fn has_quorum(local: &LocalReplica, metrics: &RaftMetrics<TypeConfig>) -> bool {
 }
 
 fn publish(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) {
-    core.confirmed.note(metrics);
     // Prefer the configured address: an operator who moves a replica updates its configuration.
     if let Some(own) = core.local.initial_members.get(&core.local.seat) {
         core.local.peers.set_address(own, true);

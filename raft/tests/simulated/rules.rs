@@ -174,7 +174,7 @@ fn a_replica_that_is_restarted_has_what_it_had_and_catches_up() {
         commit(cluster, 100).await;
         cluster.converged().await;
         let restarted = cluster.follower().await;
-        let before = cluster.status(restarted).applied;
+        let before = cluster.running[&restarted].cell().read(|state| state.applied().index);
         cluster.stop(restarted).await;
         commit(cluster, 100).await;
         cluster.start_one(restarted).await;
