@@ -3,10 +3,13 @@
 //! Every append costs each replica a sync and several messages, however few entries it has. Under load, proposals
 //! therefore wait until the previous ones are committed. They never wait at low load, or if the quorum is so distant that
 //! waiting would cost more than it saves.
+//!
+//! The confirmation that HTLCs were settled delays no payer, so it can wait at any load to share the next append.
 
 use super::propose::{ProposalOutcome, Proposer};
 use crate::consensus::Committed;
-use crate::machine::Reply;
+use crate::machine::command::FinalOutcome;
+use crate::machine::{Command, Reply};
 use crate::raft_types::LoggedCommand;
 use crate::raft_types::{TypeConfig, position};
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
@@ -21,7 +24,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 /// Proposals wait only while more than this number of entries are uncommitted.
 const PIPELINED_MAX: usize = 2;
 
-/// Maximum time that proposals wait for the previous append.
+/// Maximum time that proposals wait, from the start of the previous append.
 const HOLD_MAX: Duration = Duration::from_millis(40);
 
 /// The quorum counts as near for [`NEAR_FOR`] after an append was committed within this time.
@@ -41,8 +44,29 @@ pub(crate) struct WriteQueue {
 
 struct QueuedWrite {
     command: LoggedCommand,
+    urgency: Urgency,
     deadline: Instant,
     outcome: oneshot::Sender<ProposalOutcome>,
+}
+
+/// Whether a proposal causes an append of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Urgency {
+    Urgent,
+    SharesAppend,
+}
+
+impl Urgency {
+    pub(super) fn of(command: &Command) -> Self {
+        match command {
+            Command::HtlcFinals { finals, .. }
+                if finals.iter().all(|htlc| htlc.outcome == FinalOutcome::Settled) =>
+            {
+                Self::SharesAppend
+            }
+            _ => Self::Urgent,
+        }
+    }
 }
 
 impl WriteQueue {
@@ -52,12 +76,19 @@ impl WriteQueue {
     }
 
     /// Appends a command, unless the deadline passes first, and waits until its entry is applied.
-    pub(super) async fn write(&self, command: LoggedCommand, deadline: Instant) -> ProposalOutcome {
+    pub(super) async fn write(
+        &self,
+        command: LoggedCommand,
+        urgency: Urgency,
+        deadline: Instant,
+    ) -> ProposalOutcome {
         if Instant::now() >= deadline {
             return too_late();
         }
         let (outcome, written) = oneshot::channel();
-        match timeout_at(deadline, self.sender.send(QueuedWrite { command, deadline, outcome })).await {
+        match timeout_at(deadline, self.sender.send(QueuedWrite { command, urgency, deadline, outcome }))
+            .await
+        {
             Ok(Ok(())) => {}
             Ok(Err(_)) => {
                 return ProposalOutcome::NotLeader {
@@ -82,9 +113,18 @@ pub(super) async fn append_proposals(proposer: Arc<Proposer>) {
     let Some(mut queue) = proposer.writes.receiver.lock().take() else { return };
     let (mut appends, mut uncommitted) = (FuturesUnordered::new(), 0);
     let (mut held_until, mut near_until) = (Instant::now(), Instant::now());
+    let mut group: Vec<QueuedWrite> = Vec::new();
     loop {
+        let is_urgent =
+            group.len() >= GROUP_MAX || group.iter().any(|write| write.urgency == Urgency::Urgent);
+        if is_urgent || (!group.is_empty() && Instant::now() >= held_until) {
+            let (count, began) = (group.len(), Instant::now());
+            (uncommitted, held_until) = (uncommitted + count, began + HOLD_MAX);
+            let appending = append(&proposer, std::mem::take(&mut group));
+            appends.push(appending.map(move |is_committed| (count, began, is_committed)));
+        }
         let is_held = uncommitted > PIPELINED_MAX && Instant::now() < held_until.min(near_until);
-        let mut group = Vec::new();
+        let (is_waiting, room) = (is_held || !group.is_empty(), GROUP_MAX - group.len());
         tokio::select! {
             biased;
             Some((count, began, is_committed)) = appends.next() => {
@@ -93,12 +133,8 @@ pub(super) async fn append_proposals(proposer: Arc<Proposer>) {
                     near_until = Instant::now() + NEAR_FOR;
                 }
             }
-            () = sleep_until(held_until), if is_held => {}
-            count = queue.recv_many(&mut group, GROUP_MAX), if !is_held => {
-                let began = Instant::now();
-                (uncommitted, held_until) = (uncommitted + count, began + HOLD_MAX);
-                appends.push(append(&proposer, group).map(move |is_committed| (count, began, is_committed)));
-            }
+            _ = queue.recv_many(&mut group, room), if !is_held => {}
+            () = sleep_until(held_until), if is_waiting => {}
         }
     }
 }
@@ -112,7 +148,7 @@ fn too_late() -> ProposalOutcome {
 async fn append(proposer: &Proposer, group: Vec<QueuedWrite>) -> bool {
     let (mut commands, mut callers, mut last_deadline) = (Vec::new(), Vec::new(), Instant::now());
     // Sending an outcome fails only if its caller has stopped waiting.
-    for QueuedWrite { command, deadline, outcome } in group {
+    for QueuedWrite { command, deadline, outcome, .. } in group {
         if proposer.transfer.is_handing_over() {
             let _ = outcome.send(ProposalOutcome::NotLeader { leader: None, reason: MOVING.into() });
         } else if Instant::now() >= deadline {

@@ -1,5 +1,5 @@
 use super::core::LocalReplica;
-use super::group_commit::WriteQueue;
+use super::group_commit::{Urgency, WriteQueue};
 use super::leadership::LeaderTransfer;
 use super::upgrade::held_back_by;
 use crate::consensus::{Committed, ProposeError};
@@ -253,6 +253,7 @@ impl Proposer {
             let end = self.local.with_metrics(|metrics| (metrics.current_term, metrics.last_log_index));
             self.early_answer.foretell(&self.local.cell, end, &envelope)
         };
+        let urgency = Urgency::of(command);
         let command = match LoggedCommand::new(envelope) {
             Ok(command) if command.bytes().len() <= COMMAND_BYTES_MAX => command,
             Ok(command) => return ProposalOutcome::Refused(format!("{command} is too large")),
@@ -264,7 +265,7 @@ impl Proposer {
             tokio::spawn(async move { raft.client_write(command).await });
             return ProposalOutcome::Committed(committed);
         }
-        self.writes.write(command, deadline).await
+        self.writes.write(command, urgency, deadline).await
     }
 
     async fn forward(&self, leader: ReplicaId, request: &Bytes, deadline: Instant) -> ProposalOutcome {

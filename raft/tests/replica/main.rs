@@ -21,6 +21,7 @@ mod engine;
 mod failover;
 mod failure_detector;
 mod failures;
+mod group_commit;
 mod identity;
 mod invoices;
 mod joining;

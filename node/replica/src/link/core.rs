@@ -114,7 +114,7 @@ enum PendingProposal {
     LinkDown,
     Report { stream: u64 },
     Offers { stream: u64, htlcs: Vec<HtlcId> },
-    Finals { htlcs: Vec<HtlcId> },
+    Finals { htlcs: Vec<HtlcId>, is_all_settled: bool },
 }
 
 impl LinkCore {
@@ -323,7 +323,7 @@ impl LinkCore {
             PendingProposal::Offers { stream, htlcs } => {
                 self.offers_done((id, stream), &htlcs, &committed.reply, state, now);
             }
-            PendingProposal::Finals { htlcs } => self.finals.done(&htlcs, &committed.reply, now),
+            PendingProposal::Finals { htlcs, .. } => self.finals.done(&htlcs, &committed.reply, now),
         }
     }
 
@@ -342,7 +342,7 @@ impl LinkCore {
             PendingProposal::Offers { stream, htlcs } => {
                 self.offers_lost((id, stream), &htlcs, maybe, retry_at)
             }
-            PendingProposal::Finals { htlcs } => self.finals.lost(&htlcs, retry_at),
+            PendingProposal::Finals { htlcs, .. } => self.finals.lost(&htlcs, retry_at),
         }
     }
 

@@ -216,16 +216,25 @@ impl LinkCore {
     }
 
     pub(super) fn pump_finals(&mut self, now: MonotonicMs) {
-        let under_way =
-            self.proposals.values().any(|pending| matches!(pending, PendingProposal::Finals { .. }));
-        if under_way || !self.quorum || self.finals.due.is_empty() {
+        if !self.quorum || self.finals.due.is_empty() {
             return;
+        }
+        // One proposal is in flight at a time. But the leader may hold one that has only settled HTLCs, and a failure
+        // must not wait for that.
+        let mut failures_only = false;
+        for pending in self.proposals.values() {
+            match pending {
+                PendingProposal::Finals { is_all_settled: true, .. } => failures_only = true,
+                PendingProposal::Finals { .. } => return,
+                _ => {}
+            }
         }
         // An HTLC's resolution must not reach the Raft log before the `OfferHtlcs` entry that records the HTLC.
         let due: Vec<HtlcId> = self
             .finals
             .due
             .iter()
+            .filter(|(_, due)| !failures_only || due.outcome != FinalOutcome::Settled)
             .filter(|(htlc, due)| now >= due.not_before && !self.is_being_offered(**htlc))
             .map(|(htlc, _)| *htlc)
             .filter(|htlc| !self.is_reporting_on_chain(&self.key(*htlc)))
@@ -240,8 +249,9 @@ impl LinkCore {
             }
         }
         if !finals.is_empty() {
+            let is_all_settled = finals.iter().all(|htlc| htlc.outcome == FinalOutcome::Settled);
             let command = Command::HtlcFinals { node: self.config.node, finals };
-            self.propose(PendingProposal::Finals { htlcs: due }, command);
+            self.propose(PendingProposal::Finals { htlcs: due, is_all_settled }, command);
         }
     }
 }

@@ -46,6 +46,20 @@ fn only_the_final_event_makes_it_settled() {
 }
 
 #[test]
+fn a_failure_does_not_wait_for_settled_htlcs_that_the_leader_holds() {
+    let mut rig = CoreFixture::offered(AMOUNT);
+    rig.offer(request(2, 1, AMOUNT));
+    rig.offer(request(3, 2, AMOUNT / 2));
+    rig.keep_proposals = true;
+    for event in [final_event(0, true), final_event(1, true), forward_fail(2)] {
+        tell(&mut rig, &event);
+    }
+    assert_eq!(finals(&rig), [FinalOutcome::Settled, FinalOutcome::FailedByLnd]);
+    rig.resume_commits();
+    assert_eq!(rig.invoice_state(2), Some(InvoiceState::Settled));
+}
+
+#[test]
 fn an_on_chain_result_is_not_proposed_before_it_is_verified() {
     let mut rig = CoreFixture::offered(AMOUNT);
     rig.offer(request(2, 1, AMOUNT / 2));
