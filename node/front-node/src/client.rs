@@ -54,6 +54,9 @@ use tonic::{Request, Response, Status, Streaming};
 /// or [`REFUSED`]. In requests that a proxy passes to LND, the value is irrelevant.
 pub const PROXY: &str = "mux-proxy";
 
+/// The gRPC header that lets a proxy omit the channel events and HTLC events that a replica does not need.
+pub const FEWER_EVENTS: &str = "mux-fewer-events";
+
 /// Value of the `mux-proxy` header: the cluster is the proxy's only interceptor.
 pub const ALONE: &str = "alone";
 
@@ -142,6 +145,25 @@ impl fmt::Debug for LndClient {
             .field("expected", &self.expected)
             .field("endpoint", &self.endpoint)
             .finish()
+    }
+}
+
+/// The events that a subscriber needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventSelection {
+    /// Every event that the node sends.
+    All,
+    /// Lets a proxy omit `forward_event`, `settle_event` and most commitments.
+    ForLink,
+}
+
+impl EventSelection {
+    fn request<T>(self, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        if self == Self::ForLink {
+            request.metadata_mut().insert(FEWER_EVENTS, tonic::metadata::MetadataValue::from_static("1"));
+        }
+        request
     }
 }
 
@@ -355,8 +377,14 @@ impl LndClient {
 
     /// Subscribes to final resolutions and forwarding events. LND confirms the subscription with a `subscribed_event`.
     pub async fn htlc_events(&self) -> Result<Streaming<HtlcEvent>, LndError> {
+        self.htlc_events_of(EventSelection::All).await
+    }
+
+    /// Like [`Self::htlc_events`], for a selection of the events.
+    #[doc(hidden)]
+    pub async fn htlc_events_of(&self, selection: EventSelection) -> Result<Streaming<HtlcEvent>, LndError> {
         let mut client = self.router.clone();
-        let call = client.subscribe_htlc_events(SubscribeHtlcEventsRequest {});
+        let call = client.subscribe_htlc_events(selection.request(SubscribeHtlcEventsRequest {}));
         self.subscribe("SubscribeHtlcEvents", call).await
     }
 
@@ -370,9 +398,18 @@ impl LndClient {
     /// Subscribes to channel events. Do not await this with a timeout: LND sends nothing, not even headers, before the
     /// first event.
     pub async fn channel_events(&self) -> Result<Streaming<ChannelEventUpdate>, LndError> {
+        self.channel_events_of(EventSelection::All).await
+    }
+
+    /// Like [`Self::channel_events`], for a selection of the events.
+    #[doc(hidden)]
+    pub async fn channel_events_of(
+        &self,
+        selection: EventSelection,
+    ) -> Result<Streaming<ChannelEventUpdate>, LndError> {
         const CALL: &str = "SubscribeChannelEvents";
         let mut client = self.lightning.clone();
-        let answer = client.subscribe_channel_events(ChannelEventSubscription {}).await;
+        let answer = client.subscribe_channel_events(selection.request(ChannelEventSubscription {})).await;
         answer.map(Response::into_inner).map_err(|status| self.error(CALL, &status))
     }
 

@@ -41,7 +41,9 @@ mod tls;
 mod tls_net;
 mod verified_nodes;
 
-pub use client::{ALONE, InterceptorStream, LndClient, NO_CLUSTER, OTHERS, PROXY, REFUSED};
+pub use client::{
+    ALONE, EventSelection, FEWER_EVENTS, InterceptorStream, LndClient, NO_CLUSTER, OTHERS, PROXY, REFUSED,
+};
 pub use client::{HOLDS_CALL, PROXY_STOPS, PaymentClient, TAG_RECORD, is_refusal};
 pub use client_identity::ClientIdentity;
 pub use config::{CertificateSource, EndpointConfig, FrontNodeConfig};

@@ -54,6 +54,13 @@ fn has_condition(macaroon: &[u8], condition: &[u8]) -> bool {
     macaroon.windows(condition.len()).any(|part| part == condition)
 }
 
+/// Returns whether an RPC middleware may change or refuse each response to this caller.
+pub(super) fn has_custom_caveat(headers: &HeaderMap) -> bool {
+    let mut macaroons =
+        headers.get_all("macaroon").iter().filter_map(|value| hex::decode(value.as_bytes()).ok());
+    macaroons.any(|macaroon| has_condition(&macaroon, CUSTOM_CONDITION))
+}
+
 /// Rejects macaroons that are bound to an IP address. LND sees only the proxy's address, so it would accept such a
 /// macaroon from every client or from none.
 pub(super) fn refuse_bound(headers: &HeaderMap) -> Result<(), Status> {

@@ -9,8 +9,9 @@
 //! * `journal` makes a receipt durable before each of the cluster's settles reaches the node. `journal_api` serves the receipts.
 //!   `left_journal` notices a journal that was left behind in a move to systemd.
 //! * `clients` serves the interceptor RPCs, and `access` authorizes callers.
-//! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client. `event_filter` hides the
-//!   cluster's settlements from other interceptors. `spending` caps the replicas' outgoing payments.
+//! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client. `event_filter` removes
+//!   the HTLC events that a client cannot use. `spending` caps the replicas' outgoing payments.
+//!   `channel_feed` shares one subscription to channel events among the replicas.
 //! * `onion_messages` carries the messages of BOLT 12 offers with [`muxd_messenger`], through LND's `peer_address`.
 //! * `service` combines these parts, `run` adds the listeners, and `config` loads `proxy.toml`.
 //! * `cln` configures a Core Lightning node in the place of LND. [`muxd_cln::backend`] then serves LND's calls.
@@ -23,6 +24,7 @@
 //! [`muxd_front_node::adapter`].
 
 mod access;
+mod channel_feed;
 mod clients;
 mod cln;
 mod closing;

@@ -1,8 +1,11 @@
 //! Relays to LND every call that the proxy does not serve itself. Requests, streams and errors pass through unchanged.
 
 use super::access;
+use super::channel_feed::ChannelFeed;
 use super::clients::{InterceptorHandler, ReplicaStreamHandler};
-use super::event_filter::{SUBSCRIBE_HTLC_EVENTS, without_cluster_settlements};
+use super::event_filter::{
+    EventFilter, SUBSCRIBE_HTLC_EVENTS, is_cluster_settlement, is_intermediate, without_events,
+};
 use super::held_calls::{self, HeldCalls};
 use super::listener::ListenerKind;
 use super::routing::ClientRole;
@@ -18,7 +21,7 @@ use http::{HeaderValue, Request, Response};
 use mux_proto::mux::proxy::v1::{SitRequest, SitResponse};
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
 use mux_raft_io::{ChannelError, InboundConnectionInfo};
-use muxd_front_node::{ALONE, LndListener, NO_CLUSTER, OTHERS, PROXY, REFUSED, Refusal};
+use muxd_front_node::{ALONE, FEWER_EVENTS, LndListener, NO_CLUSTER, OTHERS, PROXY, REFUSED, Refusal};
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
@@ -40,6 +43,7 @@ const SIT: &str = "/mux.proxy.v1.SeatService/Sit";
 pub(super) struct Passthrough {
     listener: Arc<dyn LndListener>,
     slot_status: watch::Receiver<InterceptorSlotStatus>,
+    channel_feed: ChannelFeed,
     pairs: Arc<Mutex<Vec<ConnectionPair>>>,
     pub(super) allows_remote_unlock: bool,
     pub(super) hides_cluster_settlements: bool,
@@ -59,10 +63,12 @@ impl Passthrough {
     pub(super) fn new(
         listener: Arc<dyn LndListener>,
         slot_status: watch::Receiver<InterceptorSlotStatus>,
+        channel_feed: ChannelFeed,
     ) -> Self {
         Self {
             listener,
             slot_status,
+            channel_feed,
             pairs: Arc::default(),
             allows_remote_unlock: false,
             hides_cluster_settlements: false,
@@ -117,7 +123,11 @@ impl Passthrough {
                 .hold(async move { Box::pin(this.call(request, upstream)).await }, connection)
                 .await;
         }
-        self.call(request, self.upstream_for(&client).await?).await
+        let upstream = self.upstream_for(&client).await?;
+        if ChannelFeed::may_serve(&request) {
+            return self.channel_feed.serve(Box::pin(self.call(request, upstream))).await;
+        }
+        self.call(request, upstream).await
     }
 
     async fn call(
@@ -128,7 +138,11 @@ impl Passthrough {
         if access::needs_macaroon(request.uri().path()) {
             upstream.require_macaroons().await?;
         }
-        let is_filtered = self.hides_cluster_settlements && request.uri().path() == SUBSCRIBE_HTLC_EVENTS;
+        let filter: Option<EventFilter> = match request.uri().path() {
+            SUBSCRIBE_HTLC_EVENTS if request.headers().contains_key(FEWER_EVENTS) => Some(is_intermediate),
+            SUBSCRIBE_HTLC_EVENTS if self.hides_cluster_settlements => Some(is_cluster_settlement),
+            _ => None,
+        };
         if self.cap.is_some() {
             restrict_close(&mut request).await?;
         }
@@ -142,7 +156,10 @@ impl Passthrough {
             cap.note_response(&tag, answer.headers()).await;
         }
         let answer = answer.map(Body::new);
-        Ok(if is_filtered { answer.map(without_cluster_settlements) } else { answer })
+        Ok(match filter {
+            Some(filter) => answer.map(|body| without_events(body, filter)),
+            None => answer,
+        })
     }
 }
 

@@ -94,7 +94,7 @@ impl Service {
             stop.clone(),
         );
         let firewall = FirewallHandle::start(slot.clone(), firewall, has_cluster, stop);
-        let passthrough = Passthrough::new(listener, slot.slot_status());
+        let passthrough = Passthrough::new(listener, slot.slot_status(), slot.channel_feed.clone());
         Self {
             slot,
             passthrough,

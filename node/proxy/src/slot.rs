@@ -8,6 +8,7 @@ mod notifications;
 mod retries;
 mod task;
 
+use super::channel_feed::ChannelFeed;
 use super::journal::Journal;
 use super::routing::{ClientId, ClientRole, HtlcRouter, SharedRequest, WaitPolicy};
 use super::telemetry::ProxyMetrics;
@@ -93,6 +94,7 @@ pub(super) struct InterceptorSlotHandle {
     /// The current connection to LND, if any.
     lnd: Arc<RwLock<Option<LndClient>>>,
     slot_status: watch::Receiver<InterceptorSlotStatus>,
+    pub(super) channel_feed: ChannelFeed,
 }
 
 /// An attached client's stream. Dropping it detaches the client.
@@ -125,7 +127,9 @@ impl InterceptorSlotHandle {
         let (names, policy) = interceptors.into_iter().unzip();
         let mut router = HtlcRouter::new(policy, has_cluster);
         router.with_firewall(epoch, |firewall| firewall.set_rules(epoch, rules));
+        let channel_feed = ChannelFeed::default();
         let task = SlotTask {
+            channel_feed: channel_feed.clone(),
             router,
             epoch,
             events: events.clone(),
@@ -142,7 +146,7 @@ impl InterceptorSlotHandle {
         };
         let task = Box::pin(task.run(lnd, client, input));
         tokio::spawn(async move { stop.run_until_cancelled(task).await });
-        Self { events, lnd: connection, slot_status }
+        Self { events, lnd: connection, slot_status, channel_feed }
     }
 
     pub(super) fn slot_status(&self) -> watch::Receiver<InterceptorSlotStatus> {

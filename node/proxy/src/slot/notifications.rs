@@ -1,7 +1,8 @@
 use super::PERMISSION_RETRY;
 use super::retries::RETRY;
-use mux_proto::lnrpc::Channel;
+use crate::channel_feed::{ChannelFeed, Publisher};
 use mux_proto::lnrpc::channel_event_update::{Channel as Changed, UpdateType};
+use mux_proto::lnrpc::{Channel, ChannelEventUpdate};
 use mux_proto::routerrpc::HtlcEvent;
 use mux_proto::routerrpc::htlc_event::Event;
 use muxd_firewall::{Outcome, Resolved};
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep};
+use tonic::Streaming;
 
 /// How often the macaroon file is checked for a rotation.
 const MACAROON_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,6 +53,7 @@ pub(super) async fn follow(
     lnd: LocalLnd,
     notifications: mpsc::Sender<LndNotification>,
     ask: Arc<Notify>,
+    feed: ChannelFeed,
 ) {
     let blocks = async {
         let mut logged_errors = LoggedErrors::default();
@@ -99,26 +102,43 @@ pub(super) async fn follow(
             let _ = notifications.send(LndNotification::Listed(Box::new(list))).await;
         }
     };
-    let (channels, htlcs) = (follow_channels(&client, &notifications), follow_htlcs(&client, &notifications));
+    let (channels, htlcs) =
+        (follow_channels(&client, &feed, &notifications), follow_htlcs(&client, &notifications));
     tokio::join!(blocks, macaroon, lists, channels, htlcs, report_missing_flags(&client, &notifications));
 }
 
-async fn follow_channels(client: &LndClient, notifications: &mpsc::Sender<LndNotification>) {
+async fn follow_channels(
+    client: &LndClient,
+    feed: &ChannelFeed,
+    notifications: &mpsc::Sender<LndNotification>,
+) {
     loop {
-        if let Ok(mut events) = client.channel_events().await {
-            while let Ok(Some(event)) = events.message().await {
-                let notification = match (event.r#type(), event.channel) {
-                    (UpdateType::ChannelUpdate, Some(Changed::UpdatedChannel(update))) => {
-                        let Some(channel) = update.channel else { continue };
-                        LndNotification::Committed(channel.chan_id, commitment(&channel))
-                    }
-                    (UpdateType::ChannelUpdate | UpdateType::PendingOpenChannel, _) => continue,
-                    _ => LndNotification::ChannelChanged,
-                };
-                let _ = notifications.send(notification).await;
-            }
+        if let Ok(events) = client.channel_events().await {
+            // The task outlives a lost slot, because a replica verifies a new channel only on an unbroken subscription.
+            let _ = tokio::spawn(read_channel_events(events, feed.publisher(), notifications.clone())).await;
         }
         sleep(RETRY).await;
+    }
+}
+
+async fn read_channel_events(
+    mut events: Streaming<ChannelEventUpdate>,
+    mut publisher: Publisher,
+    notifications: mpsc::Sender<LndNotification>,
+) {
+    while (!notifications.is_closed() || publisher.has_subscribers())
+        && let Ok(Some(event)) = events.message().await
+    {
+        publisher.publish(&event);
+        let notification = match (event.r#type(), event.channel) {
+            (UpdateType::ChannelUpdate, Some(Changed::UpdatedChannel(update))) => {
+                let Some(channel) = update.channel else { continue };
+                LndNotification::Committed(channel.chan_id, commitment(&channel))
+            }
+            (UpdateType::ChannelUpdate | UpdateType::PendingOpenChannel, _) => continue,
+            _ => LndNotification::ChannelChanged,
+        };
+        let _ = notifications.send(notification).await;
     }
 }
 

@@ -9,6 +9,7 @@ use super::{
     ClientMessage, ClientSession, CloseReason, EVENTS_MAX, InterceptorSlotStatus, LACKS_EVENTS, OFFERS_MAX,
     SlotTaskEvent, lnd_unavailable,
 };
+use crate::channel_feed::ChannelFeed;
 use crate::journal::Journal;
 use crate::routing::{ClientId, ClientRole, HtlcRouter, RouterOutput, SharedRequest};
 use crate::telemetry::ProxyMetrics;
@@ -46,6 +47,7 @@ pub(super) struct SlotTask {
     pub(super) logged_errors: LoggedErrors,
     /// The time at which the slot was acquired. It is cleared after [`SETTLED_AFTER`].
     pub(super) settles_since: Option<Instant>,
+    pub(super) channel_feed: ChannelFeed,
     pub(super) metrics: ProxyMetrics,
     pub(super) journal: Option<Arc<Journal>>,
     /// The number of the cluster's clients that was last reported to the journal.
@@ -157,7 +159,8 @@ impl SlotTask {
         self.router.set_backend(client.kind().properties());
         let (sender, notifications) = mpsc::channel(EVENTS_MAX);
         let ask = Arc::new(Notify::new());
-        let follower = Box::pin(follow(client.clone(), lnd, sender, Arc::clone(&ask)));
+        let follower =
+            Box::pin(follow(client.clone(), lnd, sender, Arc::clone(&ask), self.channel_feed.clone()));
         let slot_held = Arc::new(Notify::new());
         let slot_acquired = Arc::clone(&slot_held);
         let (open, closed) = oneshot::channel();
@@ -307,6 +310,7 @@ impl SlotTask {
             }
             SlotTaskEvent::Claimed { client, at, writes_receipts } => {
                 self.router.claimed(client, at);
+                self.channel_feed.note_takeover();
                 // Such an owner can accept a hold invoice long before its first settle would open the gap.
                 if let Some(journal) = self.journal.as_ref().filter(|_| at > 0 && !writes_receipts) {
                     journal.note_missing_receipts();
@@ -319,6 +323,7 @@ impl SlotTask {
     }
 
     fn left(&mut self, client: ClientId) {
+        self.channel_feed.note_takeover();
         self.clients.remove(&client);
         self.router.disconnect(self.now(), client);
     }
@@ -409,6 +414,7 @@ mod tests {
     /// Creates a task with two required interceptors.
     fn task(events: mpsc::Sender<SlotTaskEvent>) -> SlotTask {
         SlotTask {
+            channel_feed: ChannelFeed::default(),
             router: HtlcRouter::new(vec![WaitPolicy::Required; 2], false),
             events,
             clients: BTreeMap::new(),

@@ -13,7 +13,7 @@ use mux_raft::consensus::Consensus;
 use mux_raft::machine::command::FinalOutcome;
 use mux_raft::machine::model::{Htlc, UNCONFIRMED_AFTER_BLOCKS, Verdict};
 use mux_raft::types::{BlockHeight, NodePubkey};
-use muxd_front_node::{LndClient, LndError, ReplayScope, adapter};
+use muxd_front_node::{EventSelection, LndClient, LndError, ReplayScope, adapter};
 use muxd_lightning::htlc::{HtlcEvent, HtlcEventKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -80,7 +80,7 @@ struct ResolutionTracker<'a> {
 impl ResolutionTracker<'_> {
     async fn follow_once(&mut self, interval: Duration) -> Result<(), LndError> {
         let Self { client, node, findings, .. } = *self;
-        let mut events = client.htlc_events().await?;
+        let mut events = client.htlc_events_of(EventSelection::ForLink).await?;
         let spent = Notify::new();
         let listen = async {
             loop {
@@ -90,7 +90,9 @@ impl ResolutionTracker<'_> {
                 if matches!(event.kind, HtlcEventKind::Final { settled: true, offchain: false }) {
                     spent.notify_one();
                 }
-                if findings.send(HtlcUpdate::Event(event)).await.is_err() {
+                if !matches!(event.kind, HtlcEventKind::Other)
+                    && findings.send(HtlcUpdate::Event(event)).await.is_err()
+                {
                     return Ok(());
                 }
             }

@@ -15,7 +15,7 @@ use mux_raft::clock::Clock;
 use mux_raft::machine::command::ChainTip;
 use mux_raft::mutant::{Mutant, planted};
 use muxd_front_node::{ChannelSnapshot, Commitment, commitment, listing};
-use muxd_front_node::{Dialer, EndpointConnection, LndClient, LndError};
+use muxd_front_node::{Dialer, EndpointConnection, EventSelection, LndClient, LndError};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -240,7 +240,7 @@ async fn follow_channels(client: &LndClient, updates: &mpsc::Sender<FrontNodeUpd
     let changed = Notify::new();
     let listen = async {
         loop {
-            if let Ok(mut events) = client.channel_events().await {
+            if let Ok(mut events) = client.channel_events_of(EventSelection::ForLink).await {
                 // Changes from before the subscription was confirmed may have been missed.
                 changed.notify_one();
                 let mut pending = BTreeSet::new();
