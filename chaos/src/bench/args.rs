@@ -32,7 +32,7 @@ pub struct BenchOptions {
     /// `offers` makes a fifth per round, and `real-lnd` a fortieth.
     #[arg(long, global = true, value_name = "N", default_value_t = 2_000)]
     pub samples: usize,
-    /// Duration of the observation in `idle` and `stability`, of each saturation run in `throughput` and `history`, or of the timed
+    /// Duration of the observation in `idle`, `offers` and `stability`, of each saturation run in `throughput` and `history`, or of the timed
     /// calls in `open`.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 60)]
     pub seconds: u64,

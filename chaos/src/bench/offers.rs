@@ -29,6 +29,8 @@ const JUNK_REQUESTS: usize = 200;
 /// Keeps the timed replies below the rate at which a proxy sends to LND.
 const REQUEST_PAUSE: Duration = Duration::from_millis(50);
 
+const MEMORY_SAMPLES: u32 = 6;
+
 const AMOUNT_MSAT: u64 = 100_000;
 
 /// Results of `bench offers`.
@@ -39,6 +41,8 @@ pub struct OfferResults {
     pub request: Quantiles,
     /// The results without junk, and with each kind of it.
     pub floods: Vec<FloodResults>,
+    /// Resident bytes of the flooded proxy and of the largest replica, at even intervals of a flood without payments.
+    pub sustained_bytes: Vec<(u64, u64)>,
 }
 
 /// The results of all rounds with one kind of junk.
@@ -120,7 +124,10 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
             Box::pin(runner.run(flood, samples)).await?;
         }
     }
-    Ok(OfferResults { request, floods: floods.map(Flood::into_results).into() })
+    let seconds = if options.quick { 1 } else { options.seconds };
+    progress.say(format!("offers: memory during {seconds} s of valid requests, without payments."));
+    let sustained_bytes = runner.sustain(&floods[2], Duration::from_secs(seconds)).await;
+    Ok(OfferResults { request, floods: floods.map(Flood::into_results).into(), sustained_bytes })
 }
 
 async fn time_requests(wallet: &mut OfferWallet, offer: &str, count: usize) -> Result<Quantiles> {
@@ -145,13 +152,28 @@ struct RoundRunner<'a> {
 }
 
 impl RoundRunner<'_> {
+    fn start(&self, flood: &Flood) -> AbortOnDropHandle<()> {
+        AbortOnDropHandle::new(tokio::spawn(send_junk(Arc::clone(&self.wallet), Arc::clone(&flood.junk))))
+    }
+
+    fn memory(&self) -> (u64, u64) {
+        let replicas = self.cluster.replicas.iter().map(|replica| resident_bytes(replica.process.pid()));
+        (resident_bytes(self.proxy.pid()), replicas.max().unwrap_or(0))
+    }
+
+    async fn sustain(&self, flood: &Flood, duration: Duration) -> Vec<(u64, u64)> {
+        let (_sender, mut samples) = (self.start(flood), vec![self.memory()]);
+        for _ in 0..MEMORY_SAMPLES {
+            sleep(duration / MEMORY_SAMPLES).await;
+            samples.push(self.memory());
+        }
+        samples
+    }
+
     async fn run(&mut self, flood: &mut Flood, samples: usize) -> Result<()> {
         let payments = self.generator.make(samples, PaymentShape::SingleAt(0)).await?;
         let (before, began) = (requests_received(self.proxy).await?, Instant::now());
-        let sender = AbortOnDropHandle::new(tokio::spawn(send_junk(
-            Arc::clone(&self.wallet),
-            Arc::clone(&flood.junk),
-        )));
+        let sender = self.start(flood);
         for (payment, replica) in payments.into_iter().zip(self.cluster.replicas.iter().cycle()) {
             let paid = self.driver.run([payment], 1, setup::READY).await?;
             ensure!(paid.counts.settled == 1, "a payment did not settle: {:?}", paid.counts);
@@ -166,10 +188,9 @@ impl RoundRunner<'_> {
         }
         drop(sender);
         flood.elapsed += began.elapsed();
-        flood.proxy_bytes.push(resident_bytes(self.proxy.pid()));
-        flood
-            .replica_bytes
-            .extend(self.cluster.replicas.iter().map(|replica| resident_bytes(replica.process.pid())).max());
+        let (proxy, replica) = self.memory();
+        flood.proxy_bytes.push(proxy);
+        flood.replica_bytes.push(replica);
         flood.received += requests_received(self.proxy).await? - before;
         Ok(())
     }

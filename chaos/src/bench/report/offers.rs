@@ -29,4 +29,7 @@ pub(super) fn print(progress: &ProgressLog, results: &OfferResults) {
         ]);
     }
     progress.print(&format!("\n{requests}\n\n{floods}\nMemory is listed for each round."));
+    let (proxy, replica): (Vec<_>, Vec<_>) = results.sustained_bytes.iter().copied().unzip();
+    let (proxy, replica) = (by_round(&proxy), by_round(&replica));
+    progress.print(&format!("MiB during a flood without payments: proxy {proxy}; replica {replica}."));
 }
