@@ -143,7 +143,13 @@ async fn no_status_says_that_more_is_applied_than_committed() {
     cluster.restart(leader).await;
     watches.push(watch(&cluster, leader));
     let next = cluster.leader().await;
-    cluster.commit_many(next, 100).await;
+    for _ in 0..12 {
+        cluster.commit_many(next, 10).await;
+        let index = cluster.commit(next).await.at.index;
+        for id in 1..=3 {
+            cluster.replica(id).status().wait_for(|status| status.applied >= index).await.unwrap();
+        }
+    }
     cluster.stop_all().await;
     drop(cluster);
     for watch in watches {
