@@ -332,6 +332,7 @@ async fn the_firewall_sees_forwards_and_openings_and_the_plugin_keeps_the_deadli
     net.network.payers[0].restart().await;
     let _: rpc::EmptyMessage = payer.call("/routerrpc.Router/ResetMissionControl", ()).await.unwrap();
     net.carol.wait_channels(2).await;
+    net.network.payers[0].channel_with(&net.carol).await;
     assert!(forward(&net, "third").await.succeeded());
     let paying = net.begin_over_carol(&invoice);
     let held = || async {
