@@ -21,6 +21,9 @@ async fn cln_and_ldk_pay_one_offer_through_every_fault(backend: Backend) {
     let mut net = OfferNetwork::start(backend).await;
     let (before_msat, offer) = (net.fronts_balance_msat().await, net.open_offer(&[]).await);
     assert_eq!(offer.paths.len(), 2, "{offer:?}");
+    // This comes first, because paths start at the hub until the replicas notice that the channels are announced.
+    net.network.step(&net.network.muxcli("hints").await.to_string());
+    receiving::in_parts(&net, &offer).await;
     for front in ["alice", "carol"] {
         receiving::through_one_node(&net, &offer, front).await;
         net.network.step(&format!("{front} also carries the requests and the replies"));

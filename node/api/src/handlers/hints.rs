@@ -13,7 +13,7 @@
 mod blinded;
 mod explain;
 
-pub(super) use blinded::{choose_for_offer, report_refusal};
+pub(super) use blinded::{choose_for_offer, limit_paths, report_refusal};
 pub(crate) use explain::RouteHints;
 
 use super::context::Context;

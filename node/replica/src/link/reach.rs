@@ -5,6 +5,7 @@ use mux_raft::machine::model::FrontNodePolicy;
 use mux_raft::types::{BlockHeight, NodePubkey};
 use muxd_firewall::Channel;
 use muxd_firewall::score::{ChannelTotals, ForwardRecord, score};
+use muxd_lightning::blinding::PaymentPath;
 use muxd_lightning::invoice::Hint;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -85,11 +86,24 @@ pub struct Reach {
     pub main_peer: Option<(NodePubkey, u32)>,
     /// The first hop of the node's route hint, if only a private channel leads to the node.
     pub entry_hop: Option<Hint>,
+    /// The largest HTLC that the peer forwards over that hop, if its policy has a limit.
+    pub entry_max_msat: Option<u64>,
     /// Why the node has no reachable liquidity.
     pub obstacle: Option<&'static str>,
 }
 
 impl Reach {
+    /// Adds the entry hop's limit to a blinded path over it, because the payer cannot look that channel up. Payers apply the
+    /// limit to the amount without the path's fees.
+    pub fn limit_path(&self, path: &mut PaymentPath) {
+        if let Some(max_msat) = self.entry_max_msat {
+            let fee_msat = max_msat.saturating_mul(path.fee_ppm.into()).div_ceil(1_000_000)
+                + u64::from(path.fee_base_msat);
+            path.htlc_max_msat =
+                max_msat.saturating_sub(fee_msat).min(path.htlc_max_msat).max(path.htlc_min_msat);
+        }
+    }
+
     pub(crate) fn of(list: &ChannelList, facts: &GraphFacts) -> Self {
         let policy = |one: &ListedChannel| facts.policies.get(&one.channel.id);
         let liquidity = |one: &ListedChannel| match policy(one) {
@@ -127,6 +141,10 @@ impl Reach {
             min_htlc_msat: reachable.iter().map(min_htlc).min().unwrap_or(0),
             main_peer: main_peer.map(|peer| (peer, score_of(peer, list, facts))),
             entry_hop: entry.map(|(_, hop)| hop),
+            entry_max_msat: entry
+                .and_then(|(one, _)| policy(one))
+                .map(|policy| policy.max_htlc_msat)
+                .filter(|msat| *msat > 0),
             obstacle: reachable.is_empty().then(|| obstacle(list, facts)),
         }
     }
@@ -197,6 +215,29 @@ mod tests {
             },
             facts,
         )
+    }
+
+    #[test]
+    fn a_blinded_path_over_a_private_channel_has_the_peers_htlc_limit() {
+        let key = secp256k1::PublicKey::from_slice(&[2; 33]).unwrap();
+        for (private, max_htlc_msat, expected) in
+            [(true, 2_000_000, 1_997_500), (true, 0, 9_000_000), (false, 2_000_000, 9_000_000)]
+        {
+            let policies = [(1, RoutingPolicy { max_htlc_msat, ..Default::default() })].into();
+            let mut path = PaymentPath {
+                first_node: key,
+                path_key: key,
+                hops: Vec::new(),
+                fee_base_msat: 500,
+                fee_ppm: 1_000,
+                cltv_delta: 80,
+                htlc_min_msat: 1,
+                htlc_max_msat: 9_000_000,
+            };
+            let channels = [lnrpc::Channel { private, ..channel(1, 50_000) }];
+            reach(&channels, &GraphFacts { policies, ..Default::default() }).limit_path(&mut path);
+            assert_eq!(path.htlc_max_msat, expected);
+        }
     }
 
     #[test]

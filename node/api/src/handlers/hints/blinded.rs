@@ -5,6 +5,7 @@ use mux_proto::mux::v1::OfferPath;
 use mux_raft::machine::State;
 use mux_raft::machine::model::FrontNode;
 use mux_raft::types::{Msat, NodePubkey};
+use muxd_lightning::blinding::PaymentPath;
 use muxd_lightning::invoice::{Hint, Receivable};
 
 /// Each path enlarges the reply, and LND limits the bytes per second.
@@ -41,6 +42,18 @@ pub(in crate::handlers) fn choose_for_offer(
             .filter_map(|front| Some((front.node, facts.get(&front.node)?.reach?.entry_hop?)))
             .collect(),
     )
+}
+
+/// Applies the limits of entry hops to the paths that were built, in order, from these hints.
+pub(in crate::handlers) fn limit_paths(paths: &mut [PaymentPath], hints: &[Hint], facts: &FactsByNode) {
+    let mut reaches = hints.iter().filter_map(|hint| facts.get(&hint.node)?.reach);
+    // Any other path has only the front node and the virtual node.
+    for path in paths.iter_mut().filter(|path| path.hops.len() > 2) {
+        let peer = path.first_node.serialize();
+        if let Some(reach) = reaches.find(|reach| reach.entry_hop.is_some_and(|hop| hop.node.0 == peer)) {
+            reach.limit_path(path);
+        }
+    }
 }
 
 /// Reports a node that fails blinded HTLCs. It is still useful for requests, unless no other node takes the payments.

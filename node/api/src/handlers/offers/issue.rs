@@ -1,7 +1,7 @@
 //! Creates the invoices with which this replica answers invoice requests.
 
 use crate::handlers::context::Context;
-use crate::handlers::hints::choose_for_offer;
+use crate::handlers::hints::{choose_for_offer, limit_paths};
 use crate::handlers::lnd::best_tip;
 use mux_raft::machine::offers::OfferPayment;
 use mux_raft::types::{ApplicationId, Msat};
@@ -62,7 +62,7 @@ impl BlindedIssuer for Context {
         };
         invoice::make_payable(&mut spec, margin_blocks);
         let (issuer, now_s) = (Issuer { mark, owner }, self.now_secs());
-        invoice::create_blinded(
+        let mut invoice = invoice::create_blinded(
             &self.keys,
             (&spec, &entry_hops),
             issuer,
@@ -71,6 +71,8 @@ impl BlindedIssuer for Context {
             now_s,
             &mut rand::rng(),
         )
-        .map_err(|error| error.to_string())
+        .map_err(|error| error.to_string())?;
+        limit_paths(&mut invoice.paths, &spec.hints, &facts);
+        Ok(invoice)
     }
 }
