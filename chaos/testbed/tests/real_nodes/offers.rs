@@ -18,18 +18,16 @@ const PRICE_MSAT: u64 = 20_000_123;
 
 scenario!(cln: cln_and_ldk_pay_one_offer_through_every_fault);
 async fn cln_and_ldk_pay_one_offer_through_every_fault(backend: Backend) {
-    let mut net = OfferNetwork::start(backend).await;
+    let mut net = OfferNetwork::start_with(backend, true).await;
     let (before_msat, offer) = (net.fronts_balance_msat().await, net.open_offer(&[]).await);
     assert_eq!(offer.paths.len(), 2, "{offer:?}");
-    // This comes first, because paths start at the hub until the replicas notice that the channels are announced.
-    net.network.step(&net.network.muxcli("hints").await.to_string());
     receiving::in_parts(&net, &offer).await;
+    net.network.step(&format!("these payments had the paths {}", net.network.muxcli("hints").await));
     for front in ["alice", "carol"] {
         receiving::through_one_node(&net, &offer, front).await;
         net.network.step(&format!("{front} also carries the requests and the replies"));
         receiving::through_one_node(&net, &net.open_offer(&[front]).await, front).await;
     }
-    receiving::in_parts(&net, &offer).await;
     receiving::with_a_quantity_and_a_note(&net).await;
     receiving::only_while_enabled(&net, &offer).await;
     faults::kill_each_replica(&mut net, &offer).await;

@@ -60,6 +60,11 @@ pub struct OfferNetwork {
 
 impl OfferNetwork {
     pub async fn start(backend: Backend) -> Self {
+        Box::pin(Self::start_with(backend, false)).await
+    }
+
+    /// With `has_two_hops`, a payment path starts at the hub for about a minute, until the replicas query the graph again.
+    pub async fn start_with(backend: Backend, has_two_hops: bool) -> Self {
         let payouts = Box::pin(start_cluster(Backend { network: "regtest", ..backend })).await;
         let network = &payouts.network;
         let (dir, chain) = (network.dir.0.path(), &network.chain);
@@ -71,17 +76,24 @@ impl OfferNetwork {
         }
         let admins = (0..network.cluster.replicas.len()).map(|at| network.replica_as_lnd(at)).collect();
         let this = Self { payouts, admins, near, far, clns };
-        Box::pin(this.connect_customers()).await;
+        Box::pin(this.connect_customers(has_two_hops)).await;
         this
     }
 
-    async fn connect_customers(&self) {
+    async fn connect_customers(&self, has_two_hops: bool) {
         self.network.step("the customers get their channels and the graph");
         self.open(self.hub(), self.edge(), false).await;
         self.open(self.hub(), &self.near, false).await;
         self.open(self.edge(), &self.far, true).await;
         for cln in &self.clns {
             self.open(self.hub(), cln, false).await;
+        }
+        if has_two_hops {
+            // Only the first front node's channel is old enough to be announced.
+            let starts_at_hub = |hints: &serde_json::Value| {
+                hints["front_nodes"].as_array().unwrap().iter().any(|node| node["hops"] == 2)
+            };
+            self.network.wait_output("hints", starts_at_hub).await;
         }
         self.mine(self.network.backend.confirmations()).await;
         tokio::join!(self.near.wait_channels(1), self.far.wait_channels(1));
