@@ -3,21 +3,17 @@
 //! LND 0.21 builds an event with the whole channel for each commitment and each subscriber. A replica needs such an event
 //! only for a channel's first HTLC on its interceptor stream, and lists the channels if the event is missing.
 
-use crate::access::has_custom_caveat;
 use axum::body::Body;
 use futures::{Stream, StreamExt as _};
-use http::{Request, Response};
+use http::Response;
 use mux_proto::lnrpc::ChannelEventUpdate;
 use mux_proto::lnrpc::channel_event_update::Channel as Changed;
-use muxd_front_node::FEWER_EVENTS;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, timeout};
 use tonic::codec::{Codec as _, EncodeBody};
 use tonic_prost::ProstCodec;
-
-const SUBSCRIBE_CHANNEL_EVENTS: &str = "/lnrpc.Lightning/SubscribeChannelEvents";
 
 /// The number of events by which a replica may fall behind before its subscription ends.
 const EVENTS_MAX: usize = 8_192;
@@ -48,12 +44,6 @@ impl Default for Subscription {
 }
 
 impl ChannelFeed {
-    pub(super) fn may_serve(request: &Request<Body>) -> bool {
-        request.uri().path() == SUBSCRIBE_CHANNEL_EVENTS
-            && request.headers().contains_key(FEWER_EVENTS)
-            && !has_custom_caveat(request.headers())
-    }
-
     /// Records that another replica may now get the cluster's HTLCs.
     pub(super) fn note_takeover(&self) {
         self.0.send_modify(|current| current.takeover_at = Some(Instant::now()));
@@ -209,19 +199,6 @@ mod tests {
         publisher.publish(&commitment(1, true));
         drop(publisher);
         assert_eq!(body(response).await, encoded(&[commitment(1, true)]));
-    }
-
-    #[test]
-    fn other_clients_and_macaroons_for_a_middleware_get_lnds_own_events() {
-        let may_serve = |header: &str, macaroon: &str| {
-            let request = Request::post(SUBSCRIBE_CHANNEL_EVENTS).header(header, "1");
-            ChannelFeed::may_serve(
-                &request.header("macaroon", hex::encode(macaroon)).body(Body::empty()).unwrap(),
-            )
-        };
-        assert!(may_serve(FEWER_EVENTS, "plain"));
-        assert!(!may_serve("other", "plain"));
-        assert!(!may_serve(FEWER_EVENTS, "lnd-custom account 1"));
     }
 
     #[tokio::test(start_paused = true)]

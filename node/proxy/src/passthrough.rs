@@ -34,6 +34,8 @@ use tower::{Service as _, ServiceExt as _};
 /// The LND method that the proxy serves itself.
 const HTLC_INTERCEPTOR: &str = "/routerrpc.Router/HtlcInterceptor";
 
+const SUBSCRIBE_CHANNEL_EVENTS: &str = "/lnrpc.Lightning/SubscribeChannelEvents";
+
 /// The method through which replicas share the interceptor stream.
 const SIT: &str = "/mux.proxy.v1.SeatService/Sit";
 
@@ -124,7 +126,7 @@ impl Passthrough {
                 .await;
         }
         let upstream = self.upstream_for(&client).await?;
-        if ChannelFeed::may_serve(&request) {
+        if may_share_events(&request) {
             return self.channel_feed.serve(Box::pin(self.call(request, upstream))).await;
         }
         self.call(request, upstream).await
@@ -161,6 +163,12 @@ impl Passthrough {
             None => answer,
         })
     }
+}
+
+fn may_share_events(request: &Request<Body>) -> bool {
+    request.uri().path() == SUBSCRIBE_CHANNEL_EVENTS
+        && request.headers().contains_key(FEWER_EVENTS)
+        && !access::has_custom_caveat(request.headers())
 }
 
 fn broken(error: ChannelError) -> Status {
@@ -211,4 +219,20 @@ pub(super) fn router(
 
 async fn pass(State(passthrough): State<Passthrough>, request: Request<Body>) -> Response<Body> {
     passthrough.pass(request).await.unwrap_or_else(|status| status.into_http())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_clients_and_macaroons_for_a_middleware_get_lnds_own_events() {
+        let may_serve = |header: &str, macaroon: &str| {
+            let request = Request::post(SUBSCRIBE_CHANNEL_EVENTS).header(header, "1");
+            may_share_events(&request.header("macaroon", hex::encode(macaroon)).body(Body::empty()).unwrap())
+        };
+        assert!(may_serve(FEWER_EVENTS, "plain"));
+        assert!(!may_serve("other", "plain"));
+        assert!(!may_serve(FEWER_EVENTS, "lnd-custom account 1"));
+    }
 }
