@@ -75,13 +75,16 @@ pub use throughput::{ConcurrencyTrial, SaturationResults, ThroughputResults};
 pub use usage::CpuUsage;
 pub use zones::ZoneResults;
 
-use crate::{child, progress::ProgressLog, signals, storage::NOT_RUN};
+use crate::{child, progress::ProgressLog, signals};
 use anyhow::Result;
 use clap::Parser as _;
 use futures::FutureExt as _;
 use mux_testbed::real::NodeError;
 use muxd::cli::TestOverrides;
 use std::{ffi::OsString, process::ExitCode};
+
+/// Exit code: this machine lacks a program that the measurement needs.
+const NOT_RUN: u8 = 3;
 
 /// Runs the benchmark with the given command line. The first argument is the program name.
 #[must_use]
