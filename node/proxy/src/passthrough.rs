@@ -1,4 +1,4 @@
-//! Relays to LND every call that the proxy does not serve itself. Requests, streams and errors pass through unchanged.
+//! Relays to LND every call that the proxy does not serve itself. `event_filter` and `channel_feed` may omit events.
 
 use super::access;
 use super::channel_feed::ChannelFeed;
