@@ -1,6 +1,7 @@
 //! `muxd proxy` between a simulated LND and its clients.
 
 mod access;
+mod channel_events;
 mod journal;
 mod onion_messages;
 mod revoking;
