@@ -1,5 +1,6 @@
 //! Competing sets, junk parts and the share of incomplete sets (feature level 9).
 
+use crate::bolt12_offers::propose_for;
 use crate::support::*;
 use mux_raft::machine::State;
 use mux_raft::machine::command::*;
@@ -177,6 +178,23 @@ fn unpaid_parts_get_half_of_the_slots_and_payments_still_pass() {
         (1..4).for_each(|htlc_id| world.hold(1, part(2, htlc_id, 250, 1000)));
         assert_eq!(world.judge(1, part(2, 4, 250, 1000)), Verdict::Settle);
     }
+}
+
+#[test]
+fn unpaid_blinded_parts_stay_within_the_share_and_the_offer_is_still_paid() {
+    let mut world = cluster(4);
+    // Every request for an offer yields a new hash.
+    for invoice in 1..=3_u8 {
+        propose_for(&mut world, 1, part(invoice, u64::from(invoice), 1, 1000));
+    }
+    assert_eq!((held(&world), world.verdict(1, 3)), (2, GAVE_WAY));
+    propose_for(&mut world, 1, part(4, 4, 500, 1000));
+    assert_eq!((held(&world), world.verdict(1, 1)), (2, GAVE_WAY));
+    propose_for(&mut world, 1, part(4, 5, 500, 1000));
+    assert_eq!([2, 4, 5].map(|htlc_id| world.verdict(1, htlc_id)), [None, SETTLE, SETTLE]);
+    assert!(world.invoice(4).offer_payment().is_some());
+    world.pass(60_000);
+    assert_eq!(world.verdict(1, 2), GAVE_WAY);
 }
 
 #[test]

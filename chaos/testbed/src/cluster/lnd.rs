@@ -11,6 +11,7 @@ use mux_proto::lndsim::v1::{
     OpenChannelRequest, control_client::ControlClient,
 };
 use mux_raft::{network::PeerChannel, types::NodePubkey};
+use muxd_common::macaroon::Macaroon;
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -84,7 +85,11 @@ impl Lnd {
             let (grpc, tls_cert, macaroon) = (ready.grpc, &*ready.tls_cert, &*ready.macaroon);
             let own =
                 LndEndpoint { alias: &alias, grpc, peer_address: ready.peer_address, tls_cert, macaroon };
-            Some(ProxyProcess::start(&options.executable, (&spot, dir), &own, 0)?)
+            let cap = match options.proxy_cap_sat {
+                Some(cap_sat) => prepare_cap(&ready.paying_macaroon, cap_sat)?,
+                None => String::new(),
+            };
+            Some(ProxyProcess::start_for_lnd(&options.executable, (&spot, dir), &own, &cap, 0)?)
         } else {
             None
         };
@@ -154,6 +159,17 @@ impl Lnd {
             complaints: ledger.complaints,
         })
     }
+}
+
+/// Writes a paying macaroon for a proxy, and returns its `[sending]` section. The macaroon must differ from the
+/// replicas', but the node has only one that pays, so it gets a caveat.
+fn prepare_cap(caller: &Path, cap_sat: u64) -> std::io::Result<String> {
+    let original = Macaroon::parse(&std::fs::read(caller)?).map_err(std::io::Error::other)?;
+    let own = caller.with_file_name("proxy-paying.macaroon");
+    std::fs::write(&own, original.with_caveat("time-before 2200-01-01T00:00:00Z").to_bytes().as_slice())?;
+    Ok(format!(
+        "[sending]\nmacaroon = {own:?}\ncaller_macaroon = {caller:?}\npayment_max_sat = {cap_sat}\nday_max_sat = {cap_sat}\n"
+    ))
 }
 
 fn unavailable(status: Status) -> PeerError {

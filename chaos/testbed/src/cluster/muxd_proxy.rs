@@ -59,13 +59,24 @@ impl ProxyProcess {
     /// [`ClusterError`] if the ports, the configuration file or the process cannot be set up.
     pub fn start(
         executable: &Executable,
+        place: (&ProcessPlacement, &Path),
+        lnd: &LndEndpoint<'_>,
+        interceptors: usize,
+    ) -> Result<Self, ClusterError> {
+        Self::start_for_lnd(executable, place, lnd, "", interceptors)
+    }
+
+    /// Starts a proxy like [`Self::start`], with more `sections` in its configuration.
+    pub(super) fn start_for_lnd(
+        executable: &Executable,
         (spot, dir): (&ProcessPlacement, &Path),
         lnd: &LndEndpoint<'_>,
+        sections: &str,
         interceptors: usize,
     ) -> Result<Self, ClusterError> {
         let (tls_cert, tls_key) = (lnd.tls_cert, lnd.tls_cert.with_file_name("tls.key"));
         let node = format!(
-            "[lnd]\naddress = \"{}\"\npeer_address = \"{}\"\ntls_cert = {tls_cert:?}\ntls_key = {tls_key:?}\nmacaroon = {:?}\n",
+            "[lnd]\naddress = \"{}\"\npeer_address = \"{}\"\ntls_cert = {tls_cert:?}\ntls_key = {tls_key:?}\nmacaroon = {:?}\n{sections}",
             lnd.grpc, lnd.peer_address, lnd.macaroon,
         );
         Self::start_with(executable, (spot, dir), (lnd.alias, &node), interceptors)

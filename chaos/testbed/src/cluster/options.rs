@@ -37,6 +37,8 @@ pub struct ClusterOptions {
     /// Whether the replicas may pay through every configured LND node. Each node gets one more channel, which it has
     /// funded. Callers need a [budget](super::Cluster::grant_budget).
     pub paying_nodes: bool,
+    /// Each LND proxy's cap on the replicas' payments, for one payment and for a day.
+    pub proxy_cap_sat: Option<u64>,
     /// Random seed for the simulated LND nodes.
     pub seed: u64,
     /// The version and clock offset of the replicas, until they are [upgraded](super::Cluster::upgrade_replica).
@@ -73,6 +75,7 @@ impl ClusterOptions {
             lnds_directly_too: false,
             spare_lnds: 0,
             paying_nodes: false,
+            proxy_cap_sat: None,
             seed: 1,
             start_as: StartOptions::default(),
             site: Arc::new(LoopbackEnvironment),

@@ -29,6 +29,7 @@ struct Shop {
 async fn an_applications_offer_is_paid_and_survives_a_restore() {
     let world = TestCluster::start(|options| {
         (options.replicas, options.lnd_proxies, options.paying_nodes) = (1, true, true);
+        options.proxy_cap_sat = Some(50);
         options.settings.push(("webhooks.allow".into(), "[\"127.0.0.1\"]".into()));
     });
     let world = Box::pin(world).await;
@@ -196,7 +197,7 @@ impl Shop {
             fee_ppm: 0,
         };
         let macaroon = self.world.cluster.grant_budget("payouts", limits).await.unwrap();
-        let offer = self.wallet.offer(Msat(20_000), 2).unwrap();
+        let offer = self.wallet.offer(Msat(20_000), 3).unwrap();
         let pay = [
             "pay",
             &offer,
@@ -212,6 +213,12 @@ impl Shop {
         let (asked, invoice) = answered.unwrap();
         assert_eq!((asked.quantity, asked.note.as_str()), (Some(2), NOTE));
         assert_eq!(text(&receipt["preimage"]), hex::encode(invoice.preimage().0));
+
+        self.world.step("the proxies' cap refuses a fetched invoice that is within the budget");
+        let pay = ["pay", &offer, "--quantity", "3", "--yes", "--macaroon", macaroon.to_str().unwrap()];
+        let (refused, answered) = tokio::join!(self.world.try_cli(0, &pay), self.wallet.answer());
+        answered.unwrap();
+        assert!(!refused.done() && refused.err.contains("sending.payment_max_sat (50)"), "{refused:?}");
         let mut amounts = Vec::new();
         for lnd in &self.world.cluster.lnds {
             amounts.extend(lnd.payouts().await.unwrap().payouts.iter().map(|payout| payout.amount_msat));
