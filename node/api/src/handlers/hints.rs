@@ -304,6 +304,17 @@ mod tests {
     }
 
     #[test]
+    fn a_path_over_a_private_channel_counts_for_one_htlc_only() {
+        let paths = |entry_max_msat| {
+            let reach = Some(Reach { liquidity_msat: 9_000, entry_max_msat, ..Reach::default() });
+            let known = NodeFacts { reach, ..NodeFacts::default() };
+            let facts = [1, 2].map(|number| (NodePubkey([number; 33]), known.clone())).into();
+            cluster().state().read(|state| choose_for_offer(state, &facts, Msat(1_000), 1, 0)).0.len()
+        };
+        assert_eq!([None, Some(1_000), Some(600)].map(paths), [1, 1, 2]);
+    }
+
+    #[test]
     fn a_node_without_route_blinding_gets_no_payment_path_and_is_reported() {
         let outcome = |refusing: &[u8]| {
             let known = NodeFacts { refuses_blinded: true, ..NodeFacts::default() };

@@ -86,6 +86,8 @@ pub struct Reach {
     pub main_peer: Option<(NodePubkey, u32)>,
     /// The first hop of the node's route hint, if only a private channel leads to the node.
     pub entry_hop: Option<Hint>,
+    /// The smallest HTLC that the peer forwards over that hop.
+    pub entry_min_msat: u64,
     /// The largest HTLC that the peer forwards over that hop, if its policy has a limit.
     pub entry_max_msat: Option<u64>,
     /// Why the node has no reachable liquidity.
@@ -93,9 +95,10 @@ pub struct Reach {
 }
 
 impl Reach {
-    /// Adds the entry hop's limit to a blinded path over it, because the payer cannot look that channel up. Payers apply the
-    /// limit to the amount without the path's fees.
+    /// Adds the entry hop's limits to a blinded path over it, because the payer cannot look that channel up. Payers apply the
+    /// limits to the amount without the path's fees.
     pub fn limit_path(&self, path: &mut PaymentPath) {
+        path.htlc_min_msat = path.htlc_min_msat.max(self.entry_min_msat).min(path.htlc_max_msat);
         if let Some(max_msat) = self.entry_max_msat {
             let fee_msat = max_msat.saturating_mul(path.fee_ppm.into()).div_ceil(1_000_000)
                 + u64::from(path.fee_base_msat);
@@ -141,6 +144,7 @@ impl Reach {
             min_htlc_msat: reachable.iter().map(min_htlc).min().unwrap_or(0),
             main_peer: main_peer.map(|peer| (peer, score_of(peer, list, facts))),
             entry_hop: entry.map(|(_, hop)| hop),
+            entry_min_msat: entry.map_or(0, |(one, _)| min_htlc(&one)),
             entry_max_msat: entry
                 .and_then(|(one, _)| policy(one))
                 .map(|policy| policy.max_htlc_msat)
@@ -223,7 +227,7 @@ mod tests {
         for (private, max_htlc_msat, expected) in
             [(true, 2_000_000, 1_997_500), (true, 0, 9_000_000), (false, 2_000_000, 9_000_000)]
         {
-            let policies = [(1, RoutingPolicy { max_htlc_msat, ..Default::default() })].into();
+            let policies = [(1, RoutingPolicy { min_htlc: 700, max_htlc_msat, ..Default::default() })].into();
             let mut path = PaymentPath {
                 first_node: key,
                 path_key: key,
@@ -237,6 +241,7 @@ mod tests {
             let channels = [lnrpc::Channel { private, ..channel(1, 50_000) }];
             reach(&channels, &GraphFacts { policies, ..Default::default() }).limit_path(&mut path);
             assert_eq!(path.htlc_max_msat, expected);
+            assert_eq!(path.htlc_min_msat, if private { 700 } else { 1 });
         }
     }
 

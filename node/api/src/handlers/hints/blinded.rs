@@ -22,6 +22,11 @@ pub(in crate::handlers) fn choose_for_offer(
     count: usize,
     turn: usize,
 ) -> (Vec<Hint>, EntryHops) {
+    // LDK sends no more over a path than its HTLC limit, even in several parts.
+    let facts = &mut facts.clone();
+    for reach in facts.values_mut().filter_map(|known| known.reach.as_mut()) {
+        reach.liquidity_msat = reach.liquidity_msat.min(reach.entry_max_msat.unwrap_or(u64::MAX));
+    }
     let is_proxied = |front: &&FrontNode| facts.get(&front.node).is_some_and(|known| known.is_proxied);
     let forwards = |front: &&FrontNode| !refuses(facts, &front.node);
     let (mut usable, interrupted): (Vec<_>, Vec<_>) =
