@@ -41,6 +41,7 @@ mod http_server;
 mod journal;
 mod journal_api;
 mod left_journal;
+mod lingering;
 mod listener;
 mod listener_tls;
 mod onion_messages;

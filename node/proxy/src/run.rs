@@ -8,6 +8,7 @@ use super::handover_channel::HandoverChannel;
 use super::held_calls::HOLD_MAX;
 use super::http_server;
 use super::journal::Journal;
+use super::lingering::{LINGER_MAX, Lingering};
 use super::listener::{ListenerKind, listen};
 use super::listener_tls::ListenerTls;
 use super::service::Service;
@@ -25,6 +26,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
@@ -48,7 +50,7 @@ const ACCEPT_GRACE: Duration = Duration::from_millis(100);
 /// How long a stop waits for the replicas' payments. It is short, because no process may be serving meanwhile.
 const STOP_WAIT: Duration = Duration::from_secs(2);
 
-/// How long a stop waits for clients to close their connections.
+/// How long a stop waits for clients to close their connections. After a handover, they first get [`LINGER_MAX`].
 const DISCONNECT_WAIT: Duration = Duration::from_millis(500);
 
 /// A running proxy. Dropping it stops the proxy.
@@ -158,16 +160,18 @@ impl Proxy {
     }
 
     /// Closes all streams. LND keeps holding the HTLCs that it has delivered.
-    pub async fn stop(self) {
-        self.stop_within(STOP_WAIT).await;
+    pub async fn stop(mut self) {
+        self.stop_within(DISCONNECT_WAIT, STOP_WAIT).await;
     }
 
     /// Stops like [`Self::stop`], but waits for all of the replicas' payments, because another process now serves.
-    pub async fn stop_after_handover(self) {
-        self.stop_within(HOLD_MAX).await;
+    pub async fn stop_after_handover(mut self) {
+        self.stop_within(LINGER_MAX, HOLD_MAX).await;
+        // The last call may have ended with a refusal, which only its response can prove.
+        self.wait_for_clients(DISCONNECT_WAIT).await;
     }
 
-    async fn stop_within(mut self, payment_wait: Duration) {
+    async fn stop_within(&mut self, disconnect_wait: Duration, payment_wait: Duration) {
         self.service.close_cap();
         self.service.close_journal().await;
         // Close the duplicate descriptors, so that no client can connect to a port that is no longer served.
@@ -175,7 +179,7 @@ impl Proxy {
         self.stop.cancel();
         sleep(ACCEPT_GRACE).await;
         self.closing.cancel();
-        let _ = timeout(DISCONNECT_WAIT, async { while self.listeners.join_next().await.is_some() {} }).await;
+        self.wait_for_clients(disconnect_wait).await;
         let left = self.service.held_calls.wait(payment_wait).await;
         if left > 0 {
             tracing::warn!(
@@ -185,10 +189,15 @@ impl Proxy {
         }
     }
 
+    async fn wait_for_clients(&mut self, within: Duration) {
+        let _ = timeout(within, async { while self.listeners.join_next().await.is_some() {} }).await;
+    }
+
     fn serve(&mut self, listener: TcpListener, tls: ServerTls, routes: Routes) {
         let stopped = self.stop.clone().cancelled_owned();
         let limiter = ConnectionLimiter::new("api", CLIENTS_MAX, SILENCE_MAX);
         let incoming = tls_incoming_until(listener, tls, limiter, HANDSHAKE_TIMEOUT, stopped, ACCEPT_GRACE);
+        let incoming = incoming.map(|connection| connection.map(Lingering::new));
         let closing = self.closing.clone();
         let routes = routes.into_axum_router().layer(map_response(move |response| {
             std::future::ready(until_closing(response, closing.clone()))

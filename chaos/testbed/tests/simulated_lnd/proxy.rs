@@ -4,6 +4,7 @@ mod access;
 mod channel_events;
 mod journal;
 mod onion_messages;
+mod reloads;
 mod revoking;
 mod standby;
 

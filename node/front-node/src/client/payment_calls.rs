@@ -1,6 +1,7 @@
 //! LND's calls for outgoing payments. Each takes its own macaroon, because the link's macaroon cannot pay.
 
 use super::{ANSWER_BYTES_MAX, LndClient};
+use crate::tls_net::causes;
 use futures::stream;
 use mux_machine::types::PaymentHash;
 use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, ListPaymentsResponse, Payment};
@@ -67,7 +68,7 @@ impl PaymentClient {
     }
 
     /// Calls `SendPaymentV2` like [`Self::send`], and also returns the headers, which may have [`HOLDS_CALL`]. Returns
-    /// `None` if the connection failed before it took the request, which then never reaches LND.
+    /// `None` if the request can never reach LND: the connection failed before it took it, or the server discarded it.
     pub async fn try_send(
         &self,
         request: SendPaymentRequest,
@@ -81,6 +82,7 @@ impl PaymentClient {
         let call = async { self.grpc().await?.streaming(request, path, ProstCodec::default()).await };
         match call.await {
             Err(status) if !is_refusal(&status) && unsent.lock().take().is_some() => Ok(None),
+            Err(status) if is_discarded(&status) => Ok(None),
             response => response.map(Some),
         }
     }
@@ -143,12 +145,24 @@ pub fn is_refusal(status: &Status) -> bool {
         && std::error::Error::source(status).is_none()
 }
 
+/// Returns whether a call came after the last stream that a stopping server accepted. Its GOAWAY frame guarantees that it
+/// does not process such a call (RFC 9113, section 8.7), and `h2` reports the frame to no other call whose body was sent.
+fn is_discarded(status: &Status) -> bool {
+    causes(status)
+        .filter_map(|cause| cause.downcast_ref::<h2::Error>())
+        .any(|error| error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use http_body_util::BodyExt as _;
     use mux_raft_io::ChannelError;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
     use tonic::body::Body;
+    use tonic::transport::Endpoint;
+    use tower::ServiceExt as _;
 
     /// Sends over a connection that fails, before or after it has read the request.
     async fn send(reads: bool) -> Result<bool, Status> {
@@ -158,17 +172,53 @@ mod tests {
             }
             Err(ChannelError::new(Status::cancelled("the connection closed")))
         };
-        let macaroon = Macaroon::new(&[1; 32], "lnd", Vec::new());
-        let client = PaymentClient::new(PeerChannel::new(tower::service_fn(fail)), macaroon);
-        client
-            .try_send(SendPaymentRequest::default(), Duration::from_secs(1))
-            .await
-            .map(|sent| sent.is_some())
+        is_sent(PeerChannel::new(tower::service_fn(fail))).await
+    }
+
+    async fn is_sent(channel: PeerChannel) -> Result<bool, Status> {
+        let client = PaymentClient::new(channel, Macaroon::new(&[1; 32], "lnd", Vec::new()));
+        let response = client.try_send(SendPaymentRequest::default(), Duration::from_secs(30)).await?;
+        Ok(response.is_some())
+    }
+
+    /// Sends to a server that reads the request on stream 1, writes one HTTP/2 frame and closes the connection.
+    async fn send_and_get(frame: &[u8]) -> Result<bool, Status> {
+        const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        const DATA: u8 = 0;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.write_all(&SETTINGS).await.unwrap();
+            let (mut preface, mut header) = ([0; 24], SETTINGS);
+            stream.read_exact(&mut preface).await.unwrap();
+            while header[3] != DATA {
+                stream.read_exact(&mut header).await.unwrap();
+                let length = u16::from_be_bytes([header[1], header[2]]);
+                stream.read_exact(&mut vec![0; length.into()]).await.unwrap();
+            }
+            stream.write_all(frame).await.unwrap();
+            stream.shutdown().await.unwrap();
+            stream
+        };
+        let channel = PeerChannel::new(endpoint.connect_lazy().map_err(ChannelError::new));
+        tokio::join!(is_sent(channel), serve).0
     }
 
     #[tokio::test]
-    async fn a_request_is_unsent_only_if_the_connection_never_read_it() {
+    async fn a_request_is_unsent_if_the_connection_never_read_it() {
         assert!(!send(false).await.unwrap());
         assert_eq!(send(true).await.unwrap_err().code(), tonic::Code::Cancelled);
+    }
+
+    #[tokio::test]
+    async fn a_written_request_is_unsent_only_if_a_graceful_goaway_excludes_its_stream() {
+        let go_away =
+            |last_stream: u8, error: u8| [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, last_stream, 0, 0, 0, error];
+        let reset_stream = [0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 0];
+        assert!(!send_and_get(&go_away(0, 0)).await.unwrap());
+        for frame in [&go_away(1, 0)[..], &go_away(0, 2), &reset_stream, &[]] {
+            assert!(!is_refusal(&send_and_get(frame).await.unwrap_err()), "{frame:?}");
+        }
     }
 }
