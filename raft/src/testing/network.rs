@@ -11,8 +11,9 @@ use std::future::Future as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use tokio::time::Sleep;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::body::Body;
 use tonic::service::Routes;
@@ -42,6 +43,7 @@ pub struct MemoryNetwork {
     standing_delays: Arc<Mutex<BTreeMap<String, Duration>>>,
     /// The additional response delay for each gRPC path.
     response_delays: Arc<Mutex<BTreeMap<&'static str, Duration>>>,
+    message_delays: Arc<Mutex<BTreeMap<String, Duration>>>,
 }
 
 impl MemoryNetwork {
@@ -112,6 +114,11 @@ impl MemoryNetwork {
     /// Delays the responses to all further calls of this gRPC path.
     pub fn delay_responses(&self, path: &'static str, by: Duration) {
         self.response_delays.lock().insert(path, by);
+    }
+
+    /// Delays each further request to an address and each response, also on streams that are already open.
+    pub fn delay_messages(&self, address: &str, by: Duration) {
+        self.message_delays.lock().insert(address.to_owned(), by);
     }
 
     /// Returns the network through which a replica reaches its peers.
@@ -196,7 +203,7 @@ impl MemoryChannel {
             self.net.connections.lock().entry((self.me, self.address.clone())).or_default().clone();
         let breakable = |body| {
             let broken = Box::pin(connection.clone().cancelled_owned());
-            Body::new(BreakableBody { body, channel: self.clone(), broken })
+            Body::new(BreakableBody { body, channel: self.clone(), broken, delayed: None })
         };
         let refused = || ChannelError::new(ConnectError("connection refused".into()));
         tokio::select! {
@@ -214,6 +221,7 @@ struct BreakableBody {
     body: Body,
     channel: MemoryChannel,
     broken: Pin<Box<WaitForCancellationFutureOwned>>,
+    delayed: Option<(Pin<Box<Sleep>>, Frame<Bytes>)>,
 }
 
 impl http_body::Body for BreakableBody {
@@ -230,10 +238,22 @@ impl http_body::Body for BreakableBody {
         if self.channel.is_silenced() {
             return Poll::Pending;
         }
-        Pin::new(&mut self.body).poll_frame(context)
+        loop {
+            if let Some((delay, _)) = &mut self.delayed {
+                ready!(delay.as_mut().poll(context));
+                return Poll::Ready(self.delayed.take().map(|(_, frame)| Ok(frame)));
+            }
+            let delay = self.channel.net.message_delays.lock().get(&self.channel.address).copied();
+            match (ready!(Pin::new(&mut self.body).poll_frame(context)), delay) {
+                (Some(Ok(frame)), Some(delay)) if frame.is_data() => {
+                    self.delayed = Some((Box::pin(tokio::time::sleep(delay)), frame));
+                }
+                (next, _) => return Poll::Ready(next),
+            }
+        }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.delayed.is_none() && self.body.is_end_stream()
     }
 }

@@ -75,6 +75,23 @@ fn a_silent_follower_is_reported_within_half_a_second_and_causes_no_election() {
     });
 }
 
+/// A replica that counts as unresponsive for 600 ms also loses its links without a proxy, which fails payments.
+#[test]
+fn a_slow_follower_counts_as_responsive_as_soon_as_it_answers_a_heartbeat() {
+    simulate(async {
+        let (mut cluster, leader, others) = start_connected(3).await;
+        let address = cluster.members[&others[0]].clone();
+        cluster.net.delay_messages(&address, Duration::from_millis(150));
+        eventually("the follower misses a probe", || !cluster.status(leader).silent.is_empty()).await;
+        // Heartbeats now succeed, but so late that the leader keeps probing.
+        cluster.net.delay_messages(&address, Duration::from_millis(80));
+        let began = Instant::now();
+        eventually("the follower is responsive", || cluster.status(leader).silent.is_empty()).await;
+        assert!(began.elapsed() < Duration::from_millis(500), "{:?}", began.elapsed());
+        cluster.stop_all().await;
+    });
+}
+
 #[test]
 fn who_alone_loses_its_connection_to_the_leader_calls_no_election() {
     simulate(async {

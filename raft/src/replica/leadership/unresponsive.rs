@@ -103,12 +103,18 @@ async fn watch_members(failover: &Failover) {
 /// Records whether a member is unresponsive, and returns its id when it may be probed again. A distant member can miss
 /// the probe's timeout, but it answers heartbeats meanwhile.
 async fn probe_member(failover: &Failover, id: ReplicaId, answered: LastAnswer) -> ReplicaId {
-    let is_silent =
-        is_unanswered(&failover.local, id).await && suspects(&failover.local).get(&id) == Some(&answered);
-    failover.silent.send_if_modified(|silent| if is_silent { silent.insert(id) } else { silent.remove(&id) });
-    if is_silent {
-        sleep(ASK_AGAIN).await;
+    if is_unanswered(&failover.local, id).await {
+        let ask_again_at = Instant::now() + ASK_AGAIN;
+        // An overloaded member answers heartbeats so late that it stays a suspect, but any answer shows that it runs.
+        while suspects(&failover.local).get(&id) == Some(&answered) {
+            failover.silent.send_if_modified(|silent| silent.insert(id));
+            if Instant::now() >= ask_again_at {
+                return id;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
+    failover.silent.send_if_modified(|silent| silent.remove(&id));
     id
 }
 

@@ -72,8 +72,10 @@ struct LinkHistory {
     /// Time at which an owner change was last observed, whichever replica proposed it.
     changed_at: Option<u64>,
     down_since: Option<u64>,
-    /// Time since which the owner has been unresponsive.
+    /// Time since which the owner has appeared to be down, which a slow disk can also cause.
     gone_since: Option<u64>,
+    /// Time since which the owner has not answered probes.
+    silent_since: Option<u64>,
     /// Log time of the latest link report, and the local time at which it was first observed.
     heard: Option<(LogTimeMs, u64)>,
     /// Time at which a new report from the current owner was last observed.
@@ -181,8 +183,12 @@ impl AssignmentPlanner {
         state.front_nodes().for_each(|front| self.remember(front, now));
         let mut hands_over = self.is_handing_over(now) && !planted(Mutant::GivesAllAtOnce);
         for front in state.front_nodes() {
-            let Some(reason) = self.reason(front, raft, draining, now) else {
-                self.links.entry(front.node).or_default().gone_since = None;
+            let reason = self.reason(front, raft, draining, now);
+            let memory = self.links.entry(front.node).or_default();
+            memory.silent_since =
+                (reason == Some(MoveReason::OwnerSilent)).then_some(memory.silent_since.unwrap_or(now));
+            let Some(reason) = reason else {
+                memory.gone_since = None;
                 continue;
             };
             let may_be_claimed =
@@ -233,21 +239,19 @@ impl AssignmentPlanner {
     /// Standbys detect a crash before the leader misses acknowledgements, so one of them probably holds the stream and
     /// is about to claim the link. An owner that still reports is not down: only its disk is slow.
     fn is_just_gone(&mut self, node: NodePubkey, reason: MoveReason, now: u64) -> bool {
-        // Other replicas claim a link only if its owner's connections have closed.
-        let owner = self.links.get(&node).and_then(|link| link.assigned);
-        let wait_ms = if owner.is_none_or(|owner| self.ended.contains(&owner)) {
-            CLAIM_TIME_MS
-        } else if reason == MoveReason::OwnerSilent && !self.proxied.contains(&node) {
-            UNPROXIED_SILENCE_MS
-        } else {
-            0
-        };
+        if !matches!(reason, MoveReason::OwnerGone | MoveReason::OwnerSilent) {
+            return false;
+        }
         let memory = self.links.entry(node).or_default();
-        let since = |at: u64| now.saturating_sub(at);
-        let is_reporting = memory.reported_at.is_some_and(|at| since(at) < REPORTED_MS);
-        matches!(reason, MoveReason::OwnerGone | MoveReason::OwnerSilent)
-            && (since(*memory.gone_since.get_or_insert(now)) < wait_ms
-                || (reason == MoveReason::OwnerGone && is_reporting))
+        let is_within = |at: Option<u64>, ms| at.is_some_and(|at| now.saturating_sub(at) < ms);
+        memory.gone_since.get_or_insert(now);
+        // Other replicas claim a link only if its owner's connections have closed.
+        let is_recent = if memory.assigned.is_none_or(|owner| self.ended.contains(&owner)) {
+            is_within(memory.gone_since, CLAIM_TIME_MS)
+        } else {
+            !self.proxied.contains(&node) && is_within(memory.silent_since, UNPROXIED_SILENCE_MS)
+        };
+        is_recent || (reason == MoveReason::OwnerGone && is_within(memory.reported_at, REPORTED_MS))
     }
 
     /// Returns whether a recent move is still in progress, or finished only a moment ago. This includes moves that a
@@ -270,6 +274,7 @@ impl AssignmentPlanner {
                 memory.changed_at = Some(now);
             }
             memory.gone_since = None;
+            memory.silent_since = None;
             memory.assigned = front.assigned;
             memory.down_since = None;
             memory.heard = None;

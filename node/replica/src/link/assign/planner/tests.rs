@@ -216,6 +216,16 @@ fn a_short_stall_does_not_move_a_link_without_a_proxy() {
 }
 
 #[test]
+fn a_slow_disk_does_not_shorten_the_stall_that_a_link_without_a_proxy_survives() {
+    let mut cluster = Cluster::upgraded_with_owner_2();
+    cluster.paused = Some(2);
+    assert_eq!(cluster.pass(2_500, &[3], &[1, 2, 3]), []);
+    cluster.raft.silent = BTreeSet::from([2]);
+    assert_eq!(cluster.pass(400, &[3], &[1, 3]), []);
+    assert_eq!(cluster.pass(400, &[3], &[1, 3]).len(), 1);
+}
+
+#[test]
 fn an_owner_that_cannot_bring_the_link_up_is_replaced_and_each_replica_gets_a_turn() {
     let mut cluster = Cluster::new(vec![front(1, "")], &[]);
     cluster.pass(500, &[2, 3], &[]);
