@@ -246,12 +246,12 @@ impl AssignmentPlanner {
         let is_within = |at: Option<u64>, ms| at.is_some_and(|at| now.saturating_sub(at) < ms);
         memory.gone_since.get_or_insert(now);
         // Other replicas claim a link only if its owner's connections have closed.
-        let is_recent = if memory.assigned.is_none_or(|owner| self.ended.contains(&owner)) {
-            is_within(memory.gone_since, CLAIM_TIME_MS)
-        } else {
-            !self.proxied.contains(&node) && is_within(memory.silent_since, UNPROXIED_SILENCE_MS)
-        };
-        is_recent || (reason == MoveReason::OwnerGone && is_within(memory.reported_at, REPORTED_MS))
+        let has_ended = memory.assigned.is_none_or(|owner| self.ended.contains(&owner));
+        let stall_ms = if has_ended || self.proxied.contains(&node) { 0 } else { UNPROXIED_SILENCE_MS };
+        (has_ended && is_within(memory.gone_since, CLAIM_TIME_MS))
+            || is_within(memory.silent_since, stall_ms)
+            // After a stall, the owner answers heartbeats before its overdue report is committed.
+            || (reason == MoveReason::OwnerGone && is_within(memory.reported_at, REPORTED_MS + stall_ms))
     }
 
     /// Returns whether a recent move is still in progress, or finished only a moment ago. This includes moves that a

@@ -226,6 +226,19 @@ fn a_slow_disk_does_not_shorten_the_stall_that_a_link_without_a_proxy_survives()
 }
 
 #[test]
+fn a_stalled_owner_that_answers_again_has_time_for_its_overdue_report() {
+    let mut cluster = Cluster::upgraded_with_owner_2();
+    cluster.paused = Some(2);
+    assert_eq!(cluster.pass(2_500, &[3], &[1, 2, 3]), []);
+    assert_eq!(cluster.pass(1_200, &[3], &[1, 3]), []);
+    cluster.raft.silent = BTreeSet::from([2]);
+    assert_eq!(cluster.pass(400, &[3], &[1, 3]), []);
+    cluster.raft.silent.clear();
+    assert_eq!(cluster.pass(400, &[3], &[1, 3]), []);
+    assert_eq!(cluster.pass(200, &[3], &[1, 3]).len(), 1);
+}
+
+#[test]
 fn an_owner_that_cannot_bring_the_link_up_is_replaced_and_each_replica_gets_a_turn() {
     let mut cluster = Cluster::new(vec![front(1, "")], &[]);
     cluster.pass(500, &[2, 3], &[]);
