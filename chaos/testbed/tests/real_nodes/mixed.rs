@@ -329,7 +329,8 @@ async fn the_firewall_sees_forwards_and_openings_and_the_plugin_keeps_the_deadli
     net.network.step("without a proxy, forwards continue and the plugin fails a held HTLC at its deadline");
     let invoice = net.invoice(1_000).await;
     net.proxy.kill_all().await.unwrap();
-    net.network.payers[0].restart().await;
+    // CLN can answer a graph sync with unsorted channel ids, on which LND disconnects.
+    net.network.payers[0].restart_with(vec!["--numgraphsyncpeers=0".into()]).await;
     let _: rpc::EmptyMessage = payer.call("/routerrpc.Router/ResetMissionControl", ()).await.unwrap();
     net.carol.wait_channels(2).await;
     net.network.payers[0].channel_with(&net.carol).await;

@@ -345,7 +345,8 @@ async fn post(address: SocketAddr, cert: &Path, client: &RpcClient, body: &str) 
 scenario!([lnd_0_21_sqlite]: every_json_spelling_gets_lnds_answer);
 async fn every_json_spelling_gets_lnds_answer(backend: Backend) {
     let (mut setup, rest) = (start(backend).await, free_ports()[0]);
-    setup.network.fronts[0].restart_with(vec![format!("--restlisten={rest}")]).await;
+    // After two restarts in quick succession, the peer may never reconnect.
+    setup.network.fronts[0].arguments.push(format!("--restlisten={rest}").into());
     setup.network.fronts[0].restart_without("--norest").await;
     let is_back = || async { setup.order(1).await.send(&setup.clients[0]).await.ok().filter(succeeded) };
     wait_until("alice pays again", is_back).await;
