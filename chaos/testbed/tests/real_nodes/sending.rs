@@ -20,6 +20,9 @@ const BETWEEN_FAULTS: usize = 60;
 /// How long an application waits for a replica before it uses the next one.
 const PATIENCE: Duration = Duration::from_secs(4);
 
+/// The same for tracking. A replica reports a failed payment only after three seconds.
+const TRACK_PATIENCE: Duration = PATIENCE.saturating_add(Duration::from_secs(3));
+
 /// Longer than a fence.
 const END_TIMEOUT: Duration = Duration::from_secs(150);
 
@@ -38,7 +41,7 @@ async fn pay_out(clients: &[RpcClient], first: usize, order: &Order) -> Option<P
         if started.elapsed() > END_TIMEOUT {
             return Some(Payment { payment_hash: order.hash.clone(), ..Payment::default() });
         }
-        answer = timeout(PATIENCE, order.track(client)).await;
+        answer = timeout(TRACK_PATIENCE, order.track(client)).await;
     }
     unreachable!("the cycle does not end")
 }
