@@ -9,6 +9,7 @@ use rand::TryRngCore as _;
 use rand::rngs::OsRng;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use watermark::SyncedBatchFile;
@@ -30,6 +31,9 @@ const UNSYNCED_BYTES_MAX: usize = 190 << 10;
 
 /// Maximum time to wait for the lock of a database that was just closed.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The file in which sled records its version and segment size.
+const SETTINGS_FILE: &str = "conf";
 
 const ENTRY_PREFIX: u8 = b'e';
 const VOTE_KEY: &[u8] = b"mvote";
@@ -75,6 +79,7 @@ impl SledEngine {
             remove_unfinished_snapshots(dir)?;
         } else {
             fs::create_dir_all(dir).map_err(failed("creating the log directory"))?;
+            remove_unfinished_settings(dir)?;
         }
         let db = open_database(dir)?;
         let file = File::options()
@@ -88,6 +93,9 @@ impl SledEngine {
         let mut engine = Self { tree, file, batch, unsynced_bytes: 0, watermark, _db: db };
         let store_id = engine.pin(dir, identity)?;
         if !existed {
+            File::open(dir.join(SETTINGS_FILE))
+                .and_then(|settings| settings.sync_all())
+                .map_err(failed("syncing sled's settings"))?;
             sync_directories(dir)?;
         }
         let loaded = engine.scan(store_id)?;
@@ -327,6 +335,15 @@ fn remove_unfinished_snapshots(dir: &Path) -> Result<(), EngineError> {
         }
     }
     Ok(())
+}
+
+/// Removes the settings of a database that was never created. sled writes them in two steps before it creates the
+/// database file, and a process that ends between those steps leaves a file that makes every later open fail.
+fn remove_unfinished_settings(dir: &Path) -> Result<(), EngineError> {
+    match fs::remove_file(dir.join(SETTINGS_FILE)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(failed("removing sled's unfinished settings")),
+    }
 }
 
 /// Opens the database, retrying while it is locked. sled's background threads may still hold the lock after this

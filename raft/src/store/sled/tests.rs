@@ -88,6 +88,22 @@ fn an_unfinished_snapshot_of_sled_does_not_prevent_opening() {
     assert!(!log.join("snap.7FFFFFFFFFFFFFFF.generating").exists());
 }
 
+#[test]
+fn a_first_start_that_ended_while_sled_wrote_its_settings_can_be_repeated() {
+    let settings_in = |dir: &TempDir| dir.path().join("log").join(SETTINGS_FILE);
+    let finished = TempDir::new().unwrap();
+    drop(reopen(&finished));
+    let settings = fs::read(settings_in(&finished)).unwrap();
+    let without_checksum = settings.len() - 4;
+    for written in [0, 20, without_checksum, settings.len()] {
+        let dir = TempDir::new().unwrap();
+        fs::create_dir_all(dir.path().join("log/blobs")).unwrap();
+        fs::write(settings_in(&dir), &settings[..written]).unwrap();
+        assert!(reopen(&dir).1.records.is_empty());
+        assert_eq!(fs::read(settings_in(&dir)).unwrap(), settings, "after {written} bytes");
+    }
+}
+
 /// Creates a store as a killed process would leave it, with `entries` synced entries.
 fn killed_with(entries: u64) -> (TempDir, TempDir) {
     let (dir, left) = (TempDir::new().unwrap(), TempDir::new().unwrap());
