@@ -32,8 +32,18 @@ impl MixedNetwork {
         this.open_channels().await;
         let added = this.add_carol(&this.carol.pubkey).await;
         assert!(added.done(), "{added:?}");
+        this.wait_first_heights().await;
         this.wait_ready().await;
         this
+    }
+
+    /// Until a new front node has reported its first height, invoices omit it while its link moves.
+    async fn wait_first_heights(&self) {
+        let are_synced = || async {
+            let nodes = self.network.cluster.replicas[0].client.status().await.ok()?.front_nodes;
+            (nodes.iter().filter(|node| node.synced).count() == 2).then_some(())
+        };
+        wait_until("both front nodes have reported a height", are_synced).await;
     }
 
     async fn open_channels(&mut self) {
