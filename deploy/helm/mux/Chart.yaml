@@ -3,7 +3,7 @@ name: mux
 description: Receives Lightning payments over several LND nodes, with a cluster of replicas that survives the loss of a zone
 type: application
 version: 0.2.0
-appVersion: 0.8.0
+appVersion: 0.9.0
 # The chart uses lifecycle.preStop.sleep and unhealthyPodEvictionPolicy. Kubernetes 1.30 is the first version that enables both.
 kubeVersion: ">=1.30.0-0"
 keywords: [lightning, lnd, payments, raft]

@@ -30,6 +30,8 @@
 //! * `ApplicationHandler` ([`applications`], `raised_indexes`): the applications that share the cluster. `Ownership`
 //!   (`ownership`): the indexes and totals of their records. [`ScopedState`] (`scoped`): what one of them sees.
 //! * `OfferBook` ([`offers`]): BOLT 12 offers.
+//! * `DiskSpace` ([`disk_space`]): the reserve of disk space. `Shares` ([`shares`]): the bounds on each application.
+//! * `ClockState` ([`clock`]): corrections of the time.
 //! * `ApplicationData` (`clients`): macaroon root keys and deleted invoices. `WebhookRegistry` (`webhooks`,
 //!   `delivery_cursor`): webhooks and their delivery progress. `FirewallRules` (`firewall`): the proxies' rules.
 //!
@@ -44,9 +46,11 @@ mod archive_reads;
 mod archiving;
 mod channels;
 mod clients;
+pub mod clock;
 pub mod command;
 mod delivery_cursor;
 mod desired_members;
+pub mod disk_space;
 mod firewall;
 mod front_nodes;
 pub mod gate;
@@ -70,6 +74,7 @@ pub mod restoring;
 mod scoped;
 pub mod sending;
 mod shared;
+pub mod shares;
 pub mod snapshot;
 pub mod state;
 mod stores;

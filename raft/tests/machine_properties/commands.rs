@@ -25,6 +25,8 @@ impl ReferenceModel {
             | Command::NoteLogs { .. }
             | Command::AcceptRestoration
             | Command::Application(_)
+            | Command::DiskSpace(_)
+            | Command::Clock(_)
             // The random histories do not contain the following commands.
             | Command::PutFrontNodeAccess { .. }
             | Command::SetFrontNodeDisabled { .. }

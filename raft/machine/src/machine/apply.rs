@@ -280,6 +280,8 @@ impl State {
             Command::Sending(command) => self.sending(step).execute_sending(command),
             Command::Recovery(command) => self.recovery.execute_recovery(&self.core, &self.extended, command),
             Command::Application(command) => self.application_handler().execute(command),
+            Command::DiskSpace(command) => self.execute_disk_space(command),
+            Command::Clock(command) => self.execute_clock(command),
         }
     }
 
@@ -330,6 +332,8 @@ impl State {
             | Command::Sending(_)
             | Command::Recovery(_)
             | Command::Application(_)
+            | Command::DiskSpace(_)
+            | Command::Clock(_)
             | Command::RemoveDeadLetter { .. } => SetsToRecheck::None,
         };
         match scope {

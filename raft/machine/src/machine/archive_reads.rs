@@ -113,6 +113,8 @@ pub(super) fn recall(
         | Command::ChangeFirewall { .. }
         | Command::Recovery(_)
         | Command::Application(_)
+        | Command::DiskSpace(_)
+        | Command::Clock(_)
         | Command::RemoveDeadLetter { .. } => {}
     }
     Ok(recall.recalled)

@@ -4,7 +4,9 @@
 //! or field: append a new variant instead. A replica that reads an unknown variant stops, so that it cannot diverge.
 
 use super::applications::ApplicationCommand;
+use super::clock::ClockCommand;
 use super::delivery_cursor::DeliveryCursor;
+use super::disk_space::DiskSpaceCommand;
 use super::firewall::FirewallChange;
 use super::model::{FrontNodeAccess, FrontNodePolicy, InvoiceTerms, Settings};
 use super::parts::CustomRecords;
@@ -22,7 +24,7 @@ use std::fmt;
 
 /// The highest feature level that this version supports (see [`super::level`]). An entry with a higher level stops the
 /// replica.
-pub const COMMAND_FORMAT: u16 = 12;
+pub const COMMAND_FORMAT: u16 = 13;
 
 /// A command with its metadata, as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -323,6 +325,10 @@ pub enum Command {
     Recovery(RecoveryCommand),
     /// Changes an application or something that can belong to one. Requires feature level 12.
     Application(Box<ApplicationCommand>),
+    /// Records the disk space of the replicas. Requires feature level 13.
+    DiskSpace(DiskSpaceCommand),
+    /// Confirms or corrects the cluster's time. Requires feature level 13.
+    Clock(ClockCommand),
 }
 
 /// The maximum size of [`Command::PutFrontNodeAccess::access`] in bytes. Keeps an entry below the log store's 7 KB

@@ -18,6 +18,7 @@
 //! | 10 | 0.7.0 | a part that goes on chain leaves an incomplete set, instead of failing it |
 //! | 11 | 0.7.0 | outgoing payments and budgets; the arrival and custom records of each HTLC, and the HTLCs that were failed back |
 //! | 12 | 0.8.0 | a restored cluster continues above all earlier numbers, and has rules for earlier invoices; applications; BOLT 12 offers |
+//! | 13 | 0.9.0 | a reserve of disk space; each application gets a share of what they all use; retention skips the records that it must keep; corrections of the time |
 
 use super::command::{COMMAND_FORMAT, Command};
 
@@ -88,6 +89,18 @@ pub const APPLICATIONS: u16 = 12;
 /// The feature level from which the state holds BOLT 12 offers: see [`super::offers`].
 pub const OFFERS: u16 = 12;
 
+/// The feature level from which the cluster keeps a reserve of disk space: see [`super::disk_space`].
+pub const DISK_SPACE: u16 = 13;
+
+/// The feature level from which the state records corrections of the time: see [`super::clock`].
+pub const CLOCK: u16 = 13;
+
+/// The feature level from which one application cannot use up what the others need: see [`super::shares`].
+pub const SHARES: u16 = 13;
+
+/// The feature level from which retention skips the records that it must keep: see `archiving`.
+pub const RETENTION_SKIPS: u16 = 13;
+
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {
@@ -100,6 +113,7 @@ pub fn version_of(level: u16) -> &'static str {
         6 => "0.6.0",
         7..=11 => "0.7.0",
         12 => "0.8.0",
+        13 => "0.9.0",
         _ => "a later version",
     }
 }
@@ -148,6 +162,8 @@ impl Command {
             Self::OfferHtlcsWithRecords { .. } => PARTS,
             Self::Recovery(_) => RECOVERY,
             Self::Application(_) => APPLICATIONS,
+            Self::DiskSpace(_) => DISK_SPACE,
+            Self::Clock(_) => CLOCK,
         }
     }
 

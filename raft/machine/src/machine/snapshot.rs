@@ -105,6 +105,9 @@ impl State {
             ),
             (self.raised.is_empty(), encode(&self.raised)),
             (self.offers.is_empty(), encode(&self.offers)),
+            (self.disk_space.is_empty(), encode(&self.disk_space)),
+            (self.clock.is_empty(), encode(&self.clock)),
+            (self.shares.is_empty(), encode(&self.shares)),
         ];
         let empty = sections.iter().rev().take_while(|(is_empty, _)| *is_empty).count();
         for (_, section) in sections.iter().rev().skip(empty).rev() {
@@ -137,6 +140,9 @@ impl State {
             ownership: self.ownership.clone(),
             raised: self.raised.clone(),
             offers: self.offers.clone(),
+            disk_space: self.disk_space.clone(),
+            clock: self.clock.clone(),
+            shares: self.shares.clone(),
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }
@@ -210,6 +216,9 @@ impl State {
             ownership: later.decode(level::APPLICATIONS)?,
             raised: later.decode(level::APPLICATIONS)?,
             offers: later.decode(level::OFFERS)?,
+            disk_space: later.decode(level::DISK_SPACE)?,
+            clock: later.decode(level::CLOCK)?,
+            shares: later.decode(level::SHARES)?,
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         };

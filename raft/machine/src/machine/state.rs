@@ -8,8 +8,10 @@ use super::archive::ArchiveTip;
 use super::archive_reads::LoadedRecords;
 use super::channels::ChannelsByNode;
 use super::clients::{ApplicationData, RootKey};
+use super::clock::ClockState;
 use super::command::RequestId;
 use super::desired_members::DesiredMembers;
+use super::disk_space::DiskSpace;
 use super::firewall::FirewallRules;
 use super::index::StateIndexes;
 use super::level;
@@ -31,6 +33,7 @@ use super::reply::Reply;
 use super::restoring::RestoreStatus;
 use super::sending::Sending;
 use super::shared::CopyOnWrite;
+use super::shares::Shares;
 use super::stores::ReplicaStoreRegistry;
 use super::unpaid::UnpaidIndex;
 use super::webhooks::Webhook;
@@ -91,6 +94,12 @@ pub struct State {
     pub(super) raised: RaisedIndexes,
     /// The BOLT 12 offers, from feature level 12 on.
     pub(super) offers: OfferBook,
+    /// The disk space of the replicas, from feature level 13 on.
+    pub(super) disk_space: DiskSpace,
+    /// The corrections of the time, from feature level 13 on.
+    pub(super) clock: ClockState,
+    /// What each application uses of the shared resources, from feature level 13 on.
+    pub(super) shares: Shares,
     pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,
