@@ -10,7 +10,7 @@ use super::held_calls::{self, HeldCalls};
 use super::listener::ListenerKind;
 use super::routing::ClientRole;
 use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
-use super::spending::{SEND_PAYMENT, SpendingCap, restrict_close};
+use super::spending::{SEND_PAYMENT, SpendingCap, refuse_probe, restrict_close};
 use super::upstream::UpstreamConnection;
 use axum::Router;
 use axum::body::Body;
@@ -147,6 +147,7 @@ impl Passthrough {
         };
         if self.cap.is_some() {
             restrict_close(&mut request).await?;
+            refuse_probe(&mut request).await?;
         }
         let charged = match self.cap.as_ref().filter(|_| request.uri().path() == SEND_PAYMENT) {
             Some(cap) => cap.authorize(&mut request, &upstream).await?.map(|tag| (cap, tag)),

@@ -14,7 +14,7 @@ use ledger::{DAY_S, Ledger};
 use lightning_invoice::SignedRawBolt11Invoice;
 use mux_machine::types::PaymentHash;
 use mux_proto::lndapi::lnrpc::ListPaymentsRequest;
-use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_proto::lndapi::routerrpc::{RouteFeeRequest, SendPaymentRequest};
 use mux_proto::lnrpc::CloseChannelRequest;
 use muxd_common::config::{FileChecker, Problem};
 use muxd_common::input::encoded;
@@ -212,6 +212,25 @@ pub(super) async fn restrict_close(request: &mut Request<Body>) -> Result<(), St
         ));
     }
     write_message(request, &message);
+    Ok(())
+}
+
+/// Refuses `EstimateRouteFee` for a payment request. The replicas' macaroon permits the call, and LND would send HTLCs
+/// that the cap does not count and that the payee can hold.
+pub(super) async fn refuse_probe(request: &mut Request<Body>) -> Result<(), Status> {
+    if !request.uri().path().contains("EstimateRouteFee") {
+        return Ok(());
+    }
+    let message = read_message(request).await.map_err(Status::invalid_argument)?;
+    let message =
+        RouteFeeRequest::decode(message).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    if !message.payment_request.is_empty() {
+        return Err(Status::permission_denied(
+            "with [sending], the proxy's cluster port refuses to estimate a payment request's fee, because LND would \
+             send HTLCs: pass dest and amt_sat instead",
+        ));
+    }
+    write_message(request, &message.encode_to_vec());
     Ok(())
 }
 

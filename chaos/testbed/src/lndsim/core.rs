@@ -232,6 +232,7 @@ impl Core {
             Input::CloseChannel(request) => return self.close_channel(&request),
             Input::AddInvoice(hash) => self.add_invoice(hash)?,
             Input::SendPayment(send) => return self.send_payment(&send),
+            Input::Probe(request) => return self.probe(&request),
             Input::CancelPayment(hash, index) => self.cancel_payment(hash, index),
             Input::PaymentRelayed(hash, preimage) => self.end_relay(hash, preimage),
             Input::MissedBlocksRequested => self.missed_blocks_requested(),

@@ -110,8 +110,9 @@ impl PaymentClient {
         grpc.unary(self.authorized(request)?, path, ProstCodec::default()).await.map(Response::into_inner)
     }
 
-    /// Calls `EstimateRouteFee`.
+    /// Calls `EstimateRouteFee` for a destination. For a payment request, LND would send HTLCs, so it never gets one.
     pub async fn estimate(&self, request: RouteFeeRequest) -> Result<RouteFeeResponse, Status> {
+        let request = RouteFeeRequest { payment_request: String::new(), ..request };
         self.router().estimate_route_fee(self.authorized(request)?).await.map(Response::into_inner)
     }
 

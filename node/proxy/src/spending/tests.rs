@@ -116,6 +116,24 @@ async fn a_replica_cannot_close_a_channel_to_its_own_address() {
     }
 }
 
+#[tokio::test]
+async fn a_replica_cannot_make_lnd_probe() {
+    let to_node =
+        RouteFeeRequest { dest: vec![2; 33].into(), amt_sat: 1, ..Default::default() }.encode_to_vec();
+    let probe = RouteFeeRequest { payment_request: "lnbc1".into(), ..Default::default() }.encode_to_vec();
+    for (path, message, is_allowed) in [
+        ("/routerrpc.Router/EstimateRouteFee", &to_node, true),
+        ("/routerrpc.Router/EstimateRouteFee", &probe, false),
+        ("/routerrpc.Router/EstimateRouteFee", &vec![0xff], false),
+        ("/routerrpc.Router/TrackPaymentV2", &probe, true),
+    ] {
+        let mut request = Request::post(path).body(Body::empty()).unwrap();
+        write_message(&mut request, message);
+        assert_eq!(refuse_probe(&mut request).await.is_ok(), is_allowed, "{path} {message:?}");
+        assert!(!is_allowed || read_message(&mut request).await.unwrap() == *message);
+    }
+}
+
 #[test]
 fn an_old_failure_with_the_same_tag_releases_nothing() {
     let (mut ledger, later_s) = (Ledger::new(600, 1_000), NOW_S + DAY_S + 1);

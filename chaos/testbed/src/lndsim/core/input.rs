@@ -23,6 +23,8 @@ pub enum Input {
     AddInvoice(PaymentHash),
     /// A client's `Router.SendPaymentV2` request has passed the macaroon check.
     SendPayment(Box<SendPayment>),
+    /// A client called `Router.EstimateRouteFee` with a payment request.
+    Probe(Box<routerrpc::RouteFeeRequest>),
     /// The caller of the cancelable payment with this hash and payment index has left.
     CancelPayment(PaymentHash, u64),
     /// The receiver behind another node has settled the HTLC of a payment with this preimage, or has refused it.

@@ -7,18 +7,22 @@ use super::{
     Core, Output, Record, Rejected, Reply,
     input::SendPayment,
     memory::TimerEvent,
-    payment::{Payment, PaymentHtlc},
+    payment::{Payment, PaymentHtlc, PaymentTerms},
     payment_request::msat_of,
 };
 use crate::lndsim::payee::{PayeeBehavior, RouteResult};
 use mux_proto::lndsim::{
     lnrpc::{PaymentFailureReason as Reason, payment::PaymentStatus},
+    routerrpc::{RouteFeeRequest, SendPaymentRequest},
     v1::{self as ctl, Power},
 };
 use mux_raft::types::{PaymentHash, Preimage};
+use sha2::{Digest as _, Sha256};
 
 /// The timeout of a request whose `timeout_seconds` is 0.
 const DEFAULT_TIMEOUT_MS: u64 = 60_000;
+/// The fee limit of a probe.
+const PROBE_FEE_LIMIT_SAT: i64 = 100_000_000;
 /// The time from a payment's record to the first read of its lifecycle, on the SQL store.
 const SQL_READ_MS: u64 = 10;
 /// The interval at which a payment checks whether a stalled chain backend has returned.
@@ -40,15 +44,47 @@ pub(super) struct PaymentSession {
 impl Core {
     /// Validates a request and writes its record, whether or not the caller is still there.
     pub(super) fn send_payment(&mut self, send: &SendPayment) -> Result<Reply, Rejected> {
-        if self.mem.power != Power::ServerActive {
-            return Err(Rejected::Precondition("router shutting down".to_owned()));
-        }
-        let request = &send.request;
-        let fee_limit_msat = msat_of(request.fee_limit_sat, request.fee_limit_msat)?;
-        let mut terms = self.payment_terms(request)?;
+        self.require_router()?;
+        let mut terms = self.payment_terms(&send.request)?;
         if send.is_relayed {
             terms.behavior = PayeeBehavior::default();
         }
+        self.begin_payment(terms, send)
+    }
+
+    /// Pays an invoice's amount with a hash that its receiver does not know, as `EstimateRouteFee` does
+    /// (routerrpc/router_server.go).
+    pub(super) fn probe(&mut self, probe: &RouteFeeRequest) -> Result<Reply, Rejected> {
+        self.require_router()?;
+        let request = SendPaymentRequest {
+            payment_request: probe.payment_request.clone(),
+            timeout_seconds: probe.timeout.cast_signed(),
+            fee_limit_sat: PROBE_FEE_LIMIT_SAT,
+            ..SendPaymentRequest::default()
+        };
+        let mut terms = self.payment_terms(&request)?;
+        let unknown =
+            Sha256::new().chain_update(terms.hash.0).chain_update(self.db.payments_total.to_be_bytes());
+        (terms.hash, terms.payment_request) = (PaymentHash(unknown.finalize().into()), String::new());
+        if terms.behavior.result == RouteResult::Succeed {
+            terms.behavior.result = RouteResult::Refuse;
+        }
+        self.begin_payment(
+            terms,
+            &SendPayment { request, deadline_ms: None, caller_is_gone: false, is_relayed: false },
+        )
+    }
+
+    fn require_router(&self) -> Result<(), Rejected> {
+        if self.mem.power != Power::ServerActive {
+            return Err(Rejected::Precondition("router shutting down".to_owned()));
+        }
+        Ok(())
+    }
+
+    fn begin_payment(&mut self, terms: PaymentTerms, send: &SendPayment) -> Result<Reply, Rejected> {
+        let request = &send.request;
+        let fee_limit_msat = msat_of(request.fee_limit_sat, request.fee_limit_msat)?;
         let hash = terms.hash;
         match self.db.payments.get(&hash).map(Payment::status) {
             None | Some(PaymentStatus::Failed) => {}

@@ -74,7 +74,7 @@ impl Core {
         })
     }
 
-    /// Returns the response to `EstimateRouteFee`. Unlike LND's probe, it leaves no payment record.
+    /// Returns the response to `EstimateRouteFee`. For a payment request, the server also sends a probe.
     ///
     /// # Errors
     /// The request is invalid, or there is no route to its `dest`.

@@ -7,7 +7,7 @@ use std::{
 
 use mux_proto::lndsim::{
     lnrpc::{Payment, payment::PaymentStatus},
-    routerrpc::{SendPaymentRequest, TrackPaymentRequest},
+    routerrpc::{RouteFeeRequest, SendPaymentRequest, TrackPaymentRequest},
 };
 use mux_raft::types::PaymentHash;
 use tokio::sync::{broadcast, mpsc};
@@ -88,6 +88,19 @@ async fn pay(
         drop(node.apply(Input::CancelPayment(hash, index)));
     }
     followed.map_err(|_| Status::deadline_exceeded("context deadline exceeded"))?
+}
+
+/// Sends the probe of `EstimateRouteFee`, and waits until it has failed. The probe outlives its caller.
+pub(super) async fn probe(node: &NodeRuntime, request: RouteFeeRequest) -> Result<(), Status> {
+    let mut events = node.payment_updates.subscribe();
+    let started = node.apply(Input::Probe(Box::new(request)));
+    let Reply::Paying(hash, _) = started.map_err(|rejected| Status::unknown(rejected.to_string()))? else {
+        return Err(Status::internal("the simulated node did not start the probe"));
+    };
+    while node.read(|core| core.payment(&hash)).is_some_and(|probe| probe.status() != PaymentStatus::Failed) {
+        events.recv().await.map_err(|error| Status::unknown(error.to_string()))?;
+    }
+    Ok(())
 }
 
 async fn delay(node: &NodeRuntime, ms: u64) {

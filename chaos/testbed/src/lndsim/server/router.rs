@@ -50,7 +50,11 @@ impl Router for NodeService {
         guard::check(&self.node, &request, "/routerrpc.Router/EstimateRouteFee")?;
         self.node.until_unblocked(BlockingQuery::BestBlock).await;
         let estimate = self.node.read(|core| core.estimate_route_fee(request.get_ref()));
-        estimate.map(Response::new).map_err(|rejected| Status::unknown(rejected.to_string()))
+        let estimate = estimate.map_err(|rejected| Status::unknown(rejected.to_string()))?;
+        if !request.get_ref().payment_request.is_empty() {
+            paying::probe(&self.node, request.into_inner()).await?;
+        }
+        Ok(Response::new(estimate))
     }
 
     async fn htlc_interceptor(

@@ -187,3 +187,16 @@ fn an_estimate_gives_the_fee_or_the_failure_reason() {
     assert_eq!(estimate(RouteResult::Succeed), (1_234, Reason::FailureReasonNone));
     assert_eq!(estimate(RouteResult::NoRoute), (0, Reason::FailureReasonNoRoute));
 }
+
+#[test]
+fn a_probe_locks_the_amount_until_the_receiver_refuses_it() {
+    let (mut fixture, held) = (funded(), invoice(1, PayeeBehavior { hold_ms: 10_000, ..Default::default() }));
+    let request = RouteFeeRequest { payment_request: held.encode(), ..Default::default() };
+    fixture.apply(Input::Probe(Box::new(request))).unwrap();
+    fixture.apply(Input::Tick).unwrap();
+    assert_eq!(fixture.spent_msat(), AMOUNT_MSAT + DEFAULT_FEE_MSAT);
+    assert_eq!(fixture.core.payment(&held.hash()), None, "the probe has another hash");
+    fixture.now_ms += 10_000;
+    fixture.apply(Input::Tick).unwrap();
+    assert_eq!((fixture.spent_msat(), fixture.core.payouts().open_payments), (0, 0));
+}
