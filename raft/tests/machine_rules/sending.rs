@@ -182,6 +182,27 @@ fn a_budget_reserves_amounts_and_fees_and_holds_in_any_24_hours() {
 }
 
 #[test]
+fn a_budget_gets_three_quarters_of_the_payments_in_flight_that_the_others_leave() {
+    use mux_raft::machine::level;
+    for (level, expected) in [(level::SHARES - 1, [1_501, 377]), (level::SHARES, [1_500, 375])] {
+        let mut world = MachineHarness::auto(1).at_level(level);
+        for (root_key, sent, expected) in [(SHOP, 1_501, expected[0]), (SHOP + 1, 377, expected[1])] {
+            world.sending(budget(root_key, &root_key.to_string()));
+            let (amount_msat, fee_limit_msat) = (Msat(1), Msat::ZERO);
+            for number in 0..sent {
+                let mut hash = PaymentHash([0; 32]);
+                hash.0[..8].copy_from_slice(&(root_key << 32 | number).to_be_bytes());
+                let payment = NewPayment { hash, root_key, amount_msat, fee_limit_msat, ..new(1, 1, 1) };
+                world.sending(SendingCommand::Start { payment, follows: 0, attempt: Ok(request(1, 1)) });
+            }
+            assert_eq!(world.state.reserved_msat(root_key), expected);
+            let refusal = world.state.payment_refusal(root_key, amount_msat, fee_limit_msat);
+            assert_eq!(refusal.is_some(), level == level::SHARES, "{refusal:?}");
+        }
+    }
+}
+
+#[test]
 fn only_a_new_root_key_gets_a_budget() {
     let mut world = with_budget();
     world.run(Command::SetRootKey { id: 5, revoked: false });

@@ -33,7 +33,7 @@ use super::reply::Reply;
 use super::restoring::RestoreStatus;
 use super::shared::CopyOnWrite;
 use super::state::{LogPosition, State};
-use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
+use crate::types::{LogTimeMs, Msat, NodePubkey, PaymentHash};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -157,6 +157,14 @@ impl State {
     #[must_use]
     pub fn active_budget(&self, root_key: u64) -> Option<&Budget> {
         self.sending.active_budget(&self.clients, root_key)
+    }
+
+    /// Returns why a budget or its share of the payments in flight would refuse a new payment, if one would.
+    #[must_use]
+    pub fn payment_refusal(&self, root_key: u64, amount: Msat, fee_limit: Msat) -> Option<Failure> {
+        let budgeted =
+            self.sending.check_budget((&self.clients, self.time_ms()), root_key, amount, fee_limit);
+        budgeted.and_then(|_| self.sending.check_capacity(self.feature_level(), root_key)).err()
     }
 
     /// Returns whether an operator has declared that only the cluster pays through this front node.

@@ -81,6 +81,32 @@ impl Sending {
         self.budgets.get(&root_key).filter(|_| !is_revoked)
     }
 
+    /// Checks a new payment against its budget, and returns its fee limit.
+    pub(super) fn check_budget(
+        &self,
+        (clients, time_ms): (&ApplicationData, LogTimeMs),
+        root_key: u64,
+        amount: Msat,
+        fee_limit: Msat,
+    ) -> Result<Msat, Failure> {
+        let refuse = |detail| Err(Failure { reason: FailureReason::OverBudget, detail });
+        let Some(budget) = self.active_budget(clients, root_key) else {
+            return refuse(format!("root key {root_key} has no budget"));
+        };
+        let limits = budget.limits;
+        if amount > limits.payment_max_msat {
+            return refuse(format!("the budget allows at most {} per payment", limits.payment_max_msat));
+        }
+        let fee_limit = fee_limit.min(limits.fee_max(amount));
+        let reserved = if planted(Mutant::SendIgnoresReserved) { 0 } else { self.reserved_msat(root_key) };
+        let used = budget.spent_msat(time_ms).saturating_add(reserved);
+        let left = Msat(limits.day_max_msat.0.saturating_sub(used));
+        if amount.checked_add(fee_limit).is_none_or(|cost| cost > left) {
+            return refuse(format!("the budget has {left} left of its {} per day", limits.day_max_msat));
+        }
+        Ok(fee_limit)
+    }
+
     /// Checks that a root key may have a budget with this name.
     pub(in crate::machine) fn check_new_budget(
         &self,
@@ -131,26 +157,5 @@ impl SendingHandler<'_> {
             self.sending.put_budget(root_key, name, limits);
         }
         registered
-    }
-
-    /// Checks a new payment against its budget, and returns its fee limit.
-    pub(super) fn check_budget(&self, root_key: u64, amount: Msat, fee_limit: Msat) -> Result<Msat, Failure> {
-        let refuse = |detail| Err(Failure { reason: FailureReason::OverBudget, detail });
-        let Some(budget) = self.sending.active_budget(self.clients, root_key) else {
-            return refuse(format!("root key {root_key} has no budget"));
-        };
-        let limits = budget.limits;
-        if amount > limits.payment_max_msat {
-            return refuse(format!("the budget allows at most {} per payment", limits.payment_max_msat));
-        }
-        let fee_limit = fee_limit.min(limits.fee_max(amount));
-        let reserved =
-            if planted(Mutant::SendIgnoresReserved) { 0 } else { self.sending.reserved_msat(root_key) };
-        let used = budget.spent_msat(self.time_ms).saturating_add(reserved);
-        let left = Msat(limits.day_max_msat.0.saturating_sub(used));
-        if amount.checked_add(fee_limit).is_none_or(|cost| cost > left) {
-            return refuse(format!("the budget has {left} left of its {} per day", limits.day_max_msat));
-        }
-        Ok(fee_limit)
     }
 }

@@ -1,12 +1,12 @@
 //! The life of an outgoing payment, from its start to the archive.
 
-use super::SendingHandler;
 use super::command::{NewPayment, ORDER_BYTES_MAX};
 use super::isolation::StartVerdict;
 use super::model::{
     Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, PaymentEnd,
     SendingTotals,
 };
+use super::{Sending, SendingHandler};
 use crate::machine::archive::ArchiveRecord;
 use crate::machine::level;
 use crate::machine::reply::{Reply, invalid};
@@ -21,6 +21,23 @@ pub const ATTEMPTS_MAX: usize = 16;
 pub const IN_FLIGHT_MAX: usize = 2_000;
 
 pub(super) const NOT_RECONCILED: &str = "sending is off until the restored cluster is reconciled";
+
+impl Sending {
+    /// Checks that a budget may have another payment in flight. From [`level::SHARES`] on, it gets three quarters of
+    /// what the other budgets leave.
+    pub(super) fn check_capacity(&self, level: u16, root_key: u64) -> Result<(), Failure> {
+        let refuse = |detail| Err(Failure { reason: FailureReason::NoRoute, detail });
+        let free = IN_FLIGHT_MAX.saturating_sub(self.in_flight.len());
+        if free == 0 {
+            return refuse(format!("{IN_FLIGHT_MAX} payments are in flight already"));
+        }
+        let own = self.payments_in_flight().filter(|payment| payment.root_key == root_key).count();
+        if level >= level::SHARES && own >= free.saturating_mul(3) {
+            return refuse(format!("the budget has used up its share of payments in flight, with {own}"));
+        }
+        Ok(())
+    }
+}
 
 impl SendingHandler<'_> {
     pub(super) fn start_payment(
@@ -51,11 +68,13 @@ impl SendingHandler<'_> {
     }
 
     fn begin_payment(&mut self, new: &NewPayment, attempt: &Result<AttemptRequest, Failure>) {
-        let allowed =
-            self.check_budget(new.root_key, new.amount_msat, new.fee_limit_msat).and_then(|limit| {
-                let request = attempt.clone()?;
-                self.check_capacity(&request.node).map(|()| (limit, request))
-            });
+        let now = (&*self.clients, self.time_ms);
+        let budgeted = self.sending.check_budget(now, new.root_key, new.amount_msat, new.fee_limit_msat);
+        let allowed = budgeted.and_then(|limit| {
+            let request = attempt.clone()?;
+            self.check_node(&request.node)?;
+            self.sending.check_capacity(self.level, new.root_key).map(|()| (limit, request))
+        });
         let mut payment = self.new_payment(new);
         match allowed {
             Ok((fee_limit, request)) => {
@@ -66,15 +85,10 @@ impl SendingHandler<'_> {
         }
     }
 
-    fn check_capacity(&self, node: &NodePubkey) -> Result<(), Failure> {
-        let refuse = |detail| Err(Failure { reason: FailureReason::NoRoute, detail });
-        if self.nodes.front_node(node).is_none() {
-            return refuse(format!("front node {node} was removed"));
-        }
-        if self.sending.in_flight.len() >= IN_FLIGHT_MAX {
-            return refuse(format!("{IN_FLIGHT_MAX} payments are in flight already"));
-        }
-        Ok(())
+    fn check_node(&self, node: &NodePubkey) -> Result<(), Failure> {
+        let removed =
+            || Failure { reason: FailureReason::NoRoute, detail: format!("front node {node} was removed") };
+        self.nodes.front_node(node).map(drop).ok_or_else(removed)
     }
 
     /// Creates the record of a payment without attempts, and assigns its index.
