@@ -14,6 +14,8 @@ mod figures;
 mod holds;
 #[path = "real_nodes/openings.rs"]
 mod openings;
+#[path = "real_nodes/payout_shares.rs"]
+mod payout_shares;
 #[path = "real_nodes/proofs.rs"]
 mod proofs;
 #[path = "real_nodes/sending.rs"]

@@ -10,6 +10,7 @@
 //! * `survey` and `quotes`: what the choice of a node needs. `progress`: the HTLCs in flight. `draining`: the shutdown.
 //! * `isolation`: what an application may learn about a hash. `paths`: the blinded paths of each attempt.
 //! * `blinded_hops`: the paths that must not reach LND.
+//! * `slots` and `queue`: each budget's share of HTLC slots. `quotas`: the bounds on work that costs a caller nothing.
 
 mod attempt;
 mod blinded_hops;
@@ -21,9 +22,12 @@ mod isolation;
 mod nodes;
 mod paths;
 mod progress;
+mod queue;
+mod quotas;
 mod quotes;
 mod reconcile;
 pub mod records;
+mod slots;
 mod start;
 mod survey;
 mod watch;
@@ -31,6 +35,7 @@ mod watch;
 pub use guard::GuardedNet;
 pub use isolation::HashView;
 pub use nodes::{NodeRecord, PayingNodes, largest_payment_msat};
+pub use quotas::Quota;
 pub use quotes::Destination;
 pub use start::{Order, START_WITHIN, Started};
 
@@ -39,8 +44,9 @@ use mux_raft::blocking::BlockingWork;
 use mux_raft::consensus::{Consensus, ProposeError, StateCell};
 use mux_raft::machine::sending::{OutgoingPayment, SendingCommand};
 use mux_raft::machine::{ArchiveUnreadable, Command, Reply, State};
-use mux_raft::types::PaymentHash;
+use mux_raft::types::{PaymentHash, Scope};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -72,6 +78,9 @@ pub struct Sender {
     nodes: OnceLock<PayingNodes>,
     watches: Mutex<watch::TrackedAttempts>,
     permits: draining::SendPermits,
+    quotas: quotas::Quotas,
+    /// The demand for HTLC slots of recent payments, by index.
+    demands: Mutex<BTreeMap<u64, slots::Demand>>,
     /// The budgets whose gauges the last tick has set.
     exported_budgets: Mutex<Vec<u64>>,
 }
@@ -86,6 +95,8 @@ impl Sender {
             nodes: OnceLock::new(),
             watches: Mutex::default(),
             permits: Default::default(),
+            quotas: Default::default(),
+            demands: Mutex::default(),
             exported_budgets: Mutex::default(),
         })
     }
@@ -98,6 +109,11 @@ impl Sender {
     /// Returns the paying nodes, or `None` if sending is off on this replica.
     pub fn nodes(&self) -> Option<&PayingNodes> {
         self.nodes.get()
+    }
+
+    /// Returns the quota of an application, or of a cluster-wide caller with the root key of its budget.
+    pub fn quota(&self, scope: Scope, spending_key: Option<u64>) -> Arc<Quota> {
+        self.quotas.of(scope, spending_key)
     }
 
     /// Returns whether the configuration or the state shows that the cluster may send.

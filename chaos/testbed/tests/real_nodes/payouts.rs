@@ -115,7 +115,7 @@ impl Payouts {
         let mut blocks = String::new();
         for (front, (address, paying)) in network.fronts.iter().zip(accesses) {
             let (Peer { name, pubkey, .. }, tls_cert) = (&front.peer, &front.tls_cert);
-            let link = network.bake(front, PERMISSIONS).await;
+            let link = network.bake(front, &[PERMISSIONS, &["/lnrpc.Lightning/EstimateFee"]].concat()).await;
             blocks += &format!(
                 "\n[[paying_nodes]]\nalias = {name:?}\nmacaroon = \"{name}-paying.macaroon\"\n\
                  [[front_nodes]]\npubkey = {pubkey:?}\nalias = {name:?}\nmacaroon = {link:?}\nfee_base_msat = {hint_fee_msat}\n\
@@ -148,7 +148,7 @@ impl Payouts {
     }
 
     /// Runs `muxcli --json` with the macaroon that pays, or else with the budget admin macaroon.
-    pub(super) async fn muxcli(&self, pays: bool, arguments: &[&str]) -> CommandOutput {
+    pub async fn muxcli(&self, pays: bool, arguments: &[&str]) -> CommandOutput {
         let cluster = &self.network.cluster;
         let file = if pays {
             cluster.dir().join("spending.macaroon")

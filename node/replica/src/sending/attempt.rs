@@ -3,8 +3,10 @@
 use super::core::{self, RequestDelivery, Verdict};
 use super::draining::SendPermit;
 use super::nodes::describe;
+use super::queue::{RESTRICTED, TriedGrants};
 use super::quotes::Destination;
 use super::records::{self, failure};
+use super::slots::Grant;
 use super::{RETRY_PAUSE, Sender, blinded_hops};
 use crate::macaroon::expiry_caveat;
 use mux_proto::lndapi::lnrpc::Payment;
@@ -14,15 +16,21 @@ use mux_raft::machine::sending::{
     AttemptRequest, AttemptTag, FailureReason, Outcome, OutgoingPayment, SendingCommand,
 };
 use mux_raft::mutant::{Mutant, planted};
-use mux_raft::types::{NodePubkey, PaymentHash};
+use mux_raft::types::{NodePubkey, PaymentHash, Scope};
 use muxd_common::input::foreign_invoice::ForeignInvoice;
 use muxd_front_node::{HOLDS_CALL, PaymentClient, is_refusal};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 
-/// The interval between calls that read an unclear attempt's record.
+/// The interval between calls that read an unclear attempt's record. It grows with every [`POLLS_PER_INTERVAL`]
+/// payments in flight, because those that wait for HTLC slots have no record.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLLS_PER_INTERVAL: usize = 100;
+
+/// How long a replica leaves a failure for lack of a route to the sender, which alone knows whether it restricted the
+/// request and can try again with more.
+const SENDER_FIRST: Duration = Duration::from_millis(500);
 
 /// The time that LND has to return a record.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,6 +43,10 @@ struct AttemptTracker<'a> {
     hash: PaymentHash,
     request: AttemptRequest,
     fate: RequestDelivery,
+    /// The grants with which this process has found no route at the node.
+    tried: &'a mut Vec<Grant>,
+    /// The grant of the request that this process has sent, unless it was final.
+    restriction: Option<Grant>,
 }
 
 impl Sender {
@@ -46,12 +58,19 @@ impl Sender {
         mut request: AttemptRequest,
         mut permit: Option<SendPermit>,
     ) {
+        let mut tried = TriedGrants::new();
+        let counted =
+            permit.as_ref().and_then(|_| self.read(|state| Some(state.payment_in_flight(&hash)?.root_key)));
         loop {
             let closed = self.watches.lock().track(hash, request.tag);
-            let tracker = AttemptTracker { sender: self, hash, request, fate: RequestDelivery::Pending };
+            let (fate, tried) = (RequestDelivery::Pending, tried.entry(request.node).or_default());
+            let tracker = AttemptTracker { sender: self, hash, request, fate, tried, restriction: None };
             let Some(outcome) = closed.run_until_cancelled(Box::pin(tracker.run(permit))).await else {
                 return;
             };
+            if let (Outcome::Succeeded(_), Some(root_key)) = (&outcome, counted) {
+                self.quota(Scope::Cluster, Some(root_key)).note_success(self.calls_max(root_key));
+            }
             // A replica that is shutting down leaves the next attempt to the others, if LND shows them the failure.
             permit = match &outcome {
                 Outcome::Failed(failure) if failure.reason == FailureReason::Refused => {
@@ -137,6 +156,21 @@ pub(super) async fn has_clock_reached(client: &PaymentClient, time_ms: u64) -> b
 impl AttemptTracker<'_> {
     /// Returns the attempt's outcome as soon as it is proven.
     async fn run(mut self, permit: Option<SendPermit>) -> Outcome {
+        let is_sender = permit.is_some();
+        let outcome = self.prove(permit).await;
+        let lacks_route = matches!(&outcome, Outcome::Failed(failure)
+            if matches!(failure.reason, FailureReason::NoRoute | FailureReason::InsufficientBalance));
+        if lacks_route && let Some(grant) = self.restriction {
+            self.tried.push(grant);
+            return Outcome::Failed(failure(FailureReason::Refused, RESTRICTED));
+        }
+        if lacks_route && !is_sender {
+            sleep(SENDER_FIRST).await;
+        }
+        outcome
+    }
+
+    async fn prove(&mut self, permit: Option<SendPermit>) -> Outcome {
         if let Some(permit) = permit
             && let Some(outcome) = self.send(permit).await
         {
@@ -163,7 +197,8 @@ impl AttemptTracker<'_> {
                 Ok(Verdict::Confirmed) => self.doubt("the connection to the front node broke"),
                 Err(why) => self.doubt(&why),
             }
-            sleep(POLL_INTERVAL).await;
+            let intervals = self.sender.read(|state| state.payments_in_flight().len()) / POLLS_PER_INTERVAL;
+            sleep(POLL_INTERVAL * u32::try_from(intervals).unwrap_or(1).max(1)).await;
         }
     }
 
@@ -179,7 +214,7 @@ impl AttemptTracker<'_> {
             let client = if planted(Mutant::SendNeverExpires) { client } else { client.with_caveat(&caveat) };
             Ok::<_, String>((client, message))
         };
-        let (client, message) = match prepare.await {
+        let (client, mut message) = match prepare.await {
             Ok(prepared) => prepared,
             Err(why) => return Some(Outcome::Failed(failure(FailureReason::Refused, &why))),
         };
@@ -188,6 +223,12 @@ impl AttemptTracker<'_> {
             Ok(true) => {}
             Ok(false) => return self.end_refused(blinded_hops::UNSAFE.into()).await,
             Err(why) => return Some(Outcome::Failed(failure(FailureReason::Refused, why))),
+        }
+        let turn = self.sender.wait_for_slots((&payment, &self.request), &mut message, self.tried);
+        let turn = Box::pin(turn).await;
+        match turn {
+            Ok(restriction) => self.restriction = restriction,
+            Err(why) => return self.end_refused(why.into()).await,
         }
         let deadline = core::deadline(&self.request);
         match timeout(deadline, client.try_send(message, deadline)).await.ok()? {

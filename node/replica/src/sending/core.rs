@@ -1,5 +1,6 @@
 //! The pure rules of sending: when an attempt has ended, and where to try next.
 
+use super::queue::{RESTRICTED, WAITED};
 use mux_raft::machine::sending::{
     Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, Success,
 };
@@ -162,10 +163,14 @@ pub(super) fn choose(candidates: &[Candidate], failed: &[Attempt]) -> Option<Nod
     if let Some(paying) = candidates.iter().find(|candidate| candidate.has_payment) {
         return Some(paying.node);
     }
-    let at = |node: NodePubkey| failed.iter().filter(move |attempt| attempt.request.node == node);
+    let has_waited =
+        |attempt: &Attempt| attempt.failure.as_ref().is_some_and(|failure| failure.detail == WAITED);
+    let at = |node| failed.iter().filter(move |attempt| attempt.request.node == node && !has_waited(attempt));
     let was_interrupted = |attempt: &Attempt| {
         attempt.failure.as_ref().is_some_and(|Failure { reason, detail }| match reason {
-            FailureReason::Refused => detail == UNREACHABLE || detail.ends_with(PROXY_STOPS),
+            FailureReason::Refused => {
+                detail == UNREACHABLE || detail == RESTRICTED || detail.ends_with(PROXY_STOPS)
+            }
             _ => matches!(reason, FailureReason::Timeout | FailureReason::Canceled),
         })
     };

@@ -64,6 +64,16 @@ impl PayingNodes {
         self.links.views().into_iter().find(|view| view.node == *node)?.client
     }
 
+    /// Returns a node's channels as they were last listed.
+    pub(super) fn channels(&self, node: &NodePubkey) -> Arc<[ListedChannel]> {
+        self.links
+            .views()
+            .into_iter()
+            .find(|view| view.node == *node)
+            .map(|view| view.channels)
+            .unwrap_or_default()
+    }
+
     /// Reads the record of a hash from several nodes at once. Waits for `short` if a node has answered, else for `long`.
     pub(super) async fn records(
         &self,

@@ -4,13 +4,11 @@
 //! payment request without that path. The choice depends only on the attempts in the Raft log, so any replica continues it.
 
 use super::core::{self, Candidate};
+use super::slots::PARTS_DEFAULT;
 use mux_proto::lndapi::lnrpc::HtlcAttempt;
 use mux_raft::machine::sending::{Attempt, FailureReason};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::foreign_invoice::ForeignInvoice;
-
-/// LND's default for `max_parts`.
-const PARTS_MAX: u64 = 16;
 
 /// LND ignores such paths. Skipping their first hop would need the node's private key.
 pub(super) const STARTS_AT_PAYER: &str = "LND cannot pay over a blinded path that starts at itself, and no other \
@@ -105,13 +103,19 @@ impl BlindedPaths {
         }
     }
 
+    /// Returns the most parts that [`Self::part_msat`] can lead to.
+    pub(super) fn shards_max(&self, amount_msat: u64) -> u64 {
+        let parts = (0..self.0.len()).filter_map(|at| self.part_msat(&[at], amount_msat));
+        parts.map(|part_msat| amount_msat.div_ceil(part_msat)).max().unwrap_or(1)
+    }
+
     /// Returns the size of the parts if none of these paths takes the whole amount. LND ignores a path's maximum.
     pub(super) fn part_msat(&self, positions: &[usize], amount_msat: u64) -> Option<u64> {
         let maximums = positions.iter().map(|at| self.0[*at].htlc_max_msat);
         if maximums.clone().any(|msat| msat >= amount_msat) {
             return None;
         }
-        let lowest = maximums.filter(|msat| *msat >= amount_msat.div_ceil(PARTS_MAX)).min()?;
+        let lowest = maximums.filter(|msat| *msat >= amount_msat.div_ceil(PARTS_DEFAULT)).min()?;
         Some(amount_msat.div_ceil(amount_msat.div_ceil(lowest)))
     }
 }

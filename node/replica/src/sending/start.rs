@@ -16,7 +16,7 @@ use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
 use mux_raft::machine::model::FrontNodeMode;
 use mux_raft::machine::sending::{
-    AttemptTag, FailureReason, NewPayment, Outcome, OutgoingPayment, PaymentOrder, SendingCommand,
+    AttemptTag, Failure, FailureReason, NewPayment, Outcome, OutgoingPayment, PaymentOrder, SendingCommand,
 };
 use mux_raft::types::{ApplicationId, Msat, NodePubkey, PaymentHash, Scope};
 use prost::Message as _;
@@ -29,10 +29,15 @@ use tokio::time::{Instant, sleep, timeout_at};
 /// a partition has given up, so a call that tracks waits this long before it reports a failure.
 pub const START_WITHIN: Duration = Duration::from_secs(3);
 
+/// How long a call waits for its turn to ask the front nodes. It leaves time for their answers and the commit.
+const PACE_MAX: Duration = Duration::from_secs(1);
+
 /// How long after its deadline a payment's commit is still expected.
 const LATE_COMMIT_WAIT: Duration = Duration::from_secs(3);
 
 const TAKEN: &str = "another application was paying this hash: send it again";
+
+const TOO_MANY: &str = "too many of this budget's payments have failed or are being sent: try again later";
 
 /// A validated request to pay an invoice.
 pub struct Order {
@@ -64,6 +69,8 @@ pub enum Started {
     InFlight,
     /// The hash is paid.
     Paid,
+    /// Nothing was proposed, for this reason. The call may report a failure only if tracking the hash would.
+    Declined(String),
 }
 
 impl Started {
@@ -99,6 +106,9 @@ impl Sender {
             return Err(SendError::Unavailable(why.into()));
         };
         let (hash, scope) = (order.hash, Scope::of(ApplicationId::of_budget_key(order.root_key)));
+        if let Some(why) = self.wait_for_turn(&order, scope, deadline).await? {
+            return Ok(Started::Declined(why));
+        }
         let (view, NodeSurvey { mut records, candidates }) = tokio::join!(
             self.current_view(scope, hash, deadline),
             self.survey(&hash, &order.destination, &[])
@@ -127,6 +137,11 @@ impl Sender {
             (None, None) if !candidates.is_empty() => Err(failure(FailureReason::NoRoute, STARTS_AT_PAYER)),
             (None, None) => Err(failure(FailureReason::NoRoute, &self.why_no_node(&records))),
         };
+        let (quota, calls_max) = (self.quota(scope, Some(order.root_key)), self.calls_max(order.root_key));
+        let take_record = |is_refused| quota.take_record(is_refused, calls_max);
+        if let Some(why) = self.why_declined(&order, attempt.as_ref().err(), take_record) {
+            return Ok(Started::Declined(why));
+        }
         let Order { root_key, payment_request, amount_msat, fee_limit_msat, timeout_ms, options, .. } = order;
         let order = PaymentOrder { payment_request, options: options.encode_to_vec() };
         let payment = NewPayment { hash, id, root_key, order, amount_msat, fee_limit_msat, timeout_ms };
@@ -136,6 +151,46 @@ impl Sender {
         let task = Arc::clone(self).commit_and_send(command, (scope, hash, id), deadline, reply, permit);
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
         replied.await.unwrap_or_else(|_| Err(SendError::Unknown("this replica is shutting down".into())))
+    }
+
+    /// Waits until a call may ask the front nodes, or returns why it is declined without asking them.
+    async fn wait_for_turn(
+        &self,
+        order: &Order,
+        scope: Scope,
+        deadline: Instant,
+    ) -> Result<Option<String>, SendError> {
+        let (quota, calls_max) = (self.quota(scope, Some(order.root_key)), self.calls_max(order.root_key));
+        let why_declined =
+            || self.why_declined(order, None, |is_refused| quota.has_record(is_refused, calls_max));
+        if why_declined().is_some() {
+            // The applied state may be outdated.
+            self.current_view(scope, order.hash, deadline).await?;
+            if let Some(why) = why_declined() {
+                return Ok(Some(why));
+            }
+        }
+        let paced = timeout_at(deadline.min(Instant::now() + PACE_MAX), quota.pace_lookup()).await;
+        Ok(paced.err().map(|_| TOO_MANY.to_owned()))
+    }
+
+    /// Returns why a payment must not be recorded, if it must not. `may_record` learns whether it would be refused.
+    fn why_declined(
+        &self,
+        order: &Order,
+        refusal: Option<&Failure>,
+        may_record: impl FnOnce(bool) -> bool,
+    ) -> Option<String> {
+        let by_state =
+            self.read(|state| state.payment_refusal(order.root_key, order.amount_msat, order.fee_limit_msat));
+        let refusal = by_state.as_ref().or(refusal).map(|failure| failure.detail.as_str()).or(order.refusal);
+        (!may_record(refusal.is_some())).then(|| refusal.unwrap_or(TOO_MANY).to_owned())
+    }
+
+    /// Returns the limit of calls per second of the application that has this budget.
+    pub(super) fn calls_max(&self, root_key: u64) -> Option<u32> {
+        let id = ApplicationId::of_budget_key(root_key)?;
+        self.read(|state| state.application(id)?.settings.calls_per_second_max)
     }
 
     /// Returns a caller's view of a hash by a linearizable read.

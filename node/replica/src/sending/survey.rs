@@ -1,9 +1,9 @@
 //! Asks the paying nodes what is needed to choose one: their record of the hash, their health and their fee.
 
-use super::Sender;
 use super::core::Candidate;
 use super::nodes::{NodeRecord, NodeState, PayingNodes};
 use super::quotes::Destination;
+use super::{Quota, Sender};
 use futures::StreamExt as _;
 use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
@@ -43,10 +43,13 @@ pub(super) struct NodeSurvey {
 
 impl Sender {
     /// Reads the record of a hash from the nodes at which another client may have paid it.
-    pub async fn look_up_foreign(&self, hash: &PaymentHash) -> Vec<(NodePubkey, NodeRecord)> {
+    pub async fn look_up_foreign(&self, hash: &PaymentHash, quota: &Quota) -> Vec<(NodePubkey, NodeRecord)> {
         let Some(nodes) = self.nodes() else { return Vec::new() };
         let mut shared = self.read(|state| nodes.members(state));
         shared.retain(|node| !self.read(|state| state.is_exclusive(node)));
+        if !shared.is_empty() {
+            quota.pace_lookup().await;
+        }
         nodes.records(shared, hash, (STRAGGLER_TIMEOUT, PROBE_TIMEOUT)).await
     }
 

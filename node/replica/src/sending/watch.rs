@@ -6,6 +6,7 @@
 use super::Sender;
 use super::nodes::largest_payment_msat;
 use mux_proto::lndapi::lnrpc::HtlcAttempt;
+use mux_proto::lndapi::lnrpc::htlc_attempt::HtlcStatus;
 use mux_raft::machine::sending::{AttemptRequest, AttemptTag, SendingCommand};
 use mux_raft::machine::{Command, State};
 use mux_raft::types::PaymentHash;
@@ -83,6 +84,13 @@ impl TrackedAttempts {
             self.version += 1;
             (watch.htlcs, watch.version) = (htlcs.to_vec(), self.version);
         }
+    }
+
+    /// Returns the outgoing channel of each HTLC that an attempt has in flight.
+    pub(super) fn first_hops(&self, tag: AttemptTag) -> impl Iterator<Item = u64> {
+        let htlcs = self.tracked.get(&tag).into_iter().flat_map(|watch| &watch.htlcs);
+        let in_flight = htlcs.filter(|htlc| htlc.status() == HtlcStatus::InFlight);
+        in_flight.filter_map(|htlc| Some(htlc.route.as_ref()?.hops.first()?.chan_id))
     }
 
     pub(super) const fn version(&self) -> u64 {

@@ -31,7 +31,7 @@ async fn next<T>(updates: &mut Streaming<T>) -> T {
 }
 
 /// Starts a payment, and returns once the front node has sent its HTLC.
-async fn begin_held(client: ReplicaClient, invoice: &ForeignInvoice) -> Streaming<Payment> {
+pub(super) async fn begin_held(client: ReplicaClient, invoice: &ForeignInvoice) -> Streaming<Payment> {
     let mut updates = begin(client, invoice).await.unwrap();
     while next(&mut updates).await.htlcs.is_empty() {}
     updates

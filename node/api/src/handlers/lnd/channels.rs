@@ -9,8 +9,18 @@ use mux_proto::lndapi::lnrpc::{
     FeeReportResponse, ListChannelsRequest, ListChannelsResponse, ListPeersRequest, ListPeersResponse,
     PendingChannelsRequest, PendingChannelsResponse,
 };
+use mux_raft::types::Scope;
 use std::collections::BTreeSet;
-use tonic::Response;
+use tonic::{Code, Response, Status};
+
+const ESTIMATE_FEE: &str = "/lnrpc.Lightning/EstimateFee";
+
+/// The amount for which an application's fee rate is requested. It is above every dust limit.
+const SAMPLE_SAT: i64 = 1_000;
+
+/// The size of a transaction with one P2WPKH input and a P2TR change output, and that of each further output.
+const BASE_VBYTES: u64 = 122;
+const OUTPUT_VBYTES: u64 = 43;
 
 pub(super) async fn list_channels(
     context: &Context,
@@ -67,8 +77,37 @@ pub(super) async fn estimate_fee(
     request: EstimateFeeRequest,
 ) -> RpcResult<EstimateFeeResponse> {
     if !request.inputs.is_empty() {
-        return Err(tonic::Status::invalid_argument("the virtual node has no coins: omit inputs"));
+        return Err(Status::invalid_argument("the virtual node has no coins: omit inputs"));
     }
-    let estimate = first(context, "/lnrpc.Lightning/EstimateFee", request).await?;
+    let estimate = match context.scope() {
+        Scope::Cluster => first(context, ESTIMATE_FEE, request).await?,
+        Scope::Application(_) => estimate_without_coins(context, request).await?,
+    };
     Ok(Response::new(EstimateFeeResponse { inputs: Vec::new(), ..estimate }))
+}
+
+/// Returns LND's fee rate, and the fee of a transaction with one input. LND selects coins for the requested amounts, so
+/// its own fee and its errors would reveal the wallet's balance.
+async fn estimate_without_coins(
+    context: &Context,
+    request: EstimateFeeRequest,
+) -> Result<EstimateFeeResponse, Status> {
+    let address = request.addr_to_amount.keys().min().cloned();
+    let sample = EstimateFeeRequest {
+        addr_to_amount: address.map(|address| (address, SAMPLE_SAT)).into_iter().collect(),
+        target_conf: request.target_conf,
+        spend_unconfirmed: true,
+        ..EstimateFeeRequest::default()
+    };
+    let hide = |status: Status| match status.code() {
+        Code::Unknown => Status::unknown(
+            "no front node could estimate the fee: check the address and target_conf, and that a front node's \
+             wallet has funds",
+        ),
+        _ => status,
+    };
+    let estimate: EstimateFeeResponse = first(context, ESTIMATE_FEE, sample).await.map_err(hide)?;
+    let vbytes = BASE_VBYTES + OUTPUT_VBYTES * request.addr_to_amount.len() as u64;
+    let fee_sat = i64::try_from(estimate.sat_per_vbyte.saturating_mul(vbytes)).unwrap_or(i64::MAX);
+    Ok(EstimateFeeResponse { fee_sat, ..estimate })
 }

@@ -5,9 +5,9 @@
 //!
 //! * `send`: starts payments. `order`: validates requests. `legacy`: the calls of LND 0.20 and earlier.
 //! * `unpayable`: the requests that the cluster fails without sending them. `track`: follows payments. `list`: lists them.
-//! * `blinded_fee`: estimates the fee over blinded paths.
+//! * `estimate`: estimates fees.
 
-mod blinded_fee;
+pub(super) mod estimate;
 pub(super) mod legacy;
 pub(super) mod list;
 mod order;
@@ -20,6 +20,7 @@ use crate::handlers::context::{Context, deadline};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use muxd_replica::macaroon::PaymentCaller;
+use muxd_replica::sending::Quota;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task;
@@ -58,6 +59,10 @@ impl Call {
     fn of<T>(context: &Arc<Context>, request: &Request<T>) -> Self {
         let caller = PaymentCaller::of(request);
         Self { context: Arc::clone(context), caller, deadline: deadline(request.metadata()) }
+    }
+
+    fn quota(&self) -> Arc<Quota> {
+        self.context.sender.quota(self.context.scope(), self.caller.spending_key)
     }
 }
 

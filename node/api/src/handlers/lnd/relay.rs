@@ -6,7 +6,7 @@ use crate::handlers::context::Context;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use mux_raft::types::{NodePubkey, Scope};
+use mux_raft::types::{ApplicationId, NodePubkey, Scope};
 use muxd_front_node::{LndError, NodeKind, Refusal};
 use muxd_replica::link::{FrontNodeView, Links};
 use parking_lot::Mutex;
@@ -25,6 +25,9 @@ const MISSING: &str = "mux-missing-front-nodes";
 /// down the calls that HTLCs wait for.
 const CALLS_PER_NODE_MAX: usize = 2;
 
+/// The share of one application, which leaves a call for everybody else.
+const CALLS_PER_APPLICATION_MAX: usize = CALLS_PER_NODE_MAX - 1;
+
 /// The calls for which a Core Lightning node's response is complete enough for applications.
 const CLN_CALLS: [&str; 2] = ["/lnrpc.Lightning/ListChannels", "/lnrpc.Lightning/GetChanInfo"];
 
@@ -34,8 +37,31 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// The state that all relayed calls share.
 #[derive(Default)]
 pub(in crate::handlers) struct Relay {
-    permits: Mutex<BTreeMap<NodePubkey, Arc<Semaphore>>>,
+    /// The permits of each front node, and each application's share of them.
+    permits: Mutex<BTreeMap<PermitOwner, Arc<Semaphore>>>,
     pub(super) channel_events: ChannelEvents,
+}
+
+type PermitOwner = (NodePubkey, Option<ApplicationId>);
+
+impl Relay {
+    fn permits(&self, owner: PermitOwner) -> Arc<Semaphore> {
+        let count = if owner.1.is_some() { CALLS_PER_APPLICATION_MAX } else { CALLS_PER_NODE_MAX };
+        Arc::clone(self.permits.lock().entry(owner).or_insert_with(|| Arc::new(Semaphore::new(count))))
+    }
+
+    /// Runs a call to a front node within the node's limit and the caller's share.
+    async fn run<T: Send + 'static>(
+        &self,
+        (node, scope): (NodePubkey, Scope),
+        call: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let shared = limited(self.permits((node, None)), call);
+        match scope.application() {
+            None => shared.await,
+            owner => limited(self.permits((node, owner)), shared).await.flatten(),
+        }
+    }
 }
 
 /// The reason why a front node gave no response. A later variant is more relevant to the caller.
@@ -207,10 +233,8 @@ where
     Out: Message + Default + 'static,
 {
     let client = node.client.clone().ok_or(Failure::Unreachable)?;
-    let new = || Arc::new(Semaphore::new(CALLS_PER_NODE_MAX));
-    let permits = Arc::clone(context.relay.permits.lock().entry(node.node).or_insert_with(new));
-    let response = timeout(CALL_TIMEOUT, limited(permits, async move { client.relay(path, request).await }));
-    response
+    let call = Box::pin(async move { client.relay(path, request).await });
+    timeout(CALL_TIMEOUT, context.relay.run((node.node, context.scope()), call))
         .await
         .ok()
         .flatten()
@@ -255,6 +279,18 @@ mod tests {
         let not_found = || Failure::NotFound("no edge".into());
         assert_eq!(Failure::of_all(vec![not_found(), not_found()]), not_found());
         assert_eq!(Failure::of_all(vec![not_found(), Failure::Unreachable]), Failure::Unreachable);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_application_leaves_a_call_for_the_others() {
+        let (relay, node) = (Relay::default(), NodePubkey([2; 33]));
+        let [busy, other] = [1, 2].map(|id| (node, Scope::of(ApplicationId::new(id))));
+        let flood = join_all((0..10).map(|_| relay.run(busy, sleep(CALL_TIMEOUT))));
+        let call = async {
+            sleep(CALL_TIMEOUT / 4).await;
+            timeout(CALL_TIMEOUT / 4, relay.run(other, async { 7 })).await
+        };
+        assert_eq!(tokio::join!(flood, call).1, Ok(Some(7)));
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 use super::blocks::BlockStream;
 use super::channel_events::ChannelEventStream;
 use super::invoice_stream::InvoiceStream;
-use super::payments::{self, Updates, each, legacy, once, send, track};
+use super::payments::{self, Updates, each, estimate, legacy, once, send, track};
 use super::state::StateStream;
 use super::{
     LndServices, add, balances, blocks, channel_events, channels, decode, delete, graph, info,
@@ -171,7 +171,7 @@ service! { Router for CompleteServices, |context, request|
     fn track_payments(routerrpc::TrackPaymentsRequest) -> Self::TrackPaymentsStream =
         once(context, request, track::track_payments).await;
     fn estimate_route_fee(routerrpc::RouteFeeRequest) -> routerrpc::RouteFeeResponse =
-        once(context, request, send::estimate_route_fee).await;
+        once(context, request, estimate::estimate_route_fee).await;
     fn send_to_route_v2(routerrpc::SendToRouteRequest) -> lnrpc::HtlcAttempt =
         once(context, request, legacy::send_to_route_v2).await;
     fn send_payment(routerrpc::SendPaymentRequest) -> Self::SendPaymentStream =

@@ -11,11 +11,14 @@ use muxd_offers::offer::{self, ParsedOffer};
 use muxd_replica::macaroon::PaymentCaller;
 use muxd_replica::offers::FetchFailure;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Status};
 
 const TIMEOUT_S_DEFAULT: u32 = 30;
 const TIMEOUT_S_MAX: u32 = 120;
+
+/// The concurrent fetches that an application gets even while others use all of the replica's.
+const FETCHES_GUARANTEED: usize = 2;
 
 const NO_BUDGET: &str = "this macaroon has no budget for outgoing payments, so it may not fetch invoices: see \
                          `muxcli budget add`, or `muxcli app set` for an application";
@@ -25,18 +28,25 @@ pub(super) async fn fetch(
     context: &Context,
     request: Request<FetchInvoiceRequest>,
 ) -> Result<FetchInvoiceResponse, Status> {
-    if PaymentCaller::of(&request).spending_key.is_none() {
+    let spending_key = PaymentCaller::of(&request).spending_key;
+    if spending_key.is_none() {
         return Err(Status::permission_denied(NO_BUDGET));
     }
     let deadline = fetch_deadline(&request)?;
     let offer =
         offer::parse(&request.get_ref().offer).map_err(|error| ApiError::Invalid(error.to_string()))?;
-    let (Ok(_own), Ok(_any)) = (context.own_fetches.try_acquire(), context.all_fetches.try_acquire()) else {
+    let (own, any) = (context.own_fetches.try_acquire(), context.all_fetches.try_acquire());
+    let is_guaranteed = FETCHES_MAX - context.own_fetches.available_permits() <= FETCHES_GUARANTEED;
+    let quota = context.sender.quota(context.scope(), spending_key);
+    if own.is_err()
+        || (any.is_err() && !is_guaranteed)
+        || timeout_at(deadline, quota.pace_fetch()).await.is_err()
+    {
         let why = format!(
             "this replica is fetching too many invoices: try again, with at most {FETCHES_MAX} calls at once"
         );
         return Err(ApiError::TooMany(why).into());
-    };
+    }
     let fetch = prepare(context, &offer, request.get_ref())?;
     let messenger =
         context.offers.get().ok_or_else(|| api_error(FetchFailure::NoFrontNode(String::new())))?;

@@ -64,7 +64,7 @@ pub(super) async fn latest_with_records(
     call: &Call,
     hash: PaymentHash,
 ) -> Result<(Option<OutgoingPayment>, Vec<(NodePubkey, NodeRecord)>), Status> {
-    let mut records = call.context.sender.look_up_foreign(&hash).await;
+    let mut records = call.context.sender.look_up_foreign(&hash, &call.quota()).await;
     let view = view(call, hash).await?;
     view.hide_records(&mut records);
     Ok((view.latest, records))

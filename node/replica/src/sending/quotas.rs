@@ -1,0 +1,206 @@
+//! Bounds the work that one caller's payment calls cause without costing it money: failed payments in the Raft log,
+//! and calls to the front nodes. Each replica counts separately.
+
+use mux_raft::types::{ApplicationId, Scope};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
+
+/// The recorded payments that the cluster refuses. Further ones fail without a record.
+const REFUSALS: Rate = Rate { per_second: 1, burst: 100 };
+
+/// The payments that get an attempt and have not succeeded. The burst exceeds a budget's share of payments in flight.
+const UNPAID: Rate = Rate { per_second: 10, burst: 2_000 };
+
+/// The lookups of a hash and the route searches at the paying nodes. Further ones wait.
+const LOOKUPS: Rate = Rate { per_second: 250, burst: 2_000 };
+
+/// The invoices that are fetched for offers. Further fetches wait.
+const FETCHES: Rate = Rate { per_second: 20, burst: 200 };
+
+/// The most concurrent route searches for `EstimateRouteFee`.
+const SEARCHES_MAX: usize = 4;
+
+const WARNINGS: Rate = Rate { per_second: 1, burst: 10 };
+
+#[derive(Clone, Copy)]
+struct Rate {
+    per_second: u32,
+    burst: u32,
+}
+
+impl Rate {
+    fn interval(self) -> Duration {
+        Duration::from_secs(1) / self.per_second.max(1)
+    }
+}
+
+/// A token bucket, kept as the time at which it is full again.
+#[derive(Default)]
+struct Bucket(Option<Instant>);
+
+impl Bucket {
+    /// Returns the time until the bucket has a token.
+    fn wait(&self, rate: Rate) -> Duration {
+        let missing = self.0.map_or(Duration::ZERO, |full_at| full_at.duration_since(Instant::now()));
+        missing.saturating_sub(rate.interval() * rate.burst.saturating_sub(1))
+    }
+
+    fn take(&mut self, rate: Rate) -> bool {
+        let has_token = self.wait(rate).is_zero();
+        if has_token {
+            self.0 = self.0.max(Some(Instant::now())).map(|from| from + rate.interval());
+        }
+        has_token
+    }
+}
+
+/// A bucket whose callers wait in the order of their arrival.
+#[derive(Default)]
+struct Pacer(tokio::sync::Mutex<Bucket>);
+
+impl Pacer {
+    async fn pace(&self, rate: Rate) {
+        let mut bucket = self.0.lock().await;
+        while !bucket.take(rate) {
+            sleep(bucket.wait(rate)).await;
+        }
+    }
+}
+
+/// What one application or budget has used on this replica.
+pub struct Quota {
+    refusals: Mutex<Bucket>,
+    unpaid: Mutex<Bucket>,
+    warnings: Mutex<Bucket>,
+    lookups: Pacer,
+    fetches: Pacer,
+    searches: Arc<Semaphore>,
+}
+
+impl Quota {
+    fn new() -> Self {
+        Self {
+            refusals: Mutex::default(),
+            unpaid: Mutex::default(),
+            warnings: Mutex::default(),
+            lookups: Pacer::default(),
+            fetches: Pacer::default(),
+            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+        }
+    }
+
+    /// Returns the bucket for a payment, and its rate within the application's limit of calls per second.
+    fn records(&self, is_refused: bool, calls_max: Option<u32>) -> (&Mutex<Bucket>, Rate) {
+        let calls_max = calls_max.unwrap_or(u32::MAX);
+        if is_refused {
+            (&self.refusals, Rate { burst: REFUSALS.burst.min(calls_max.saturating_mul(2)), ..REFUSALS })
+        } else {
+            (&self.unpaid, Rate { per_second: UNPAID.per_second.min(calls_max), ..UNPAID })
+        }
+    }
+
+    /// Returns whether [`Self::take_record`] would succeed.
+    pub(super) fn has_record(&self, is_refused: bool, calls_max: Option<u32>) -> bool {
+        let (bucket, rate) = self.records(is_refused, calls_max);
+        bucket.lock().wait(rate).is_zero()
+    }
+
+    /// Counts a payment, and returns whether it may be recorded.
+    pub(super) fn take_record(&self, is_refused: bool, calls_max: Option<u32>) -> bool {
+        let (bucket, rate) = self.records(is_refused, calls_max);
+        bucket.lock().take(rate)
+    }
+
+    /// Stops counting a payment, because it has succeeded and the budget bounds those.
+    pub(super) fn note_success(&self, calls_max: Option<u32>) {
+        let (bucket, rate) = self.records(false, calls_max);
+        let full_at = &mut bucket.lock().0;
+        *full_at = full_at.and_then(|at| at.checked_sub(rate.interval()));
+    }
+
+    /// Returns whether to log another warning about this caller.
+    pub fn may_warn(&self) -> bool {
+        self.warnings.lock().take(WARNINGS)
+    }
+
+    /// Waits until the caller may ask the paying nodes about a hash.
+    pub async fn pace_lookup(&self) {
+        self.lookups.pace(LOOKUPS).await;
+    }
+
+    /// Waits until the caller may fetch an invoice.
+    pub async fn pace_fetch(&self) {
+        self.fetches.pace(FETCHES).await;
+    }
+
+    /// Runs a route search in the caller's turn. It counts until it ends, because LND does not stop a cancelled one.
+    pub async fn search<T: Send + 'static>(
+        &self,
+        search: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let permit = Arc::clone(&self.searches).acquire_owned().await.ok()?;
+        self.pace_lookup().await;
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+            search.await
+        });
+        task.await.ok()
+    }
+}
+
+/// The quotas by the root key of their budget. The cluster-wide credentials without a budget share one.
+#[derive(Default)]
+pub(super) struct Quotas(Mutex<BTreeMap<Option<u64>, Arc<Quota>>>);
+
+impl Quotas {
+    pub(super) fn of(&self, scope: Scope, spending_key: Option<u64>) -> Arc<Quota> {
+        let key = scope.application().map(ApplicationId::budget_key).or(spending_key);
+        Arc::clone(self.0.lock().entry(key).or_insert_with(|| Arc::new(Quota::new())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn taken(quota: &Quota, is_refused: bool, calls_max: Option<u32>) -> usize {
+        (0..10_000).filter(|_| quota.take_record(is_refused, calls_max)).count()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_payments_that_fail_use_up_the_records() {
+        let quota = Quota::new();
+        assert_eq!(taken(&quota, true, None), 100);
+        for _ in 0..10_000 {
+            assert!(quota.take_record(false, None), "refusals must not stop a valid payment");
+            quota.note_success(None);
+        }
+        assert_eq!(taken(&quota, false, None), 2_000);
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!((taken(&quota, true, None), taken(&quota, false, None)), (3, 30));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_limit_of_calls_per_second_also_bounds_the_records() {
+        let quota = Quota::new();
+        assert_eq!((taken(&quota, true, Some(1)), taken(&quota, false, Some(1))), (2, 2_000));
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!((taken(&quota, true, Some(1)), taken(&quota, false, Some(1))), (1, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_of_lookups_delays_only_its_caller() {
+        let (quotas, started) = (Quotas::default(), Instant::now());
+        for _ in 0..2_500 {
+            quotas.of(Scope::Cluster, Some(1)).pace_lookup().await;
+        }
+        assert_eq!(started.elapsed().as_secs(), 2);
+        let started = Instant::now();
+        quotas.of(Scope::Cluster, Some(2)).pace_lookup().await;
+        assert_eq!(started.elapsed(), Duration::ZERO);
+    }
+}
