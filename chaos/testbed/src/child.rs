@@ -25,7 +25,7 @@ pub fn lndsim(arguments: Vec<OsString>) -> ExitCode {
 
 fn child(name: &str, arguments: Vec<OsString>, main: impl FnOnce(Vec<OsString>) -> ExitCode) -> ExitCode {
     if let Err(error) = die_with_parent() {
-        eprintln!("{name}: {error}");
+        muxd_common::output::note(format_args!("{name}: {error}"));
         return ExitCode::FAILURE;
     }
     main(std::iter::once(name.into()).chain(arguments).collect())

@@ -90,7 +90,7 @@ pub fn main(arguments: Arguments) -> ExitCode {
 fn with_runtime(work: LocalBoxFuture<'_, Result<ExitCode, DemoError>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.map_err(DemoError::from).and_then(|runtime| runtime.block_on(work)).unwrap_or_else(|error| {
-        eprintln!("demo: {error}");
+        muxd_common::output::note(format_args!("demo: {error}"));
         ExitCode::FAILURE
     })
 }
@@ -146,7 +146,10 @@ async fn run_and_report(
         Ok(outcome) => outcome,
         Err(error) => {
             cluster.keep_files();
-            eprintln!("demo: data and logs are kept in {}", cluster.dir().display());
+            muxd_common::output::note(format_args!(
+                "demo: data and logs are kept in {}",
+                cluster.dir().display()
+            ));
             return Err(error);
         }
     };

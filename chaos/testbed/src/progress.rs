@@ -1,9 +1,12 @@
 //! Human-readable progress output.
 
-use std::{
-    io::Write as _,
-    time::{Duration, Instant},
-};
+use muxd_common::output;
+use std::time::{Duration, Instant};
+
+/// Prints a line. A failure is no reason to abort a run.
+pub fn print_line(text: &str) {
+    output::print(&format!("{text}\n")).err().into_iter().for_each(output::note);
+}
 
 /// Prints progress lines, prefixed with the elapsed time. Cheap to clone.
 #[derive(Clone)]
@@ -33,8 +36,6 @@ impl ProgressLog {
 
     /// Prints text without a timestamp, such as a table or a list.
     pub fn print(&self, text: &str) {
-        let mut out = std::io::stdout().lock();
-        // A closed stdout is no reason to abort the run.
-        let _ = writeln!(out, "{text}").and_then(|()| out.flush());
+        print_line(text);
     }
 }

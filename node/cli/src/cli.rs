@@ -19,6 +19,7 @@ use muxd_common::config::{TILDE_REMEDY, is_in_tilde};
 use muxd_common::input::address::{Address, host, listener};
 use muxd_common::input::mask;
 use muxd_common::input::switch::switch;
+use muxd_common::output::{self, note};
 use muxd_lightning::keys::Network;
 use muxd_replica::config::{
     CheckedConfig, Cluster, Config, FEW_OR_EVEN_REMEDY, Problem, cluster_name, few_or_even, first_id,
@@ -34,7 +35,7 @@ pub use muxd_server::server::TestOverrides;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// Exit code for an invalid configuration or command line (`EX_USAGE` in sysexits.h).
@@ -264,7 +265,7 @@ fn dispatch(cli: Result<Cli, clap::Error>, disguise: TestOverrides, formats: &dy
             match mask::message(&rendered) {
                 // A failed write to the terminal cannot be reported.
                 masked if masked == rendered => drop(error.print()),
-                masked => eprint!("{masked}"),
+                masked => note(masked.trim_end()),
             }
             return code;
         }
@@ -277,15 +278,38 @@ fn dispatch(cli: Result<Cli, clap::Error>, disguise: TestOverrides, formats: &dy
         Command::CheckConfig(args) => check(&args.config, args.before_deployment),
         Command::Restore(args) => restore(args, formats),
         Command::Run(args) if args.print_config => check(&args, false),
-        Command::Run(args) => return run(&args, disguise),
+        Command::Run(args) => return as_daemon(|| run(&args, disguise)),
         Command::Setup(args) => setup::run(&args),
         Command::Proxy(args) => return proxy::run(&args),
     };
     outcome.map_or_else(|why| usage_error(&why), |()| ExitCode::SUCCESS)
 }
 
+/// Runs a replica or a proxy, which must never wait for the reader of its standard error.
+fn as_daemon(run: impl FnOnce() -> ExitCode) -> ExitCode {
+    match output::never_block() {
+        Ok(_flush) => run(),
+        Err(error) => fatal_error(&format!("cannot start the thread for the log output: {error}")),
+    }
+}
+
+/// Returns the absolute path of a daemon's configuration file. The paths in that file then become absolute too, which
+/// [`muxd_common::server_paths`] relies on.
+fn absolute(config: &Path) -> PathBuf {
+    std::path::absolute(config).ok().filter(|path| path.exists()).unwrap_or_else(|| config.to_owned())
+}
+
+/// Prints a command's result. Call it after the last change, so that a failure cannot interrupt the command.
+fn print(text: &str) -> Result<(), String> {
+    output::print(text).map(drop).map_err(|why| format!("the command has finished, but {why}"))
+}
+
+fn warn(warning: impl std::fmt::Display) {
+    note(format_args!("warning: {warning}"));
+}
+
 fn run(args: &ConfigArgs, disguise: TestOverrides) -> ExitCode {
-    let mut examined = match Config::examine(&args.config, &args.overrides) {
+    let mut examined = match Config::examine(&absolute(&args.config), &args.overrides) {
         Ok(examined) => examined,
         Err(error) => return usage_error(&error.to_string()),
     };
@@ -331,18 +355,19 @@ fn run(args: &ConfigArgs, disguise: TestOverrides) -> ExitCode {
 fn reexec() -> std::io::Error {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "muxd".into());
+    output::flush();
     std::process::Command::new("/proc/self/exe").arg0(name).args(arguments).exec()
 }
 
 fn usage_error(why: &str) -> ExitCode {
-    eprintln!("muxd: {why}");
+    note(format_args!("muxd: {why}"));
     ExitCode::from(EXIT_USAGE)
 }
 
 fn fatal_error(why: &str) -> ExitCode {
     tracing::error!("{why}");
     // The log filter may drop the line above, so also print the error directly.
-    eprintln!("muxd: {why}");
+    note(format_args!("muxd: {why}"));
     ExitCode::from(EXIT_FATAL)
 }
 
@@ -355,17 +380,18 @@ fn check(args: &ConfigArgs, before_deployment: bool) -> Result<(), String> {
     } else {
         examined.examine_seed_command();
     }
-    for warning in &examined.warnings {
-        eprintln!("warning: {warning}");
-    }
+    examined.warnings.iter().for_each(warn);
     if args.print_config {
         // Print even an invalid configuration, because the output shows the source of each value.
-        print!("{}", examined.print());
+        print(&examined.print())?;
     }
     let (config, _) = examined.into_parts().map_err(|error| error.to_string())?;
     if !args.print_config {
         let Cluster { replica_id, name, .. } = &config.cluster;
-        println!("{}: valid configuration for replica {replica_id} of {name:?}", args.config.display());
+        print(&format!(
+            "{}: valid configuration for replica {replica_id} of {name:?}\n",
+            args.config.display()
+        ))?;
     }
     Ok(())
 }
@@ -381,14 +407,13 @@ fn restore(args: RestoreArgs, formats: &dyn Formats) -> Result<(), String> {
     let copies: Vec<Box<dyn JournalCopy>> =
         args.journal.into_iter().map(|copy| Box::new(copy) as _).collect();
     let report = restore_with_copies(&path, &config, &security, source.clone(), args.void_open, &copies);
-    print!("{}", report.map_err(named)?);
-    Ok(())
+    print(&report.map_err(named)?.to_string())
 }
 
 fn init(args: &InitArgs) -> Result<(), String> {
     let mut plan = plan(args)?;
     if let Some(wrong) = few_or_even(plan.replicas.len()) {
-        eprintln!("warning: --replicas: {wrong}\n    -> {FEW_OR_EVEN_REMEDY}");
+        warn(format_args!("--replicas: {wrong}\n    -> {FEW_OR_EVEN_REMEDY}"));
     }
     if args.kubernetes {
         let name = SecretName { name: args.secret_name.clone(), namespace: Some(args.namespace.clone()) };
@@ -401,8 +426,7 @@ fn init(args: &InitArgs) -> Result<(), String> {
     };
     let joins = plan_joins(&mut plan, &args.join, args.network, fixed).map_err(|error| error.to_string())?;
     let written = write_joined_cluster(&plan, &joins).map_err(|error| error.to_string())?;
-    print!("{}", next_steps_of_joined(&plan, &written, &joins));
-    Ok(())
+    print(&next_steps_of_joined(&plan, &written, &joins))
 }
 
 fn plan(args: &InitArgs) -> Result<ClusterPlan, String> {
@@ -479,8 +503,7 @@ fn create_replica_files(args: &AddReplicaArgs) -> Result<(), String> {
     };
     plan.fit_to_join_files(fixed).map_err(|error| error.to_string())?;
     let added = add_replica(&plan).map_err(|error| error.to_string())?;
-    print!("{}", next_steps_of_added(&added));
-    Ok(())
+    print(&next_steps_of_added(&added))
 }
 
 // A former type name, kept so that existing users of the Rust API still compile.

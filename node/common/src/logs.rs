@@ -4,18 +4,18 @@ mod filter;
 mod moved;
 mod repeats;
 
+pub use crate::output::AUDIT;
 pub use filter::{check_filter, filter_of_environment, filter_warning};
 
+use crate::output::{self, Priority};
 use repeats::RepeatFilter;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tracing_subscriber::filter::{FilterExt as _, LevelFilter, dynamic_filter_fn};
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer, Registry};
-
-/// The log target of the audit log.
-pub const AUDIT: &str = "audit";
 
 /// The `[log]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,9 +64,35 @@ pub fn init_lines(log: &Log) -> Result<(), String> {
     started.map_err(|error| error.to_string())
 }
 
-/// Builds the `tracing` layer that writes log lines to standard error.
+/// Passes each formatted line to [`output::write_stderr`].
+struct LineWriter(Priority);
+
+impl MakeWriter<'_> for LineWriter {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        Self(self.0)
+    }
+
+    fn make_writer_for(&self, line: &tracing::Metadata<'_>) -> Self {
+        Self(output::priority_of(line))
+    }
+}
+
+impl std::io::Write for LineWriter {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        output::write_stderr(line, self.0);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Builds the `tracing` layer that writes log lines to standard error. See also [`output::never_block`].
 pub fn lines(log: &Log) -> Result<Box<dyn Layer<Registry> + Send + Sync>, String> {
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let lines = tracing_subscriber::fmt::layer().with_writer(LineWriter(Priority::Log));
     let muting = dynamic_filter_fn(|metadata, _| {
         is_logged(metadata.target(), IS_SHUTTING_DOWN.load(Ordering::Relaxed))
     });

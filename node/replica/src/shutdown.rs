@@ -33,7 +33,7 @@ pub fn arm_hard_limit(limit: Duration, exit_code: i32) {
     std::thread::spawn(move || {
         std::thread::sleep(limit);
         tracing::error!(limit_ms = limit.as_millis(), "graceful shutdown took too long: exiting immediately");
-        std::process::exit(exit_code);
+        muxd_common::output::exit(exit_code);
     });
 }
 

@@ -4,6 +4,7 @@ mod access;
 mod applications;
 mod backups;
 mod budgets;
+mod closed_output;
 
 use crate::process_support::{DEADLINE, Process, plan, until};
 use muxd::init::{ClusterFiles, write_cluster};
@@ -113,15 +114,16 @@ impl SingleReplica {
         self.run(&format!("muxcli --rpc {} --tls-cert api.pem --macaroon {macaroon} {arguments}", self.api))
     }
 
-    /// Asserts that the audit log has a line with these fields, and returns the line.
-    #[track_caller]
+    /// Waits until the audit log has a line with these fields, and returns the line.
     fn audited(&self, fields: &Value) -> Value {
-        let log = fs::read_to_string(self.path("log")).unwrap();
-        let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let fits =
             |line: &Value| fields.as_object().unwrap().iter().all(|(name, value)| line[name] == *value);
-        lines
-            .find(|line| line["target"] == "audit" && fits(line))
-            .unwrap_or_else(|| panic!("no {fields} in {log}"))
+        let find = || {
+            let log = fs::read_to_string(self.path("log")).unwrap();
+            let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            lines.find(|line| line["target"] == "audit" && fits(line))
+        };
+        until(&format!("logging {fields}"), || find().is_some());
+        find().unwrap()
     }
 }

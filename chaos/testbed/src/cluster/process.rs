@@ -3,6 +3,9 @@
 //! The child's standard input is a pipe that is never written to. When the parent exits for any reason, the pipe
 //! closes. The child watches the pipe (see [`die_with_parent`]) and exits too.
 
+mod log_pipe;
+
+use log_pipe::LogPipe;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     ffi::OsString,
@@ -75,6 +78,7 @@ pub struct Process {
     pid: u32,
     child: Child,
     log: PathBuf,
+    log_pipe: LogPipe,
     paused: bool,
     parent_lives: Option<ChildStdin>,
 }
@@ -109,6 +113,7 @@ impl Process {
         std::fs::create_dir_all(logs).map_err(system)?;
         let log = logs.join(format!("{name}.log"));
         let out = OpenOptions::new().create(true).append(true).open(&log).map_err(system)?;
+        let (log_pipe, stderr) = out.try_clone().and_then(LogPipe::start).map_err(system)?;
         let own = executable.path().as_os_str().to_owned();
         let (program, before) = match enter.split_first() {
             None => (own, Vec::new()),
@@ -118,14 +123,14 @@ impl Process {
             .args(before)
             .args(arguments)
             .stdin(Stdio::piped())
-            .stdout(out.try_clone().map_err(system)?)
-            .stderr(out)
+            .stdout(out)
+            .stderr(stderr)
             .kill_on_drop(true)
             .spawn()
             .map_err(system)?;
         let pid = child.id().ok_or_else(|| ProcessError::NotRunning(name.to_owned()))?;
         let parent_lives = child.stdin.take();
-        Ok(Self { name: name.to_owned(), pid, child, log, paused: false, parent_lives })
+        Ok(Self { name: name.to_owned(), pid, child, log, log_pipe, paused: false, parent_lives })
     }
 
     /// Returns the process ID.
@@ -134,10 +139,25 @@ impl Process {
         self.pid
     }
 
-    /// Returns the path of the log file.
+    /// Returns the path of the log file, which then has all that the process has written.
     #[must_use]
     pub fn log(&self) -> &Path {
+        self.log_pipe.catch_up();
         &self.log
+    }
+
+    /// Makes every write to standard error block, as when a log collector stalls. This includes the processes that
+    /// this one has started.
+    ///
+    /// # Errors
+    /// [`ProcessError::System`].
+    pub fn stall_log(&self) -> Result<(), ProcessError> {
+        self.log_pipe.stall().map_err(|source| ProcessError::System { name: self.name.clone(), source })
+    }
+
+    /// Reads standard error again after [`Process::stall_log`].
+    pub fn resume_log(&self) {
+        self.log_pipe.resume();
     }
 
     /// Returns whether the process has not exited yet.
@@ -215,7 +235,9 @@ impl Process {
     /// # Errors
     /// [`ProcessError::StillRunning`] if it takes longer than `within`.
     pub async fn ended(&mut self, within: Duration) -> Result<ExitStatus, ProcessError> {
-        match tokio::time::timeout(within, self.child.wait()).await {
+        let status = tokio::time::timeout(within, self.child.wait()).await;
+        self.log_pipe.catch_up();
+        match status {
             Ok(status) => status.map_err(|source| ProcessError::System { name: self.name.clone(), source }),
             Err(_) => Err(ProcessError::StillRunning { name: self.name.clone(), pid: self.pid, within }),
         }

@@ -2,6 +2,7 @@
 
 use super::{DemoError, InvoiceOptions, PayOptions, sending::SendingExample, shop::connect_payer};
 use crate::lndsim::payee::{ForeignInvoice, PayeeBehavior};
+use crate::progress::print_line;
 use crate::{cluster::Cluster, ledger::PaymentOutcome, payer::PaymentPlan, progress::ProgressLog};
 use muxd_replica::macaroon::Standard;
 use std::process::ExitCode;
@@ -40,13 +41,13 @@ pub(super) async fn pay(options: PayOptions) -> Result<ExitCode, DemoError> {
     plan.amount_msat = options.amount_msat;
     let id = payer.pay(&plan).await?;
     let record = payer.ledger().payment(id);
-    println!("{}", serde_json::to_string_pretty(&record).map_err(std::io::Error::from)?);
+    print_line(&serde_json::to_string_pretty(&record).map_err(std::io::Error::from)?);
     let settled = record.ends.first() == Some(&PaymentOutcome::Settled);
     Ok(if settled { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 pub(super) fn invoice(options: &InvoiceOptions) -> ExitCode {
     let behavior = PayeeBehavior { hold_ms: options.hold_ms, ..options.result.into() };
-    println!("{}", ForeignInvoice { behavior, ..ForeignInvoice::fresh(options.amount_msat) }.encode());
+    print_line(&ForeignInvoice { behavior, ..ForeignInvoice::fresh(options.amount_msat) }.encode());
     ExitCode::SUCCESS
 }

@@ -153,7 +153,7 @@ fn report(ledger: &Ledger, seconds: f64, invoices: &InvoiceStats) -> ExitCode {
         "slow": slow,
         "slow_invoices": invoices.slow,
     });
-    println!("{summary}");
+    crate::progress::print_line(&summary.to_string());
     if unpaid.is_empty() && invoices.errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

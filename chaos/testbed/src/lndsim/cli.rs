@@ -81,7 +81,7 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("lndsim: {error:#}");
+            muxd_common::output::note(format_args!("lndsim: {error:#}"));
             ExitCode::FAILURE
         }
     }

@@ -34,5 +34,6 @@ mod readme_support;
 mod receipts;
 mod restore;
 mod security;
+mod stalled_logs;
 mod support;
 mod webhooks;

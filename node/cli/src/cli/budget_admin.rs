@@ -46,10 +46,9 @@ pub(super) fn bake(args: &BudgetAdminArgs) -> Result<(), String> {
     let keys = ClusterKeys::derive(&security.seed(&config)?);
     let macaroon = Bakery::new(&keys).bake_budget_admin(id, &rand::random());
     macaroon_file::save(&args.save_to, &macaroon_file::with_expiry(macaroon, args.valid_for)?.to_bytes())?;
-    println!(
+    super::print(&format!(
         "saved the budget admin macaroon to {}; its holder can grant budgets, and so spend the front nodes' funds\n\
-         to revoke it, run: muxcli macaroon revoke {id}",
+         to revoke it, run: muxcli macaroon revoke {id}\n",
         args.save_to.display()
-    );
-    Ok(())
+    ))
 }

@@ -2,6 +2,7 @@
 //! the operator go to standard error.
 
 use clap::Args;
+use muxd_common::output;
 use muxd_replica::init::{ClusterPlan, SecretName, secret_of, secret_of_new_cluster, write_cluster};
 use std::path::{Path, PathBuf};
 
@@ -30,8 +31,7 @@ pub(super) fn parse_namespace(text: &str) -> Result<String, String> {
 
 pub(super) fn print_secret(args: &SecretArgs) -> Result<(), String> {
     let name = SecretName { name: args.secret_name.clone(), namespace: args.namespace.clone() };
-    print!("{}", *secret_of(&args.dir, &name).map_err(|error| error.to_string())?);
-    Ok(())
+    super::print(&secret_of(&args.dir, &name).map_err(|error| error.to_string())?)
 }
 
 /// Creates a cluster for the Helm chart and prints its Secret. If `writes_files` is set, also writes the files to `plan.dir`.
@@ -45,8 +45,16 @@ pub(super) fn init(mut plan: ClusterPlan, writes_files: bool, name: &SecretName)
         secret_of_new_cluster(&plan, name)
     };
     let secret = secret.map_err(|error| error.to_string())?;
-    eprint!("{}", advice(writes_files.then_some(&plan.dir), &name.name));
-    print!("{}", *secret);
+    let remedy = if writes_files {
+        format!(
+            "the Secret was not delivered: print it with `muxd kubernetes-secret --dir {}`",
+            plan.dir.display()
+        )
+    } else {
+        "the Secret was not delivered, and no cluster was created: run the command again".to_owned()
+    };
+    output::print_secret(&secret, &remedy)?;
+    output::note(advice(writes_files.then_some(&plan.dir), &name.name));
     Ok(())
 }
 
@@ -61,5 +69,5 @@ fn advice(dir: Option<&Path>, secret: &str) -> String {
                  derived: keep a copy offline. The CA key for renewing certificates was discarded; use --dir to keep it."
             .to_owned(),
     };
-    format!("{backup}\nInstall the chart within a day, with cluster.existingSecret={secret}.\n")
+    format!("{backup}\nInstall the chart within a day, with cluster.existingSecret={secret}.")
 }

@@ -1,8 +1,9 @@
 //! The `muxd proxy` subcommand: its arguments, startup, signal handling and shutdown.
 
-use super::{fatal_error, usage_error};
+use super::{absolute, as_daemon, fatal_error, print, usage_error, warn};
 use clap::Args;
 use metrics_exporter_prometheus::PrometheusHandle;
+use muxd_common::output;
 use muxd_proxy::{
     FILES_OF_LND, HandoverChannel, ParentProcess, Proxy, ProxyConfig, StandbyMode, become_active,
     check_connection, hand_over, own_command, serve_liveness, supervise,
@@ -54,10 +55,14 @@ pub(super) fn run(args: &ProxyArgs) -> ExitCode {
     if args.check {
         return check(args).map_or_else(|why| usage_error(&why), |()| ExitCode::SUCCESS);
     }
+    as_daemon(|| run_daemon(args))
+}
+
+fn run_daemon(args: &ProxyArgs) -> ExitCode {
     // Disable core dumps. A dump would contain LND's TLS key and delay the standby's takeover, and systemd ignores
     // SuccessExitStatus for a process that dumped core.
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
-        eprintln!("warning: cannot disable core dumps, which would contain LND's TLS key: {error}");
+        warn(format_args!("cannot disable core dumps, which would contain LND's TLS key: {error}"));
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -75,22 +80,24 @@ pub(super) fn run(args: &ProxyArgs) -> ExitCode {
 fn check(args: &ProxyArgs) -> Result<(), String> {
     let (config, warnings) =
         ProxyConfig::load(&args.config, &args.overrides).map_err(|error| error.to_string())?;
-    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    warnings.iter().for_each(warn);
     let (file, node) =
         (args.config.display(), if config.lnd.cln.is_some() { "Core Lightning" } else { "LND" });
     if args.connect {
         let runtime = tokio::runtime::Runtime::new().map_err(|error| error.to_string())?;
         let warnings =
             runtime.block_on(Box::pin(check_connection(&config))).map_err(|why| format!("{file}: {why}"))?;
-        warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        warnings.iter().for_each(warn);
     }
-    println!("{file}: valid proxy configuration for {node} at {}", config.lnd.address);
-    if args.connect {
-        println!("{node} answers, and the proxy can use it");
+    let contact = if args.connect {
+        "answers, and the proxy can use it"
     } else {
-        println!("{node} was not contacted: add --connect to check it too");
-    }
-    Ok(())
+        "was not contacted: add --connect to check it too"
+    };
+    print(&format!(
+        "{file}: valid proxy configuration for {node} at {}\n{node} {contact}\n",
+        config.lnd.address
+    ))
 }
 
 enum StartError {
@@ -164,7 +171,10 @@ async fn reload_peer(args: &ProxyArgs, hangup: &mut Signal) -> Infallible {
     loop {
         hangup.recv().await;
         let error = match ProxyConfig::load(&args.config, &args.overrides) {
-            Ok(_) => own_command().map_or_else(|error| error, |mut command| command.exec()).to_string(),
+            Ok(_) => {
+                output::flush();
+                own_command().map_or_else(|error| error, |mut command| command.exec()).to_string()
+            }
             Err(error) => error.to_string(),
         };
         tracing::error!(error, "SIGHUP: cannot reload; the standby keeps its previous configuration");
@@ -210,14 +220,14 @@ fn set_main_pid(pid: u32) {
 async fn load(args: &ProxyArgs) -> Result<(ProxyConfig, Vec<Problem>), ConfigError> {
     let mut retry_stage = 0_u32;
     loop {
-        let loaded = ProxyConfig::load(&args.config, &args.overrides);
+        let loaded = ProxyConfig::load(&absolute(&args.config), &args.overrides);
         let Err(error) = &loaded else { return loaded };
         // A file that has just appeared may be partly written, so retry once more.
         if !error.is_only_missing(&FILES_OF_LND) && retry_stage != 1 {
             return loaded;
         }
         if retry_stage == 0 {
-            eprintln!("muxd: {error}\n  waiting for LND to create the missing files");
+            output::note(format_args!("muxd: {error}\n  waiting for LND to create the missing files"));
         }
         retry_stage = if error.is_only_missing(&FILES_OF_LND) { 1 } else { 2 };
         tokio::time::sleep(FILES_INTERVAL).await;

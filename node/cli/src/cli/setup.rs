@@ -1,5 +1,6 @@
 //! `muxd setup`: prepares a front node, says what to do next, and can run the proxy.
 
+use super::{print, warn};
 use clap::Args;
 use muxd_proxy::{SetupOptions, SetupOutcome, set_up};
 use std::os::unix::process::CommandExt as _;
@@ -18,22 +19,13 @@ pub(super) struct SetupArgs {
 pub(super) fn run(args: &SetupArgs) -> Result<(), String> {
     let runtime = tokio::runtime::Runtime::new().map_err(|error| error.to_string())?;
     let outcome = runtime.block_on(Box::pin(set_up(&args.options, Path::new("."))))?;
-    outcome.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-    println!("{}", outcome.summary);
-    outcome.written.iter().for_each(|path| println!("wrote {}", path.display()));
-    if outcome.written.is_empty() {
-        println!("all files are up to date");
+    outcome.warnings.iter().for_each(warn);
+    let report = report(&outcome, args.run);
+    if !args.run || outcome.is_running {
+        return print(&report);
     }
-    for (number, step) in (1..).zip(next_steps(&outcome, args.run)) {
-        println!("\n{number}. {step}");
-    }
-    if !args.run {
-        return Ok(());
-    }
-    if outcome.is_running {
-        println!("\nThe proxy is already running.");
-        return Ok(());
-    }
+    // The proxy must start even if the report cannot be written.
+    muxd_common::output::print(&report).err().into_iter().for_each(warn);
     if let Some(unit) = outcome.unit {
         return Err(format!(
             "this proxy's journal is in systemd's state directory: run `systemctl start {unit}`"
@@ -50,6 +42,21 @@ pub(super) fn run(args: &SetupArgs) -> Result<(), String> {
         .arg(&outcome.config)
         .exec();
     Err(format!("cannot start the proxy: {error}"))
+}
+
+fn report(outcome: &SetupOutcome, starts_proxy: bool) -> String {
+    let mut lines = vec![outcome.summary.clone()];
+    lines.extend(outcome.written.iter().map(|path| format!("wrote {}", path.display())));
+    if outcome.written.is_empty() {
+        lines.push("all files are up to date".into());
+    }
+    lines.extend(
+        (1..).zip(next_steps(outcome, starts_proxy)).map(|(number, step)| format!("\n{number}. {step}")),
+    );
+    if starts_proxy && outcome.is_running {
+        lines.push("\nThe proxy is already running.".into());
+    }
+    lines.join("\n") + "\n"
 }
 
 fn next_steps(outcome: &SetupOutcome, starts_proxy: bool) -> Vec<String> {

@@ -50,12 +50,18 @@ pub(super) async fn hold(client: &mut Client, args: HoldArgs, as_json: bool) -> 
     let retry_args = if is_new { format!(" --preimage {preimage}") } else { String::new() };
     let mut created = create(client, request, hash, &retry_args).await?;
     created.preimage = Some(preimage);
-    show(&created, with_qr, as_json)?;
-    if is_new {
-        output::note(
-            "muxcli: keep the preimage: you need it to settle the payment, and the cluster does not have a copy",
-        );
+    if !is_new {
+        return show(&created, with_qr, as_json);
     }
+    let hash = hex::encode(&created.answer.hash);
+    let remedy = format!("the new invoice's preimage is lost: run `muxcli invoice cancel {hash}`");
+    output::print_secret(&render(&created, as_json), &remedy)?;
+    if with_qr {
+        qr::show(&created.answer.payment_request, as_json)?;
+    }
+    output::note(
+        "muxcli: keep the preimage: you need it to settle the payment, and the cluster does not have a copy",
+    );
     Ok(())
 }
 
@@ -130,8 +136,12 @@ pub(super) async fn cancel(client: &mut Client, request: proto::CancelInvoiceReq
 }
 
 fn show(created: &CreatedInvoice, with_qr: bool, as_json: bool) -> Result<(), Failure> {
-    output::print(&if as_json { json(&to_json(created)) } else { to_text(created) })?;
+    output::print(&render(created, as_json))?;
     if with_qr { qr::show(&created.answer.payment_request, as_json) } else { Ok(()) }
+}
+
+fn render(created: &CreatedInvoice, as_json: bool) -> String {
+    if as_json { json(&to_json(created)) } else { to_text(created) }
 }
 
 fn to_json(CreatedInvoice { answer, amount_msat, preimage }: &CreatedInvoice) -> Value {

@@ -3,7 +3,7 @@
 use super::connect::{ApplicationApi, Client};
 use super::failover::CallEffect;
 use super::failure::Failure;
-use super::output::{render, warn};
+use super::output::{print_secret, render, warn};
 use super::root_keys::{self, STANDARD_NAMES};
 use crate::macaroon_file;
 use clap::{Args, Subcommand};
@@ -105,7 +105,9 @@ pub(super) async fn bake(client: &mut Client, args: BakeArgs, as_json: bool) -> 
     let Some(file) = args.save_to else {
         let text = hex::encode(&bytes);
         let result = value!({ "macaroon": text, "root_key_id": root_key_id });
-        return Ok(render(as_json, &result, &format!("{text}\n")));
+        let remedy = format!("the macaroon of root key {root_key_id} was not delivered: bake another one");
+        print_secret(&render(as_json, &result, &format!("{text}\n")), &remedy)?;
+        return Ok(String::new());
     };
     macaroon_file::save(&file, &bytes).map_err(Failure::Refused)?;
     let file = file.display().to_string();

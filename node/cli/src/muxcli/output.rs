@@ -3,8 +3,8 @@
 use super::failure::Failure;
 use comfy_table::{ContentArrangement, Table, presets};
 use muxd_common::input::shown;
+use muxd_common::output::{self, Priority};
 use serde_json::Value;
-use std::io::Write as _;
 
 /// Writes a result to standard output. A closed pipe (`| head`) is not an error.
 pub(super) fn print(text: &str) -> Result<(), Failure> {
@@ -21,19 +21,18 @@ pub(super) fn print_page(text: &str) -> Result<bool, Failure> {
     write(&shown::lines(text))
 }
 
+/// Writes a result that contains a new secret. A closed pipe is an error, whose text ends with `remedy`.
+pub(super) fn print_secret(text: &str, remedy: &str) -> Result<(), Failure> {
+    output::print_secret(&shown::lines(text), remedy).map_err(Failure::Refused)
+}
+
 fn write(text: &str) -> Result<bool, Failure> {
-    let mut out = std::io::stdout().lock();
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
-        Err(error) => Err(Failure::Refused(format!("cannot write to standard output: {error}"))),
-    }
+    output::print(text).map_err(Failure::Refused)
 }
 
 /// Writes a progress message or a warning to standard error.
 pub(super) fn note(text: &str) {
-    // Standard error may be closed.
-    let _ = writeln!(std::io::stderr(), "{}", shown::lines(text));
+    output::note(shown::lines(text));
 }
 
 pub(super) fn warn(warnings: &[String]) {
@@ -44,7 +43,7 @@ pub(super) fn warn(warnings: &[String]) {
 
 /// Writes `text` to standard error without escaping. As with [`print_own`], `text` must not contain untrusted input.
 pub(super) fn note_own(text: &str) {
-    let _ = write!(std::io::stderr(), "{text}");
+    output::write_stderr(text.as_bytes(), Priority::Essential);
 }
 
 /// Formats a table without borders, which is easy to read and to process with `awk`.

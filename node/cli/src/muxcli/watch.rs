@@ -74,8 +74,8 @@ async fn follow(
         request.from_now = false;
         let line =
             if as_json { shown::json(&to_json(&event).to_string()).into_owned() } else { to_line(&event) };
-        output::print(&format!("{line}\n"))?;
-        if !request.hash.is_empty() && is_finished(event.invoice_state()) {
+        let has_reader = output::print_page(&format!("{line}\n"))?;
+        if !has_reader || (!request.hash.is_empty() && is_finished(event.invoice_state())) {
             return Ok(());
         }
     }

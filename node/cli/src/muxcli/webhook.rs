@@ -3,7 +3,7 @@
 use super::app::parse_name;
 use super::connect::Client;
 use super::failure::Failure;
-use super::output::{json, render, short, table, warn, yes};
+use super::output::{json, print_secret, render, short, table, warn, yes};
 use clap::Subcommand;
 use mux_proto::mux::v1::{
     AddWebhookRequest, Attempt, DeadLetter, GetWebhookSecretRequest, ListWebhooksRequest,
@@ -173,7 +173,11 @@ async fn add(client: &Client, wanted: AddWebhookRequest, as_json: bool) -> Resul
         return Err(outdated_replica());
     }
     let text = format!("webhook {} was added; its signing secret is:\n{}\n", webhook.id, answer.secret);
-    Ok(render(as_json, &value!({ "webhook": to_json(&webhook), "secret": answer.secret }), &text))
+    let result = value!({ "webhook": to_json(&webhook), "secret": answer.secret });
+    let remedy =
+        format!("the new webhook's secret was not delivered: run `muxcli webhook secret {}`", webhook.id);
+    print_secret(&render(as_json, &result, &text), &remedy)?;
+    Ok(String::new())
 }
 
 /// The failure for a replica that has ignored fields of a request, because it does not know them.

@@ -7,6 +7,7 @@
 use super::{Sockets, serve};
 use crate::frames::Socket;
 use futures::StreamExt as _;
+use muxd_common::output::{self, note};
 use rustix::process::{Signal, getppid, kill_process};
 use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
@@ -36,27 +37,28 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub fn main(version: &str) -> ExitCode {
     if std::env::var_os(STARTED_BY_CLN).is_none() || io::stdin().is_terminal() {
         if std::env::args_os().nth(1).is_some_and(|argument| argument == "--version") {
-            println!("mux-cln-plugin {version}");
-            return ExitCode::SUCCESS;
+            return output::print(&format!("mux-cln-plugin {version}\n"))
+                .map_or_else(fail, |_| ExitCode::SUCCESS);
         }
-        eprintln!(
-            "mux-cln-plugin is started by Core Lightning: add important-plugin=PATH to its configuration"
-        );
+        note("mux-cln-plugin is started by Core Lightning: add important-plugin=PATH to its configuration");
         return ExitCode::from(USAGE);
     }
+    let _flush = match output::never_block() {
+        Ok(flush) => flush,
+        Err(error) => return fail(error),
+    };
     let run = async {
         // A service manager signals all processes at once, and the plugin must outlive `lightningd`.
         let _ignored = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].map(signal);
         if std::env::var_os(WORKER).is_some() { work().await } else { guard() }
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.and_then(|runtime| runtime.block_on(run)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("mux-cln-plugin: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    runtime.and_then(|runtime| runtime.block_on(run)).map_or_else(fail, |()| ExitCode::SUCCESS)
+}
+
+fn fail(error: impl std::fmt::Display) -> ExitCode {
+    note(format_args!("mux-cln-plugin: {error}"));
+    ExitCode::FAILURE
 }
 
 fn guard() -> io::Result<()> {
@@ -74,11 +76,9 @@ fn guard() -> io::Result<()> {
         Ok(status) => status.to_string(),
         Err(error) => error.to_string(),
     };
-    // Ignore a failure to write, because a panic would close the pipes.
-    let message = format!(
-        "mux-cln-plugin: the worker ended ({why}); stopping lightningd so that it replays held HTLCs\n"
-    );
-    let _ = io::Write::write_all(&mut io::stderr(), message.as_bytes());
+    note(format_args!(
+        "mux-cln-plugin: the worker ended ({why}); stopping lightningd so that it replays held HTLCs"
+    ));
     while let Some(parent) = getppid().filter(|parent| Some(*parent) == lightningd) {
         kill_process(parent, Signal::TERM)?;
         std::thread::sleep(PAUSE);

@@ -1,6 +1,7 @@
 //! The panic hook.
 
 use super::EXIT_FATAL;
+use muxd_common::output;
 
 /// Installs a hook that logs a panic in any thread or task and exits with [`EXIT_FATAL`]. Logging the panic message is
 /// safe because secret types never print their content.
@@ -16,8 +17,8 @@ pub fn exit_on_panic() {
             .unwrap_or_else(|| "no message".to_owned());
         let backtrace = std::backtrace::Backtrace::capture();
         tracing::error!(at = %place, backtrace = %backtrace, "{blame}panic: {text}");
-        // Also write to standard error directly, in case the log filter drops the line above.
-        eprintln!("muxd: {blame}panic at {place}: {text}");
-        std::process::exit(EXIT_FATAL);
+        // The log filter may drop the line above.
+        output::note(format_args!("muxd: {blame}panic at {place}: {text}"));
+        output::exit(EXIT_FATAL);
     }));
 }

@@ -15,6 +15,10 @@ pub fn record_disk(data_dir: &Path) {
 
 /// Updates the process metrics. Skips values that are unavailable, for example without `/proc`.
 pub fn record_process() {
+    let dropped = muxd_common::output::dropped_lines();
+    for (kind, lines) in [("log", dropped.log), ("audit", dropped.audit)] {
+        metrics::counter!("mux_dropped_log_lines_total", "kind" => kind).absolute(lines);
+    }
     if let Some(seconds) = cpu_seconds() {
         metrics::counter!("process_cpu_seconds_total").absolute(seconds);
     }

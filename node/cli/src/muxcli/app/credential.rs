@@ -72,10 +72,14 @@ impl CredentialOutput {
         }
         let uri =
             self.certificates.uri(self.addresses.first().map_or("", String::as_str), &credential.macaroon);
-        if as_json {
-            output::print(&self.format_json(credential, &uri))?;
+        let text =
+            if as_json { self.format_json(credential, &uri) } else { self.format_text(credential, &uri) };
+        if self.file.is_some() {
+            output::print(&text)?;
         } else {
-            output::print(&self.format_text(credential, &uri))?;
+            output::print_secret(&text, &format!("the new macaroon was not delivered: {remedy}"))?;
+        }
+        if !as_json {
             if self.with_qr {
                 qr::show_exactly(&uri, false)?;
             }
