@@ -12,6 +12,7 @@ use super::lingering::{LINGER_MAX, Lingering};
 use super::listener::{ListenerKind, listen};
 use super::listener_tls::ListenerTls;
 use super::service::Service;
+use super::slot::InterceptorSlotHandle;
 use axum::middleware::map_response;
 use metrics_exporter_prometheus::PrometheusHandle;
 use mux_raft_io::{ConnectionLimiter, ServerTls, tls_incoming_until};
@@ -147,6 +148,10 @@ impl Proxy {
     #[must_use]
     pub fn http(&self) -> SocketAddr {
         self.http
+    }
+
+    pub(super) fn slot(&self) -> InterceptorSlotHandle {
+        self.service.slot.clone()
     }
 
     /// Sets whether another process of the same user may listen on the same ports (`SO_REUSEPORT`).

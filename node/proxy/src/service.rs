@@ -22,7 +22,7 @@ use tonic::service::Routes;
 
 /// The proxy's gRPC service. It holds LND's interceptor slot until its cancellation token is cancelled.
 pub struct Service {
-    slot: InterceptorSlotHandle,
+    pub(super) slot: InterceptorSlotHandle,
     passthrough: Passthrough,
     firewall: FirewallHandle,
     journal: Option<Arc<Journal>>,

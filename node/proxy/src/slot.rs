@@ -178,6 +178,11 @@ impl InterceptorSlotHandle {
         result.await.map_err(|_| Status::unavailable("the proxy is shutting down"))
     }
 
+    /// Returns once the task has handled an event, or has stopped taking events.
+    pub(super) async fn probe(self) {
+        let _ = self.with_firewall(|_, _| ()).await;
+    }
+
     /// Releases LND's interceptor slot permanently, and returns once it is free. The clients' streams end.
     pub(super) async fn resign(&self) {
         let (free, is_free) = oneshot::channel();

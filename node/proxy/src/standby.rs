@@ -5,9 +5,13 @@
 //! When the socket closes, it binds the ports and starts intercepting. No state is transferred: LND replays its HTLCs.
 //!
 //! * `election`: how a process becomes active. `supervisor`: how the active process keeps a standby.
+//! * `hang`: what counts as a hang. The standby's `monitor` and the active process's own `watchdog` end a hung proxy.
 
 mod election;
+mod hang;
+mod monitor;
 mod supervisor;
+mod watchdog;
 
 pub use election::become_active;
 pub use supervisor::supervise;
@@ -29,6 +33,10 @@ mod message {
     pub(super) const COLD: u8 = b'c';
     /// Sent by a proxy that the service manager has restarted, to ask an orphan (see [`ORPHANED`]) to exit.
     pub(super) const STEP_DOWN: u8 = b's';
+    /// Sent by a standby that is able to kill the active process. Versions before 0.9.0 ignore it.
+    pub(super) const PROBE: u8 = b'p';
+    /// The answer to [`PROBE`], after a round trip through the slot task.
+    pub(super) const ALIVE: u8 = b'a';
 }
 
 /// How the standby process is started.

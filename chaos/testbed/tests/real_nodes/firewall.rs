@@ -235,6 +235,8 @@ async fn the_channel_policy_decides_which_channels_open(backend: Backend) {
 
     network.step("while the proxy is paused, LND refuses every channel and CLN accepts it");
     network.proxies[0].process.pause().unwrap();
+    // Otherwise the standby would replace the paused proxy.
+    network.proxies[0].kill_standby();
     let text = if backend.is_cln() { REFUSED_BY_OPENER } else { "channel rejected" };
     wait_refusal(&network.payers[0], network.front(0), 400_000, text).await;
     network.proxies[0].process.resume().unwrap();

@@ -126,6 +126,8 @@ impl SlotTask {
                 },
                 event = events.recv() => match event {
                     Some(SlotTaskEvent::Resign(free)) => {
+                        // Probes must not wait for LND, which would look like a hang.
+                        drop(events);
                         if let Some(up) = up.take() {
                             up.leave().await;
                         }

@@ -1,5 +1,6 @@
 //! How a starting process or a standby becomes the active proxy.
 
+use super::monitor::{send_byte, until_exit};
 use super::{ParentProcess, StandbyMode, is_same_user, message, socket_name, socket_path};
 use crate::run::{BoundListeners, local_lnd};
 use crate::{Proxy, ProxyConfig, ProxyError};
@@ -8,7 +9,7 @@ use muxd_front_node::{LndClient, LndError, LocalLnd};
 use rustix::net::{SendFlags, send};
 use std::io::ErrorKind;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -46,7 +47,7 @@ pub async fn become_active(
             }
             if is_standby {
                 is_takeover = true;
-                stand_by(&mut active, &mut lnd).await;
+                stand_by(&active, &mut lnd).await;
             } else if greeting == message::ORPHANED {
                 replace_orphan(&mut active, &mut lnd).await;
             } else {
@@ -78,9 +79,8 @@ async fn connect(name: &str) -> Option<(UnixStream, u8)> {
 }
 
 /// Keeps the connection to LND warm until the active process exits.
-async fn stand_by(active: &mut UnixStream, lnd: &mut ReadyLndConnection) {
+async fn stand_by(active: &UnixStream, lnd: &mut ReadyLndConnection) {
     tracing::info!(pid = std::process::id(), "waiting as the standby");
-    let (mut reader, mut writer) = active.split();
     let report = async {
         let mut is_logged = false;
         loop {
@@ -95,14 +95,13 @@ async fn stand_by(active: &mut UnixStream, lnd: &mut ReadyLndConnection) {
                 Err(_) => {}
             }
             let state = if lnd.client.is_some() { message::WARM } else { message::COLD };
-            if writer.write_u8(state).await.is_err() {
-                return;
-            }
+            // `until_exit` notices a closed socket.
+            let _ = send_byte(active, state).await;
             sleep(CHECK_INTERVAL).await;
         }
     };
     tokio::select! {
-        () = async { while reader.read_u8().await.is_ok() {} } => {}
+        () = until_exit(active) => {}
         () = report => {}
     }
 }

@@ -1,11 +1,11 @@
 //! Supervision of the standby by the active proxy, which spawns it, replaces it, and counts the standbys that are
 //! ready.
 
+use super::watchdog::Watchdog;
 use super::{PARENT_VARIABLE, StandbyMode, is_same_user, message, socket_name, socket_path};
 use crate::Proxy;
 use crate::handover_channel::own_command;
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
+use crate::slot::InterceptorSlotHandle;
 use metrics::{Gauge, gauge};
 use std::convert::Infallible;
 use std::future::pending;
@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::process::Command;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 /// The initial delay before spawning a standby, so that the new process does not compete for CPU with a takeover in
@@ -28,20 +29,25 @@ const SOCKET_RETRY: Duration = Duration::from_millis(20);
 /// reload, until the previous process releases the socket.
 const SOCKET_WARNING_AFTER: Duration = Duration::from_secs(5);
 
-/// Keeps a standby running for `proxy`. Dropping the future kills a spawned standby; drop it before a graceful
-/// shutdown.
+/// Keeps a standby running for `proxy`, and exits the process if `proxy` hangs. Dropping the future kills a spawned
+/// standby; drop it before a graceful shutdown.
 ///
 /// Returns only if this process is an orphan (no service manager tracks it) and a restarted proxy asks it to exit.
 pub async fn supervise(proxy: &Proxy, mode: StandbyMode, is_orphan: bool) {
+    let _watchdog = Watchdog::start(proxy.slot()).inspect_err(|error| {
+        tracing::warn!(%error, "cannot start the watchdog thread, so only a standby can end this proxy if it hangs");
+    });
     if mode == StandbyMode::Off {
         return pending().await;
     }
-    let ready = gauge!("mux_proxy_standbys");
-    ready.set(0.0);
+    let gauges =
+        StandbyGauges { ready: gauge!("mux_proxy_standbys"), probing: gauge!("mux_proxy_probing_standbys") };
+    gauges.ready.set(0.0);
+    gauges.probing.set(0.0);
     let name = socket_name(proxy.addresses().first().copied().unwrap_or_else(|| proxy.http()));
     let listener = listen(&name).await;
     tokio::select! {
-        () = serve(&listener, &ready, is_orphan) => {}
+        () = serve(&listener, gauges, proxy.slot(), is_orphan) => {}
         never = keep_spawning(&name), if mode == StandbyMode::Spawn => match never {},
     }
 }
@@ -60,41 +66,64 @@ async fn listen(name: &str) -> UnixListener {
     }
 }
 
-async fn serve(listener: &UnixListener, ready: &Gauge, is_orphan: bool) {
-    let mut standbys = FuturesUnordered::new();
+#[derive(Clone)]
+struct StandbyGauges {
+    /// The standbys that can use LND.
+    ready: Gauge,
+    /// The standbys that would kill this process if it froze.
+    probing: Gauge,
+}
+
+async fn serve(listener: &UnixListener, gauges: StandbyGauges, slot: InterceptorSlotHandle, is_orphan: bool) {
+    // These are tasks of their own, because a stalled disk can block the calling thread while it starts a process.
+    let mut standbys = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) if is_same_user(&stream) => standbys.push(track(stream, ready, is_orphan)),
+                Ok((stream, _)) if is_same_user(&stream) => {
+                    standbys.spawn(track(stream, gauges.clone(), slot.clone(), is_orphan));
+                }
                 Ok(_) => tracing::warn!("refused a standby that runs as a different user: run both proxies as the same user"),
                 Err(_) => sleep(SOCKET_RETRY).await,
             },
-            Some(must_step_down) = standbys.next() => if must_step_down {
+            Some(must_step_down) = standbys.join_next() => if matches!(must_step_down, Ok(true)) {
                 return;
             },
         }
     }
 }
 
-/// Counts one standby in the `ready` gauge while it can use LND. Returns whether this process was asked to exit and
-/// must do so.
-async fn track(mut stream: UnixStream, ready: &Gauge, is_orphan: bool) -> bool {
+/// Counts one standby in the gauges, and answers its probes. Returns whether this process was asked to exit and must do
+/// so.
+async fn track(
+    mut stream: UnixStream,
+    gauges: StandbyGauges,
+    slot: InterceptorSlotHandle,
+    is_orphan: bool,
+) -> bool {
     let greeting = if is_orphan { message::ORPHANED } else { message::MANAGED };
     if stream.write_u8(greeting).await.is_err() {
         return false;
     }
-    let mut counted = 0.0;
+    let (mut ready, mut probing) = (0.0, 0.0);
+    let count =
+        |gauge: &Gauge, counted: &mut f64, new: f64| gauge.increment(new - std::mem::replace(counted, new));
     while let Ok(received) = stream.read_u8().await {
-        let count = match received {
+        match received {
             message::STEP_DOWN if is_orphan => return true,
-            message::WARM => 1.0,
-            message::COLD => 0.0,
-            _ => continue,
-        };
-        ready.increment(count - counted);
-        counted = count;
+            message::WARM => count(&gauges.ready, &mut ready, 1.0),
+            message::COLD => count(&gauges.ready, &mut ready, 0.0),
+            message::PROBE => {
+                slot.clone().probe().await;
+                // The next read notices a closed socket.
+                let _ = stream.write_u8(message::ALIVE).await;
+                count(&gauges.probing, &mut probing, 1.0);
+            }
+            _ => {}
+        }
     }
-    ready.decrement(counted);
+    gauges.ready.decrement(ready);
+    gauges.probing.decrement(probing);
     false
 }
 

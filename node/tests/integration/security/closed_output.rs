@@ -71,7 +71,7 @@ fn commands_finish_with_their_usual_exit_code() {
 #[test]
 fn a_replica_counts_the_lines_that_a_closed_pipe_loses_and_no_secret_is_lost_silently() {
     let mut replica = SingleReplica::new();
-    replica.start_with(" --set log.filter=info", closed());
+    replica.start_with(r#" --set log.filter=info --set webhooks.allow=["127.0.0.0/8"]"#, closed());
     let muxcli = format!("muxcli --config {CONFIG}");
     until("applications are supported", || replica.local("app add first").code == Some(0));
     for (line, code, remedy) in [

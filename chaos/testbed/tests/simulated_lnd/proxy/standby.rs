@@ -4,7 +4,9 @@ use super::InterceptorClient;
 use super::revoking::RevokingLnd;
 use crate::support::{connect_via, control, htlc, wait};
 use mux_proto::routerrpc::ResolveHoldForwardAction;
-use mux_testbed::cluster::{Executable, LndEndpoint, Process, ProcessPlacement, ProxyProcess, fetch, until};
+use mux_testbed::cluster::{
+    Executable, LndEndpoint, Process, ProcessPlacement, ProxyProcess, RelayState, TcpRelay, fetch, until,
+};
 use mux_testbed::lndsim::{Config, RunningNode, Server};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 use std::net::SocketAddr;
@@ -246,4 +248,84 @@ async fn peers_take_over_from_each_other() {
     }
     let _standby = proxy.launch_another("last", &["--standby", "peer"]).unwrap();
     proxy.wait_for_standby(TIMEOUT).await.unwrap();
+}
+
+async fn wait_for_probes(proxy: &ProxyProcess) {
+    let is_probed =
+        || async { (proxy.metric("mux_proxy_probing_standbys").await == Some(1.0)).then_some(()) };
+    until("the standby probes the active proxy", TIMEOUT, is_probed).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_stalled_log_delays_neither_a_reload_nor_the_new_standby() {
+    let (node, mut proxy) = start().await;
+    wait_for_probes(&proxy).await;
+    proxy.process.stall_log().unwrap();
+    proxy.process.hang_up().unwrap();
+    assert!(proxy.process.ended(TIMEOUT).await.unwrap().success());
+    wait(&node, |state| state.streams_accepted == 2).await;
+    proxy.wait_for_standby(TIMEOUT).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "waits for the timeout of 10 s"]
+async fn a_hang_is_ended_by_the_standby_and_a_held_htlc_survives() {
+    let freeze = async |as_peers| {
+        let (node, mut proxy) = start().await;
+        if as_peers {
+            proxy.restart_as_peers(TIMEOUT).await.unwrap();
+        }
+        wait_for_probes(&proxy).await;
+        control(&node).await.add_htlc(htlc(1, 800)).await.unwrap();
+        let before = node.state().streams_accepted;
+        proxy.process.stall_log().unwrap();
+        proxy.process.pause().unwrap();
+        assert_eq!(proxy.process.ended(TIMEOUT).await.unwrap().signal(), Some(Signal::KILL.as_raw()));
+        wait(&node, |state| state.streams_accepted == before + 1).await;
+
+        let channel = connect_via(proxy.interceptors[0], &node).await;
+        let open = || async { InterceptorClient::open(&channel).await.ok() };
+        let mut client = until("the new proxy admits a client", TIMEOUT, open).await.unwrap();
+        let replayed = client.next().await.unwrap();
+        client.answer(&replayed, ResolveHoldForwardAction::Settle, 1).await;
+        wait(&node, |state| state.last_outcome_seq == 1).await;
+    };
+    tokio::join!(Box::pin(freeze(false)), Box::pin(freeze(true)));
+}
+
+/// Neither process may exit within this time, which exceeds the timeout.
+const LONGER_THAN_A_HANG: Duration = Duration::from_secs(12);
+
+#[tokio::test]
+#[ignore = "waits for the timeout of 10 s"]
+async fn a_hang_is_not_found_after_both_processes_were_suspended() {
+    let (_node, mut proxy) = start().await;
+    wait_for_probes(&proxy).await;
+    let standby = Pid::from_raw(proxy.standby_pid().unwrap().try_into().unwrap()).unwrap();
+    kill_process(standby, Signal::STOP).unwrap();
+    proxy.process.pause().unwrap();
+    tokio::time::sleep(LONGER_THAN_A_HANG).await;
+    kill_process(standby, Signal::CONT).unwrap();
+    assert!(proxy.process.ended(Duration::from_secs(2)).await.is_err());
+    proxy.process.resume().unwrap();
+    assert!(proxy.process.ended(LONGER_THAN_A_HANG).await.is_err());
+    wait_for_probes(&proxy).await;
+}
+
+#[tokio::test]
+#[ignore = "waits for the timeout of 10 s"]
+async fn a_hang_is_not_found_while_lnd_and_the_disk_are_stalled() {
+    let node = Server::start(Config::new("alice")).await.unwrap();
+    let relay = TcpRelay::start(node.ready().grpc).await.unwrap();
+    let mut proxy = start_at(&node, relay.address(), &ProcessPlacement::here()).await;
+    // Opening a FIFO blocks like a disk that does not respond.
+    let fifo = node.dir().join("fifo");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &fifo, rustix::fs::Mode::RWXU).unwrap();
+    std::fs::rename(fifo, proxy.config.with_file_name("proxy-alice-firewall/journal/lock")).unwrap();
+    proxy.restart().await.unwrap();
+    wait_for_log(&proxy.process, "waiting as the standby", 2).await;
+    wait_for_probes(&proxy).await;
+    relay.set(RelayState::Stalled);
+    assert!(proxy.process.ended(2 * LONGER_THAN_A_HANG).await.is_err());
+    assert!(!is_ready(&proxy).await, "the proxy has noticed that LND is stalled");
 }

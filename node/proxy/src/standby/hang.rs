@@ -1,0 +1,60 @@
+//! Decides when a proxy hangs.
+//!
+//! A probe is a round trip through the slot task, which never waits for LND, a client or a disk. Only the time in which
+//! the observer itself runs on schedule counts, so a suspended or overloaded machine does not look like a hang.
+
+use std::time::{Duration, Instant};
+
+/// The interval between an observer's checks.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a probe may stay unanswered.
+pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A longer time between two checks means that the observer did not run either.
+const CHECK_GAP_MAX: Duration = Duration::from_millis(1_500);
+
+pub(super) struct HangDetector {
+    checked_at: Instant,
+    silent_since: Instant,
+}
+
+impl HangDetector {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { checked_at: now, silent_since: now }
+    }
+
+    /// Records one check, and returns whether the proxy hangs.
+    pub(super) fn check(&mut self, now: Instant, has_answered: bool) -> bool {
+        if has_answered || now.duration_since(self.checked_at) > CHECK_GAP_MAX {
+            self.silent_since = now;
+        }
+        self.checked_at = now;
+        now.duration_since(self.silent_since) >= HANG_TIMEOUT
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Makes checks after these pauses in milliseconds, and returns the index of the first one that finds a hang.
+    fn first_hang(checks: &[Vec<(u64, bool)>]) -> Option<usize> {
+        let mut now = Instant::now();
+        let mut detector = HangDetector::new(now);
+        checks.concat().into_iter().position(|(pause_ms, has_answered)| {
+            now += Duration::from_millis(pause_ms);
+            detector.check(now, has_answered)
+        })
+    }
+
+    #[test]
+    fn only_ten_seconds_of_observed_silence_are_a_hang() {
+        let silence = |checks| vec![(500, false); checks];
+        assert_eq!(first_hang(&[silence(30)]), Some(19));
+        assert_eq!(first_hang(&[silence(19), vec![(500, true)], silence(19)]), None);
+        let suspension = vec![(3_600_000, false)];
+        assert_eq!(first_hang(&[silence(19), suspension, silence(30)]), Some(39));
+        assert_eq!(first_hang(&[vec![(2_000, false); 100]]), None, "the machine is overloaded");
+    }
+}
