@@ -5,6 +5,7 @@ use crate::handlers::{
     AddressApi, ApplicationApi, BooksApi, Cluster, ConsoleApi, Context, FirewallApi, Invoices, JoinApi,
     LedgerApi, LnmuxService, OfferApi, RouteHints, SendingApi, Webhooks, add_lnd_services, answer_elsewhere,
 };
+use crate::hidden_paths::hide_paths;
 use crate::instrument::InstrumentLayer;
 use crate::rest::connection::Http1;
 use crate::rest::{Origins, Rest};
@@ -167,6 +168,7 @@ impl ApiRoutes {
         let dispatcher = Arc::new(Dispatcher::new(context, |own| add_services(Routes::default(), own)));
         let routes = routes.layer(axum::middleware::from_fn_with_state(dispatcher, dispatch));
         let routes = routes.layer(axum::middleware::from_fn_with_state(revocations, check_revocation));
+        let routes = routes.layer(axum::middleware::from_fn(hide_paths));
         let routes = routes.layer(admission.with_applications()).layer(InstrumentLayer { stop }).into();
         let this = Self { routes, health };
         this.set_ready(|_| false).await;

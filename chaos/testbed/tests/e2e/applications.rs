@@ -5,3 +5,4 @@ mod isolation;
 pub(crate) mod json_client;
 mod lifecycle;
 mod records;
+mod server_paths;

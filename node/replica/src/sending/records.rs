@@ -18,8 +18,9 @@ use muxd_front_node::TAG_RECORD;
 use muxd_lightning::wrapper;
 use prost::Message as _;
 
-/// Creates a failure whose explanation fits into the Raft log.
+/// Creates a failure whose explanation fits into the Raft log. Applications read it, so it has no file paths.
 pub fn failure(reason: FailureReason, detail: &str) -> Failure {
+    let detail = muxd_common::server_paths::log_and_hide_paths(detail);
     Failure { reason, detail: detail[..detail.floor_char_boundary(DETAIL_BYTES_MAX)].to_owned() }
 }
 
@@ -187,6 +188,13 @@ fn signed(amount: Msat) -> i64 {
 mod tests {
     use super::*;
     use mux_proto::lndapi::lnrpc::{Hop, Route};
+
+    #[test]
+    fn a_stored_failure_has_no_file_path() {
+        let stored =
+            failure(FailureReason::Refused, "cannot use the paying macaroon /etc/mux/pay.macaroon: gone");
+        assert_eq!(stored.detail, "cannot use the paying macaroon [details are in the replica's log output]");
+    }
 
     #[test]
     fn the_routes_of_a_payment_in_many_parts_fit_into_an_entry() {

@@ -7,6 +7,7 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use mux_raft::types::{ApplicationId, NodePubkey, Scope};
+use muxd_common::server_paths::log_and_hide_paths;
 use muxd_front_node::{LndError, NodeKind, Refusal};
 use muxd_replica::link::{FrontNodeView, Links};
 use parking_lot::Mutex;
@@ -79,7 +80,9 @@ impl Failure {
     fn of(alias: &str, error: LndError) -> Self {
         match error {
             LndError::Refused(Refusal::Macaroon { .. }) => Self::Denied(alias.to_owned()),
-            LndError::Rpc { code: Code::NotFound, message, .. } => Self::NotFound(message),
+            LndError::Rpc { code: Code::NotFound, message, .. } => {
+                Self::NotFound(log_and_hide_paths(&message).into())
+            }
             LndError::Rpc { code: Code::Unavailable | Code::Cancelled | Code::Internal, .. } => {
                 Self::Unreachable
             }
@@ -87,7 +90,9 @@ impl Failure {
                 Code::Unimplemented.into(),
                 format!("front node {alias} does not implement this call"),
             ),
-            LndError::Rpc { code, message, .. } => Self::Lnd(code.into(), message),
+            LndError::Rpc { code, message, .. } => {
+                Self::Lnd(code.into(), log_and_hide_paths(&message).into())
+            }
             LndError::Refused(_)
             | LndError::Unreachable { .. }
             | LndError::NotActive { .. }
@@ -279,6 +284,13 @@ mod tests {
         let not_found = || Failure::NotFound("no edge".into());
         assert_eq!(Failure::of_all(vec![not_found(), not_found()]), not_found());
         assert_eq!(Failure::of_all(vec![not_found(), Failure::Unreachable]), Failure::Unreachable);
+    }
+
+    #[test]
+    fn an_error_of_lnd_is_relayed_without_its_paths() {
+        let message = "write /home/lnd/.lnd/channel.db: no space left on device".into();
+        let failure = Failure::of("alice", LndError::Rpc { call: "Relay", code: Code::Unknown, message });
+        assert_eq!(failure.status("").message(), "write [details are in the replica's log output]");
     }
 
     #[tokio::test(start_paused = true)]

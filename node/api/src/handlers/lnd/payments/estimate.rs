@@ -9,6 +9,7 @@ use mux_proto::lndapi::routerrpc::{RouteFeeRequest, RouteFeeResponse};
 use mux_raft::machine::sending::BudgetLimits;
 use mux_raft::types::{Msat, NodePubkey};
 use muxd_common::input::payment_request::bolt12_error;
+use muxd_common::server_paths::log_and_hide_paths;
 use muxd_front_node::is_no_route;
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -156,7 +157,7 @@ pub(in crate::handlers::lnd) async fn estimate_route_fee(
         result = match found.ok_or_else(|| Status::unavailable("this replica is shutting down"))? {
             Ok(Some(found)) => return Ok(found),
             Ok(None) => query.failure(Reason::FailureReasonNoRoute, "unable to find a path to destination"),
-            Err(status) => Err(Status::new(status.code(), status.message())),
+            Err(status) => Err(Status::new(status.code(), log_and_hide_paths(status.message()))),
         };
     }
     result
