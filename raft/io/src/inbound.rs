@@ -1,14 +1,17 @@
 //! Inbound connections: a limit on their number, and an idle timeout.
 //!
 //! Each connection uses a file descriptor, and the Raft log and the connections to other replicas need descriptors too.
-//! Each listener therefore has a fixed number of slots and closes a new connection immediately when none is free.
+//! Each listener therefore has a fixed number of slots and closes a new connection immediately when none is free,
+//! unless one client holds more than half of them.
 
+use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use rustix::net::sockopt;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -41,6 +44,8 @@ pub struct ConnectionLimiter {
     silence: Duration,
     /// The time of the last warning about a rejected connection.
     last_warning: Arc<Mutex<Option<Instant>>>,
+    /// The open connections, oldest first.
+    open: Arc<Mutex<BTreeMap<u64, InFlightCalls>>>,
 }
 
 impl ConnectionLimiter {
@@ -48,7 +53,8 @@ impl ConnectionLimiter {
     /// that sends nothing for `silence` is closed.
     #[must_use]
     pub fn new(listener: &'static str, max: usize, silence: Duration) -> Self {
-        Self { listener, max, places: Arc::new(Semaphore::new(max)), silence, last_warning: Arc::default() }
+        let places = Arc::new(Semaphore::new(max));
+        Self { listener, max, places, silence, last_warning: Arc::default(), open: Arc::default() }
     }
 
     /// Returns the number of open connections.
@@ -75,7 +81,7 @@ impl ConnectionLimiter {
             };
             let slot = match Arc::clone(&self.places).try_acquire_owned() {
                 Ok(slot) => Some(slot),
-                Err(_) if make_room() => {
+                Err(_) if self.evict_from_largest_client() || make_room() => {
                     let given_up = timeout(SLOT_WAIT, Arc::clone(&self.places).acquire_owned());
                     given_up.await.ok().and_then(Result::ok)
                 }
@@ -86,6 +92,23 @@ impl ConnectionLimiter {
             }
             self.refused();
         }
+    }
+
+    /// Closes the newest connection of a client that holds more than half of the slots, an idle one if possible.
+    fn evict_from_largest_client(&self) -> bool {
+        let open = self.open.lock();
+        let mut by_client = BTreeMap::<u32, Vec<&InFlightCalls>>::new();
+        for calls in open.values().filter(|calls| !calls.control.is_evicted.load(Ordering::Relaxed)) {
+            by_client.entry(calls.control.client.load(Ordering::Relaxed)).or_default().push(calls);
+        }
+        by_client.remove(&0);
+        let largest = by_client.into_values().find(|connections| connections.len() > self.max / 2);
+        let Some(evicted) = largest.into_iter().flatten().max_by_key(|calls| !calls.any()) else {
+            return false;
+        };
+        evicted.control.is_evicted.store(true, Ordering::Relaxed);
+        evicted.control.reader.wake();
+        true
     }
 
     fn refused(&self) {
@@ -107,7 +130,11 @@ impl ConnectionLimiter {
         metrics::gauge!("mux_connections", "listener" => self.listener).set(self.count() as f64);
         let heard = Instant::now();
         let about = InboundConnectionInfo { address: tcp.peer_addr().ok(), calls: InFlightCalls::default() };
-        let slot = ConnectionSlot { limiter: self.clone(), permit: Some(slot) };
+        let mut open = self.open.lock();
+        let number = open.last_key_value().map_or(0, |(last, _)| last.wrapping_add(1));
+        open.insert(number, about.calls.clone());
+        drop(open);
+        let slot = ConnectionSlot { limiter: self.clone(), number, permit: Some(slot) };
         let waking = Box::pin(sleep_until(heard + self.silence));
         InboundConnection { tcp, about, heard, waking, waits_in_silence: false, slot }
     }
@@ -117,11 +144,13 @@ impl ConnectionLimiter {
 #[derive(Debug)]
 struct ConnectionSlot {
     limiter: ConnectionLimiter,
+    number: u64,
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
+        self.limiter.open.lock().remove(&self.number);
         drop(self.permit.take());
         metrics::gauge!("mux_connections", "listener" => self.limiter.listener)
             .set(self.limiter.count() as f64);
@@ -177,27 +206,45 @@ pub struct InboundConnectionInfo {
 
 /// Counts the calls in flight on one connection.
 #[derive(Clone, Debug, Default)]
-pub struct InFlightCalls(Arc<AtomicUsize>);
+pub struct InFlightCalls {
+    count: Arc<AtomicUsize>,
+    control: Arc<ConnectionControl>,
+}
+
+/// Lets the listener close a connection that a server task owns.
+#[derive(Debug, Default)]
+struct ConnectionControl {
+    /// The client that the connection counts towards, or 0.
+    client: AtomicU32,
+    is_evicted: AtomicBool,
+    reader: AtomicWaker,
+}
 
 impl InFlightCalls {
+    /// Counts the connection towards the share of an authenticated client.
+    #[doc(hidden)]
+    pub fn assign_to(&self, client: std::num::NonZeroU32) {
+        self.control.client.store(client.get(), Ordering::Relaxed);
+    }
+
     /// Returns a weak handle that identifies the connection and stays valid as long as the connection exists.
     #[must_use]
     pub fn connection(&self) -> Weak<AtomicUsize> {
-        Arc::downgrade(&self.0)
+        Arc::downgrade(&self.count)
     }
 
     /// Returns whether any call is in flight.
     #[must_use]
     pub fn any(&self) -> bool {
-        self.0.load(Ordering::Relaxed) > 0
+        self.count.load(Ordering::Relaxed) > 0
     }
 
     /// Counts a call until the returned guard is dropped. Returns `None` if `max` calls are already in flight.
     #[must_use]
     pub fn begin(&self, max: usize) -> Option<InFlightCallGuard> {
         let one_more = |calls: usize| (calls < max).then(|| calls.saturating_add(1));
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
-        Some(InFlightCallGuard(Arc::clone(&self.0)))
+        self.count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
+        Some(InFlightCallGuard(Arc::clone(&self.count)))
     }
 }
 
@@ -225,6 +272,11 @@ impl AsyncRead for InboundConnection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let control = &self.about.calls.control;
+        control.reader.register(cx.waker());
+        if control.is_evicted.load(Ordering::Relaxed) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         if let Poll::Ready(read) = Pin::new(&mut self.tcp).poll_read(cx, buf) {
             self.heard = Instant::now();
             return Poll::Ready(read);
@@ -305,6 +357,25 @@ mod tests {
         let mut accepted = timeout(SOON, next).await.unwrap().unwrap();
         accepted.write_all(b"x").await.unwrap();
         assert_eq!(third.read_u8().await.unwrap(), b'x');
+    }
+
+    #[tokio::test]
+    async fn a_client_with_most_of_the_slots_loses_its_newest_idle_connection() {
+        let (listener, address) = listener().await;
+        let limiter = ConnectionLimiter::new("test", 4, SOON);
+        let (mut clients, mut readers, mut calls) = (Vec::new(), Vec::new(), Vec::new());
+        for (client, is_busy) in [(7, false), (7, false), (7, true), (8, false)] {
+            clients.push(TcpStream::connect(address).await.unwrap());
+            let mut inbound = limiter.next(&listener, || false).await;
+            inbound.about.calls.assign_to(client.try_into().unwrap());
+            calls.push(inbound.about.calls.begin(usize::from(is_busy)));
+            readers.push(tokio::spawn(async move { inbound.read_u8().await }));
+        }
+        let _newcomer = TcpStream::connect(address).await.unwrap();
+        let _accepted = timeout(SOON, limiter.next(&listener, || false)).await.unwrap();
+        assert_eq!(readers.remove(1).await.unwrap().unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+        assert!(!readers.iter().any(tokio::task::JoinHandle::is_finished));
+        assert!(!limiter.evict_from_largest_client(), "the client keeps half of the slots");
     }
 
     #[tokio::test]
