@@ -22,7 +22,8 @@
 //! * `FrontNodeHandler` and `FrontNodeView` (`front_nodes`, `links`, `channels`): front nodes, their link owners and
 //!   sessions, and their channels. `HeightView` (`heights`): which block height applies.
 //! * `RecordHandler` (`index`): the records and their indexes. `shared` provides copy-on-write records.
-//! * `ArchiveHandler` (`archiving`, `unpaid`): archiving and pruning. `LoadedRecords` (`archive_reads`): the archived
+//!   `requests` remembers the replies to client requests.
+//! * `ArchiveHandler` (`archiving`, `unpaid`, `pruning`): archiving and pruning. `LoadedRecords` (`archive_reads`): the archived
 //!   records that an entry needs.
 //! * `MemberHandler` (`member_slots`): replacing and retiring replicas. `DesiredMembers` (`desired_members`): the
 //!   desired members. `ReplicaStoreRegistry` (`stores`): the binding of replicas to data directories.
@@ -64,12 +65,14 @@ pub mod model;
 pub mod offers;
 mod ownership;
 pub mod parts;
+mod pruning;
 mod raised_indexes;
 mod readers;
 pub mod receipt;
 mod receiving;
 pub mod recovery;
 pub mod reply;
+mod requests;
 pub mod restoring;
 mod scoped;
 pub mod sending;

@@ -269,7 +269,7 @@ impl ArchiveLookup for DiskArchive {
     ) -> Result<Option<ArchivedInvoice>, ArchiveUnreadable> {
         self.find(
             tip,
-            |queue| queue.waiting.of_htlc(key).cloned(),
+            |queue| queue.waiting.with_htlc(key).find(|new| tip.contains(new.number)).cloned(),
             |queue| queue.lookup_htlc(key),
             |record| {
                 into_invoice(record).filter(|archived| archived.htlcs.iter().any(|htlc| htlc.key == *key))

@@ -89,7 +89,7 @@ impl ArchiveLookup for MemoryArchive {
         key: &CircuitKey,
     ) -> Result<Option<ArchivedInvoice>, ArchiveUnreadable> {
         let inner = self.inner.read();
-        Ok(ArchiveContents::invoice(tip, inner.records.of_htlc(key)))
+        Ok(ArchiveContents::invoice(tip, inner.records.with_htlc(key).find(|new| tip.contains(new.number))))
     }
 
     fn payment(

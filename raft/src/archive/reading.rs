@@ -100,7 +100,8 @@ impl StateCell {
     pub fn find_parts(&self, invoice: &Invoice) -> Result<Vec<Part>, ArchiveUnreadable> {
         let (found, tip) = self.read(|state| (state.parts_of(&invoice.hash).to_vec(), *state.archive_tip()));
         if found.is_empty() && invoice.attempt > 0 {
-            self.archive().parts(&tip, invoice.add_index)
+            // Retention may have moved the record beyond the tip.
+            self.archive().parts(&ArchiveTip { next: u64::MAX, ..tip }, invoice.add_index)
         } else {
             Ok(found)
         }
@@ -117,10 +118,7 @@ impl StateCell {
             return Ok(found);
         }
         let Some(archived) = self.archive().invoice(&tip, hash)? else { return Ok(None) };
-        let parts = match archived.invoice.attempt {
-            0 => Vec::new(),
-            _ => self.archive().parts(&tip, archived.invoice.add_index)?,
-        };
+        let parts = self.find_parts(&archived.invoice)?;
         Ok(Some(self.read(|state| state.receipt_of(origin, archived, parts))))
     }
 
@@ -171,9 +169,16 @@ impl ScopedCell<'_> {
     }
 
     fn list_all(&self, page: InvoicePage) -> Result<Vec<FoundInvoice>, ArchiveUnreadable> {
-        let (mut found, tip) = self.read(|state| (in_memory(state, page), *state.unscoped().archive_tip()));
+        let (mut found, tip, last_numbers) = self.read(|state| {
+            let all = state.unscoped();
+            (in_memory(state, page), *all.archive_tip(), all.keep_finished_ms().map(|_| all.last_numbers()))
+        });
         let mut extend = |order| -> Result<(), ArchiveUnreadable> {
-            let archived = self.archived_invoices(&tip, InvoicePage { order, ..page })?;
+            let page = InvoicePage { order, ..page };
+            let mut archived = self.archived_invoices(&tip, page)?;
+            if let Some(last_numbers) = last_numbers {
+                archived.extend(self.moved_invoices(&tip, covered_range(page, &archived, last_numbers))?);
+            }
             found.extend(archived.into_iter().map(FoundInvoice::archived));
             Ok(())
         };
@@ -192,6 +197,22 @@ impl ScopedCell<'_> {
         Ok(found)
     }
 
+    /// Returns the invoices of `tip` that retention has since moved to the end of the archive. Their index entries point
+    /// to the later copies.
+    fn moved_invoices(
+        &self,
+        tip: &ArchiveTip,
+        page: InvoicePage,
+    ) -> Result<Vec<ArchivedInvoice>, ArchiveUnreadable> {
+        let mut moved = Vec::new();
+        for copy in self.archived_invoices(&ArchiveTip { first: tip.next, next: u64::MAX, ..*tip }, page)? {
+            if self.cell.archive().invoice(tip, &copy.invoice.hash)?.as_ref() == Some(&copy) {
+                moved.push(copy);
+            }
+        }
+        Ok(moved)
+    }
+
     fn archived_invoices(
         &self,
         tip: &ArchiveTip,
@@ -203,6 +224,25 @@ impl ScopedCell<'_> {
         };
         let found = archive.owned(tip.first..tip.next, owner, page)?;
         Ok(found.into_iter().filter_map(|(_, record)| into_invoice(record)).collect())
+    }
+}
+
+/// Returns the whole range of numbers that a read of `page` has covered, given its result and the state's last numbers.
+fn covered_range(
+    page: InvoicePage,
+    found: &[ArchivedInvoice],
+    [added, decided, settled]: [u64; 3],
+) -> InvoicePage {
+    let assigned = match page.order {
+        InvoiceOrder::Decided => decided,
+        InvoiceOrder::Settled => settled,
+        _ => added,
+    };
+    let whole = InvoicePage { last: page.last.min(assigned), limit: usize::MAX, ..page };
+    match found.last().filter(|_| found.len() >= page.limit).map(|end| number_of(&end.invoice, page.order)) {
+        Some(first) if page.newest_first => InvoicePage { first, ..whole },
+        Some(last) => InvoicePage { last, ..whole },
+        None => whole,
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub(super) struct RecordMap {
     records: BTreeMap<u64, Arc<NewRecord>>,
     by_hash: BTreeSet<(PaymentHash, u64)>,
-    by_htlc: BTreeMap<CircuitKey, u64>,
+    by_htlc: BTreeSet<(CircuitKey, u64)>,
     by_number: BTreeMap<(Scope, InvoiceOrder, u64), u64>,
     by_event: BTreeMap<u64, u64>,
 }
@@ -53,7 +53,7 @@ impl RecordMap {
             self.by_hash.remove(&(hash, number));
         }
         for key in &keys.htlcs {
-            remove_if(&mut self.by_htlc, key, number);
+            self.by_htlc.remove(&(*key, number));
         }
         for key in number_keys(&keys, &owned) {
             remove_if(&mut self.by_number, &key, number);
@@ -93,8 +93,10 @@ impl RecordMap {
         found.rev().filter_map(|(_, number)| self.records.get(number))
     }
 
-    pub(super) fn of_htlc(&self, key: &CircuitKey) -> Option<&Arc<NewRecord>> {
-        self.by_htlc.get(key).and_then(|number| self.records.get(number))
+    /// Returns the records of the invoice that this HTLC paid, newest first. There are several if retention moved it.
+    pub(super) fn with_htlc(&self, key: &CircuitKey) -> impl Iterator<Item = &Arc<NewRecord>> + use<'_> {
+        let found = self.by_htlc.range((*key, 0)..=(*key, u64::MAX));
+        found.rev().filter_map(|(_, number)| self.records.get(number))
     }
 
     /// Returns the invoice records whose index value is in the range, in ascending order.

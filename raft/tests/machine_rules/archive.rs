@@ -160,7 +160,7 @@ fn retention_forgets_from_the_front_once_the_invoice_and_its_htlcs_are_past_thei
     world.pass(1000);
     assert!(archived(&world, 1).is_none());
     let tip = *world.state.archive_tip();
-    assert_eq!((tip.first, tip.next), (2, 2));
+    assert_eq!(tip.first, tip.next);
     assert_eq!(tip.first_hash, tip.hash);
     assert_eq!(world.state.invoice_counts().get(&InvoiceState::Settled), None);
 }

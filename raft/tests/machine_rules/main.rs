@@ -23,6 +23,7 @@ mod pages;
 mod parts;
 mod payment;
 mod preconditions;
+mod pruning;
 mod recovery;
 mod restoring;
 mod retention;
@@ -30,6 +31,7 @@ mod sending;
 mod sessions;
 mod settle;
 mod settle_index;
+mod shares;
 #[path = "../machine_support/mod.rs"]
 mod support;
 mod unpaid_archive;

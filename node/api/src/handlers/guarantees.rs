@@ -148,7 +148,7 @@ fn of_nodes(replica: ReplicaId, nodes: &[NodeSetup]) -> impl Iterator<Item = Dis
     })
 }
 
-/// Returns the most serious consequence of a low feature level. The later levels only add features.
+/// Returns the most serious consequence of a low feature level.
 fn of_level(current: u16) -> Option<DisabledGuarantee> {
     let consequence = if current < level::COMMITMENTS {
         "a payer can take back the payment of an accepted hold invoice by force-closing"
@@ -156,6 +156,8 @@ fn of_level(current: u16) -> Option<DisabledGuarantee> {
         "a hold invoice can be paid through a channel whose HTLCs LND may lose"
     } else if current < level::ON_CHAIN_PARTS {
         "a junk part can make a customer's payment fail"
+    } else if current < level::SHARES {
+        "full disks or wrong clocks can harm the whole cluster, and one application can use up what the others need"
     } else {
         return None;
     };
@@ -221,8 +223,8 @@ mod tests {
     fn hold_invoices_need_level_8_and_the_other_guarantees_level_10() {
         let affects = |level| of_level(level).map(|off| off.affects_hold_invoices);
         assert_eq!([1, 6, 7].map(affects), [Some(true); 3]);
-        assert_eq!([8, 9].map(affects), [Some(false); 2]);
-        assert_eq!([10, 11].map(affects), [None; 2]);
+        assert_eq!([8, 9, 12].map(affects), [Some(false); 3]);
+        assert_eq!(affects(13), None);
     }
 
     #[test]

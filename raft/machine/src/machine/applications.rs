@@ -50,6 +50,11 @@ impl Applications {
         *self == Self::default()
     }
 
+    /// Returns whether the cluster has another application than this one.
+    pub(super) fn has_others(&self, id: ApplicationId) -> bool {
+        self.all.values().any(|one| one.id != id && !one.is_removed)
+    }
+
     /// Returns an application that has not been removed.
     pub(super) fn active(&self, id: ApplicationId) -> Result<&Application, Rejection> {
         self.all.get(&id).filter(|one| !one.is_removed).ok_or(Rejection::UnknownApplication(id))

@@ -102,7 +102,7 @@ impl State {
         let mut step = ApplyEffects::default();
         if let Some(envelope) = entry {
             let overdue = self.archiving(&mut step).overdue(envelope, archive)?;
-            self.archiving(&mut step).forget_archived(&envelope.command, archive)?;
+            self.archiving(&mut step).forget_archived(envelope, archive)?;
             self.archiving(&mut step).wake_named(envelope);
             overdue.into_iter().for_each(|invoice| self.archiving(&mut step).wake(invoice));
         }
@@ -156,18 +156,27 @@ impl State {
         let reply = if let Some((_, reply)) = known {
             reply.clone()
         } else {
-            let reply = self.execute(step, &envelope.command);
+            let named = envelope.command.invoice_hash();
+            let named =
+                named.and_then(|hash| self.core.invoice(&hash).or_else(|| self.recalled.invoices.get(&hash)));
+            let reply = match self.check_share(&envelope.command, named) {
+                Ok(()) => self.execute(step, &envelope.command),
+                Err(rejection) => Reply::Rejected(rejection),
+            };
             self.receiving(step).run_due();
             self.try_gates(step, &envelope.command);
             if let Some(id) = envelope.request_id
                 && !matches!(reply, Reply::Rejected(Rejection::LimitReached(_)))
             {
-                self.records().keep_request(id, reply.clone());
+                self.keep_request(id, &envelope.command, reply.clone());
             }
             reply
         };
         self.receiving(step).settle_doubts();
+        self.release_deleted_tombstones();
         self.receiving(step).forget();
+        self.forget_requests();
+        self.note_activity(&envelope.command, &step.emitted);
         reply
     }
 
@@ -241,10 +250,7 @@ impl State {
                 self.members().take_seat((*seat, *former), (*replica, *store))
             }
             Command::WantReplicas { names } => self.wanted.want_replicas(names),
-            Command::DeleteInvoice { hash } => {
-                let state = self.receiving(step).known_invoice(hash).map(|invoice| invoice.state);
-                self.clients.delete_invoice(*hash, state)
-            }
+            Command::DeleteInvoice { hash } => self.delete_invoice(step, *hash),
             Command::SetRootKey { id, revoked } => {
                 match self.clients.check_unreserved(self.feature_level(), *id) {
                     Ok(()) => self.clients.set_root_key(*id, *revoked),
@@ -341,6 +347,17 @@ impl State {
             SetsToRecheck::Node(node) => self.receiving(step).decide_pending(Some(node)),
             SetsToRecheck::All => self.receiving(step).decide_pending(None),
         }
+    }
+
+    fn delete_invoice(&mut self, step: &mut ApplyEffects, hash: PaymentHash) -> Reply {
+        let invoice =
+            self.receiving(step).known_invoice(&hash).map(|invoice| (invoice.state, invoice.owner()));
+        let is_new = !self.is_deleted(&hash);
+        let reply = self.clients.delete_invoice(hash, invoice.map(|(state, _)| state));
+        if is_new && reply == Reply::Done && self.feature_level() >= level::SHARES {
+            self.shares.count_deleted(invoice.and_then(|(_, owner)| owner), 1);
+        }
+        reply
     }
 
     fn configure(&mut self, step: &mut ApplyEffects, settings: &Settings) -> Reply {

@@ -94,6 +94,8 @@ impl State {
             deleted: &mut self.clients.deleted,
             ownership: &mut self.ownership,
             recovery: &mut self.recovery,
+            shares: &mut self.shares,
+            pruning: &mut self.pruning,
             step,
         }
     }

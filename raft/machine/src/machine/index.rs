@@ -5,13 +5,13 @@
 //! record's index entries, changes the record, and adds the entries again. A rebuild calls the same `add_*` functions
 //! for all records, so maintained and rebuilt indexes are identical as long as no other code writes records.
 
-use super::command::RequestId;
 use super::model::{
     FAIL_KEPT_BLOCKS, FinalState, Htlc, Invoice, InvoiceState, Settings, UNCONFIRMED_AFTER_BLOCKS, Verdict,
 };
 use super::ownership::OwnedInvoices;
 use super::receiving::competing_sets::CompetingSets;
 use super::receiving::deadlines::PinnedDeadlines;
+use super::requests::RequestsByHolder;
 use super::shared::CopyOnWrite;
 use super::state::StateSinceLevel1;
 use crate::mutant::{Mutant, planted};
@@ -59,8 +59,7 @@ pub(super) struct StateIndexes {
     pub(super) ended: BTreeSet<(NodePubkey, SessionId, CircuitKey)>,
     /// HTLCs that LND settled without a settle decision.
     pub(super) unexpected: BTreeSet<CircuitKey>,
-    /// Deduplicated client requests, oldest first.
-    pub(super) requests: BTreeSet<(LogTimeMs, RequestId)>,
+    pub(super) requests: RequestsByHolder,
     /// The median of the front nodes' recent, plausible block heights.
     pub(super) median: Option<BlockHeight>,
     /// The lowest of the front nodes' recent, plausible block heights.
@@ -70,7 +69,7 @@ pub(super) struct StateIndexes {
 }
 
 impl StateIndexes {
-    /// Builds all indexes from the records, except for the heights and competing sets (see `State::rebuild_index`).
+    /// Builds all indexes from the records, except those that `State::rebuild_index` adds.
     pub(super) fn of(core: &StateSinceLevel1, deadlines: &PinnedDeadlines) -> Self {
         let mut index = Self::default();
         for invoice in core.invoices.values() {
@@ -79,7 +78,6 @@ impl StateIndexes {
         for htlc in core.htlcs.values() {
             index.add_htlc(htlc, deadlines.of(htlc, &core.settings));
         }
-        index.requests = core.requests.iter().map(|(id, (time_ms, _))| (*time_ms, *id)).collect();
         index
     }
 
@@ -198,7 +196,7 @@ impl StateIndexes {
     }
 }
 
-/// Changes invoices, HTLCs and requests together with their index entries.
+/// Changes invoices and HTLCs together with their index entries.
 pub(super) struct RecordHandler<'a> {
     pub(super) core: &'a mut StateSinceLevel1,
     pub(super) index: &'a mut StateIndexes,

@@ -98,7 +98,7 @@ pub const CLOCK: u16 = 13;
 /// The feature level from which one application cannot use up what the others need: see [`super::shares`].
 pub const SHARES: u16 = 13;
 
-/// The feature level from which retention skips the records that it must keep: see `archiving`.
+/// The feature level from which retention skips the records that it must keep: see `pruning`.
 pub const RETENTION_SKIPS: u16 = 13;
 
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.

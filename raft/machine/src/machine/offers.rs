@@ -145,7 +145,20 @@ impl OfferBook {
         Ok(Reply::Done)
     }
 
-    fn make_room(&mut self, owner: Option<ApplicationId>, now_ms: LogTimeMs) -> Result<(), Rejection> {
+    /// Returns the reply to adding an offer that exists already, or that exceeds a limit.
+    pub(super) fn reply_without_effect(&self, record: &OfferRecord, now_ms: LogTimeMs) -> Option<Reply> {
+        if self.with_nonce(record.owner, &record.nonce).is_some() {
+            return Some(Reply::Done);
+        }
+        self.evictable(record.owner, now_ms).err().map(Reply::Rejected)
+    }
+
+    /// Returns the offer that must give way to a new one, if a limit is reached.
+    fn evictable(
+        &self,
+        owner: Option<ApplicationId>,
+        now_ms: LogTimeMs,
+    ) -> Result<Option<&StoredOffer>, Rejection> {
         let is_inactive = |offer: &&StoredOffer| !offer.is_active(now_ms);
         let is_owner_full = owner.is_some() && self.owned_by(owner).count() >= OFFERS_PER_APPLICATION_MAX;
         let (oldest, holder, limit) = if is_owner_full {
@@ -153,11 +166,15 @@ impl OfferBook {
         } else if self.by_number.len() >= OFFERS_MAX {
             (self.all().find(is_inactive), "cluster", OFFERS_MAX)
         } else {
-            return Ok(());
+            return Ok(None);
         };
-        let Some(StoredOffer { number, record, .. }) = oldest.cloned() else {
-            let why = format!("the {holder} has reached its limit of {limit} active offers: disable some");
-            return Err(Rejection::LimitReached(why));
+        let why = || format!("the {holder} has reached its limit of {limit} active offers: disable some");
+        oldest.map(Some).ok_or_else(|| Rejection::LimitReached(why()))
+    }
+
+    fn make_room(&mut self, owner: Option<ApplicationId>, now_ms: LogTimeMs) -> Result<(), Rejection> {
+        let Some(StoredOffer { number, record, .. }) = self.evictable(owner, now_ms)?.cloned() else {
+            return Ok(());
         };
         self.by_number.remove(&number);
         self.numbers.remove(&record.id);

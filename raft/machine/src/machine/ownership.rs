@@ -57,6 +57,11 @@ pub(super) struct OwnedInvoices {
 }
 
 impl OwnedInvoices {
+    /// Other canceled invoices leave memory at once, so they do not distort the count.
+    pub(super) fn tombstones(&self, owner: ApplicationId) -> u64 {
+        self.counts.0.get(&(owner, InvoiceState::Canceled, true)).copied().unwrap_or(0)
+    }
+
     pub(super) fn insert(&mut self, invoice: &Invoice) {
         let Some(owner) = invoice.owner() else { return };
         self.counts.count(invoice);

@@ -224,10 +224,10 @@ impl State {
         self.resting.resting_count()
     }
 
-    /// Returns whether invoices are still waiting to be expired or archived, so that the leader should propose another
-    /// entry.
+    /// Returns whether invoices are still waiting to be expired, archived or pruned, so that the leader should propose
+    /// another entry.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
-        self.resting.has_backlog(self.core.time_ms)
+        self.resting.has_backlog(self.core.time_ms) || self.is_pruning_due()
     }
 }

@@ -16,14 +16,14 @@ pub(super) mod competing_sets;
 pub(super) mod deadlines;
 mod events;
 mod finals;
-mod invoices;
+pub(super) mod invoices;
 mod junk_parts;
 pub(super) mod offer;
 mod part_details;
 mod reconciliation;
 mod retention;
 pub(super) mod sets;
-mod settle;
+pub(super) mod settle;
 pub(super) mod settle_index;
 pub(super) mod timers;
 

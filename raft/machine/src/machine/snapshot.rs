@@ -108,6 +108,7 @@ impl State {
             (self.disk_space.is_empty(), encode(&self.disk_space)),
             (self.clock.is_empty(), encode(&self.clock)),
             (self.shares.is_empty(), encode(&self.shares)),
+            (self.pruning.is_empty(), encode(&self.pruning)),
         ];
         let empty = sections.iter().rev().take_while(|(is_empty, _)| *is_empty).count();
         for (_, section) in sections.iter().rev().skip(empty).rev() {
@@ -143,6 +144,7 @@ impl State {
             disk_space: self.disk_space.clone(),
             clock: self.clock.clone(),
             shares: self.shares.clone(),
+            pruning: self.pruning,
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         }
@@ -219,6 +221,7 @@ impl State {
             disk_space: later.decode(level::DISK_SPACE)?,
             clock: later.decode(level::CLOCK)?,
             shares: later.decode(level::SHARES)?,
+            pruning: later.decode(level::RETENTION_SKIPS)?,
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         };
@@ -232,6 +235,7 @@ impl State {
     /// Rebuilds the indexes and the derived heights from the records.
     pub(super) fn rebuild_index(&mut self) {
         self.index = StateIndexes::of(&self.core, &self.deadlines);
+        self.index.requests = self.requests_by_holder();
         self.index.competing = self.competing.sets.iter().map(|(id, set)| (set.started_at_ms, *id)).collect();
         self.index.refresh_heights(&mut self.core, &self.extended);
     }

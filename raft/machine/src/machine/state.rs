@@ -23,6 +23,7 @@ use super::model::{
 use super::offers::OfferBook;
 use super::ownership::Ownership;
 use super::parts::Part;
+use super::pruning::PruningProgress;
 use super::raised_indexes::RaisedIndexes;
 use super::receiving::channel_share::ChannelSlots;
 use super::receiving::competing_sets::CompetingSets;
@@ -100,6 +101,8 @@ pub struct State {
     pub(super) clock: ClockState,
     /// What each application uses of the shared resources, from feature level 13 on.
     pub(super) shares: Shares,
+    /// The progress of retention, from feature level 13 on.
+    pub(super) pruning: PruningProgress,
     pub(super) index: StateIndexes,
     /// The archived records loaded for the current entry. Empty between entries.
     pub(super) recalled: LoadedRecords,

@@ -4,8 +4,7 @@
 //! Most invoices are never paid, so the entry that adds an invoice also archives it, with its texts and secrets. The
 //! state keeps only its expiry, `add_index` and record number ([`UnpaidIndex`]), about 24 bytes. An entry that delivers an
 //! HTLC for the invoice, cancels it or expires it first loads it back into memory, so all rules treat it like any other
-//! invoice. It then stays in memory until it is finished. Each invoice therefore has at most one open record and one
-//! final record.
+//! invoice. It then stays in memory until it is finished. Its open records therefore precede its final ones.
 //!
 //! Invoices that were already open when the feature level was raised are archived gradually.
 
@@ -71,6 +70,12 @@ impl UnpaidIndex {
 
     pub(super) fn resting_count(&self) -> u64 {
         u64::try_from(self.places.len).unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn is_resting(&self, invoice: &Invoice) -> bool {
+        let key = (invoice.terms.expires_at_ms, invoice.add_index);
+        let piece = self.places.pieces.range(..=key).next_back();
+        piece.is_some_and(|(_, piece)| piece.binary_search_by_key(&key, ArchiveLocation::key).is_ok())
     }
 
     pub(super) fn has_backlog(&self, time_ms: LogTimeMs) -> bool {
@@ -253,15 +258,6 @@ impl ArchiveHandler<'_> {
         }
     }
 
-    /// Moves the record's invoice into memory if it is currently archived as unpaid.
-    pub(super) fn wake_recorded(&mut self, record: &ArchiveRecord) {
-        if let ArchiveRecord::Invoice(archived) = record
-            && archived.invoice.state == InvoiceState::Open
-        {
-            self.wake(archived.invoice.clone());
-        }
-    }
-
     /// Archives open invoices without HTLCs: those that this entry added, and a batch of those that predate feature
     /// level 5.
     pub(super) fn rest(&mut self) {
@@ -279,7 +275,7 @@ impl ArchiveHandler<'_> {
         self.resting.sweep = next.last().map(|(hash, _)| ArchivingProgress { after: Some(*hash), until });
     }
 
-    fn rest_one(&mut self, hash: &PaymentHash) {
+    pub(super) fn rest_one(&mut self, hash: &PaymentHash) {
         let rests = |invoice: &Invoice| invoice.state == InvoiceState::Open && invoice.set.is_none();
         if !self.records.core.invoice(hash).is_some_and(rests) {
             return;

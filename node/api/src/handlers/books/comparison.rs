@@ -214,7 +214,10 @@ fn may_be_pruned(cell: &StateCell, invoice: &Invoice) -> Result<bool, ArchiveUnr
         return Ok(true);
     }
     // The retention period may have been shorter before.
-    let tip = cell.read(|state| *state.archive_tip());
+    let (tip, pruned_until_ms) = cell.read(|state| (*state.archive_tip(), state.pruned_until_ms()));
+    if changed_ms <= pruned_until_ms {
+        return Ok(true);
+    }
     let oldest = cell.archive().invoices(&tip, InvoiceOrder::Settled, 1..=u64::MAX, false, 1)?;
     Ok(oldest.first().is_none_or(|oldest| changed_ms <= oldest.invoice.finalized_at_ms))
 }

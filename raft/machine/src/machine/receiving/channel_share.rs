@@ -3,11 +3,15 @@
 //! A part that completes its set is exempt. When the share is full, a new part displaces the least funded set. Sets are
 //! ranked by their smallest part on the channel, not by their sum: to displace a part, an attacker must then fill the
 //! whole share with parts of at least half its amount.
+//!
+//! From feature level 13 on, the HTLCs that one of several applications holds also leave slots for the others.
 
 use super::competing_sets::Arrival;
 use super::{ReceivingHandler, SetView};
 use crate::machine::command::HtlcOffer;
-use crate::machine::model::{Htlc, InvoiceState};
+use crate::machine::level;
+use crate::machine::model::{Htlc, Invoice, InvoiceState};
+use crate::machine::shares::is_within_share;
 use crate::types::{CircuitKey, Msat, NodePubkey};
 use std::collections::BTreeMap;
 
@@ -22,10 +26,14 @@ pub(in crate::machine) type ChannelSlots = BTreeMap<(NodePubkey, u64), u16>;
 
 impl<'a> SetView<'a> {
     pub(in crate::machine) fn is_share_full(&self, node: NodePubkey, chan_id: u64) -> bool {
-        let slots = self.slots.get(&(node, chan_id)).copied().unwrap_or(CHANNEL_SLOTS_MAX);
-        let share = (u32::from(slots).min(self.core.settings.held_per_channel_max) / 2).max(1);
+        let share = (self.usable_slots(node, chan_id) / 2).max(1);
         self.held_on_channel(&node, chan_id) >= share
             && u32::try_from(self.incomplete_parts(node, chan_id).count()).is_ok_and(|parts| parts >= share)
+    }
+
+    fn usable_slots(&self, node: NodePubkey, chan_id: u64) -> u32 {
+        let slots = self.slots.get(&(node, chan_id)).copied().unwrap_or(CHANNEL_SLOTS_MAX);
+        u32::from(slots).min(self.core.settings.held_per_channel_max)
     }
 
     fn incomplete_parts(
@@ -42,6 +50,25 @@ impl<'a> SetView<'a> {
 }
 
 impl ReceivingHandler<'_> {
+    /// Returns whether the invoice's owner already holds its share of the channel's slots.
+    pub(super) fn exceeds_own_slots(&self, key: &CircuitKey, invoice: &Invoice, completes: bool) -> bool {
+        let held = self.sets().held_on_channel(&key.node, key.chan_id).into();
+        let slots = self.sets().usable_slots(key.node, key.chan_id).into();
+        // A payment that settles at once holds nothing.
+        let may_wait = !completes || invoice.needs_preimage() || !self.core.settings.auto_settle;
+        let Some(owner) = invoice.owner().filter(|_| may_wait && !is_within_share(held, held, slots)) else {
+            return false;
+        };
+        if self.extended.feature_level() < level::SHARES || !self.applications.has_others(owner) {
+            return false;
+        }
+        let keys = CircuitKey { htlc_id: 0, ..*key }..=CircuitKey { htlc_id: u64::MAX, ..*key };
+        let undecided = self.competing.arrivals.range(keys).filter_map(|(key, _)| self.core.htlcs.get(key));
+        let own =
+            undecided.filter(|htlc| self.core.invoice(&htlc.hash).and_then(Invoice::owner) == Some(owner));
+        !is_within_share(u64::try_from(own.count()).unwrap_or(u64::MAX), held, slots)
+    }
+
     /// Frees a slot of the channel's share for a part that leaves its set incomplete. Returns `false` if all parts that
     /// could be failed back are funded at least as well.
     pub(super) fn make_room(&mut self, node: NodePubkey, offer: &HtlcOffer) -> bool {

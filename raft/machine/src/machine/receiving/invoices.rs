@@ -3,8 +3,9 @@
 //! A payment hash can be used only once. A stateless invoice is created by its first HTLC. Canceling it before then
 //! leaves a *tombstone*, a CANCELED record without an `add_index`, so that no later HTLC can pay it.
 
-use super::ReceivingHandler;
 use super::sets::SetFailure;
+use super::{ReceivingHandler, SetView};
+use crate::machine::applications::Application;
 use crate::machine::command::{CancelScope, HtlcOffer, NewInvoice};
 use crate::machine::level;
 use crate::machine::model::{DetailsCause, EventKind, Invoice, InvoiceKind, InvoiceState, InvoiceTerms};
@@ -44,13 +45,10 @@ impl ReceivingHandler<'_> {
     /// Checks that the invoice's owner, if it has one, exists and is below its limit.
     fn check_owner(&self, new: &NewInvoice) -> Result<(), Rejection> {
         let Some(owner) = new.terms.owner(&new.secret) else { return Ok(()) };
-        let open = self.ownership.open_stored(&self.index.owned, owner);
-        match self.applications.active(owner)?.settings.open_invoices_max {
-            Some(most) if open >= most => Err(Rejection::LimitReached(format!(
-                "the application has reached its limit of {most} open invoices: cancel some, or let them expire"
-            ))),
-            _ => Ok(()),
-        }
+        check_open_limit(
+            self.applications.active(owner)?,
+            self.ownership.open_stored(&self.index.owned, owner),
+        )
     }
 
     /// Creates the record of a stateless invoice, or of a hold invoice that a restore lost, from its first HTLC.
@@ -91,44 +89,17 @@ impl ReceivingHandler<'_> {
     }
 
     pub(in crate::machine) fn cancel_invoice(&mut self, hash: PaymentHash, scope: &CancelScope) -> Reply {
-        if self.index.sets.contains(&hash) && self.sets().awaits_ends(&hash) {
-            return invalid(
-                "HTLCs are in doubt after a restoration: cancel when LND has said how they ended",
-            );
+        if let Some(reply) = cancel_without_effect(self.sets(), hash, scope, self.known_invoice(&hash)) {
+            return reply;
         }
-        match (scope, self.known_invoice(&hash)) {
-            (CancelScope::Unseen { terms, secret }, None) => self.insert_tombstone(hash, *terms, secret),
-            (_, None) => Reply::Rejected(Rejection::UnknownInvoice(hash)),
-            // Another client can use the hash of a stateless invoice for a hold invoice.
-            (CancelScope::Unseen { terms, secret }, Some(invoice))
-                if self.extended.feature_level() >= level::APPLICATIONS
-                    && !Scope::of(terms.owner(secret)).includes(invoice.owner()) =>
-            {
-                Reply::Rejected(Rejection::UnknownInvoice(hash))
+        match scope {
+            CancelScope::Set(_) => self.fail_set(hash, SetFailure::Details(DetailsCause::Canceled)),
+            CancelScope::Unseen { terms, secret } if self.known_invoice(&hash).is_none() => {
+                self.insert_tombstone(hash, *terms, secret);
             }
-            (CancelScope::Set(set_id), Some(invoice)) => {
-                if let Some(rejection) = set_refusal(invoice, *set_id) {
-                    return Reply::Rejected(rejection);
-                }
-                self.fail_set(hash, SetFailure::Details(DetailsCause::Canceled));
-                Reply::Done
-            }
-            (CancelScope::Invoice | CancelScope::Unseen { .. }, Some(invoice)) => match invoice.state {
-                InvoiceState::Canceled => Reply::Done,
-                InvoiceState::Settling if planted(Mutant::CancelAfterDecision) => {
-                    self.cancel_undecided(hash);
-                    Reply::Done
-                }
-                InvoiceState::Open | InvoiceState::Accepted => {
-                    self.cancel_undecided(hash);
-                    Reply::Done
-                }
-                state @ (InvoiceState::Settling
-                | InvoiceState::Settled
-                | InvoiceState::Partial
-                | InvoiceState::Expired) => Reply::Rejected(Rejection::WrongState(state)),
-            },
+            CancelScope::Invoice | CancelScope::Unseen { .. } => self.cancel_undecided(hash),
         }
+        Reply::Done
     }
 
     fn cancel_undecided(&mut self, hash: PaymentHash) {
@@ -144,20 +115,61 @@ impl ReceivingHandler<'_> {
     }
 
     /// Stores a tombstone for a stateless invoice that has received no HTLC.
-    fn insert_tombstone(&mut self, hash: PaymentHash, terms: InvoiceTerms, secret: &PaymentSecret) -> Reply {
-        if terms.kind != InvoiceKind::Stateless {
-            return Reply::Rejected(Rejection::UnknownInvoice(hash));
-        }
-        if self.core.time_ms >= terms.expires_at_ms {
-            return Reply::Rejected(Rejection::WrongState(InvoiceState::Expired));
-        }
+    fn insert_tombstone(&mut self, hash: PaymentHash, terms: InvoiceTerms, secret: &PaymentSecret) {
         let mut invoice = self.blank_invoice(hash, secret.clone(), terms);
         invoice.state = InvoiceState::Canceled;
         invoice.finalized_at_ms = self.core.time_ms;
         self.records().insert_invoice(invoice);
         self.emit(hash, EventKind::Canceled);
-        Reply::Done
     }
+}
+
+/// Checks the operator's limit for an application that has `open` stored invoices.
+pub(in crate::machine) fn check_open_limit(owner: &Application, open: u64) -> Result<(), Rejection> {
+    match owner.settings.open_invoices_max {
+        Some(most) if open >= most => Err(Rejection::LimitReached(format!(
+            "the application has reached its limit of {most} open invoices: cancel some, or let them expire"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the reply to a cancel request that changes nothing, or `None` if the request takes effect.
+pub(in crate::machine) fn cancel_without_effect(
+    sets: SetView<'_>,
+    hash: PaymentHash,
+    scope: &CancelScope,
+    invoice: Option<&Invoice>,
+) -> Option<Reply> {
+    if sets.index.sets.contains(&hash) && sets.awaits_ends(&hash) {
+        return Some(invalid(
+            "HTLCs are in doubt after a restoration: cancel when LND has said how they ended",
+        ));
+    }
+    let rejection = match (scope, invoice) {
+        (CancelScope::Unseen { terms, .. }, None) if terms.kind == InvoiceKind::Stateless => {
+            (sets.core.time_ms >= terms.expires_at_ms).then_some(Rejection::WrongState(InvoiceState::Expired))
+        }
+        (_, None) => Some(Rejection::UnknownInvoice(hash)),
+        // Another client can use the hash of a stateless invoice for a hold invoice.
+        (CancelScope::Unseen { terms, secret }, Some(invoice))
+            if sets.extended.feature_level() >= level::APPLICATIONS
+                && !Scope::of(terms.owner(secret)).includes(invoice.owner()) =>
+        {
+            Some(Rejection::UnknownInvoice(hash))
+        }
+        (CancelScope::Set(set_id), Some(invoice)) => set_refusal(invoice, *set_id),
+        (CancelScope::Invoice | CancelScope::Unseen { .. }, Some(invoice)) => match invoice.state {
+            InvoiceState::Canceled => return Some(Reply::Done),
+            InvoiceState::Settling if planted(Mutant::CancelAfterDecision) => None,
+            InvoiceState::Open | InvoiceState::Accepted => None,
+            state @ (InvoiceState::Settling
+            | InvoiceState::Settled
+            | InvoiceState::Partial
+            | InvoiceState::Expired) => Some(Rejection::WrongState(state)),
+        },
+    };
+    rejection.map(Reply::Rejected)
 }
 
 /// Returns the reason, if any, why the invoice's set cannot be canceled. Only a complete set can match `set_id`,

@@ -167,11 +167,14 @@ impl ReceivingHandler<'_> {
         {
             return Err(OfferRejection::Temporary(TemporaryCause::GateClosed));
         }
+        let completes = plan.as_ref().is_some_and(|plan| plan.completes);
         let held = self.index.held.get(&(key.node, key.chan_id)).copied().unwrap_or(0);
-        if held >= self.core.settings.held_per_channel_max {
+        if held >= self.core.settings.held_per_channel_max
+            || (!in_doubt && self.exceeds_own_slots(&key, invoice, completes))
+        {
             return Err(OfferRejection::Temporary(TemporaryCause::ChannelFull));
         }
-        let Some(JoinPlan { released, completes }) = plan else { return Ok(()) };
+        let Some(JoinPlan { released, .. }) = plan else { return Ok(()) };
         if !released.is_empty() {
             self.release_parts(offer.hash, offer.total_msat, &released);
         }

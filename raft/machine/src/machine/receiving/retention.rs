@@ -8,40 +8,14 @@
 //! * A settle decision is never pruned here. It moves to the archive with its finished invoice: see `archiving`. An
 //!   HTLC that LND settled without a decision is kept forever.
 //! * A tombstone is pruned one hour after its invoice expires. From then on, the expiry alone rejects HTLCs.
-//! * A client request is pruned after one day. If there are too many, the oldest are pruned earlier.
 
 use super::ReceivingHandler;
 use super::timers::{highest_key, lowest_key};
-use crate::machine::command::RequestId;
 use crate::machine::index::RecordHandler;
-use crate::machine::reply::Reply;
-use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, SessionId};
+use crate::types::{BlockHeight, CircuitKey, NodePubkey, SessionId};
 use std::collections::BTreeSet;
 
-/// How long the reply to a client request is kept to deduplicate retries.
-const REQUEST_KEPT_MS: LogTimeMs = 86_400_000;
-
-const REQUESTS_KEPT_MAX: usize = 65_536;
-
 impl RecordHandler<'_> {
-    /// Stores the reply to a request, to deduplicate retries.
-    pub(in crate::machine) fn keep_request(&mut self, id: RequestId, reply: Reply) {
-        let time_ms = self.core.time_ms;
-        self.core.requests.insert(id, (time_ms, reply));
-        self.index.requests.insert((time_ms, id));
-    }
-
-    fn forget_requests(&mut self) {
-        let oldest_ms = self.core.time_ms.saturating_sub(REQUEST_KEPT_MS);
-        while let Some((time_ms, id)) = self.index.requests.first().copied() {
-            if time_ms >= oldest_ms && self.index.requests.len() <= REQUESTS_KEPT_MAX {
-                break;
-            }
-            self.index.requests.pop_first();
-            self.core.requests.remove(&id);
-        }
-    }
-
     fn forget_tombstones(&mut self) {
         while let Some((end_ms, hash)) = self.index.tombstones.first().copied() {
             if end_ms > self.core.time_ms {
@@ -67,7 +41,6 @@ impl ReceivingHandler<'_> {
     /// Prunes records that are no longer needed, and marks HTLCs whose outcome can no longer be determined as
     /// UNCONFIRMED.
     pub(in crate::machine) fn forget(&mut self) {
-        self.records().forget_requests();
         self.records().forget_tombstones();
         let nodes: Vec<_> = self.core.front_nodes.keys().copied().collect();
         for node in nodes {

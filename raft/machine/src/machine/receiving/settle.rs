@@ -71,8 +71,8 @@ impl ReceivingHandler<'_> {
         let Some(invoice) = self.known_invoice(&hash) else {
             return Reply::Rejected(Rejection::UnknownInvoice(hash));
         };
-        if let Some(rejection) = refusal(invoice, set_id, preimage) {
-            return Reply::Rejected(rejection);
+        if let Some(reply) = settle_without_effect(invoice, set_id, preimage) {
+            return reply;
         }
         if invoice.state.is_decided() {
             let decision_index = invoice.decision_index;
@@ -114,6 +114,18 @@ impl ReceivingHandler<'_> {
             }
         }
     }
+}
+
+/// Returns the reply to a settle request that is invalid, or that repeats the decision and brings no missing preimage.
+pub(in crate::machine) fn settle_without_effect(
+    invoice: &Invoice,
+    set_id: Option<SetId>,
+    preimage: Option<&Preimage>,
+) -> Option<Reply> {
+    let lacks_preimage = invoice.terms.kind == InvoiceKind::Hold && invoice.preimage.is_none();
+    let decided = Reply::Settle(SettleReply::Decided { decision_index: invoice.decision_index });
+    let repeated = (invoice.state.is_decided() && !lacks_preimage).then_some(decided);
+    refusal(invoice, set_id, preimage).map(Reply::Rejected).or(repeated)
 }
 
 /// Returns why the settle request is invalid, regardless of the settlement preconditions.

@@ -5,8 +5,8 @@ use super::{
     EVENTS, HASHES, HTLCS, HashKey, HtlcKey, NUMBERS, OwnedKey, StoreError, StoreReader, StoredRecord,
     digest_of, hash_key, key_of, owned_table, tag,
 };
+use crate::archive::RecordKeys;
 use crate::archive::keys::OwnedKeys;
-use crate::archive::{InvoiceOrder, RecordKeys};
 use redb::{ReadOnlyTable, ReadTransaction};
 use std::ops::Range;
 
@@ -78,18 +78,15 @@ impl IndexTables {
         for htlc in &keys.htlcs {
             self.htlcs.get(&key_of(htlc, number))?.ok_or_else(|| lost(number, "an HTLC"))?;
         }
-        // A pruned payment has a later record, which takes over its index entries.
-        let is_it = |order: InvoiceOrder, found: u64| {
-            found == number || (order == InvoiceOrder::Payments && found > number)
-        };
+        // Retention appends some records again, and the later one takes over the index entries.
         for (order, value) in keys.numbers {
             let found = self.numbers.get((tag(order), value))?.map(|found| found.value());
-            found.filter(|found| is_it(order, *found)).ok_or_else(|| lost(number, "an invoice index"))?;
+            found.filter(|found| *found >= number).ok_or_else(|| lost(number, "an invoice index"))?;
         }
         for (owner, order, value) in owned.numbers {
             let table = self.owned.as_ref().ok_or_else(|| lost(number, "its owner"))?;
             let found = table.get((owner.get(), tag(order), value))?.map(|found| found.value());
-            found.filter(|found| is_it(order, *found)).ok_or_else(|| lost(number, "its owner"))?;
+            found.filter(|found| *found >= number).ok_or_else(|| lost(number, "its owner"))?;
         }
         if let Some(first) = keys.first_event {
             let found = self.events.get(first)?.map(|found| found.value());

@@ -1,0 +1,225 @@
+//! Prunes the archive from its start, if a retention period is set.
+//!
+//! * A record is pruned once the period has passed. An invoice must also have expired, and so must its HTLCs, because a
+//!   replayed HTLC must find its recorded decision.
+//! * From feature level 13 on, an invoice that must stay longer is appended again, so that it does not keep the records
+//!   behind it. Each record moves at most once per retention period.
+//! * A pruned outgoing payment that succeeded is appended again, without its details.
+
+use super::archive::{ArchiveLookup, ArchiveRecord, ArchiveUnreadable, ArchivedInvoice};
+use super::archiving::ArchiveHandler;
+use super::command::{Command, Envelope};
+use super::heights::HeightView;
+use super::index::TOMBSTONE_SLACK_MS;
+use super::level;
+use super::model::InvoiceState;
+use super::reply::{Reply, invalid};
+use super::sending::{Outcome, OutgoingPayment, PaymentEnd, PaymentOrder};
+use super::state::State;
+use crate::types::LogTimeMs;
+use serde::{Deserialize, Serialize};
+
+/// The maximum number of records that one tick prunes.
+const FORGOTTEN_PER_TICK_MAX: usize = 256;
+
+/// The minimum retention period: one hour.
+const KEEP_FINISHED_MIN_MS: LogTimeMs = 3_600_000;
+
+/// The interval at which the leader proposes a tick for pruning, even if it is busy.
+const PRUNE_EVERY_MS: LogTimeMs = 10_000;
+
+/// The snapshot section of pruning, from feature level 13 on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PruningProgress {
+    /// The end of the archive when the current pass started. The records that the pass has moved come after it.
+    pass_end: u64,
+    pass_started_ms: LogTimeMs,
+    /// When the next tick is due.
+    due_ms: LogTimeMs,
+    /// The latest time at which a pruned invoice had finished.
+    pruned_until_ms: LogTimeMs,
+}
+
+impl PruningProgress {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns whether a record may move to `end`, and starts a new pass if needed. Waiting delays no other record,
+    /// because those after the current pass were archived less than a retention period ago.
+    fn may_move(&mut self, number: u64, end: u64, (now_ms, keep_ms): (LogTimeMs, LogTimeMs)) -> bool {
+        if number >= self.pass_end {
+            if now_ms < self.pass_started_ms.saturating_add(keep_ms) {
+                return false;
+            }
+            (self.pass_end, self.pass_started_ms) = (end, now_ms);
+        }
+        true
+    }
+}
+
+/// What retention does with the first record of the archive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Disposal {
+    Wait,
+    Prune,
+    Move,
+}
+
+impl ArchiveHandler<'_> {
+    pub(super) fn set_retention(&mut self, keep_finished_ms: Option<LogTimeMs>) -> Reply {
+        if keep_finished_ms.is_some_and(|keep_ms| keep_ms < KEEP_FINISHED_MIN_MS) {
+            return invalid("finished invoices must be kept for an hour at least");
+        }
+        self.extended.keep_finished_ms = keep_finished_ms;
+        Reply::Done
+    }
+
+    /// Prunes the oldest archive records whose retention period has passed. Runs before a tick is applied.
+    pub(super) fn forget_archived(
+        &mut self,
+        entry: &Envelope,
+        archive: &dyn ArchiveLookup,
+    ) -> Result<(), ArchiveUnreadable> {
+        let (Command::Tick, Some(keep_ms)) = (&entry.command, self.extended.keep_finished_ms) else {
+            return Ok(());
+        };
+        let now_ms = self.records.core.time_ms;
+        // An unreadable record must leave the state unchanged, so nothing changes until all have been read.
+        let (mut tip, mut progress) = (self.extended.archive, *self.pruning);
+        let mut taken = Vec::<(ArchiveRecord, Disposal)>::new();
+        while tip.first < tip.next {
+            let (record, hash_after) = archive.record(tip.first)?;
+            let follows_moved = taken.last().is_some_and(|(_, disposal)| *disposal == Disposal::Move);
+            let disposal = match self.disposal(&record, keep_ms) {
+                _ if follows_moved && matches!(record, ArchiveRecord::Parts { .. }) => Disposal::Move,
+                _ if taken.len() >= FORGOTTEN_PER_TICK_MAX => break,
+                Disposal::Move if !progress.may_move(tip.first, tip.next, (now_ms, keep_ms)) => break,
+                Disposal::Wait => break,
+                disposal => disposal,
+            };
+            (tip.first, tip.first_hash) = (tip.first.saturating_add(1), hash_after);
+            taken.push((record, disposal));
+        }
+        self.extended.archive = tip;
+        if self.skips_records() {
+            let pause_ms = if taken.len() >= FORGOTTEN_PER_TICK_MAX { 0 } else { PRUNE_EVERY_MS };
+            let due_ms = now_ms.max(entry.time_ms).saturating_add(pause_ms);
+            *self.pruning = PruningProgress { due_ms, ..progress };
+        }
+        for (record, disposal) in taken {
+            match record {
+                ArchiveRecord::Invoice(archived) if archived.invoice.state == InvoiceState::Open => {
+                    let hash = archived.invoice.hash;
+                    self.wake(archived.invoice);
+                    if disposal == Disposal::Move {
+                        self.rest_one(&hash);
+                    }
+                }
+                record if disposal == Disposal::Move => self.extended.archive.push_record(self.step, record),
+                record => self.forget_record(record),
+            }
+        }
+        Ok(())
+    }
+
+    fn skips_records(&self) -> bool {
+        self.extended.feature_level() >= level::RETENTION_SKIPS
+    }
+
+    fn disposal(&self, record: &ArchiveRecord, keep_ms: LogTimeMs) -> Disposal {
+        let now_ms = self.records.core.time_ms;
+        let since_ms = match record {
+            ArchiveRecord::Events(events) => events.last().map(|event| event.time_ms),
+            // These belong to a preceding record, which has just been pruned.
+            ArchiveRecord::Parts { .. } | ArchiveRecord::OwnedEvents { .. } => None,
+            ArchiveRecord::Payment(payment) | ArchiveRecord::RefusedPayment(payment) => {
+                payment.end.as_ref().map(|end| end.archived_at_ms)
+            }
+            ArchiveRecord::Invoice(archived) if archived.invoice.state == InvoiceState::Open => {
+                Some(archived.invoice.created_at_ms)
+            }
+            ArchiveRecord::Invoice(archived) => Some(archived.invoice.finalized_at_ms),
+        };
+        if since_ms.is_some_and(|since_ms| since_ms.saturating_add(keep_ms) > now_ms) {
+            return Disposal::Wait;
+        }
+        let ArchiveRecord::Invoice(archived) = record else { return Disposal::Prune };
+        if archived.invoice.state == InvoiceState::Open {
+            // The record is outdated unless the invoice is still unpaid. Below level 13, it then returns to memory.
+            let moves = self.skips_records() && self.resting.is_resting(&archived.invoice);
+            return if moves { Disposal::Move } else { Disposal::Prune };
+        }
+        match (self.has_expired(archived), self.skips_records()) {
+            (true, _) => Disposal::Prune,
+            (false, true) => Disposal::Move,
+            (false, false) => Disposal::Wait,
+        }
+    }
+
+    /// Returns whether a finished invoice and its HTLCs are past their expiry.
+    fn has_expired(&self, archived: &ArchivedInvoice) -> bool {
+        let payable_ms = archived.invoice.terms.expires_at_ms.saturating_add(TOMBSTONE_SLACK_MS);
+        let heights = HeightView::of(self.records.core, self.extended, self.records.index);
+        // A removed front node no longer reports heights or replays HTLCs.
+        let past_expiry = archived.htlcs.iter().all(|htlc| {
+            heights.nodes.front_node(&htlc.key.node).is_none()
+                || heights.lowest_fresh_height().is_some_and(|height| height > htlc.incoming_expiry)
+        });
+        payable_ms <= self.records.core.time_ms && past_expiry
+    }
+
+    /// Updates the state for a pruned record, which is not an unpaid invoice.
+    fn forget_record(&mut self, record: ArchiveRecord) {
+        self.ownership.note_pruned(&record);
+        match record {
+            ArchiveRecord::Invoice(archived) => {
+                let invoice = archived.invoice;
+                if self.deleted.remove(&invoice.hash) {
+                    self.shares.count_deleted(invoice.owner(), -1);
+                }
+                let counts = &mut self.extended.archived_counts;
+                match counts.get(&invoice.state).map_or(0, |count| count.saturating_sub(1)) {
+                    0 => counts.remove(&invoice.state),
+                    count => counts.insert(invoice.state, count),
+                };
+                if self.skips_records() {
+                    self.pruning.pruned_until_ms = self.pruning.pruned_until_ms.max(invoice.finalized_at_ms);
+                }
+            }
+            ArchiveRecord::Events(events) => {
+                events.last().into_iter().for_each(|last| self.recovery.note_pruned_event(last.sequence));
+            }
+            ArchiveRecord::Payment(payment) => self.keep_paid_hash(*payment),
+            ArchiveRecord::Parts { .. }
+            | ArchiveRecord::OwnedEvents { .. }
+            | ArchiveRecord::RefusedPayment(_) => {}
+        }
+    }
+
+    /// Appends a pruned payment to the archive again if it succeeded, without its payment request and routes. The
+    /// cluster never forgets a paid hash, because it would otherwise pay it again or report it as unknown.
+    fn keep_paid_hash(&mut self, mut payment: OutgoingPayment) {
+        let Some(PaymentEnd { archived_at_ms, outcome: Outcome::Succeeded(success), .. }) = &mut payment.end
+        else {
+            return;
+        };
+        (*archived_at_ms, success.htlcs) = (self.records.core.time_ms, Vec::new());
+        payment.order = PaymentOrder::default();
+        self.extended.archive.push_record(self.step, ArchiveRecord::Payment(Box::new(payment)));
+    }
+}
+
+impl State {
+    pub(super) fn is_pruning_due(&self) -> bool {
+        self.feature_level() >= level::RETENTION_SKIPS
+            && self.extended.keep_finished_ms.is_some()
+            && self.pruning.due_ms <= self.core.time_ms
+    }
+
+    /// Returns the latest time at which a pruned invoice had finished. Only pruning from feature level 13 on counts.
+    #[must_use]
+    pub fn pruned_until_ms(&self) -> LogTimeMs {
+        self.pruning.pruned_until_ms
+    }
+}
