@@ -44,11 +44,12 @@ pub(crate) struct JsonClient {
 impl JsonClient {
     /// Returns a client of the first replica that sends the macaroon in this file.
     pub(crate) fn new(cluster: &Cluster, macaroon: &Path) -> Self {
-        let certificate = Certificate::from_pem(std::fs::read(&cluster.tls_cert).unwrap());
-        let tls = ClientTlsConfig::new().ca_certificate(certificate).domain_name("localhost");
-        let endpoint = Endpoint::from_shared(format!("https://{}", cluster.replicas[0].grpc)).unwrap();
-        let channel = endpoint.tls_config(tls).unwrap().connect_lazy();
-        Self { channel, credential: hex::encode(std::fs::read(macaroon).unwrap()) }
+        Self { channel: channel(cluster, 0), credential: hex::encode(std::fs::read(macaroon).unwrap()) }
+    }
+
+    /// Returns a client with the same credential and a new connection to this replica.
+    pub(crate) fn at_replica(&self, cluster: &Cluster, at: usize) -> Self {
+        Self { channel: channel(cluster, at), credential: self.credential.clone() }
     }
 
     /// Returns a client that sends the macaroon of an `ApplicationCredential`.
@@ -91,6 +92,13 @@ impl JsonClient {
         assert!(call.reaches(part).await, "{rpc} {request}: expected {part}, got {call}");
         call
     }
+}
+
+fn channel(cluster: &Cluster, at: usize) -> Channel {
+    let certificate = Certificate::from_pem(std::fs::read(&cluster.tls_cert).unwrap());
+    let tls = ClientTlsConfig::new().ca_certificate(certificate).domain_name("localhost");
+    let endpoint = Endpoint::from_shared(format!("https://{}", cluster.replicas[at].grpc)).unwrap();
+    endpoint.tls_config(tls).unwrap().connect_lazy()
 }
 
 /// What a call has returned so far.

@@ -1,0 +1,96 @@
+//! A rolling upgrade from 0.8.0, while an application receives and pays.
+
+use super::{SOME, end, follows, rises_to};
+use crate::applications::json_client::{JsonClient, text};
+use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments, wait_until};
+use mux_raft::machine::command::COMMAND_FORMAT;
+use mux_raft::types::Preimage;
+use mux_testbed::cluster::{Executable, StartOptions};
+use mux_testbed::lndsim::payee::ForeignInvoice;
+use mux_testbed::payer::PaymentPlan;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+const ADD_INVOICE: &str = "mux.v1.InvoiceService/AddInvoice";
+
+/// Alice's proxy is upgraded while the replicas are old, and Bob's after them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a directory with the muxd and demo of version 0.8.0 in MUX_TEST_PROGRAMS_0_8"]
+async fn the_previous_release_is_upgraded_under_payments_with_old_and_new_proxies() {
+    let old = PathBuf::from(std::env::var_os("MUX_TEST_PROGRAMS_0_8").expect("set MUX_TEST_PROGRAMS_0_8"));
+    let mut world = Box::pin(TestCluster::start(|options| {
+        options.start_as = StartOptions { binary: Some(old.join("muxd")), ..StartOptions::default() };
+        (options.lnd_proxies, options.paying_nodes) = (true, true);
+    }))
+    .await;
+    let installed = [ALICE, BOB].map(|lnd| world.cluster.dir().join(format!("installed-proxy-{lnd}")));
+    for (lnd, program) in world.cluster.lnds.iter_mut().zip(&installed) {
+        std::fs::copy(old.join("demo"), program).unwrap();
+        let proxy = lnd.proxy.as_mut().unwrap();
+        proxy.executable = Executable::at(program);
+        proxy.restart().await.unwrap();
+        proxy.wait_for_standby(SOON).await.unwrap();
+    }
+    let upgrade_proxy = async |world: &mut TestCluster, lnd: usize| {
+        std::fs::remove_file(&installed[lnd]).unwrap();
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_demo"), &installed[lnd]).unwrap();
+        world.cluster.lnds[lnd].proxy.as_mut().unwrap().hand_over(SOON).await.unwrap();
+    };
+    world.cluster.wait_ready(SOON).await.unwrap();
+    rises_to(&world, 12).await;
+    let shop = add_shop(&world).await;
+    let order = json!({ "amount_msat": 50_000, "idempotency_key": "order-1" });
+    let ordered = shop.call(ADD_INVOICE, order.clone()).await;
+    let preimage = Preimage([1; 32]);
+    let held = world.accept_hold(&preimage).await;
+    let load = BackgroundPayments::start(&world);
+    upgrade_proxy(&mut world, ALICE).await;
+
+    world.step("the replicas are upgraded while payments continue in both directions");
+    for at in 0..3 {
+        end(&mut world, at).await;
+        world.cluster.replicas[at].start_as = StartOptions::default();
+        world.cluster.restart_replica(at).unwrap();
+        follows(&mut world, &load, at).await;
+        for through in 0..3 {
+            receive_and_pay(&world, &shop.at_replica(&world.cluster, through), &order, &ordered).await;
+        }
+        if at == 0 {
+            let off = world.json(0, &["status"]).await["disabled_guarantees"].to_string();
+            assert!(off.contains("feature level 12"), "{off}");
+        }
+    }
+    rises_to(&world, COMMAND_FORMAT).await;
+    receive_and_pay(&world, &shop.at_replica(&world.cluster, 0), &order, &ordered).await;
+
+    world.step("the last proxy is upgraded, and the payments from before the upgrade complete");
+    upgrade_proxy(&mut world, BOB).await;
+    load.wait_for_more(SOME).await;
+    load.stop().await;
+    world.pay_settled(PaymentPlan::new("ordered", text(&ordered["payment_request"]), 1)).await;
+    world.settle_hold(&preimage, held).await;
+    world.check_ledger().await;
+}
+
+async fn add_shop(world: &TestCluster) -> JsonClient {
+    let (admin, dir) = (world.cluster.budget_admin_macaroon().unwrap(), world.cluster.dir());
+    let place = ["--macaroon", admin.to_str().unwrap(), "app", "add", "shop", "--dir", dir.to_str().unwrap()];
+    world.cli(0, &[&place[..], &["--per-payment", "1000sat", "--per-day", "10000sat"]].concat()).await;
+    JsonClient::new(&world.cluster, &dir.join("shop.macaroon"))
+}
+
+/// Also repeats `order`, whose idempotency key must still give the invoice `ordered`.
+async fn receive_and_pay(world: &TestCluster, shop: &JsonClient, order: &Value, ordered: &Value) {
+    assert_eq!(shop.call(ADD_INVOICE, order.clone()).await["hash"], ordered["hash"]);
+    let invoice = shop.call(ADD_INVOICE, json!({ "amount_msat": 50_000 })).await;
+    world.pay_settled(PaymentPlan::new("owned", text(&invoice["payment_request"]), 1)).await;
+    wait_until("the replica reaches its paying nodes", || async {
+        let status = shop.call("mux.v1.SendingService/GetSendingStatus", json!({})).await;
+        status["nodes"].as_array()?.iter().all(|node| node["connected"] == true).then_some(())
+    })
+    .await;
+    let payout = ForeignInvoice::fresh(100_000).encode();
+    let request = json!({ "payment_request": payout, "fee_limit_sat": 5, "no_inflight_updates": true });
+    let paid = shop.call("routerrpc.Router/SendPaymentV2", request).await;
+    assert_eq!(paid["status"], "SUCCEEDED", "{paid}");
+}
