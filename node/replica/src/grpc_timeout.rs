@@ -1,6 +1,24 @@
-//! Parses the `grpc-timeout` header.
+//! Reads and changes the `grpc-timeout` header.
 
+use http::HeaderMap;
 use std::time::Duration;
+
+const HEADER: &str = "grpc-timeout";
+
+/// Returns the timeout of a request, if it has one.
+pub fn timeout_of(headers: &HeaderMap) -> Option<Duration> {
+    parse_timeout(headers.get(HEADER)?.to_str().ok()?)
+}
+
+/// Subtracts the time for which a request has waited from its timeout, because handlers derive their deadline from it.
+pub fn shorten_timeout(headers: &mut HeaderMap, waited: Duration) {
+    // The value has at most eight digits.
+    let left_ms =
+        timeout_of(headers).map(|timeout| timeout.saturating_sub(waited).as_millis().min(99_999_999));
+    if let Some(value) = left_ms.and_then(|left_ms| format!("{left_ms}m").parse().ok()) {
+        headers.insert(HEADER, value);
+    }
+}
 
 /// Parses a header value, which has at most eight digits and a unit.
 pub fn parse_timeout(text: &str) -> Option<Duration> {

@@ -14,7 +14,7 @@ use super::admission::refuse;
 use super::methods::ErrorStyle;
 use super::revoked::is_revoked_in_log;
 use crate::audit::{CallRecord, RefusalLog};
-use crate::grpc_timeout::parse_timeout;
+use crate::grpc_timeout::{shorten_timeout, timeout_of};
 use crate::rpc;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
@@ -39,8 +39,6 @@ const OPTIONAL_WAIT: Duration = Duration::from_millis(500);
 
 /// For this long after its start, a replica without a leader assumes that the leader has not reconnected yet.
 const STARTUP: Duration = Duration::from_secs(3);
-
-const TIMEOUT_HEADER: &str = "grpc-timeout";
 
 /// A request extension: the root key of the macaroon that admitted the call.
 #[derive(Clone, Copy, Debug)]
@@ -145,8 +143,7 @@ pub async fn check_revocation(
     let arrived = Instant::now();
     let rpc = rpc::find(request.uri().path());
     let needs_quorum = rpc.is_none_or(|rpc| rpc.needs_quorum);
-    let budget = request.headers().get(TIMEOUT_HEADER).and_then(|value| parse_timeout(value.to_str().ok()?));
-    let limit = budget.map_or(Duration::MAX, |budget| budget / 4 * 3);
+    let limit = timeout_of(request.headers()).map_or(Duration::MAX, |budget| budget / 4 * 3);
     // An unknown key may be newer than the latest barrier, so only a new barrier can justify its refusal.
     let caught_up = if this.is_unknown(key) {
         this.confirm(limit).await
@@ -160,11 +157,7 @@ pub async fn check_revocation(
     if this.is_revoked(key) {
         return this.refuse(key, &call).into_http();
     }
-    // Handlers derive their deadline from this header, which has at most eight digits.
-    let left_ms = budget.map(|budget| budget.saturating_sub(arrived.elapsed()).as_millis().min(99_999_999));
-    if let Some(value) = left_ms.and_then(|left_ms| format!("{left_ms}m").parse().ok()) {
-        request.headers_mut().insert(TIMEOUT_HEADER, value);
-    }
+    shorten_timeout(request.headers_mut(), arrived.elapsed());
     if rpc.is_some_and(|rpc| rpc.is_long_lived) {
         return open_calls::until_revoked(this, key, call, next.run(request)).await;
     }
