@@ -32,7 +32,7 @@
 //!   (`ownership`): the indexes and totals of their records. [`ScopedState`] (`scoped`): what one of them sees.
 //! * `OfferBook` ([`offers`]): BOLT 12 offers.
 //! * `DiskSpace` ([`disk_space`]): the reserve of disk space. `Shares` ([`shares`]): the bounds on each application.
-//! * `ClockState` ([`clock`]): corrections of the time.
+//! * `Calendar` ([`clock`]): the corrections of dates.
 //! * `ApplicationData` (`clients`): macaroon root keys and deleted invoices. `WebhookRegistry` (`webhooks`,
 //!   `delivery_cursor`): webhooks and their delivery progress. `FirewallRules` (`firewall`): the proxies' rules.
 //!

@@ -63,6 +63,7 @@ impl Applications {
 
 /// Applies an [`ApplicationCommand`].
 pub(super) struct ApplicationHandler<'a> {
+    pub(super) date_ms: u64,
     pub(super) payment_sequence: u64,
     pub(super) core: &'a mut StateSinceLevel1,
     pub(super) applications: &'a mut Applications,
@@ -74,35 +75,34 @@ pub(super) struct ApplicationHandler<'a> {
 
 impl ApplicationHandler<'_> {
     pub(super) fn execute(&mut self, command: &ApplicationCommand) -> Reply {
-        let result =
-            match command {
-                ApplicationCommand::Add { id, name, settings } => self.add(*id, name, settings),
-                ApplicationCommand::Configure { id, settings } => self.configure(*id, settings),
-                ApplicationCommand::Remove { id } => self.remove(*id),
-                ApplicationCommand::SetBudget { id, limits } => self.set_budget(*id, *limits),
-                ApplicationCommand::PutRootKey(key) => self.put_root_key(key),
-                ApplicationCommand::PutAddress(address) => self.put_address(address),
-                ApplicationCommand::RemoveAddress { name } => self.remove_address(name),
-                ApplicationCommand::AddWebhook(webhook) => self.add_webhook(webhook),
-                ApplicationCommand::SetWebhookPayments { id, enabled } => {
-                    self.set_webhook_payments(*id, *enabled)
-                }
-                ApplicationCommand::NotePaymentDeliveries { id, told, dead } => {
-                    self.note_payment_deliveries(*id, told, dead)
-                }
-                ApplicationCommand::RemovePaymentDeadLetter { id, sequence } => {
-                    self.remove_payment_dead_letter(*id, *sequence)
-                }
-                ApplicationCommand::RaiseIndexes { add_index, settle_index, payment_index } => self
-                    .raised
-                    .raise(self.core, self.payment_sequence, [*add_index, *settle_index, *payment_index]),
-                ApplicationCommand::PutOffer(record) => {
-                    self.offers.put(self.applications, record, self.core.time_ms)
-                }
-                ApplicationCommand::SetOfferDisabled { id, disabled } => {
-                    self.offers.set_disabled(self.applications, id, *disabled)
-                }
-            };
+        let result = match command {
+            ApplicationCommand::Add { id, name, settings } => self.add(*id, name, settings),
+            ApplicationCommand::Configure { id, settings } => self.configure(*id, settings),
+            ApplicationCommand::Remove { id } => self.remove(*id),
+            ApplicationCommand::SetBudget { id, limits } => self.set_budget(*id, *limits),
+            ApplicationCommand::PutRootKey(key) => self.put_root_key(key),
+            ApplicationCommand::PutAddress(address) => self.put_address(address),
+            ApplicationCommand::RemoveAddress { name } => self.remove_address(name),
+            ApplicationCommand::AddWebhook(webhook) => self.add_webhook(webhook),
+            ApplicationCommand::SetWebhookPayments { id, enabled } => {
+                self.set_webhook_payments(*id, *enabled)
+            }
+            ApplicationCommand::NotePaymentDeliveries { id, told, dead } => {
+                self.note_payment_deliveries(*id, told, dead)
+            }
+            ApplicationCommand::RemovePaymentDeadLetter { id, sequence } => {
+                self.remove_payment_dead_letter(*id, *sequence)
+            }
+            ApplicationCommand::RaiseIndexes { add_index, settle_index, payment_index } => self.raised.raise(
+                self.core,
+                self.payment_sequence,
+                [*add_index, *settle_index, *payment_index],
+            ),
+            ApplicationCommand::PutOffer(record) => self.offers.put(self.applications, record, self.date_ms),
+            ApplicationCommand::SetOfferDisabled { id, disabled } => {
+                self.offers.set_disabled(self.applications, id, *disabled)
+            }
+        };
         result.unwrap_or_else(Reply::Rejected)
     }
 }

@@ -1,30 +1,201 @@
-//! The rules for the time, from feature level 13 on.
+//! Dates, and the operator's correction of the time, from feature level 13 on.
+//!
+//! Log time never goes back: expiry, retention, budgets and the order of events depend on that. If it has run ahead, it
+//! stays ahead, and a [`Calendar`] subtracts the error from the dates of later records. Records store log time, and
+//! whatever leaves the cluster shows a date. The two are equal until the first correction.
 
-use super::reply::Reply;
+use super::apply::ApplyEffects;
+use super::level;
+use super::model::{Event, GAP_GRACE_MS};
+use super::recovery::RestoreGap;
+use super::reply::{Reply, invalid};
+use super::sending::OutgoingPayment;
 use super::state::State;
+use crate::types::LogTimeMs;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::ops::Range;
+
+/// The largest error of the cluster's time that the leader corrects gradually, by changing the rate of log time.
+pub const SMALL_ERROR_MS: u64 = 30_000;
+
+const CORRECTIONS_MAX: usize = 1_000;
 
 /// An operation on the time. This is a stored format: only append new variants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClockCommand {
-    /// Changes nothing.
-    Keep,
+    /// Sets the date. Log time steps forward to a later date. An earlier date applies to new records only.
+    Confirm {
+        /// The right time, in milliseconds since the Unix epoch.
+        date_ms: u64,
+    },
 }
 
-/// The snapshot section of the time.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ClockState {}
+/// From log time `from_ms` on, log time is `offset_ms` ahead of the date.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Correction {
+    from_ms: LogTimeMs,
+    /// Whole seconds, because a payment secret holds its expiry in seconds.
+    offset_ms: u64,
+}
 
-impl ClockState {
-    pub(super) fn is_empty(&self) -> bool {
-        *self == Self::default()
+/// Converts between log time and dates, which are milliseconds since the Unix epoch. A record's date never changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Calendar {
+    /// Oldest first. Both fields increase.
+    corrections: Vec<Correction>,
+}
+
+impl Calendar {
+    /// Returns whether the dates were never corrected.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.corrections.is_empty()
+    }
+
+    /// Returns how far log time is ahead of the date at present.
+    #[must_use]
+    pub fn offset_ms(&self) -> u64 {
+        self.corrections.last().map_or(0, |last| last.offset_ms)
+    }
+
+    /// Returns the date of a log time. 0, which means "not set", stays 0.
+    #[must_use]
+    pub fn date(&self, time_ms: LogTimeMs) -> u64 {
+        self.date_as_of(time_ms, time_ms)
+    }
+
+    /// Returns the date that a deadline had when it was set, at log time `set_at_ms`.
+    #[must_use]
+    pub fn date_as_of(&self, deadline_ms: LogTimeMs, set_at_ms: LogTimeMs) -> u64 {
+        let correction = self.corrections.iter().rfind(|one| one.from_ms <= set_at_ms);
+        deadline_ms.saturating_sub(correction.map_or(0, |one| one.offset_ms))
+    }
+
+    /// Returns the last log time that has this date.
+    #[must_use]
+    pub fn log_time(&self, date_ms: u64) -> LogTimeMs {
+        let reached = |one: &&Correction| one.from_ms <= date_ms.saturating_add(one.offset_ms);
+        date_ms.saturating_add(self.corrections.iter().rfind(reached).map_or(0, |one| one.offset_ms))
+    }
+
+    /// Returns the shortest range of log time that holds all records of a period. It can hold other records too, because
+    /// the dates after a correction repeat earlier ones.
+    #[must_use]
+    pub fn span(&self, period: &Range<u64>) -> Range<LogTimeMs> {
+        let starts = [Correction::default()].into_iter().chain(self.corrections.iter().copied());
+        let ends = self.corrections.iter().map(|next| next.from_ms).chain([LogTimeMs::MAX]);
+        let parts = starts.zip(ends).map(|(Correction { from_ms, offset_ms }, end_ms)| {
+            period.start.saturating_add(offset_ms).max(from_ms)
+                ..period.end.saturating_add(offset_ms).min(end_ms)
+        });
+        let hull = parts.filter(|part| !part.is_empty()).reduce(|first, last| first.start..last.end);
+        hull.unwrap_or_else(|| period.clone())
+    }
+
+    /// Returns an event with its date instead of its log time, for display.
+    #[must_use]
+    pub fn dated_event(&self, event: &Event) -> Event {
+        Event { time_ms: self.date(event.time_ms), ..event.clone() }
+    }
+
+    /// Returns a payment with the dates of its start and end instead of their log times, for display.
+    #[must_use]
+    pub fn dated_payment<'a>(&self, payment: &'a OutgoingPayment) -> Cow<'a, OutgoingPayment> {
+        let mut dated = Cow::Borrowed(payment);
+        if !self.is_empty() {
+            let OutgoingPayment { created_at_ms, end, .. } = dated.to_mut();
+            *created_at_ms = self.date(*created_at_ms);
+            end.iter_mut().for_each(|end| end.time_ms = self.date(end.time_ms));
+        }
+        dated
+    }
+
+    /// Returns a gap with dates instead of log times, for display.
+    #[must_use]
+    pub fn dated_gap(&self, gap: &RestoreGap) -> RestoreGap {
+        let Range { start: from_ms, end: to_ms } = self.period(&(gap.from_ms..gap.to_ms));
+        RestoreGap { from_ms, to_ms, ..gap.clone() }
+    }
+
+    /// Returns the period from the earliest date in a range of log time to the date of its end.
+    #[must_use]
+    pub fn period(&self, span: &Range<LogTimeMs>) -> Range<u64> {
+        let restarts = self.corrections.iter().map(|one| one.from_ms);
+        let restarts = restarts.filter(|from_ms| (span.start..=span.end).contains(from_ms));
+        restarts.map(|from_ms| self.date(from_ms)).fold(self.date(span.start), u64::min)..self.date(span.end)
     }
 }
 
 impl State {
+    /// Returns the conversion between log time and dates.
+    #[must_use]
+    pub fn calendar(&self) -> &Calendar {
+        &self.clock
+    }
+
+    /// Returns the cluster's time: the date of the current log time.
+    #[must_use]
+    pub fn date_ms(&self) -> u64 {
+        self.core.time_ms.saturating_sub(self.clock.offset_ms())
+    }
+
+    /// Corrects the dates of a restored state that does not belong to a cluster yet.
+    #[doc(hidden)]
+    pub fn correct_restored_dates(&mut self, date_ms: u64) {
+        self.raise_feature_level(&mut ApplyEffects::default(), level::CLOCK.max(self.feature_level()));
+        self.execute_clock(&ClockCommand::Confirm { date_ms });
+    }
+
     pub(super) fn execute_clock(&mut self, command: &ClockCommand) -> Reply {
-        match command {
-            ClockCommand::Keep => Reply::Done,
+        let ClockCommand::Confirm { date_ms } = *command;
+        if date_ms.abs_diff(self.date_ms()) <= SMALL_ERROR_MS {
+            return Reply::Done;
+        }
+        if date_ms > self.date_ms() {
+            self.core.time_ms = date_ms.saturating_add(self.clock.offset_ms());
+            self.core.grace_until_ms = self.core.time_ms.saturating_add(GAP_GRACE_MS);
+            return Reply::Done;
+        }
+        if self.clock.corrections.len() >= CORRECTIONS_MAX {
+            return invalid(format!("the dates were corrected {CORRECTIONS_MAX} times already"));
+        }
+        // The records of the current millisecond keep their date.
+        let from_ms = self.core.time_ms.saturating_add(1);
+        let offset_ms = (from_ms.saturating_sub(date_ms) / 1_000).saturating_mul(1_000);
+        self.core.time_ms = from_ms;
+        self.clock.corrections.push(Correction { from_ms, offset_ms });
+        Reply::Done
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Log time jumped from 100 to 500, and the date was set to 120 at log time 520.
+    fn corrected() -> Calendar {
+        Calendar { corrections: vec![Correction { from_ms: 520, offset_ms: 400 }] }
+    }
+
+    #[test]
+    fn only_the_records_after_a_correction_get_another_date() {
+        let dates = [0, 99, 519, 520, 600].map(|time_ms| corrected().date(time_ms));
+        assert_eq!(dates, [0, 99, 519, 120, 200]);
+        assert_eq!([99, 120, 510].map(|date_ms| corrected().log_time(date_ms)), [99, 520, 910]);
+        assert_eq!([510, 530].map(|set_at_ms| corrected().date_as_of(600, set_at_ms)), [600, 200]);
+        assert_eq!(corrected().period(&(510..600)), 120..200);
+    }
+
+    #[test]
+    fn the_span_of_a_period_holds_every_record_with_such_a_date() {
+        let calendar = corrected();
+        assert_eq!(calendar.span(&(10..90)), 10..90);
+        assert_eq!(calendar.span(&(600..u64::MAX)), 1_000..u64::MAX);
+        for period in [50..130, 125..126, 505..515, 519..521] {
+            let inside: Vec<_> =
+                (0..2_000).filter(|time_ms| period.contains(&calendar.date(*time_ms))).collect();
+            assert_eq!(calendar.span(&period), inside[0]..inside[inside.len() - 1] + 1, "{period:?}");
         }
     }
 }

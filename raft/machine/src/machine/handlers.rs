@@ -41,6 +41,7 @@ impl State {
 
     pub(super) fn application_handler(&mut self) -> ApplicationHandler<'_> {
         ApplicationHandler {
+            date_ms: self.date_ms(),
             payment_sequence: self.payment_sequence(),
             core: &mut self.core,
             applications: &mut self.applications,
@@ -69,6 +70,7 @@ impl State {
         SendingHandler {
             level: self.feature_level(),
             earlier_sequence: self.payment_sequence(),
+            date_ms: self.date_ms(),
             time_ms: self.core.time_ms,
             nodes: FrontNodeView::of(&self.core, &self.extended.front_nodes),
             restored: self.extended.restored.as_ref(),

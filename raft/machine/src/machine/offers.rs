@@ -41,7 +41,7 @@ pub struct OfferRecord {
     pub amount_msat: Msat,
     /// The description, which also becomes that of each invoice.
     pub description: String,
-    /// The time from which requests are refused.
+    /// The date from which requests are refused.
     pub expires_at_ms: Option<LogTimeMs>,
     /// The maximum number of items in one payment, if the offer has a quantity.
     pub quantity_max: Option<u64>,
@@ -73,14 +73,14 @@ pub struct StoredOffer {
     pub record: OfferRecord,
     /// The position in the order of creation, from 1.
     pub number: u64,
-    /// Log time of creation.
+    /// The date of creation.
     pub created_at_ms: LogTimeMs,
     /// Whether a call or the removal of its owner has disabled the offer.
     pub is_disabled: bool,
 }
 
 impl StoredOffer {
-    /// Returns whether requests for the offer are answered at this time.
+    /// Returns whether requests for the offer are answered at this date.
     #[must_use]
     pub fn is_active(&self, now_ms: LogTimeMs) -> bool {
         !self.is_disabled && self.record.expires_at_ms.is_none_or(|at_ms| now_ms < at_ms)

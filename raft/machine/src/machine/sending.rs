@@ -72,6 +72,7 @@ pub(super) struct SendingHandler<'a> {
     /// The [`State::payment_sequence`] before this command.
     pub(super) earlier_sequence: u64,
     pub(super) time_ms: LogTimeMs,
+    pub(super) date_ms: u64,
     pub(super) nodes: FrontNodeView<'a>,
     pub(super) restored: Option<&'a RestoreStatus>,
     pub(super) archived_payment: Option<&'a OutgoingPayment>,

@@ -8,7 +8,7 @@ use super::archive::ArchiveTip;
 use super::archive_reads::LoadedRecords;
 use super::channels::ChannelsByNode;
 use super::clients::{ApplicationData, RootKey};
-use super::clock::ClockState;
+use super::clock::Calendar;
 use super::command::RequestId;
 use super::desired_members::DesiredMembers;
 use super::disk_space::DiskSpace;
@@ -98,7 +98,7 @@ pub struct State {
     /// The disk space of the replicas, from feature level 13 on.
     pub(super) disk_space: DiskSpace,
     /// The corrections of the time, from feature level 13 on.
-    pub(super) clock: ClockState,
+    pub(super) clock: Calendar,
     /// What each application uses of the shared resources, from feature level 13 on.
     pub(super) shares: Shares,
     /// The progress of retention, from feature level 13 on.

@@ -190,8 +190,8 @@ impl SendingHandler<'_> {
         outcome: &Outcome,
     ) -> Reply {
         let fence_ms = self.tagged_attempt(hash, tag).map_or(0, |attempt| attempt.request.fence_ms);
-        if matches!(outcome, Outcome::Failed(_)) && self.time_ms < fence_ms {
-            let left_s = fence_ms.saturating_sub(self.time_ms).div_ceil(1_000);
+        if matches!(outcome, Outcome::Failed(_)) && self.date_ms < fence_ms {
+            let left_s = fence_ms.saturating_sub(self.date_ms).div_ceil(1_000);
             return invalid(format!("the payment's request may still reach LND: try again in {left_s} s"));
         }
         self.end_attempt((hash, tag), outcome, None)
