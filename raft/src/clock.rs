@@ -2,13 +2,16 @@
 //!
 //! A replica reads wall and monotonic time only through [`Clock`]. The leader stamps entries with [`LogClock`]: the
 //! last log time plus the elapsed monotonic time, slewed towards the wall clock. Log time steps only when a majority of
-//! the wall clocks agree. [`LogClock`] is pure: the caller passes in the current time.
+//! the wall clocks agree, and only as far as the [`OutsideTime`] of the front nodes.
+//! [`LogClock`] is pure: the caller passes in the current time.
 
 mod log_clock;
 mod offset_clock;
+mod outside_time;
 
 pub use log_clock::{ClockAgreement, ClockComparison, LogClock};
 pub use offset_clock::OffsetClock;
+pub use outside_time::OutsideTime;
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

@@ -7,6 +7,7 @@ pub use crate::archive::state_cell::StateCell;
 pub use crate::propose_error::ProposeError;
 
 use crate::beat::Ticker;
+use crate::clock::OutsideTime;
 use crate::machine::{Command, LogPosition, Reply, RequestId};
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberView, Refusal, RefusalKind};
 use crate::types::{LogIndex, NodePubkey, ReplicaId};
@@ -88,6 +89,10 @@ pub trait Consensus: Send + Sync + 'static {
     /// Records whether this replica can reach a front node and could take over its interceptor stream. The other
     /// replicas learn of the change within seconds.
     fn reaches(&self, _node: NodePubkey, _reached: bool) {}
+
+    /// Records what the front nodes' clocks show at this moment. A cluster with front nodes steps its log time only as
+    /// far as the leader's report allows.
+    fn report_outside_time(&self, _time: OutsideTime) {}
 
     /// Notifies the replica that holds a front node's stream that this replica is waiting to take it over. Delivery is
     /// best effort.

@@ -318,6 +318,10 @@ impl Consensus for Replica {
         self.core.local.known_peers.reaches(node, reached);
     }
 
+    fn report_outside_time(&self, time: crate::clock::OutsideTime) {
+        self.core.local.time.report_outside(time);
+    }
+
     async fn await_stream(&self, holder: ReplicaId, node: NodePubkey) {
         stream_takeover::await_stream(&self.core.local, holder, node).await;
     }

@@ -1,3 +1,5 @@
+use super::OutsideTime;
+use crate::machine::clock::SMALL_ERROR_MS;
 use crate::mutant::{Mutant, planted};
 use crate::types::{LogTimeMs, ReplicaId};
 use std::collections::BTreeMap;
@@ -6,8 +8,8 @@ use std::time::Duration;
 /// Maximum difference, in milliseconds, at which two wall clocks count as agreeing.
 const AGREE_MS: u64 = 10_000;
 /// If log time differs from the wall clock by more than this many milliseconds, the leader corrects it only when a
-/// majority of the voters' wall clocks agree.
-const STEP_MS: u64 = 30_000;
+/// majority of the voters' wall clocks agree, and the outside time does too.
+const STEP_MS: u64 = SMALL_ERROR_MS;
 /// Approximate time, in milliseconds, over which a small difference is corrected by adjusting the clock rate (slewing).
 const SLEW_OVER_MS: i64 = 10_000;
 /// Maximum deviation of the log clock's rate from real time while slewing, in parts per million.
@@ -27,6 +29,8 @@ pub struct LogClock {
     rate_ppm: i64,
     last_stamp_ms: LogTimeMs,
     compared: bool,
+    /// What slewing has added to log time since the outside time last confirmed it, in microseconds.
+    unconfirmed_gain_us: i64,
 }
 
 /// How this replica's wall clock compares with the wall clocks of all voters.
@@ -62,6 +66,7 @@ impl LogClock {
             rate_ppm: 0,
             last_stamp_ms: last_log_time_ms,
             compared: false,
+            unconfirmed_gain_us: 0,
         }
     }
 
@@ -100,13 +105,25 @@ impl LogClock {
     }
 
     /// Compares this replica's wall clock with those of the other voters (`None` if unknown), then adjusts the rate of
-    /// log time or steps it forward.
+    /// log time or steps it forward. Trusts a majority of the replicas, unlike [`Self::judge_with`].
     pub fn judge(
         &mut self,
         now: Duration,
         own_wall_ms: u64,
         others: &BTreeMap<ReplicaId, Option<u64>>,
     ) -> ClockComparison {
+        self.judge_with(now, own_wall_ms, others, OutsideTime::exactly(own_wall_ms))
+    }
+
+    /// Works like [`Self::judge`], but neither steps nor slews more than a small error beyond the `outside` time.
+    pub fn judge_with(
+        &mut self,
+        now: Duration,
+        own_wall_ms: u64,
+        others: &BTreeMap<ReplicaId, Option<u64>>,
+        outside: OutsideTime,
+    ) -> ClockComparison {
+        let outside = if planted(Mutant::TimeOfOne) { OutsideTime::exactly(own_wall_ms) } else { outside };
         let agreement = if planted(Mutant::TimeOfOne) {
             ClockAgreement::Majority
         } else {
@@ -123,10 +140,13 @@ impl LogClock {
             ClockAgreement::Unknown => 0,
             ClockAgreement::Majority if ahead_ms > 0 => WAIT_PPM,
             ClockAgreement::Majority => {
-                stepped_ms = Some(behind_ms);
+                let target_ms =
+                    if outside.has_reached(own_wall_ms) { own_wall_ms } else { outside.earliest_ms };
+                stepped_ms = target_ms.checked_sub(log_ms).filter(|step_ms| *step_ms > STEP_MS);
                 0
             }
         };
+        let rate_ppm = if self.may_slew(now, rate_ppm, outside) { rate_ppm } else { 0 };
         self.anchor(log_ms.saturating_add(stepped_ms.unwrap_or(0)), now);
         self.rate_ppm = rate_ppm;
         self.compared = true;
@@ -136,6 +156,27 @@ impl LogClock {
             .map(|(id, _)| *id)
             .collect();
         ClockComparison { agreement, stepped_ms, differ }
+    }
+
+    /// Returns whether log time may run at this rate until the next comparison. Otherwise, clocks that drift or creep
+    /// together would take it anywhere. While the outside time is unknown, it may move by a small error in total.
+    fn may_slew(&mut self, now: Duration, rate_ppm: i64, outside: OutsideTime) -> bool {
+        let log_ms = self.at(now);
+        let elapsed_ms = i64::try_from(now.saturating_sub(self.anchored_at).as_millis()).unwrap_or(i64::MAX);
+        let gained_us = elapsed_ms.saturating_mul(self.rate_ppm) / 1_000;
+        self.unconfirmed_gain_us = self.unconfirmed_gain_us.saturating_add(gained_us);
+        let is_confirmed = if rate_ppm > 0 {
+            log_ms < outside.earliest_ms.saturating_add(AGREE_MS)
+        } else {
+            outside.latest_ms < log_ms.saturating_add(AGREE_MS)
+        };
+        if is_confirmed {
+            self.unconfirmed_gain_us = 0;
+        }
+        let is_contradicted =
+            if rate_ppm > 0 { outside.latest_ms < log_ms } else { log_ms < outside.earliest_ms };
+        let gain_ms = self.unconfirmed_gain_us.saturating_mul(rate_ppm.signum()) / 1_000;
+        is_confirmed || (!is_contradicted && gain_ms < STEP_MS.cast_signed())
     }
 
     fn anchor(&mut self, log_ms: LogTimeMs, now: Duration) {

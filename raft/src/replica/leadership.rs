@@ -14,5 +14,5 @@ mod unresponsive;
 
 pub(crate) use failover::{Failover, replace_dead_leader};
 pub(crate) use periodic::lead;
-pub(crate) use time_keeper::LogTimeKeeper;
+pub(crate) use time_keeper::{AppliedTime, LogTimeKeeper};
 pub(crate) use transfer::LeaderTransfer;

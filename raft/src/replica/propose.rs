@@ -1,6 +1,6 @@
 use super::core::LocalReplica;
 use super::group_commit::{Urgency, WriteQueue};
-use super::leadership::LeaderTransfer;
+use super::leadership::{AppliedTime, LeaderTransfer};
 use super::upgrade::held_back_by;
 use crate::consensus::{Committed, ProposeError};
 use crate::machine::command::COMMAND_FORMAT;
@@ -236,8 +236,8 @@ impl Proposer {
                 let leader = leader.filter(|leader| *leader != self.local.id);
                 return ProposalOutcome::NotLeader { leader, reason: "leadership is moving".into() };
             }
-            let applied_ms = self.local.cell.read(crate::machine::State::time_ms);
-            if let Some(time_ms) = self.local.time.stamp(term, applied_ms) {
+            if let Some(time_ms) = self.local.time.stamp(term, self.local.cell.read(AppliedTime::of), command)
+            {
                 break time_ms;
             }
             if Instant::now() + CLOCK_PAUSE >= deadline {
@@ -247,6 +247,10 @@ impl Proposer {
             }
             sleep(CLOCK_PAUSE).await;
         };
+        if self.local.time.refuses(command) {
+            let reason = "no majority of the replicas' clocks shows this time: correct them, and try again";
+            return ProposalOutcome::Refused(reason.into());
+        }
         let envelope = Envelope { format: command.level(), time_ms, request_id, command: command.clone() };
         #[cfg(feature = "mutants")]
         let early = {

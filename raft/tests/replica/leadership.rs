@@ -143,6 +143,39 @@ async fn a_follower_clock_that_jumps_by_hours_changes_nothing_and_the_leader_sta
 }
 
 #[tokio::test(start_paused = true)]
+async fn with_front_nodes_log_time_steps_only_on_their_report_or_an_operators_confirmation() {
+    use mux_raft::clock::{Clock as _, OutsideTime};
+    use mux_raft::machine::{Command, clock::ClockCommand, model::FrontNodePolicy};
+    const HOUR_MS: u64 = 3_600_000;
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.replica(cluster.working_leader().await);
+    eventually("the newest level", || leader.state().read(|state| state.feature_level()) >= 13).await;
+    let policy = FrontNodePolicy {
+        scid: 9_000_000 << 40,
+        fee_base_msat: Default::default(),
+        fee_ppm: 0,
+        cltv_delta: 80,
+    };
+    let node = mux_raft::types::NodePubkey([2; 33]);
+    leader.propose(Command::PutFrontNode { node, alias: "alice".into(), policy }, None).await.unwrap();
+    let log_time = || leader.state().read(|state| state.time_ms());
+    let before = log_time();
+
+    cluster.clocks.values().for_each(|clock| clock.set_offset_ms(8 * HOUR_MS.cast_signed()));
+    eventually("log time goes on", || log_time() >= before + 5_000).await;
+    assert!(log_time() < before + JUMP_MS);
+    leader.report_outside_time(OutsideTime::exactly(before + HOUR_MS));
+    eventually("a step to the outside time", || log_time() >= before + HOUR_MS).await;
+    assert!(log_time() < before + HOUR_MS + JUMP_MS);
+
+    let confirm = |date_ms| leader.propose(Command::Clock(ClockCommand::Confirm { date_ms }), None);
+    let refused = confirm(before + 24 * HOUR_MS).await.unwrap_err().to_string();
+    assert!(refused.contains("no majority of the replicas' clocks"), "{refused}");
+    confirm(cluster.clocks[&1].wall_ms()).await.unwrap();
+    assert!(log_time() >= before + 8 * HOUR_MS);
+}
+
+#[tokio::test(start_paused = true)]
 async fn log_time_advances_while_nobody_proposes() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.working_leader().await;

@@ -47,6 +47,39 @@ fn after_a_gap_time_steps_forward_only_when_a_majority_agrees() {
 }
 
 #[test]
+fn a_majority_steps_only_as_far_as_the_outside_time() {
+    let fast = WALL + 8 * HOUR_MS;
+    for (outside, stepped_ms) in [
+        (OutsideTime::UNKNOWN, None),
+        (OutsideTime::exactly(WALL), None),
+        (OutsideTime::exactly(WALL + HOUR_MS), Some(HOUR_MS)),
+        (OutsideTime::exactly(fast - 5_000), Some(8 * HOUR_MS)),
+        (OutsideTime::exactly(fast + HOUR_MS), Some(8 * HOUR_MS)),
+    ] {
+        let mut clock = LogClock::new(WALL, s(0));
+        let verdict = clock.judge_with(s(0), fast, &walls(&[Some(fast), Some(WALL)]), outside);
+        assert_eq!(verdict.stepped_ms, stepped_ms, "{outside:?}");
+        assert_eq!(clock.stamp(s(1), fast + 1_000), Some(WALL + stepped_ms.unwrap_or(0) + 1_000));
+    }
+    let verdict = LogClock::new(WALL, s(0)).judge_with(s(0), WALL, &walls(&[]), OutsideTime::exactly(fast));
+    assert_eq!(verdict.stepped_ms, None, "the outside time alone moves nothing");
+}
+
+#[test]
+fn clocks_that_creep_together_do_not_take_log_time_along() {
+    for (is_known, lead_ms) in [(true, 25_000), (false, 25_000), (true, -25_000), (true, -3_600_000)] {
+        let mut clock = LogClock::new(WALL, s(0));
+        for second in 0..86_400 {
+            let right = WALL + second * 1_000;
+            let wall = clock.at(s(second)).saturating_add_signed(lead_ms);
+            let outside = if is_known { OutsideTime::exactly(right) } else { OutsideTime::UNKNOWN };
+            clock.judge_with(s(second), wall, &walls(&[Some(wall), Some(wall)]), outside);
+            assert!(clock.at(s(second)).abs_diff(right) <= 31_000, "{is_known} {lead_ms} {second}");
+        }
+    }
+}
+
+#[test]
 fn a_new_log_waits_for_a_majority_of_clocks() {
     let mut clock = LogClock::new(0, s(0));
     clock.judge(s(0), WALL, &walls(&[None, Some(WALL + HOUR_MS)]));

@@ -1,4 +1,4 @@
-use super::unresponsive;
+use super::{AppliedTime, unresponsive};
 use crate::clock::{ClockAgreement, ClockComparison};
 use crate::machine::{Command, State, level};
 use crate::replica::core::{LocalReplica, ReplicaCore};
@@ -123,7 +123,9 @@ async fn compare_clocks(core: &ReplicaCore) {
             continue;
         };
         let due = compared.is_none_or(|(of, when)| of != term || when.elapsed() >= CLOCKS_EVERY);
-        if due {
+        // After a restart, the state has the last log time only once an entry of this term is applied.
+        if (due || core.local.time.is_awaited()) && core.local.cell.read(|state| state.applied().term) >= term
+        {
             compared = Some((term, Instant::now()));
             let voters: Vec<_> = core.local.other_voters().into_iter().map(|(id, _)| id).collect();
             shown.iter().filter(|id| !voters.contains(id)).for_each(|id| show_difference(*id, false));
@@ -159,17 +161,17 @@ async fn compare_once(core: &ReplicaCore, term: u64, logged: &mut LoggedClockSke
         (*id, timeout(CLOCK_TIMEOUT, clock_of(&core.local, *id, address)).await.ok().flatten())
     });
     let walls: BTreeMap<ReplicaId, Option<u64>> = join_all(answers).await.into_iter().collect();
-    let log_time_ms = core.local.cell.read(State::time_ms);
-    let (judgement, outvoted) = core.local.time.judge(term, log_time_ms, &walls);
+    let applied = core.local.cell.read(AppliedTime::of);
+    let (judgement, outvoted) = core.local.time.judge(term, applied, &walls);
     for id in walls.keys() {
         show_difference(*id, judgement.differ.contains(id));
     }
     metrics::gauge!("mux_raft_clock_outvoted").set(f64::from(outvoted));
     // Log time starts at 0 in a new cluster, so its first jump to wall-clock time needs no warning.
-    if let Some(stepped_ms) = judgement.stepped_ms.filter(|_| log_time_ms > 0) {
+    if let Some(stepped_ms) = judgement.stepped_ms.filter(|_| applied.time_ms > 0) {
         tracing::warn!(
             stepped_ms,
-            "log time jumped forward to match the wall clocks of a majority of the replicas"
+            "log time jumped forward, as far as the clocks of the replicas and front nodes agree"
         );
     }
     let is_new = logged.should_log(&judgement);

@@ -1,14 +1,41 @@
-use crate::clock::{Clock, ClockAgreement, ClockComparison, LogClock};
+use crate::clock::{Clock, ClockAgreement, ClockComparison, LogClock, OutsideTime};
+use crate::machine::clock::{ClockCommand, SMALL_ERROR_MS};
+use crate::machine::{Command, State};
 use crate::types::{LogTimeMs, ReplicaId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// How long the links' commands wait for the front nodes to confirm a step of log time. Until the step, an expired
+/// invoice looks open and an old block height looks fresh. A link proposes something only if its node answers, so the
+/// confirmation normally takes a fraction of this time.
+const LINKS_WAIT: Duration = Duration::from_secs(4);
+
 /// Holds the log clock for the term in which this replica is the leader.
 pub(crate) struct LogTimeKeeper {
     clock: Arc<dyn Clock>,
     term: Mutex<Option<LeaderTermClock>>,
+    /// The last report of the front nodes' clocks, with its monotonic time.
+    outside: Mutex<(OutsideTime, Duration)>,
+}
+
+/// What the log clock needs of the applied state.
+#[derive(Clone, Copy)]
+pub(crate) struct AppliedTime {
+    pub(super) time_ms: LogTimeMs,
+    offset_ms: u64,
+    has_front_nodes: bool,
+}
+
+impl AppliedTime {
+    pub(crate) fn of(state: &State) -> Self {
+        Self {
+            time_ms: state.time_ms(),
+            offset_ms: state.calendar().offset_ms(),
+            has_front_nodes: state.all_front_nodes().next().is_some(),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -17,11 +44,43 @@ struct LeaderTermClock {
     clock: LogClock,
     stamped_at: Option<Duration>,
     outvoted: u32,
+    agreement: ClockAgreement,
+    step: PendingStep,
+}
+
+/// A step of log time that the front nodes have neither confirmed nor contradicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PendingStep {
+    None,
+    Unconfirmed,
+    LinksWaitUntil(Duration),
+}
+
+impl LeaderTermClock {
+    /// Returns whether a command must wait for the pending step. Settling and cancelling never do.
+    fn delays(&mut self, command: &Command, now: Duration) -> bool {
+        let is_of_link = matches!(
+            command,
+            Command::LinkUp { .. }
+                | Command::ClaimLink { .. }
+                | Command::OfferHtlcs { .. }
+                | Command::OfferHtlcsWithRecords { .. }
+        );
+        if is_of_link && self.step == PendingStep::Unconfirmed {
+            self.step = PendingStep::LinksWaitUntil(now + LINKS_WAIT);
+        }
+        let is_new_invoice = matches!(command, Command::AddInvoice(_) | Command::AddInvoiceWithPreimage(..));
+        (is_of_link || is_new_invoice) && self.do_links_wait(now)
+    }
+
+    fn do_links_wait(&self, now: Duration) -> bool {
+        matches!(self.step, PendingStep::LinksWaitUntil(until) if now < until)
+    }
 }
 
 impl LogTimeKeeper {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, term: Mutex::new(None) }
+        Self { clock, term: Mutex::new(None), outside: Mutex::new((OutsideTime::UNKNOWN, Duration::ZERO)) }
     }
 
     /// Returns this replica's wall-clock time, in milliseconds since the Unix epoch.
@@ -29,16 +88,30 @@ impl LogTimeKeeper {
         self.clock.wall_ms()
     }
 
-    /// Returns the timestamp for an entry of this term; see [`LogClock::stamp`]. `applied_ms` is the log time of the
-    /// applied state.
-    pub(crate) fn stamp(&self, term: u64, applied_ms: LogTimeMs) -> Option<LogTimeMs> {
+    /// Records what the front nodes' clocks show at this moment.
+    pub(crate) fn report_outside(&self, outside: OutsideTime) {
+        *self.outside.lock() = (outside, self.clock.monotonic());
+    }
+
+    /// Returns the timestamp for an entry of this term, or `None` if it must wait; see [`LogClock::stamp`].
+    pub(crate) fn stamp(&self, term: u64, applied: AppliedTime, command: &Command) -> Option<LogTimeMs> {
         let (now, wall_ms) = (self.clock.monotonic(), self.clock.wall_ms());
         let mut guard = self.term.lock();
-        let current = Self::of_term(&mut guard, term, applied_ms, now);
-        current.clock.observe(applied_ms, now);
-        let stamp = current.clock.stamp(now, wall_ms)?;
+        let current = Self::of_term(&mut guard, term, applied.time_ms, now);
+        current.clock.observe(applied.time_ms, now);
+        if current.delays(command, now) {
+            return None;
+        }
+        let stamp = current.clock.stamp(now, wall_ms.saturating_add(applied.offset_ms))?;
         current.stamped_at = Some(now);
         Some(stamp)
+    }
+
+    /// Returns whether a command sets a time that a majority of the replicas' clocks do not show.
+    pub(crate) fn refuses(&self, command: &Command) -> bool {
+        let Command::Clock(ClockCommand::Confirm { date_ms }) = command else { return false };
+        let agreement = self.term.lock().as_ref().map(|current| current.agreement);
+        agreement != Some(ClockAgreement::Majority) || date_ms.abs_diff(self.wall_ms()) > SMALL_ERROR_MS
     }
 
     /// Compares the wall clocks. Also returns the number of consecutive comparisons in which this replica's clock
@@ -46,19 +119,43 @@ impl LogTimeKeeper {
     pub(crate) fn judge(
         &self,
         term: u64,
-        applied_ms: LogTimeMs,
+        applied: AppliedTime,
         others: &BTreeMap<ReplicaId, Option<u64>>,
     ) -> (ClockComparison, u32) {
         let (now, wall_ms) = (self.clock.monotonic(), self.clock.wall_ms());
+        // The log clock knows no dates, so move every clock by the calendar's offset.
+        let shifted = |wall_ms: u64| wall_ms.saturating_add(applied.offset_ms);
+        let others = others.iter().map(|(id, wall_ms)| (*id, wall_ms.map(shifted))).collect();
+        // A cluster that never had a front node has nobody to ask, and no payment that a step could harm.
+        let outside =
+            if applied.has_front_nodes { self.outside_at(now) } else { OutsideTime::exactly(wall_ms) };
+        let (wall_ms, outside) = (shifted(wall_ms), outside.after(applied.offset_ms));
         let mut guard = self.term.lock();
-        let current = Self::of_term(&mut guard, term, applied_ms, now);
-        current.clock.observe(applied_ms, now);
-        let judgement = current.clock.judge(now, wall_ms, others);
+        let current = Self::of_term(&mut guard, term, applied.time_ms, now);
+        current.clock.observe(applied.time_ms, now);
+        let judgement = current.clock.judge_with(now, wall_ms, &others, outside);
+        current.agreement = judgement.agreement;
         current.outvoted = match judgement.agreement {
             ClockAgreement::Outvoted => current.outvoted.saturating_add(1),
             ClockAgreement::Majority | ClockAgreement::Unknown => 0,
         };
+        let is_behind = wall_ms.saturating_sub(current.clock.at(now)) > SMALL_ERROR_MS;
+        if !is_behind || current.outvoted > 0 || outside.contradicts(wall_ms) {
+            current.step = PendingStep::None;
+        } else if current.step == PendingStep::None {
+            current.step = PendingStep::Unconfirmed;
+        }
         (judgement, current.outvoted)
+    }
+
+    fn outside_at(&self, now: Duration) -> OutsideTime {
+        let (outside, reported_at) = *self.outside.lock();
+        outside.after(u64::try_from(now.saturating_sub(reported_at).as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Returns whether commands are waiting for the next comparison.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.term.lock().as_ref().is_some_and(|current| current.do_links_wait(self.clock.monotonic()))
     }
 
     /// Returns whether no entry of this term was stamped within the last `time`.
@@ -86,6 +183,8 @@ impl LogTimeKeeper {
             clock: LogClock::new(applied_ms, now),
             stamped_at: None,
             outvoted: 0,
+            agreement: ClockAgreement::Unknown,
+            step: PendingStep::None,
         })
     }
 }
