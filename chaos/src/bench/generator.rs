@@ -62,7 +62,7 @@ impl PaymentGenerator {
             min_final_cltv: u16::try_from(self.onions.min_final_cltv).unwrap_or(u16::MAX),
             key_epoch: KEY_EPOCH,
         };
-        let issuer = Issuer { mark: None, owner: self.owner };
+        let issuer = Issuer { owner: self.owner, ..Issuer::default() };
         let (secret, hash) = self.keys.secrets().issue_as(issuer, &terms, None, &mut rand::rng())?;
         self.onions.payment(number, shape, (hash, secret))
     }

@@ -2,8 +2,9 @@
 
 use crate::dispatch::{Dispatcher, dispatch};
 use crate::handlers::{
-    AddressApi, ApplicationApi, BooksApi, Cluster, ConsoleApi, Context, FirewallApi, Invoices, JoinApi,
-    LedgerApi, LnmuxService, OfferApi, RouteHints, SendingApi, Webhooks, add_lnd_services, answer_elsewhere,
+    AddressApi, ApplicationApi, BooksApi, ClockApi, Cluster, ConsoleApi, Context, FirewallApi, Invoices,
+    JoinApi, LedgerApi, LnmuxService, OfferApi, RouteHints, SendingApi, Webhooks, add_lnd_services,
+    answer_elsewhere,
 };
 use crate::hidden_paths::hide_paths;
 use crate::instrument::InstrumentLayer;
@@ -13,6 +14,7 @@ use mux_proto::lnmux::service_server::ServiceServer;
 use mux_proto::mux::v1::address_service_server::AddressServiceServer;
 use mux_proto::mux::v1::application_service_server::ApplicationServiceServer;
 use mux_proto::mux::v1::books_service_server::BooksServiceServer;
+use mux_proto::mux::v1::clock_service_server::ClockServiceServer;
 use mux_proto::mux::v1::cluster_service_server::ClusterServiceServer;
 use mux_proto::mux::v1::console_service_server::ConsoleServiceServer;
 use mux_proto::mux::v1::firewall_service_server::FirewallServiceServer;
@@ -99,6 +101,7 @@ fn reflection() -> Result<Routes, String> {
         .with_service_name("mux.v1.AddressService")
         .with_service_name("mux.v1.ApplicationService")
         .with_service_name("mux.v1.BooksService")
+        .with_service_name("mux.v1.ClockService")
         .with_service_name("mux.v1.ClusterService")
         .with_service_name("mux.v1.ConsoleService")
         .with_service_name("mux.v1.FirewallService")
@@ -132,6 +135,7 @@ fn add_services(routes: Routes, context: Arc<Context>) -> axum::Router {
         .add_service(LedgerServiceServer::new(LedgerApi(Arc::clone(&context))))
         .add_service(ServiceServer::new(LnmuxService(Arc::clone(&context))))
         .add_service(BooksServiceServer::new(BooksApi(Arc::clone(&context))))
+        .add_service(ClockServiceServer::new(ClockApi(Arc::clone(&context))))
         .add_service(ClusterServiceServer::new(Cluster(Arc::clone(&context))))
         .add_service(ConsoleServiceServer::new(ConsoleApi(Arc::clone(&context))))
         .add_service(InspectionServiceServer::new(ConsoleApi(Arc::clone(&context))))

@@ -8,6 +8,7 @@ mod app;
 mod args;
 mod backup;
 mod books;
+mod clock;
 mod completion;
 mod connect;
 mod console;
@@ -124,6 +125,9 @@ pub async fn run(cli: Cli, formats: &dyn Formats) -> Result<(), Failure> {
         Command::Cluster(ClusterCommand::Found) => member::found_cluster(&client, json).await?,
         Command::Cluster(ClusterCommand::RaiseIndexes(args)) => {
             indexes::raise(&mut client, args, json).await?
+        }
+        Command::Cluster(ClusterCommand::ConfirmTime { force }) => {
+            clock::confirm(&mut client, force, json).await?
         }
         Command::Member(command) => member::run(&mut client, command, json).await?,
         Command::Drain { force } => drain::run(&client, force, json).await?,

@@ -2,6 +2,7 @@
 
 mod blocks;
 mod channel_points;
+mod clock_calls;
 mod firewall_calls;
 mod graph_calls;
 mod journal_calls;
@@ -14,6 +15,7 @@ mod proxy_calls;
 mod relayed_calls;
 
 pub(super) use channel_points::ChannelPoints;
+pub use clock_calls::check_time_caveat;
 pub use payment_calls::{HOLDS_CALL, PROXY_STOPS, PaymentClient, TAG_RECORD, is_refusal};
 
 use super::error::{LndError, Refusal};

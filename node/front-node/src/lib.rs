@@ -41,6 +41,7 @@ mod tls;
 mod tls_net;
 mod verified_nodes;
 
+pub use client::check_time_caveat;
 pub use client::{
     ALONE, EventSelection, FEWER_EVENTS, InterceptorStream, LndClient, NO_CLUSTER, OTHERS, PROXY, REFUSED,
 };

@@ -4,6 +4,8 @@
 //! Start reading at [`link`].
 
 pub mod audit;
+#[doc(hidden)]
+pub mod clocks;
 pub mod config;
 pub mod fault;
 pub mod founding_order;

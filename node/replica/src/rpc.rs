@@ -114,6 +114,7 @@ pub const RPCS: &[Rpc] = &[
     granted(Administration, "/mux.v1.ClusterService/Drain", OPERATE).without_quorum(),
     rpc("/mux.v1.ClusterService/ResolveHtlc", OPERATE),
     rpc("/mux.v1.ClusterService/UpdateSettings", OPERATE),
+    rpc("/mux.v1.ClockService/ConfirmTime", OPERATE),
     // A backup contains the whole state.
     rpc("/mux.v1.ClusterService/SaveBackup", OPERATE).without_quorum().long_lived(),
     rpc("/mux.v1.ClusterService/AcceptRestoration", OPERATE),

@@ -4,13 +4,15 @@
 mod generations;
 mod journals;
 mod report;
+mod time;
 
 pub use journals::{JournalCopy, JournalSources};
 
-use crate::server::NodeConfig;
+use crate::server::{NodeConfig, TestOverrides};
 use mux_raft::backup::{
     RecoveredBooks, RestoreError, RestorePlan, RestoreSummary, inspect, restore_new_cluster_with,
 };
+use mux_raft::clock::OffsetClock;
 use mux_raft::machine::State;
 use mux_raft::machine::level::{RECOVERY, version_of};
 use muxd_common::time::format_ms;
@@ -22,6 +24,7 @@ use muxd_replica::link::LinksConfig;
 use report::PaymentList;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use time::RestoreClock;
 
 /// Restores a backup into the configured data directory, and returns the next steps for the operator. For `void_open`,
 /// see [`RestorePlan::void_open`].
@@ -62,6 +65,20 @@ pub fn restore_with_copies(
     backup: PathBuf,
     void_open: bool,
     copies: &[Box<dyn JournalCopy>],
+) -> Result<String, String> {
+    restore_with_overrides(config_path, config, security, backup, void_open, copies, TestOverrides::default())
+}
+
+/// Restores a backup like [`restore_with_copies`], with a test's clock offset.
+#[doc(hidden)]
+pub fn restore_with_overrides(
+    config_path: &Path,
+    config: &Config,
+    security: &Security,
+    backup: PathBuf,
+    void_open: bool,
+    copies: &[Box<dyn JournalCopy>],
+    overrides: TestOverrides,
 ) -> Result<String, String> {
     let cluster = &config.cluster;
     let seed = security.seed(config)?;
@@ -118,7 +135,8 @@ pub fn restore_with_copies(
         void_open,
     };
     let links = NodeConfig::of(config, &keys).links;
-    let (restoration, findings) = recover(&plan, &links, &keys, copies).map_err(|error| error.to_string())?;
+    let (restoration, findings) =
+        recover(&plan, &links, &keys, copies, overrides).map_err(|error| error.to_string())?;
     let mut text = next_steps(config_path, config, &restoration, void_open) + &findings;
     text += &revocation_warning(&restoration.backup.state);
     if restoration.backup.state.has_used_sending() || !security.paying_nodes.is_empty() {
@@ -133,8 +151,10 @@ fn recover(
     links: &LinksConfig,
     keys: &ClusterKeys,
     copies: &[Box<dyn JournalCopy>],
+    overrides: TestOverrides,
 ) -> Result<(RestoreSummary, String), RestoreError> {
     let NodeWiring { lnd: net, clock, .. } = NodeWiring::default();
+    let clock = OffsetClock::new(clock, overrides.wall_offset_ms);
     let net = Arc::new(JoinedNet { net, macaroons: None });
     let sources = JournalSources { links, net, keys, copies };
     let failed = |error| RestoreError::Storage(format!("{}: {error}", plan.data_dir.display()));
@@ -144,15 +164,19 @@ fn recover(
         // On its own thread, because the caller may be inside a runtime. The worker answers the proxies' pings.
         let read = || {
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-            runtime.map_err(failed)?.block_on(sources.read(state, &mut books, clock.wall_ms()))
+            runtime.map_err(failed)?.block_on(async {
+                let time = RestoreClock::read(&sources, state, &clock).await;
+                sources.read(state, &mut books, time.now_ms(state)).await.map(|()| time)
+            })
         };
-        std::thread::scope(|scope| scope.spawn(read).join())
+        let time = std::thread::scope(|scope| scope.spawn(read).join())
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        let mut list = PaymentList::create(dir).map_err(failed)?;
-        let now = (clock.wall_ms(), &mut rand::rng());
+        let mut list = PaymentList::create(dir, state.calendar().clone()).map_err(failed)?;
+        let now = (time.now_ms(state), &mut rand::rng());
         let report = books.apply((state, archive), now, plan.void_open, &mut |invoice| list.add(invoice))?;
         findings = list.finish(&report, &plan.data_dir).map_err(failed)?;
         findings += &report::findings(&report, state, plan.void_open);
+        findings += &time.finish(state);
         Ok(report.voided)
     })?;
     Ok((summary, findings))
@@ -190,7 +214,7 @@ fn next_steps(config_path: &Path, config: &Config, restoration: &RestoreSummary,
     format!(
         "{steps}\n{open} Unpaid invoices that were stored after {} are not restored, and cannot be paid. Every replica of \
          the new cluster must be muxd {} or later.\n",
-        format_ms(header.log_time_ms),
+        format_ms(restoration.backup.state.calendar().date(header.log_time_ms)),
         version_of(RECOVERY)
     )
 }

@@ -67,7 +67,7 @@ impl BlindedIssuer {
             payer_key: NodePubkey([2; 33]),
             note: "n".repeat(rng.random_range(0..=NOTE_BYTES_MAX)),
         };
-        let (issuer, height) = (Issuer { mark, owner: None }, self.chain.height());
+        let (issuer, height) = (Issuer { mark, ..Issuer::default() }, self.chain.height());
         let created_s = (terms.expires_at_ms / 1_000).saturating_sub(EXPIRY_S);
         let invoice =
             create_blinded(&self.keys, (&spec, &BTreeMap::new()), issuer, &details, height, created_s, rng)

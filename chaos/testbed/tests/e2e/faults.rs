@@ -433,8 +433,6 @@ async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
     let from_next = if next == one { from_one } else { from_two };
     let gauges = [(differs(id(leader)), 1.0), (OUTVOTED.into(), 0.0)];
     world.tells(next, from_next, &[WRONG, &named(&[leader])], &gauges).await;
-    // Log time jumps forward only when a majority of the replicas' clocks agree.
-    world.tells(next, from_next, &["log time jumped forward"], &[]).await;
 
     world.step("all clocks agree again");
     world.with_clock(leader, OFF_MS).await;
@@ -443,5 +441,6 @@ async fn clocks_that_are_wrong_are_told_shown_and_not_followed() {
         .await;
     world.cluster.wait_ready(SOON).await.unwrap();
     world.settle_new("when all agree", 150_000, 2).await;
+    assert!(!world.log(next).contains("log time jumped"), "the front nodes contradict the replicas");
     world.check_ledger().await;
 }

@@ -83,7 +83,7 @@ pub(super) struct CreatedInvoice {
     pub(super) hash: PaymentHash,
     pub(super) secret: PaymentSecret,
     pub(super) payment_request: String,
-    pub(super) expires_at_ms: LogTimeMs,
+    pub(super) expires_at_ms: u64,
     /// The invoice's add index, or 0 for a stateless invoice.
     pub(super) add_index: u64,
     pub(super) warnings: Vec<String>,
@@ -169,7 +169,8 @@ impl Context {
         // Date a stored invoice ahead if it could otherwise expire before it is committed.
         let is_stored = params.origin != PreimageSource::Stateless;
         let ahead_s = if is_stored { STORED_LIFETIME_S_MIN.saturating_sub(spec.expiry_s) } else { 0 };
-        let now_secs = self.now_secs().saturating_add(ahead_s);
+        let (date_s, log_offset_s) = self.invoice_time()?;
+        let now_secs = date_s.saturating_add(ahead_s);
         let issued = invoice::create_with_entry_hops(
             &self.keys,
             self.config.network,
@@ -177,6 +178,7 @@ impl Context {
             invoice::Issuer {
                 mark: self.read_cluster(State::restore_mark),
                 owner: self.scope().application(),
+                log_offset_s,
             },
             now_secs,
             &mut rand::rng(),
@@ -188,7 +190,7 @@ impl Context {
                 hash: issued.hash,
                 secret: issued.secret,
                 payment_request: issued.payment_request,
-                expires_at_ms: issued.terms.expires_at_ms,
+                expires_at_ms: issued.terms.expires_at_ms - log_offset_s * 1_000,
                 add_index: 0,
                 warnings,
             });
@@ -244,15 +246,6 @@ impl Context {
             hints,
         };
         Ok((spec, entry_hops, warnings))
-    }
-
-    /// Returns the current Unix time in seconds for a new invoice. Expiry is based on log time. With a quorum, log time
-    /// is accurate to about a second even if this replica's clock is wrong. Without a quorum, log time stalls and the
-    /// local clock is the better estimate.
-    pub(super) fn now_secs(&self) -> u64 {
-        let (log_ms, wall_ms) = (self.read_cluster(State::time_ms), self.wiring.clock.wall_ms());
-        let quorum = self.consensus.status().borrow().quorum;
-        (if quorum && log_ms > 0 { log_ms } else { wall_ms.max(log_ms) }) / 1_000
     }
 
     async fn store(
@@ -311,7 +304,7 @@ impl Context {
                 "the idempotency key was already used for an invoice with different parameters".into(),
             ));
         }
-        let now_ms = self.now_secs().saturating_mul(1_000);
+        let now_ms = self.read_cluster(State::time_ms);
         let warnings = match unpayable_reason(&stored, now_ms).filter(|_| is_earlier) {
             Some(how) => vec![format!(
                 "the idempotency key belongs to an invoice that {how}; that invoice is returned unchanged: use another key to create a new invoice"
@@ -323,7 +316,7 @@ impl Context {
             hash: stored.hash,
             secret: stored.secret,
             payment_request: stored.payment_request,
-            expires_at_ms: stored.terms.expires_at_ms,
+            expires_at_ms: self.calendar().date_as_of(stored.terms.expires_at_ms, stored.created_at_ms),
             add_index: stored.add_index,
             warnings,
         })

@@ -3,7 +3,7 @@
 use super::RpcResult;
 use super::context::{Context, deadline, fresh_request};
 use super::error::ApiError;
-use super::restore_gaps::gap_view;
+use super::restore_gaps::gap_views;
 use super::view::bytes;
 use mux_proto::mux::v1 as proto;
 use mux_raft::backup::{BackupFrames, BackupLabel};
@@ -124,7 +124,7 @@ pub(super) fn restoration(state: &State) -> Option<proto::RestorationStatus> {
     let RestoreStatus { at, time_ms, asked, in_doubt, differences, given_up, .. } = state.restored()?;
     Some(proto::RestorationStatus {
         backup_index: at.index,
-        backup_log_time_ms: *time_ms,
+        backup_log_time_ms: state.calendar().date(*time_ms),
         asked: *asked,
         in_doubt: in_doubt.iter().map(ToString::to_string).collect(),
         differences: differences
@@ -133,7 +133,7 @@ pub(super) fn restoration(state: &State) -> Option<proto::RestorationStatus> {
             .chain(state.refused_on_chain_since_restoration().map(on_chain))
             .collect(),
         given_up: given_up.iter().map(ToString::to_string).collect(),
-        gaps: state.restore_gaps().iter().map(gap_view).collect(),
+        gaps: gap_views(state),
         gaps_accepted: !state.restore_gaps().is_empty() && state.unaccepted_gaps().is_empty(),
     })
 }

@@ -15,8 +15,9 @@ use super::context::Context;
 use super::error::ApiError;
 use check::Check;
 use mux_proto::mux::v1::books_service_server::BooksService;
-use mux_proto::mux::v1::{CheckBooksRequest, CheckBooksResponse};
+use mux_proto::mux::v1::{BooksReport, CheckBooksRequest, CheckBooksResponse};
 use mux_raft::machine::State;
+use mux_raft::machine::clock::Calendar;
 use mux_raft::types::LogTimeMs;
 use std::ops::Range;
 use std::sync::Arc;
@@ -48,11 +49,11 @@ impl BooksService for BooksApi {
             )
         })?;
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
-        let now_ms = context.read_cluster(State::time_ms);
-        let period = period(request.into_inner(), now_ms)?;
+        let (now_ms, calendar) = (context.read_cluster(State::time_ms), context.calendar());
+        let period = period(request.into_inner(), calendar.date(now_ms))?;
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
-            let check = Check::new(&context, period, now_ms, turn);
+            let check = Check::new(&context, calendar.span(&period), now_ms, turn);
             let last = tokio::select! {
                 report = Box::pin(check.run()) => report,
                 () = report_progress(&check, &sender) => return,
@@ -62,7 +63,10 @@ impl BooksService for BooksApi {
             let records_read = check.records_read();
             // A client that has stopped reading must not block the next check.
             drop(check);
-            let last = last.map(|report| CheckBooksResponse { records_read, report: Some(report) });
+            let last = last.map(|report| CheckBooksResponse {
+                records_read,
+                report: Some(dated(report, &period, &calendar)),
+            });
             let _ = sender.send(last.map_err(Status::from)).await;
         });
         Ok(Response::new(ReceiverStream::new(receiver)))
@@ -77,6 +81,17 @@ async fn report_progress(check: &Check<'_>, sender: &mpsc::Sender<Item>) {
             return;
         }
     }
+}
+
+/// Replaces the log times of a report with dates.
+fn dated(mut report: BooksReport, period: &Range<u64>, calendar: &Calendar) -> BooksReport {
+    for difference in &mut report.differences {
+        difference.decided_at_ms = calendar.date(difference.decided_at_ms);
+    }
+    for gap in &mut report.gaps {
+        Range { start: gap.from_ms, end: gap.to_ms } = calendar.period(&(gap.from_ms..gap.to_ms));
+    }
+    BooksReport { from_ms: period.start, to_ms: period.end, ..report }
 }
 
 /// Applies the defaults, and ends the period at the present.

@@ -21,6 +21,8 @@ use mux_raft::trace;
 use mux_raft::types::{ApplicationId, NodePubkey, PaymentHash, Scope};
 use muxd_lightning::keys::{ClusterKeys, Network};
 use muxd_replica::NodeWiring;
+use muxd_replica::clocks::FrontNodeClocks;
+use muxd_replica::clocks::FrontNodeClocks;
 use muxd_replica::config::{FrontNode, Invoices};
 use muxd_replica::grpc_timeout::parse_timeout;
 use muxd_replica::joined::JoinedMacaroons;
@@ -117,6 +119,9 @@ pub struct SharedContext {
     /// The links themselves. Unset if only the API runs.
     #[doc(hidden)]
     pub running_links: OnceLock<Links>,
+    /// The readings of the front nodes' clocks. Unset if only the API runs.
+    #[doc(hidden)]
+    pub clocks: OnceLock<Arc<FrontNodeClocks>>,
     /// The macaroons of `muxcli front-node join`. Unset without a data directory.
     #[doc(hidden)]
     pub joined: OnceLock<Arc<JoinedMacaroons>>,
@@ -182,6 +187,7 @@ impl Context {
             drains: OnceLock::new(),
             zones: OnceLock::new(),
             running_links: OnceLock::new(),
+            clocks: OnceLock::new(),
             joined: OnceLock::new(),
             webhook_failures: OnceLock::new(),
             offers: OnceLock::new(),

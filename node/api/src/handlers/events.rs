@@ -144,10 +144,12 @@ async fn deliver(
         let addresses = context.addresses_of(events.iter()).await?;
         let owners = owners_of(context, &events).await?;
         let offers = offers_of(context, context.scope(), &events).await?;
+        let calendar = context.calendar();
         for event in &events {
             let address = addresses.get(&event.hash).cloned().unwrap_or_default();
             let application = context.application_name(owners.get(&event.hash).copied());
-            let message = view::event(event, address, application, offers.get(&event.hash));
+            let message =
+                view::event(&calendar.dated_event(event), address, application, offers.get(&event.hash));
             if sender.send(Ok(message)).await.is_err() {
                 return Ok(());
             }

@@ -8,6 +8,7 @@ use super::{RpcResult, view};
 use mux_proto::mux::v1 as proto;
 use mux_raft::archive::{FoundInvoice, InvoiceOrder, InvoicePage, ScopedCell};
 use mux_raft::machine::ArchiveUnreadable;
+use mux_raft::machine::clock::Calendar;
 use mux_raft::machine::model::{Invoice, InvoiceState};
 use mux_raft::types::Scope;
 use tonic::Response;
@@ -58,9 +59,11 @@ pub(super) async fn list_invoices(
         wanted,
         search: SearchText::parse(&request.search)?,
         from_ms: request.from_ms,
+        calendar: context.calendar(),
     };
     let (found, next) = context.read_page(scope, scan.search.is_some(), move |cell| scan.run(cell)).await?;
     let Cursor { add_index: next_add_index, created_at_ms: reached_ms } = next.unwrap_or_default();
+    let reached_ms = context.calendar().date(reached_ms);
     let invoices = found.iter().map(|found| view::invoice(context, found)).collect();
     Ok(Response::new(proto::ListInvoicesResponse { invoices, next_add_index, reached_ms }))
 }
@@ -90,6 +93,7 @@ struct InvoiceScan {
     search: Option<SearchText>,
     /// The earliest creation time to include.
     from_ms: u64,
+    calendar: Calendar,
 }
 
 impl InvoiceScan {
@@ -130,7 +134,7 @@ impl InvoiceScan {
 
     fn includes(&self, invoice: &Invoice) -> bool {
         (self.wanted.is_empty() || self.wanted.contains(&invoice.state))
-            && invoice.created_at_ms >= self.from_ms
+            && self.calendar.date(invoice.created_at_ms) >= self.from_ms
             && self.search.as_ref().is_none_or(|text| text.matches_invoice(invoice))
     }
 

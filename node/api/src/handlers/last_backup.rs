@@ -3,6 +3,7 @@
 //! It is not in the Raft log, because a backup must also count without a quorum and at every feature level.
 
 use super::context::Context;
+use mux_raft::machine::clock::SMALL_ERROR_MS;
 use muxd_replica::link::{JournalView, Links};
 use parking_lot::Mutex;
 use std::fs::{self, File};
@@ -34,10 +35,10 @@ impl BackupRecord {
         record
     }
 
-    /// Keeps the later time. Writes a few bytes once per backup.
-    fn raise(&self, time_ms: u64) {
+    /// Keeps the later time, unless it is after `latest_ms`. Writes a few bytes once per backup.
+    fn raise(&self, time_ms: u64, latest_ms: u64) {
         let mut backup_ms = self.backup_ms.lock();
-        if time_ms > *backup_ms {
+        if time_ms <= latest_ms && (time_ms > *backup_ms || *backup_ms > latest_ms) {
             *backup_ms = time_ms;
             self.save(time_ms);
         }
@@ -65,8 +66,16 @@ impl Context {
 
     pub(super) fn note_backup(&self, time_ms: u64) {
         if let Some(record) = self.backup_record.get() {
-            record.raise(time_ms);
+            record.raise(time_ms, self.latest_backup_ms());
         }
+    }
+
+    /// Returns the latest date that a backup can have. After a correction, a backup from before it can be dated in the
+    /// future, and must not silence the alarm until then.
+    fn latest_backup_ms(&self) -> u64 {
+        let (date_ms, is_corrected) =
+            self.read_cluster(|state| (state.date_ms(), !state.calendar().is_empty()));
+        if is_corrected { date_ms.max(self.wiring.clock.wall_ms()) + SMALL_ERROR_MS } else { u64::MAX }
     }
 
     /// Returns the time of the latest backup that this replica or a journal knows of, or 0. Returns `None` if this
@@ -79,6 +88,8 @@ impl Context {
             _ => None,
         });
         let restored_ms = self.read_cluster(|state| state.restored().map(|restored| restored.time_ms));
-        of_journals.chain(restored_ms).chain([recorded_ms]).max()
+        let (calendar, latest_ms) = (self.calendar(), self.latest_backup_ms());
+        let dates = of_journals.chain(restored_ms).map(|time_ms| calendar.date(time_ms)).chain([recorded_ms]);
+        Some(dates.filter(|date_ms| *date_ms <= latest_ms).max().unwrap_or(0))
     }
 }

@@ -59,7 +59,11 @@ async fn export(
         let cell = cell.unscoped();
         let (cursor, caveats) = match resumed {
             Some(cursor) => (cursor, Caveats::default()),
-            None => (Cursor::start(cell, &period)?, Caveats::of(&own, scope, &period)),
+            None => {
+                let closed_until_ms = own.clocks.get().map_or(u64::MAX, |clocks| clocks.closed_until_ms());
+                let cursor = Cursor::start(cell, &period, closed_until_ms)?;
+                (cursor, Caveats::of(&own, scope, &own.calendar().span(&period)))
+            }
         };
         let gaps = caveats.gaps.into_iter().map(Entry::gap).collect();
         let page = reader::read_page(cell, &own.addresses.current(), scope, cursor, gaps)?;

@@ -58,7 +58,7 @@ impl OfferService for OfferApi {
         let (context, deadline) = (&*self.0, deadline(request.metadata()));
         context.consensus.read_barrier().await.map_err(ApiError::from)?;
         let (nodes, active): (Vec<_>, _) = context.read_cluster(|state| {
-            let active = state.offers().filter(|offer| offer.is_active(state.time_ms())).count();
+            let active = state.offers().filter(|offer| offer.is_active(state.date_ms())).count();
             (state.front_nodes().map(|front| front.node).collect(), active)
         });
         context.check_offer_paths(nodes.clone(), deadline).await;

@@ -27,13 +27,18 @@ pub(super) fn gap_view(gap: &RestoreGap) -> ReceiptGap {
     }
 }
 
+/// Returns the gaps of the last restore, with dates.
+pub(super) fn gap_views(state: &State) -> Vec<ReceiptGap> {
+    state.restore_gaps().iter().map(|gap| gap_view(&state.calendar().dated_gap(gap))).collect()
+}
+
 pub(super) async fn accept_gaps(
     context: &Context,
     request: Request<AcceptRestorationRequest>,
 ) -> RpcResult<AcceptRestorationResponse> {
     let command = Command::Recovery(RecoveryCommand::AcceptGaps);
     context.submit(command, fresh_request(), deadline(request.metadata())).await?;
-    let gaps: Vec<_> = context.read_cluster(|state| state.restore_gaps().iter().map(gap_view).collect());
+    let gaps = context.read_cluster(gap_views);
     tracing::warn!(
         gaps = gaps.len(),
         "an operator accepted the restore's gaps, so subscribers can resume across them"
@@ -43,7 +48,9 @@ pub(super) async fn accept_gaps(
 
 impl Context {
     pub(super) fn restore_alarm(&self) -> Option<Alarm> {
-        let first = self.read_cluster(|state| state.unaccepted_gaps().first().map(describe_gap))?;
+        let first = self.read_cluster(|state| {
+            Some(describe_gap(&state.calendar().dated_gap(state.unaccepted_gaps().first()?)))
+        })?;
         Some(Alarm {
             name: "MuxRestoreIncomplete".into(),
             critical: true,
@@ -59,7 +66,7 @@ impl Context {
                 "payments after {name} {after} may be missing, because the cluster was restored with a gap ({}): \
                  reconcile the application, then run `muxcli restore accept --gaps`, or list the invoices and \
                  continue with {name} {}",
-                describe_gap(gap),
+                describe_gap(&state.calendar().dated_gap(gap)),
                 state.generation()
             ))),
             _ => Ok(()),

@@ -30,7 +30,7 @@ pub(super) fn get_status(context: &Context) -> Response<proto::GetStatusResponse
         members: members(&raft),
         front_nodes: state.front_nodes().map(|front| front_node(state, &links, front)).collect(),
         settings: Some(settings::view(state)),
-        log_time_ms: state.time_ms(),
+        log_time_ms: state.date_ms(),
         state_hash: view::bytes(&state.chain_hash()),
         invoices_by_state: invoices_by_state(state.scoped(context.scope())),
         event_sequence: state.event_sequence(),

@@ -29,7 +29,7 @@ pub(super) async fn confirm_backup(context: &Arc<Context>, request: &ConfirmBack
     }
     // A client before 0.8.0 names neither the cluster nor the time.
     if is_own || request.cluster_id.is_empty() {
-        context.announce_backup(if is_own { time_ms } else { now_ms }).await;
+        context.announce_backup(if is_own { context.calendar().date(time_ms) } else { now_ms }).await;
     }
 }
 

@@ -32,7 +32,7 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
     let (keys, invoice) = (&context.keys, &found.invoice);
     let addresses = context.addresses.current();
     let (address, description) = addresses.read(invoice);
-    let set = invoice.set.as_ref();
+    let (set, calendar) = (invoice.set.as_ref(), context.calendar());
     proto::Invoice {
         hash: bytes(&invoice.hash.0),
         state: invoice_state(invoice.state).into(),
@@ -45,10 +45,10 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
         payment_request: invoice.bolt11().to_owned(),
         description: description.to_owned(),
         description_hash: invoice.description_hash.map_or_else(Default::default, |hash| bytes(&hash)),
-        created_at_ms: invoice.created_at_ms,
-        expires_at_ms: invoice.terms.expires_at_ms,
-        decided_at_ms: invoice.decided_at_ms,
-        finalized_at_ms: invoice.finalized_at_ms,
+        created_at_ms: calendar.date(invoice.created_at_ms),
+        expires_at_ms: calendar.date_as_of(invoice.terms.expires_at_ms, invoice.created_at_ms),
+        decided_at_ms: calendar.date(invoice.decided_at_ms),
+        finalized_at_ms: calendar.date(invoice.finalized_at_ms),
         set_id: set.and_then(|set| set.id).map_or_else(Default::default, |id| bytes(&id.0)),
         add_index: invoice.add_index,
         decision_index: invoice.decision_index,
@@ -57,10 +57,11 @@ pub(super) fn invoice(context: &Context, found: &FoundInvoice) -> proto::Invoice
         preimage: preimage(keys, invoice).map_or_else(Default::default, |preimage| bytes(&preimage.0)),
         htlcs: found.htlcs.iter().map(htlc).collect(),
         settle_deadline_height: found.settle_deadline_height.unwrap_or(0),
-        settle_deadline_ms: found.settle_deadline_ms.unwrap_or(0),
+        settle_deadline_ms: calendar.date(found.settle_deadline_ms.unwrap_or(0)),
         lightning_address: address.to_owned(),
         application: context.application_name(invoice.owner()),
-        set_timeout_at_ms: context.read_cluster(|state| state.set_timeout_at_ms(invoice)).unwrap_or(0),
+        set_timeout_at_ms: calendar
+            .date(context.read_cluster(|state| state.set_timeout_at_ms(invoice)).unwrap_or(0)),
         offer: invoice.offer_payment().as_ref().map(offer_payment),
     }
 }

@@ -264,7 +264,7 @@ async fn invoice_message(
     let event = events.first().filter(|event| event.sequence == sequence);
     let event = event.ok_or_else(|| event_not_found(found, sequence))?;
     let addresses = context.addresses_of(std::iter::once(event)).await?;
-    let change = Change::of(event, &addresses).ok_or_else(|| {
+    let change = Change::of(&context.calendar().dated_event(event), &addresses).ok_or_else(|| {
         ApiError::Invalid(format!(
             "event {sequence} is not an invoice state change, so webhooks do not receive it"
         ))
@@ -289,7 +289,7 @@ async fn payment_message(
     let events =
         context.look_up_cluster(move |cell| cell.scoped(scope).payment_events(numbers, false, 1)).await?;
     let (_, payment) = events.first().ok_or_else(|| event_not_found(found, sequence))?;
-    Ok(Message::of_payment(sequence, payment))
+    Ok(Message::of_payment(sequence, &context.calendar().dated_payment(payment)))
 }
 
 fn event_not_found(found: &FoundWebhook, sequence: u64) -> ApiError {
@@ -304,7 +304,7 @@ fn info(context: &Context, found: FoundWebhook) -> proto::Webhook {
         url: webhook.url,
         description: webhook.description,
         paused: !webhook.active,
-        created_at_ms: webhook.created_at_ms,
+        created_at_ms: context.calendar().date(webhook.created_at_ms),
         delivered_sequence: webhook.told.without_gap(),
         pending_events,
         dead_letters: webhook.dead.into_iter().map(dead_letter).collect(),

@@ -289,6 +289,15 @@ pub enum ClusterCommand {
     /// An index never decreases, and a value that the cluster has reached changes nothing. Without flags, the command
     /// shows the last indexes.
     RaiseIndexes(RaiseIndexesArgs),
+    /// Confirm that the replicas' clocks are right, so that the cluster's time follows them.
+    ///
+    /// A time that is behind steps forward, which expires invoices for good. If it is ahead, new records get the right
+    /// date, and existing ones keep theirs. This machine's clock and the front nodes' clocks must not disagree.
+    ConfirmTime {
+        /// Step forward even if this machine's clock or the front nodes' clocks show another time.
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 /// `muxcli member …`

@@ -9,6 +9,7 @@ use mux_proto::lndapi::lnrpc::lightning_client::LightningClient;
 use mux_proto::lndapi::routerrpc::router_client::RouterClient;
 use mux_proto::mux::v1::application_service_client::ApplicationServiceClient;
 use mux_proto::mux::v1::books_service_client::BooksServiceClient;
+use mux_proto::mux::v1::clock_service_client::ClockServiceClient;
 use mux_proto::mux::v1::cluster_service_client::ClusterServiceClient;
 use mux_proto::mux::v1::console_service_client::ConsoleServiceClient;
 use mux_proto::mux::v1::firewall_service_client::FirewallServiceClient;
@@ -56,6 +57,7 @@ const ONE_TIME_ROOT_KEYS: std::ops::Range<u64> = 9_000_000_000_000..10_000_000_0
 
 /// Short names of the generated clients, for use with [`Client::call`].
 pub(super) type InvoiceApi = InvoiceServiceClient<Channel>;
+pub(super) type ClockApi = ClockServiceClient<Channel>;
 pub(super) type ApplicationApi = ApplicationServiceClient<Channel>;
 pub(super) type ClusterApi = ClusterServiceClient<Channel>;
 pub(super) type ConsoleApi = ConsoleServiceClient<Channel>;
@@ -76,6 +78,10 @@ impl GrpcClient for InvoiceApi {
 impl GrpcClient for ApplicationApi {
     // The permissions of thousands of root keys exceed gRPC's default limit of 4 MiB.
     const NEW: fn(Channel) -> Self = |channel| Self::new(channel).max_decoding_message_size(200 << 20);
+}
+
+impl GrpcClient for ClockApi {
+    const NEW: fn(Channel) -> Self = Self::new;
 }
 
 impl GrpcClient for ClusterApi {

@@ -18,7 +18,7 @@ use mux_proto::routerrpc::htlc_event::Event;
 use mux_proto::routerrpc::{
     ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse, HtlcEvent, SubscribedEvent,
 };
-use muxd_front_node::{FRONT_NODE_KIND, NodeKind};
+use muxd_front_node::{FRONT_NODE_KIND, NodeKind, check_time_caveat};
 use muxd_lightning::htlc::HtlcId;
 use parking_lot::Mutex;
 use prost::Message;
@@ -86,7 +86,12 @@ impl Backend {
         let [macaroon] = given[..] else {
             return Err(Status::unknown(format!("expected 1 macaroon, got {}", given.len())));
         };
-        self.check(&hex::decode(macaroon.as_bytes()).unwrap_or_default())?;
+        let macaroon = hex::decode(macaroon.as_bytes()).unwrap_or_default();
+        // The replicas read this host's clock by adding an expiry to the macaroon.
+        let is_lookup = path == "/lnrpc.Lightning/LookupHtlcResolution";
+        let timed =
+            is_lookup.then(|| check_time_caveat(&self.macaroon, &macaroon, (self.clock)() * 1_000)).flatten();
+        timed.unwrap_or_else(|| self.check(&macaroon))?;
         match &*path {
             "/lnrpc.Lightning/CheckMacaroonPermissions" => {
                 let check = async |ask: CheckMacPermRequest| {

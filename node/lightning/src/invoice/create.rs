@@ -194,7 +194,8 @@ pub(super) fn issue_secret(
     rng: &mut (impl CryptoRng + ?Sized),
 ) -> Result<(PaymentSecret, PaymentHash, InvoiceTerms), InvoiceError> {
     check(spec)?;
-    let expires_at_s = now_s.checked_add(spec.expiry_s).ok_or(InvoiceError::Timestamp(now_s))?;
+    let log_time_s = now_s.saturating_add(issuer.log_offset_s);
+    let expires_at_s = log_time_s.checked_add(spec.expiry_s).ok_or(InvoiceError::Timestamp(now_s))?;
     let terms = InvoiceTerms {
         kind: match spec.hash {
             InvoiceHash::Stored => InvoiceKind::Stored,

@@ -13,6 +13,8 @@ pub struct Issuer {
     pub mark: Option<RestoreMark>,
     /// The application that owns the invoice.
     pub owner: Option<ApplicationId>,
+    /// How far the cluster's log time is ahead of the date, in seconds. The secret holds the expiry as a log time.
+    pub log_offset_s: u64,
 }
 
 impl Issuer {

@@ -22,7 +22,7 @@ fn terms(kind: InvoiceKind) -> InvoiceTerms {
 
 fn shop() -> Issuer {
     let mark = RestoreMark { key_epoch: std::num::NonZeroU8::MIN, prefix: [1, 2] };
-    Issuer { mark: Some(mark), owner: ApplicationId::new(0x0a0b_0c0d) }
+    Issuer { mark: Some(mark), owner: ApplicationId::new(0x0a0b_0c0d), ..Issuer::default() }
 }
 
 /// Returns a valid secret and its hash for each invoice kind, first without an owner and then with one.

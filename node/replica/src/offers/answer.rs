@@ -178,13 +178,13 @@ fn read_request(
     let message = OnionMessage::try_from(queued.message?).ok()?;
     let Received { contents, reply_path } = open(setup.keys.node_secret(), &message).ok()?;
     let (Contents::InvoiceRequest(bytes), Some(path)) = (contents, reply_path) else { return None };
-    let request = Request::parse(&bytes, setup.network, setup.consensus.state().read(State::time_ms));
+    let request = Request::parse(&bytes, setup.network, setup.consensus.state().read(State::date_ms));
     Some((request.map(Box::new).map_err(|error| error.to_string()), path))
 }
 
 fn owner_if_active(state: &State, id: &OfferId) -> Result<Option<ApplicationId>, &'static str> {
     match state.offer(id) {
-        Some(offer) if offer.is_active(state.time_ms()) => Ok(offer.record.owner),
+        Some(offer) if offer.is_active(state.date_ms()) => Ok(offer.record.owner),
         Some(offer) if offer.is_disabled => Err("the offer is disabled"),
         Some(_) => Err("the offer has expired"),
         None => Err("the offer is unknown"),

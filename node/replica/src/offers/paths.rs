@@ -71,7 +71,7 @@ pub(super) struct Demand {
 
 impl Demand {
     pub(super) fn update(&mut self, state: &State) {
-        let (revision, now_ms) = (Some(state.offers_revision()), state.time_ms());
+        let (revision, now_ms) = (Some(state.offers_revision()), state.date_ms());
         if self.revision == revision && self.next_expiry_ms.is_none_or(|at_ms| now_ms < at_ms) {
             return;
         }

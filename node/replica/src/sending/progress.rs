@@ -28,13 +28,18 @@ impl Sender {
         }
     }
 
+    /// Returns a payment as LND's API shows it, with its date. Reads the state.
+    pub fn lnd_payment(&self, payment: &OutgoingPayment) -> Payment {
+        lnd_payment(&self.read(|state| state.calendar().dated_payment(payment)))
+    }
+
     /// Streams a payment that is in flight: at once, and whenever its HTLCs change. The stream does not end.
     pub fn progress_of(self: &Arc<Self>, payment: &OutgoingPayment) -> BoxStream<'static, Payment> {
         let (this, hash, index) = (Arc::clone(self), payment.hash, payment.index);
         let changed = move |version| {
             this.changed_since(Scope::Cluster, &hash, version).filter(|(_, one)| one.payment_index == index)
         };
-        let (version, first) = changed(0).unwrap_or_else(|| (0, lnd_payment(payment)));
+        let (version, first) = changed(0).unwrap_or_else(|| (0, self.lnd_payment(payment)));
         let later = stream::unfold((changed, version), |(changed, version)| async move {
             let mut interval = INTERVAL_MIN;
             loop {
@@ -70,6 +75,6 @@ impl Sender {
         let tag = self.read(|state| Some(state.payment_in_flight(hash)?.open_attempt()?.request.tag))?;
         let (version, htlcs) = self.watches.lock().htlcs_since(tag, version)?;
         let payment = self.open_payment(hash, tag).filter(|payment| scope.includes(payment.owner()))?;
-        Some((version, Payment { htlcs, ..lnd_payment(&payment) }))
+        Some((version, Payment { htlcs, ..self.lnd_payment(&payment) }))
     }
 }

@@ -10,6 +10,7 @@ use mux_raft::machine::sending::{
     AttemptTag, NewPayment, ORDER_BYTES_MAX, Outcome, PaymentOrder, SendingCommand,
 };
 use mux_raft::types::{Msat, NodePubkey, PaymentHash};
+use muxd_common::time::format_ms;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -60,7 +61,7 @@ impl Sender {
             self.list(node, 0).await.map_err(|why| failed(node, why))?;
         }
         // The last requests of the original cluster may still be on their way.
-        let fence_ms = self.wiring.clock.wall_ms().max(self.read(State::time_ms)) + FENCE_MS_MAX;
+        let fence_ms = self.checked_now_ms()? + FENCE_MS_MAX;
         sleep(Duration::from_millis(FENCE_MS_MAX)).await;
         let mut found = BTreeMap::new();
         for node in &nodes {
@@ -75,11 +76,29 @@ impl Sender {
         Ok(adopted)
     }
 
+    /// Returns the later of this replica's clock and the cluster's time. Fails if they are far apart, because no front
+    /// node would reach that time.
+    fn checked_now_ms(&self) -> Result<u64, SendError> {
+        let (wall_ms, cluster_ms) = (self.wiring.clock.wall_ms(), self.read(State::date_ms));
+        if Duration::from_millis(wall_ms.abs_diff(cluster_ms)) <= CLOCK_LAG_MAX {
+            return Ok(wall_ms.max(cluster_ms));
+        }
+        Err(SendError::Refused(format!(
+            "the cluster's time is {}, but this replica's clock shows {}: correct the clock if it is wrong, or else run \
+             `muxcli cluster confirm-time`, and try again",
+            format_ms(cluster_ms),
+            format_ms(wall_ms)
+        )))
+    }
+
     async fn await_clock(&self, node: &NodePubkey, time_ms: u64) -> Result<(), String> {
         let deadline = Instant::now() + CLOCK_LAG_MAX;
         while !has_clock_reached(&self.client(node).await?, time_ms).await {
             if Instant::now() >= deadline {
-                return Err("its clock is behind, or it does not check macaroons".into());
+                return Err(format!(
+                    "its clock has not reached {}: check its clock and the replicas' clocks, and that it checks macaroons",
+                    format_ms(time_ms)
+                ));
             }
             sleep(Duration::from_secs(1)).await;
         }

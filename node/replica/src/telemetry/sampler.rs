@@ -158,7 +158,7 @@ impl StateSample {
             accepted,
             held_msat,
             sequence: state.event_sequence(),
-            time_ms: state.time_ms(),
+            time_ms: state.date_ms(),
             unexpected: state.unexpected_settles().count(),
             min_blocks,
             nodes: nodes.collect(),

@@ -271,7 +271,7 @@ impl Dispatcher {
     }
 
     fn checkpoint_command(&self, feed: Feed, progress: &Progress) -> Command {
-        let time_ms = self.consensus.state().read(mux_raft::machine::State::time_ms);
+        let time_ms = self.consensus.state().read(mux_raft::machine::State::date_ms);
         let dead = progress.dead.iter().map(|dead| DeadLetter {
             sequence: dead.sequence,
             hash: dead.hash,

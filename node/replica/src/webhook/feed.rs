@@ -106,7 +106,9 @@ impl FeedReader<'_> {
             let Change { sequence, time_ms, hash, .. } = change;
             Notification { sequence, time_ms, hash, message: Message::with_offer(&change, offers.get(&hash)) }
         };
-        let changes = page.events.iter().filter_map(|event| Change::of(event, &addresses));
+        let calendar = self.consensus.state().read(|state| state.calendar().clone());
+        let changes =
+            page.events.iter().filter_map(|event| Change::of(&calendar.dated_event(event), &addresses));
         let first =
             page.events.first().map_or_else(|| page.reached.saturating_add(1), |event| event.sequence);
         Ok(Batch {
@@ -125,11 +127,12 @@ impl FeedReader<'_> {
         let numbers = after.saturating_add(1)..=latest;
         let events = self.look_up(move |cell| cell.payment_events(numbers, false, BATCH)).await?;
         let reached = events.last().map_or(latest, |(sequence, _)| *sequence);
+        let calendar = self.consensus.state().read(|state| state.calendar().clone());
         let notifications = events.into_iter().map(|(sequence, payment)| Notification {
             sequence,
-            time_ms: payment_event_time(sequence, &payment),
+            time_ms: calendar.date(payment_event_time(sequence, &payment)),
             hash: payment.hash,
-            message: Message::of_payment(sequence, &payment),
+            message: Message::of_payment(sequence, &calendar.dated_payment(&payment)),
         });
         Ok(Batch {
             notifications: notifications.collect(),

@@ -83,6 +83,7 @@ impl JournalSources<'_> {
                 front: &front,
                 books,
                 period,
+                offset_ms: backup.calendar().offset_ms(),
                 gaps: Vec::new(),
                 unreadable: None,
                 generations: GenerationsSeen::new(backup.origin()),
@@ -102,6 +103,8 @@ struct NodeReader<'a> {
     books: &'a mut RecoveredBooks,
     /// The time of the backup and of the restore.
     period: (LogTimeMs, LogTimeMs),
+    /// How far log time is ahead of the proxies' clocks.
+    offset_ms: u64,
     gaps: Vec<RestoreGap>,
     /// The period of the records that could not be decrypted.
     unreadable: Option<(LogTimeMs, LogTimeMs)>,
@@ -147,8 +150,9 @@ impl NodeReader<'_> {
                     || is_late_bootstrap(gap, backup_ms, can_bypass)
             };
             for gap in status.gaps.iter().filter(matters) {
+                let dates = [gap.from_ms, if gap.to_ms == 0 { u64::MAX } else { gap.to_ms }];
                 self.add_gap(
-                    (gap.from_ms, if gap.to_ms == 0 { u64::MAX } else { gap.to_ms }),
+                    dates.map(|date_ms| date_ms.saturating_add(self.offset_ms)).into(),
                     gap_cause(gap),
                 );
             }

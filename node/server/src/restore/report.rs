@@ -2,6 +2,7 @@
 
 use mux_raft::backup::RecoveryReport;
 use mux_raft::machine::State;
+use mux_raft::machine::clock::Calendar;
 use mux_raft::machine::model::{Invoice, InvoiceState};
 use mux_raft::types::PaymentHash;
 use muxd_common::time::format_ms;
@@ -19,20 +20,24 @@ const PRINTED_MAX: usize = 50;
 pub(super) struct PaymentList {
     file: BufWriter<File>,
     printed: Vec<String>,
+    calendar: Calendar,
 }
 
 impl PaymentList {
-    pub(super) fn create(dir: &Path) -> io::Result<Self> {
+    pub(super) fn create(dir: &Path, calendar: Calendar) -> io::Result<Self> {
         let mut file = BufWriter::new(File::create(dir.join(LIST_FILE))?);
         writeln!(file, "payment_hash,state,amount_msat,decided_at_utc,add_index,settle_index")?;
-        Ok(Self { file, printed: Vec::new() })
+        Ok(Self { file, printed: Vec::new(), calendar })
     }
 
     pub(super) fn add(&mut self, invoice: &Invoice) -> io::Result<()> {
         let Invoice { hash, add_index, settle_index, .. } = invoice;
         let unconfirmed = invoice.set.as_ref().filter(|_| invoice.state == InvoiceState::Settling);
         let amount_msat = unconfirmed.map_or(invoice.received_msat, |set| set.sum_msat).0;
-        let (state, time) = (format!("{:?}", invoice.state).to_uppercase(), format_ms(invoice.decided_at_ms));
+        let (state, time) = (
+            format!("{:?}", invoice.state).to_uppercase(),
+            format_ms(self.calendar.date(invoice.decided_at_ms)),
+        );
         if self.printed.len() < PRINTED_MAX {
             self.printed.push(format!("  {hash}  {state:8}  {time}  {amount_msat} msat\n"));
         }
@@ -105,7 +110,7 @@ fn gaps(state: &State, void_open: bool) -> String {
     let lines: Vec<_> = state
         .restore_gaps()
         .iter()
-        .map(|gap| format!("  GAP {}\n", muxd_api::handlers::describe_gap(gap)))
+        .map(|gap| format!("  GAP {}\n", muxd_api::handlers::describe_gap(&state.calendar().dated_gap(gap))))
         .collect();
     let unsafe_invoices = if void_open {
         ""

@@ -11,6 +11,7 @@ use muxd_api::server::ApiRoutes;
 use muxd_lightning::keys::ClusterKeys;
 use muxd_lightning::screen::ClusterScreener;
 use muxd_replica::NodeWiring;
+use muxd_replica::clocks::FrontNodeClocks;
 use muxd_replica::config::{ApiAuth, Config, Security};
 use muxd_replica::joined::JoinedNet;
 use muxd_replica::link::{Links, LinksConfig};
@@ -72,7 +73,7 @@ impl NodeConfig {
 }
 
 /// A replica's links, link assignment, HTLC validation, client API and periodic gauge updates. The caller starts
-/// consensus, and stops it after the node. Dropping the node stops only the gauge and webhook tasks.
+/// consensus, and stops it after the node. Dropping the node stops only the gauge, clock and webhook tasks.
 pub struct Node {
     consensus: Arc<dyn Consensus>,
     links: Links,
@@ -85,6 +86,7 @@ pub struct Node {
     streams: CancellationToken,
     _housekeeping: AbortOnDropHandle<()>,
     _webhooks: AbortOnDropHandle<()>,
+    _clocks: AbortOnDropHandle<()>,
 }
 
 /// The reason why a replica must shut down.
@@ -162,6 +164,10 @@ impl Node {
                 Context::new(config.api, Arc::clone(&consensus), keys, view, wiring, streams.clone());
             let zones = context.zones.get_or_init(|| links.zones()).clone();
             context.running_links.get_or_init(|| links.clone());
+            let clocks = context
+                .clocks
+                .get_or_init(|| FrontNodeClocks::new(Arc::clone(&consensus), Arc::clone(&clock)));
+            let _clocks = AbortOnDropHandle::new(tokio::spawn(Arc::clone(clocks).run(links.clone())));
             context.webhook_failures.get_or_init(|| failures);
             if !paying.is_empty() {
                 context.sender.enable(PayingNodes::new(links.clone(), net, paying));
@@ -191,6 +197,7 @@ impl Node {
                 streams,
                 _housekeeping,
                 _webhooks,
+                _clocks,
             })
         })
     }

@@ -16,7 +16,7 @@ pub(super) fn list(context: &Context) -> Vec<RootKeyInfo> {
             id,
             name: note.name,
             application: context.application_name(note.application),
-            created_at_ms: note.noted_at_ms,
+            created_at_ms: context.calendar().date(note.noted_at_ms),
             permissions: note.permissions.into_iter().collect(),
             permissions_truncated: note.is_truncated,
         })

@@ -26,7 +26,7 @@ fn application(state: &State, id: ApplicationId) -> Option<v1::Application> {
     Some(v1::Application {
         id: id.to_string(),
         name: application.name.clone(),
-        created_at_ms: application.created_at_ms,
+        created_at_ms: state.calendar().date(application.created_at_ms),
         removed: application.is_removed,
         calls_per_second_max: settings.calls_per_second_max.unwrap_or(0),
         open_invoices_max: settings.open_invoices_max.unwrap_or(0),

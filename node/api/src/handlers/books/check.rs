@@ -64,6 +64,13 @@ impl<'a> Check<'a> {
         Ok(self.context.read_cluster(|state| comparison.finish(state)))
     }
 
+    /// Converts the start of each gap, which is from the proxy's clock.
+    fn in_log_time(&self, mut status: JournalStatus) -> JournalStatus {
+        let calendar = self.context.calendar();
+        status.gaps.iter_mut().for_each(|gap| gap.from_ms = calendar.log_time(gap.from_ms));
+        status
+    }
+
     /// Reads every endpoint, as a restore does, because each proxy of a node has its own journal.
     async fn read_node(&self, front: &FrontNodeConfig) -> Result<(), ApiError> {
         let (mut journals, mut cause) = (Vec::new(), None);
@@ -72,7 +79,7 @@ impl<'a> Check<'a> {
                 .read_endpoint(FrontNodeConfig { endpoints: vec![endpoint.clone()], ..front.clone() })
                 .await
             {
-                Ok(status) => journals.extend(status),
+                Ok(status) => journals.extend(status.map(|status| self.in_log_time(status))),
                 Err(ReadError::Endpoint(error)) => {
                     cause.get_or_insert_with(|| format!("the journal could not be read: {error}"));
                 }

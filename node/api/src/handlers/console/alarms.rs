@@ -154,6 +154,32 @@ const RULES: &[MetricRule] = &[
         remedy: "Check the time synchronization on its host.",
     },
     MetricRule {
+        name: "MuxTimeWrong",
+        critical: false,
+        metric: "mux_time_ahead_seconds",
+        condition: Condition::Above(30.0),
+        summary: "The cluster's time is ahead of the replicas' clocks. If they are right, new invoices and payments are \
+                  dated in the future.",
+        remedy: "Correct the replicas' clocks if they are wrong. Otherwise, run `muxcli cluster confirm-time`.",
+    },
+    MetricRule {
+        name: "MuxTimeWrong",
+        critical: false,
+        metric: "mux_time_ahead_seconds",
+        condition: Condition::Below(-30.0),
+        summary: "The replicas' clocks are ahead of the cluster's time, which does not follow them, because the front \
+                  nodes do not confirm them.",
+        remedy: "Correct the replicas' clocks if they are wrong. Otherwise, run `muxcli cluster confirm-time`.",
+    },
+    MetricRule {
+        name: "MuxTimeWrong",
+        critical: false,
+        metric: "mux_front_node_clock_skew_seconds",
+        condition: Condition::Above(30.0),
+        summary: "The clock of {} differs from the replicas' clocks.",
+        remedy: "Check the time synchronization on its host and on the replicas' hosts.",
+    },
+    MetricRule {
         name: "MuxCertificateEnds",
         critical: false,
         metric: "mux_certificate_expiry_timestamp_seconds",

@@ -67,10 +67,13 @@ fn read_page(
     request: ExportInvoicesRequest,
 ) -> Result<(Vec<Row>, ExportInvoicesResponse), ArchiveUnreadable> {
     let (mut rows, mut page) = (Vec::new(), ExportInvoicesResponse::default());
+    let calendar = cell.unscoped().read(|state| state.calendar().clone());
+    let period = request.from_ms..if request.to_ms == 0 { u64::MAX } else { request.to_ms };
+    let span = calendar.span(&period);
     let mut after = request.after_sequence;
     if after == 0 {
         // Any application's event can prove that pruning has not reached the period.
-        after = sequence_before(cell.unscoped().scoped(Scope::Cluster), request.from_ms)?;
+        after = sequence_before(cell.unscoped().scoped(Scope::Cluster), span.start)?;
     }
     for _ in 0..BATCHES_PER_CALL {
         let batch = cell.event_page(after, BATCH)?;
@@ -78,26 +81,30 @@ fn read_page(
             let oldest = cell.unscoped().list_events(after, 1)?.pop();
             page.warnings.push(format!(
                 "the export is incomplete: the retention setting has removed the records before {}",
-                format_ms(oldest.map_or(0, |event| event.time_ms))
+                format_ms(oldest.map_or(0, |event| calendar.date(event.time_ms)))
             ));
         }
         if batch.events.is_empty() {
             return Ok((rows, page));
         }
         for event in batch.events {
-            if request.to_ms != 0 && event.time_ms >= request.to_ms {
+            if event.time_ms >= span.end {
                 return Ok((rows, page));
             }
             after = event.sequence;
+            let event = calendar.dated_event(&event);
             let received_msat = match event.kind {
-                _ if event.time_ms < request.from_ms => continue,
+                _ if !period.contains(&event.time_ms) => continue,
                 EventKind::Settled { received_msat } | EventKind::Partial { received_msat } => {
                     received_msat.0
                 }
                 EventKind::Canceled | EventKind::Voided | EventKind::Expired if request.include_unpaid => 0,
                 _ => continue,
             };
-            let invoice = cell.find_invoice(&event.hash)?.map(|found| found.invoice);
+            let invoice = cell.find_invoice(&event.hash)?.map(|found| Invoice {
+                created_at_ms: calendar.date(found.invoice.created_at_ms),
+                ..found.invoice
+            });
             rows.push(Row { event, received_msat, invoice });
         }
         if rows.len() >= ROWS_PER_PAGE {

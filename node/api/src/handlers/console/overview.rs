@@ -66,7 +66,7 @@ pub(super) async fn get_overview(context: &Context) -> GetOverviewResponse {
         critical_zones: critical_zones(&replicas),
         replicas,
         front_nodes,
-        state_time_ms: context.read_cluster(State::time_ms),
+        state_time_ms: context.read_cluster(State::date_ms),
         alarms: Vec::new(),
         ..Default::default()
     };

@@ -122,7 +122,7 @@ pub(super) async fn get_payment_series(
     request: GetPaymentSeriesRequest,
 ) -> Result<GetPaymentSeriesResponse, ApiError> {
     let (from_ms, length_ms) = (request.from_ms, u64::from(request.interval_secs) * 1_000);
-    let oldest_ms = context.read_cluster(State::time_ms).saturating_sub(KEPT_MS);
+    let oldest_ms = context.read_cluster(State::date_ms).saturating_sub(KEPT_MS);
     if length_ms == 0 || !length_ms.is_multiple_of(STEP_MS) || !from_ms.is_multiple_of(STEP_MS) {
         return Err(ApiError::Invalid("from_ms and interval_secs must be multiples of 15 seconds".into()));
     }
@@ -134,7 +134,9 @@ pub(super) async fn get_payment_series(
     }
     let read = context.console_work(move |cell, history| {
         let last = cell.unscoped().read(State::event_sequence);
-        let complete = history.extend(|after| cell.list_events(after, BATCH), last, from_ms)?;
+        let calendar = cell.unscoped().read(|state| state.calendar().clone());
+        let dated = |events: Vec<Event>| events.iter().map(|event| calendar.dated_event(event)).collect();
+        let complete = history.extend(|after| cell.list_events(after, BATCH).map(dated), last, from_ms)?;
         history.steps = history.steps.split_off(&(oldest_ms / STEP_MS));
         let start = |number: u32| from_ms.saturating_add(u64::from(number) * length_ms);
         let intervals = (0..request.intervals).map(|number| history.sum(start(number)..start(number + 1)));

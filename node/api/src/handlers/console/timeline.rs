@@ -106,7 +106,7 @@ fn entry(state: &State, event: &Event) -> TimelineEntry {
     let front_node = key.and_then(|key| state.all_front_nodes().find(|front| front.node == key.node));
     let converted = view::event(event, String::new(), String::new(), None);
     TimelineEntry {
-        time_ms: event.time_ms,
+        time_ms: state.calendar().date(event.time_ms),
         kind: converted.kind,
         amount_msat: converted.amount_msat,
         front_node: front_node.map(|front| front.alias.clone()).unwrap_or_default(),

@@ -8,6 +8,8 @@ use mux_raft::types::Scope;
 use muxd_common::time::format_ms;
 use std::ops::Range;
 
+const DAY_MS: u64 = 86_400_000;
+
 #[derive(Default)]
 pub(super) struct Caveats {
     /// Why money may be in no period's ledger.
@@ -20,14 +22,15 @@ impl Caveats {
     pub(super) fn of(context: &Context, scope: Scope, period: &Range<u64>) -> Self {
         let (mut caveats, is_unreconciled) = (Self::default(), context.sender.needs_reconciliation());
         context.read_cluster(|state| {
-            if is_unreconciled && state.restored().is_some_and(|restored| restored.time_ms < period.end) {
+            let span = state.calendar().span(period);
+            if is_unreconciled && state.restored().is_some_and(|restored| restored.time_ms < span.end) {
                 let gap = "outgoing payments since the backup are missing until an operator runs \
                            `muxcli payment reconcile`";
                 caveats.gaps.push(gap.into());
             }
             caveats.add_restores(state, scope, period);
             caveats.add_namesakes(state, scope);
-            caveats.add_unfinished(state.scoped(scope), period);
+            caveats.add_unfinished(state.scoped(scope), &span);
             if scope == Scope::Cluster && state.unexpected_settles().next().is_some() {
                 let note = "a front node has settled an HTLC that the cluster had failed, which has a row only if \
                             its invoice was known: compare with `muxcli htlc list`";
@@ -39,9 +42,18 @@ impl Caveats {
 
     /// Accepting a gap lets subscribers resume, but recovers no payment, so accepted gaps count too.
     fn add_restores(&mut self, state: &State, scope: Scope, period: &Range<u64>) {
-        let overlaps = |from_ms: u64, to_ms: u64| from_ms < period.end && period.start <= to_ms;
+        // A restore on a clock that was ahead has recorded ends in the future.
+        let closed = state.restored().filter(|restored| restored.closed);
+        let latest_ms = closed.map_or(u64::MAX, |restored| restored.closes_at_ms.saturating_add(DAY_MS));
+        let overlaps = |from_ms: u64, to_ms: u64| {
+            let dates = state.calendar().period(&(from_ms..to_ms.min(latest_ms)));
+            dates.start < period.end && period.start <= dates.end
+        };
         for gap in state.all_restore_gaps().filter(|gap| overlaps(gap.from_ms, gap.to_ms)) {
-            self.gaps.push(format!("a restore may lack incoming payments ({})", describe_gap(gap)));
+            self.gaps.push(format!(
+                "a restore may lack incoming payments ({})",
+                describe_gap(&state.calendar().dated_gap(gap))
+            ));
         }
         // A restore below feature level 12 read no journals.
         if let Some(restored) = state.restored().filter(|_| state.generation() == 0)
@@ -53,7 +65,10 @@ impl Caveats {
             ));
         }
         for lost in state.restored_periods().filter(|lost| overlaps(lost.start, lost.end)) {
-            let when = format!("between the backup of {} and its restore", format_ms(lost.start));
+            let when = format!(
+                "between the backup of {} and its restore",
+                format_ms(state.calendar().date(lost.start))
+            );
             self.notes.push(format!("payments {when} may have the time of their recovery"));
             if !state.nodes_used_for_sending().is_empty() {
                 let list = if scope == Scope::Cluster { &mut self.notes } else { &mut self.gaps };

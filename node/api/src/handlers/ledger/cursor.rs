@@ -22,18 +22,31 @@ pub(super) struct Cursor {
     pub(super) payments: Remaining,
     pub(super) is_closed: bool,
     pub(super) has_reported_pruning: bool,
+    /// The period, if the dates were ever corrected. The sequence numbers can then include records of other periods.
+    dates: Option<(u64, u64)>,
 }
 
 impl Cursor {
     /// Searches the whole cluster's events, whose times also show whether pruning has reached the period.
-    pub(super) fn start(cell: &StateCell, period: &Range<u64>) -> Result<Self, ArchiveUnreadable> {
-        let (generation, now_ms, last_event, last_payment) = cell.read(|state| {
-            (state.generation(), state.time_ms(), state.event_sequence(), state.payment_sequence())
+    pub(super) fn start(
+        cell: &StateCell,
+        period: &Range<u64>,
+        closed_until_ms: u64,
+    ) -> Result<Self, ArchiveUnreadable> {
+        let (generation, now_ms, last_event, last_payment, calendar) = cell.read(|state| {
+            (
+                state.generation(),
+                state.date_ms(),
+                state.event_sequence(),
+                state.payment_sequence(),
+                state.calendar().clone(),
+            )
         });
-        let events = search(period, last_event, |after| {
+        let span = calendar.span(period);
+        let events = search(&span, last_event, |after| {
             Ok(cell.list_events(after, 1)?.pop().map(|event| (event.sequence, event.time_ms)))
         })?;
-        let payments = search(period, last_payment, |after| {
+        let payments = search(&span, last_payment, |after| {
             let next = cell.payment_events(after + 1..=last_payment, false, 1)?.pop();
             Ok(next.map(|(sequence, payment)| (sequence, payment_time(sequence, &payment))))
         })?;
@@ -41,15 +54,20 @@ impl Cursor {
             generation,
             events,
             payments,
-            is_closed: period.end <= now_ms,
+            is_closed: period.end <= now_ms.min(closed_until_ms),
             has_reported_pruning: false,
+            dates: (!calendar.is_empty()).then_some((period.start, period.end)),
         })
     }
 
+    pub(super) fn includes(&self, date_ms: u64) -> bool {
+        self.dates.is_none_or(|(from_ms, to_ms)| (from_ms..to_ms).contains(&date_ms))
+    }
+
     pub(super) fn resume(text: &str, state: &State) -> Result<Self, ApiError> {
-        let numbers: Option<Vec<u64>> = text.splitn(7, '-').map(|number| number.parse().ok()).collect();
-        let Some(&[generation, event, last_event, payment, last_payment, closed, reported]) =
-            numbers.as_deref()
+        let numbers: Option<Vec<u64>> = text.splitn(9, '-').map(|number| number.parse().ok()).collect();
+        let Some(&[generation, event, last_event, payment, last_payment, closed, reported, ref dates @ ..]) =
+            numbers.as_deref().filter(|numbers| numbers.len() != 8)
         else {
             return Err(ApiError::Invalid("invalid cursor: pass the previous page's next_cursor".into()));
         };
@@ -66,6 +84,7 @@ impl Cursor {
             payments: Remaining { after: payment.min(last_payment), last: last_payment },
             is_closed: closed != 0,
             has_reported_pruning: reported != 0,
+            dates: dates.first().copied().zip(dates.last().copied()),
         })
     }
 }
@@ -74,7 +93,8 @@ impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { generation, events, payments, .. } = self;
         write!(f, "{generation}-{}-{}-{}-{}", events.after, events.last, payments.after, payments.last)?;
-        write!(f, "-{}-{}", u8::from(self.is_closed), u8::from(self.has_reported_pruning))
+        write!(f, "-{}-{}", u8::from(self.is_closed), u8::from(self.has_reported_pruning))?;
+        self.dates.map_or(Ok(()), |(from_ms, to_ms)| write!(f, "-{from_ms}-{to_ms}"))
     }
 }
 

@@ -5,6 +5,7 @@ use super::entry::{Entry, is_settled};
 use mux_raft::archive::ScopedCell;
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::ArchiveUnreadable;
+use mux_raft::machine::clock::Calendar;
 use mux_raft::machine::model::{Event, EventKind, Invoice, Verdict};
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::types::{ApplicationId, CircuitKey, Scope};
@@ -36,21 +37,25 @@ pub(super) fn read_page(
     cursor: Cursor,
     entries: Vec<Entry>,
 ) -> Result<Page, ArchiveUnreadable> {
+    let (owner, calendar) = (scope.application(), cell.read(|state| state.calendar().clone()));
     let mut reader =
-        Reader { addresses, cell: cell.scoped(scope), owner: scope.application(), cursor, entries, bytes: 0 };
+        Reader { addresses, cell: cell.scoped(scope), owner, calendar, cursor, entries, bytes: 0 };
     let (mut events, mut payments, mut reached_ms) = (reader.next_events()?, reader.next_payments()?, 0);
     for _ in 0..RECORDS_PER_PAGE {
         let payment_ms = payments.front().map_or(u64::MAX, |(sequence, one)| payment_time(*sequence, one));
         if let Some(event) = events.front().filter(|event| event.time_ms <= payment_ms) {
-            (reader.cursor.events.after, reached_ms) = (event.sequence, event.time_ms);
-            reader.add_event(event)?;
+            (reader.cursor.events.after, reached_ms) = (event.sequence, reader.calendar.date(event.time_ms));
+            if cursor.includes(reached_ms) {
+                reader.add_event(event)?;
+            }
             events.pop_front();
             if events.is_empty() {
                 events = reader.next_events()?;
             }
         } else if let Some((sequence, payment)) = payments.pop_front() {
-            (reader.cursor.payments.after, reached_ms) = (sequence, payment_ms);
-            if let Some(entry) = Entry::of_payment(sequence, &payment) {
+            (reader.cursor.payments.after, reached_ms) = (sequence, reader.calendar.date(payment_ms));
+            if let Some(entry) = Entry::of_payment(sequence, &payment).filter(|_| cursor.includes(reached_ms))
+            {
                 reader.add(entry);
             }
             if payments.is_empty() {
@@ -70,6 +75,7 @@ struct Reader<'a> {
     cell: ScopedCell<'a>,
     addresses: &'a Addresses,
     owner: Option<ApplicationId>,
+    calendar: Calendar,
     cursor: Cursor,
     entries: Vec<Entry>,
     /// The size of the entries' descriptions.
@@ -95,7 +101,8 @@ impl Reader<'_> {
 
     fn add(&mut self, entry: Entry) {
         self.bytes += entry.description.len();
-        self.entries.push(entry);
+        self.entries
+            .push(Entry { time_ms: entry.time_ms.map(|time_ms| self.calendar.date(time_ms)), ..entry });
     }
 
     fn report_pruning(&mut self) {

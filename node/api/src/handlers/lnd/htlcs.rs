@@ -61,13 +61,14 @@ fn message(
     let height = |height: u32| i32::try_from(height).unwrap_or(i32::MAX);
     let custom_channel_data = custom_channel_data(context, found, &part);
     let records = part.custom_records.0.iter().filter(|(kind, _)| *kind != OFFER_RECORD).cloned();
+    let calendar = context.calendar();
     InvoiceHtlc {
         chan_id: part.key.chan_id,
         htlc_index: part.key.htlc_id,
         amt_msat: part.amount_msat.0,
         accept_height: height(accept_height(context, found, &part)),
-        accept_time: seconds(part.joined_at_ms),
-        resolve_time: seconds(resolved_ms),
+        accept_time: seconds(calendar.date(part.joined_at_ms)),
+        resolve_time: seconds(calendar.date(resolved_ms)),
         expiry_height: height(expiry_height(context, found, &part)),
         state: state.into(),
         mpp_total_amt_msat: part.total_msat.0,

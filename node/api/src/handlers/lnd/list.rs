@@ -139,7 +139,7 @@ fn is_wanted(context: &Context, request: &lnrpc::ListInvoiceRequest, found: &Fou
     let invoice = &found.invoice;
     let is_pending = !matches!(invoice.state, InvoiceState::Canceled | InvoiceState::Expired)
         && view::settled_at_ms(context, invoice).is_none();
-    let created_s = invoice.created_at_ms / 1_000;
+    let created_s = context.calendar().date(invoice.created_at_ms) / 1_000;
     (is_pending || !request.pending_only)
         && created_s >= request.creation_date_start
         && (request.creation_date_end == 0 || created_s <= request.creation_date_end)

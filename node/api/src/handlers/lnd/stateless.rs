@@ -13,7 +13,7 @@ use muxd_lightning::invoice::{Hint, InvoiceDescription, InvoiceHash, InvoiceSpec
 /// Returns the same payment request on every replica, or an empty string if none can be signed. `address` is the
 /// invoice's Lightning address, or empty.
 pub(super) fn payment_request(context: &Context, invoice: &Invoice, address: &str) -> String {
-    let created_s = invoice.created_at_ms / 1_000;
+    let created_s = context.calendar().date(invoice.created_at_ms) / 1_000;
     let description = match context.addresses.current().payee(address) {
         Some(payee) => InvoiceDescription::Hash(payee.description_hash()),
         None => InvoiceDescription::Plain(invoice.description.clone()),
@@ -27,7 +27,7 @@ pub(super) fn payment_request(context: &Context, invoice: &Invoice, address: &st
         amount_msat: invoice.terms.amount_msat,
         description,
         label: None,
-        expiry_s: (invoice.terms.expires_at_ms / 1_000).saturating_sub(created_s),
+        expiry_s: (invoice.terms.expires_at_ms / 1_000).saturating_sub(invoice.created_at_ms / 1_000),
         min_final_cltv: invoice.terms.min_final_cltv,
         fallback: None,
         hints,

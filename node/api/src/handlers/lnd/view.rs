@@ -114,7 +114,7 @@ fn keep_unexpired(context: &Context, invoice: &Invoice, mut message: lnrpc::Invo
         invoice.state.is_decided() || (invoice.state == InvoiceState::Accepted && !invoice.needs_preimage());
     if is_paid && message.state() != LndState::Settled {
         let now_ms =
-            context.read_cluster(mux_raft::machine::State::time_ms).max(context.wiring.clock.wall_ms());
+            context.read_cluster(mux_raft::machine::State::date_ms).max(context.wiring.clock.wall_ms());
         let missing_s =
             seconds(now_ms) + EXPIRY_MARGIN_S - message.creation_date.saturating_add(message.expiry);
         if missing_s > 0 {
@@ -138,7 +138,8 @@ fn current(context: &Context, one: &InvoiceWithParts) -> lnrpc::Invoice {
     let text: Option<SignedRawBolt11Invoice> = payment_request.parse().ok();
     let raw = text.as_ref().map(SignedRawBolt11Invoice::raw_invoice);
     let route_hints = raw.map(decode::route_hints).unwrap_or_default();
-    let created_s = seconds(invoice.created_at_ms);
+    let calendar = context.calendar();
+    let created_s = seconds(calendar.date(invoice.created_at_ms));
     let value_msat = signed(invoice.terms.amount_msat);
     let paid_msat = signed(match invoice.state {
         InvoiceState::Accepted | InvoiceState::Settling => view::collectable_msat(found),
@@ -157,12 +158,15 @@ fn current(context: &Context, one: &InvoiceWithParts) -> lnrpc::Invoice {
         value_msat,
         settled: is_settled,
         creation_date: created_s,
-        settle_date: settled_at_ms.map_or(0, seconds),
+        settle_date: settled_at_ms.map_or(0, |at_ms| seconds(calendar.date(at_ms))),
         payment_request,
         description_hash: raw
             .and_then(RawBolt11Invoice::description_hash)
             .map_or_else(Bytes::new, |hash| bytes(hash.0.as_ref())),
-        expiry: raw.map_or_else(|| seconds(invoice.terms.expires_at_ms) - created_s, decode::expiry_s),
+        expiry: raw.map_or_else(
+            || seconds(invoice.terms.expires_at_ms) - seconds(invoice.created_at_ms),
+            decode::expiry_s,
+        ),
         fallback_addr: raw.map_or_else(String::new, |raw| decode::fallback_addr(context.config.network, raw)),
         cltv_expiry: invoice.terms.min_final_cltv.into(),
         private: !route_hints.is_empty(),

@@ -125,13 +125,14 @@ fn render(context: &Context, invoice: &Invoice) -> Option<proto::Invoice> {
     let whole = invoice.set.as_ref().map_or(Msat::ZERO, |set| set.total_msat);
     let requested = invoice.terms.amount_msat;
     let preimage = view::preimage(&context.keys, invoice);
+    let calendar = context.calendar();
     Some(proto::Invoice {
         hash: bytes(&invoice.hash.0),
         preimage: preimage.map_or_else(Default::default, |preimage| bytes(&preimage.0)),
         amount_msat: if requested == Msat::ZERO { whole.0 } else { requested.0 },
         status: status.into(),
-        settle_requested_at: invoice.decided_at_ms / 1_000,
-        finalized_at: invoice.finalized_at_ms / 1_000,
+        settle_requested_at: calendar.date(invoice.decided_at_ms) / 1_000,
+        finalized_at: calendar.date(invoice.finalized_at_ms) / 1_000,
         sequence_number: invoice.decision_index,
     })
 }

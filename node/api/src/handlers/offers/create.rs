@@ -104,7 +104,7 @@ fn record(
     nonce: [u8; 12],
     front_nodes: Vec<NodePubkey>,
 ) -> Result<OfferRecord, ApiError> {
-    let now_s = context.read_cluster(State::time_ms).div_ceil(1_000);
+    let now_s = context.read_cluster(State::date_ms).div_ceil(1_000);
     let spec = OfferSpec {
         nonce,
         owner,

@@ -19,7 +19,7 @@ impl Dependents {
     pub(in crate::handlers) fn of(state: &State, scope: Scope, node: &NodePubkey) -> Self {
         let mut found = Self::default();
         let active =
-            state.offers().filter(|offer| offer.is_active(state.time_ms())).map(|offer| &offer.record);
+            state.offers().filter(|offer| offer.is_active(state.date_ms())).map(|offer| &offer.record);
         for offer in active.filter(|offer| scope.includes(offer.owner) && offer.front_nodes.contains(node)) {
             found.all.push(offer.id);
             if offer.front_nodes.iter().all(|other| other == node || state.front_node(other).is_none()) {

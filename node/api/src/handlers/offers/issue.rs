@@ -61,7 +61,8 @@ impl BlindedIssuer for Context {
             hints,
         };
         invoice::make_payable(&mut spec, margin_blocks);
-        let (issuer, now_s) = (Issuer { mark, owner }, self.now_secs());
+        let (now_s, log_offset_s) = self.invoice_time().map_err(|_| "the recipient cannot tell the time")?;
+        let issuer = Issuer { mark, owner, log_offset_s };
         let mut invoice = invoice::create_blinded(
             &self.keys,
             (&spec, &entry_hops),

@@ -128,7 +128,7 @@ pub(super) async fn enable(
             (ApplicationCommand::PutOffer(record.clone()), record)
         }
     };
-    if record.expires_at_ms.is_some_and(|at_ms| at_ms <= context.read_cluster(State::time_ms)) {
+    if record.expires_at_ms.is_some_and(|at_ms| at_ms <= context.read_cluster(State::date_ms)) {
         return Err(ApiError::Precondition("the offer has expired: create a new one".into()));
     }
     let offer = commit(context, command, &record, deadline).await?;

@@ -50,7 +50,7 @@ impl Context {
 
 /// Describes offers. This replica may not have attached yet for a new one, so it first waits briefly for their paths.
 pub(super) async fn checked(context: &Context, offers: &[StoredOffer], deadline: Instant) -> Vec<Offer> {
-    let now_ms = context.read_cluster(State::time_ms);
+    let now_ms = context.read_cluster(State::date_ms);
     let mut nodes = BTreeSet::new();
     for offer in offers.iter().filter(|offer| offer.is_active(now_ms)) {
         nodes.extend(offer.record.front_nodes.iter().copied());

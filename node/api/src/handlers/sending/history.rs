@@ -58,6 +58,7 @@ pub(super) async fn list(
     };
     let limit = if request.limit == 0 { PAGE_DEFAULT } else { PAGE_MAX.min(request.limit as usize) };
     let search = SearchText::parse(&request.search)?;
+    let calendar = context.calendar();
     let (last, wanted) = (request.before_index.wrapping_sub(1), request.state());
     let (events, is_cut) = if wanted == OutgoingPaymentState::InFlight {
         let mut events: Vec<_> = context.read_cluster(|state| {
@@ -86,7 +87,7 @@ pub(super) async fn list(
     let starts = events.into_iter().filter(|(sequence, payment)| *sequence == payment.index);
     let mut found: Vec<_> = starts
         .map(|(_, payment)| payment)
-        .filter(|payment| period.contains(&payment.created_at_ms))
+        .filter(|payment| period.contains(&calendar.date(payment.created_at_ms)))
         .filter(|payment| wanted == OutgoingPaymentState::Unspecified || view::state(payment) == wanted)
         .collect();
     if let Some(text) = search {
@@ -104,7 +105,11 @@ pub(super) async fn list(
     }
     let doubts = context.sender.doubts();
     let payments = found.iter().map(|payment| view::payment(context, payment, &doubts)).collect();
-    Ok(v1::ListOutgoingPaymentsResponse { payments, next_before_index, reached_ms })
+    Ok(v1::ListOutgoingPaymentsResponse {
+        payments,
+        next_before_index,
+        reached_ms: calendar.date(reached_ms),
+    })
 }
 
 pub(super) async fn subscribe(

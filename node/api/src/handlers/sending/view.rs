@@ -118,6 +118,7 @@ pub(super) fn payment(
     let root_key = if context.scope().includes(payment.owner()) { payment.root_key } else { 0 };
     let budget_name =
         context.read_cluster(|state| state.budgets().get(&root_key).map(|budget| budget.name.clone()));
+    let calendar = context.calendar();
     v1::OutgoingPayment {
         hash: bytes(&payment.hash.0),
         index: payment.index,
@@ -131,8 +132,8 @@ pub(super) fn payment(
         root_key_id: root_key,
         application: context.application_name(ApplicationId::of_budget_key(root_key)),
         budget_name: budget_name.unwrap_or_default(),
-        created_at_ms: payment.created_at_ms,
-        ended_at_ms: payment.end.as_ref().map_or(0, |end| end.time_ms),
+        created_at_ms: calendar.date(payment.created_at_ms),
+        ended_at_ms: payment.end.as_ref().map_or(0, |end| calendar.date(end.time_ms)),
         failure: match payment.outcome() {
             Some(Outcome::Failed(failure)) => failure.detail.clone(),
             Some(Outcome::Succeeded(_)) | None => String::new(),

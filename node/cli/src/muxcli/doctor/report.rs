@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 const AREAS: [(&str, &str); 15] = [
     ("replicas", "NoQuorum ReplicaMissing StateDiffers ApiUnreachable ApiRefuses ReplicaUnchecked"),
     ("zones", "ZoneMajority ZonesUnset"),
-    ("clocks", "ClockWrong ClusterUnchecked ReplicaUnchecked"),
+    ("clocks", "ClockWrong TimeWrong ClusterUnchecked ReplicaUnchecked"),
     ("versions", "VersionsDiffer ReplicaUnchecked"),
     (
         "nodes",

@@ -143,6 +143,18 @@ pub const CATALOGUE: &[Metric] = &[
             "This replica's wall clock minus the time recorded in the Raft log",
         ),
     ),
+    of(
+        SECONDS,
+        gauge("mux_time_ahead_seconds", &[], "The cluster's time minus the leader's clock; 0 on a follower"),
+    ),
+    of(
+        SECONDS,
+        gauge(
+            "mux_front_node_clock_skew_seconds",
+            &["node"],
+            "The least difference between a front node's clock and the leader's; 0 on a follower",
+        ),
+    ),
     // Invoices and HTLCs in the replicated state.
     gauge("mux_invoices", &["state"], "Invoices in memory, by state"),
     gauge("mux_sets", &["state"], "Undecided HTLC sets: collecting, or accepted and waiting for a decision"),

@@ -276,7 +276,7 @@ fn register_with_payments(
 
 /// Adds an application's invoice, and returns its hash in hex.
 fn add_owned(consensus: &LocalConsensus, owner: ApplicationId) -> String {
-    let issuer = Issuer { mark: None, owner: Some(owner) };
+    let issuer = Issuer { owner: Some(owner), ..Issuer::default() };
     let (secret, hash) = keys().secrets().issue_as(issuer, &TERMS, None, &mut rand::rng()).unwrap();
     add_with(consensus, hash, secret, InvoiceTerms { key_epoch: InvoiceTerms::OWNED, ..TERMS });
     hex::encode(hash.0)

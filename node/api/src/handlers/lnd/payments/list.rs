@@ -61,7 +61,7 @@ fn page(cell: ScopedCell<'_>, request: &ListPaymentsRequest) -> Result<Vec<Payme
         (true, offset) => (1, offset - 1),
         (false, offset) => (offset.saturating_add(1), u64::MAX),
     };
-    let mut payments = Vec::new();
+    let (mut payments, calendar) = (Vec::new(), cell.unscoped().read(|state| state.calendar().clone()));
     while payments.len() < wanted {
         let events = cell.payment_events(first..=last, request.reversed, BATCH)?;
         let Some((reached, _)) = events.last() else { break };
@@ -71,6 +71,7 @@ fn page(cell: ScopedCell<'_>, request: &ListPaymentsRequest) -> Result<Vec<Payme
             first = reached + 1
         }
         for (sequence, payment) in events {
+            let payment = calendar.dated_payment(&payment);
             if sequence == payment.index && payments.len() < wanted && is_listed(cell, request, &payment)? {
                 payments.push(lnd_payment(&payment));
             }

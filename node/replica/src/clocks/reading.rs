@@ -1,0 +1,143 @@
+//! Measures a front node's clock, by asking it whether given times have passed.
+
+use mux_raft::clock::{Clock, OutsideTime};
+use muxd_front_node::{LndClient, NodeKind};
+use std::ops::Range;
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::Status;
+
+/// Also bounds the error that a slow answer adds to a reading.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A reading is at most twice this wide.
+const PRECISION_MS: u64 = 5_000;
+
+/// The times that a search covers: from 1970 to 2248.
+const SEARCHED_MS: Range<u64> = 1_000..1 << 43;
+
+/// How far a block's timestamp may be ahead of the network's time. A longer gap between blocks is very rare, too.
+const BLOCK_ERROR_MS: u64 = 2 * 3_600_000;
+
+/// What a front node has told about the time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reading {
+    /// Its clock at this monotonic time.
+    Clock { time: OutsideTime, at: Duration },
+    /// The timestamp of its last block. The proxy of Core Lightning before 0.9.0 tells nothing else.
+    Block { time_ms: u64 },
+}
+
+impl Reading {
+    pub(super) fn clock_at(self, now: Duration) -> Option<OutsideTime> {
+        match self {
+            Self::Clock { time, at } => Some(time.after(millis(now.saturating_sub(at)))),
+            Self::Block { .. } => None,
+        }
+    }
+}
+
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns what a majority of the clocks show. Only if there is none do the blocks count: they confirm a wall clock
+/// that is within their error.
+pub(super) fn combine(readings: &[Reading], now: Duration, wall_ms: u64) -> OutsideTime {
+    let mut sources: Vec<_> = readings.iter().filter_map(|reading| reading.clock_at(now)).collect();
+    if sources.is_empty() {
+        sources.extend(readings.iter().map(|reading| match reading {
+            Reading::Block { time_ms } if time_ms.abs_diff(wall_ms) <= BLOCK_ERROR_MS => {
+                OutsideTime::exactly(wall_ms)
+            }
+            _ => OutsideTime::UNKNOWN,
+        }));
+    }
+    OutsideTime::of_majority(&sources)
+}
+
+/// Returns what a node's clock shows at this moment, or `None` if it does not tell.
+pub async fn read_clock(client: &LndClient, clock: &dyn Clock) -> Option<OutsideTime> {
+    read(client, clock, None).await?.clock_at(clock.monotonic())
+}
+
+pub(super) async fn read(client: &LndClient, clock: &dyn Clock, former: Option<Reading>) -> Option<Reading> {
+    let at = clock.monotonic();
+    let expected = former.and_then(|reading| reading.clock_at(at));
+    let expected_ms = expected.map(|time| time.earliest_ms.midpoint(time.latest_ms));
+    // The search is for the node's time at `at`, so each question adds the time that has passed since.
+    let has_reached = |time_ms: u64| async move {
+        let call = client.has_clock_reached(time_ms + millis(clock.monotonic().saturating_sub(at)));
+        timeout(CALL_TIMEOUT, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+    };
+    match search([Some(clock.wall_ms()), expected_ms].into_iter().flatten().collect(), has_reached).await {
+        Ok(time) => Some(Reading::Clock { time: time?, at }),
+        Err(status)
+            if client.kind() == NodeKind::Cln && status.message().starts_with("verification failed") =>
+        {
+            let time_s = u64::try_from(client.checked_info().await.ok()?.best_header_timestamp).ok()?;
+            Some(Reading::Block { time_ms: time_s.saturating_mul(1_000) })
+        }
+        Err(status) => {
+            tracing::debug!(endpoint = client.endpoint(), %status, "cannot read the front node's clock");
+            None
+        }
+    }
+}
+
+/// Finds a time with two questions if a guess is right, and with about 30 if not. Returns `None` if all answers were
+/// the same, as from a node that ignores the question.
+async fn search<Answer: Future<Output = Result<bool, Status>>>(
+    guesses: Vec<u64>,
+    has_reached: impl Fn(u64) -> Answer,
+) -> Result<Option<OutsideTime>, Status> {
+    let around =
+        |guess_ms: u64| [guess_ms.saturating_sub(PRECISION_MS), guess_ms.saturating_add(PRECISION_MS)];
+    let mut questions: Vec<_> = guesses.into_iter().flat_map(around).rev().collect();
+    let Range { start: mut earliest_ms, end: mut latest_ms } = SEARCHED_MS;
+    while latest_ms - earliest_ms > 2 * PRECISION_MS {
+        questions.retain(|time_ms| (earliest_ms + 1..latest_ms).contains(time_ms));
+        let time_ms = questions.pop().unwrap_or_else(|| earliest_ms.midpoint(latest_ms));
+        *(if has_reached(time_ms).await? { &mut earliest_ms } else { &mut latest_ms }) = time_ms;
+    }
+    let is_found = earliest_ms != SEARCHED_MS.start && latest_ms != SEARCHED_MS.end;
+    Ok(is_found.then_some(OutsideTime { earliest_ms, latest_ms }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+    use std::future::ready;
+
+    const NOW_MS: u64 = 1_800_000_000_000;
+    const HOUR_MS: u64 = 3_600_000;
+
+    #[tokio::test]
+    async fn a_search_finds_any_clock_and_is_short_if_a_guess_is_right() {
+        let wrong_ms = NOW_MS + 8 * HOUR_MS;
+        for (guesses, most) in [(vec![NOW_MS + 900], 2), (vec![wrong_ms, NOW_MS], 3), (vec![wrong_ms], 32)] {
+            let asked = Cell::new(0);
+            let has_reached = |time_ms| {
+                asked.set(asked.get() + 1);
+                ready(Ok(time_ms <= NOW_MS))
+            };
+            let found = search(guesses, has_reached).await.unwrap().unwrap();
+            assert!(found.confirms(NOW_MS) && found.distance_ms(NOW_MS) == 0, "{found:?}");
+            assert!(asked.get() <= most, "{asked:?}");
+        }
+        for answer in [true, false] {
+            assert_eq!(search(vec![NOW_MS], |_| ready(Ok(answer))).await.unwrap(), None);
+        }
+    }
+
+    #[test]
+    fn a_recent_block_confirms_the_wall_clock_unless_a_node_tells_its_clock() {
+        let block = Reading::Block { time_ms: NOW_MS - HOUR_MS };
+        assert!(combine(&[block], Duration::ZERO, NOW_MS).confirms(NOW_MS));
+        assert_eq!(combine(&[block], Duration::ZERO, NOW_MS + 8 * HOUR_MS), OutsideTime::UNKNOWN);
+        let clock = Reading::Clock { time: OutsideTime::exactly(NOW_MS), at: Duration::ZERO };
+        let combined = combine(&[block, clock, block], Duration::from_secs(2), NOW_MS + HOUR_MS);
+        assert_eq!(combined, OutsideTime::exactly(NOW_MS + 2_000));
+    }
+}

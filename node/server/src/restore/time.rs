@@ -1,0 +1,94 @@
+//! Checks this host's clock against the front nodes' clocks. A restore takes the new cluster's numbers and the ends of
+//! its gaps from the time, and both last.
+
+use super::JournalSources;
+use futures::future::join_all;
+use mux_raft::clock::{Clock, OutsideTime};
+use mux_raft::machine::State;
+use mux_raft::machine::clock::SMALL_ERROR_MS;
+use mux_raft::machine::level::{CLOCK, version_of};
+use muxd_common::time::format_ms;
+use muxd_front_node::{Dialer, VerifiedNodes};
+use muxd_replica::clocks::read_clock;
+use muxd_replica::link::wanted;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time of a restore.
+pub(super) struct RestoreClock<'a> {
+    host: &'a dyn Clock,
+    /// How far the host's clock is ahead of the front nodes' clocks, if that is more than a small error.
+    error_ms: u64,
+    /// Whether the front nodes show the time of [`Self::date_ms`].
+    is_confirmed: bool,
+}
+
+impl<'a> RestoreClock<'a> {
+    pub(super) async fn read(sources: &JournalSources<'_>, backup: &State, host: &'a dyn Clock) -> Self {
+        let readings = wanted(sources.links, backup).into_values().map(|front| async move {
+            let dialer = Dialer::new(
+                front,
+                &sources.links.network,
+                Arc::clone(&sources.net),
+                VerifiedNodes::default(),
+            );
+            let read = async { read_clock(&dialer.attach().await.ok()?.client, host).await };
+            Some((timeout(READ_TIMEOUT, Box::pin(read)).await.ok()??, host.monotonic()))
+        });
+        let readings = join_all(readings).await;
+        let now = host.monotonic();
+        let current = |(time, at): (OutsideTime, Duration)| {
+            time.after(u64::try_from(now.saturating_sub(at).as_millis()).unwrap_or(0))
+        };
+        let readings: Vec<_> = readings.into_iter().flatten().map(current).collect();
+        Self::of(host, OutsideTime::of_majority(&readings))
+    }
+
+    fn of(host: &'a dyn Clock, outside: OutsideTime) -> Self {
+        let wall_ms = host.wall_ms();
+        let error_ms =
+            if outside.contradicts(wall_ms) { wall_ms.saturating_sub(outside.latest_ms) } else { 0 };
+        Self { host, error_ms, is_confirmed: outside.confirms(wall_ms) }
+    }
+
+    fn date_ms(&self) -> u64 {
+        self.host.wall_ms().saturating_sub(self.error_ms)
+    }
+
+    /// Returns the present as a log time of this state.
+    pub(super) fn now_ms(&self, state: &State) -> u64 {
+        self.date_ms().saturating_add(state.calendar().offset_ms())
+    }
+
+    /// Corrects the dates of new records if the restored state is from the future. Returns the text for the operator.
+    pub(super) fn finish(&self, state: &mut State) -> String {
+        let (restored, now) = (format_ms(state.date_ms()), format_ms(self.date_ms()));
+        if self.error_ms > 0 {
+            let host = format_ms(self.host.wall_ms());
+            return format!(
+                "\nWARNING: this host's clock shows {host}, but the front nodes' clocks show {now}. The restore used \
+                 their time. Correct the wrong clocks. If they are the front nodes', gaps may end later than shown.\n"
+            );
+        }
+        if state.date_ms() <= self.date_ms().saturating_add(2 * SMALL_ERROR_MS) {
+            return String::new();
+        }
+        let finding =
+            format!("\nWARNING: the backup or the journals have records dated {restored}, but it is {now}.");
+        if !self.is_confirmed {
+            return format!(
+                "{finding} If this host's clock is right, run `muxcli cluster confirm-time` once the replica has \
+                 connected to the front nodes.\n"
+            );
+        }
+        state.correct_restored_dates(self.date_ms());
+        format!(
+            "{finding} Those records keep their dates, and new ones get the right date. This needs muxd {} or later on \
+             every replica.\n",
+            version_of(CLOCK)
+        )
+    }
+}
