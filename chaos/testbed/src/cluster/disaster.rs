@@ -78,7 +78,12 @@ impl Cluster {
     /// # Errors
     /// The restore fails, or the replica cannot be started.
     pub async fn restore(&mut self, backup: &Path, flags: &[&str]) -> Result<String, ClusterError> {
-        let restored = self.muxd(&self.restore_arguments(backup, flags)).await?;
+        let mut arguments = self.restore_arguments(backup, flags);
+        let offset_ms = self.replicas[0].start_as.wall_offset_ms;
+        if offset_ms != 0 {
+            arguments.insert(0, format!("--wall-offset-ms={offset_ms}"));
+        }
+        let restored = self.muxd(&arguments).await?;
         if !restored.done() {
             return Err(ClusterError::Refused(restored.err));
         }
