@@ -29,7 +29,7 @@ use muxd_replica::init::{
     next_steps_of_added, next_steps_of_joined, plan_joins, write_joined_cluster,
 };
 use muxd_replica::telemetry;
-use muxd_server::restore::{JournalCopy, restore_with_copies};
+use muxd_server::restore::{JournalCopy, restore_with_overrides};
 use muxd_server::server::RunError;
 pub use muxd_server::server::TestOverrides;
 use std::ffi::OsString;
@@ -276,7 +276,7 @@ fn dispatch(cli: Result<Cli, clap::Error>, disguise: TestOverrides, formats: &dy
         Command::KubernetesSecret(args) => kubernetes::print_secret(&args),
         Command::BakeBudgetAdmin(args) => budget_admin::bake(&args),
         Command::CheckConfig(args) => check(&args.config, args.before_deployment),
-        Command::Restore(args) => restore(args, formats),
+        Command::Restore(args) => restore(args, disguise, formats),
         Command::Run(args) if args.print_config => check(&args, false),
         Command::Run(args) => return as_daemon(|| run(&args, disguise)),
         Command::Setup(args) => setup::run(&args),
@@ -396,7 +396,7 @@ fn check(args: &ConfigArgs, before_deployment: bool) -> Result<(), String> {
     Ok(())
 }
 
-fn restore(args: RestoreArgs, formats: &dyn Formats) -> Result<(), String> {
+fn restore(args: RestoreArgs, disguise: TestOverrides, formats: &dyn Formats) -> Result<(), String> {
     let ConfigArgs { config: path, overrides, .. } = args.config;
     let loaded = Config::examine(&path, &overrides).and_then(CheckedConfig::into_parts);
     let (config, security) = loaded.map_err(|error| error.to_string())?;
@@ -406,7 +406,8 @@ fn restore(args: RestoreArgs, formats: &dyn Formats) -> Result<(), String> {
     let named = |why: String| why.replace(&*source.to_string_lossy(), &args.backup.to_string_lossy());
     let copies: Vec<Box<dyn JournalCopy>> =
         args.journal.into_iter().map(|copy| Box::new(copy) as _).collect();
-    let report = restore_with_copies(&path, &config, &security, source.clone(), args.void_open, &copies);
+    let report =
+        restore_with_overrides(&path, &config, &security, source.clone(), args.void_open, &copies, disguise);
     print(&report.map_err(named)?.to_string())
 }
 

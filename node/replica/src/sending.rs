@@ -169,10 +169,10 @@ impl Sender {
         self.consensus.state().read(reader)
     }
 
-    /// Returns the Unix time for a new request. The log time bounds it, because a request whose macaroon expires far in
-    /// the future would keep its payment in doubt until then.
+    /// Returns the Unix time for a new request. The cluster's time bounds it, because a request whose macaroon expires
+    /// far in the future would keep its payment in doubt until then.
     fn now_ms(&self) -> u64 {
-        self.wiring.clock.wall_ms().min(self.read(State::time_ms).saturating_add(60_000))
+        self.wiring.clock.wall_ms().min(self.read(State::date_ms).saturating_add(60_000))
     }
 }
 

@@ -39,16 +39,18 @@ impl TestCluster {
 
     /// Returns the ledger of the hour around the present.
     async fn recent_ledger(&self) -> String {
-        let [from, to] =
-            [unix_ms() - 1_800_000, unix_ms() + 1_800_000].map(|time_ms| format_ms(time_ms).replace(' ', "T"));
+        let [from, to] = [unix_ms() - 1_800_000, unix_ms() + 1_800_000]
+            .map(|time_ms| format_ms(time_ms).replace(' ', "T"));
         self.cli(0, &["ledger", "export", "--from", &from, "--to", &to]).await
     }
 
     /// Pays a new invoice of this replica, and checks every date that a payer, an application or an accountant sees.
     async fn settle_with_right_dates(&mut self, at: usize, stateless: bool) -> Invoice {
-        let request = AddInvoiceRequest { amount_msat: AMOUNT_MSAT, expiry_secs: 60, stateless, ..Default::default() };
+        let request =
+            AddInvoiceRequest { amount_msat: AMOUNT_MSAT, expiry_secs: 60, stateless, ..Default::default() };
         let client = &self.cluster.replicas[at].client;
-        let added = wait_until("an invoice", || async { client.add_invoice(request.clone()).await.ok() }).await;
+        let added =
+            wait_until("an invoice", || async { client.add_invoice(request.clone()).await.ok() }).await;
         let decoded: Bolt11Invoice = added.payment_request.parse().unwrap();
         assert!(is_now(decoded.duration_since_epoch().as_secs() * 1_000), "{decoded:?}");
         let hash = PaymentHash::try_from(&*added.hash).unwrap();
@@ -62,7 +64,10 @@ impl TestCluster {
 
     async fn assert_unpayable(&self, payment_request: &str) {
         let plan = PaymentPlan::new("expired", payment_request, 1);
-        assert_eq!(self.pay(PaymentPlan { deviation: PaymentDefect::Expired, ..plan }).await.settled_msat(), 0);
+        assert_eq!(
+            self.pay(PaymentPlan { deviation: PaymentDefect::Expired, ..plan }).await.settled_msat(),
+            0
+        );
     }
 }
 
@@ -135,8 +140,10 @@ async fn a_time_that_is_a_year_ahead_raises_an_alarm_whose_remedy_corrects_new_d
     world.step("the clocks are right again");
     world.restart_with_clocks(&[0; 3]).await;
     world.wait_time_alarm(Some("dated in the future")).await;
-    wait_until("the correction", || async { world.try_cli(1, &["cluster", "confirm-time"]).await.done().then_some(()) })
-        .await;
+    wait_until("the correction", || async {
+        world.try_cli(1, &["cluster", "confirm-time"]).await.done().then_some(())
+    })
+    .await;
     world.wait_time_alarm(None).await;
     world.assert_unpayable(&stateless).await;
     world.settle_with_right_dates(1, false).await;
@@ -146,7 +153,10 @@ async fn a_time_that_is_a_year_ahead_raises_an_alarm_whose_remedy_corrects_new_d
     assert!(ledger.contains(&hex::encode(&before.hash)) && !ledger.contains(&future.to_string()), "{ledger}");
     let brief = world.load.invoice(AMOUNT_MSAT, true, 1).await.unwrap();
     let expired = world.wait_state(PaymentHash::try_from(&*brief.hash).unwrap(), InvoiceState::Expired).await;
-    assert!(expired.finalized_at_ms >= expired.expires_at_ms && is_now(expired.finalized_at_ms), "{expired:?}");
+    assert!(
+        expired.finalized_at_ms >= expired.expires_at_ms && is_now(expired.finalized_at_ms),
+        "{expired:?}"
+    );
     world.cli(0, &["books", "check"]).await;
 
     world.step("the journals do not carry the error into a restore");

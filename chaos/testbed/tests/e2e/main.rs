@@ -15,6 +15,7 @@ mod backend_contract;
 mod books;
 mod chaos_cluster;
 mod cln;
+mod clocks;
 mod config;
 mod demo_command;
 mod drain;

@@ -62,7 +62,7 @@ async fn export(
             None => {
                 let closed_until_ms = own.clocks.get().map_or(u64::MAX, |clocks| clocks.closed_until_ms());
                 let cursor = Cursor::start(cell, &period, closed_until_ms)?;
-                (cursor, Caveats::of(&own, scope, &own.calendar().span(&period)))
+                (cursor, Caveats::of(&own, scope, &period))
             }
         };
         let gaps = caveats.gaps.into_iter().map(Entry::gap).collect();

@@ -325,7 +325,7 @@ impl AttemptTracker<'_> {
 
     async fn is_fenced(&self) -> bool {
         // The local clocks prove nothing. They only avoid calls that would fail.
-        let now_ms = self.sender.wiring.clock.wall_ms().max(self.sender.read(State::time_ms));
+        let now_ms = self.sender.wiring.clock.wall_ms().max(self.sender.read(State::date_ms));
         if now_ms < self.request.fence_ms {
             return false;
         }

@@ -158,7 +158,9 @@ fn at_front_nodes(
 /// Returns the stream of a payment's states, which ends with its final state.
 pub(super) fn updates(context: Arc<Context>, payment: OutgoingPayment, only_final: bool) -> Updates<Payment> {
     let progress = (payment.end.is_none() && !only_final).then(|| context.sender.progress_of(&payment));
-    let last = async move { Ok(lnd_payment(&final_state(&context, payment, true).await?)) }.boxed().shared();
+    let last = async move { Ok(context.sender.lnd_payment(&final_state(&context, payment, true).await?)) }
+        .boxed()
+        .shared();
     let progress = stream::iter(progress).flatten().map(Ok).take_until(last.clone());
     Updates::new(progress.chain(stream::once(last)))
 }
@@ -203,12 +205,14 @@ pub(in crate::handlers::lnd) async fn track_payments(
     let Call { context, caller, .. } = call;
     let progress = (!request.no_inflight_updates).then(|| context.sender.progress_of_all(context.scope()));
     let (sequence, mut in_flight): (_, Vec<_>) = context.read(|state| {
-        (state.unscoped().payment_sequence(), state.payments_in_flight().map(lnd_payment).collect())
+        let dated = |payment| lnd_payment(&state.unscoped().calendar().dated_payment(payment));
+        (state.unscoped().payment_sequence(), state.payments_in_flight().map(dated).collect())
     });
     context.sender.add_htlcs(&mut in_flight);
     // `None` marks the end of the events, and so of the whole stream.
+    let sender = Arc::clone(&context.sender);
     let events = events(context, sequence)
-        .map_ok(|(_, payment)| lnd_payment(&payment))
+        .map_ok(move |(_, payment)| sender.lnd_payment(&payment))
         .map(Some)
         .chain(stream::iter([None]));
     let progress = stream::iter(progress).flatten().map(|payment| Some(Ok(payment)));
