@@ -81,7 +81,7 @@ impl Sender {
                 let (is_own, is_here) = (other.root_key == payment.root_key, request.node == *node);
                 let first_hops = || watches.first_hops(request.tag).filter(move |_| is_here);
                 let has_left =
-                    state.time_ms() >= request.fence_ms && (!is_here || first_hops().next().is_some());
+                    state.date_ms() >= request.fence_ms && (!is_here || first_hops().next().is_some());
                 if !is_own || has_left {
                     first_hops().for_each(|id| *load.htlcs.entry((id, is_own)).or_default() += 1);
                 } else if other.index < payment.index || has_returned {
