@@ -7,6 +7,7 @@ mod archive;
 mod bolt12_offers;
 mod channels;
 mod clients;
+mod clock;
 mod commitments;
 mod finals;
 mod firewall;

@@ -46,6 +46,7 @@ struct NodeSetup {
     /// Whether there is a proxy without a journal. A set-up without proxies is supported, and must not fire the alert.
     lacks_journal: bool,
     is_cln: bool,
+    lacks_clock: bool,
     protection: ProtectionGaps,
 }
 
@@ -59,7 +60,15 @@ struct NodeRule {
     remedy: &'static str,
 }
 
-const NODE_RULES: [NodeRule; 8] = [
+const NODE_RULES: [NodeRule; 9] = [
+    NodeRule {
+        cause: Cause::NodeVersion,
+        affects_hold_invoices: false,
+        is_off: |node| node.lacks_clock,
+        summary: "The proxy at {nodes} does not tell its time. Unless another front node does, wrong clocks on the \
+                  replicas can move the cluster's time by up to two hours.",
+        remedy: "Upgrade the proxy to 0.9.0 or later.",
+    },
     NodeRule {
         cause: Cause::NodeVersion,
         affects_hold_invoices: false,
@@ -172,6 +181,7 @@ fn of_level(current: u16) -> Option<DisabledGuarantee> {
 impl Context {
     fn disabled_guarantees(&self) -> Vec<DisabledGuarantee> {
         let views = self.running_links.get().map(Links::views).unwrap_or_default();
+        let without_clock = self.clocks.get().map(|clocks| clocks.without_clock()).unwrap_or_default();
         let setups = views.into_iter().filter_map(|view| {
             let is_cln = view.kind? == NodeKind::Cln;
             // Core Lightning always has a proxy, and closes channels by itself.
@@ -180,7 +190,8 @@ impl Context {
                 ProtectionGaps { lacks_block_time: view.protection.lacks_block_time, ..Default::default() };
             let protection = if is_cln { of_cln } else { view.protection };
             let lacks_journal = !lacks_proxy && matches!(view.journal, JournalView::Absent);
-            Some(NodeSetup { alias: view.alias, lacks_proxy, lacks_journal, is_cln, protection })
+            let lacks_clock = without_clock.contains(&view.alias);
+            Some(NodeSetup { alias: view.alias, lacks_proxy, lacks_journal, is_cln, lacks_clock, protection })
         });
         let mut nodes: Vec<_> = setups.collect();
         nodes.sort_by(|one, other| one.alias.cmp(&other.alias));
