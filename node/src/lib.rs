@@ -2,6 +2,8 @@
 //!
 //! Import from this crate. The `muxd_*` crates are internal; docs/architecture.md lists them.
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 mod formats;
 
 pub use muxd_api::{handlers as api, rest};

@@ -309,7 +309,10 @@ impl ClusterDir {
 impl Drop for ClusterDir {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("the cluster's data and logs are kept in {}", self.path.display());
+            muxd_common::output::note(format_args!(
+                "the cluster's data and logs are kept in {}",
+                self.path.display()
+            ));
             return;
         }
         if !self.keep {

@@ -3,6 +3,8 @@
 //!
 //! This is a separate package so that building the demo does not compile the fault-injection tools in `mux-chaos`.
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 mod bolt4;
 mod call_error;
 pub mod child;

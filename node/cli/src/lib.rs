@@ -1,5 +1,7 @@
 //! The command lines of the two programs: [`cli`] is `muxd`, and [`muxcli`] is its client.
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 mod backup_encryption;
 pub mod cli;
 pub mod formats;

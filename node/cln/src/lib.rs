@@ -9,6 +9,8 @@
 //! `protocol` has the messages between the two, `rpc` has CLN's own types, and [`frames`] reads and writes both.
 //! [`inspect`] reads a node's settings for `muxd setup`.
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 pub mod backend;
 pub mod frames;
 pub mod inspect;

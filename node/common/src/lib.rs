@@ -1,6 +1,8 @@
 //! Code shared by the replica, the proxy and the command-line tools: input parsers, configuration files, log output,
 //! macaroons, an HTTP server and the JSON encoding of the REST API.
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 pub mod config;
 pub mod connect_error;
 pub mod error_chain;

@@ -7,6 +7,8 @@
 //! * [`score`] rates peers, and [`peer_list`] searches them.
 //! * [`store`] keeps the last known rules and the forwarding history on disk.
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 mod channel;
 mod counts;
 mod firewall;

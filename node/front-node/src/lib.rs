@@ -18,6 +18,8 @@
 //!
 //! Certificates and the macaroon are read again for every connection, so rotating them needs no restart.
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 pub mod adapter;
 mod client;
 mod client_identity;

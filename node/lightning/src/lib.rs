@@ -1,5 +1,7 @@
 //! Lightning primitives of the virtual node: keys, payment secrets, invoices, onions, HTLC types, and the stateless validation of HTLCs.
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 pub mod blinding;
 mod compat;
 pub mod htlc;

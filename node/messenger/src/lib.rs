@@ -5,6 +5,8 @@
 //! * `upkeep` connects to a [`node`], and tests that it relays. `lnd` is such a node, reached as a BOLT 8 [`peer`].
 //! * [`routes`] finds the nodes that relay a message to the start of a blinded path.
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 mod lnd;
 mod messenger;
 pub mod node;

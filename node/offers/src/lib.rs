@@ -7,6 +7,8 @@
 //! LDK parses, validates and signs the BOLT 12 messages. Its builders are not used, because they read the wall clock
 //! and do not know simnet. Callers pass in the time and all randomness.
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 pub mod fetch;
 mod fields;
 pub mod message;

@@ -23,6 +23,8 @@
 //! `routing` and `slot` use the types in [`muxd_lightning::htlc`]. `clients` converts them with
 //! [`muxd_front_node::adapter`].
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 mod access;
 mod channel_feed;
 mod clients;

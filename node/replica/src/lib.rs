@@ -3,6 +3,8 @@
 //!
 //! Start reading at [`link`].
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 pub mod audit;
 #[doc(hidden)]
 pub mod clocks;

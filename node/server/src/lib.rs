@@ -2,5 +2,7 @@
 //!
 //! Start reading at [`server::Node`].
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 pub mod restore;
 pub mod server;
