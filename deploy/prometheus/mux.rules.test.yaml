@@ -130,6 +130,8 @@ tests:
       - {series: 'mux_log_fsync_duration_seconds_bucket{job="mux",instance="mux-0",le="+Inf"}', values: '0+60x100'}
       - {series: 'mux_raft_clock_differs{job="mux",instance="mux-0",peer="2"}', values: '1x100'}
       - {series: 'mux_state_differs{job="mux",instance="mux-0",peer="3"}', values: '0 1x100'}
+      - {series: 'mux_dropped_log_lines_total{job="mux",instance="mux-0",kind="audit"}', values: '0x10 1x90'}
+      - {series: 'mux_dropped_log_lines_total{job="mux",instance="mux-0",kind="log"}', values: '0x100'}
       - {series: 'mux_reload_failures_total{job="mux",instance="mux-0"}', values: '0x10 1x90'}
       - {series: 'mux_grpc_server_handled_total{job="mux",instance="mux-0",method="a",code="Ok"}', values: '0+85x100'}
       # Invalid requests to the LND-compatible API do not count as failures.
@@ -172,6 +174,14 @@ tests:
             exp_annotations:
               summary: "mux: the state of replica 3 has diverged, and the leader ordered it to stop"
               runbook_url: deploy/runbooks/MuxStateDiffers.md
+      - {eval_time: 10m, alertname: MuxLogLinesDropped}
+      - eval_time: 15m
+        alertname: MuxLogLinesDropped
+        exp_alerts:
+          - exp_labels: {job: mux, instance: mux-0, kind: audit, severity: warning}
+            exp_annotations:
+              summary: "mux: mux-0 dropped audit lines"
+              runbook_url: deploy/runbooks/MuxLogLinesDropped.md
       - {eval_time: 10m, alertname: MuxReloadFails}
       - eval_time: 15m
         alertname: MuxReloadFails

@@ -28,6 +28,8 @@ spec:
             - {name: mux-metrics, containerPort: 9102}
           livenessProbe:
             httpGet: {path: /livez, port: 9103}
+            # A frozen proxy ignores SIGTERM, and its standby takes over only after SIGKILL.
+            terminationGracePeriodSeconds: 5
           resources: &resources
             requests: {cpu: 50m, memory: 32Mi}
             limits: {memory: 256Mi}
@@ -52,6 +54,7 @@ spec:
           env: *env
           livenessProbe:
             httpGet: {path: /livez, port: 9104}
+            terminationGracePeriodSeconds: 5
           resources: *resources
           securityContext: *security
           volumeMounts: *mounts

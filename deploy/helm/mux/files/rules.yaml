@@ -367,6 +367,13 @@ groups:
           summary: "{{ $labels.job }}: certificate {{ $labels.certificate }} expires in {{ $value | humanizeDuration }}"
           runbook_url: deploy/runbooks/MuxCertificateEnds.md
 
+      - alert: MuxLogLinesDropped
+        expr: sum by (job, namespace, instance, kind) (increase(mux_dropped_log_lines_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} dropped {{ $labels.kind }} lines"
+          runbook_url: deploy/runbooks/MuxLogLinesDropped.md
+
       - alert: MuxReloadFails
         expr: sum by (job, namespace, instance) (increase(mux_reload_failures_total[10m])) > 0
         labels: {severity: warning}

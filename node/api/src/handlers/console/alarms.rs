@@ -188,6 +188,14 @@ const RULES: &[MetricRule] = &[
         remedy: "Replace the file. The replica reloads it without a restart.",
     },
     MetricRule {
+        name: "MuxLogLinesDropped",
+        critical: false,
+        metric: "mux_dropped_log_lines_total",
+        condition: Condition::Rose,
+        summary: "Replica {replica} dropped {} lines, because its standard error did not accept them.",
+        remedy: "Check the program that collects its log output, and the free disk space for the logs.",
+    },
+    MetricRule {
         name: "MuxReloadFails",
         critical: false,
         metric: "mux_reload_failures_total",
@@ -348,6 +356,7 @@ mod tests {
              mux_alarms_total{alarm=\"unconfirmed\"} 4\n\
              mux_alarms_total{alarm=\"decided_part_lost\"} 1\n\
              mux_reload_failures_total 2\n\
+             mux_dropped_log_lines_total{kind=\"audit\"} 1\n\
              mux_certificate_expiry_timestamp_seconds{certificate=\"api\"} 2000000\n\
              mux_certificate_expiry_timestamp_seconds{certificate=\"raft\"} 9000000\n",
         );
@@ -358,6 +367,7 @@ mod tests {
             [
                 "The final resolution of an HTLC at alice is unknown.",
                 "The certificate api of replica 3 expires within 14 days.",
+                "Replica 3 dropped audit lines, because its standard error did not accept them.",
                 "Replica 3 cannot load a new certificate or macaroon.",
             ]
         );

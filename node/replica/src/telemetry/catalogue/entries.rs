@@ -450,6 +450,14 @@ pub const CATALOGUE: &[Metric] = &[
     gauge("process_open_fds", &[], "Open file descriptors"),
     gauge("process_max_fds", &[], "Maximum number of open file descriptors"),
     with(
+        &["log", "audit"],
+        counter(
+            "mux_dropped_log_lines_total",
+            &["kind"],
+            "Lines that standard error did not accept: audit (the audit log), log (all others)",
+        ),
+    ),
+    with(
         &["delivered", "failed", "dead"],
         counter(
             "mux_webhook_deliveries_total",
@@ -547,6 +555,11 @@ pub const CATALOGUE: &[Metric] = &[
          more. Absent until one does",
     ),
     gauge("mux_proxy_standbys", &[], "`muxd proxy`: standby processes that are connected to LND"),
+    gauge(
+        "mux_proxy_probing_standbys",
+        &[],
+        "`muxd proxy`: standby processes that would kill this process if it froze. 0 if the standby is in another container or older than 0.9.0",
+    ),
     histogram(
         "mux_proxy_added_seconds",
         &[],
