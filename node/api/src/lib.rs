@@ -4,6 +4,7 @@
 //! * [`rest`]: translates REST to those RPCs, and serves the console.
 //! * `dispatch`: confines an application's calls to its own data.
 //! * `hidden_paths`: removes the server's file paths from what applications receive.
+//! * `sharing`: keeps one application from using up the replica.
 //! * `instrument`: the metrics and limits of every call.
 //! * [`server`]: assembles the services with their middleware, and runs the listener.
 
@@ -15,3 +16,4 @@ mod hidden_paths;
 mod instrument;
 pub mod rest;
 pub mod server;
+mod sharing;

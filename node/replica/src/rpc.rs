@@ -39,7 +39,7 @@ pub const RPCS: &[Rpc] = &[
     scoped("/lnrpc.Lightning/ChannelBalance", OFFCHAIN).get("/v1/balance/channels").without_quorum(),
     scoped("/lnrpc.Lightning/WalletBalance", ONCHAIN).get("/v1/balance/blockchain").without_quorum(),
     scoped("/lnrpc.Lightning/AddInvoice", WRITE_INVOICES).post("/v1/invoices"),
-    scoped("/lnrpc.Lightning/ListInvoices", READ_INVOICES).get("/v1/invoices"),
+    scoped("/lnrpc.Lightning/ListInvoices", READ_INVOICES).get("/v1/invoices").large_list(),
     scoped("/lnrpc.Lightning/LookupInvoice", READ_INVOICES).get("/v1/invoice/{r_hash_str}"),
     scoped("/lnrpc.Lightning/SubscribeInvoices", READ_INVOICES).get("/v1/invoices/subscribe").long_lived(),
     scoped("/lnrpc.Lightning/DeleteCanceledInvoice", WRITE_INVOICES).audited().delete("/v1/invoices"),
@@ -84,7 +84,7 @@ pub const RPCS: &[Rpc] = &[
     scoped("/lnmux.Service/WaitForInvoiceFinalStatus", READ_INVOICES).long_lived(),
     scoped("/lnmux.Service/SettleInvoice", WRITE_INVOICES).unlimited(),
     scoped("/lnmux.Service/CancelInvoice", WRITE_INVOICES).unlimited().audited(),
-    scoped("/lnmux.Service/ListInvoices", READ_INVOICES),
+    scoped("/lnmux.Service/ListInvoices", READ_INVOICES).large_list(),
     scoped("/mux.v1.InvoiceService/AddInvoice", WRITE_INVOICES).post("/mux/v1/invoices").without_quorum(),
     scoped("/mux.v1.InvoiceService/GetInvoice", READ_INVOICES).get("/mux/v1/invoice").without_quorum(),
     scoped("/mux.v1.InvoiceService/ListInvoices", READ_INVOICES).get("/mux/v1/invoices").without_quorum(),
@@ -196,7 +196,7 @@ pub const RPCS: &[Rpc] = &[
     open("/lnrpc.State/SubscribeState").get("/v1/state/subscribe"),
     open("/lnrpc.State/GetState").get("/v1/state"),
     // The handlers check the caller's rights, because "permission denied" would leave a client's payment pending.
-    payment("/lnrpc.Lightning/ListPayments").get("/v1/payments"),
+    payment("/lnrpc.Lightning/ListPayments").get("/v1/payments").large_list(),
     payment("/lnrpc.Lightning/SendPayment").post("/v1/channels/transaction-stream").long_lived(),
     payment("/lnrpc.Lightning/SendPaymentSync").post("/v1/channels/transactions"),
     payment("/lnrpc.Lightning/SendToRoute").long_lived(),
@@ -256,6 +256,8 @@ pub struct Rpc {
     pub(crate) needs_quorum: bool,
     /// True if a call can stay open indefinitely, so that a revocation must end it.
     pub(crate) is_long_lived: bool,
+    /// True if one response can take hundreds of megabytes.
+    is_large_list: bool,
     /// True if the handler needs the caller's rights over outgoing payments.
     pub(crate) is_about_sending: bool,
     /// The HTTP method and path template of the REST route, if there is one. `{field}` stands for a request field.
@@ -328,6 +330,7 @@ const fn open(path: &'static str) -> Rpc {
         is_always_audited: false,
         needs_quorum: false,
         is_long_lived: false,
+        is_large_list: false,
         is_about_sending: false,
         rest: None,
     }
@@ -354,6 +357,10 @@ impl Rpc {
         Self { is_long_lived: true, ..self }
     }
 
+    const fn large_list(self) -> Self {
+        Self { is_large_list: true, ..self }
+    }
+
     const fn unlimited(self) -> Self {
         Self { is_limited: false, ..self }
     }
@@ -377,6 +384,21 @@ impl Rpc {
     /// Returns whether a session token is valid for this RPC. A session can neither bake a macaroon nor renew itself.
     pub fn is_for_console(&self) -> bool {
         self.rest.is_some() && self.path.starts_with("/mux.v1.") && self.path != LOGIN
+    }
+
+    #[doc(hidden)]
+    pub fn is_limited(&self) -> bool {
+        self.is_limited
+    }
+
+    #[doc(hidden)]
+    pub fn is_long_lived(&self) -> bool {
+        self.is_long_lived
+    }
+
+    #[doc(hidden)]
+    pub fn is_large_list(&self) -> bool {
+        self.is_large_list
     }
 
     /// Returns the path without its leading slash: `package.Service/Method`.

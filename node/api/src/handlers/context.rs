@@ -10,6 +10,7 @@ use super::error::ApiError;
 use super::last_backup::BackupRecord;
 use super::lnd::{InvoiceEventFeed, Relay};
 use super::shared_lookup::LookupBatchQueue;
+use crate::sharing::{ApplicationShare, ReadTurn, ReplicaShares};
 use mux_proto::mux::v1::Consistency;
 use mux_raft::archive::{FoundInvoice, ScopedCell};
 use mux_raft::blocking::BlockingWork;
@@ -18,10 +19,9 @@ use mux_raft::machine::applications::Application;
 use mux_raft::machine::model::{Event, InvoiceState};
 use mux_raft::machine::{ArchiveUnreadable, Command, Reply, RequestId, ScopedState, State};
 use mux_raft::trace;
-use mux_raft::types::{ApplicationId, NodePubkey, PaymentHash, Scope};
+use mux_raft::types::{ApplicationId, LogIndex, NodePubkey, PaymentHash, Scope};
 use muxd_lightning::keys::{ClusterKeys, Network};
 use muxd_replica::NodeWiring;
-use muxd_replica::clocks::FrontNodeClocks;
 use muxd_replica::clocks::FrontNodeClocks;
 use muxd_replica::config::{FrontNode, Invoices};
 use muxd_replica::grpc_timeout::parse_timeout;
@@ -92,6 +92,8 @@ pub struct ApiConfig {
 pub struct Context {
     shared: Arc<SharedContext>,
     scope: Scope,
+    /// What the scope's application uses of this replica.
+    share: Option<Arc<ApplicationShare>>,
     /// The event reader that the scope's subscriptions of the LND-compatible API share.
     pub(super) feed: InvoiceEventFeed,
     payment_history: Arc<Mutex<PaymentHistory>>,
@@ -149,6 +151,7 @@ pub struct SharedContext {
     /// Keeps the console's expensive calls to one at a time.
     console_turn: Arc<Mutex<()>>,
     shared_lookup: LookupBatchQueue,
+    pub(crate) shares: Arc<ReplicaShares>,
 }
 
 impl Deref for Context {
@@ -176,6 +179,7 @@ impl Context {
             Arc::new(AddressDirectory::new(config.payees.clone(), Arc::clone(&keys), Arc::clone(&consensus)));
         let shared = Arc::new(SharedContext {
             sender: Sender::new(Arc::clone(&consensus), wiring.clone(), stop.clone()),
+            shares: Arc::new(ReplicaShares::new(Arc::clone(&consensus))),
             config,
             consensus,
             keys,
@@ -207,6 +211,7 @@ impl Context {
 
     fn in_scope(shared: Arc<SharedContext>, scope: Scope) -> Arc<Self> {
         Arc::new(Self {
+            share: scope.application().map(|id| shared.shares.of(id)),
             shared,
             scope,
             feed: InvoiceEventFeed::default(),
@@ -306,6 +311,11 @@ impl Context {
         self.consensus.state().read(reader)
     }
 
+    /// Subscribes to applied entries, for a subscription of which a client can open thousands.
+    pub(super) fn applied(&self) -> watch::Receiver<LogIndex> {
+        self.share.as_ref().map_or_else(|| self.consensus.state().watch(), ApplicationShare::applied)
+    }
+
     /// Reads the caller's part of the state and the archive, like [`Self::look_up_cluster`].
     pub(super) async fn look_up<T: Send + 'static>(
         &self,
@@ -320,8 +330,24 @@ impl Context {
         &self,
         reader: impl FnOnce(&StateCell) -> Result<T, ArchiveUnreadable> + Send + 'static,
     ) -> Result<T, ApiError> {
+        self.look_up_in(self.read_turn().await, reader).await
+    }
+
+    async fn read_turn(&self) -> Option<ReadTurn> {
+        Some(self.share.as_ref()?.turn_to_read().await)
+    }
+
+    async fn look_up_in<T: Send + 'static>(
+        &self,
+        turn: Option<ReadTurn>,
+        reader: impl FnOnce(&StateCell) -> Result<T, ArchiveUnreadable> + Send + 'static,
+    ) -> Result<T, ApiError> {
         let consensus = Arc::clone(&self.consensus);
-        let read = self.wiring.blocking.run(BlockingWork::Archive, move || reader(consensus.state())).await;
+        let job = move || match turn {
+            Some(turn) => turn.run(|| reader(consensus.state())),
+            None => reader(consensus.state()),
+        };
+        let read = self.wiring.blocking.run(BlockingWork::Archive, job).await;
         let read =
             read.map_err(|error| ApiError::Internal(format!("could not read the archive: {error}")))?;
         read.map_err(|error| ApiError::Internal(error.to_string()))
@@ -336,10 +362,11 @@ impl Context {
         // The job owns the guards, so a caller that disconnects does not let the next job start early. Only one job of
         // each scope waits for the turn, so the scopes alternate.
         let mut history = Arc::clone(&self.payment_history).lock_owned().await;
+        let (own_turn, scope) = (self.read_turn().await, self.scope);
         let turn = Arc::clone(&self.console_turn).lock_owned().await;
-        let job = self.look_up(move |cell| {
+        let job = self.look_up_in(own_turn, move |cell| {
             let _turn = turn;
-            work(cell, &mut history)
+            work(cell.scoped(scope), &mut history)
         });
         job.await
     }
@@ -406,7 +433,8 @@ impl Context {
     /// request id. A command without an id must be idempotent. The state machine keeps request ids for a long time, so
     /// idempotent commands omit the id to save memory.
     ///
-    /// An application may submit only commands about what it owns, and has its own request ids.
+    /// An application may submit only commands about what it owns, and has its own request ids. If its command would
+    /// change nothing, it gets the reply without a Raft log entry.
     ///
     /// # Errors
     /// Returns [`ProposeError::Unknown`] only if the deadline passes or the replica shuts down first.
@@ -416,18 +444,15 @@ impl Context {
         request: Option<RequestId>,
         deadline: Instant,
     ) -> Result<Committed, ApiError> {
-        if let Command::AddInvoice(invoice) | Command::AddInvoiceWithPreimage(invoice, _) = &command {
-            record_payment_hash(&invoice.hash);
-        } else if let Command::SettleInvoice { hash, .. } | Command::CancelInvoice { hash, .. } = &command {
-            record_payment_hash(hash);
-        }
+        command.invoice_hash().inspect(record_payment_hash);
         let request = match self.scope {
             Scope::Cluster => request,
             Scope::Application(id) => {
-                let checked = tokio::time::timeout_at(deadline, Box::pin(self.check_ownership(id, &command)));
-                let late = |_| ProposeError::Unavailable("timed out checking the owner".into());
-                checked.await.map_err(late)??;
-                request.map(|request| ownership::request_of(id, request))
+                let request = request.map(|request| ownership::request_of(id, request));
+                if let Some(answered) = Box::pin(self.screen(id, &command, request, deadline)).await? {
+                    return accepted(answered);
+                }
+                request
             }
         };
         let mut unknown = None;

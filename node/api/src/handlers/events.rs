@@ -126,7 +126,7 @@ async fn deliver(
     only: Option<PaymentHash>,
     sender: &mpsc::Sender<Result<proto::SubscribeEventsResponse, Status>>,
 ) -> Result<(), ApiError> {
-    let mut applied = context.consensus.state().watch();
+    let mut applied = context.applied();
     loop {
         // Mark the state as seen before reading it, so that no change is missed.
         applied.mark_unchanged();

@@ -3,16 +3,75 @@
 
 use super::Context;
 use crate::handlers::error::ApiError;
+use mux_raft::consensus::{Committed, ProposeError};
 use mux_raft::machine::applications::{ApplicationCommand, Privilege};
 use mux_raft::machine::command::CancelScope;
+use mux_raft::machine::model::InvoiceKind;
 use mux_raft::machine::{Command, Rejection, RequestId, State};
 use mux_raft::types::{ApplicationId, PaymentHash};
 use muxd_replica::macaroon::Standard;
 use sha2::{Digest as _, Sha256};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// The estimated processing time of a Raft log entry.
+const ENTRY_TIME: Duration = Duration::from_micros(500);
 
 impl Context {
+    /// Checks an application's command, and returns its reply if it would change nothing.
+    pub(super) async fn screen(
+        &self,
+        id: ApplicationId,
+        command: &Command,
+        request: Option<RequestId>,
+        deadline: Instant,
+    ) -> Result<Option<Committed>, ApiError> {
+        let late = |_| ProposeError::Unavailable("timed out checking the command".into());
+        let checked = timeout_at(deadline, self.check_effect(id, command, request)).await.map_err(late)?;
+        match (&self.share, &checked) {
+            (Some(share), Ok(None)) => share.charge(ENTRY_TIME),
+            // Settling and cancelling bypass the queue, so a flood without effect is slowed by delaying its replies.
+            (Some(share), _) => _ = timeout_at(deadline, share.wait_in_queue()).await,
+            (None, _) => {}
+        }
+        checked
+    }
+
+    async fn check_effect(
+        &self,
+        id: ApplicationId,
+        command: &Command,
+        request: Option<RequestId>,
+    ) -> Result<Option<Committed>, ApiError> {
+        self.check_ownership(id, command).await?;
+        // Most commands take effect, and need no read barrier.
+        if self.reply_without_effect(command, request).await?.is_none() {
+            return Ok(None);
+        }
+        self.consensus.read_barrier().await?;
+        self.reply_without_effect(command, request).await
+    }
+
+    async fn reply_without_effect(
+        &self,
+        command: &Command,
+        request: Option<RequestId>,
+    ) -> Result<Option<Committed>, ApiError> {
+        // The cluster has just generated the hash of a stored invoice.
+        let is_new = matches!(command, Command::AddInvoice(new) if new.terms.kind == InvoiceKind::Stored);
+        let found = match command.invoice_hash().filter(|_| !is_new) {
+            Some(hash) => self.find_any_invoice(hash).await?,
+            None => None,
+        };
+        Ok(self.read_cluster(|state| {
+            let reply =
+                state.reply_without_effect(command, request, found.as_ref().map(|found| &found.invoice))?;
+            Some(Committed { at: state.applied(), reply })
+        }))
+    }
+
     /// Checks that a command changes only what the application owns. Anything else fails as if it did not exist.
-    pub(super) async fn check_ownership(&self, id: ApplicationId, command: &Command) -> Result<(), ApiError> {
+    async fn check_ownership(&self, id: ApplicationId, command: &Command) -> Result<(), ApiError> {
         match command {
             Command::AddInvoice(new) | Command::AddInvoiceWithPreimage(new, _) => {
                 require(new.terms.owner(&new.secret) == Some(id), closed)

@@ -27,7 +27,7 @@ async fn deliver(
     sender: &mpsc::Sender<Result<BlockEpoch, Status>>,
 ) -> Result<(), ApiError> {
     context.consensus.read_barrier().await?;
-    let mut applied = context.consensus.state().watch();
+    let mut applied = context.applied();
     loop {
         applied.mark_unchanged();
         let tip = context

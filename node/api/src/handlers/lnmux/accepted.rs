@@ -48,7 +48,7 @@ async fn deliver(
             return Ok(());
         }
     }
-    let mut applied = context.consensus.state().watch();
+    let mut applied = context.applied();
     loop {
         // Mark the state as seen before reading it, so that no change is missed.
         applied.mark_unchanged();

@@ -28,7 +28,7 @@ pub(super) async fn wait_for_final(
 ) -> RpcResult<proto::WaitForInvoiceFinalStatusResponse> {
     let hash = payment_hash(&request.hash)?;
     context.consensus.read_barrier().await.map_err(ApiError::from)?;
-    let mut applied = context.consensus.state().watch();
+    let mut applied = context.applied();
     let mut quorum_lost = std::pin::pin!(context.quorum_lost());
     loop {
         // Mark the state as seen before reading it, so that no change is missed.

@@ -143,7 +143,7 @@ pub(in crate::handlers) fn events(
     let (sender, receiver) = mpsc::channel(BATCH);
     tokio::spawn(async move {
         let deliver = async {
-            let mut applied = context.consensus.state().watch();
+            let mut applied = context.applied();
             loop {
                 let latest = context.read_cluster(State::payment_sequence);
                 if latest <= after {

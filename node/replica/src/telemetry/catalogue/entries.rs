@@ -348,6 +348,11 @@ pub const CATALOGUE: &[Metric] = &[
         &["application", "result"],
         "Calls with an application's valid macaroon: admitted, denied (closed to the application), limited (over its calls per second)",
     ),
+    counter(
+        "mux_application_share_refusals_total",
+        &["resource"],
+        "Calls refused because their application exceeded its share of this replica: of the open `calls`, or of the processing `time`",
+    ),
     with(
         Refusal::REASONS,
         counter(
