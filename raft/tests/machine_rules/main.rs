@@ -9,6 +9,7 @@ mod channels;
 mod clients;
 mod clock;
 mod commitments;
+mod disk_space;
 mod finals;
 mod firewall;
 mod front_nodes;

@@ -122,6 +122,7 @@ impl State {
             // A stateless invoice of an earlier cluster can have an owner, which snapshots cannot store yet.
             self.ownership = Ownership::default();
         }
+        self.count_disk_use(entry, &step);
         self.extend_chain_hash(reply.as_ref(), &step.emitted);
         let nodes = step.nodes.into_iter().collect();
         let ApplyEffects { events, emitted: changes, alarms, archived, .. } = step;
