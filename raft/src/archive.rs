@@ -46,6 +46,16 @@ use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 use std::sync::Arc;
 
+/// Estimates that the free space of the archive's file system does not show.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct ArchiveSpace {
+    /// The space of the records that are not written yet.
+    pub queued_bytes: u64,
+    /// The space of deleted records, which later records use before the file grows.
+    pub reusable_bytes: u64,
+}
+
 /// Opens a replica's archive.
 pub trait OpenArchive: Send + Sync + 'static {
     /// Opens the archive in this directory, or creates an empty one. Blocks. If the archive later fails in the
@@ -199,6 +209,11 @@ pub trait Archive: ArchiveLookup + Send + Sync + 'static {
     /// archive may report an existing record as not found.
     fn is_checked(&self) -> bool {
         true
+    }
+
+    /// Returns the disk space that the archive is about to use, and the space that it can reuse.
+    fn space(&self) -> ArchiveSpace {
+        ArchiveSpace::default()
     }
 
     /// Writes the queued records and closes the archive, after which other calls fail. Blocks, and is idempotent.

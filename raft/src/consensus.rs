@@ -119,6 +119,12 @@ pub trait Consensus: Send + Sync + 'static {
         Ticker::default()
     }
 
+    /// Returns advice for the operator if this replica's files were deleted or replaced. The replica has then left the
+    /// cluster, but its applied state stays readable, because it may be the last copy.
+    fn lost_files(&self) -> Option<String> {
+        None
+    }
+
     /// Announces that this replica is about to shut down. The replica keeps notifying the leader from now on, so that
     /// its links and leadership move to other replicas.
     fn leave(&self);
@@ -184,7 +190,7 @@ pub struct RaftStatus {
     pub silent: BTreeSet<ReplicaId>,
     /// The latest error of each member that rejects this replica's requests.
     pub refusals: BTreeMap<ReplicaId, String>,
-    /// The reason why this replica has not joined the cluster yet, with advice for the operator.
+    /// The reason why this replica has not joined the cluster yet, or has lost its files, with advice for the operator.
     pub waits: Option<String>,
     /// Advice for the operator, set if this replica was removed from the cluster.
     pub removed: Option<String>,

@@ -14,7 +14,7 @@
 //! * [`fault`]: fault injection points. [`mutant`]: deliberate bugs for mutation testing.
 //! * [`trace`]: trace context propagation. [`text_file`]: decoding of UTF-8 and UTF-16 text files.
 //! * `raft_types`: openraft's types for this crate. `latch`: the fatal error that stops a replica. `damage`: operator
-//!   advice for disk failures.
+//!   advice for disk failures. `data_files`: detects deleted or replaced files.
 
 pub mod archive;
 pub mod backup;
@@ -25,6 +25,7 @@ mod codec;
 mod codec_error;
 pub mod consensus;
 mod damage;
+mod data_files;
 pub mod fault;
 mod latch;
 #[cfg(feature = "faults")]

@@ -5,8 +5,12 @@
 //! ([`Replica::stopped`]), as does a committed command that this version does not know. There is no retry, because the
 //! contents of the disk are then unknown. The process is expected to exit with code 70 and be restarted.
 //!
+//! A replica whose files are deleted or replaced stops too, but its process must keep running, because the open files
+//! may be the last copy of the data: see [`Consensus::lost_files`].
+//!
 //! * `config`: the startup settings. `startup`: opens the storage and recovers the state. `core`: connects the topics.
 //! * `directory`: the data directory. `quarantine`: moves the data of a removed replica out of the way.
+//! * `disk_space`: measures the volume, and keeps the cluster's reserve of disk space.
 //! * `admission`: checks that this replica may vote, and bootstraps a new cluster.
 //! * `members`: membership changes, draining and removal.
 //! * `leadership`: failover, leadership transfer and the leader's periodic tasks.
@@ -20,6 +24,7 @@ mod admission;
 mod config;
 mod core;
 pub(crate) mod directory;
+mod disk_space;
 mod divergence;
 #[cfg(feature = "mutants")]
 mod early_answer;
@@ -142,9 +147,16 @@ impl Replica {
     }
 
     /// Waits until the replica stops with a fatal error (I/O error, unknown command) and returns the reason. Never
-    /// returns after a normal [`Replica::shutdown`].
+    /// returns after a normal [`Replica::shutdown`], or after the replica has [lost its files](Consensus::lost_files).
     pub async fn stopped(&self) -> String {
-        self.core.local.latch.tripped().await
+        let reason = self.core.local.latch.tripped().await;
+        if self.lost_files().is_some() { std::future::pending().await } else { reason }
+    }
+
+    /// Lets the replica keep a ballast file in its data directory, and purge the Raft log earlier than
+    /// [`SnapshotConfig`] says if the volume is too small for it.
+    pub fn fit_to_volume(&self) {
+        self.core.disk.fits_to_volume.store(true, Ordering::Relaxed);
     }
 
     /// Reloads the certificate, key and CA for new connections between replicas. Returns `false` if they have not
@@ -192,9 +204,9 @@ impl Drop for Replica {
 
 /// Runs the replica's tasks until shutdown or a fatal error. Then closes, in this order: the listener (so that nothing
 /// more is acknowledged), Raft, the log, the archive (once no snapshot is being written) and the directory lock.
-async fn supervise(started: StartedReplica, stop: CancellationToken, closed: watch::Sender<bool>) {
+async fn supervise(started: StartedReplica, shutdown: CancellationToken, closed: watch::Sender<bool>) {
     let StartedReplica { core, directory, snapshots, server, stop_serving, .. } = started;
-    let mut tasks = JoinSet::new();
+    let (mut tasks, stop) = (JoinSet::new(), shutdown.child_token());
     tasks.spawn(status_keeper::keep_status(Arc::clone(&core), stop.clone()));
     let mut background = vec![
         group_commit::append_proposals(Arc::clone(&core.proposer)).boxed(),
@@ -212,6 +224,11 @@ async fn supervise(started: StartedReplica, stop: CancellationToken, closed: wat
     if core.local.participation.get() != ParticipationLevel::Vote {
         background.push(admission::bootstrap_or_join(Arc::clone(&core)).boxed());
     }
+    // The results of a simulation must not depend on the disk of its machine.
+    if !core.local.peers.blocking().is_inline() {
+        background.push(disk_space::watch_volume(Arc::clone(&core), snapshots.clone()).boxed());
+        background.push(disk_space::record_headroom(Arc::clone(&core)).boxed());
+    }
     for task in background {
         let stop = stop.clone();
         tasks.spawn(async move {
@@ -225,7 +242,7 @@ async fn supervise(started: StartedReplica, stop: CancellationToken, closed: wat
     let reason = tokio::select! {
         biased;
         () = stop.cancelled() => None,
-        reason = core.local.latch.tripped() => Some(reason),
+        _ = core.local.latch.tripped() => core.local.latch.exit_reason(),
     };
     core.local.status.send_modify(|status| {
         status.leads = false;
@@ -234,7 +251,17 @@ async fn supervise(started: StartedReplica, stop: CancellationToken, closed: wat
     });
     stop.cancel();
     core.proposer.close();
-    stop_serving.cancel();
+    if core.local.latch.loss().is_some() {
+        // The archive stays open for a backup, and the listener for the calls that report the loss.
+        stop_raft(&core).await;
+        while tasks.join_next().await.is_some() {}
+        status_keeper::publish(&core, &core.local.metrics());
+        shutdown.cancelled().await;
+        stop_serving.cancel();
+    } else {
+        stop_serving.cancel();
+        stop_raft(&core).await;
+    }
     close(&core, server).await;
     if timeout(SHUTDOWN_TIMEOUT, idle(&snapshots)).await.is_err() {
         tracing::error!("timed out at shutdown waiting for a snapshot to be written");
@@ -251,7 +278,7 @@ async fn idle(snapshots: &SnapshotDirectory) {
     }
 }
 
-async fn close(core: &ReplicaCore, server: Option<JoinHandle<()>>) {
+async fn stop_raft(core: &ReplicaCore) {
     match timeout(SHUTDOWN_TIMEOUT, core.local.raft.shutdown()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::error!(%error, "Raft shut down with an error"),
@@ -259,6 +286,9 @@ async fn close(core: &ReplicaCore, server: Option<JoinHandle<()>>) {
     }
     // Signal the exit only after Raft has stopped, because peers take over as soon as they see this replica as gone.
     core.detector.end();
+}
+
+async fn close(core: &ReplicaCore, server: Option<JoinHandle<()>>) {
     if let Some(server) = server {
         let server_handle = server.abort_handle();
         if timeout(SERVER_TIMEOUT, server).await.is_err() {
@@ -340,6 +370,10 @@ impl Consensus for Replica {
 
     fn beat(&self) -> Ticker {
         self.core.local.beat
+    }
+
+    fn lost_files(&self) -> Option<String> {
+        self.core.local.latch.loss()
     }
 
     fn leave(&self) {

@@ -506,6 +506,12 @@ pub struct StandingResponse {
     /// versions.
     #[prost(message, repeated, tag = "26")]
     pub voter_sets: ::prost::alloc::vec::Vec<VoterSet>,
+    /// The disk space that the responder has for new work, and the part of it that it keeps as a reserve. Absent if it is
+    /// unknown, and before version 0.9.0.
+    #[prost(uint64, optional, tag = "30")]
+    pub disk_headroom_bytes: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "31")]
+    pub disk_reserve_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoterSet {
@@ -2938,6 +2944,9 @@ pub struct RelayResponse {
     /// As in `ReportRequest`. Absent before version 0.8.0.
     #[prost(uint64, optional, tag = "22")]
     pub last_backup_ms: ::core::option::Option<u64>,
+    /// The index of the last entry that the replica has applied. Absent before version 0.9.0.
+    #[prost(uint64, optional, tag = "30")]
+    pub applied_index: ::core::option::Option<u64>,
 }
 /// One replica's link to one front node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -30,7 +30,7 @@ mod writer;
 use super::bounds::ArchiveBounds;
 use super::keys::scoped_payment_key;
 use super::records::{events_in, into_invoice, invoice_in, parts_in, payment_in};
-use super::{Archive, InvoiceOrder, InvoicePage, OpenArchive, missing, other};
+use super::{Archive, ArchiveSpace, InvoiceOrder, InvoicePage, OpenArchive, missing, other};
 use crate::latch::FatalErrorLatch;
 use crate::machine::archive::{
     ArchiveLookup, ArchiveRecord, ArchiveTip, ArchiveUnreadable, ArchivedInvoice, NewRecord,
@@ -500,6 +500,12 @@ impl Archive for DiskArchive {
 
     fn is_checked(&self) -> bool {
         self.shared.checked.load(Ordering::Acquire)
+    }
+
+    fn space(&self) -> ArchiveSpace {
+        let queued_bytes = self.shared.queue.lock().stored_bytes();
+        let reusable_bytes = self.shared.store.read().as_ref().map_or(0, ArchiveDatabase::reusable_bytes);
+        ArchiveSpace { queued_bytes, reusable_bytes }
     }
 
     fn close(&self) {

@@ -85,6 +85,11 @@ impl LogStore {
         self.memory.read().last().map(position)
     }
 
+    /// Returns the index of the last entry that would have to be purged for the rest to fit in `bytes_max`.
+    pub(crate) fn last_beyond(&self, bytes_max: u64) -> Option<LogIndex> {
+        self.memory.read().last_beyond(bytes_max)
+    }
+
     /// Makes the log continue from a durable snapshot. If the log lacks the snapshot's last entry, all its entries are
     /// obsolete and are discarded. This happens after a crash between saving a snapshot and purging the log.
     pub(crate) async fn continue_from(&self, snapshot: LogId) -> io::Result<()> {

@@ -5,6 +5,9 @@ use crate::types::LogIndex;
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeBounds};
 
+/// What the store writes in addition to each entry: its key, and the metadata of its batch.
+const ENTRY_OVERHEAD_BYTES: usize = 100;
+
 /// The unpurged, contiguous entries of the Raft log, together with its metadata records ([`Mark`]s).
 #[derive(Debug, Default)]
 pub(super) struct InMemoryLog {
@@ -82,6 +85,16 @@ impl InMemoryLog {
     /// Returns the log id of the last entry, or of the last purged entry if the log is empty.
     pub(super) fn last(&self) -> Option<LogId> {
         self.slots.back().map(|slot| slot.entry.log_id).or(self.purged)
+    }
+
+    /// Returns the index of the last entry that would have to be purged for the rest to fit in `bytes_max`.
+    pub(super) fn last_beyond(&self, bytes_max: u64) -> Option<LogIndex> {
+        let mut left = usize::try_from(bytes_max).unwrap_or(usize::MAX);
+        let beyond = self.slots.iter().rev().find(|slot| {
+            left = left.saturating_sub(slot.bytes.saturating_add(ENTRY_OVERHEAD_BYTES));
+            left == 0
+        });
+        beyond.map(|slot| slot.entry.log_id.index)
     }
 
     /// Appends an entry whose size on disk is `bytes`.

@@ -323,6 +323,9 @@ impl LogWriter {
         self.blocking.pass(BlockingWork::LogSync).await;
         let started = Instant::now();
         engine.sync()?;
+        if self.latch.check_log_file() {
+            return Err(EngineError::Damaged("its file was deleted or replaced".into()));
+        }
         fault::point("log.synced");
         let took = written.saturating_add(started.elapsed());
         metrics::histogram!("mux_log_fsync_duration_seconds").record(took.as_secs_f64());

@@ -1,5 +1,6 @@
 use super::admission::{AcknowledgedPositions, BootstrapState};
 use super::config::{BootstrapPolicy, SnapshotConfig, Timing};
+use super::disk_space::DiskMonitor;
 use super::failure_detector::FailureDetector;
 use super::leadership::{Failover, LeaderTransfer, LogTimeKeeper};
 use super::members::{LeavingReplicas, Membership};
@@ -49,6 +50,7 @@ pub(crate) struct ReplicaCore {
     pub(crate) relay_handler: OnceLock<Weak<dyn RelayHandler>>,
     /// Number of archive records fetched from other replicas since startup.
     pub(crate) archive_fetched: Arc<AtomicU64>,
+    pub(crate) disk: DiskMonitor,
 }
 
 impl ReplicaCore {
@@ -77,6 +79,7 @@ impl ReplicaCore {
             awaited: watch::Sender::default(),
             relay_handler: OnceLock::new(),
             archive_fetched: Arc::default(),
+            disk: DiskMonitor::default(),
         }
     }
 }

@@ -262,6 +262,7 @@ impl ReplicaCore {
         let retired = !member && self.membership.retired().contains(&source);
         let reached =
             self.local.known_peers.own_reached.lock().iter().map(|node| node.0.to_vec().into()).collect();
+        let headroom = self.disk.headroom();
         Ok(PeerStatus {
             initialized,
             leads,
@@ -288,6 +289,8 @@ impl ReplicaCore {
             seat_given: 0,
             seat_open: leads && retired && self.local.cell.read(|state| state.is_open(state.seat_of(source))),
             front_nodes_reached: Some(pb::FrontNodesReached { nodes: reached }),
+            disk_headroom_bytes: headroom.map(|headroom| headroom.bytes),
+            disk_reserve_bytes: headroom.map_or(0, |headroom| headroom.reserve_bytes),
         })
     }
 }

@@ -1,6 +1,7 @@
 use super::config::{ReplicaConfig, ReplicaDependencies, StartError};
 use super::core::{LocalReplica, ReplicaCore, raft_config};
 use super::directory::DataDirectory;
+use super::disk_space::ballast;
 use super::gateway::LeaderGatewayService;
 use super::leadership::LogTimeKeeper;
 use super::peer_status::KnownPeers;
@@ -10,6 +11,7 @@ use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::clock::OffsetClock;
 use crate::consensus::{RaftStatus, StateCell};
 use crate::damage::{CHECK_DISK, JOIN_ANEW, OpenPanicContext};
+use crate::data_files::DataFiles;
 use crate::latch::FatalErrorLatch;
 use crate::log::LogStore;
 use crate::machine::State;
@@ -243,6 +245,7 @@ async fn open(
             None
         };
         let directory = DataDirectory::open(&config.data_dir)?;
+        ballast::release_if_full(&config.data_dir);
         let id = directory.given_id()?.filter(|_| config.comes_back).unwrap_or(config.id);
         let _opening = OpenPanicContext::begin(&config.data_dir);
         let wrong = |reason: String| StartError::WrongStore { path: config.data_dir.clone(), reason };
@@ -260,11 +263,19 @@ async fn open(
                 }
             },
         )?;
-        let archive =
-            archive.open(&directory.archive(), &config.cluster_id, latch).map_err(|error| match error {
+        let archive = archive.open(&directory.archive(), &config.cluster_id, latch.clone()).map_err(
+            |error| match error {
                 ArchiveOpenError::Foreign(reason) => wrong(reason),
                 ArchiveOpenError::Unusable(reason) => StartError::Storage(reason),
-            })?;
+            },
+        )?;
+        if !blocking.is_inline() {
+            let snapshots = snapshots.clone();
+            latch.watch_files(DataFiles::in_directory(
+                &config.data_dir,
+                Box::new(move || snapshots.latest_name()),
+            ));
+        }
         Ok(OpenedStorage { directory, id, log, snapshots, archive, tls })
     });
     let dir = dir.display();

@@ -149,7 +149,7 @@ fn has_quorum(local: &LocalReplica, metrics: &RaftMetrics<TypeConfig>) -> bool {
     }
 }
 
-fn publish(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) {
+pub(super) fn publish(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) {
     // Prefer the configured address: an operator who moves a replica updates its configuration.
     if let Some(own) = core.local.initial_members.get(&core.local.seat) {
         core.local.peers.set_address(own, true);
@@ -194,7 +194,8 @@ fn status_of(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> RaftStatu
         .nodes()
         .map(|(id, node)| (*id, member(&core.local, *id, node, voters.contains(id))))
         .collect();
-    let leader = metrics.current_leader;
+    let loss = core.local.latch.loss();
+    let leader = metrics.current_leader.filter(|_| loss.is_none());
     let is_leader = metrics.state == ServerState::Leader;
     let quorum = has_quorum(&core.local, metrics);
     let matched = metrics
@@ -206,9 +207,8 @@ fn status_of(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> RaftStatu
         .collect();
     let applied = core.local.cell.read(|state| state.applied().index);
     let (last_log_index, committed) = ends(metrics, applied);
-    let fatal = core.local.latch.reason();
     let silent = if is_leader { core.failover.silent.borrow().clone() } else { BTreeSet::new() };
-    let alive = fatal.is_none() && core.local.removed.get().is_none();
+    let alive = core.local.latch.reason().is_none() && core.local.removed.get().is_none();
     RaftStatus {
         id: core.local.id,
         term: metrics.current_term,
@@ -226,9 +226,9 @@ fn status_of(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> RaftStatu
         leaving: core.leaving.known(core.local.id),
         silent,
         refusals: refusals(&core.local, metrics),
-        waits: core.founding.waits(),
+        waits: loss.or_else(|| core.founding.waits()),
         removed: core.local.removed.get().cloned(),
-        fatal,
+        fatal: core.local.latch.exit_reason(),
     }
 }
 
@@ -258,6 +258,7 @@ fn member(local: &LocalReplica, id: ReplicaId, node: &BasicNode, voter: bool) ->
 fn export(status: &RaftStatus, local: &LocalReplica) {
     metrics::gauge!("mux_raft_is_leader").set(f64::from(status.leads));
     metrics::gauge!("mux_raft_has_leader").set(f64::from(status.leader.is_some()));
+    metrics::gauge!("mux_data_files_lost").set(f64::from(local.latch.loss().is_some()));
     metrics::gauge!("mux_raft_has_quorum").set(f64::from(status.quorum));
     metrics::gauge!("mux_replica_info", "peer" => status.id.to_string()).set(1.0);
     let voters = status.members.values().filter(|member| member.voter).count();

@@ -108,10 +108,18 @@ impl SnapshotDirectory {
     /// Opens the latest snapshot, if there is one. A crash may have left an older one next to it. Blocks.
     pub(crate) fn current(&self) -> Result<Option<SnapshotFile>, SnapshotError> {
         let failed = |source| SnapshotError::Io { path: self.path.clone(), source };
-        let mut names = self.snapshots().map_err(failed)?;
-        // Names sort by index, then term.
-        names.sort_unstable();
-        names.pop().map(|name| SnapshotFile::open(&self.path.join(name))).transpose()
+        self.latest_name().map_err(failed)?.map(|name| SnapshotFile::open(&self.path.join(name))).transpose()
+    }
+
+    /// Returns the file name of the latest snapshot. Names sort by index, then term. Blocks.
+    pub(crate) fn latest_name(&self) -> io::Result<Option<String>> {
+        Ok(self.snapshots()?.into_iter().max())
+    }
+
+    /// Returns the size of the latest snapshot, or 0 if it is unknown. Blocks.
+    pub(crate) fn latest_bytes(&self) -> u64 {
+        let latest = self.latest_name().ok().flatten();
+        latest.and_then(|name| fs::metadata(self.path.join(name)).ok()).map_or(0, |file| file.len())
     }
 
     /// Lists the file names of the complete snapshots.

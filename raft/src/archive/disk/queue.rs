@@ -5,6 +5,7 @@ use crate::archive::bounds::ArchiveBounds;
 use crate::archive::keys::OwnedKeys;
 use crate::archive::records::RecordMap;
 use crate::machine::archive::{ArchiveTip, ArchiveUnreadable, NewRecord};
+use crate::machine::disk_space::stored_bytes;
 use crate::types::CircuitKey;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -76,6 +77,12 @@ impl WriteQueue {
 
     pub(super) fn is_full(&self) -> bool {
         self.order.len() >= WAITING_MAX || self.bytes >= WAITING_BYTES_MAX
+    }
+
+    /// Estimates the disk space that the queued records will take.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        let mean = self.bytes.checked_div(self.order.len()).unwrap_or(0);
+        stored_bytes(mean).saturating_mul(u64::try_from(self.order.len()).unwrap_or(u64::MAX))
     }
 
     pub(super) fn has_batch(&self) -> bool {

@@ -1,4 +1,5 @@
 mod indexes;
+mod reusable;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,7 @@ use redb::{
     Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase as _, ReadableTable as _,
     StorageBackend, Table, TableDefinition, WriteTransaction,
 };
+use reusable::ReusableSpace;
 use sha2::{Digest as _, Sha256};
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -147,6 +149,7 @@ type OpenFile<'call, Backend> = dyn Fn(&Path, bool) -> Result<Backend, redb::Dat
 pub(super) struct ArchiveDatabase {
     database: Database,
     path: Arc<Path>,
+    reusable: ReusableSpace,
 }
 
 impl std::fmt::Debug for ArchiveDatabase {
@@ -176,8 +179,8 @@ impl ArchiveDatabase {
             create(dir, &path, cluster_id, file)?;
         }
         let database = backend::database(file(&path, false)?, CACHE_BYTES)?;
-        let store = Self { database, path: path.into() };
-        let meta = store.database.begin_read()?.open_table(META)?;
+        let meta = database.begin_read()?.open_table(META)?;
+        let store = Self { database, path: path.into(), reusable: ReusableSpace::load(&meta)? };
         let format = meta.get(META_FORMAT)?.map(|format| format.value().to_vec());
         if format.as_deref() != Some(&[FORMAT]) {
             return Err(StoreError::Damaged(format!(
@@ -236,6 +239,7 @@ impl ArchiveDatabase {
                 transaction.open_table(META)?.insert(META_BASE, bytes.as_slice())?;
             }
         }
+        self.reusable.take(&transaction, changes.records.iter().map(|new| new.bytes.len()))?;
         Ok(transaction.commit()?)
     }
 
@@ -244,11 +248,13 @@ impl ArchiveDatabase {
         let transaction = self.begin(false)?;
         let first = {
             let mut tables = WriteTables::open(&transaction)?;
-            let mut to_delete = Vec::with_capacity(most);
+            let (mut to_delete, mut sizes) = (Vec::with_capacity(most), Vec::with_capacity(most));
             for entry in tables.records.range(..before)?.take(most) {
                 let (number, value) = entry?;
                 to_delete.push(StoredRecord::decode(number.value(), value.value())?);
+                sizes.push(record::bytes_of(number.value(), value.value())?.len());
             }
+            self.reusable.add(&transaction, sizes.into_iter())?;
             for stored in &to_delete {
                 tables.delete(stored)?;
             }

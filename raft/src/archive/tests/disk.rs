@@ -386,3 +386,50 @@ fn htlcs_whose_keys_look_the_same_on_disk_are_told_apart() {
         assert_eq!(found.invoice.hash, hash(number));
     }
 }
+
+/// Writes records, deletes the first ones, and then writes until the archive reports no reusable space. Returns the
+/// space that the file occupied before the deletion, and the most that it occupied afterwards.
+fn occupied_before_and_after_reuse(records: u64, deleted: u64) -> (u64, u64) {
+    let (dir, archive, mut maker) = archive_with(0);
+    let occupied = || std::os::unix::fs::MetadataExt::blocks(&fs::metadata(file(dir.path())).unwrap()) * 512;
+    let mut write = |archive: &DiskArchive| {
+        archive.append(maker.make(500)).unwrap();
+        archive.sync(maker.tip.next).unwrap();
+        maker.tip
+    };
+    let mut tip = (0..records / 500).map(|_| write(&archive)).max_by_key(|tip| tip.next).unwrap();
+    let before = occupied();
+    assert_eq!(archive.space().reusable_bytes, 0);
+    (tip.first, tip.first_hash) = (deleted, archive.hash_before(deleted).unwrap());
+    archive.forget(&tip).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while archive.chunk(deleted - 2, deleted - 1, 1).is_ok() {
+        assert!(Instant::now() < deadline, "the records were not deleted");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    drop(archive);
+    let archive = open(dir.path()).unwrap();
+    let (reusable, mut after) = (archive.space().reusable_bytes, occupied());
+    println!("{deleted} of {records}: {before} bytes, then {after} with {reusable} reusable");
+    assert!(before - after.min(before) + reusable > before / 4, "the space must be reported as free");
+    while archive.space().reusable_bytes > 0 {
+        write(&archive);
+        after = after.max(occupied());
+    }
+    (before, after)
+}
+
+#[test]
+fn the_space_of_deleted_records_is_reported_after_a_restart_and_is_reused() {
+    let cases = [
+        (9_000, 4_500),
+        (9_000, 8_900),
+        (14_000, 7_000),
+        (14_000, 13_000),
+        (20_000, 10_000),
+        (20_000, 18_000),
+    ];
+    let sizes = cases.map(|(records, deleted)| occupied_before_and_after_reuse(records, deleted));
+    println!("{sizes:?}");
+    assert!(sizes.iter().all(|(before, after)| *after < before + before / 5), "{sizes:?}");
+}
