@@ -10,6 +10,7 @@ use mux_proto::mux::v1 as proto;
 use mux_raft::archive::{InvoiceOrder, InvoicePage};
 use mux_raft::consensus::Committed;
 use mux_raft::machine::command::NewInvoice;
+use mux_raft::machine::disk_space::NewWork;
 use mux_raft::machine::model::{Invoice, InvoiceState, InvoiceTerms};
 use mux_raft::machine::{Command, Rejection, Reply, RequestId, State};
 use mux_raft::types::{LogTimeMs, Msat, PaymentHash, PaymentSecret, Preimage};
@@ -152,6 +153,9 @@ impl Context {
         deadline: Instant,
     ) -> Result<CreatedInvoice, ApiError> {
         check_key(params)?;
+        if params.origin == PreimageSource::Stateless {
+            self.require_disk_space(NewWork::IncomingPayment, self.scope().application())?;
+        }
         let (mut spec, entry_hops, mut warnings) = match self.spec(params) {
             // A new or lagging replica may not know any front node yet.
             Err(ApiError::Precondition(_)) => {

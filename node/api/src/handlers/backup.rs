@@ -37,6 +37,7 @@ pub(super) async fn save_backup(
         Err(error) if without_quorum => {
             tracing::warn!(%error, "saving a backup without a quorum: it may lack writes that other replicas acknowledged");
         }
+        Err(_) if context.consensus.lost_files().is_some() => require_latest_copy(context).await?,
         Err(error) => return Err(ApiError::from(error).into()),
     }
     // A replica can be empty, for example after it lost its disk. Restoring its backup would produce an empty cluster.
@@ -77,6 +78,24 @@ pub(super) async fn save_backup(
         }
     });
     Ok(Response::new(ReceiverStream::new(receiver)))
+}
+
+/// Checks that no member has applied more than this replica, which has lost its files. A write is applied before it is
+/// acknowledged, so the backup then contains every acknowledged write.
+async fn require_latest_copy(context: &Context) -> Result<(), ApiError> {
+    let own = context.read_cluster(|state| state.applied().index);
+    let members = context.applied_indexes().await;
+    let latest = members.iter().max_by_key(|(_, index)| **index).filter(|(_, index)| **index > Some(own));
+    let why = match (latest, members.iter().find(|(_, index)| index.is_none())) {
+        (Some((id, _)), _) => format!("replica {id} has later data: save the backup from that replica"),
+        (None, Some((id, _))) => {
+            format!(
+                "replica {id} may have later data, but does not say: use that replica, or pass --without-quorum"
+            )
+        }
+        (None, None) => return Ok(()),
+    };
+    Err(ApiError::Unavailable(format!("this replica has lost its files, and {why}")))
 }
 
 /// Sets the metric for the time at which a backup was last streamed completely or confirmed. 0 means never.

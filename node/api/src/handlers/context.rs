@@ -2,6 +2,7 @@
 //!
 //! Each application has its own [`Context`], which reads and changes only what the application owns.
 
+mod disk_space;
 mod ownership;
 
 use super::console::{ClusterEventLog, PaymentHistory};
@@ -455,6 +456,7 @@ impl Context {
                 request
             }
         };
+        Box::pin(self.check_disk_space(&command, request, deadline)).await?;
         let mut unknown = None;
         loop {
             let outcome = tokio::time::timeout_at(deadline, self.consensus.propose(command.clone(), request));

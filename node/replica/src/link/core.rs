@@ -20,6 +20,7 @@
 //! * A stream is opened before the Raft log records its session. Until then, our HTLCs only get recorded decisions.
 //! * After a process stall, no report or offer is proposed until the link has caught up with LND's events.
 
+mod disk_space;
 mod finals;
 mod offers;
 mod output;

@@ -136,6 +136,7 @@ async fn start(
         of_replica.founding = ENDED;
     }
     let replica = Replica::start_with(of_replica, wiring).await.map_err(start_error)?;
+    replica.fit_to_volume();
     note_owner(&config).await;
     let consensus = Arc::clone(&replica) as Arc<dyn Consensus>;
     let met = VerifiedNodes::kept_in(&config.raft.data_dir);

@@ -3,6 +3,7 @@
 
 mod backups;
 mod collect;
+mod disks;
 mod nodes;
 mod offers;
 mod unchecked;
@@ -237,11 +238,7 @@ pub(super) fn of_replica(
             }
         }
     }
-    if disk(now).is_some_and(|(free, size)| (free as f64) < 0.15 * size as f64) {
-        let summary = format!("Replica {id} has less than 15% of its disk left.");
-        let remedy = "Expand the volume, or shorten the retention with `muxcli settings`.";
-        alarms.push(alarm("MuxRoomEnds", false, summary, remedy));
-    }
+    alarms.extend(disks::of_replica(id, now));
     alarms
 }
 

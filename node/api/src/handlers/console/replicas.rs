@@ -38,6 +38,13 @@ pub(super) async fn call_all(context: &Context, call: Call) -> BTreeMap<ReplicaI
 }
 
 impl Context {
+    /// Returns the applied index of each member, or `None` if it does not report one.
+    pub(in crate::handlers) async fn applied_indexes(&self) -> BTreeMap<ReplicaId, Option<u64>> {
+        let reports = Box::pin(call_all(self, Call::Report(ReportRequest::default()))).await;
+        let members: Vec<_> = self.consensus.status().borrow().members.keys().copied().collect();
+        members.into_iter().map(|id| (id, reports.get(&id).and_then(|report| report.applied_index))).collect()
+    }
+
     /// Records a verified backup here and on the reachable replicas. The others learn of it with a later overview.
     pub(in crate::handlers) async fn announce_backup(&self, last_backup_ms: u64) {
         self.note_backup(last_backup_ms);
@@ -87,6 +94,7 @@ impl RelayHandler for Context {
                 let failures = self.webhook_failures.get().map(LatestFailures::all).unwrap_or_default();
                 response.alarms.extend(failures.iter().map(alarms::of_webhook));
                 (response.disk_free_bytes, response.disk_size_bytes) = alarms::disk(&now).unzip();
+                response.applied_index = Some(self.read_cluster(|state| state.applied().index));
                 response.links = link_reports(self);
             }
             Call::RefusalsOf(hash) => response.refusals = timeline::refusals(self, &payment_hash(&hash)?),

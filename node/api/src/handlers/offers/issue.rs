@@ -3,6 +3,7 @@
 use crate::handlers::context::Context;
 use crate::handlers::hints::{choose_for_offer, limit_paths};
 use crate::handlers::lnd::best_tip;
+use mux_raft::machine::disk_space::NewWork;
 use mux_raft::machine::offers::OfferPayment;
 use mux_raft::types::{ApplicationId, Msat};
 use muxd_lightning::blinding::BlindedInvoice;
@@ -42,6 +43,8 @@ impl BlindedIssuer for Context {
         amount: Msat,
         payment: &OfferPayment,
     ) -> Result<BlindedInvoice, String> {
+        // The payer does not learn the reason.
+        self.require_disk_space(NewWork::IncomingPayment, owner).map_err(|error| error.to_string())?;
         let (defaults, facts) = (&self.config.invoices, self.node_facts());
         // Strangers must not be able to steer the rotation of BOLT 11 invoices.
         let turn = usize::from(rand::random::<u16>());

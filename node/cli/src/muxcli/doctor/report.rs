@@ -34,7 +34,7 @@ const AREAS: [(&str, &str); 15] = [
          ProxyAbsent",
     ),
     ("backups", "BackupOld RestoreIncomplete BackupUnchecked BackupAbsent"),
-    ("disks", "RoomEnds ReplicaUnchecked"),
+    ("disks", "RoomEnds DiskReserve DataLost ReplicaUnchecked"),
     ("liquidity", "ReceivableLow LiquidityUnchecked ClusterUnchecked"),
     (
         "payments",

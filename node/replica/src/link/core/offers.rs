@@ -234,10 +234,7 @@ impl LinkCore {
         // Failing the HTLC is safe only if no replica can decide to settle it. That holds if it was never proposed
         // here: it is absent from the state, and the state machine accepts HTLCs only from the current session.
         let may_fail = self.quorum && !offer.on_chain && !offer.proposed;
-        let is_lost_log_over = state.restored().is_none_or(|restored| {
-            restored.closed && state.time_ms() >= restored.closes_at_ms.saturating_add(LOST_HTLCS_LAST_MS)
-        });
-        let is_late = now.saturating_sub(offer.since) >= UNOFFERED_MAX_MS && is_lost_log_over;
+        let is_late = now.saturating_sub(offer.since) >= UNOFFERED_MAX_MS && is_lost_log_over(state);
         match &offer.stage {
             OfferStage::Waiting => self.screen(htlc, state, now),
             // The HTLC has left the in-memory state. If its invoice has finished, the archive has the decision.
@@ -252,6 +249,9 @@ impl LinkCore {
             OfferStage::Barred if may_fail && now.saturating_sub(offer.since) >= TEMPORARY_AFTER_MS => {
                 let reason = FailReason::Temporary { cause: TemporaryCause::GateClosed };
                 self.answer(htlc, ResponseAction::Fail(reason), state, now);
+            }
+            OfferStage::NoSpace => {
+                self.advance_without_space(htlc, may_fail && (!in_doubt || is_late), state, now)
             }
             OfferStage::Queued if may_fail && is_late => {
                 tracing::warn!(
@@ -338,7 +338,7 @@ impl LinkCore {
                 if state.feature_level() >= level::PARTS && records.size() <= RECORD_BYTES_PER_ENTRY_MAX {
                     offer.records = records;
                 }
-                stream.enqueue(htlc);
+                self.admit(htlc, state);
             }
         }
     }
@@ -403,7 +403,7 @@ impl LinkCore {
 
     /// Responds to an intercepted HTLC, at most once. If LND has already resolved it, the response may be postponed or
     /// dropped.
-    fn answer(&mut self, htlc: HtlcId, action: ResponseAction, state: &State, now: MonotonicMs) {
+    pub(super) fn answer(&mut self, htlc: HtlcId, action: ResponseAction, state: &State, now: MonotonicMs) {
         let offer = self.stream.as_ref().and_then(|stream| stream.offers.get(&htlc));
         let stale = offer.filter(|offer| offer.is_gone);
         match stale.map(|offer| self.stale_action(htlc, &offer.request, state)) {
@@ -561,6 +561,13 @@ impl LinkCore {
             .values()
             .any(|pending| matches!(pending, PendingProposal::Offers { htlcs, .. } if htlcs.contains(&htlc)))
     }
+}
+
+/// Returns whether every HTLC that an earlier cluster may have decided has expired.
+pub(super) fn is_lost_log_over(state: &State) -> bool {
+    state.restored().is_none_or(|restored| {
+        restored.closed && state.time_ms() >= restored.closes_at_ms.saturating_add(LOST_HTLCS_LAST_MS)
+    })
 }
 
 /// Builds the `OfferHtlcs` item for a replayed HTLC from its record in the state, without validating it again.

@@ -99,6 +99,8 @@ pub(super) enum OfferStage {
     Screening(u64),
     /// For a hold invoice that this front node cannot carry, and waiting to be failed back.
     Barred,
+    /// The first part of a payment for which the cluster has no disk space, and waiting to be failed back.
+    NoSpace,
     /// Queued for the next `OfferHtlcs` proposal.
     Queued,
     /// Part of the proposal with this id.

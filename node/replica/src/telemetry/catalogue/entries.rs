@@ -432,6 +432,41 @@ pub const CATALOGUE: &[Metric] = &[
         ),
     ),
     of(BYTES, gauge("mux_data_dir_size_bytes", &[], "Size of the data directory's file system")),
+    gauge(
+        "mux_data_files_lost",
+        &[],
+        "1 if the replica's files were deleted or replaced while it was running",
+    ),
+    of(
+        BYTES,
+        gauge(
+            "mux_disk_headroom_bytes",
+            &[],
+            "Disk space for new work: free and reusable space, less what accepted work still needs",
+        ),
+    ),
+    of(
+        BYTES,
+        gauge(
+            "mux_disk_reserve_bytes",
+            &[],
+            "Headroom below which this replica has no space for new payments",
+        ),
+    ),
+    of(
+        SECONDS,
+        gauge(
+            "mux_disk_full_in_seconds",
+            &[],
+            "Time until the disk is full at the rate of the last ten minutes, or infinity",
+        ),
+    ),
+    gauge(
+        "mux_disk_stage",
+        &[],
+        "What the cluster refuses for lack of disk space: nothing (0), applications beyond their share (1), stored \
+         invoices, offers and outgoing payments (2), also incoming payments (3)",
+    ),
     of(SECONDS, counter("process_cpu_seconds_total", &[], "CPU time used, in whole seconds")),
     of(SECONDS, gauge("process_start_time_seconds", &[], "Unix time at which the process started")),
     of(BYTES, gauge("process_resident_memory_bytes", &[], "Resident memory of the process")),

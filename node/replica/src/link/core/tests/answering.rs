@@ -359,3 +359,30 @@ fn htlcs_with_large_custom_records_are_proposed_in_entries_that_fit() {
         assert_eq!(records, rig.records, "{payment}");
     }
 }
+
+#[test]
+fn without_disk_space_a_new_payment_is_failed_back_unrecorded_and_one_that_has_begun_completes() {
+    use mux_raft::machine::disk_space::{DiskSpaceCommand, Headroom};
+    let measured =
+        |bytes| Command::DiskSpace(DiskSpaceCommand::Measured(Headroom { bytes, reserve_bytes: 9_000 }));
+    let mut rig = CoreFixture::offered(AMOUNT / 2);
+    rig.apply(measured(0));
+    rig.offer(request(1, 1, AMOUNT / 2));
+    assert_eq!(rig.sent, [(htlc(0), "settle"), (htlc(1), "settle")]);
+
+    let proposed = rig.offers_proposed();
+    rig.offer(request(2, 2, AMOUNT));
+    rig.pass(4_000);
+    rig.set_quorum(false);
+    rig.pass(1_000);
+    assert_eq!(rig.sent.len(), 2, "no quorum means hold");
+    rig.set_quorum(true);
+    rig.pass(100);
+    assert_eq!(rig.sent[2..], [(htlc(2), "fail")]);
+    rig.offer(request(3, 3, AMOUNT));
+    assert_eq!(rig.offers_proposed(), proposed);
+
+    rig.apply(measured(1_000_000));
+    rig.pass(100);
+    assert_eq!(rig.sent[3..], [(htlc(3), "settle")]);
+}

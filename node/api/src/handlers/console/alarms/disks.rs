@@ -1,0 +1,92 @@
+//! The alarms about disk space and lost files.
+
+use super::{alarm, disk};
+use mux_proto::mux::v1::Alarm;
+use mux_raft::machine::State;
+use mux_raft::machine::disk_space::{DiskStage, Headroom, NewWork};
+use mux_raft::types::ReplicaId;
+use muxd_replica::telemetry::recent::MetricValues;
+
+const MORE_SPACE: &str = "Expand the volume, or shorten the retention with `muxcli settings`.";
+
+/// Returns the alarms about one replica's data directory.
+pub(super) fn of_replica(id: ReplicaId, now: &MetricValues) -> Option<Alarm> {
+    if now.get("mux_data_files_lost", "").is_some_and(|lost| lost > 0.0) {
+        let summary =
+            format!("The files of replica {id} were deleted or replaced, so it has left the cluster.");
+        let remedy = "Do not stop it yet: it may have the last copy of the data. If the other replicas have a quorum, \
+                      replace it with an empty disk. Otherwise run `muxcli backup save`, and restore that backup.";
+        return Some(alarm("MuxDataLost", true, summary, remedy));
+    }
+    let (free, size) = disk(now)?;
+    let bytes = |metric| now.get(metric, "").unwrap_or(0.0) as u64;
+    let headroom =
+        Headroom { bytes: bytes("mux_disk_headroom_bytes"), reserve_bytes: bytes("mux_disk_reserve_bytes") };
+    let left = if (free as f64) < 0.15 * size as f64 {
+        "less than 15% of its disk left".to_owned()
+    } else if headroom.stage_after(DiskStage::Normal) != DiskStage::Normal {
+        format!("only {} MiB of disk space left for new work", headroom.bytes >> 20)
+    } else {
+        return None;
+    };
+    let forecast = match now.get("mux_disk_full_in_seconds", "") {
+        Some(seconds) if seconds.is_finite() => {
+            format!(" At the current rate, it is full in {}.", rounded(seconds))
+        }
+        Some(_) => " It is not filling up at present.".to_owned(),
+        None => String::new(),
+    };
+    Some(alarm("MuxRoomEnds", false, format!("Replica {id} has {left}.{forecast}"), MORE_SPACE))
+}
+
+fn rounded(seconds: f64) -> String {
+    let units = [(86_400.0, "days"), (3_600.0, "hours"), (60.0, "minutes")];
+    let (unit, name) = units.into_iter().find(|(unit, _)| seconds >= 2.0 * unit).unwrap_or((1.0, "seconds"));
+    format!("{:.0} {name}", seconds / unit)
+}
+
+/// Returns the alarm that says what the cluster refuses for lack of disk space.
+pub(super) fn of_cluster(state: &State) -> Option<Alarm> {
+    let refused = match state.disk_stage() {
+        DiskStage::Normal => return None,
+        DiskStage::Shares => {
+            let all = state.all_applications().values().filter(|one| !one.is_removed);
+            let over = all.filter(|one| state.disk_refusal(NewWork::Record, Some(one.id)).is_some());
+            let names = over.map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
+            if names.is_empty() {
+                return None;
+            }
+            format!("new work from the applications that have used their share: {names}")
+        }
+        DiskStage::NoRecords => "stored invoices, offers and outgoing payments".to_owned(),
+        DiskStage::NoPayments => "all new invoices, offers and payments".to_owned(),
+    };
+    let summary = format!("Disk space is low, so the cluster refuses {refused}.");
+    let remedy = "Expand the volumes, or shorten the retention with `muxcli settings`. The cluster then resumes by itself.";
+    Some(alarm("MuxDiskReserve", state.disk_stage() > DiskStage::Shares, summary, remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_alarm_gives_the_time_until_the_disk_is_full() {
+        let summary = |free: u64, headroom: u64, seconds: &str| {
+            let now = MetricValues::parse(&format!(
+                "mux_data_dir_free_bytes {free}\nmux_data_dir_used_bytes 900\nmux_disk_headroom_bytes {headroom}\n\
+                 mux_disk_reserve_bytes 1000000\nmux_disk_full_in_seconds {seconds}\n"
+            ));
+            of_replica(2, &now).map(|alarm| alarm.summary).unwrap_or_default()
+        };
+        assert_eq!(summary(900, 9_000_000, "60"), "");
+        assert_eq!(
+            summary(100, 9_000_000, "10900"),
+            "Replica 2 has less than 15% of its disk left. At the current rate, it is full in 3 hours."
+        );
+        assert_eq!(
+            summary(900, 4_200_000, "inf"),
+            "Replica 2 has only 4 MiB of disk space left for new work. It is not filling up at present."
+        );
+    }
+}
