@@ -23,6 +23,7 @@ mod replica;
 mod sending;
 mod site;
 mod successor;
+mod volumes;
 mod wait;
 
 pub use client::{CallError, ReplicaClient};
@@ -38,6 +39,7 @@ pub use reads::InvoiceCreator;
 pub use relay::{RelayState, TcpRelay};
 pub use replica::{Replica, StartOptions};
 pub use site::{Host, LoopbackEnvironment, ProcessEnvironment, ProcessPlacement};
+pub use volumes::SmallVolumes;
 pub use wait::{WaitError, until};
 
 use crate::payer::PeerError;
