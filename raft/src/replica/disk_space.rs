@@ -34,7 +34,7 @@ const TIGHT_BYTES: u64 = 256 << 20;
 /// With plenty of space, the ballast file is not urgent, and does not compete with the replica's start.
 const BALLAST_AFTER: Duration = Duration::from_secs(30);
 /// The minimum interval between the snapshots that release pruned records.
-const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+const RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What the tasks of this module share with the rest of the replica.
 #[derive(Debug, Default)]

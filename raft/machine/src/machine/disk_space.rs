@@ -27,6 +27,7 @@ const INVOICE_FIELD_BYTES: usize = 160;
 const FINAL_RECORD_BYTES: (u64, u64) = (1_500, 16_000);
 /// Retention can append a record again, but only one that is older than this.
 const RECENT_MS: u64 = 3_600_000;
+const MOVE_PAUSE_MS: u64 = 1_000;
 
 /// An operation on the disk space. This is a stored format: only append new variants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -209,6 +210,14 @@ impl State {
         }
         for record in &step.archived {
             self.disk_space.note_record(record, self.core.time_ms);
+        }
+        // Retention writes the records that it moves before their old copies are deleted, so it must not hurry.
+        if self.disk_space.stage != DiskStage::Normal
+            && !step.archived.is_empty()
+            && entry.is_some_and(|envelope| envelope.command == Command::Tick)
+            && self.is_pruning_due()
+        {
+            self.pruning.postpone(self.core.time_ms.saturating_add(MOVE_PAUSE_MS));
         }
         for event in &step.emitted {
             self.disk_space.charge(self.ownership.events.get(&event.sequence).copied(), EVENT_BYTES);

@@ -45,6 +45,11 @@ impl PruningProgress {
         *self == Self::default()
     }
 
+    /// Delays the next tick for pruning.
+    pub(super) fn postpone(&mut self, until_ms: LogTimeMs) {
+        self.due_ms = self.due_ms.max(until_ms);
+    }
+
     /// Returns whether a record may move to `end`, and starts a new pass if needed. Waiting delays no other record,
     /// because those after the current pass were archived less than a retention period ago.
     fn may_move(&mut self, number: u64, end: u64, (now_ms, keep_ms): (LogTimeMs, LogTimeMs)) -> bool {
