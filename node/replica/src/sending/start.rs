@@ -14,6 +14,7 @@ use super::survey::NodeSurvey;
 use super::{RETRY_PAUSE, SendError, Sender, not_reconciled};
 use mux_proto::lndapi::lnrpc::payment::PaymentStatus;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
+use mux_raft::machine::disk_space::NewWork;
 use mux_raft::machine::model::FrontNodeMode;
 use mux_raft::machine::sending::{
     AttemptTag, Failure, FailureReason, NewPayment, Outcome, OutgoingPayment, PaymentOrder, SendingCommand,
@@ -181,6 +182,10 @@ impl Sender {
         refusal: Option<&Failure>,
         may_record: impl FnOnce(bool) -> bool,
     ) -> Option<String> {
+        let owner = ApplicationId::of_budget_key(order.root_key);
+        if let Some(refusal) = self.read(|state| state.disk_refusal(NewWork::Record, owner)) {
+            return Some(refusal.to_string());
+        }
         let by_state =
             self.read(|state| state.payment_refusal(order.root_key, order.amount_msat, order.fee_limit_msat));
         let refusal = by_state.as_ref().or(refusal).map(|failure| failure.detail.as_str()).or(order.refusal);
