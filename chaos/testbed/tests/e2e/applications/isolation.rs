@@ -96,6 +96,7 @@ impl Walk {
         for application in [&mut shop, &mut desk] {
             application.add_settings(receiver_url).await;
             application.add_invoices(world).await;
+            application.wait_for_failed_delivery().await;
             application.add_offers(world).await;
             application.add_payments(&budget_admin).await;
             application.public.extend([

@@ -98,7 +98,7 @@ impl Application {
         self.public.insert("webhook".into(), text(&added["webhook"]["id"]).into());
     }
 
-    /// Adds invoices of every kind, and waits until the webhook has failed to deliver one of their events.
+    /// Adds invoices of every kind.
     pub(super) async fn add_invoices(&mut self, world: &mut TestCluster) {
         self.add_invoice("open", json!({ "idempotency_key": "order-17" })).await;
         self.add_invoice("unseen", json!({ "stateless": true })).await;
@@ -109,6 +109,10 @@ impl Application {
         self.hold(world, "held").await;
         let event = self.client.call("mux.v1.InvoiceService/SubscribeEvents", json!({})).await;
         self.public.insert("event".into(), text(&event["sequence"]).into());
+    }
+
+    /// Waits until the webhook has failed to deliver an event.
+    pub(super) async fn wait_for_failed_delivery(&self) {
         let has_failed = until("a delivery fails", SOON, || async {
             let failures = self.client.call("mux.v1.ConsoleService/ListWebhookFailures", json!({})).await;
             failures.to_string().contains(&self.private["webhook.failure"]).then_some(())
@@ -145,17 +149,21 @@ impl Application {
         self.receive(world, label, request, InvoiceState::Accepted).await;
     }
 
-    /// Gives the application a budget, and makes its outgoing payments.
-    pub(super) async fn add_payments(&mut self, budget_admin: &JsonClient) {
+    /// Gives the application a daily budget, and a macaroon that pays from it.
+    pub(super) async fn grant_budget(&mut self, budget_admin: &JsonClient, day_max_msat: u64) {
         let name = &self.private["name"];
-        let budget =
-            json!({ "payment_max_msat": 1_000_000, "day_max_msat": 9_000_000, "fee_base_msat": 5_000 });
+        let budget = json!({ "payment_max_msat": day_max_msat.min(1_000_000), "day_max_msat": day_max_msat, "fee_base_msat": 5_000 });
         let request = json!({ "application": name, "budget": budget });
         budget_admin.call("mux.v1.ApplicationService/SetApplicationBudget", request).await;
         let request =
             json!({ "application": name, "root_key_id": self.private["root_key"], "keep_old": true });
         let paying = budget_admin.call("mux.v1.ApplicationService/RotatePayingApplication", request).await;
         self.client = self.client.with_credential(&paying);
+    }
+
+    /// Gives the application a budget, and makes its outgoing payments.
+    pub(super) async fn add_payments(&mut self, budget_admin: &JsonClient) {
+        self.grant_budget(budget_admin, 9_000_000).await;
         for (label, hold_ms, awaited) in [
             ("sent", 0, Some("SUCCEEDED")),
             ("contested", 0, Some("SUCCEEDED")),
