@@ -186,6 +186,12 @@ impl Sender {
         if let Some(refusal) = self.read(|state| state.disk_refusal(NewWork::Record, owner)) {
             return Some(refusal.to_string());
         }
+        let owner = ApplicationId::of_budget_key(order.root_key);
+        if let Some(refusal) = self.read(|state| state.disk_refusal(NewWork::Record, owner)) {
+            return Some(refusal.to_string());
+        }
+        // An outage of the front nodes is not the caller's fault, and only a record can report a failure during one.
+        let refusal = refusal.filter(|failure| failure.reason == FailureReason::Refused);
         let by_state =
             self.read(|state| state.payment_refusal(order.root_key, order.amount_msat, order.fee_limit_msat));
         let refusal = by_state.as_ref().or(refusal).map(|failure| failure.detail.as_str()).or(order.refusal);

@@ -304,6 +304,11 @@ pub const CATALOGUE: &[Metric] = &[
             "Outgoing payments of the cluster that succeeded or failed",
         ),
     ),
+    counter(
+        "mux_outgoing_declined_total",
+        &[],
+        "Sends that this replica failed without a record: their caller has no budget, or is beyond its share",
+    ),
     counter("mux_outgoing_sent_msat_total", &[], "Amounts that the cluster has paid, without routing fees"),
     counter("mux_outgoing_fees_msat_total", &[], "Routing fees that the cluster has paid"),
     gauge("mux_outgoing_payments_in_flight", &[], "Outgoing payments that have not ended"),
