@@ -8,9 +8,10 @@ mod batch;
 mod child;
 mod single;
 
-use super::swarm::RunConfig;
+use super::swarm::{Fault, FaultKind, RunConfig};
 pub use child::{ChildArgs, SeedProcess};
 use clap::Parser;
+use clap::builder::{EnumValueParser, TypedValueParser as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -40,6 +41,11 @@ pub struct SimulateArgs {
     /// Lose all replicas in every run, restore a backup, and check the books against the front nodes
     #[arg(long, conflicts_with = "sending")]
     disaster: bool,
+    /// Skip the seeds in which no fault, or none of these kinds, hits all replicas, proxies or front nodes at once; they
+    /// do not count towards --seeds
+    #[arg(long, num_args = 0..=1, value_delimiter = ',', value_name = "KIND,…", conflicts_with = "disaster")]
+    #[arg(value_parser = EnumValueParser::<FaultKind>::new().try_map(can_hit_all), hide_possible_values = true)]
+    all_at_once: Option<Vec<FaultKind>>,
     /// Total simulated hours, divided among the seeds
     #[arg(long, conflicts_with = "seconds")]
     hours: Option<f64>,
@@ -71,9 +77,19 @@ pub struct SimulateArgs {
 impl SimulateArgs {
     /// Returns the seeds to run.
     fn seeds(&self) -> impl Iterator<Item = u64> {
-        let is_wanted = |run: RunConfig| (!self.sending || run.sends()) && (!self.cln || run.lnds.cln);
+        let is_wanted = |run: RunConfig| {
+            let hits_all = run.all_at_once.iter().any(|(fault, _)| self.selects(*fault));
+            (!self.sending || run.sends())
+                && (!self.cln || run.lnds.cln)
+                && (self.all_at_once.is_none() || hits_all)
+        };
         let chosen = (self.seed..=u64::MAX).filter(move |seed| is_wanted(RunConfig::draw(*seed)));
         chosen.take(usize::try_from(self.seeds).unwrap_or(usize::MAX))
+    }
+
+    /// Returns whether `--all-at-once` selects this fault.
+    fn selects(&self, fault: Fault) -> bool {
+        self.all_at_once.as_ref().is_some_and(|kinds| kinds.is_empty() || kinds.contains(&fault.kind))
     }
 
     fn child(&self, seed: u64) -> SeedProcess {
@@ -97,6 +113,12 @@ impl SimulateArgs {
             (None, None) => Duration::from_secs(SECONDS),
         }
     }
+}
+
+fn can_hit_all(kind: FaultKind) -> Result<FaultKind, &'static str> {
+    let can = Fault::all_at_once().any(|fault| fault.kind == kind);
+    can.then_some(kind)
+        .ok_or("this kind has no variant for all processes at once; see chaos/src/sim/swarm/target.rs")
 }
 
 /// Converts a count for use in ratios that are only displayed.

@@ -41,6 +41,8 @@ pub enum CoverageLevel {
     InMany,
     /// Required in every batch of `--disaster` seeds that counts as a full test.
     Disaster,
+    /// Required in every batch of `--all-at-once` seeds that counts as a full test.
+    AllAtOnce,
 }
 
 // Extend this list when you add hosts or faults. Each line has a name, a requirement level and a description. The
@@ -166,6 +168,15 @@ conditions! {
     SendAbandoned InMany "a payment stayed INITIATED until LND was restarted",
     SenderKilled Required "a replica was killed between the commit of an attempt and its request",
     SenderPaused Required "a replica was paused between the commit of an attempt and its request",
+    AllDownHolding AllAtOnce "all replicas were down while a node held HTLCs",
+    AllPausedHolding AllAtOnce "all replicas were paused while a node held HTLCs",
+    AllIsolatedHolding AllAtOnce "no replica reached another while a node held HTLCs",
+    AllDisksBadHolding AllAtOnce "the disks of all replicas were full, failing or slow while a node held HTLCs",
+    AllDiedDecided AllAtOnce "all replicas died between a decision and the end of its settlement",
+    AllClocksAhead AllAtOnce "the clocks of the leader and all other replicas were hours ahead",
+    AllProxiesDied AllAtOnce "all proxies died while a node held HTLCs",
+    AllProxiesPaused AllAtOnce "all proxies were paused while a node held HTLCs",
+    AllJournalsFull AllAtOnce "the disks of all receipt journals filled up while a node held HTLCs",
     RestoredWithoutGap Disaster "a restore without gaps left the open invoices payable",
     VoidedWithoutGap Disaster "a restore without gaps cancelled the open invoices",
     BackupRestoredTwice Disaster "the same backup was restored after two disasters",

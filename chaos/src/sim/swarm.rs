@@ -4,8 +4,10 @@
 //! enough to fail in an interesting way.
 //!
 //! * `kind`: the kinds of faults.
+//! * `target`: which of them can hit all replicas, proxies or front nodes at once.
 
 mod kind;
+mod target;
 
 use super::disk::DiskLatency;
 use super::net::NetConditions;
@@ -17,6 +19,7 @@ use mux_raft::replica::Timing;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use std::time::Duration;
+pub use target::{Fault, FaultTarget};
 
 /// The configuration of one run, derived from its seed.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,6 +42,8 @@ pub struct RunConfig {
     pub keep_logs: u64,
     /// The enabled faults, each with its mean interval in milliseconds.
     pub faults: Vec<(FaultKind, u64)>,
+    /// The faults that hit all processes of a group at once, each with its mean interval in milliseconds.
+    pub all_at_once: Vec<(Fault, u64)>,
     /// The background load of proposals.
     pub load: LoadConfig,
     /// The configuration of the LND nodes.
@@ -169,6 +174,7 @@ impl RunConfig {
     #[must_use]
     pub fn has(&self, fault: FaultKind) -> bool {
         self.faults.iter().any(|(kind, _)| *kind == fault)
+            || self.all_at_once.iter().any(|(other, _)| other.kind == fault)
     }
 
     /// Returns whether applications send payments through the cluster.
@@ -204,18 +210,30 @@ impl RunConfig {
     /// Derives the configuration from a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
+        Self::draw_with(seed, |proxies| target::draw(&mut random::stream(seed, "all at once"), proxies))
+    }
+
+    /// Derives the configuration from a seed. `all_at_once` gets whether the run has proxies.
+    pub(super) fn draw_with(seed: u64, all_at_once: impl FnOnce(bool) -> Vec<(Fault, u64)>) -> Self {
         let rng = &mut random::stream(seed, "swarm");
         let mut faults = faults(rng, &mut random::stream(seed, "more faults"));
         let (replicas, torn_writes) = (*pick(rng, &[3, 3, 3, 4, 5]), rng.random_bool(0.5));
         let (snapshot_every, keep_logs) =
             (*pick(rng, &[50, 200, 1_000, 5_000]), *pick(rng, &[10, 100, 1_000]));
+        let network = with_message_faults(network(rng), &mut random::stream(seed, "mishaps"));
+        // A proxy needs a fast connection to its node, but no simulated message is faster than one tick.
+        let is_quick = *network.delay_ms.start() <= PROXIED_DELAY_MS;
+        let proxies = is_quick && random::stream(seed, "proxies").random_bool(0.6);
+        let all_at_once = all_at_once(proxies);
         // Adapt the other settings to the enabled faults, so that each fault can take effect.
-        let has = |fault| faults.iter().any(|(kind, _)| *kind == fault);
+        let has = |fault| {
+            faults.iter().any(|(kind, _)| *kind == fault)
+                || all_at_once.iter().any(|(other, _)| other.kind == fault)
+        };
         let blocks_jump =
             [FaultKind::LastBlocks, FaultKind::LndStrands, FaultKind::LndFails, FaultKind::BlocksLeap]
                 .into_iter()
                 .any(has);
-        let network = with_message_faults(network(rng), &mut random::stream(seed, "mishaps"));
         let (network, disk) = if has(FaultKind::LosesLeader) {
             without_jitter(network, disk(rng))
         } else {
@@ -226,9 +244,6 @@ impl RunConfig {
         let has_hostile_peer = has(FaultKind::HostilePeer);
         let avoids_dust = has(FaultKind::LndStrands);
         let adds_bulk = random::stream(seed, "hoard").random_bool(0.1);
-        // A proxy needs a fast connection to its node, but no simulated message is faster than one tick.
-        let is_quick = *network.delay_ms.start() <= PROXIED_DELAY_MS;
-        let proxies = is_quick && random::stream(seed, "proxies").random_bool(0.6);
         let cln = proxies && !has(FaultKind::DisturbPaying) && random::stream(seed, "cln").random_bool(0.5);
         let is_jammed = has(FaultKind::Flood) || has(FaultKind::SlowHolder);
         let has_few_slots = is_jammed && random::stream(seed, "slots").random_bool(0.7);
@@ -245,6 +260,7 @@ impl RunConfig {
             snapshot_every: if installs || adds_bulk { 50 } else { snapshot_every },
             keep_logs: if installs { 10 } else { keep_logs },
             faults,
+            all_at_once,
             load: LoadConfig {
                 clients: rng.random_range(1..=3),
                 pause_ms: *pick(rng, &LOADS_MS),
@@ -408,6 +424,21 @@ mod tests {
             assert_eq!(RunConfig::draw(seed), RunConfig::draw(seed));
         }
         assert_ne!(RunConfig::draw(1).faults, RunConfig::draw(2).faults);
+    }
+
+    #[test]
+    fn only_some_seeds_hit_all_processes_and_they_cover_every_such_fault() {
+        let (with, without): (Vec<_>, Vec<_>) =
+            (1..1_000).map(RunConfig::draw).partition(|run| !run.all_at_once.is_empty());
+        assert!((100..200).contains(&with.len()), "{} of 1,000 seeds", with.len());
+        for run in without {
+            assert_eq!(run, RunConfig::draw_with(run.seed, |_| Vec::new()));
+        }
+        for fault in Fault::all_at_once() {
+            let mut runs = with.iter().filter(|run| run.all_at_once.iter().any(|(one, _)| *one == fault));
+            assert!(runs.clone().count() >= 3, "{fault}");
+            assert!(fault.target != FaultTarget::AllProxies || runs.all(|run| run.lnds.proxies), "{fault}");
+        }
     }
 
     #[test]

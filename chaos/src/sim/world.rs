@@ -16,6 +16,7 @@
 //!   `stale_replicas`, `graceful_shutdown`.
 //! * LND and the chain: `lnd_faults`, `backends`, `blocks`, `stalling_peers`, `hostile_peers`, `jamming_peers`.
 //! * Proxies: `firewall_rules`.
+//! * All replicas, proxies or front nodes: `all_at_once`.
 //! * Outgoing payments (see [`super::sending`]): `sending_faults`.
 //! * `swaps`: a last phase, in which hostile payers try to get accepted hold invoices refunded.
 //!
@@ -47,6 +48,7 @@ macro_rules! supervisor {
     };
 }
 
+mod all_at_once;
 mod availability;
 mod backends;
 mod blocks;
@@ -253,6 +255,7 @@ impl World {
         sending_faults::stop_caught_sender(&mut supervisor!(self));
         if self.env.now.is_multiple_of(CHECK_INTERVAL) {
             self.owners.update(&self.env);
+            all_at_once::record_coverage(&self.env);
             let health = ClusterHealth { env: &self.env, checker: &self.checker, replacing: &self.replacing };
             let majority = health.working_majority();
             self.stability.check(&self.env, &majority);
@@ -351,6 +354,7 @@ impl World {
             ways,
             traffic,
             faults: self.faults.counts,
+            all_at_once: self.faults.all_at_once,
             points: self.points.counts,
             coverage: self.env.coverage.counts(),
             violations: self.env.violations.to_vec(),

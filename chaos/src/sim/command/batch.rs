@@ -5,7 +5,7 @@ use super::{SimulateArgs, to_f64};
 use crate::check::availability;
 use crate::provenance::Provenance;
 use crate::sim::coverage::{Coverage, CoverageLevel};
-use crate::sim::swarm::FaultKind;
+use crate::sim::swarm::{Fault, FaultKind};
 use crate::sim::world::{PaymentCounts, needed_points};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -23,6 +23,9 @@ const SEEDS_FOR_RARE: u64 = 1_000;
 #[derive(Debug, Default)]
 struct BatchTotals {
     is_disaster: bool,
+    /// The faults that `--all-at-once` selects.
+    selected: Vec<Fault>,
+    all_at_once: BTreeMap<String, u64>,
     coverage: Coverage,
     faults: BTreeMap<FaultKind, u64>,
     points: BTreeMap<String, u64>,
@@ -48,6 +51,14 @@ impl BatchTotals {
             let required = missing.into_iter().filter(|_| need == CoverageLevel::Required);
             return required.map(|condition| condition.text().to_owned()).collect();
         }
+        if !self.selected.is_empty() {
+            let is_whole = self.selected.len() == Fault::all_at_once().count();
+            let conditions = self.coverage.missing(CoverageLevel::AllAtOnce).into_iter().filter(|_| is_whole);
+            let faults = self.selected.iter().map(Fault::to_string);
+            let faults = faults.filter(|fault| !self.all_at_once.contains_key(fault));
+            let missing = conditions.map(|condition| condition.text().to_owned()).chain(faults);
+            return missing.filter(|_| need == CoverageLevel::Required).collect();
+        }
         let conditions = self.coverage.missing(need).into_iter().map(|condition| condition.text().to_owned());
         let points = needed_points(need).filter(|point| !self.points.contains_key(*point));
         let points = points.map(|point| format!("a replica died at {point}"));
@@ -61,7 +72,8 @@ impl BatchTotals {
 pub(super) fn run(args: &SimulateArgs) -> ExitCode {
     // Record the commit first, because a different one may be checked out by the end of the run.
     drop(Provenance::here());
-    let sum = BatchTotals { is_disaster: args.disaster, ..BatchTotals::default() };
+    let selected = Fault::all_at_once().filter(|fault| args.selects(*fault)).collect();
+    let sum = BatchTotals { is_disaster: args.disaster, selected, ..BatchTotals::default() };
     let (sum, seeds, started) = (Mutex::new(sum), Mutex::new(args.seeds()), Instant::now());
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
@@ -112,6 +124,9 @@ fn add(
             sum.coverage.add(&outcome.coverage);
             for (kind, times) in &outcome.faults {
                 *sum.faults.entry(*kind).or_default() += times;
+            }
+            for (fault, times) in &outcome.all_at_once {
+                *sum.all_at_once.entry(fault.clone()).or_default() += times;
             }
             for (point, times) in &outcome.points {
                 *sum.points.entry(point.clone()).or_default() += times;
@@ -212,6 +227,7 @@ fn print_summary(args: &SimulateArgs, sum: &BatchTotals, took: Duration) -> Exit
         print_payments(&sum.payments);
         println!("{}", sum.ways);
         println!("faults: {:?}", sum.faults);
+        println!("faults on all processes at once: {:?}", sum.all_at_once);
         println!("crashes by fault point: {:?}", sum.points);
     }
     println!("conditions reached:");

@@ -62,8 +62,10 @@ pub struct LndHost {
     /// Whether a standby LND waits at a second address. The active node and the standby swap addresses at every start.
     standby: bool,
     proxied: bool,
-    /// The proxy's host, if the proxy does not start and crash with the node.
+    /// The proxy's host, if the proxy can crash without the node.
     proxy_host: Option<Host>,
+    /// Whether `proxy_host` starts, pauses and crashes with the node.
+    is_proxy_sidecar: bool,
     receipts: MemoryJournalDisk,
     seen: SeenForwards,
     commitment_ms: u32,
@@ -97,6 +99,7 @@ impl LndHost {
             standby: like.standbys && !config.is_cln,
             proxied: like.proxies,
             proxy_host: None,
+            is_proxy_sidecar: false,
             receipts: MemoryJournalDisk::default(),
             seen: SeenForwards::default(),
             commitment_ms: like.commitment_ms,
@@ -195,7 +198,10 @@ impl LndHost {
 
     /// Pauses or resumes the node.
     pub fn pause(&mut self, paused: bool) {
-        if paused { self.host.pause() } else { self.host.resume() }
+        let sidecar = self.proxy_host.as_mut().filter(|_| self.is_proxy_sidecar);
+        for host in sidecar.into_iter().chain([&mut self.host]) {
+            if paused { host.pause() } else { host.resume() }
+        }
     }
 
     /// Returns the node if it is running.
@@ -223,6 +229,9 @@ impl LndHost {
             running: Arc::clone(&self.running),
         };
         self.host.start(now, 0, |port, clock| start.run(port, clock));
+        if self.is_proxy_sidecar {
+            self.start_proxy(now);
+        }
     }
 
     /// Crashes the node's process.
@@ -236,6 +245,9 @@ impl LndHost {
         self.host.crash(how);
         if how == CrashKind::PowerCut && self.proxy_host.is_none() {
             self.receipts.power_cut();
+        }
+        if self.is_proxy_sidecar {
+            self.end_proxy(how);
         }
     }
 
@@ -274,13 +286,51 @@ impl LndHost {
         self.proxy_host = Some(Host::new(host, network.clone()));
     }
 
+    /// Moves the proxy to its own process on the node's machine. The node must not have started yet.
+    pub(in crate::sim) fn run_proxy_as_sidecar(
+        &mut self,
+        host: HostId,
+        network: &Network,
+        link: &NetConditions,
+    ) {
+        self.separate_proxy(host, network, link);
+        self.is_proxy_sidecar = self.proxy_host.is_some();
+        network.add_sidecar(host, self.host_id());
+    }
+
+    pub(in crate::sim) fn has_running_proxy(&self) -> bool {
+        let host = self.proxy_host.as_ref().unwrap_or(&self.host);
+        self.proxied && host.is_up() && !host.is_paused()
+    }
+
+    /// Returns whether the node has a proxy that is down or paused.
+    pub(in crate::sim) fn has_stopped_proxy(&self) -> bool {
+        self.proxied && !self.has_running_proxy()
+    }
+
+    /// Pauses the proxy, and with it a node in the same process, such as Core Lightning.
+    pub(in crate::sim) fn pause_proxy(&mut self) {
+        self.proxy_host.as_mut().unwrap_or(&mut self.host).pause();
+    }
+
+    /// Kills the proxy, and with it a node in the same process, such as Core Lightning.
+    pub(in crate::sim) fn kill_proxy(&mut self) {
+        if self.proxy_host.is_some() {
+            self.end_proxy(CrashKind::Killed)
+        } else {
+            self.end(CrashKind::Killed)
+        }
+    }
+
     pub(in crate::sim) fn is_proxy_down(&self) -> bool {
         self.proxy_host.as_ref().is_some_and(|host| !host.is_up())
     }
 
     /// Starts a separate proxy if it is down.
     pub(in crate::sim) fn start_proxy(&mut self, now: SimTime) {
-        let (lnd, listeners) = (self.addresses().swap_remove(0), self.proxy());
+        let mut addresses = self.addresses();
+        let active = self.starts.saturating_sub(1) % addresses.len();
+        let (lnd, listeners) = (addresses.swap_remove(active), self.proxy());
         let Some(host) = self.proxy_host.as_mut().filter(|host| !host.is_up()) else { return };
         let (macaroon, seen, receipts) =
             (self.macaroon.clone(), Arc::clone(&self.seen), self.receipts.clone());

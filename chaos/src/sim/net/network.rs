@@ -1,4 +1,5 @@
 mod failures;
+mod links;
 
 use super::close_monitor::ForceCloseMonitor;
 use super::conditions::{KeepAlive, NetConditions};
@@ -12,6 +13,7 @@ use crate::sim::random;
 use crate::sim::time::SimTime;
 use crate::sim::trace::Trace;
 use failures::{LateRequest, PacketFate};
+use links::Links;
 use mux_raft::types::ReplicaId;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -53,8 +55,7 @@ struct NetworkState {
     rng: StdRng,
     trace: Trace,
     standard: NetConditions,
-    /// The state of each direction, keyed by (from, to).
-    links: BTreeMap<(HostId, HostId), DirectedLink>,
+    links: Links,
     hosts: BTreeMap<HostId, HostState>,
     addresses: BTreeMap<Arc<str>, HostId>,
     connections: BTreeMap<ConnectionId, Connection>,
@@ -67,15 +68,6 @@ struct NetworkState {
     kept: Vec<(u64, u64)>,
     /// The requests still in flight whose callers have lost the connection.
     strays: Vec<LateRequest>,
-}
-
-#[derive(Debug, Default)]
-struct DirectedLink {
-    conditions: Option<NetConditions>,
-    /// Whether traffic is blocked. Packets are queued, because TCP would keep retransmitting them.
-    held: bool,
-    waiting: Vec<Packet>,
-    refuses: bool,
 }
 
 /// The interval for checking keep-alive timeouts. It is shorter than any such timeout.
@@ -101,7 +93,7 @@ impl Network {
             rng: random::stream(seed, "network"),
             trace,
             standard,
-            links: BTreeMap::new(),
+            links: Links::default(),
             hosts: BTreeMap::new(),
             addresses: BTreeMap::new(),
             connections: BTreeMap::new(),
@@ -119,6 +111,11 @@ impl Network {
     /// Maps an address to a host, whether or not the host is running.
     pub fn name(&self, address: &str, host: HostId) {
         self.inner.lock().addresses.insert(address.into(), host);
+    }
+
+    /// Puts a sidecar on a host's machine. It shares the host's links, and the monitors take it for the host.
+    pub(in crate::sim) fn add_sidecar(&self, sidecar: HostId, host: HostId) {
+        self.inner.lock().links.sidecars.insert(sidecar, host);
     }
 
     /// Prepares for the driver to run all hosts up to `until`: responds on behalf of hosts that are down, and breaks
@@ -291,8 +288,9 @@ impl Network {
         if let Some(to) =
             inner.connections.get(&packet.connection).map(|connection| connection.host(packet.to))
         {
-            inner.answers.observe((from, to), at, &packet);
-            inner.closes.observe((from, to), &packet);
+            let machines = inner.links.machines((from, to));
+            inner.answers.observe(machines, at, &packet);
+            inner.closes.observe(machines, &packet);
         }
         inner.send(from, at, packet);
     }

@@ -77,7 +77,7 @@ pub struct Disaster {
 /// Returns the configuration of an ordinary run, without its faults and background load, and with proxies.
 fn configuration(seed: u64) -> RunConfig {
     // Slower heartbeats make a run much cheaper.
-    let mut config = RunConfig { faults: Vec::new(), pace: 3, ..RunConfig::draw(seed) };
+    let mut config = RunConfig { faults: Vec::new(), pace: 3, ..RunConfig::draw_with(seed, |_| Vec::new()) };
     config.network = NetConditions { delay_ms: 10..=20, ..NetConditions::default() };
     config.load.clients = 0;
     (config.lnds.proxies, config.lnds.standbys) = (true, false);

@@ -8,7 +8,7 @@ use crate::sim::lnd::{FORWARD_CHANNEL, LndHost, RunningLnd, SimChain};
 use crate::sim::payments::{BlindedIssuer, PaymentWorkload, PaymentsHost, RECEIVER};
 use crate::sim::trace::{self, Trace};
 use crate::sim::{coverage::Coverage, host::HostId, net::Network, sending::SendingWorkload};
-use crate::sim::{swarm::RunConfig, time::SimTime};
+use crate::sim::{swarm::FaultTarget, swarm::RunConfig, time::SimTime};
 use mux_proto::lndsim::v1::{HtlcEntry, SetDownstreamRequest, SetStageLimitRequest, Stage};
 use mux_proto::lndsim::v1::{channel_entry::Status, set_downstream_request::Behaviour};
 use mux_raft::types::{LogIndex, ReplicaId};
@@ -72,7 +72,13 @@ impl Environment {
         let network = Network::new(seed, swarm.network.clone(), trace.clone());
         let (coverage, proposed) = (Coverage::default(), ProposalRecord::new(seed, swarm.load.clone()));
         let chain = SimChain::at(front_nodes::HEIGHT);
-        let lnds = front_nodes::nodes(&swarm, ids.len() + 1, &chain, &network);
+        let mut lnds = front_nodes::nodes(&swarm, ids.len() + 1, &chain, &network);
+        let clients = HostId(ids.len() + lnds.len() + 1);
+        if swarm.all_at_once.iter().any(|(fault, _)| fault.target == FaultTarget::AllProxies) {
+            for (lnd, proxy) in lnds.iter_mut().zip(clients.0 + 1..) {
+                lnd.run_proxy_as_sidecar(HostId(proxy), &network, &front_nodes::of_sidecars(&swarm));
+            }
+        }
         let fronts = Arc::new(FrontNodeConfig::new(&swarm, &lnds));
         let blinded = BlindedIssuer::new(&fronts.keys, &lnds, &chain);
         let sending =
@@ -80,7 +86,6 @@ impl Environment {
         let cluster = SharedReplicaConfig::new(&ids, dir, &swarm, fronts, sending.clone());
         let hosts: Vec<ReplicaHost> =
             ids.iter().map(|id| ReplicaHost::new(*id, &cluster, &network, &swarm)).collect();
-        let clients = HostId(hosts.len() + lnds.len() + 1);
         let of_lnds = lnds.iter().map(|lnd| (lnd.host_id(), front_nodes::of_lnds(&swarm)));
         for (at, conditions) in of_lnds.chain([(clients, front_nodes::of_clients(&swarm))]) {
             for replica in hosts.iter().map(ReplicaHost::host_id) {

@@ -52,8 +52,8 @@ pub(super) struct FaultPoints {
 struct ArmedPoint {
     name: &'static str,
     how: CrashKind,
-    /// The host that crashes, or `None` for the first host that reaches the point.
-    at: Option<usize>,
+    /// The hosts that have yet to crash, or `None` for the first host that reaches the point.
+    at: Option<Vec<usize>>,
     /// The number of hits to skip before crashing.
     passes: u32,
     since: SimTime,
@@ -78,7 +78,7 @@ pub(crate) fn needed(need: CoverageLevel) -> impl Iterator<Item = &'static str> 
     reachable().filter(move |name| match need {
         CoverageLevel::Required => COMMON.contains(name),
         CoverageLevel::InMany => !COMMON.contains(name),
-        CoverageLevel::Disaster => false,
+        CoverageLevel::Disaster | CoverageLevel::AllAtOnce => false,
     })
 }
 
@@ -89,12 +89,23 @@ impl FaultPoints {
         self.arm_one(now, rng, &names, None)
     }
 
-    /// Arms a fault point that crashes this host if it installs a snapshot.
-    pub(super) fn arm_install(&mut self, now: SimTime, rng: &mut StdRng, at: usize) -> bool {
-        self.arm_one(now, rng, &INSTALLING, Some(at))
+    /// Arms a fault point that crashes each of these hosts, like a bug that all replicas have.
+    pub(super) fn arm_everywhere(&mut self, now: SimTime, rng: &mut StdRng, hosts: Vec<usize>) -> bool {
+        self.arm_one(now, rng, &AT_EVERY_ENTRY, Some(hosts))
     }
 
-    fn arm_one(&mut self, now: SimTime, rng: &mut StdRng, names: &[&'static str], at: Option<usize>) -> bool {
+    /// Arms a fault point that crashes this host if it installs a snapshot.
+    pub(super) fn arm_install(&mut self, now: SimTime, rng: &mut StdRng, at: usize) -> bool {
+        self.arm_one(now, rng, &INSTALLING, Some(vec![at]))
+    }
+
+    fn arm_one(
+        &mut self,
+        now: SimTime,
+        rng: &mut StdRng,
+        names: &[&'static str],
+        at: Option<Vec<usize>>,
+    ) -> bool {
         // Allow replacing an armed point after a while, because it may never be reached.
         let waits = |armed: &ArmedPoint| armed.at.is_some() || now.since(armed.since) < NOT_BEFORE;
         if self.armed.as_ref().is_some_and(waits) {
@@ -114,7 +125,8 @@ impl FaultPoints {
     /// Runs a host from `now` to `until`, and crashes it if it reaches the armed point.
     pub(super) fn step(&mut self, at: usize, host: &mut ReplicaHost, now: SimTime, until: SimTime) {
         self.armed = self.armed.take().filter(|armed| now.since(armed.since) < ARMED_TIMEOUT);
-        let armed = self.armed.as_mut().filter(|armed| armed.at.is_none_or(|only| only == at));
+        let armed =
+            self.armed.as_mut().filter(|armed| armed.at.as_ref().is_none_or(|hosts| hosts.contains(&at)));
         let (Some(armed), true) = (armed, host.is_up()) else { return host.step(now, until) };
         let died: Rc<RefCell<Option<FaultPointCrash>>> = Rc::default();
         let passes = Rc::new(Cell::new(armed.passes));
@@ -145,7 +157,8 @@ impl FaultPoints {
         armed.passes = passes.get();
         if let Some(died) = died.take() {
             host.died(died);
-            self.armed = None;
+            armed.at.iter_mut().for_each(|hosts| hosts.retain(|other| *other != at));
+            self.armed.take_if(|armed| armed.at.as_ref().is_none_or(Vec::is_empty));
         }
     }
 
@@ -197,7 +210,7 @@ mod tests {
     #[test]
     fn entries_applied_in_the_tick_of_a_crash_are_checked() {
         let dir = TempDir::new().unwrap();
-        let swarm = RunConfig { faults: Vec::new(), ..RunConfig::draw(1) };
+        let swarm = RunConfig { faults: Vec::new(), ..RunConfig::draw_with(1, |_| Vec::new()) };
         let mut world = World::new(swarm, dir.path(), 0);
         (0..world.env.hosts.len()).for_each(|at| supervisor!(world).start(at));
         (0..world.env.lnds.len()).for_each(|at| world.env.start_lnd(at));
@@ -215,7 +228,12 @@ mod tests {
             {
                 dying = Some((leader, Arc::clone(&seen.replica)));
                 // The leader applies an entry one round trip before the followers.
-                world.points.arm_one(world.env.now, &mut world.faults.rng, &["apply.answered"], Some(leader));
+                world.points.arm_one(
+                    world.env.now,
+                    &mut world.faults.rng,
+                    &["apply.answered"],
+                    Some(vec![leader]),
+                );
             }
             world.tick();
         }

@@ -4,7 +4,8 @@ use super::{World, environment::Environment, leader_stability::LeaderStability, 
 use super::{rolling_upgrade, sending_faults};
 use crate::sim::disk::{DiskHealth, DiskLatency};
 use crate::sim::host::{CrashKind, HostId};
-use crate::sim::{coverage::Condition, random, swarm::FaultKind, time::SimTime};
+use crate::sim::swarm::{FaultKind, FaultTarget};
+use crate::sim::{coverage::Condition, random, time::SimTime};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -22,13 +23,14 @@ pub(super) struct ActiveFaults {
     ends: BTreeMap<(SimTime, u64), FaultRecoveryAction>,
     count: u64,
     pub(super) counts: BTreeMap<FaultKind, u64>,
+    pub(super) all_at_once: BTreeMap<String, u64>,
     /// The hosts whose replica may stop because of a disk fault, each with the time at which the fault ended, if it
     /// has.
     blamed: BTreeMap<HostId, (Condition, Option<SimTime>)>,
     /// The leaders in a minority partition for which no successor has been seen yet.
     cut_off: Vec<IsolatedLeader>,
-    /// Whether to kill the leader at the next decision.
-    pub(super) kills_decider: bool,
+    /// Whether to kill the leader or all replicas at the next decision.
+    pub(super) kills_decider: Option<FaultTarget>,
 }
 
 /// A leader that is cut off from the majority.
@@ -47,6 +49,7 @@ enum FaultRecoveryAction {
     Resume(usize),
     NetConditions(HostId, HostId),
     Disk(usize),
+    CorrectClocks,
     Lnd(LndFaultStep),
 }
 
@@ -57,9 +60,10 @@ impl ActiveFaults {
             ends: BTreeMap::new(),
             count: 0,
             counts: BTreeMap::new(),
+            all_at_once: BTreeMap::new(),
             blamed: BTreeMap::new(),
             cut_off: Vec::new(),
-            kills_decider: false,
+            kills_decider: None,
         }
     }
 
@@ -79,6 +83,10 @@ impl ActiveFaults {
 
     pub(super) fn starts_in(&mut self, now: SimTime, after: Duration, at: usize) {
         self.ends_in(now, after, FaultRecoveryAction::Start(at));
+    }
+
+    pub(super) fn correct_clocks_later(&mut self, now: SimTime) {
+        self.ends_within(now, 1_000..=20_000, FaultRecoveryAction::CorrectClocks);
     }
 
     /// Schedules the next step or the end of an LND fault.
@@ -185,7 +193,12 @@ impl ActiveFaults {
         });
     }
 
-    fn pause(&mut self, env: &mut Environment, which: Option<usize>, condition: Condition) -> bool {
+    pub(super) fn pause(
+        &mut self,
+        env: &mut Environment,
+        which: Option<usize>,
+        condition: Condition,
+    ) -> bool {
         self.pause_for(env, which, 50..=8_000, condition)
     }
 
@@ -208,7 +221,7 @@ impl ActiveFaults {
         true
     }
 
-    fn shuffled_hosts(&mut self, env: &Environment) -> Vec<HostId> {
+    pub(super) fn shuffled_hosts(&mut self, env: &Environment) -> Vec<HostId> {
         let mut hosts = env.host_ids();
         hosts.shuffle(&mut self.rng);
         hosts
@@ -228,8 +241,7 @@ impl ActiveFaults {
         break_between(env, env.hosts[leader].host_id(), env.hosts[follower].host_id())
     }
 
-    fn slow_link(&mut self, env: &Environment) -> bool {
-        let (one, other) = self.random_pair(env);
+    pub(super) fn slow_link(&mut self, env: &Environment, (one, other): (HostId, HostId)) -> bool {
         let least = self.rng.random_range(20..=400);
         let mut slow = env.swarm.network.clone();
         slow.delay_ms = least..=least + self.rng.random_range(0..=400);
@@ -241,9 +253,7 @@ impl ActiveFaults {
     }
 
     fn jump_clock(&mut self, env: &mut Environment, stability: &mut LeaderStability) -> bool {
-        // A new cluster initializes its log time only if a majority of the clocks agree.
-        let knows_time = |seen: &RunningReplica| seen.read(|state| state.time_ms() > 0);
-        if !env.ahead().is_some_and(knows_time) {
+        if !has_log_time(env) {
             return false;
         }
         let Some(at) = self.pick_replica(env) else { return false };
@@ -257,8 +267,8 @@ impl ActiveFaults {
         true
     }
 
-    fn slow_disk(&mut self, env: &Environment) -> bool {
-        let Some(at) = self.pick_replica(env) else { return false };
+    pub(super) fn slow_disk(&mut self, env: &Environment, which: Option<usize>) -> bool {
+        let Some(at) = which.or_else(|| self.pick_replica(env)) else { return false };
         let least = self.rng.random_range(20..=1_500);
         let latency = DiskLatency { sync_ms: least..=least * 2, other_ms: 0..=least };
         env.log_replica(at, format_args!("slow disk: {least} ms"));
@@ -267,8 +277,14 @@ impl ActiveFaults {
         true
     }
 
-    fn break_disk(&mut self, env: &Environment, health: DiskHealth, condition: Condition) -> bool {
-        let Some(at) = self.pick_replica(env) else { return false };
+    pub(super) fn break_disk(
+        &mut self,
+        env: &Environment,
+        which: Option<usize>,
+        health: DiskHealth,
+        condition: Condition,
+    ) -> bool {
+        let Some(at) = which.or_else(|| self.pick_replica(env)) else { return false };
         env.log_replica(at, format_args!("disk: {health:?}"));
         self.blamed.insert(env.hosts[at].host_id(), (condition, None));
         env.hosts[at].disk().set_health(health);
@@ -286,9 +302,18 @@ impl World {
         self.tail.advance(&mut supervisor!(self));
         self.faults.track_isolated_leaders(&self.env);
         self.stalling.advance(&self.env, &self.backends);
-        for kind in self.schedule.due(self.env.now) {
-            if self.begin(kind) {
-                *self.faults.counts.entry(kind).or_default() += 1;
+        for fault in self.schedule.due(self.env.now) {
+            let began = match fault.target {
+                FaultTarget::One => self.begin(fault.kind),
+                FaultTarget::AllReplicas => self.begin_at_all_replicas(fault.kind),
+                FaultTarget::AllProxies => self.begin_at_all_proxies(fault.kind),
+                FaultTarget::AllFrontNodes => self.begin_at_all_front_nodes(fault.kind),
+            };
+            if began && fault.target == FaultTarget::One {
+                *self.faults.counts.entry(fault.kind).or_default() += 1;
+            } else if began {
+                self.env.log(format_args!("{fault}"));
+                *self.faults.all_at_once.entry(fault.to_string()).or_default() += 1;
             }
         }
     }
@@ -319,19 +344,13 @@ impl World {
         }
     }
 
-    /// Starts a fault. Returns false if its preconditions are not met.
+    /// Starts a fault at one target. Returns false if its preconditions are not met.
     fn begin(&mut self, kind: FaultKind) -> bool {
         match kind {
             FaultKind::Kill => supervisor!(self).crash(None, CrashKind::Killed, Condition::Killed),
             FaultKind::KillLeader => supervisor!(self).kill_leader(),
             FaultKind::PowerCut => supervisor!(self).crash(None, CrashKind::PowerCut, Condition::PowerCut),
-            FaultKind::PowerCutAll => {
-                let up = self.env.hosts_where(ReplicaHost::is_up);
-                up.iter().for_each(|at| {
-                    supervisor!(self).crash(Some(*at), CrashKind::PowerCut, Condition::PowerCut);
-                });
-                !up.is_empty()
-            }
+            FaultKind::PowerCutAll => supervisor!(self).crash_all(CrashKind::PowerCut, Condition::PowerCut),
             FaultKind::Partition => self.faults.partition(&self.env),
             FaultKind::OneWay => self.faults.one_way(&self.env),
             FaultKind::CutOffLeader => self.faults.cut_off_leader(&self.env),
@@ -345,29 +364,37 @@ impl World {
                 break_between(&self.env, one, other)
             }
             FaultKind::LosesLeader => self.faults.lose_leader(&self.env),
-            FaultKind::SlowLink => self.faults.slow_link(&self.env),
+            FaultKind::SlowLink => {
+                let link = self.faults.random_pair(&self.env);
+                self.faults.slow_link(&self.env, link)
+            }
             FaultKind::ClockJump => self.faults.jump_clock(&mut self.env, &mut self.stability),
-            FaultKind::SlowDisk => self.faults.slow_disk(&self.env),
-            FaultKind::FullDisk => self.faults.break_disk(&self.env, DiskHealth::Full, Condition::DiskFull),
+            FaultKind::SlowDisk => self.faults.slow_disk(&self.env, None),
+            FaultKind::FullDisk => {
+                self.faults.break_disk(&self.env, None, DiskHealth::Full, Condition::DiskFull)
+            }
             FaultKind::Wipe | FaultKind::LosesNamed => self.replacing.wipe_one(&mut supervisor!(self)),
             // This fault is set up at the start of the run.
             FaultKind::FoundedShort => false,
             FaultKind::Upgrade => rolling_upgrade::upgrade_one(&mut supervisor!(self)),
-            FaultKind::Leaves => self.shutdown.begin(&self.env, &self.replacing),
+            FaultKind::Leaves => self.shutdown.begin(&self.env, &self.replacing, FaultTarget::One),
             FaultKind::StaleTail => self.tail.begin(&self.env, &mut self.faults),
             FaultKind::FirewallRules => self.firewall.change_rules(&self.env, &mut self.faults),
             FaultKind::StopSender => sending_faults::arm_sender_trap(&self.env, true),
             FaultKind::Shrink => self.replacing.shrink(&self.env, &mut self.faults),
-            FaultKind::LaggingOwner => {
-                stale_replicas::let_owner_lag(&self.env, &mut self.faults, &self.owners)
-            }
+            FaultKind::LaggingOwner => self.let_owner_lag(None),
             FaultKind::CrashAtPoint => self.points.arm(self.env.now, &mut self.faults.rng),
             FaultKind::CrashInInstall => self.points.fall_behind_and_crash(&mut supervisor!(self)),
             FaultKind::FailingDisk => {
-                self.faults.break_disk(&self.env, DiskHealth::Fails, Condition::DiskFailed)
+                self.faults.break_disk(&self.env, None, DiskHealth::Fails, Condition::DiskFailed)
             }
-            kind => self.lnd_faults().begin(kind),
+            kind => self.lnd_faults().begin(kind, None),
         }
+    }
+
+    pub(super) fn let_owner_lag(&mut self, which: Option<usize>) -> bool {
+        let lnd = which.unwrap_or_else(|| self.faults.rng.random_range(0..self.env.lnds.len()));
+        stale_replicas::let_owner_lag(&self.env, &mut self.faults, &self.owners, lnd)
     }
 
     fn end_fault(&mut self, end: &FaultRecoveryAction) {
@@ -391,6 +418,11 @@ impl World {
                 }
             }
             FaultRecoveryAction::NetConditions(from, to) => self.env.network.set_conditions(*from, *to, None),
+            FaultRecoveryAction::CorrectClocks => {
+                self.env.log(format_args!("all wall clocks are right"));
+                self.env.hosts.iter_mut().for_each(|host| host.set_wall_offset_ms(0));
+                self.stability.record_disturbance(self.env.now);
+            }
             FaultRecoveryAction::Lnd(end) => self.lnd_faults().take_step(end),
             FaultRecoveryAction::Disk(at) => {
                 let disk = self.env.hosts[*at].disk().clone();
@@ -404,7 +436,12 @@ impl World {
     }
 }
 
-fn break_between(env: &Environment, one: HostId, other: HostId) -> bool {
+/// A new cluster initializes its log time only if a majority of the clocks agree, so clocks jump only afterwards.
+pub(super) fn has_log_time(env: &Environment) -> bool {
+    env.ahead().is_some_and(|seen: &RunningReplica| seen.read(|state| state.time_ms() > 0))
+}
+
+pub(super) fn break_between(env: &Environment, one: HostId, other: HostId) -> bool {
     let broken = env.network.break_connections(one, other);
     env.log(format_args!("resets {broken} connections between {one:?} and {other:?}"));
     env.coverage.met_if(Condition::ConnectionsBroken, broken > 0);

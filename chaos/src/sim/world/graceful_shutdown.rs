@@ -4,7 +4,7 @@
 
 use super::environment::{Environment, LeaderAndTerm};
 use super::{health::ClusterHealth, member_replacement::ReplacementQueue, supervisor::Supervisor};
-use crate::sim::{coverage::Condition, host::CrashKind, time::SimTime};
+use crate::sim::{coverage::Condition, host::CrashKind, swarm::FaultTarget, time::SimTime};
 use mux_raft::types::{NodePubkey, ReplicaId};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,9 +17,9 @@ const PAUSE: Duration = Duration::from_millis(220);
 /// commit several of its predecessor's transfers at once.
 const LEADER_CHANGE_GRACE: Duration = Duration::from_secs(1);
 
-/// The replica that is shutting down, if any.
+/// The replicas that are shutting down.
 #[derive(Debug, Default)]
-pub(super) struct GracefulShutdown(Option<StoppingReplica>);
+pub(super) struct GracefulShutdown(Vec<StoppingReplica>);
 
 #[derive(Debug)]
 struct StoppingReplica {
@@ -53,27 +53,46 @@ impl StoppingReplica {
 }
 
 impl GracefulShutdown {
-    /// Starts the graceful shutdown of the replica with the most links.
-    pub(super) fn begin(&mut self, env: &Environment, replacing: &ReplacementQueue) -> bool {
-        if self.0.is_some() || env.leader().is_none() || replacing.finished().is_err() {
+    /// Starts the graceful shutdown of the replica with the most links, or of all replicas.
+    pub(super) fn begin(
+        &mut self,
+        env: &Environment,
+        replacing: &ReplacementQueue,
+        target: FaultTarget,
+    ) -> bool {
+        if !self.0.is_empty() || env.leader().is_none() || replacing.finished().is_err() {
             return false;
         }
         let runs = |at: &usize| env.hosts[*at].replica().is_some() && !env.hosts[*at].is_paused();
         let links = |at: usize| links_of(env, env.hosts[at].id());
-        let Some(at) = (0..env.hosts.len()).filter(runs).max_by_key(|at| links(*at).len()) else {
-            return false;
+        let running = (0..env.hosts.len()).filter(runs);
+        let leaving: Vec<usize> = match target {
+            FaultTarget::One => running.max_by_key(|at| links(*at).len()).into_iter().collect(),
+            _ => running.collect(),
         };
-        let (id, links) = (env.hosts[at].id(), links(at));
-        env.log_replica(at, format_args!("begins graceful shutdown with {} links", links.len()));
-        env.coverage.met_if(Condition::LeftWithLinks, links.len() > 1);
-        env.hosts[at].leave();
-        self.0 = Some(StoppingReplica { at, id, links, given: None, under: (None, env.now) });
-        true
+        for at in leaving {
+            let (id, links) = (env.hosts[at].id(), links(at));
+            env.log_replica(at, format_args!("begins graceful shutdown with {} links", links.len()));
+            env.coverage.met_if(Condition::LeftWithLinks, links.len() > 1);
+            env.hosts[at].leave();
+            self.0.push(StoppingReplica { at, id, links, given: None, under: (None, env.now) });
+        }
+        !self.0.is_empty()
     }
 
-    /// Checks the link transfers of the replica that is shutting down, and ends its process when they are done.
+    /// Checks the link transfers of the replicas that are shutting down, and ends each process when they are done.
     pub(super) fn advance(&mut self, supervisor: &mut Supervisor<'_>, replacing: &ReplacementQueue) {
-        let Some(mut leaver) = self.0.take() else { return };
+        for leaver in std::mem::take(&mut self.0) {
+            self.advance_one(leaver, supervisor, replacing);
+        }
+    }
+
+    fn advance_one(
+        &mut self,
+        mut leaver: StoppingReplica,
+        supervisor: &mut Supervisor<'_>,
+        replacing: &ReplacementQueue,
+    ) {
         // The shutdown may also transfer leadership.
         supervisor.stability.record_disturbance(supervisor.env.now);
         let host = &supervisor.env.hosts[leaver.at];
@@ -92,13 +111,15 @@ impl GracefulShutdown {
             supervisor.end_process(leaver.at, CrashKind::Killed);
             return supervisor.faults.restart_later(supervisor.env.now, leaver.at);
         }
-        self.0 = Some(leaver);
+        self.0.push(leaver);
     }
 
-    /// Kills the replica that is shutting down, without waiting for its transfers.
+    /// Kills the replicas that are shutting down, without waiting for their transfers.
     pub(super) fn abort(&mut self, supervisor: &mut Supervisor<'_>) {
-        if let Some(leaver) = self.0.take().filter(|leaver| supervisor.env.hosts[leaver.at].is_up()) {
-            supervisor.end_process(leaver.at, CrashKind::Killed);
+        for leaver in std::mem::take(&mut self.0) {
+            if supervisor.env.hosts[leaver.at].is_up() {
+                supervisor.end_process(leaver.at, CrashKind::Killed);
+            }
         }
     }
 }

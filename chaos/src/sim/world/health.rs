@@ -66,12 +66,12 @@ impl ClusterHealth<'_> {
     }
 }
 
-/// Returns whether a node is running and passes responses on to its peers.
+/// Returns whether a node and its proxy are running, and the node passes responses on to its peers.
 pub(super) fn works(lnd: &LndHost) -> bool {
     let passes_on =
         |channel: &ChannelEntry| matches!(channel.stage_limit(), Stage::Final | Stage::Unspecified);
     let fine = |state: GetStateResponse| {
         state.power() == Power::ServerActive && state.channels.iter().all(passes_on)
     };
-    !lnd.is_paused() && lnd.running().is_some_and(|node| fine(node.state()))
+    !lnd.is_paused() && !lnd.has_stopped_proxy() && lnd.running().is_some_and(|node| fine(node.state()))
 }

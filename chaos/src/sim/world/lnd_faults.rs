@@ -7,9 +7,9 @@ use super::{links::LinkOwners, replica_host::ReplicaHost, sending_faults, settle
 use super::{stale_replicas, stalling_peers::StallingPeers};
 use crate::ledger::LndView;
 use crate::lndsim::core::Command;
-use crate::sim::host::{CrashKind, HostClock};
+use crate::sim::host::{CrashKind, HostClock, HostId};
 use crate::sim::lnd::{FORWARD_CHANNEL, RunningLnd};
-use crate::sim::{coverage::Condition, swarm::FaultKind};
+use crate::sim::{coverage::Condition, swarm::FaultKind, swarm::FaultTarget};
 use mux_proto::lndsim::v1::{
     ChannelEntry, ChannelRef, CutStreamsRequest, DropFinalEventsRequest, ForceCloseRequest, HtlcEntry,
     OpenChannelRequest, Power, RestartRequest, Stage, channel_entry::Status, cut_streams_request::Mode,
@@ -41,6 +41,8 @@ pub(super) enum LndFaultStep {
     /// The next hop stops holding forwards.
     SettleForwards(usize),
     Resume(usize),
+    /// The disk of the proxy's receipt journal has free space again.
+    FreeJournalDisk(usize),
     /// The node loses the responses that it has not committed, and then works normally.
     Forget(usize),
     /// Breaks the interceptor stream and rejects new ones for this many milliseconds.
@@ -109,9 +111,9 @@ impl LndFaults<'_> {
         Miner { env, faults, blocks, backends, settlements, checker }
     }
 
-    /// Starts a fault at a random LND node. Returns false if its preconditions are not met.
-    pub(super) fn begin(&mut self, kind: FaultKind) -> bool {
-        let at = self.faults.rng.random_range(0..self.env.lnds.len());
+    /// Starts a fault at this LND node, or at a random one. Returns false if its preconditions are not met.
+    pub(super) fn begin(&mut self, kind: FaultKind, which: Option<usize>) -> bool {
+        let at = which.unwrap_or_else(|| self.faults.rng.random_range(0..self.env.lnds.len()));
         let Some(node) = self.env.lnds[at].running().filter(|_| !self.env.lnds[at].is_paused()) else {
             return false;
         };
@@ -164,7 +166,7 @@ impl LndFaults<'_> {
                 true
             }
             FaultKind::KillDecider => {
-                self.faults.kills_decider = true;
+                self.faults.kills_decider = Some(FaultTarget::One);
                 true
             }
             _ => false,
@@ -188,8 +190,12 @@ impl LndFaults<'_> {
             LndFaultStep::Start(at) => {
                 if !self.env.lnds[at].is_up() {
                     self.env.start_lnd(at);
+                } else if self.env.lnds[at].is_proxy_down() {
+                    self.env.log_lnd(at, format_args!("the proxy starts"));
+                    self.env.lnds[at].start_proxy(self.env.now);
                 }
             }
+            LndFaultStep::FreeJournalDisk(at) => self.env.lnds[at].receipts().set_failing(false),
             LndFaultStep::SettleForwards(at) => self.env.set_downstream(at, Behaviour::Settle),
             LndFaultStep::ReplayForward(at) => {
                 hostile_peers::replay_forward(self.env, self.faults, self.availability, at)
@@ -201,8 +207,8 @@ impl LndFaults<'_> {
             LndFaultStep::Resume(at) => {
                 if self.env.lnds[at].is_paused() {
                     self.env.log_lnd(at, format_args!("resumes"));
-                    self.env.lnds[at].pause(false);
                 }
+                self.env.lnds[at].pause(false);
             }
             LndFaultStep::Cut(at, ms) => {
                 stale_replicas::cover_lagging_owner(self.env, self.checker, self.owners, at);
@@ -264,7 +270,7 @@ impl LndFaults<'_> {
         }
         self.blocks.end_burst();
         self.stalling.end();
-        self.faults.kills_decider = false;
+        self.faults.kills_decider = None;
     }
 
     fn kill_lnd(&mut self, at: usize) -> bool {
@@ -355,12 +361,18 @@ impl LndFaults<'_> {
         let replica = owner.filter(|_| rng.random_bool(0.8)).unwrap_or(any);
         let is_owner = owner == Some(replica);
         let (lnd, replica) = (self.env.lnds[at].host_id(), self.env.hosts[replica].host_id());
-        let links = match rng.random_range(0..4) {
-            0 => vec![(lnd, replica)],
-            1 => vec![(replica, lnd)],
-            _ => vec![(lnd, replica), (replica, lnd)],
-        };
         self.env.coverage.met_if(Condition::OwnerCutOff, is_owner);
+        self.cut_off_pairs(&[(lnd, replica)])
+    }
+
+    /// Blocks traffic between each of these nodes and its replica, in one or both directions.
+    pub(super) fn cut_off_pairs(&mut self, pairs: &[(HostId, HostId)]) -> bool {
+        let reversed = pairs.iter().map(|&(lnd, replica)| (replica, lnd));
+        let links = match self.faults.rng.random_range(0..4) {
+            0 => pairs.to_vec(),
+            1 => reversed.collect(),
+            _ => pairs.iter().copied().chain(reversed).collect(),
+        };
         self.faults.hold(self.env, links, "replica partitioned from LND")
     }
 }

@@ -34,6 +34,8 @@ pub struct RunOutcome {
     pub traffic: TrafficCounters,
     /// The number of injected faults by kind.
     pub faults: BTreeMap<FaultKind, u64>,
+    /// The number of faults that hit all processes of a group at once, by name. They are not included in `faults`.
+    pub all_at_once: BTreeMap<String, u64>,
     /// The number of replica crashes at each fault point.
     pub points: BTreeMap<String, u64>,
     /// The coverage conditions that were reached.

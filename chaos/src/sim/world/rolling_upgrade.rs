@@ -9,10 +9,7 @@ use rand::Rng as _;
 /// Upgrades a random replica that has the old version.
 pub(super) fn upgrade_one(supervisor: &mut Supervisor<'_>) -> bool {
     let old = supervisor.env.hosts_where(is_old);
-    // A cluster that new versions bootstrap without an old initial member rightly excludes that member.
-    let may_bootstrap =
-        supervisor.env.swarm.has(FaultKind::FoundedShort) && supervisor.env.leader().is_none();
-    if old.is_empty() || may_bootstrap {
+    if old.is_empty() || may_bootstrap(supervisor) {
         return false;
     }
     let at = old[supervisor.faults.rng.random_range(0..old.len())];
@@ -21,6 +18,20 @@ pub(super) fn upgrade_one(supervisor: &mut Supervisor<'_>) -> bool {
     }
     upgrade(supervisor, at);
     true
+}
+
+/// Upgrades all replicas that have the old version at the same time, under load.
+pub(super) fn upgrade_at_once(supervisor: &mut Supervisor<'_>) -> bool {
+    let can_upgrade = supervisor.env.hosts.iter().any(is_old) && !may_bootstrap(supervisor);
+    if can_upgrade {
+        upgrade_all(supervisor);
+    }
+    can_upgrade
+}
+
+/// A cluster that new versions bootstrap without an old initial member rightly excludes that member.
+fn may_bootstrap(supervisor: &Supervisor<'_>) -> bool {
+    supervisor.env.swarm.has(FaultKind::FoundedShort) && supervisor.env.leader().is_none()
 }
 
 pub(super) fn upgrade_all(supervisor: &mut Supervisor<'_>) {

@@ -1,5 +1,5 @@
 use crate::sim::random;
-use crate::sim::swarm::{FaultKind, RunConfig};
+use crate::sim::swarm::{Fault, FaultTarget, RunConfig};
 use crate::sim::time::SimTime;
 use rand::rngs::StdRng;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub(super) struct FaultSchedule {
 
 #[derive(Debug)]
 struct ScheduledFault {
-    kind: FaultKind,
+    fault: Fault,
     mean: Duration,
     at: SimTime,
 }
@@ -24,20 +24,21 @@ struct ScheduledFault {
 impl FaultSchedule {
     pub(super) fn new(swarm: &RunConfig) -> Self {
         let mut rng = random::stream(swarm.seed, "schedule");
-        let next = swarm.faults.iter().map(|(kind, mean_ms)| {
-            let mean = Duration::from_millis(*mean_ms);
+        let on_one = swarm.faults.iter().map(|&(kind, ms)| (Fault { kind, target: FaultTarget::One }, ms));
+        let next = on_one.chain(swarm.all_at_once.iter().copied()).map(|(fault, mean_ms)| {
+            let mean = Duration::from_millis(mean_ms);
             let first = SimTime::ZERO + QUIET_AT_FIRST + random::interval(&mut rng, mean);
-            ScheduledFault { kind: *kind, mean, at: first }
+            ScheduledFault { fault, mean, at: first }
         });
         let next = next.collect();
         Self { rng, next }
     }
 
     /// Returns the faults that are due, and schedules their next occurrences.
-    pub(super) fn due(&mut self, now: SimTime) -> Vec<FaultKind> {
+    pub(super) fn due(&mut self, now: SimTime) -> Vec<Fault> {
         let mut due = Vec::new();
         for next in self.next.iter_mut().filter(|next| next.at <= now) {
-            due.push(next.kind);
+            due.push(next.fault);
             next.at = now + random::interval(&mut self.rng, next.mean);
         }
         due

@@ -141,10 +141,14 @@ pub(super) fn cover_lagging_owner(
     env.coverage.met_if(Condition::OwnerLags, lags);
 }
 
-/// Delays the leader's messages to a follower that owns a link, and forces that follower to reopen its stream
-/// meanwhile.
-pub(super) fn let_owner_lag(env: &Environment, faults: &mut ActiveFaults, owners: &LinkOwners) -> bool {
-    let lnd = faults.rng.random_range(0..env.lnds.len());
+/// Delays the leader's messages to the follower that owns this node's link, and forces that follower to reopen its
+/// stream meanwhile.
+pub(super) fn let_owner_lag(
+    env: &Environment,
+    faults: &mut ActiveFaults,
+    owners: &LinkOwners,
+    lnd: usize,
+) -> bool {
     let owner = owners.owner_of(env, env.lnds[lnd].node());
     let (Some(leader), Some(owner)) = (env.leader(), owner) else { return false };
     if leader == owner || !env.hosts[owner].is_up() || !env.lnds[lnd].is_up() {

@@ -3,7 +3,7 @@
 use super::{bootstrap::LateInitialMember, environment::Environment, faults::ActiveFaults};
 use super::{invariants::InvariantChecker, leader_stability::LeaderStability, replica_host::ReplicaHost};
 use super::{settlements::SettlementChecker, takeovers::TakeoverChecker};
-use crate::sim::{coverage::Condition, disk::UnsyncedWrites, host::CrashKind};
+use crate::sim::{coverage::Condition, disk::UnsyncedWrites, host::CrashKind, swarm::FaultTarget};
 
 /// Starts and ends replica processes, and notifies the checks that depend on them.
 pub(super) struct Supervisor<'a> {
@@ -66,10 +66,23 @@ impl Supervisor<'_> {
         true
     }
 
-    /// Kills the leader as soon as an HTLC set is decided, if that fault is armed.
+    /// Crashes every replica that is up, and returns whether there was one.
+    pub(super) fn crash_all(&mut self, how: CrashKind, condition: Condition) -> bool {
+        let up = self.env.hosts_where(ReplicaHost::is_up);
+        up.iter().for_each(|at| _ = self.crash(Some(*at), how, condition));
+        // No replica is left to take the streams over.
+        self.takeovers.clear_orphans();
+        !up.is_empty()
+    }
+
+    /// Kills the leader, or all replicas, as soon as an HTLC set is decided, if that fault is armed.
     pub(super) fn kill_leader_if_decided(&mut self) {
-        if self.faults.kills_decider && self.settlements.unsettled().next().is_some() {
-            self.faults.kills_decider = !self.kill_leader();
-        }
+        let Some(target) = self.faults.kills_decider else { return };
+        let is_killed = self.settlements.unsettled().next().is_some()
+            && match target {
+                FaultTarget::One => self.kill_leader(),
+                _ => self.crash_all(CrashKind::Killed, Condition::AllDiedDecided),
+            };
+        self.faults.kills_decider = (!is_killed).then_some(target);
     }
 }

@@ -44,6 +44,7 @@ pub(super) struct JsonSummary<'a> {
     /// The CPU time of all seeds together, in milliseconds.
     cpu_ms: u64,
     faults: &'a BTreeMap<FaultKind, u64>,
+    all_at_once: &'a BTreeMap<String, u64>,
     happened: BTreeMap<&'static str, u64>,
     missing: Vec<String>,
     /// The number of replica crashes at each fault point.
@@ -75,6 +76,7 @@ impl<'a> JsonSummary<'a> {
             simulated_ms: sum.simulated_ms,
             cpu_ms: sum.cpu_ms,
             faults: &sum.faults,
+            all_at_once: &sum.all_at_once,
             happened: sum.coverage.counts().iter().map(|(met, times)| (met.text(), *times)).collect(),
             missing,
             points: &sum.points,
