@@ -3,6 +3,9 @@
 use clap::{Parser, ValueEnum};
 use std::path::PathBuf;
 
+/// The default of `--all-at-once`.
+pub(super) const USUAL_PERCENT: u8 = 15;
+
 /// Inject faults into a cluster of real processes, with each replica in its own network namespace, while clients pay,
 /// settle, cancel and look up invoices. Then check the clients' observations against the cluster's guarantees.
 ///
@@ -24,6 +27,10 @@ pub struct Arguments {
     /// Inject only these fault kinds, named as in the report.
     #[arg(long, value_delimiter = ',', value_name = "KIND,…")]
     pub kinds: Vec<String>,
+    /// The percentage of the faults that hit all replicas, proxies or front nodes at once. Without a value, all do.
+    #[arg(long, value_name = "PERCENT", num_args = 0..=1, default_missing_value = "100")]
+    #[arg(default_value_t = USUAL_PERCENT, value_parser = clap::value_parser!(u8).range(..=100))]
+    pub all_at_once: u8,
     /// Seconds of fault injection per round. After each round, all faults are lifted and the cluster must recover.
     /// Rounds rotate through three modes: auto-settle, settlement by an application, and one fault at a time.
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]

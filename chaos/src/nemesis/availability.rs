@@ -1,7 +1,7 @@
 //! Determines when each front node had to be available to payers, for the availability check in [`crate::check`].
 //!
-//! Unless the `outage` fault has killed all replicas, a majority of them works and reaches every LND node. A node must
-//! therefore be available except during that fault and faults that target the node itself.
+//! Unless a fault hits all replicas, a majority of them works and reaches every LND node. A node must therefore be
+//! available except during such a fault and faults that target the node or its proxy.
 
 use super::faults::FaultRecord;
 use crate::check::availability::AvailabilityIntervals;
@@ -16,7 +16,7 @@ pub(super) fn open(
     let of = |(at, node): (usize, &NodePubkey)| {
         let mut openings = AvailabilityIntervals::since(0);
         for fault in faults.iter().filter(|fault| fault.hits.contains(&at)) {
-            if let Some(felt_ms) = fault.kind.closes_for_ms() {
+            if let Some(felt_ms) = fault.fault().closes_for_ms() {
                 let ended_ms =
                     if fault.ended_ms == 0 { u64::MAX } else { fault.ended_ms.max(fault.began_ms) };
                 openings.close(fault.began_ms, ended_ms.saturating_add(felt_ms));
@@ -30,7 +30,7 @@ pub(super) fn open(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::faults::FaultKind;
+    use crate::nemesis::faults::{FaultKind, FaultScope};
     use std::collections::BTreeSet;
 
     #[test]
@@ -39,6 +39,7 @@ mod tests {
         let fault = |kind, began_ms, ended_ms, hits: &[usize]| FaultRecord {
             number: 1,
             kind,
+            scope: FaultScope::One,
             what: String::new(),
             began_ms,
             ended_ms,
@@ -49,10 +50,19 @@ mod tests {
             fault(FaultKind::Rolling, 100_000, 110_000, &[0, 1]),
             fault(FaultKind::Kill, 120_000, 125_000, &[]),
             fault(FaultKind::LndKill, 200_000, 200_000, &[1]),
+            FaultRecord {
+                scope: FaultScope::AllProxies,
+                ..fault(FaultKind::FullDisk, 250_000, 252_000, &[0, 1])
+            },
             fault(FaultKind::Outage, 300_000, 302_000, &[0, 1]),
+            FaultRecord {
+                scope: FaultScope::AllReplicas,
+                ..fault(FaultKind::Pause, 900_000, 902_000, &[0, 1])
+            },
         ];
         let open = open(&[alice, bob], &faults);
         assert!(open[&alice].cover(0, 300_000) && open[&alice].cover(307_000, 900_000));
+        assert!(!open[&alice].cover(906_999, 907_000) && open[&alice].cover(907_000, 999_000));
         assert!(open[&bob].cover(0, 200_000) && open[&bob].cover(204_000, 300_000));
         assert!(!open[&alice].cover(300_000, 300_001) && !open[&bob].cover(203_999, 204_000));
     }

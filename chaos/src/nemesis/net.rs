@@ -43,8 +43,18 @@ pub(crate) struct TestNetwork {
     faults: Mutex<NetworkFaults>,
     state: watch::Sender<ConditionMap>,
     relays: Mutex<Vec<Relay>>,
-    /// Mount points of the tmpfs data directories for the full-disk fault, by replica id.
-    small: Mutex<BTreeMap<u64, PathBuf>>,
+    /// Mount points of the tmpfs data directories for the full-disk fault. An LND node stands for its proxy.
+    small: Mutex<BTreeMap<Host, PathBuf>>,
+    pub(crate) small_disks_wanted: SmallDisks,
+}
+
+/// Which processes get a tmpfs. The others use the real disk, which is the only one that can be slowed down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SmallDisks {
+    None,
+    OneReplica,
+    /// All replicas and proxies.
+    All,
 }
 
 #[derive(Debug)]
@@ -82,6 +92,7 @@ impl TestNetwork {
             state: watch::Sender::new(ConditionMap::new()),
             relays: Mutex::default(),
             small: Mutex::default(),
+            small_disks_wanted: SmallDisks::None,
         }
     }
 
@@ -126,12 +137,13 @@ impl TestNetwork {
 
     /// Returns the replicas whose file system can be filled.
     pub(crate) fn small_disks(&self) -> Vec<u64> {
-        self.small.lock().keys().copied().collect()
+        let id = |host: &Host| if let Host::Replica(id) = host { Some(*id) } else { None };
+        self.small.lock().keys().filter_map(id).collect()
     }
 
     /// Unmounts a removed replica's tmpfs, so that the next new replica gets one for the full-disk fault.
     pub(crate) fn forget(&self, id: u64) {
-        if let Some(path) = self.small.lock().remove(&id) {
+        if let Some(path) = self.small.lock().remove(&Host::Replica(id)) {
             // Unmount so that the directory can be removed. On failure, the mount disappears with the namespace.
             let _ = zones::unmount_small(&path);
         }
@@ -142,22 +154,26 @@ impl TestNetwork {
         self.small.lock().values().try_for_each(|path| zones::copy_small(path))
     }
 
-    /// Shrinks a replica's file system until it is almost full, or restores its size.
+    /// Shrinks a replica's or a proxy's file system until it is almost full, or restores its size.
     ///
     /// # Errors
-    /// Fails if the replica has no fillable file system or the remount fails.
-    pub(crate) fn fill(&self, id: u64, full: bool) -> std::io::Result<()> {
-        let path = self.small.lock().get(&id).cloned();
-        let path = path.ok_or_else(|| std::io::Error::other("the replica has no fillable file system"))?;
+    /// Fails if the process has no fillable file system or the remount fails.
+    pub(crate) fn fill(&self, host: Host, full: bool) -> std::io::Result<()> {
+        let path = self.small.lock().get(&host).cloned();
+        let path =
+            path.ok_or_else(|| std::io::Error::other(format!("{host} has no fillable file system")))?;
         if !full {
             return zones::resize_small(&path, SMALL_KIB);
         }
+        // A journal grows too slowly to use up any space that is left. A size of 0 would mean no limit.
+        let left_kib = if matches!(host, Host::Replica(_)) { LEFT_KIB } else { 0 };
+        let shrink = || zones::resize_small(&path, (used_kib(&path)? + left_kib).max(1));
         for _ in 1..FILL_TRIES {
-            if zones::resize_small(&path, used_kib(&path)? + LEFT_KIB).is_ok() {
+            if shrink().is_ok() {
                 return Ok(());
             }
         }
-        zones::resize_small(&path, used_kib(&path)? + LEFT_KIB)
+        shrink()
     }
 }
 
@@ -203,12 +219,15 @@ impl ProcessEnvironment for TestNetwork {
     }
 
     fn prepare(&self, host: Host, data_dir: &Path) -> std::io::Result<()> {
-        let (NetworkBackend::Zones(_), Host::Replica(id)) = (&self.backend, host) else { return Ok(()) };
-        // The full-disk fault needs only one replica on a tmpfs. The other replicas use the real disk.
         let mut small = self.small.lock();
-        if small.is_empty() {
+        let is_wanted = match self.small_disks_wanted {
+            SmallDisks::None => false,
+            SmallDisks::OneReplica => small.is_empty() && matches!(host, Host::Replica(_)),
+            SmallDisks::All => true,
+        };
+        if is_wanted {
             zones::mount_small(data_dir, SMALL_KIB)?;
-            small.insert(id, data_dir.to_owned());
+            small.insert(host, data_dir.to_owned());
         }
         Ok(())
     }

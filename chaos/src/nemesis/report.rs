@@ -1,11 +1,12 @@
 //! The nemesis report, as text and as JSON.
 
-use super::{Arguments, faults::FaultKind, previous, verdict::RunResults, waits};
+use super::faults::{Fault, FaultKind, FaultScope};
+use super::{Arguments, args::USUAL_PERCENT, previous, verdict::RunResults, waits};
 use crate::{demo::percentile, progress::ProgressLog, provenance::Provenance};
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use serde::Serialize;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 
@@ -57,8 +58,14 @@ pub(super) struct NemesisReport {
     /// Description of the older `muxd`, if one was used.
     previous: Option<String>,
     clocks: &'static str,
-    /// Number of occurrences of each required fault kind.
+    /// Number of occurrences of each selected fault kind, in any scope.
     faults_by_kind: BTreeMap<FaultKind, usize>,
+    /// Number of occurrences of each selected fault. `faults` has them for the JSON report.
+    #[serde(skip)]
+    times: BTreeMap<Fault, usize>,
+    /// The kinds that never occurred in a scope in which the run requires them.
+    #[serde(skip)]
+    never: BTreeSet<FaultKind>,
     left_out: Vec<UnsupportedFault>,
     /// Whether the run is conclusive: every fault kind occurred and there was activity to check.
     pub(super) counts: bool,
@@ -81,6 +88,9 @@ pub(super) fn repeat(arguments: &Arguments, zones: bool) -> String {
     if !arguments.kinds.is_empty() {
         text.push_str(&format!(" --kinds {}", arguments.kinds.join(",")));
     }
+    if arguments.all_at_once != USUAL_PERCENT {
+        text.push_str(&format!(" --all-at-once {}", arguments.all_at_once));
+    }
     if arguments.cln {
         text.push_str(" --cln");
     }
@@ -102,15 +112,21 @@ impl NemesisReport {
     pub(super) fn new(
         arguments: &Arguments,
         loopback: Option<String>,
-        kinds: &[FaultKind],
+        faults: &[Fault],
         left_out: Vec<UnsupportedFault>,
         verdict: RunResults,
         dir: &Path,
     ) -> Self {
-        let mut faults_by_kind: BTreeMap<FaultKind, usize> = kinds.iter().map(|kind| (*kind, 0)).collect();
+        let mut faults_by_kind: BTreeMap<_, _> = faults.iter().map(|fault| (fault.kind, 0)).collect();
+        let mut times: BTreeMap<_, _> = faults.iter().map(|fault| (*fault, 0)).collect();
         for happened in &verdict.faults {
+            *times.entry(happened.fault()).or_default() += 1;
             *faults_by_kind.entry(happened.kind).or_default() += 1;
         }
+        let is_required = |fault: &Fault| fault.scope == FaultScope::One || arguments.all_at_once == 100;
+        times.retain(|fault, times| *times > 0 || is_required(fault));
+        let never: BTreeSet<_> =
+            times.iter().filter(|(_, times)| **times == 0).map(|(fault, _)| fault.kind).collect();
         let mut healed = verdict.healed_ms.clone();
         healed.sort_unstable();
         let commit = arguments.previous_commit.as_deref();
@@ -131,8 +147,10 @@ impl NemesisReport {
             mixed_versions_seconds: verdict.mixed_versions.as_secs(),
             previous,
             clocks: "an offset where muxd reads its wall clock (hidden option of the test executable), not libfaketime",
-            counts: faults_by_kind.values().all(|count| *count > 0) && verdict.has_activity(),
+            counts: never.is_empty() && verdict.has_activity(),
             faults_by_kind,
+            times,
+            never,
             left_out,
             failover: verdict
                 .waits_ms
@@ -158,9 +176,9 @@ impl NemesisReport {
             let (p50, p95, max) = (ms(|one| one.p50_ms), ms(|one| one.p95_ms), ms(|one| one.max_ms));
             [cause.to_owned(), times, left_out, count, p50, p95, max]
         };
-        for (kind, times) in &self.faults_by_kind {
-            let left_out = self.verdict.left_out_turns.get(kind).copied().unwrap_or(0);
-            table.add_row(row(&kind.name(), times.to_string(), left_out.to_string()));
+        for (fault, times) in &self.times {
+            let left_out = self.verdict.left_out_turns.get(&fault.name()).copied().unwrap_or(0);
+            table.add_row(row(&fault.name(), times.to_string(), left_out.to_string()));
         }
         table.add_row(row(waits::SEVERAL, dash(), dash()));
         for column in table.column_iter_mut().skip(1) {
@@ -233,8 +251,7 @@ impl NemesisReport {
             progress.print("No violations, but the run DOES NOT COUNT: it needs at least one call, event and settled payment");
             return;
         }
-        let never = self.faults_by_kind.iter().filter(|(_, count)| **count == 0);
-        let never: Vec<_> = never.map(|(kind, _)| kind.name()).collect();
+        let never: Vec<_> = self.never.iter().map(|kind| kind.name()).collect();
         progress.print(&format!(
             "No violations, but the run DOES NOT COUNT: these never happened: {}",
             never.join(", ")

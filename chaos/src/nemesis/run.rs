@@ -3,8 +3,10 @@
 use super::{
     Arguments, DOES_NOT_COUNT, RecordToFalsify, VIOLATED,
     clients::roster::ReplicaList,
-    faults::{FaultEngine, FaultKind, FaultResources, FaultSchedule, SlowDisk, UpgradePhase},
-    net::TestNetwork,
+    faults::{
+        Fault, FaultEngine, FaultKind, FaultResources, FaultSchedule, FaultScope, SlowDisk, UpgradePhase,
+    },
+    net::{SmallDisks, TestNetwork},
     report::{self, NemesisReport, UnsupportedFault},
     round::{self, RoundPlan, RunContext},
     verdict::{self, RunResults},
@@ -16,7 +18,7 @@ use crate::{
     progress::ProgressLog,
     provenance::Provenance,
 };
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use mux_raft::machine::level::FIRST;
 use std::{net::IpAddr, process::ExitCode, sync::Arc, time::Duration};
 
@@ -26,7 +28,7 @@ const MPP_TIMEOUT_MS: u64 = 20_000;
 
 pub(super) async fn run(
     arguments: Arguments,
-    net: TestNetwork,
+    mut net: TestNetwork,
     run: u32,
     loopback: Option<String>,
 ) -> Result<ExitCode> {
@@ -37,6 +39,7 @@ pub(super) async fn run(
     let seed = arguments.seed.unwrap_or_default();
     progress.print(&format!("Seed {seed}. {}", report::repeat(&arguments, loopback.is_none())));
     let (mut kinds, mut skipped) = kinds(&arguments, &net)?;
+    net.small_disks_wanted = small_disks(&arguments, &mut kinds, &mut skipped);
     match &loopback {
         None => progress
             .print("Every process runs in its own network namespace, and each replica in its own zone."),
@@ -62,6 +65,7 @@ pub(super) async fn run(
     }
     let cluster = Box::pin(Cluster::start(options)).await?;
     let slow = slow_disk(run, &cluster, &mut kinds, &mut skipped);
+    let faults = faults(&arguments, &kinds, site.small_disks_wanted)?;
     let resources = FaultResources { previous: arguments.previous.clone(), slow };
     for left_out in &skipped {
         progress.print(&format!("ATTENTION: NO {}: {}.", left_out.kind.name().to_uppercase(), left_out.why));
@@ -72,9 +76,9 @@ pub(super) async fn run(
     let mut engine = FaultEngine::new(cluster, site, roster.clone(), resources, progress.clone());
     let world =
         RunContext { roster, ledger: Arc::new(Ledger::default()), progress: progress.clone(), seed, webhook };
-    let verdict = rounds(&mut engine, &world, kinds.clone(), &arguments).await;
+    let verdict = rounds(&mut engine, &world, &faults, &arguments).await;
     let verdict = verdict.inspect_err(|_| keep(&mut engine))?;
-    let report = NemesisReport::new(&arguments, loopback, &kinds, skipped, verdict, engine.cluster.dir());
+    let report = NemesisReport::new(&arguments, loopback, &faults, skipped, verdict, engine.cluster.dir());
     if !report.verdict.violations.is_empty() {
         keep(&mut engine);
         report.write_evidence(engine.cluster.dir())?;
@@ -161,6 +165,44 @@ fn kinds(arguments: &Arguments, net: &TestNetwork) -> Result<(Vec<FaultKind>, Ve
     Ok((wanted, skipped))
 }
 
+/// Decides which processes get a disk that can be filled. Such a disk cannot be slowed down.
+fn small_disks(
+    arguments: &Arguments,
+    kinds: &mut Vec<FaultKind>,
+    skipped: &mut Vec<UnsupportedFault>,
+) -> SmallDisks {
+    match (kinds.contains(&FaultKind::FullDisk), kinds.contains(&FaultKind::SlowDisk), arguments.all_at_once)
+    {
+        (false, ..) => SmallDisks::None,
+        (true, _, 0) | (true, true, ..100) => SmallDisks::OneReplica,
+        (true, false, _) => SmallDisks::All,
+        (true, true, _) => {
+            let why = "all disks are in memory for full-disk; select slow-disk without it in --kinds".into();
+            skipped.push(UnsupportedFault { kind: FaultKind::SlowDisk, why });
+            kinds.retain(|kind| *kind != FaultKind::SlowDisk);
+            SmallDisks::All
+        }
+    }
+}
+
+/// Returns the faults of these kinds, in the scopes that the arguments select and the cluster allows.
+fn faults(arguments: &Arguments, kinds: &[FaultKind], disks: SmallDisks) -> Result<Vec<Fault>> {
+    let is_possible = |fault: &Fault| match (fault.kind, fault.scope) {
+        (_, FaultScope::AllProxies) if !arguments.proxies && !arguments.cln => false,
+        (FaultKind::FullDisk, _) => disks == SmallDisks::All,
+        (FaultKind::SlowDisk, FaultScope::AllReplicas) => disks == SmallDisks::None,
+        _ => true,
+    };
+    let on_one = kinds.iter().map(|kind| kind.on_one()).filter(|_| arguments.all_at_once < 100);
+    let on_all = kinds.iter().flat_map(|kind| kind.on_all()).filter(|_| arguments.all_at_once > 0);
+    let faults: Vec<Fault> = on_one.chain(on_all.filter(is_possible)).collect();
+    ensure!(
+        !faults.is_empty() || kinds.is_empty(),
+        "none of the selected kinds can hit all processes at once; select other kinds, or omit --all-at-once"
+    );
+    Ok(faults)
+}
+
 /// Returns whether round `number` uses auto-settle, and whether it injects one fault at a time. Downtime can be
 /// attributed only to isolated faults, and is measured only with auto-settle.
 fn turn(number: u64) -> (bool, bool) {
@@ -170,12 +212,12 @@ fn turn(number: u64) -> (bool, bool) {
 async fn rounds(
     engine: &mut FaultEngine,
     world: &RunContext,
-    kinds: Vec<FaultKind>,
+    faults: &[Fault],
     arguments: &Arguments,
 ) -> Result<RunResults> {
     let first = engine.cluster.replicas[0].client.clone();
     first.set_mpp_timeout(MPP_TIMEOUT_MS).await?;
-    let mut schedule = FaultSchedule::new(kinds, world.seed);
+    let mut schedule = FaultSchedule::new(faults, arguments.all_at_once, world.seed);
     let whole = Duration::try_from_secs_f64(arguments.minutes * 60.0)
         .map_err(|error| anyhow!("--minutes: {error}"))?;
     let mut left = whole;

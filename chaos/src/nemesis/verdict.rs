@@ -4,7 +4,7 @@
 use super::{
     RecordToFalsify, availability,
     clients::{ClientContext, cases::IdempotencyViolations, watcher::EventSubscriber},
-    faults::{FaultEngine, FaultKind, FaultRecord},
+    faults::{FaultEngine, FaultRecord},
     round::{RoundPlan, RunContext},
     webhook,
 };
@@ -89,8 +89,8 @@ pub(super) struct RunResults {
     pub(super) events: usize,
     pub(super) payments: PaymentTotals,
     pub(super) faults: Vec<FaultRecord>,
-    /// Number of skipped faults per kind. See [`FaultEngine::skipped`].
-    pub(super) left_out_turns: BTreeMap<FaultKind, u64>,
+    /// Number of skipped faults by name. See [`FaultEngine::skipped`].
+    pub(super) left_out_turns: BTreeMap<String, u64>,
     /// Payment downtime by cause, in milliseconds, ascending. See [`super::waits`].
     pub(super) waits_ms: BTreeMap<String, Vec<u64>>,
     /// Results of the availability check: payers with a working route must be able to pay.

@@ -56,7 +56,7 @@ pub(super) fn attribute(faults: &[FaultRecord], settle_times: &[Vec<u64>]) -> BT
             let wait = Interval { from_ms: began_ms, to_ms: ended_ms };
             let is_its_own = is_alone && !others.iter().any(|other| other.overlaps(wait));
             if is_its_own && happened.concerns.contains(&lnd) {
-                waits.entry(happened.kind.name()).or_default().push(ended_ms - began_ms);
+                waits.entry(happened.fault().name()).or_default().push(ended_ms - began_ms);
             } else if !is_its_own && counted.insert((lnd, began_ms)) {
                 waits.entry(SEVERAL.to_owned()).or_default().push(ended_ms - began_ms);
             }
@@ -69,12 +69,13 @@ pub(super) fn attribute(faults: &[FaultRecord], settle_times: &[Vec<u64>]) -> BT
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::faults::FaultKind;
+    use crate::nemesis::faults::{FaultKind, FaultScope};
 
     fn fault(number: u64, kind: FaultKind, began_ms: u64, ended_ms: u64, concerns: &[usize]) -> FaultRecord {
         FaultRecord {
             number,
             kind,
+            scope: FaultScope::One,
             what: String::new(),
             began_ms,
             ended_ms,

@@ -27,7 +27,8 @@ fn a_short_run_injects_faults_during_payments_and_reports_a_result() {
     const KINDS: [&str; 6] = ["kill", "pause", "minority-leader", "half-open", "lnd-restart", "block"];
     let kinds = KINDS.join(",");
     // Three rounds: auto-settle, settlement by an application, and isolated faults.
-    let arguments = ["--minutes", "0.9", "--round", "18", "--seed", "11", "--kinds", &kinds];
+    let arguments =
+        ["--minutes", "0.9", "--round", "18", "--seed", "11", "--kinds", &kinds, "--all-at-once", "0"];
     let (code, text, report) = nemesis(&arguments);
     assert_eq!(code, Some(0), "{:#}", report["violations"]);
     assert_eq!(report["violations"], Value::Array(Vec::new()));

@@ -1,7 +1,7 @@
 //! Starts each kind of fault.
 
 use super::{
-    FaultKind,
+    FaultKind, FaultScope,
     engine::{ActiveFault, FaultEngine, FaultRecord, FaultState, POLL_INTERVAL, RestartStep},
     isolated::FaultTarget,
     lnd,
@@ -23,8 +23,12 @@ const DELAY_MS: std::ops::Range<u64> = 10..140;
 /// majority confirms it. The offsets cover both cases.
 const SKEWS_MS: [i64; 6] = [-600_000, -40_000, -5_000, 5_000, 40_000, 600_000];
 
-/// A started fault's description, target and state, or `None` if the fault is not possible now.
-pub(super) type StartedFault = Option<(String, FaultTarget, FaultState)>;
+/// A started fault's description, target and state at each process, or `None` if the fault is not possible now.
+pub(super) type StartedFault = Option<(String, FaultTarget, Vec<FaultState>)>;
+
+pub(super) fn added_latency(chance: u64) -> Duration {
+    Duration::from_millis(DELAY_MS.start + chance % (DELAY_MS.end - DELAY_MS.start))
+}
 
 impl FaultEngine {
     /// Starts a fault. Returns `false` if it is not possible now.
@@ -32,24 +36,29 @@ impl FaultEngine {
         let standing = self.current_roles().await;
         let began_ms = unix_ms();
         let lasts = planned.lasts;
-        let Some((what, target, stage)) = self.try_begin(planned).await? else {
+        let Some((what, target, mut stages)) = self.try_begin(planned).await? else {
             return Ok(false);
         };
-        self.progress.say(format!("{}: {what}", planned.kind.name()));
-        let lies_behind = matches!(stage, FaultState::Dead(ref ids) if ids.is_empty());
-        let ended_ms = if lies_behind { unix_ms() } else { 0 };
+        self.progress.say(format!("{}: {what}", planned.fault().name()));
+        stages.retain(|stage| !matches!(stage, FaultState::Dead(ids) if ids.is_empty()));
+        let ended_ms = if stages.is_empty() { unix_ms() } else { 0 };
         let concerns = standing.concerned(target);
         let hits = (0..self.cluster.lnds.len()).filter(|lnd| target.is_lnd(*lnd)).collect();
-        let PlannedFault { number, kind, .. } = planned;
-        self.happened.push(FaultRecord { number, kind, what, began_ms, ended_ms, concerns, hits });
-        if !lies_behind {
-            let wait = if lasts.is_zero() { POLL_INTERVAL } else { lasts };
-            self.active.push(ActiveFault { planned, due: Instant::now() + wait, stage });
-        }
+        let PlannedFault { number, kind, scope, .. } = planned;
+        self.happened.push(FaultRecord { number, kind, scope, what, began_ms, ended_ms, concerns, hits });
+        let due = Instant::now() + if lasts.is_zero() { POLL_INTERVAL } else { lasts };
+        self.active.extend(stages.into_iter().map(|stage| ActiveFault { planned, due, stage }));
         Ok(true)
     }
 
     async fn try_begin(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
+        if planned.scope != FaultScope::One {
+            return self.begin_at_all(planned).await;
+        }
+        // A fault of one process needs a cluster that works.
+        if self.has_active(FaultScope::AllReplicas) {
+            return Ok(None);
+        }
         match planned.kind {
             FaultKind::Kill | FaultKind::Pause => self.stop_one(planned).await,
             FaultKind::Rolling => Ok(self.rolling_restart(planned.kind)),
@@ -71,7 +80,10 @@ impl FaultEngine {
             | FaultKind::ReplayStorm
             | FaultKind::LostSettle
             | FaultKind::ForceClose
-            | FaultKind::Block => self.begin_lnd_fault(planned).await,
+            | FaultKind::Block => {
+                let at = usize::try_from(planned.chance).unwrap_or(usize::MAX) % self.cluster.lnds.len();
+                self.begin_lnd_fault(planned, at).await
+            }
         }
     }
 
@@ -86,7 +98,7 @@ impl FaultEngine {
             process.pause()?;
             FaultState::Paused(id)
         };
-        Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), stage)))
+        Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), vec![stage])))
     }
 
     /// Chooses the replica that a fault will target. Returns its id and its name, which is marked if the replica is the
@@ -109,7 +121,7 @@ impl FaultEngine {
         }
         let all = self.cluster.replicas.iter().map(|replica| replica.id).collect();
         let stage = FaultState::Cycle { left: all, at: RestartStep::Between };
-        Some(("all replicas, one at a time".into(), FaultTarget::All, stage))
+        Some(("all replicas, one at a time".into(), FaultTarget::All, vec![stage]))
     }
 
     async fn partition(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
@@ -131,15 +143,15 @@ impl FaultEngine {
         };
         self.net.impose(planned.number, directions, NetworkCondition::Severed)?;
         let what = format!("{name} {how}, for {:?}", planned.lasts);
-        Ok(Some((what, FaultTarget::Replica(id), FaultState::Network(Some(id)))))
+        Ok(Some((what, FaultTarget::Replica(id), vec![FaultState::Network(Some(id))])))
     }
 
-    fn others(&self, id: u64) -> Vec<Host> {
+    pub(super) fn others(&self, id: u64) -> Vec<Host> {
         let others = self.cluster.replicas.iter().map(|replica| replica.id).filter(|other| *other != id);
         others.map(Host::Replica).collect()
     }
 
-    fn lnds(&self) -> Vec<Host> {
+    pub(super) fn lnds(&self) -> Vec<Host> {
         (1..).take(self.cluster.lnds.len()).map(Host::Lnd).collect()
     }
 
@@ -163,8 +175,7 @@ impl FaultEngine {
                 (both(own, lnd).to_vec(), NetworkCondition::Severed, None, how)
             }
             FaultKind::Delay => {
-                let delay_ms = DELAY_MS.start + chance % (DELAY_MS.end - DELAY_MS.start);
-                let delay = Duration::from_millis(delay_ms);
+                let delay = added_latency(chance);
                 (all(), NetworkCondition::Delayed(delay), None, format!("has {delay:?} of added latency"))
             }
             FaultKind::HalfOpen => {
@@ -180,26 +191,35 @@ impl FaultEngine {
             _ => (all(), NetworkCondition::Cut, Some(id), "has all connections reset".to_owned()),
         };
         self.net.impose(planned.number, directions, wire)?;
-        Ok(Some((format!("{name} {how}, for {:?}", planned.lasts), target, FaultState::Network(out))))
+        Ok(Some((format!("{name} {how}, for {:?}", planned.lasts), target, vec![FaultState::Network(out)])))
     }
 
     fn fill(&mut self) -> Result<StartedFault, ClusterError> {
         let free = self.unimpaired();
         let id = self.net.small_disks().into_iter().find(|id| free.contains(id) && self.may_lose(*id));
         let Some((id, at)) = id.and_then(|id| Some((id, self.place(id)?))) else { return Ok(None) };
-        let log_from = std::fs::metadata(self.cluster.replicas[at].process.log())?.len();
-        self.net.fill(id, true)?;
-        let stage = FaultState::Full { id, mended: false, log_from };
-        Ok(Some((format!("replica-{id}"), FaultTarget::Replica(id), stage)))
+        Ok(Some((format!("replica-{id}"), FaultTarget::Replica(id), vec![self.fill_disk(at)?])))
+    }
+
+    pub(super) fn fill_disk(&self, at: usize) -> std::io::Result<FaultState> {
+        let replica = &self.cluster.replicas[at];
+        let log_from = std::fs::metadata(replica.process.log())?.len();
+        self.net.fill(Host::Replica(replica.id), true)?;
+        Ok(FaultState::Full { id: replica.id, mended: false, log_from })
+    }
+
+    pub(super) fn slow_down(&self, planned: PlannedFault, pid: u32) -> std::io::Result<FaultState> {
+        let slow = self.resources.slow.as_ref().ok_or_else(|| std::io::Error::other("no disk throttle"))?;
+        slow.impose(planned.number, pid).map(|()| FaultState::Slow)
     }
 
     async fn slow(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
         let in_memory = self.net.small_disks();
         let chosen = self.chosen(planned.chance, false, &in_memory).await;
         let Some((id, name)) = chosen else { return Ok(None) };
-        let (Some(slow), Some(at)) = (&self.resources.slow, self.place(id)) else { return Ok(None) };
-        slow.impose(planned.number, self.cluster.replicas[at].process.pid())?;
-        Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), FaultState::Slow)))
+        let Some(at) = self.place(id) else { return Ok(None) };
+        let stage = self.slow_down(planned, self.cluster.replicas[at].process.pid())?;
+        Ok(Some((format!("{name}, for {:?}", planned.lasts), FaultTarget::Replica(id), vec![stage])))
     }
 
     async fn skew(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
@@ -210,7 +230,7 @@ impl FaultEngine {
         let at = usize::try_from(planned.chance / 3).unwrap_or(0) % SKEWS_MS.len();
         self.restart_with_offset(id, SKEWS_MS[at]).await?;
         let what = format!("{name}, by {} ms", SKEWS_MS[at]);
-        Ok(Some((what, FaultTarget::Replica(id), FaultState::Skewed(id))))
+        Ok(Some((what, FaultTarget::Replica(id), vec![FaultState::Skewed(id)])))
     }
 
     async fn kill_all(&mut self) -> Result<StartedFault, ClusterError> {
@@ -227,7 +247,7 @@ impl FaultEngine {
                 self.cluster.replicas[at].process.kill().await?;
             }
         }
-        Ok(Some((format!("replicas {free:?}"), FaultTarget::All, FaultState::Dead(free))))
+        Ok(Some((format!("replicas {free:?}"), FaultTarget::All, vec![FaultState::Dead(free)])))
     }
 
     async fn begin_replacing(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
@@ -240,16 +260,23 @@ impl FaultEngine {
         // Clients may call the new replica immediately. It must not answer them from its empty state.
         self.roster.set(&self.cluster);
         let replacing = MemberReplacement::begin(id, address, planned.chance, &self.roster);
-        Ok(Some((format!("adding replica-{id}"), FaultTarget::All, FaultState::MemberReplacement(replacing))))
+        Ok(Some((
+            format!("adding replica-{id}"),
+            FaultTarget::All,
+            vec![FaultState::MemberReplacement(replacing)],
+        )))
     }
 
-    async fn begin_lnd_fault(&mut self, planned: PlannedFault) -> Result<StartedFault, ClusterError> {
-        let at = usize::try_from(planned.chance).unwrap_or(usize::MAX) % self.cluster.lnds.len();
+    pub(super) async fn begin_lnd_fault(
+        &mut self,
+        planned: PlannedFault,
+        at: usize,
+    ) -> Result<StartedFault, ClusterError> {
         let alias = self.cluster.lnds[at].alias.clone();
         let over = FaultState::Dead(Vec::new());
         if planned.kind == FaultKind::LndKill {
             self.cluster.restart_lnd(at).await?;
-            return Ok(Some((alias, FaultTarget::Lnd(at), over)));
+            return Ok(Some((alias, FaultTarget::Lnd(at), vec![over])));
         }
         let lnd = &self.cluster.lnds[at];
         let done = match planned.kind {
@@ -261,6 +288,6 @@ impl FaultEngine {
             _ => lnd::mine(&self.cluster.lnds, 1).await,
         };
         let stage = if planned.kind == FaultKind::LostSettle { FaultState::Limited(at) } else { over };
-        Ok(done.map(|what| (format!("{alias}{what}"), FaultTarget::Lnd(at), stage)))
+        Ok(done.map(|what| (format!("{alias}{what}"), FaultTarget::Lnd(at), vec![stage])))
     }
 }

@@ -4,7 +4,7 @@
 use parking_lot::Mutex;
 use rustix::fs::{major, minor};
 use std::{
-    collections::BTreeMap,
+    collections::BTreeSet,
     path::{Path, PathBuf},
 };
 
@@ -33,8 +33,8 @@ pub(super) fn logged_enospc(output: &str) -> bool {
 #[derive(Debug)]
 pub(crate) struct SlowDisk {
     group: PathBuf,
-    /// The throttled process id of each fault, by fault number.
-    slow: Mutex<BTreeMap<u64, u32>>,
+    /// The throttled processes, as (fault number, process id).
+    slow: Mutex<BTreeSet<(u64, u32)>>,
 }
 
 impl SlowDisk {
@@ -61,12 +61,18 @@ impl SlowDisk {
 
     pub(crate) fn impose(&self, fault: u64, pid: u32) -> std::io::Result<()> {
         std::fs::write(self.group.join("cgroup.procs"), pid.to_string())?;
-        self.slow.lock().insert(fault, pid);
+        self.slow.lock().insert((fault, pid));
         Ok(())
     }
 
     pub(crate) fn lift(&self, fault: u64) -> std::io::Result<()> {
-        let Some(pid) = self.slow.lock().remove(&fault) else { return Ok(()) };
+        let mut slow = self.slow.lock();
+        let pids: Vec<u32> = slow.iter().filter(|(one, _)| *one == fault).map(|(_, pid)| *pid).collect();
+        slow.retain(|(one, _)| *one != fault);
+        pids.into_iter().try_for_each(Self::release)
+    }
+
+    fn release(pid: u32) -> std::io::Result<()> {
         match std::fs::write(Path::new(ROOT).join("cgroup.procs"), pid.to_string()) {
             // The process has already exited.
             Err(error) if error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error()) => Ok(()),
@@ -77,9 +83,9 @@ impl SlowDisk {
 
 impl Drop for SlowDisk {
     fn drop(&mut self) {
-        for fault in self.slow.lock().keys().copied().collect::<Vec<_>>() {
+        for (_, pid) in self.slow.lock().iter() {
             // If this fails, the cgroup cannot be removed either. The parent process retries the removal.
-            let _ = self.lift(fault);
+            let _ = Self::release(*pid);
         }
         let _ = std::fs::remove_dir(&self.group);
     }

@@ -1,14 +1,14 @@
 //! Starts faults, advances them, and ends them.
 
 use super::{
-    FaultKind,
+    Fault, FaultKind, FaultScope,
     disk::SlowDisk,
     replacement::MemberReplacement,
     schedule::PlannedFault,
     versions::{MixedVersionStopwatch, UpgradePhase},
 };
 use crate::{
-    cluster::{Cluster, ClusterError},
+    cluster::{Cluster, ClusterError, Host},
     ledger::{check::Violation, unix_ms},
     nemesis::{clients::roster::ReplicaList, net::TestNetwork},
     progress::ProgressLog,
@@ -42,6 +42,7 @@ pub(crate) struct FaultRecord {
     /// Sequence number of the fault in the run.
     pub(crate) number: u64,
     pub(crate) kind: FaultKind,
+    pub(crate) scope: FaultScope,
     /// Description of the target and the effect.
     pub(crate) what: String,
     /// Start time, in Unix milliseconds.
@@ -53,6 +54,12 @@ pub(crate) struct FaultRecord {
     pub(crate) concerns: BTreeSet<usize>,
     /// Indexes of the LND nodes that the fault targets directly, or all of them if it targets all replicas.
     pub(crate) hits: BTreeSet<usize>,
+}
+
+impl FaultRecord {
+    pub(crate) fn fault(&self) -> Fault {
+        Fault { kind: self.kind, scope: self.scope }
+    }
 }
 
 /// Optional resources that some faults need.
@@ -86,6 +93,12 @@ pub(super) enum FaultState {
     Cycle { left: VecDeque<u64>, at: RestartStep },
     /// A member replacement.
     MemberReplacement(MemberReplacement),
+    /// The killed proxy of the node with this index.
+    ProxyDead(usize),
+    /// The paused proxy of the node with this index.
+    ProxyPaused(usize),
+    /// The full disk of this node's proxy.
+    ProxyFull(Host),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +111,7 @@ pub(super) enum RestartStep {
     Starting(u64),
 }
 
+/// A fault at one of its processes. A fault that hits several has one for each.
 #[derive(Debug)]
 pub(super) struct ActiveFault {
     pub(super) planned: PlannedFault,
@@ -121,9 +135,9 @@ pub(crate) struct FaultEngine {
     waiting: VecDeque<PlannedFault>,
     /// All faults so far.
     pub(crate) happened: Vec<FaultRecord>,
-    /// Number of skipped faults per kind. A fault is skipped if another of its kind is still waiting, or if it is an
+    /// Number of skipped faults by name. A fault is skipped if another of its kind is still waiting, or if it is an
     /// isolated fault that is not possible at its turn.
-    pub(crate) skipped: BTreeMap<FaultKind, u64>,
+    pub(crate) skipped: BTreeMap<String, u64>,
     /// Misbehavior that no injected fault explains.
     pub(crate) violations: Vec<Violation>,
     /// The cluster's processes. Declared last so that it is dropped last, because other fields have mounts in its
@@ -191,8 +205,8 @@ impl FaultEngine {
 
     /// Starts a fault, or queues it until its preconditions hold, such as a working majority or a leader.
     async fn take_turn(&mut self, planned: PlannedFault) -> Result<(), ClusterError> {
-        if self.waiting.iter().any(|waiting| waiting.kind == planned.kind) {
-            *self.skipped.entry(planned.kind).or_default() += 1;
+        if self.waiting.iter().any(|waiting| waiting.fault() == planned.fault()) {
+            *self.skipped.entry(planned.fault().name()).or_default() += 1;
         } else if !self.begin(planned).await? {
             self.waiting.push_back(planned);
         }
@@ -237,9 +251,8 @@ impl FaultEngine {
         let now = Instant::now();
         let due = self.active.iter().filter(|active| active.due <= now);
         for number in due.map(|active| active.planned.number).collect::<Vec<_>>() {
-            let Some(at) = self.active.iter().position(|active| active.planned.number == number) else {
-                continue;
-            };
+            let is_due = |active: &ActiveFault| active.planned.number == number && active.due <= now;
+            let Some(at) = self.active.iter().position(is_due) else { continue };
             // Remove only this fault from `self.active`. The other active faults must stay there, because they
             // determine which replicas this step may stop.
             let mut active = self.active.remove(at);
@@ -271,7 +284,7 @@ impl FaultEngine {
             FaultState::Network(_) => self.net.lift(number).map(|()| false).map_err(ClusterError::from),
             FaultState::Full { id, mended, log_from } => {
                 let (id, log_from) = (*id, *log_from);
-                self.net.fill(id, false)?;
+                self.net.fill(Host::Replica(id), false)?;
                 let Some(at) = self.place(id) else { return Ok(false) };
                 let runs = self.cluster.replicas[at].process.is_running();
                 if runs && !std::mem::replace(mended, true) {
@@ -303,6 +316,12 @@ impl FaultEngine {
                 active.due = Instant::now() + POLL_INTERVAL;
                 self.replace(replacing).await
             }
+            FaultState::ProxyDead(at) => self.cluster.restart_proxy(*at).await.map(|()| false),
+            FaultState::ProxyPaused(at) => {
+                self.cluster.lnds[*at].proxy.iter_mut().for_each(|proxy| proxy.resume());
+                Ok(false)
+            }
+            FaultState::ProxyFull(host) => Ok(self.net.fill(*host, false).map(|()| false)?),
         }
     }
 

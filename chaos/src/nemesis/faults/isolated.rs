@@ -103,7 +103,7 @@ impl FaultEngine {
                 && quiet_since.get_or_insert_with(Instant::now).elapsed() >= planned.after
             {
                 if !self.begin(planned).await? {
-                    *self.skipped.entry(planned.kind).or_default() += 1;
+                    *self.skipped.entry(planned.fault().name()).or_default() += 1;
                 }
                 next = schedule.next_isolated();
                 quiet_since = None;

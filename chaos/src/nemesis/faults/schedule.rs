@@ -1,6 +1,6 @@
 //! Derives the order and timing of faults from the seed.
 
-use super::FaultKind;
+use super::{Fault, FaultKind, FaultScope};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ pub(crate) struct PlannedFault {
     /// Sequence number of the fault in the run, starting at 1.
     pub(crate) number: u64,
     pub(crate) kind: FaultKind,
+    pub(crate) scope: FaultScope,
     /// Delay after the previous fault.
     pub(crate) after: Duration,
     pub(crate) lasts: Duration,
@@ -19,53 +20,74 @@ pub(crate) struct PlannedFault {
     pub(crate) chance: u64,
 }
 
+impl PlannedFault {
+    pub(crate) fn fault(self) -> Fault {
+        Fault { kind: self.kind, scope: self.scope }
+    }
+}
+
 /// XOR mask that derives a separate seed for the faults that run one at a time, so that their order does not depend on
 /// how many overlapping faults were drawn in other rounds.
 const ALONE: u64 = 0xa10e;
+
+/// XOR mask that derives a separate seed for the faults that hit all processes at once.
+const ALL_AT_ONCE: u64 = 0xa11;
 
 /// An endless sequence of faults. Isolated faults come from a separate sequence.
 pub(crate) struct FaultSchedule {
     together: ShuffledFaultKinds,
     alone: ShuffledFaultKinds,
+    all_at_once: ShuffledFaultKinds,
+    /// The percentage of the faults that come from `all_at_once`.
+    percent: u8,
     dealt: u64,
 }
 
 /// A shuffled sequence in which each kind occurs once before any kind repeats.
 struct ShuffledFaultKinds {
-    kinds: Vec<FaultKind>,
-    left: Vec<FaultKind>,
+    kinds: Vec<Fault>,
+    left: Vec<Fault>,
     rng: StdRng,
 }
 
 impl FaultSchedule {
-    /// Creates a schedule of the given kinds, of which there must be at least one.
-    pub(crate) fn new(kinds: Vec<FaultKind>, seed: u64) -> Self {
+    /// Creates a schedule of the given faults, of which `percent` hit all processes at once.
+    pub(crate) fn new(faults: &[Fault], percent: u8, seed: u64) -> Self {
+        let (kinds, on_all): (Vec<Fault>, _) =
+            faults.iter().partition(|fault| fault.scope == FaultScope::One);
         // A fault that cannot delay payments does not need to run in isolation.
-        let disturbing = kinds.iter().copied().filter(|kind| kind.disturbs()).collect();
+        let disturbing = kinds.iter().copied().filter(|fault| fault.kind.disturbs()).collect();
         Self {
             together: ShuffledFaultKinds::new(kinds, seed),
             alone: ShuffledFaultKinds::new(disturbing, seed ^ ALONE),
+            all_at_once: ShuffledFaultKinds::new(on_all, seed ^ ALL_AT_ONCE),
+            percent,
             dealt: 0,
         }
     }
 
     /// Returns the next fault that may overlap with others.
     pub(crate) fn next_fault(&mut self) -> Option<PlannedFault> {
-        let planned = self.together.next_fault(self.dealt + 1)?;
+        let planned = self.next_on_all().or_else(|| self.together.next_fault(self.dealt + 1))?;
         self.dealt += 1;
         Some(planned)
     }
 
     /// Returns the next isolated fault, or `None` if no selected kind can delay payments.
     pub(crate) fn next_isolated(&mut self) -> Option<PlannedFault> {
-        let planned = self.alone.next_fault(self.dealt + 1)?;
+        let planned = self.next_on_all().or_else(|| self.alone.next_fault(self.dealt + 1))?;
         self.dealt += 1;
         Some(planned)
+    }
+
+    fn next_on_all(&mut self) -> Option<PlannedFault> {
+        let is_due = self.all_at_once.rng.random_range(0..100) < self.percent;
+        is_due.then(|| self.all_at_once.next_fault(self.dealt + 1))?
     }
 }
 
 impl ShuffledFaultKinds {
-    fn new(kinds: Vec<FaultKind>, seed: u64) -> Self {
+    fn new(kinds: Vec<Fault>, seed: u64) -> Self {
         Self { kinds, left: Vec::new(), rng: StdRng::seed_from_u64(seed) }
     }
 
@@ -74,11 +96,12 @@ impl ShuffledFaultKinds {
             self.left.clone_from(&self.kinds);
             self.left.shuffle(&mut self.rng);
         }
-        let kind = self.left.pop()?;
+        let Fault { kind, scope } = self.left.pop()?;
         let (least, most) = kind.lasts_ms();
         Some(PlannedFault {
             number,
             kind,
+            scope,
             after: Duration::from_millis(self.rng.random_range(PAUSE_MS)),
             lasts: Duration::from_millis(self.rng.random_range(least..=most)),
             chance: self.rng.random(),
@@ -91,10 +114,29 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
+    fn on_one() -> Vec<Fault> {
+        FaultKind::all().map(FaultKind::on_one).collect()
+    }
+
+    #[test]
+    fn faults_on_all_processes_get_their_share_and_leave_the_order_of_the_others_alone() {
+        let on_all: Vec<Fault> = FaultKind::all().flat_map(FaultKind::on_all).collect();
+        let draw = |percent| -> (Vec<_>, Vec<_>) {
+            let mut schedule = FaultSchedule::new(&[on_one(), on_all.clone()].concat(), percent, 7);
+            let drawn = (0..1_000).map(|_| PlannedFault { number: 0, ..schedule.next_fault().unwrap() });
+            drawn.partition(|planned| planned.scope == FaultScope::One)
+        };
+        let ((only_one, none), (one, all)) = (draw(0), draw(15));
+        assert_eq!((none, draw(100).0), (Vec::new(), Vec::new()));
+        assert!(only_one.starts_with(&one) && (100..200).contains(&all.len()), "{}", all.len());
+        let first: BTreeSet<Fault> = all[..on_all.len()].iter().map(|planned| planned.fault()).collect();
+        assert_eq!(first, on_all.iter().copied().collect());
+    }
+
     #[test]
     fn the_schedule_is_deterministic_and_uses_every_kind_before_repeating() {
         let next_fault = |seed| {
-            let mut schedule = FaultSchedule::new(FaultKind::all().collect(), seed);
+            let mut schedule = FaultSchedule::new(&on_one(), 0, seed);
             (0..3 * FaultKind::all().count()).map(|_| schedule.next_fault().unwrap()).collect::<Vec<_>>()
         };
         let faults = next_fault(7);
@@ -106,13 +148,13 @@ mod tests {
                 FaultKind::all().count()
             );
         }
-        assert_eq!(FaultSchedule::new(Vec::new(), 1).next_fault(), None);
+        assert_eq!(FaultSchedule::new(&[], 0, 1).next_fault(), None);
     }
 
     #[test]
     fn isolated_faults_do_not_depend_on_earlier_overlapping_faults() {
         let alone = |others: usize| {
-            let mut schedule = FaultSchedule::new(FaultKind::all().collect(), 7);
+            let mut schedule = FaultSchedule::new(&on_one(), 0, 7);
             let before: Vec<_> = (0..others).map(|_| schedule.next_fault().unwrap().number).collect();
             let dealt: Vec<_> =
                 (0..FaultKind::all().count() - 1).map(|_| schedule.next_isolated().unwrap()).collect();
@@ -128,7 +170,7 @@ mod tests {
             kinds.len() == FaultKind::all().count() - 1 && !kinds.contains(&FaultKind::Block),
             "{kinds:?}"
         );
-        assert_eq!(FaultSchedule::new(vec![FaultKind::Block], 1).next_isolated(), None);
+        assert_eq!(FaultSchedule::new(&[FaultKind::Block.on_one()], 0, 1).next_isolated(), None);
     }
 
     #[test]

@@ -16,8 +16,13 @@ fn controlled(active: &[ActiveFault]) -> BTreeSet<u64> {
                 held.extend([*id]);
             }
             FaultState::MemberReplacement(replacing) => held.extend(replacing.leaving_replica()),
-            FaultState::Network(_) | FaultState::Slow | FaultState::Limited(_) | FaultState::Cycle { .. } => {
-            }
+            FaultState::Network(_)
+            | FaultState::Slow
+            | FaultState::Limited(_)
+            | FaultState::Cycle { .. }
+            | FaultState::ProxyDead(_)
+            | FaultState::ProxyPaused(_)
+            | FaultState::ProxyFull(_) => {}
         }
     }
     held
@@ -93,13 +98,19 @@ impl FaultEngine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::faults::{FaultKind, schedule::PlannedFault};
+    use crate::nemesis::faults::{FaultKind, FaultScope, schedule::PlannedFault};
     use std::time::Duration;
     use tokio::time::Instant;
 
     fn active_fault(kind: FaultKind, stage: FaultState) -> ActiveFault {
-        let planned =
-            PlannedFault { number: 1, kind, after: Duration::ZERO, lasts: Duration::ZERO, chance: 0 };
+        let planned = PlannedFault {
+            number: 1,
+            kind,
+            scope: FaultScope::One,
+            after: Duration::ZERO,
+            lasts: Duration::ZERO,
+            chance: 0,
+        };
         ActiveFault { planned, due: Instant::now(), stage }
     }
 

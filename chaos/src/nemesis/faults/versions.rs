@@ -106,8 +106,27 @@ impl FaultEngine {
         let fixed: Vec<u64> = fixed.map(|replica| replica.id).collect();
         let id = self.choose_except(planned.chance, true, &fixed).await?;
         let at = self.place(id)?;
+        let version = self.set_version(at, next(upgrade, self.cluster.replicas[at].start_as.is_old(), old)?);
+        let what = format!("{} switches to {version}", self.cluster.replicas[at].name);
+        let stage = FaultState::Cycle { left: [id].into(), at: RestartStep::Between };
+        Some((what, FaultTarget::Replica(id), vec![stage]))
+    }
+
+    /// Configures all replicas for the old version, or in the second phase for the new one. Returns the version's
+    /// description, or `None` if the upgrade is complete.
+    pub(super) fn change_all_versions(&mut self) -> Option<&'static str> {
+        let version = match self.upgrade {
+            _ if self.old() == 0 => return None,
+            UpgradePhase::Mixed => TargetVersion::Old,
+            UpgradePhase::Completes => TargetVersion::New,
+        };
+        (0..self.cluster.replicas.len()).fold(None, |_, at| Some(self.set_version(at, version)))
+    }
+
+    /// Sets the version with which a replica starts next, and returns its description.
+    fn set_version(&mut self, at: usize, version: TargetVersion) -> &'static str {
         let replica = &mut self.cluster.replicas[at];
-        let version = match next(upgrade, replica.start_as.is_old(), old)? {
+        match version {
             TargetVersion::New => {
                 replica.start_as.binary = None;
                 replica.start_as.feature_level_max = None;
@@ -121,13 +140,7 @@ impl FaultEngine {
                 replica.start_as.feature_level_max = Some(FIRST);
                 "this version at the first feature level"
             }
-        };
-        let what = format!("{} switches to {version}", replica.name);
-        Some((
-            what,
-            FaultTarget::Replica(id),
-            FaultState::Cycle { left: [id].into(), at: RestartStep::Between },
-        ))
+        }
     }
 }
 

@@ -73,6 +73,10 @@ impl Lnd {
             peer.control().open_channel(funded).await.map_err(unavailable)?;
         }
         let alias = alias(number);
+        if options.is_cln(number) || options.lnd_proxies {
+            // The default state directory of a proxy.
+            options.site.prepare(Host::Lnd(number), &dir.join(format!("proxy-{alias}-firewall")))?;
+        }
         let proxy = if options.is_cln(number) {
             let spot = options.site.spot(Host::Lnd(number)).await?;
             let socket = ready.tls_cert.with_file_name("mux.sock");

@@ -227,6 +227,31 @@ impl ProxyProcess {
         Ok(())
     }
 
+    /// Follows a takeover that the harness did not cause, such as that from a hung process.
+    pub fn find_active(&mut self) {
+        let next = SuccessorProcess::named_in(self.process.log(), TAKEOVER, self.pid(), &self.config);
+        if let Some(next) = next.filter(SuccessorProcess::is_running) {
+            self.successor = Some(next);
+        }
+    }
+
+    /// Sends SIGSTOP to the active process. Its standby keeps running.
+    ///
+    /// # Errors
+    /// The process that the harness started has exited without a successor.
+    pub fn pause(&mut self) -> Result<(), ProcessError> {
+        self.successor.iter().for_each(|successor| successor.signal(Signal::STOP));
+        if self.successor.is_none() { self.process.pause() } else { Ok(()) }
+    }
+
+    /// Sends SIGCONT to the process that [`Self::pause`] stopped, unless its standby has ended it.
+    pub fn resume(&mut self) {
+        match &self.successor {
+            Some(successor) => successor.signal(Signal::CONT),
+            None => drop(self.process.resume()),
+        }
+    }
+
     /// Sends SIGKILL to the standby, if there is one.
     pub fn kill_standby(&self) {
         if let Some(standby) =

@@ -55,7 +55,7 @@ pub trait ProcessEnvironment: fmt::Debug + Send + Sync {
     /// The route to the listener cannot be set up.
     async fn reached(&self, host: Host, listener: SocketAddr) -> std::io::Result<SocketAddr>;
 
-    /// Prepares a replica's data directory, after its files are written and before its first start.
+    /// Prepares the data directory of a replica, or of an LND node's proxy, before its first start.
     ///
     /// # Errors
     /// The data directory cannot be created.
