@@ -14,9 +14,10 @@ use tokio::process::Command;
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Options for `unshare`. `--kill-child` kills everything in the namespaces when `unshare` exits.
-const UNSHARE: [&str; 7] =
-    ["--net", "--mount", "--propagation=private", "--pid", "--fork", "--kill-child", "--"];
+/// Options for `unshare`. `--kill-child` kills everything in the namespaces when `unshare` exits. Without
+/// `--mount-proc`, the harness could not find a proxy that another proxy started.
+const UNSHARE: [&str; 8] =
+    ["--net", "--mount", "--propagation=private", "--pid", "--mount-proc", "--fork", "--kill-child", "--"];
 
 /// Tests whether network namespaces can be created on this host.
 ///
