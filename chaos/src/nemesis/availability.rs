@@ -16,10 +16,8 @@ pub(super) fn open(
     let of = |(at, node): (usize, &NodePubkey)| {
         let mut openings = AvailabilityIntervals::since(0);
         for fault in faults.iter().filter(|fault| fault.hits.contains(&at)) {
-            if let Some(felt_ms) = fault.fault().closes_for_ms() {
-                let ended_ms =
-                    if fault.ended_ms == 0 { u64::MAX } else { fault.ended_ms.max(fault.began_ms) };
-                openings.close(fault.began_ms, ended_ms.saturating_add(felt_ms));
+            if let Some(until_ms) = fault.closes_until_ms() {
+                openings.close(fault.began_ms, until_ms);
             }
         }
         (*node, openings)

@@ -284,7 +284,11 @@ impl FaultEngine {
             FaultKind::StreamCut => lnd::cut_streams(lnd, planned.chance).await,
             FaultKind::ReplayStorm => lnd::storm(lnd).await,
             FaultKind::LostSettle => lnd::hold_answers(lnd, planned.chance).await,
-            FaultKind::ForceClose => lnd::force_close(lnd, planned.chance).await,
+            FaultKind::ForceClose => {
+                let outages = self.happened.iter().filter(|one| one.scope != FaultScope::One);
+                let until_ms = outages.filter_map(FaultRecord::closes_until_ms).max().unwrap_or(0);
+                lnd::force_close(lnd, planned.chance, until_ms).await
+            }
             _ => lnd::mine(&self.cluster.lnds, 1).await,
         };
         let stage = if planned.kind == FaultKind::LostSettle { FaultState::Limited(at) } else { over };

@@ -60,6 +60,12 @@ impl FaultRecord {
     pub(crate) fn fault(&self) -> Fault {
         Fault { kind: self.kind, scope: self.scope }
     }
+
+    /// Returns until when the nodes in `hits` may be unavailable, or `None` if they must stay available.
+    pub(crate) fn closes_until_ms(&self) -> Option<u64> {
+        let ended_ms = if self.ended_ms == 0 { u64::MAX } else { self.ended_ms.max(self.began_ms) };
+        Some(ended_ms.saturating_add(self.fault().closes_for_ms()?))
+    }
 }
 
 /// Optional resources that some faults need.

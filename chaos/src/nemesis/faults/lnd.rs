@@ -1,6 +1,6 @@
 //! Faults of a simulated LND node. Each returns `None` if the node is down or the fault has no target.
 
-use crate::cluster::Lnd;
+use crate::{cluster::Lnd, ledger::unix_ms};
 use mux_proto::lndsim::v1::{
     ChannelRef, CutStreamsRequest, ForceCloseRequest, OpenChannelRequest, Power, RestartRequest,
     SetHeightRequest, SetStageLimitRequest, Stage, channel_entry::Status, cut_streams_request::Mode,
@@ -9,6 +9,9 @@ use mux_proto::lndsim::v1::{
 
 /// Number of times that each peer reconnects in a replay storm.
 const FLAPS: usize = 3;
+
+/// The age from which a pending dust HTLC counts as delayed by an outage, in milliseconds.
+const DELAYED_MS: u64 = 15_000;
 
 /// Details to append to the fault's description (may be empty), or `None` if the fault was not possible.
 pub(super) type FaultDetails = Option<String>;
@@ -66,12 +69,19 @@ pub(super) async fn lose_answers(lnd: &Lnd) {
 }
 
 /// Force-closes one channel with its pending HTLCs, and opens a replacement.
-pub(super) async fn force_close(lnd: &Lnd, chance: u64) -> FaultDetails {
+///
+/// Spares a channel with a dust HTLC that is delayed by an outage that lasted until `outage_until_ms`. No cluster can
+/// settle such an HTLC before the close, and it has no output to claim afterwards.
+pub(super) async fn force_close(lnd: &Lnd, chance: u64, outage_until_ms: u64) -> FaultDetails {
+    let mut delayed = lnd.books().await.ok()?.htlcs;
+    let added_before_ms = outage_until_ms.min(unix_ms() - DELAYED_MS);
+    delayed.retain(|htlc| htlc.dust && htlc.r#final.is_none() && htlc.added_unix_ms < added_before_ms);
     let channels = lnd.state().await.ok()?.channels;
     // Keep the channel with outbound liquidity open, because forwards leave through it.
     let incoming =
         channels.iter().filter(|one| one.status() == Status::Open && one.remote_msat > one.local_msat);
-    let incoming: Vec<_> = incoming.collect();
+    let incoming: Vec<_> =
+        incoming.filter(|one| delayed.iter().all(|htlc| htlc.chan_id != one.chan_id)).collect();
     let channel = incoming.get(usize::try_from(chance).unwrap_or(0) % incoming.len().max(1))?;
     lnd.control().open_channel(OpenChannelRequest::default()).await.ok()?;
     let request = ForceCloseRequest {
