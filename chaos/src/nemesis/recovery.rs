@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     cluster::ReplicaClient,
-    ledger::check::Violation,
+    ledger::{check::Violation, unix_ms},
     payer::{Payer, PaymentPlan},
 };
 use anyhow::Result;
@@ -33,6 +33,9 @@ const BLOCKS: u32 = 12;
 const BLOCKS_EVERY: Duration = Duration::from_secs(2);
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// How far wrong clocks on the replicas may move log time ahead, in milliseconds.
+const AHEAD_MAX_MS: u64 = 60_000;
 
 const FRESH_MSAT: u64 = 90_000;
 
@@ -60,6 +63,11 @@ pub(super) async fn heal(
     let began = Instant::now();
     let violation = |evidence: String| Violation { rule: "not_healed", evidence };
     engine.cluster.wait_ready(HEAL_MAX).await.map_err(|error| violation(error.to_string()))?;
+    let log_time_ms = engine.cluster.statuses().await.iter().map(|status| status.log_time_ms).max();
+    let ahead_ms = log_time_ms.unwrap_or(0).saturating_sub(unix_ms());
+    if ahead_ms > AHEAD_MAX_MS {
+        return Err(Violation { rule: "log_time_ahead", evidence: format!("by {ahead_ms} ms") });
+    }
     let mut paid = JoinSet::new();
     for (id, client) in world.roster.all() {
         // Reset the payer's mission control, which has recorded the failures during the faults.

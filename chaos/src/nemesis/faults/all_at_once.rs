@@ -12,7 +12,6 @@ use crate::{
     nemesis::net::{Direction, NetworkCondition},
 };
 use futures::future::try_join_all;
-use mux_raft::machine::command::COMMAND_FORMAT;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -99,8 +98,12 @@ impl FaultEngine {
     ) -> Result<Option<(String, Vec<FaultState>)>, ClusterError> {
         let offset_ms = CLOCK_ERRORS_MS[usize::try_from(planned.chance % 4).unwrap_or(0)];
         let how = match planned.kind {
-            // Only the current feature level protects log time from a majority of wrong clocks.
-            FaultKind::SkewedClock if !self.has_current_feature_level().await => return Ok(None),
+            // An external binary does not support the clock offset.
+            FaultKind::SkewedClock
+                if self.cluster.replicas.iter().any(|one| one.start_as.binary.is_some()) =>
+            {
+                return Ok(None);
+            }
             FaultKind::SkewedClock => format!("by {offset_ms} ms, "),
             FaultKind::OtherVersion => match self.change_all_versions() {
                 Some(version) => format!("to {version}, "),
@@ -131,11 +134,6 @@ impl FaultEngine {
             });
         }
         Ok(Some((how, stages)))
-    }
-
-    async fn has_current_feature_level(&mut self) -> bool {
-        let statuses = self.cluster.statuses().await;
-        self.old() == 0 && statuses.iter().any(|status| status.feature_level >= COMMAND_FORMAT.into())
     }
 
     async fn begin_at_all_proxies(&mut self, planned: PlannedFault) -> Result<Vec<FaultState>, ClusterError> {

@@ -98,6 +98,8 @@ impl ShuffledFaultKinds {
         }
         let Fault { kind, scope } = self.left.pop()?;
         let (least, most) = kind.lasts_ms();
+        // A standby ends a proxy that hangs for 10 s.
+        let most = if (kind, scope) == (FaultKind::Pause, FaultScope::AllProxies) { 20_000 } else { most };
         Some(PlannedFault {
             number,
             kind,

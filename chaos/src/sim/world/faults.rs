@@ -1,4 +1,4 @@
-use super::replica_host::{ReplicaHost, RunningReplica};
+use super::replica_host::ReplicaHost;
 use super::stale_replicas::{self, StaleLogTailFault};
 use super::{World, environment::Environment, leader_stability::LeaderStability, lnd_faults::LndFaultStep};
 use super::{rolling_upgrade, sending_faults};
@@ -436,9 +436,9 @@ impl World {
     }
 }
 
-/// A new cluster initializes its log time only if a majority of the clocks agree, so clocks jump only afterwards.
+/// A cluster takes its time from a majority of the clocks until it has a front node, so clocks jump only afterwards.
 pub(super) fn has_log_time(env: &Environment) -> bool {
-    env.ahead().is_some_and(|seen: &RunningReplica| seen.read(|state| state.time_ms() > 0))
+    env.ahead().is_some_and(|seen| seen.read(|state| state.all_front_nodes().next().is_some()))
 }
 
 pub(super) fn break_between(env: &Environment, one: HostId, other: HostId) -> bool {

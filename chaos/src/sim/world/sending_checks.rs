@@ -4,7 +4,7 @@
 use super::environment::{Driver, Environment};
 use super::{CHECK_INTERVAL, World, lnd_faults, sending_faults};
 use crate::check::sending::{Payout, SendHistory};
-use crate::sim::{coverage::Condition, host::HostClock, sending::SendingWorkload, swarm::FaultKind};
+use crate::sim::{coverage::Condition, sending::SendingWorkload};
 use mux_raft::machine::sending::{FailureReason, Outcome, OutgoingPayment};
 use mux_raft::types::PaymentHash;
 use std::collections::BTreeSet;
@@ -66,14 +66,8 @@ impl World {
             }
             let ahead = self.env.ahead();
             let open = ahead.and_then(|seen| seen.read(|state| state.payments_in_flight().next().cloned()));
-            // If most clocks were far ahead when an attempt started, its fence is beyond the end of the run.
-            let fence_ms =
-                open.as_ref().and_then(OutgoingPayment::open_attempt).map(|open| open.request.fence_ms);
-            let waits_for_clock =
-                self.env.swarm.has(FaultKind::ClockJump) && fence_ms > Some(HostClock::wall_at(self.env.now));
             match open.map_or(state, |payment| Err(format!("{payment:?} is in flight"))) {
                 Ok(()) => break,
-                Err(_) if self.env.now > deadline && waits_for_clock => break,
                 Err(why) if self.env.now > deadline => {
                     return Err(format!(
                         "outgoing payments did not end within {END_WITHIN:?} without faults: {why}"

@@ -1,4 +1,5 @@
-//! Checks log time against the true time. A minority of wrong clocks must not move log time.
+//! Checks log time against the true time. A minority of wrong clocks must not move log time. Even all of them
+//! together may move it only by a small error, because the front nodes' clocks are right.
 
 use crate::sim::host::HostClock;
 use crate::sim::time::SimTime;
@@ -7,6 +8,8 @@ use mux_raft::types::LogTimeMs;
 /// Two clocks count as agreeing if they differ by at most this many milliseconds. Log time may therefore follow a clock
 /// that is this far ahead of the rest of the majority.
 const AGREE_MS: i64 = 10_000;
+/// The error that log time may take over from a majority of the clocks without the front nodes' confirmation.
+const UNCONFIRMED_MS: i64 = 30_000;
 /// Log time gradually corrects a small difference from the leader's clock, by at most 1/`SLEW` of the elapsed time.
 const SLEW: u64 = 20;
 /// The allowance for message delays and ticks, in milliseconds.
@@ -43,12 +46,16 @@ impl LogTimeChecker {
     pub(super) fn check(&self, now: SimTime, time_ms: LogTimeMs) -> Option<String> {
         let most = self.majority_ahead_ms();
         let followed = i64::try_from(now.as_ms() / SLEW).unwrap_or(i64::MAX);
-        let bound = most.saturating_add(AGREE_MS).saturating_add(LATE_MS).saturating_add(followed);
+        let bound = most
+            .min(UNCONFIRMED_MS)
+            .saturating_add(AGREE_MS)
+            .saturating_add(LATE_MS)
+            .saturating_add(followed);
         let latest = HostClock::wall_at(now).saturating_add_signed(bound);
         (time_ms > latest).then(|| {
             let ahead = time_ms.saturating_sub(HostClock::wall_at(now));
             format!(
-                "log time is {ahead} ms ahead, but no majority of the clocks was ever ahead by more than {most} ms"
+                "log time is {ahead} ms ahead, which exceeds {bound} ms; a majority of the clocks was ahead by at most {most} ms"
             )
         })
     }
@@ -67,7 +74,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn only_a_majority_of_wrong_clocks_may_move_log_time() {
+    fn only_a_majority_of_wrong_clocks_may_move_log_time_and_only_by_a_small_error() {
         let now = SimTime::ZERO + Duration::from_secs(20);
         let log_time = |ahead_ms: u64| HostClock::wall_at(now) + ahead_ms;
         let mut clocks = LogTimeChecker::new(3);
@@ -77,11 +84,13 @@ mod tests {
         assert_eq!(clocks.check(now, log_time(12_000)), None);
         let reported = clocks.check(now, log_time(12_001)).unwrap();
         assert!(reported.starts_with("log time is 12001 ms ahead"), "{reported}");
-        clocks.record_offset(2, 60_000);
+        clocks.record_offset(2, 20_000);
         clocks.record_offset(2, 0);
-        assert_eq!(clocks.check(now, log_time(72_000)), None, "two of three were ahead");
-        assert!(clocks.check(now, log_time(72_001)).is_some());
+        assert_eq!(clocks.check(now, log_time(32_000)), None, "two of three were ahead");
+        assert!(clocks.check(now, log_time(32_001)).is_some());
         clocks.record_voters(1);
-        assert_eq!(clocks.check(now, log_time(3_600_000)), None, "one voter is a majority");
+        assert_eq!(clocks.check(now, log_time(42_000)), None, "one voter is a majority");
+        (0..3).for_each(|at| clocks.record_offset(at, 3_600_000));
+        assert!(clocks.check(now, log_time(42_001)).is_some(), "the front nodes contradict all clocks");
     }
 }
