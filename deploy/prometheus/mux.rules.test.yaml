@@ -404,6 +404,24 @@ tests:
       - {eval_time: 15m, alertname: MuxNoStream}
       - {eval_time: 15m, alertname: MuxRoomEnds}
 
+  - name: the time is wrong in either direction, or at a front node
+    interval: 1m
+    input_series:
+      - {series: 'mux_time_ahead_seconds{job="mux",namespace="a",instance="mux-0"}', values: '-1x9 -28800x9 28800x9 0x19'}
+      - {series: 'mux_front_node_clock_skew_seconds{job="mux",namespace="a",instance="mux-0",node="alice"}', values: '0x39 90x9'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: MuxTimeWrong}
+      - eval_time: 19m
+        alertname: MuxTimeWrong
+        exp_alerts: &time_wrong
+          - exp_labels: {job: mux, namespace: a, severity: warning}
+            exp_annotations:
+              summary: "mux: the replicas' clocks differ from the cluster's time or a front node's clock"
+              runbook_url: deploy/runbooks/MuxTimeWrong.md
+      - {eval_time: 29m, alertname: MuxTimeWrong, exp_alerts: *time_wrong}
+      - {eval_time: 39m, alertname: MuxTimeWrong}
+      - {eval_time: 49m, alertname: MuxTimeWrong, exp_alerts: *time_wrong}
+
   - name: alerts name a peer by its instance
     interval: 1m
     input_series:

@@ -359,6 +359,16 @@ groups:
           summary: "{{ $labels.job }}: the clock of replica {{ or $labels.instance $labels.peer }} is wrong"
           runbook_url: deploy/runbooks/MuxClockWrong.md
 
+      - alert: MuxTimeWrong
+        expr: |
+          max by (job, namespace) (abs(mux_time_ahead_seconds)) > 30
+          or max by (job, namespace) (mux_front_node_clock_skew_seconds) > 30
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the replicas' clocks differ from the cluster's time or a front node's clock"
+          runbook_url: deploy/runbooks/MuxTimeWrong.md
+
       - alert: MuxCertificateEnds
         expr: min by (job, namespace, certificate) (mux_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         for: 1h
