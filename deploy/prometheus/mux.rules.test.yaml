@@ -422,6 +422,39 @@ tests:
       - {eval_time: 39m, alertname: MuxTimeWrong}
       - {eval_time: 49m, alertname: MuxTimeWrong, exp_alerts: *time_wrong}
 
+  - name: a disk fills up, and a replica loses its files
+    interval: 1m
+    input_series:
+      - {series: 'mux_data_dir_free_bytes{job="mux",instance="mux-0"}', values: '60x30'}
+      - {series: 'mux_data_dir_used_bytes{job="mux",instance="mux-0"}', values: '40x30'}
+      - {series: 'mux_disk_full_in_seconds{job="mux",instance="mux-0"}', values: '7200x30'}
+      - {series: 'mux_disk_stage{job="mux",instance="mux-0"}', values: '1x19 2x10'}
+      - {series: 'mux_data_files_lost{job="mux",instance="mux-0"}', values: '0x19 1x10'}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: MuxDiskReserve}
+      - {eval_time: 15m, alertname: MuxDataLost}
+      - eval_time: 15m
+        alertname: MuxRoomEnds
+        exp_alerts:
+          - exp_labels: {job: mux, instance: mux-0, what: disk, severity: warning}
+            exp_annotations:
+              summary: "mux: mux-0 has only 60% of its disk left, which lasts 2h 0m 0s at the current rate"
+              runbook_url: deploy/runbooks/MuxRoomEnds.md
+      - eval_time: 21m
+        alertname: MuxDiskReserve
+        exp_alerts:
+          - exp_labels: {job: mux, severity: critical}
+            exp_annotations:
+              summary: "mux: disk space is low, so the cluster refuses new work (stage 2)"
+              runbook_url: deploy/runbooks/MuxDiskReserve.md
+      - eval_time: 21m
+        alertname: MuxDataLost
+        exp_alerts:
+          - exp_labels: {job: mux, instance: mux-0, severity: critical}
+            exp_annotations:
+              summary: "mux: the files of mux-0 were deleted or replaced; do not restart it yet"
+              runbook_url: deploy/runbooks/MuxDataLost.md
+
   - name: alerts name a peer by its instance
     interval: 1m
     input_series:

@@ -116,6 +116,20 @@ groups:
           summary: "{{ $labels.job }}: the state of replica {{ or $labels.instance $labels.peer }} has diverged, and the leader ordered it to stop"
           runbook_url: deploy/runbooks/MuxStateDiffers.md
 
+      - alert: MuxDataLost
+        expr: mux_data_files_lost > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: the files of {{ $labels.instance }} were deleted or replaced; do not restart it yet"
+          runbook_url: deploy/runbooks/MuxDataLost.md
+
+      - alert: MuxDiskReserve
+        expr: max by (job, namespace) (mux_disk_stage) >= 2
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: disk space is low, so the cluster refuses new work (stage {{ $value }})"
+          runbook_url: deploy/runbooks/MuxDiskReserve.md
+
       - alert: MuxReplicaMissing
         # Older versions do not report mux_raft_members. For them, the rule counts the peers of a replica and adds one.
         expr: |
@@ -337,7 +351,11 @@ groups:
         # The size includes reserved blocks, so the rule uses it only for older versions that do not report the used space.
         expr: |
           label_replace(
-            mux_data_dir_free_bytes / (mux_data_dir_free_bytes + mux_data_dir_used_bytes or mux_data_dir_size_bytes) < 0.15,
+            mux_data_dir_free_bytes / (mux_data_dir_free_bytes + mux_data_dir_used_bytes or mux_data_dir_size_bytes) < 0.15
+            or (
+              mux_data_dir_free_bytes / (mux_data_dir_free_bytes + mux_data_dir_used_bytes)
+              and (mux_disk_headroom_bytes < 5 * mux_disk_reserve_bytes or mux_disk_full_in_seconds < 6 * 3600)
+            ),
             "what", "disk", "", ""
           )
           or
@@ -345,7 +363,11 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.instance }} has only {{ $value | humanizePercentage }} of its {{ $labels.what }} left"
+          summary: >-
+            {{ $labels.job }}: {{ $labels.instance }} has only {{ $value | humanizePercentage }} of its {{ $labels.what }} left
+            {{- if eq $labels.what "disk" }}
+            {{- with printf "mux_disk_full_in_seconds{job=%q,namespace=%q,instance=%q} < Inf" $labels.job $labels.namespace $labels.instance | query }},
+            which lasts {{ . | first | value | humanizeDuration }} at the current rate{{ end }}{{ end }}
           runbook_url: deploy/runbooks/MuxRoomEnds.md
 
       - alert: MuxClockWrong
