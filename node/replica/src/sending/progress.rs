@@ -16,6 +16,9 @@ use tokio::time::sleep;
 const INTERVAL_MIN: Duration = Duration::from_millis(25);
 const INTERVAL_MAX: Duration = Duration::from_millis(200);
 
+/// What each open stream of a budget's payments adds to the interval of all, so that thousands cost little CPU time.
+const INTERVAL_PER_STREAM: Duration = Duration::from_micros(500);
+
 impl Sender {
     /// Adds the known HTLCs to those of these payments that are still in flight.
     pub fn add_htlcs(&self, payments: &mut [Payment]) {
@@ -40,12 +43,14 @@ impl Sender {
             this.changed_since(Scope::Cluster, &hash, version).filter(|(_, one)| one.payment_index == index)
         };
         let (version, first) = changed(0).unwrap_or_else(|| (0, self.lnd_payment(payment)));
-        let later = stream::unfold((changed, version), |(changed, version)| async move {
+        let open = self.quota(Scope::Cluster, Some(payment.root_key)).streams.token();
+        let later = stream::unfold((changed, version, open), |(changed, version, open)| async move {
             let mut interval = INTERVAL_MIN;
             loop {
-                sleep(interval).await;
+                let streams = u32::try_from(open.task_tracker().len()).unwrap_or(u32::MAX);
+                sleep(interval + INTERVAL_PER_STREAM * streams).await;
                 if let Some((version, payment)) = changed(version) {
-                    return Some((payment, (changed, version)));
+                    return Some((payment, (changed, version, open)));
                 }
                 interval = INTERVAL_MAX.min(2 * interval);
             }

@@ -8,14 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
+use tokio_util::task::TaskTracker;
 
 /// The recorded payments that the cluster refuses. Further ones fail without a record.
 const REFUSALS: Rate = Rate { per_second: 1, burst: 100 };
 
 /// The payments that get an attempt and have not succeeded. The burst exceeds a budget's share of payments in flight.
-const UNPAID: Rate = Rate { per_second: 10, burst: 2_000 };
+const UNPAID: Rate = Rate { per_second: 50, burst: 2_000 };
 
-/// The lookups of a hash and the route searches at the paying nodes. Further ones wait.
+/// The sends that ask the paying nodes, and separately the other lookups and route searches there. Further ones wait.
 const LOOKUPS: Rate = Rate { per_second: 250, burst: 2_000 };
 
 /// The invoices that are fetched for offers. Further fetches wait.
@@ -76,9 +77,12 @@ pub struct Quota {
     refusals: Mutex<Bucket>,
     unpaid: Mutex<Bucket>,
     warnings: Mutex<Bucket>,
+    sends: Pacer,
     lookups: Pacer,
     fetches: Pacer,
     searches: Arc<Semaphore>,
+    /// Has a token for each stream that follows the HTLCs of one of the budget's payments.
+    pub(super) streams: TaskTracker,
 }
 
 impl Quota {
@@ -87,9 +91,11 @@ impl Quota {
             refusals: Mutex::default(),
             unpaid: Mutex::default(),
             warnings: Mutex::default(),
+            sends: Pacer::default(),
             lookups: Pacer::default(),
             fetches: Pacer::default(),
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+            streams: TaskTracker::new(),
         }
     }
 
@@ -125,6 +131,12 @@ impl Quota {
     /// Returns whether to log another warning about this caller.
     pub fn may_warn(&self) -> bool {
         self.warnings.lock().take(WARNINGS)
+    }
+
+    /// Waits until a send may ask the paying nodes. Sends have their own queue, because those that give up here make a
+    /// lookup.
+    pub(super) async fn pace_send(&self) {
+        self.sends.pace(LOOKUPS).await;
     }
 
     /// Waits until the caller may ask the paying nodes about a hash.
@@ -181,7 +193,7 @@ mod tests {
         }
         assert_eq!(taken(&quota, false, None), 2_000);
         sleep(Duration::from_secs(3)).await;
-        assert_eq!((taken(&quota, true, None), taken(&quota, false, None)), (3, 30));
+        assert_eq!((taken(&quota, true, None), taken(&quota, false, None)), (3, 150));
     }
 
     #[tokio::test(start_paused = true)]
@@ -193,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_flood_of_lookups_delays_only_its_caller() {
+    async fn a_flood_of_lookups_delays_neither_sends_nor_other_callers() {
         let (quotas, started) = (Quotas::default(), Instant::now());
         for _ in 0..2_500 {
             quotas.of(Scope::Cluster, Some(1)).pace_lookup().await;
@@ -201,6 +213,7 @@ mod tests {
         assert_eq!(started.elapsed().as_secs(), 2);
         let started = Instant::now();
         quotas.of(Scope::Cluster, Some(2)).pace_lookup().await;
+        quotas.of(Scope::Cluster, Some(1)).pace_send().await;
         assert_eq!(started.elapsed(), Duration::ZERO);
     }
 }

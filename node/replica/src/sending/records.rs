@@ -125,7 +125,8 @@ fn failure_of(payment: &Payment) -> Failure {
     failure(reason, detail)
 }
 
-fn lnd_reason(reason: FailureReason) -> LndReason {
+/// Returns the reason that LND's API shows.
+pub fn lnd_reason(reason: FailureReason) -> LndReason {
     match reason {
         FailureReason::Timeout | FailureReason::Fenced => LndReason::FailureReasonTimeout,
         FailureReason::NoRoute => LndReason::FailureReasonNoRoute,

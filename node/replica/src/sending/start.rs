@@ -38,7 +38,10 @@ const LATE_COMMIT_WAIT: Duration = Duration::from_secs(3);
 
 const TAKEN: &str = "another application was paying this hash: send it again";
 
-const TOO_MANY: &str = "too many of this budget's payments have failed or are being sent: try again later";
+fn too_many() -> Failure {
+    let why = "too many of this budget's payments have failed or are being sent: try again later";
+    failure(FailureReason::NoRoute, why)
+}
 
 /// A validated request to pay an invoice.
 pub struct Order {
@@ -71,7 +74,7 @@ pub enum Started {
     /// The hash is paid.
     Paid,
     /// Nothing was proposed, for this reason. The call may report a failure only if tracking the hash would.
-    Declined(String),
+    Declined(Failure),
 }
 
 impl Started {
@@ -160,7 +163,7 @@ impl Sender {
         order: &Order,
         scope: Scope,
         deadline: Instant,
-    ) -> Result<Option<String>, SendError> {
+    ) -> Result<Option<Failure>, SendError> {
         let (quota, calls_max) = (self.quota(scope, Some(order.root_key)), self.calls_max(order.root_key));
         let why_declined =
             || self.why_declined(order, None, |is_refused| quota.has_record(is_refused, calls_max));
@@ -171,8 +174,8 @@ impl Sender {
                 return Ok(Some(why));
             }
         }
-        let paced = timeout_at(deadline.min(Instant::now() + PACE_MAX), quota.pace_lookup()).await;
-        Ok(paced.err().map(|_| TOO_MANY.to_owned()))
+        let paced = timeout_at(deadline.min(Instant::now() + PACE_MAX), quota.pace_send()).await;
+        Ok(paced.err().map(|_| too_many()))
     }
 
     /// Returns why a payment must not be recorded, if it must not. `may_record` learns whether it would be refused.
@@ -181,21 +184,18 @@ impl Sender {
         order: &Order,
         refusal: Option<&Failure>,
         may_record: impl FnOnce(bool) -> bool,
-    ) -> Option<String> {
+    ) -> Option<Failure> {
         let owner = ApplicationId::of_budget_key(order.root_key);
         if let Some(refusal) = self.read(|state| state.disk_refusal(NewWork::Record, owner)) {
-            return Some(refusal.to_string());
-        }
-        let owner = ApplicationId::of_budget_key(order.root_key);
-        if let Some(refusal) = self.read(|state| state.disk_refusal(NewWork::Record, owner)) {
-            return Some(refusal.to_string());
+            return Some(failure(FailureReason::NoRoute, &refusal.to_string()));
         }
         // An outage of the front nodes is not the caller's fault, and only a record can report a failure during one.
         let refusal = refusal.filter(|failure| failure.reason == FailureReason::Refused);
         let by_state =
             self.read(|state| state.payment_refusal(order.root_key, order.amount_msat, order.fee_limit_msat));
-        let refusal = by_state.as_ref().or(refusal).map(|failure| failure.detail.as_str()).or(order.refusal);
-        (!may_record(refusal.is_some())).then(|| refusal.unwrap_or(TOO_MANY).to_owned())
+        let unpayable = || order.refusal.map(|why| failure(FailureReason::Refused, why));
+        let refusal = by_state.or_else(|| refusal.cloned()).or_else(unpayable);
+        (!may_record(refusal.is_some())).then(|| refusal.unwrap_or_else(too_many))
     }
 
     /// Returns the limit of calls per second of the application that has this budget.

@@ -115,7 +115,12 @@ async fn refused_sends_beyond_the_limit_fail_without_a_record_but_never_for_a_li
     };
     let (flood, live, overtaken, tracked) =
         tokio::join!(flood, live, overtaken, track(desk.clone(), &unknown));
-    assert!(flood.iter().all(|one| one.as_ref().unwrap().status() == PaymentStatus::Failed), "{flood:?}");
+    assert!(
+        flood
+            .iter()
+            .all(|one| one.as_ref().unwrap().failure_reason() == Reason::FailureReasonInsufficientBalance),
+        "{flood:?}"
+    );
     assert!(failed().await < 10, "{} of 40 refused sends were recorded", failed().await);
     assert_eq!(tracked.unwrap_err().code(), Code::NotFound);
     for refusal in live.into_iter().map(Result::unwrap_err).chain([overtaken]) {

@@ -20,15 +20,19 @@ use crate::handlers::context::{Context, deadline};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use muxd_replica::macaroon::PaymentCaller;
-use muxd_replica::sending::Quota;
+use muxd_replica::sending::{Quota, START_WITHIN};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task;
+use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 /// The number of requests of one bidirectional stream that are processed at the same time.
 const CONCURRENT_MAX: usize = 64;
+
+/// The time in which a stream's handler reads the requests that were waiting for it.
+const FIRST_REQUESTS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The responses of a streaming call. With an alias, the compiler cannot prove that the handlers are `Send`.
 pub(super) struct Updates<T>(BoxStream<'static, Result<T, Status>>);
@@ -89,9 +93,13 @@ where
 {
     let call = Call::of(context, &request);
     let requests = request.into_inner().take_until(context.stop().cancelled_owned());
+    let (opened, held_back) = (Instant::now(), call.caller.arrived.elapsed());
     let respond = move |request| {
         let caller = PaymentCaller { arrived: Instant::now(), ..call.caller };
-        respond(Call { caller, deadline: deadline(&Default::default()), ..call.clone() }, request)
+        // The first requests may have arrived with the call, and waited for its admission.
+        let waited = if opened.elapsed() < FIRST_REQUESTS_WITHIN { held_back } else { Duration::ZERO };
+        let deadline = caller.arrived + START_WITHIN.saturating_sub(waited);
+        respond(Call { caller, deadline, ..call.clone() }, request)
     };
     Ok(Response::new(Updates::new(requests.map_ok(respond).try_buffer_unordered(CONCURRENT_MAX))))
 }

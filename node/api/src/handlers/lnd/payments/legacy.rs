@@ -48,7 +48,7 @@ pub(in crate::handlers::lnd) async fn send_payment_sync(
     let response = SendResponse { payment_hash, ..SendResponse::default() };
     let payment = match send::send(&call, translated).await? {
         Sent::Declined(why) => {
-            return Ok(SendResponse { payment_error: format!("{NO_PATH}: {why}"), ..response });
+            return Ok(SendResponse { payment_error: format!("{NO_PATH}: {}", why.detail), ..response });
         }
         // Clients of this call often refund after any error, so it waits for a lost quorum to return.
         Sent::Recorded(payment) => track::final_state(&call.context, *payment, false).await?,

@@ -8,8 +8,9 @@ use crate::handlers::lnd::decode::decode;
 use futures::stream;
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
-use mux_raft::machine::sending::OutgoingPayment;
+use mux_raft::machine::sending::{Failure, FailureReason, OutgoingPayment};
 use mux_raft::types::PaymentHash;
+use muxd_replica::sending::records::{failure, lnd_reason};
 use muxd_replica::sending::{START_WITHIN, Started};
 use tokio::time::sleep_until;
 use tonic::Status;
@@ -23,7 +24,7 @@ const NO_INVOICE: &str = "the cluster pays only BOLT 11 invoices";
 pub(super) enum Sent {
     Recorded(Box<OutgoingPayment>),
     /// The cluster does not make the payment, for this reason, and has verified that the hash is not paid.
-    Declined(String),
+    Declined(Failure),
 }
 
 pub(in crate::handlers::lnd) async fn send_payment(
@@ -32,7 +33,7 @@ pub(in crate::handlers::lnd) async fn send_payment(
 ) -> Result<Updates<Payment>, Status> {
     match send(&call, request.clone()).await? {
         Sent::Recorded(payment) => Ok(track::updates(call.context, *payment, request.no_inflight_updates)),
-        Sent::Declined(_) => Ok(Updates::new(stream::iter([Ok(declined(&call, request))]))),
+        Sent::Declined(why) => Ok(Updates::new(stream::iter([Ok(declined(&call, request, &why))]))),
     }
 }
 
@@ -44,7 +45,7 @@ pub(super) async fn send(call: &Call, request: SendPaymentRequest) -> Result<Sen
             (None, None) => NO_BUDGET,
         };
         let hash = hash_of(&call.context, &request.payment_request, &request.payment_hash);
-        return decline(call, hash, why.into()).await;
+        return decline(call, hash, failure(FailureReason::NoRoute, why)).await;
     };
     let order = order(&call.context, root_key, request)?;
     let (hash, deadline) = (order.hash, call.deadline.min(call.caller.arrived + START_WITHIN));
@@ -57,7 +58,7 @@ pub(super) async fn send(call: &Call, request: SendPaymentRequest) -> Result<Sen
 }
 
 /// Fails a payment without a record, if the hash is neither paid nor in flight.
-async fn decline(call: &Call, hash: Option<PaymentHash>, why: String) -> Result<Sent, Status> {
+async fn decline(call: &Call, hash: Option<PaymentHash>, why: Failure) -> Result<Sent, Status> {
     // No entry in the Raft log excludes an earlier send of the caller, which another replica may still be starting.
     if hash.is_some() && call.caller.spending_key.is_some() {
         sleep_until(call.caller.arrived + START_WITHIN).await;
@@ -67,7 +68,7 @@ async fn decline(call: &Call, hash: Option<PaymentHash>, why: String) -> Result<
     // Log the reason, because LND's `Payment` message has no field for it.
     if call.quota().may_warn() {
         let application = call.context.application_name(call.context.scope().application());
-        tracing::warn!(application, "failed an application's outgoing payment: {why}");
+        tracing::warn!(application, "failed an application's outgoing payment: {}", why.detail);
     }
     Ok(Sent::Declined(why))
 }
@@ -91,7 +92,7 @@ pub(super) async fn require_unpaid(call: &Call, hash: Option<PaymentHash>) -> Re
     silent.map_or(Ok(()), |(node, why)| Err(track::unknown_at(&call.context, node, why)))
 }
 
-fn declined(call: &Call, request: SendPaymentRequest) -> Payment {
+fn declined(call: &Call, request: SendPaymentRequest, why: &Failure) -> Payment {
     let invoice = decode(call.context.config.network, &request.payment_request).ok();
     let invoice_msat = invoice.as_ref().map_or(0, |invoice| invoice.num_msat);
     let amounts = [invoice_msat, request.amt_msat, request.amt.saturating_mul(1_000)];
@@ -102,6 +103,7 @@ fn declined(call: &Call, request: SendPaymentRequest) -> Payment {
         value_sat: value_msat / 1_000,
         value_msat,
         payment_request: request.payment_request,
+        failure_reason: lnd_reason(why.reason).into(),
         ..failed_payment(&call.context, hash)
     }
 }
