@@ -28,11 +28,11 @@ async fn start(volumes: &Arc<SmallVolumes>) -> TestCluster {
     world
 }
 
-async fn add_application(world: &TestCluster, name: &str, flags: &[&str]) -> ReplicaClient {
+async fn add_application(world: &TestCluster, name: &str, may_pay: bool) -> ReplicaClient {
     let (admin, dir) = (world.cluster.budget_admin_macaroon().unwrap(), tempfile::tempdir().unwrap());
-    let add =
-        ["--macaroon", admin.to_str().unwrap(), "app", "add", name, "--dir", dir.path().to_str().unwrap()];
-    world.cli(0, &[&add[..], flags].concat()).await;
+    let add = ["app", "add", name, "--dir", dir.path().to_str().unwrap()];
+    let budget = ["--macaroon", admin.to_str().unwrap(), "--per-payment", "1000sat", "--per-day", "10000sat"];
+    world.cli(0, &[&add[..], if may_pay { &budget } else { &[] }].concat()).await;
     world.cluster.replicas[0].client.with_macaroon(&dir.path().join(format!("{name}.macaroon"))).unwrap()
 }
 
@@ -51,22 +51,21 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, CallError>, text: &str) 
 }
 
 /// Creates long invoices from several tasks until each is refused with this text, and returns their number.
-async fn flood(client: &ReplicaClient, expiry_secs: u64, text: &str) -> u64 {
-    let request =
-        AddInvoiceRequest { what: Some(What::Description("x".repeat(600))), expiry_secs, ..stored() };
+async fn flood(client: &ReplicaClient, text: &str) -> u64 {
+    let request = AddInvoiceRequest { what: Some(What::Description("x".repeat(600))), ..stored() };
     let one = async || {
         let mut created = 0;
         loop {
             match client.add_invoice(request.clone()).await {
                 Ok(_) => created += 1,
-                // The rate limit and a busy machine are not what the test is about.
-                Err(error) if !error.to_string().contains("disk space") => println!("{error}"),
+                // A busy machine can cause an election or a timeout.
+                Err(error) if error.code() != Some(Code::ResourceExhausted) => println!("{error}"),
                 refused => break (assert_refused(refused, text), created).1,
             }
         }
     };
     let all = futures::future::join_all((0..16).map(|_| one()));
-    tokio::time::timeout(SOON * 15, all)
+    tokio::time::timeout(SOON * 30, all)
         .await
         .expect("the invoices were never refused")
         .into_iter()
@@ -112,6 +111,19 @@ async fn wait_stage(world: &TestCluster, stage: u8) {
     }
 }
 
+/// Restarts the replicas with their clocks this many days ahead, and makes the cluster follow them.
+async fn set_clocks_ahead(world: &mut TestCluster, days: i64) {
+    for at in 0..3 {
+        let replica = &mut world.cluster.replicas[at];
+        replica.process.kill().await.unwrap();
+        replica.start_as.wall_offset_ms = days * 86_400_000;
+        world.cluster.restart_replica(at).unwrap();
+    }
+    let confirm =
+        || async { world.try_cli(0, &["cluster", "confirm-time", "--force"]).await.done().then_some(()) };
+    wait_until("the time is confirmed", confirm).await;
+}
+
 async fn doctor(world: &TestCluster) -> String {
     world.try_cli(0, &["doctor"]).await.out.split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -121,19 +133,18 @@ async fn doctor(world: &TestCluster) -> String {
 async fn an_application_that_creates_invoices_in_a_loop_is_stopped_and_the_others_continue() {
     let Some(volumes) = SmallVolumes::for_this_test(64).unwrap() else { return };
     let mut world = start(&volumes).await;
-    let hostile = add_application(&world, "hostile", &[]).await;
-    let honest =
-        add_application(&world, "honest", &["--per-payment", "1000sat", "--per-day", "10000sat"]).await;
+    let hostile = add_application(&world, "hostile", false).await;
+    let honest = add_application(&world, "honest", true).await;
     let paying = hold(&mut world, &honest, &Preimage([1; 32])).await;
 
-    let created = flood(&hostile, 0, "has used its share").await;
+    let created = flood(&hostile, "has used its share").await;
     world.step(&format!(
         "refused after {created} invoices, with {} MB free",
         volumes.free_bytes(1).unwrap() / MB
     ));
     settle(&honest, &Preimage([1; 32]), paying).await;
     for round in 2..6 {
-        flood(&hostile, 0, "has used its share").await;
+        flood(&hostile, "has used its share").await;
         let invoice = honest.add_invoice(stored()).await.unwrap();
         world.pay_settled(PaymentPlan::new("honest", invoice.payment_request, 2)).await;
         let paying = hold(&mut world, &honest, &Preimage([round; 32])).await;
@@ -150,23 +161,33 @@ async fn an_application_that_creates_invoices_in_a_loop_is_stopped_and_the_other
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs namespaces with mounts"]
-async fn invoices_that_fill_the_volumes_can_still_expire() {
+async fn invoices_that_fill_the_volumes_can_expire_and_their_space_is_used_again_after_retention() {
     let Some(volumes) = SmallVolumes::for_this_test(64).unwrap() else { return };
     let mut world = start(&volumes).await;
     let operator = world.cluster.replicas[0].client.clone();
-    let created = flood(&operator, 45, "only finishes what it has accepted").await;
-    world.step(&format!(
-        "refused after {created} invoices, with {} MB free",
-        volumes.free_bytes(1).unwrap() / MB
-    ));
+    let free = || format!("{} MB are free", volumes.free_bytes(1).unwrap() / MB);
+    let created = flood(&operator, "only finishes what it has accepted").await;
+
+    world.step(&format!("{created} invoices expire, and {}", free()));
+    set_clocks_ahead(&mut world, 1).await;
     let has_expired =
         || async { (operator.status().await.ok()?.event_sequence >= 2 * created).then_some(()) };
     until("all invoices have expired", SOON * 5, has_expired).await.unwrap();
-    world.cli(0, &["backup", "save", world.cluster.dir().join("backup").to_str().unwrap()]).await;
-    world.step(&format!("all have expired, with {} MB free", volumes.free_bytes(1).unwrap() / MB));
-    for replica in &mut world.cluster.replicas {
-        assert!(replica.is_up() && replica.dir.join("data/ballast").exists(), "{}", replica.name);
-    }
+
+    world.step(&format!("retention prunes them, and {}", free()));
+    world.cli(0, &["settings", "--keep-finished", "1"]).await;
+    set_clocks_ahead(&mut world, 3).await;
+    let metrics = world.cluster.replicas[0].metrics;
+    let is_pruned = || async { (metric(metrics, "mux_archive_records").await? < 100.0).then_some(()) };
+    until("the records are deleted", SOON * 5, is_pruned).await.unwrap();
+    let has_resumed = || async { operator.add_invoice(stored()).await.ok() };
+    wait_until("the cluster resumes", has_resumed).await;
+
+    world.step(&format!("the volumes fill again, and {}", free()));
+    let again = flood(&operator, "only finishes what it has accepted").await;
+    world.step(&format!("{again} invoices were created, and {}", free()));
+    assert!(again > created / 2, "{again} after {created}");
+    assert!(world.cluster.replicas.iter_mut().all(|replica| replica.is_up()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -174,7 +195,7 @@ async fn invoices_that_fill_the_volumes_can_still_expire() {
 async fn a_cluster_refuses_new_work_in_stages_survives_full_disks_and_resumes() {
     let Some(volumes) = SmallVolumes::for_this_test(64).unwrap() else { return };
     let mut world = start(&volumes).await;
-    let shop = add_application(&world, "shop", &["--per-payment", "1000sat", "--per-day", "10000sat"]).await;
+    let shop = add_application(&world, "shop", true).await;
     let fill_all = |left_bytes| (1..=3).for_each(|replica| volumes.fill(replica, left_bytes).unwrap());
     let stateless = AddInvoiceRequest { stateless: true, ..stored() };
     let keyed = AddInvoiceRequest { idempotency_key: "order 1".into(), ..stored() };
@@ -224,6 +245,19 @@ async fn a_cluster_refuses_new_work_in_stages_survives_full_disks_and_resumes() 
     shop.cancel(hash_of(&open), "").await.unwrap();
     world.cli(0, &["settings", "--keep-finished", "30"]).await;
     world.cli(0, &["backup", "save", world.cluster.dir().join("backup").to_str().unwrap()]).await;
+
+    world.step("the Raft log keeps within what is left");
+    let operator = &world.cluster.replicas[0].client;
+    let write = async || {
+        for _ in 0..1_500 {
+            // A busy machine can cause an election.
+            drop(operator.set_mpp_timeout(60_000).await);
+        }
+    };
+    futures::future::join_all((0..8).map(|_| write())).await;
+    assert!(operator.status().await.unwrap().applied_index > 10_000);
+    world.step(&format!("{} KB are free", volumes.free_bytes(1).unwrap() >> 10));
+    assert!(world.cluster.replicas.iter_mut().all(|replica| replica.is_up()));
 
     world.step("the cluster resumes when the volumes grow");
     (1..=3).for_each(|replica| volumes.resize(replica, 256).unwrap());
