@@ -20,19 +20,32 @@ pub(super) struct Watchdog {
 
 impl Watchdog {
     pub(super) fn start(slot: InterceptorSlotHandle) -> io::Result<Self> {
+        Self::watch(
+            move || slot.clone().probe(),
+            || {
+                tracing::error!(
+                    timeout_s = HANG_TIMEOUT.as_secs(),
+                    "the proxy hangs: exiting, so that another process can take over; please report this bug"
+                );
+                muxd_common::output::exit(EXIT_FATAL);
+            },
+        )
+    }
+
+    /// Runs one probe after another on the current runtime, and calls `on_hang` if one does not complete.
+    fn watch<F: Future<Output = ()> + Send + 'static>(
+        new_probe: impl Fn() -> F + Send + 'static,
+        on_hang: impl FnOnce() + Send + 'static,
+    ) -> io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
         let runtime = Handle::current();
         std::thread::Builder::new().name("watchdog".into()).spawn(move || {
-            let send_probe = || runtime.spawn(slot.clone().probe());
+            let send_probe = || runtime.spawn(new_probe());
             let (mut probe, mut detector) = (send_probe(), HangDetector::new(Instant::now()));
             while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let has_answered = probe.is_finished();
                 if detector.check(Instant::now(), has_answered) {
-                    tracing::error!(
-                        timeout_s = HANG_TIMEOUT.as_secs(),
-                        "the proxy hangs: exiting, so that another process can take over; please report this bug"
-                    );
-                    muxd_common::output::exit(EXIT_FATAL);
+                    return on_hang();
                 }
                 if has_answered {
                     probe = send_probe();
@@ -40,5 +53,21 @@ impl Watchdog {
             }
         })?;
         Ok(Self { _stop: stop })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "waits for the timeout of 10 s"]
+    async fn a_hang_is_found_in_a_runtime_whose_only_thread_is_blocked() {
+        let (sender, hang) = mpsc::channel();
+        let _watchdog = Watchdog::watch(|| async {}, move || sender.send(()).unwrap()).unwrap();
+        tokio::time::sleep(4 * CHECK_INTERVAL).await;
+        let blocked_at = Instant::now();
+        hang.recv_timeout(6 * HANG_TIMEOUT).unwrap();
+        assert!(blocked_at.elapsed() >= HANG_TIMEOUT - 2 * CHECK_INTERVAL);
     }
 }
