@@ -10,6 +10,7 @@ mod all_at_once;
 mod begin;
 mod disk;
 mod engine;
+mod full_disk;
 mod isolated;
 mod kind;
 mod lnd;

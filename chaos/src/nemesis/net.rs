@@ -29,6 +29,9 @@ use zones::Zones;
 /// Size of the tmpfs that the full-disk fault fills, in KiB. A replica needs only a fraction of it.
 const SMALL_KIB: u64 = 1 << 20;
 
+/// The size if every process has a tmpfs. On such a volume, a replica creates its ballast file as soon as it starts.
+const SMALLER_KIB: u64 = 256 << 10;
+
 /// Number of attempts to shrink a file system. An attempt fails if the replica writes more between measuring and
 /// resizing.
 const FILL_TRIES: usize = 20;
@@ -141,6 +144,15 @@ impl TestNetwork {
         self.small.lock().keys().filter_map(id).collect()
     }
 
+    /// Returns whether a replica with a fillable file system has its ballast file.
+    pub(crate) fn has_ballast(&self, id: u64) -> bool {
+        self.small.lock().get(&Host::Replica(id)).is_some_and(|path| path.join("ballast").exists())
+    }
+
+    fn small_kib(&self) -> u64 {
+        if self.small_disks_wanted == SmallDisks::All { SMALLER_KIB } else { SMALL_KIB }
+    }
+
     /// Unmounts a removed replica's tmpfs, so that the next new replica gets one for the full-disk fault.
     pub(crate) fn forget(&self, id: u64) {
         if let Some(path) = self.small.lock().remove(&Host::Replica(id)) {
@@ -163,7 +175,7 @@ impl TestNetwork {
         let path =
             path.ok_or_else(|| std::io::Error::other(format!("{host} has no fillable file system")))?;
         if !full {
-            return zones::resize_small(&path, SMALL_KIB);
+            return zones::resize_small(&path, self.small_kib());
         }
         // A journal grows too slowly to use up any space that is left. A size of 0 would mean no limit.
         let left_kib = if matches!(host, Host::Replica(_)) { LEFT_KIB } else { 0 };
@@ -226,7 +238,7 @@ impl ProcessEnvironment for TestNetwork {
             SmallDisks::All => true,
         };
         if is_wanted {
-            zones::mount_small(data_dir, SMALL_KIB)?;
+            zones::mount_small(data_dir, self.small_kib())?;
             small.insert(host, data_dir.to_owned());
         }
         Ok(())

@@ -3,6 +3,7 @@
 use super::{
     FaultKind, FaultScope,
     engine::{ActiveFault, FaultEngine, FaultRecord, FaultState, POLL_INTERVAL, RestartStep},
+    full_disk::FullDiskStep,
     isolated::FaultTarget,
     lnd,
     replacement::MemberReplacement,
@@ -204,8 +205,9 @@ impl FaultEngine {
     pub(super) fn fill_disk(&self, at: usize) -> std::io::Result<FaultState> {
         let replica = &self.cluster.replicas[at];
         let log_from = std::fs::metadata(replica.process.log())?.len();
+        let step = FullDiskStep::Filled { has_ballast: self.net.has_ballast(replica.id) };
         self.net.fill(Host::Replica(replica.id), true)?;
-        Ok(FaultState::Full { id: replica.id, mended: false, log_from })
+        Ok(FaultState::Full { id: replica.id, step, log_from })
     }
 
     pub(super) fn slow_down(&self, planned: PlannedFault, pid: u32) -> std::io::Result<FaultState> {

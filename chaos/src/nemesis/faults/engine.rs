@@ -3,6 +3,7 @@
 use super::{
     Fault, FaultKind, FaultScope,
     disk::SlowDisk,
+    full_disk::FullDiskStep,
     replacement::MemberReplacement,
     schedule::PlannedFault,
     versions::{MixedVersionStopwatch, UpgradePhase},
@@ -26,9 +27,6 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Timeout for a replica's graceful shutdown: `shutdown.grace_secs` plus a margin for a busy machine.
 const GRACE_MAX: Duration = Duration::from_secs(30);
-
-/// Time after disk space is freed during which a replica's exit is still attributed to the full disk.
-const FULL_NOTICED: Duration = Duration::from_secs(2);
 
 /// Timeout for all active faults to end, including membership changes.
 const FINISH_MAX: Duration = Duration::from_secs(120);
@@ -86,9 +84,8 @@ pub(super) enum FaultState {
     Paused(u64),
     /// A network fault, with the replica that it cuts off from its peers, if any.
     Network(Option<u64>),
-    /// A full disk. `mended` is set once space was freed; the replica may still exit afterwards. `log_from` is the size
-    /// of the replica's text log when the fault started.
-    Full { id: u64, mended: bool, log_from: u64 },
+    /// A full disk. `log_from` is the size of the replica's text log when the fault started.
+    Full { id: u64, step: FullDiskStep, log_from: u64 },
     /// A throttled disk.
     Slow,
     /// A replica with a wrong wall clock.
@@ -288,20 +285,10 @@ impl FaultEngine {
                 Ok(false)
             }
             FaultState::Network(_) => self.net.lift(number).map(|()| false).map_err(ClusterError::from),
-            FaultState::Full { id, mended, log_from } => {
-                let (id, log_from) = (*id, *log_from);
-                self.net.fill(Host::Replica(id), false)?;
-                let Some(at) = self.place(id) else { return Ok(false) };
-                let runs = self.cluster.replicas[at].process.is_running();
-                if runs && !std::mem::replace(mended, true) {
-                    active.due = Instant::now() + FULL_NOTICED;
-                    return Ok(true);
-                }
-                if !runs {
-                    self.check_full_disk_exit(at, log_from);
-                    self.start(id)?;
-                }
-                Ok(false)
+            FaultState::Full { id, step, log_from } => {
+                let next_in = self.advance_full_disk(*id, step, *log_from).await?;
+                active.due = Instant::now() + next_in.unwrap_or_default();
+                Ok(next_in.is_some())
             }
             FaultState::Slow => {
                 if let Some(slow) = &self.resources.slow {
@@ -397,20 +384,6 @@ impl FaultEngine {
         self.cluster.restart_replica(at)
     }
 
-    /// Records a violation unless the replica's log shows that the full disk caused its exit.
-    fn check_full_disk_exit(&mut self, at: usize, log_from: u64) {
-        let replica = &self.cluster.replicas[at];
-        let output = super::disk::log_since(replica.process.log(), log_from);
-        if !super::disk::logged_enospc(&output) {
-            let evidence = format!(
-                "{} exited with a full disk but did not log ENOSPC: …\n{}",
-                replica.name,
-                last_lines(&output)
-            );
-            self.violate("ended_for_another_reason_than_its_disk", evidence);
-        }
-    }
-
     /// Records a violation for each replica that exited unexpectedly, and restarts it.
     fn detect_exits(&mut self) -> Result<(), ClusterError> {
         let excused = self.excused();
@@ -444,7 +417,7 @@ impl FaultEngine {
     }
 }
 
-fn last_lines(log: &str) -> String {
+pub(super) fn last_lines(log: &str) -> String {
     let lines: Vec<_> = log.lines().collect();
     lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
 }

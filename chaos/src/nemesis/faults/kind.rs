@@ -26,7 +26,7 @@ pub(crate) enum FaultKind {
     HalfOpen,
     /// One replica's connections are reset, and new ones are refused.
     Reset,
-    /// A replica's disk fills up. The replica exits and is restarted after space is freed.
+    /// A replica's disk fills up. If the replica exits, it must start again in the space of its ballast file.
     FullDisk,
     /// A replica's disk is slow.
     SlowDisk,

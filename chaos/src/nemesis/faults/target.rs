@@ -98,7 +98,7 @@ impl FaultEngine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::faults::{FaultKind, FaultScope, schedule::PlannedFault};
+    use crate::nemesis::faults::{FaultKind, FaultScope, full_disk::FullDiskStep, schedule::PlannedFault};
     use std::time::Duration;
     use tokio::time::Instant;
 
@@ -120,7 +120,7 @@ mod tests {
         let stages = [
             FaultState::Dead(vec![2]),
             FaultState::Paused(2),
-            FaultState::Full { id: 2, mended: true, log_from: 0 },
+            FaultState::Full { id: 2, step: FullDiskStep::Freed, log_from: 0 },
             FaultState::Skewed(2),
             FaultState::Cycle { left: [1].into(), at: RestartStep::Ending(2, now) },
             FaultState::Cycle { left: [1].into(), at: RestartStep::Starting(2) },
