@@ -15,10 +15,10 @@ use crate::link::{FrontNodeView, Links};
 use dating::Clocks;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use mux_raft::clock::{Clock, OutsideTime};
-use mux_raft::consensus::Consensus;
+use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::machine::State;
 use mux_raft::machine::clock::SMALL_ERROR_MS;
-use mux_raft::types::NodePubkey;
+use mux_raft::types::{NodePubkey, ReplicaId};
 use muxd_common::time::format_ms;
 use parking_lot::Mutex;
 use reading::Reading;
@@ -80,9 +80,10 @@ impl FrontNodeClocks {
     /// Keeps the readings current, and reports them to consensus. Never returns.
     pub async fn run(self: Arc<Self>, links: Links) {
         let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
-        let beat = self.consensus.beat();
+        let (beat, mut blind_since) = (self.consensus.beat(), None);
         loop {
             let views = links.views();
+            let is_cut_off = views.iter().all(|view| view.client.is_none());
             self.forget_others(&views);
             for view in views.into_iter().filter(|view| self.is_due(view)) {
                 if busy.insert(view.node) {
@@ -94,6 +95,16 @@ impl FrontNodeClocks {
             self.record_gauges(&clocks);
             let is_urgent = clocks.outside == OutsideTime::UNKNOWN
                 && clocks.wall_ms.saturating_sub(clocks.cluster_ms) > SMALL_ERROR_MS;
+            let successor = successor(&self.consensus.status().borrow()).filter(|_| is_urgent && is_cut_off);
+            let now = self.clock.monotonic();
+            blind_since = successor.map(|_| blind_since.unwrap_or(now));
+            if blind_since.take_if(|since| now >= *since + MAJORITY_WAIT).is_some() {
+                let outcome = self.consensus.transfer_leader(successor).await;
+                tracing::warn!(
+                    ?outcome,
+                    "transferring leadership, because no front node can tell this replica the time"
+                );
+            }
             tokio::select! {
                 biased;
                 Some(node) = running.next() => drop(busy.remove(&node)),
@@ -145,7 +156,7 @@ impl FrontNodeClocks {
         known.has_reading_since = known.has_reading_since.or(Some(now)).filter(|_| !readings.is_empty());
         let has_waited = known.has_reading_since.is_some_and(|since| now >= since + MAJORITY_WAIT);
         let outside = if has_waited || 2 * readings.len() > front_nodes.max(known.nodes.len()) {
-            reading::combine(&readings, now, wall_ms)
+            reading::combine(&readings, now, wall_ms, cluster_ms)
         } else {
             OutsideTime::UNKNOWN
         };
@@ -169,7 +180,8 @@ impl FrontNodeClocks {
             None if view.client.is_none() => return false,
             None => RETRY_AFTER,
             Some(_) if last.wall_origin_ms.abs_diff(self.wall_origin_ms()) > JUMP_MS => return true,
-            Some(reading) if reading.clock_at(now).is_some_and(|time| time.confirms(wall_ms)) => READ_EVERY,
+            Some(reading) if reading.source_at(now).is_some_and(|time| time.confirms(wall_ms)) => READ_EVERY,
+            Some(Reading::Block { time_ms }) if reading::is_recent_block(time_ms, wall_ms) => READ_EVERY,
             Some(_) => RECHECK_EVERY,
         };
         now >= last.at + interval
@@ -210,6 +222,14 @@ impl FrontNodeClocks {
             record_skew(&node.alias, time.map_or(0, |time| time.distance_ms(clocks.wall_ms)));
         }
     }
+}
+
+/// If this replica leads, returns another voter that reaches a front node. Only the leader's readings move log time.
+fn successor(raft: &RaftStatus) -> Option<ReplicaId> {
+    let mut others = raft.members.iter().filter(|(id, member)| raft.leads && **id != raft.id && member.voter);
+    others
+        .find(|(_, member)| member.reached.as_ref().is_some_and(|nodes| !nodes.is_empty()))
+        .map(|(id, _)| *id)
 }
 
 fn record_skew(alias: &str, skew_ms: u64) {

@@ -39,6 +39,7 @@ mod view;
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
 pub use journal::{JournalView, LOST_CLUSTER_REMEDY, gap_cause, gap_matters, is_late_bootstrap};
 pub use links::Links;
+pub(crate) use lnd_calls::tips::old_block_age;
 pub use reach::{ListedChannel, Reach};
 pub use refusals::RefusalCause;
 pub use status::{ChannelSums, LinkPhase, LinkStatus};

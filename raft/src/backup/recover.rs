@@ -92,6 +92,11 @@ impl RecoveredBooks {
         let settled_since =
             self.highest_settle_index.saturating_sub(state.unraised_settle_index(backup_numbers[2]));
         let known = report.payments.saturating_add(report.announced_again.len() as u64);
+        // The gaps end by the clock. Records from the future must not make them look old to the rules for recent gaps.
+        let ahead_ms = self.latest_ms.saturating_sub(now_ms);
+        for gap in &mut self.gaps {
+            gap.to_ms = gap.to_ms.saturating_add(ahead_ms).min(self.latest_ms).max(gap.to_ms);
+        }
         self.infer_gaps(settled_since.saturating_sub(known), now_ms);
         state.set_gaps(self.gaps, self.cursors);
         if void {

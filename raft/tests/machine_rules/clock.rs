@@ -29,6 +29,23 @@ fn an_earlier_date_changes_no_record_and_makes_no_expired_invoice_payable() {
 }
 
 #[test]
+fn an_offer_that_has_expired_stays_inactive_when_the_date_goes_back() {
+    use crate::support::bolt12::{offer_id, offer_record};
+    use mux_raft::machine::{applications::ApplicationCommand::PutOffer, offers::OfferRecord};
+    let mut rig = crate::applications::shared_cluster();
+    for (number, days) in [(1, 1), (2, 3)] {
+        rig.manage(PutOffer(OfferRecord {
+            expires_at_ms: Some(NOW + days * DAY_MS),
+            ..offer_record(1, number)
+        }));
+    }
+    confirm(&mut rig, NOW + 2 * DAY_MS);
+    confirm(&mut rig, NOW);
+    let is_active = |number| rig.state.offer(&offer_id(number)).unwrap().is_active(rig.state.date_ms());
+    assert_eq!([1, 2].map(is_active), [false, true]);
+}
+
+#[test]
 fn a_repeated_confirmation_changes_nothing_and_a_later_step_keeps_the_correction() {
     let mut rig = MachineHarness::auto(1);
     confirm(&mut rig, NOW - DAY_MS);

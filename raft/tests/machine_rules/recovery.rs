@@ -221,6 +221,28 @@ fn a_journal_that_changed_after_the_restore_voids_the_earlier_invoices() {
 }
 
 #[test]
+fn a_gap_that_reaches_the_restore_is_recent_although_the_journals_are_from_the_future() {
+    let mut old = MachineHarness::auto(2);
+    let (mut state, archive) = (old.state.clone(), MemoryArchive::default());
+    let mut books = RecoveredBooks::new(&state, None).unwrap();
+    old.silence(365 * 86_400_000);
+    books.add(JournalRecord::Cluster(old.state.cluster_record())).unwrap();
+    let (alias, cause) = Default::default();
+    let gap = mux_raft::machine::recovery::RestoreGap {
+        node: Some(node(1)),
+        alias,
+        from_ms: NOW,
+        to_ms: LATE_MS,
+        cause,
+    };
+    books.finish_node(node(1), Vec::new(), vec![gap]);
+    books
+        .apply((&mut state, &archive), (LATE_MS, &mut StdRng::seed_from_u64(1)), false, &mut |_| Ok(()))
+        .unwrap();
+    assert_eq!((state.restore_gaps()[0].to_ms, state.time_ms()), (old.state.time_ms(), old.state.time_ms()));
+}
+
+#[test]
 fn an_on_chain_htlc_revives_a_hold_invoice_only_soon_after_a_gap() {
     for (days, is_revived) in [(1, true), (22, false)] {
         let (mut new, _) = Restore { read: vec![2], ..Restore::backup_of(&raised(2)) }.run();

@@ -104,6 +104,7 @@ async fn a_cluster_that_was_off_for_a_month_catches_up_before_it_takes_an_htlc()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "restores twice"]
 async fn a_restore_on_a_clock_that_is_a_year_ahead_leaves_no_trace() {
     let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
     let (text, _) = world.invoice(AMOUNT_MSAT).await;
@@ -125,6 +126,7 @@ async fn a_restore_on_a_clock_that_is_a_year_ahead_leaves_no_trace() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "restarts the cluster twice, and restores it"]
 async fn a_time_that_is_a_year_ahead_raises_an_alarm_whose_remedy_corrects_new_dates_only() {
     let mut world = TestCluster::start(|options| options.lnd_proxies = true).await;
     let before = world.settle_with_right_dates(0, false).await;

@@ -8,6 +8,25 @@ use crate::MEANWHILE;
 use futures::future::join_all;
 use mux_proto::mux::v1::{AddInvoiceRequest, InvoiceState};
 
+scenario!(all: the_front_nodes_clocks_decide_whether_the_time_steps);
+async fn the_front_nodes_clocks_decide_whether_the_time_steps(backend: Backend) {
+    let mut network = Network::start(backend, &["payer"], &["alice"], true).await;
+    for replica in &mut network.cluster.replicas {
+        replica.process.kill().await.unwrap();
+        replica.start_as.wall_offset_ms = 8 * 3_600_000;
+    }
+    network.step("the replicas are down for longer than slewing corrects, and return 8 hours fast");
+    tokio::time::sleep(std::time::Duration::from_secs(45)).await;
+    (0..network.cluster.replicas.len()).for_each(|at| network.cluster.restart_replica(at).unwrap());
+    network.wait_ready().await;
+    let client = &network.cluster.replicas[0].client;
+    wait_until("the cluster's time is the front node's", || async {
+        let time_ms = client.status().await.ok()?.log_time_ms;
+        (time_ms.abs_diff(mux_testbed::ledger::unix_ms()) < 20_000).then_some(())
+    })
+    .await;
+}
+
 scenario!(all: no_payment_fails_when_a_replica_or_a_proxy_is_killed);
 async fn no_payment_fails_when_a_replica_or_a_proxy_is_killed(backend: Backend) {
     let mut network = Network::start(backend, &["payer"], &["alice", "bob"], true).await;

@@ -65,9 +65,9 @@ const NODE_RULES: [NodeRule; 9] = [
         cause: Cause::NodeVersion,
         affects_hold_invoices: false,
         is_off: |node| node.lacks_clock,
-        summary: "The proxy at {nodes} does not tell its time. Unless another front node does, wrong clocks on the \
+        summary: "{nodes} cannot tell the time. Unless another front node does, wrong clocks on the \
                   replicas can move the cluster's time by up to two hours.",
-        remedy: "Upgrade the proxy to 0.9.0 or later.",
+        remedy: "Upgrade the proxy of Core Lightning to 0.9.0 or later, or run LND with macaroons.",
     },
     NodeRule {
         cause: Cause::NodeVersion,

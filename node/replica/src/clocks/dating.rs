@@ -30,9 +30,15 @@ impl Clocks {
         if self.is_wall_confirmed && wall_ms > cluster_ms.saturating_add(SMALL_ERROR_MS) {
             return Some(wall_ms);
         }
-        // A wall clock that is ahead may be right. One that is behind is no reason for doubt.
-        let possible_ms = if wall_ms > cluster_ms { outside.latest_ms } else { outside.earliest_ms };
-        (is_near || possible_ms <= cluster_ms.saturating_add(HARMLESS_MS)).then_some(cluster_ms)
+        // A wall clock that is ahead may be right, unless the front nodes show the cluster's time. One that is behind is
+        // no reason for doubt.
+        let is_close = |time_ms: u64| time_ms.abs_diff(cluster_ms) <= HARMLESS_MS;
+        let is_backed = if wall_ms > cluster_ms {
+            is_close(outside.latest_ms)
+        } else {
+            outside.earliest_ms < cluster_ms || is_close(outside.earliest_ms)
+        };
+        (is_near || is_backed).then_some(cluster_ms)
     }
 
     /// A cluster whose time is ahead will date new records earlier after its correction.
@@ -73,6 +79,11 @@ mod tests {
             ("the step is unconfirmed", clocks(true, SLOW, NOW, None), None),
             ("off for hours, and fast", clocks(true, SLOW, FAST, Some(NOW)), None),
             ("off for hours, and very slow", clocks(true, SLOW, 1, Some(NOW)), None),
+            (
+                "off for hours, and a very slow front node",
+                clocks(true, SLOW, NOW, Some(SLOW - 600_000)),
+                None,
+            ),
             ("no quorum for a minute", clocks(false, NOW - 60_000, NOW, None), Some(NOW)),
             ("no quorum for hours", clocks(false, SLOW, NOW, Some(NOW)), Some(NOW)),
             ("no quorum, and fast", clocks(false, NOW, FAST, Some(NOW)), None),

@@ -1,6 +1,9 @@
 //! Measures a front node's clock, by asking it whether given times have passed.
 
+use crate::link::old_block_age;
+use mux_proto::lnrpc::GetInfoResponse;
 use mux_raft::clock::{Clock, OutsideTime};
+use mux_raft::machine::clock::SMALL_ERROR_MS;
 use muxd_front_node::{LndClient, NodeKind};
 use std::ops::Range;
 use std::time::Duration;
@@ -19,21 +22,34 @@ const SEARCHED_MS: Range<u64> = 1_000..1 << 43;
 /// How far a block's timestamp may be ahead of the network's time. A longer gap between blocks is very rare, too.
 const BLOCK_ERROR_MS: u64 = 2 * 3_600_000;
 
+/// The timeout for the last block. A node does not answer while its chain backend is stalled.
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// What a front node has told about the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reading {
     /// Its clock at this monotonic time.
     Clock { time: OutsideTime, at: Duration },
-    /// The timestamp of its last block. The proxy of Core Lightning before 0.9.0 tells nothing else.
+    /// A clock that its own last block contradicts. Either the clock is wrong, or the chain backend is behind.
+    Implausible { time: OutsideTime, at: Duration },
+    /// The timestamp of its last block. An LND without macaroons and a Core Lightning proxy before 0.9.0 tell nothing
+    /// else.
     Block { time_ms: u64 },
 }
 
 impl Reading {
     pub(super) fn clock_at(self, now: Duration) -> Option<OutsideTime> {
         match self {
-            Self::Clock { time, at } => Some(time.after(millis(now.saturating_sub(at)))),
+            Self::Clock { time, at } | Self::Implausible { time, at } => {
+                Some(time.after(millis(now.saturating_sub(at))))
+            }
             Self::Block { .. } => None,
         }
+    }
+
+    /// Returns the node's time if it counts as a source.
+    pub(super) fn source_at(self, now: Duration) -> Option<OutsideTime> {
+        self.clock_at(now).filter(|_| matches!(self, Self::Clock { .. }))
     }
 }
 
@@ -41,24 +57,45 @@ pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns what a majority of the clocks show. Only if there is none do the blocks count: they confirm a wall clock
-/// that is within their error.
-pub(super) fn combine(readings: &[Reading], now: Duration, wall_ms: u64) -> OutsideTime {
-    let mut sources: Vec<_> = readings.iter().filter_map(|reading| reading.clock_at(now)).collect();
-    if sources.is_empty() {
-        sources.extend(readings.iter().map(|reading| match reading {
-            Reading::Block { time_ms } if time_ms.abs_diff(wall_ms) <= BLOCK_ERROR_MS => {
-                OutsideTime::exactly(wall_ms)
-            }
+/// Returns what a majority of the clocks show. In a tie, those that are behind the cluster's time lose, because that time
+/// has passed. Only if there is no clock do the blocks decide: they confirm a wall clock that is within their error.
+pub(super) fn combine(readings: &[Reading], now: Duration, wall_ms: u64, cluster_ms: u64) -> OutsideTime {
+    let mut clocks: Vec<_> = readings.iter().filter_map(|reading| reading.source_at(now)).collect();
+    if clocks.is_empty() {
+        let of_block = |reading: &Reading| match reading {
+            Reading::Block { time_ms } if is_recent_block(*time_ms, wall_ms) => OutsideTime::exactly(wall_ms),
             _ => OutsideTime::UNKNOWN,
-        }));
+        };
+        return OutsideTime::of_majority(&readings.iter().map(of_block).collect::<Vec<_>>());
     }
-    OutsideTime::of_majority(&sources)
+    let all = OutsideTime::of_majority(&clocks);
+    if all.confirms(wall_ms) || all.contradicts(wall_ms) {
+        return all;
+    }
+    clocks.retain(|time| time.latest_ms.saturating_add(SMALL_ERROR_MS) >= cluster_ms);
+    if clocks.is_empty() { all } else { OutsideTime::of_majority(&clocks) }
+}
+
+/// Returns whether a node's clock fits its last block. This protects against a wrong time server that all hosts share.
+fn is_plausible(time: OutsideTime, info: &GetInfoResponse) -> bool {
+    let Some(block_ms) = block_time_ms(info) else { return true };
+    let age_max = info.chains.first().and_then(|chain| old_block_age(&chain.network));
+    block_ms <= time.latest_ms.saturating_add(BLOCK_ERROR_MS)
+        && age_max.is_none_or(|age_max| time.earliest_ms <= block_ms.saturating_add(millis(age_max)))
+}
+
+pub(super) fn is_recent_block(block_ms: u64, wall_ms: u64) -> bool {
+    block_ms.abs_diff(wall_ms) <= BLOCK_ERROR_MS
+}
+
+fn block_time_ms(info: &GetInfoResponse) -> Option<u64> {
+    let time_s = u64::try_from(info.best_header_timestamp).ok().filter(|time_s| *time_s > 0)?;
+    Some(time_s.saturating_mul(1_000))
 }
 
 /// Returns what a node's clock shows at this moment, or `None` if it does not tell.
 pub async fn read_clock(client: &LndClient, clock: &dyn Clock) -> Option<OutsideTime> {
-    read(client, clock, None).await?.clock_at(clock.monotonic())
+    read(client, clock, None).await?.source_at(clock.monotonic())
 }
 
 pub(super) async fn read(client: &LndClient, clock: &dyn Clock, former: Option<Reading>) -> Option<Reading> {
@@ -70,19 +107,25 @@ pub(super) async fn read(client: &LndClient, clock: &dyn Clock, former: Option<R
         let call = client.has_clock_reached(time_ms + millis(clock.monotonic().saturating_sub(at)));
         timeout(CALL_TIMEOUT, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
     };
-    match search([Some(clock.wall_ms()), expected_ms].into_iter().flatten().collect(), has_reached).await {
-        Ok(time) => Some(Reading::Clock { time: time?, at }),
+    let guesses = [Some(clock.wall_ms()), expected_ms].into_iter().flatten().collect();
+    let time = match search(guesses, has_reached).await {
+        Ok(time) => time,
         Err(status)
             if client.kind() == NodeKind::Cln && status.message().starts_with("verification failed") =>
         {
-            let time_s = u64::try_from(client.checked_info().await.ok()?.best_header_timestamp).ok()?;
-            Some(Reading::Block { time_ms: time_s.saturating_mul(1_000) })
+            None
         }
         Err(status) => {
             tracing::debug!(endpoint = client.endpoint(), %status, "cannot read the front node's clock");
-            None
+            return None;
         }
-    }
+    };
+    let info = timeout(BLOCK_TIMEOUT, client.checked_info()).await.ok().and_then(Result::ok);
+    Some(match (time, info) {
+        (Some(time), Some(info)) if !is_plausible(time, &info) => Reading::Implausible { time, at },
+        (Some(time), _) => Reading::Clock { time, at },
+        (None, info) => Reading::Block { time_ms: info.as_ref().and_then(block_time_ms).unwrap_or(0) },
+    })
 }
 
 /// Finds a time with two questions if a guess is right, and with about 30 if not. Returns `None` if all answers were
@@ -134,10 +177,36 @@ mod tests {
     #[test]
     fn a_recent_block_confirms_the_wall_clock_unless_a_node_tells_its_clock() {
         let block = Reading::Block { time_ms: NOW_MS - HOUR_MS };
-        assert!(combine(&[block], Duration::ZERO, NOW_MS).confirms(NOW_MS));
-        assert_eq!(combine(&[block], Duration::ZERO, NOW_MS + 8 * HOUR_MS), OutsideTime::UNKNOWN);
+        assert!(combine(&[block], Duration::ZERO, NOW_MS, 0).confirms(NOW_MS));
+        assert_eq!(combine(&[block], Duration::ZERO, NOW_MS + 8 * HOUR_MS, 0), OutsideTime::UNKNOWN);
         let clock = Reading::Clock { time: OutsideTime::exactly(NOW_MS), at: Duration::ZERO };
-        let combined = combine(&[block, clock, block], Duration::from_secs(2), NOW_MS + HOUR_MS);
+        let combined = combine(&[block, clock, block], Duration::from_secs(2), NOW_MS + HOUR_MS, 0);
         assert_eq!(combined, OutsideTime::exactly(NOW_MS + 2_000));
+    }
+
+    #[test]
+    fn one_of_two_clocks_loses_only_if_it_is_behind_the_clusters_time() {
+        let clock = |time_ms| Reading::Clock { time: OutsideTime::exactly(time_ms), at: Duration::ZERO };
+        let confirms = |other_ms, wall_ms| {
+            combine(&[clock(NOW_MS), clock(other_ms)], Duration::ZERO, wall_ms, NOW_MS - 360_000)
+                .confirms(wall_ms)
+        };
+        assert!(confirms(NOW_MS - HOUR_MS, NOW_MS));
+        assert!(!confirms(NOW_MS + HOUR_MS, NOW_MS + HOUR_MS));
+    }
+
+    #[test]
+    fn a_clock_must_fit_the_last_block_unless_blocks_are_mined_on_demand() {
+        for (network, time_ms, expected) in [
+            ("mainnet", NOW_MS + HOUR_MS, true),
+            ("mainnet", NOW_MS + 8 * HOUR_MS, false),
+            ("regtest", NOW_MS + 800 * HOUR_MS, true),
+            ("regtest", NOW_MS - 3 * HOUR_MS, false),
+        ] {
+            let chains = vec![mux_proto::lnrpc::Chain { network: network.into(), ..Default::default() }];
+            let best_header_timestamp = (NOW_MS / 1_000).cast_signed();
+            let info = GetInfoResponse { chains, best_header_timestamp, ..Default::default() };
+            assert_eq!(is_plausible(OutsideTime::exactly(time_ms), &info), expected, "{network} {time_ms}");
+        }
     }
 }

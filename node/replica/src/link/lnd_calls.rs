@@ -12,5 +12,5 @@ pub(super) mod firewall;
 pub(super) mod graph;
 pub(super) mod lookup;
 pub(super) mod rescue;
-mod tips;
+pub(super) mod tips;
 pub(super) mod watch;

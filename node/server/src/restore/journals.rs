@@ -144,10 +144,10 @@ impl NodeReader<'_> {
         for status in &journals {
             let (generations, is_later) =
                 (self.generations, self.books.is_of_later_generation(&status.cursor));
-            let backup_ms = self.period.0;
+            let backup_date_ms = self.period.0.saturating_sub(self.offset_ms);
             let matters = |gap: &&JournalGap| {
                 gap_matters(gap, generations.covered_until_ms(gap, is_later), can_bypass)
-                    || is_late_bootstrap(gap, backup_ms, can_bypass)
+                    || is_late_bootstrap(gap, backup_date_ms, can_bypass)
             };
             for gap in status.gaps.iter().filter(matters) {
                 let dates = [gap.from_ms, if gap.to_ms == 0 { u64::MAX } else { gap.to_ms }];

@@ -22,7 +22,7 @@ pub(super) struct RestoreClock<'a> {
     host: &'a dyn Clock,
     /// How far the host's clock is ahead of the front nodes' clocks, if that is more than a small error.
     error_ms: u64,
-    /// Whether the front nodes show the time of [`Self::date_ms`].
+    /// Whether the front nodes confirm the host's clock.
     is_confirmed: bool,
 }
 
@@ -66,29 +66,32 @@ impl<'a> RestoreClock<'a> {
     /// Corrects the dates of new records if the restored state is from the future. Returns the text for the operator.
     pub(super) fn finish(&self, state: &mut State) -> String {
         let (restored, now) = (format_ms(state.date_ms()), format_ms(self.date_ms()));
+        let is_from_future = state.date_ms() > self.date_ms().saturating_add(2 * SMALL_ERROR_MS);
+        let future = format!("the backup or the journals have records dated {restored}, but it is {now}.");
+        let mut warnings = Vec::new();
         if self.error_ms > 0 {
-            let host = format_ms(self.host.wall_ms());
-            return format!(
-                "\nWARNING: this host's clock shows {host}, but the front nodes' clocks show {now}. The restore used \
-                 their time. Correct the wrong clocks. If they are the front nodes', gaps may end later than shown.\n"
-            );
+            warnings.push(format!(
+                "this host's clock shows {}, but the front nodes' clocks show {now}. The restore used their time. Correct \
+                 the wrong clocks. If they are the front nodes', gaps may end later than shown.",
+                format_ms(self.host.wall_ms())
+            ));
+        } else if !self.is_confirmed {
+            warnings.push(format!(
+                "the front nodes did not confirm this host's clock, which shows {now}. If that is wrong, correct it, and \
+                 restore again before you start the replica."
+            ));
         }
-        if state.date_ms() <= self.date_ms().saturating_add(2 * SMALL_ERROR_MS) {
-            return String::new();
+        // An earlier date needs both sources, because a wrong one would add payments to a closed period.
+        if is_from_future && self.is_confirmed {
+            state.correct_restored_dates(self.date_ms());
+            warnings.push(format!(
+                "{future} Those records keep their dates, and new ones get the right date. This needs muxd {} or later on \
+                 every replica.",
+                version_of(CLOCK)
+            ));
+        } else if is_from_future {
+            warnings.push(format!("{future} Once the clocks are right, run `muxcli cluster confirm-time`."));
         }
-        let finding =
-            format!("\nWARNING: the backup or the journals have records dated {restored}, but it is {now}.");
-        if !self.is_confirmed {
-            return format!(
-                "{finding} If this host's clock is right, run `muxcli cluster confirm-time` once the replica has \
-                 connected to the front nodes.\n"
-            );
-        }
-        state.correct_restored_dates(self.date_ms());
-        format!(
-            "{finding} Those records keep their dates, and new ones get the right date. This needs muxd {} or later on \
-             every replica.\n",
-            version_of(CLOCK)
-        )
+        warnings.iter().flat_map(|warning| ["\nWARNING: ", warning, "\n"]).collect()
     }
 }

@@ -118,12 +118,14 @@ impl Calendar {
         RestoreGap { from_ms, to_ms, ..gap.clone() }
     }
 
-    /// Returns the period from the earliest date in a range of log time to the date of its end.
+    /// Returns the period in which a range of log time passed. It had ended by the date of any later correction.
     #[must_use]
     pub fn period(&self, span: &Range<LogTimeMs>) -> Range<u64> {
-        let restarts = self.corrections.iter().map(|one| one.from_ms);
-        let restarts = restarts.filter(|from_ms| (span.start..=span.end).contains(from_ms));
-        restarts.map(|from_ms| self.date(from_ms)).fold(self.date(span.start), u64::min)..self.date(span.end)
+        let [start, end] = [span.start, span.end].map(|time_ms| {
+            let later = self.corrections.iter().filter(|one| one.from_ms > time_ms);
+            later.map(|one| self.date(one.from_ms)).fold(self.date(time_ms), u64::min)
+        });
+        start..end
     }
 }
 
@@ -160,6 +162,7 @@ impl State {
         if self.clock.corrections.len() >= CORRECTIONS_MAX {
             return invalid(format!("the dates were corrected {CORRECTIONS_MAX} times already"));
         }
+        self.offers.disable_expired(self.date_ms());
         // The records of the current millisecond keep their date.
         let from_ms = self.core.time_ms.saturating_add(1);
         let offset_ms = (from_ms.saturating_sub(date_ms) / 1_000).saturating_mul(1_000);
@@ -184,7 +187,7 @@ mod tests {
         assert_eq!(dates, [0, 99, 519, 120, 200]);
         assert_eq!([99, 120, 510].map(|date_ms| corrected().log_time(date_ms)), [99, 520, 910]);
         assert_eq!([510, 530].map(|set_at_ms| corrected().date_as_of(600, set_at_ms)), [600, 200]);
-        assert_eq!(corrected().period(&(510..600)), 120..200);
+        assert_eq!([510..600, 90..510].map(|span| corrected().period(&span)), [120..200, 90..120]);
     }
 
     #[test]

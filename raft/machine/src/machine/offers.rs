@@ -201,6 +201,16 @@ impl OfferBook {
         Ok(Reply::Done)
     }
 
+    /// Disables the expired offers before the date goes back, so that none becomes active again.
+    pub(super) fn disable_expired(&mut self, date_ms: u64) {
+        for offer in
+            self.by_number.values_mut().filter(|offer| !offer.is_disabled && !offer.is_active(date_ms))
+        {
+            offer.make_mut().is_disabled = true;
+            self.revision = self.revision.saturating_add(1);
+        }
+    }
+
     pub(super) fn disable_all_of(&mut self, owner: ApplicationId) {
         for offer in self.by_number.values_mut() {
             if offer.record.owner == Some(owner) && !offer.is_disabled {

@@ -70,6 +70,11 @@ impl Caveats {
                 format_ms(state.calendar().date(lost.start))
             );
             self.notes.push(format!("payments {when} may have the time of their recovery"));
+            let error_at = |time_ms: u64| time_ms - state.calendar().date(time_ms);
+            if error_at(lost.end.min(latest_ms)) > error_at(lost.start) {
+                self.gaps
+                    .push(format!("payments {when} may be dated in the future, because the time was ahead"));
+            }
             if !state.nodes_used_for_sending().is_empty() {
                 let list = if scope == Scope::Cluster { &mut self.notes } else { &mut self.gaps };
                 list.push(format!(

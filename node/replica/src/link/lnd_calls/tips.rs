@@ -31,6 +31,14 @@ const OLD_TEST_BLOCK: Duration = Duration::from_secs(24 * 3_600);
 /// Networks on which blocks are mined on demand.
 const ON_DEMAND_NETWORKS: [&str; 2] = ["regtest", "simnet"];
 
+/// Returns the age that the last block of a network never reaches, if there is one.
+pub(crate) fn old_block_age(network: &str) -> Option<Duration> {
+    match network {
+        "mainnet" => Some(OLD_BLOCK),
+        network => (!ON_DEMAND_NETWORKS.contains(&network)).then_some(OLD_TEST_BLOCK),
+    }
+}
+
 /// Tracks a node's chain tip and whether it is current. Pure; the caller passes the time since the link started.
 #[derive(Debug, Default)]
 pub(super) struct TipTracker {
@@ -50,11 +58,7 @@ pub(super) struct TipTracker {
 impl TipTracker {
     /// Creates a tracker. `network` is LND's name for the network.
     pub(super) fn new(network: &str) -> Self {
-        let old_after = match network {
-            "mainnet" => Some(OLD_BLOCK),
-            network => (!ON_DEMAND_NETWORKS.contains(&network)).then_some(OLD_TEST_BLOCK),
-        };
-        Self { old_after, is_synced: true, ..Self::default() }
+        Self { old_after: old_block_age(network), is_synced: true, ..Self::default() }
     }
 
     /// Handles a block notification. The first notification of a subscription is the current tip.
