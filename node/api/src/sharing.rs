@@ -22,9 +22,9 @@ use tokio::time::{Instant, sleep};
 /// How long after its last call, invoice or payment another client still counts as using the cluster.
 const ACTIVE_FOR: Duration = Duration::from_secs(60);
 
-/// An application may use one in this many seconds of each worker thread. Only a call's own code is timed, and TLS,
-/// HTTP/2 and Raft take several times as long, so this leaves about half of a replica to the others.
-const TIME_SHARE: u32 = 8;
+/// Each of an application's two accounts earns one in this many seconds of each worker thread. Only a call's own code is
+/// timed, and TLS, HTTP/2 and Raft take several times as long.
+const TIME_SHARE: u32 = 16;
 
 /// The longest delay of work that must not be refused. A payment must start within three seconds of its call.
 const DELAY_MAX: Duration = Duration::from_millis(500);
@@ -42,8 +42,12 @@ const CALL_TIME: Duration = Duration::from_micros(100);
 const WAKE_TIME: Duration = Duration::from_micros(10);
 
 tokio::task_local! {
-    /// Whether the current call must not be refused, and so does not queue behind its application's other reads.
+    /// Whether the current call sends, tracks, settles or cancels, and so must not be refused.
     static IS_ESSENTIAL: bool;
+}
+
+fn is_essential() -> bool {
+    IS_ESSENTIAL.try_with(|is_essential| *is_essential).unwrap_or(false)
 }
 
 /// The shares of all applications that have called this replica.
@@ -67,7 +71,8 @@ pub(crate) struct ApplicationShare {
     id: ApplicationId,
     common: Arc<CommonUsage>,
     workers: u32,
-    account: Mutex<TimeAccount>,
+    /// The time of ordinary calls, and that of essential ones, so that neither kind delays the other.
+    accounts: [Mutex<TimeAccount>; 2],
     /// Lets the waiting calls proceed in order.
     queue: tokio::sync::Mutex<()>,
     open: OpenCalls,
@@ -80,7 +85,8 @@ pub(crate) struct ApplicationShare {
 /// An application's permission for one read of the archive.
 pub(crate) struct ReadTurn {
     share: Arc<ApplicationShare>,
-    _permit: Option<OwnedSemaphorePermit>,
+    /// Absent for an essential call, which does not queue behind other reads.
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl ReadTurn {
@@ -88,7 +94,7 @@ impl ReadTurn {
     pub(crate) fn run<T>(self, read: impl FnOnce() -> T) -> T {
         let started = Instant::now();
         let result = read();
-        self.share.charge(started.elapsed());
+        IS_ESSENTIAL.sync_scope(self.permit.is_none(), || self.share.charge(started.elapsed()));
         result
     }
 }
@@ -106,7 +112,7 @@ impl ReplicaShares {
                 id,
                 common: Arc::clone(&self.common),
                 workers: u32::try_from(workers).unwrap_or(u32::MAX).max(1),
-                account: Mutex::new(TimeAccount::new(Instant::now())),
+                accounts: [(); 2].map(|()| Mutex::new(TimeAccount::new(Instant::now()))),
                 queue: tokio::sync::Mutex::default(),
                 open: OpenCalls::default(),
                 running: Arc::new(Semaphore::new(RUNNING_MAX)),
@@ -120,9 +126,14 @@ impl ReplicaShares {
 }
 
 impl ApplicationShare {
-    /// Charges processing time to the application.
+    /// Returns the account of the current call.
+    fn account(&self) -> &Mutex<TimeAccount> {
+        &self.accounts[usize::from(is_essential())]
+    }
+
+    /// Charges processing time to the current call's account.
     pub(crate) fn charge(&self, spent: Duration) {
-        self.account.lock().charge(Instant::now(), self.price(spent));
+        self.account().lock().charge(Instant::now(), self.price(spent));
     }
 
     /// Returns the time in which the application earns `spent`.
@@ -133,11 +144,11 @@ impl ApplicationShare {
     /// Waits for the application's turn to read the archive.
     pub(crate) async fn turn_to_read(self: &Arc<Self>) -> ReadTurn {
         let mut permit = None;
-        if !IS_ESSENTIAL.try_with(|is_essential| *is_essential).unwrap_or(false) {
+        if !is_essential() {
             permit = Arc::clone(&self.reads).acquire_owned().await.ok();
             self.delay().await;
         }
-        ReadTurn { share: Arc::clone(self), _permit: permit }
+        ReadTurn { share: Arc::clone(self), permit }
     }
 
     /// Subscribes to applied entries. While the cluster is shared, an application with many subscriptions is notified
@@ -188,18 +199,22 @@ impl ApplicationShare {
 
     /// Returns how long the application must wait until it is within its share of the time again.
     fn overdraft(&self) -> Option<Duration> {
-        let overdraft = self.account.lock().overdraft(Instant::now());
+        let overdraft = self.account().lock().overdraft(Instant::now());
         (!overdraft.is_zero() && self.is_shared()).then_some(overdraft)
     }
 
     /// Waits behind the application's earlier calls until it is within its share of the time.
     pub(crate) async fn wait_in_queue(&self) {
         let _first = self.queue.lock().await;
-        // Sleep only once, because the calls that must not wait can prolong the overdraft without end.
+        // Sleep only once, because running calls and streams can prolong the overdraft without end.
         if let Some(overdraft) = self.overdraft() {
             sleep(overdraft).await;
         }
         self.charge(CALL_TIME);
+        // The calls of a burst start one by one, so that Raft runs between them and their time is charged.
+        if self.is_shared() {
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Waits like a queued call, but at most [`DELAY_MAX`].

@@ -4,7 +4,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How far an application may spend ahead without waiting.
-const CREDIT: Duration = Duration::from_secs(2);
+const CREDIT: Duration = Duration::from_secs(1);
 
 /// The longest overdraft. One expensive call must not block the application's next ones for long.
 const OVERDRAFT_MAX: Duration = Duration::from_secs(1);

@@ -77,8 +77,8 @@ impl OpenCall {
     async fn wait_for_turn(&mut self, is_large_list: bool, patience: Duration) -> Result<(), Status> {
         let share = &self.share;
         if self.kind.is_essential() {
-            share.delay().await;
-            share.charge(CALL_TIME);
+            IS_ESSENTIAL.sync_scope(true, || share.charge(CALL_TIME));
+            IS_ESSENTIAL.scope(true, share.delay()).await;
             if is_large_list {
                 self.permit = Arc::clone(&share.lists).acquire_owned().await.ok();
             }
@@ -105,14 +105,14 @@ impl OpenCall {
 
     /// Runs `work`, and charges the time for which it occupies a thread.
     async fn timed<T>(&self, work: impl Future<Output = T>) -> T {
-        let mut work = pin!(IS_ESSENTIAL.scope(self.kind.is_essential(), work));
+        let mut work = pin!(work);
         let polled = std::future::poll_fn(|context| {
             let started = Instant::now();
             let polled = work.as_mut().poll(context);
             self.share.charge(started.elapsed());
             polled
         });
-        polled.await
+        IS_ESSENTIAL.scope(self.kind.is_essential(), polled).await
     }
 
     /// Keeps the call open until the body ends. Messages are encoded as the body is read, so that is timed too.
@@ -191,7 +191,7 @@ mod tests {
         let started = Instant::now();
         share.note_call();
         OpenCall::begin(Arc::clone(share), kind)?.wait_for_turn(false, QUEUED_MAX).await?;
-        share.charge(Duration::from_millis(100));
+        IS_ESSENTIAL.sync_scope(kind.is_essential(), || share.charge(Duration::from_millis(100)));
         Ok(started.elapsed())
     }
 
@@ -205,7 +205,13 @@ mod tests {
         assert!(wait_of(&busy, CallKind::Ordinary).await.unwrap() > DELAY_MAX);
         let flood = futures::future::join_all((0..100).map(|_| wait_of(&busy, CallKind::Ordinary)));
         let (flood, settle) = tokio::join!(flood, wait_of(&busy, CallKind::Essential));
-        assert!(settle.unwrap() <= DELAY_MAX);
+        assert_eq!(settle.unwrap(), Duration::ZERO);
+        assert_eq!(
+            wait_of(&busy, CallKind::Essential).await.unwrap(),
+            Duration::ZERO,
+            "the account has recovered"
+        );
+        assert_eq!(wait_of(&busy, CallKind::Essential).await.unwrap(), DELAY_MAX);
         assert_eq!(flood.last().unwrap().as_ref().unwrap_err().code(), tonic::Code::ResourceExhausted);
         sleep(ACTIVE_FOR).await;
         for _ in 0..100 {

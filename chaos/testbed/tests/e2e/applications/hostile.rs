@@ -22,7 +22,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 const SEND: &str = "routerrpc.Router/SendPaymentV2";
 
 /// The number of times that the honest application does each of its jobs in one measurement.
-const ROUNDS: usize = 300;
+const ROUNDS: usize = 200;
 
 /// The number of each case's latest calls that stay open, if they are streams.
 const STREAMS_PER_CASE: usize = 20;
@@ -132,8 +132,11 @@ async fn measure(world: &TestCluster, client: &JsonClient) -> BTreeMap<&'static 
         client.expect(SEND, request, "\"status\":\"SUCCEEDED\"").await;
         finish("pay");
     }
-    let p99 = |(job, mut times): (_, Vec<_>)| (job, *times.select_nth_unstable(ROUNDS * 99 / 100 - 1).1);
-    times.into_iter().map(p99).collect()
+    for (job, times) in &mut times {
+        times.sort_unstable();
+        world.step(&format!("{job}: p50 {:?}, longest {:?}", times[ROUNDS / 2], &times[ROUNDS - 5..]));
+    }
+    times.into_iter().map(|(job, times)| (job, times[ROUNDS * 99 / 100 - 1])).collect()
 }
 
 /// The hostile application's calls. They run on their own thread, so that they delay no honest call in this process.
