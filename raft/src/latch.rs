@@ -41,8 +41,14 @@ impl FatalErrorLatch {
 
     /// Stops the replica if one of its files was deleted or replaced. Blocks.
     pub(crate) fn check_files(&self) {
+        if let Some(name) = self.files.get().and_then(DataFiles::first_lost) {
+            self.lose(&name);
+        }
+    }
+
+    /// Stops the replica because this file in its data directory is lost. Does nothing unless the files are watched.
+    pub(crate) fn lose(&self, name: &str) {
         let Some(files) = self.files.get() else { return };
-        let Some(name) = files.first_lost() else { return };
         self.reason.send_if_modified(|current| {
             let first = current.is_none();
             if first {

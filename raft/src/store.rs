@@ -10,6 +10,7 @@ mod inspect;
 mod sled;
 
 pub use self::sled::SledEngine;
+pub(crate) use engine::OVERWRITE_CHECK;
 pub use engine::{Change, Engine, EngineError, Mark, OpenEngine, Record, StoreContents, StoreOwner};
 #[cfg(any(test, feature = "faults"))]
 pub use inspect::{InspectedEntry, InspectedMark, InspectedVote, written};

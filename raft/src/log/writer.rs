@@ -6,7 +6,7 @@ use crate::fault;
 use crate::latch::FatalErrorLatch;
 use crate::mutant::{Mutant, planted};
 use crate::raft_types::{LogId, TypeConfig};
-use crate::store::{Change, Engine, EngineError, Mark, Record};
+use crate::store::{Change, Engine, EngineError, Mark, OVERWRITE_CHECK, Record};
 use crate::types::LogIndex;
 use futures::FutureExt as _;
 use openraft::storage::IOFlushed;
@@ -171,7 +171,12 @@ impl LogWriter {
                 }
                 "the Raft log is closed".to_owned()
             }
-            Ok(Err(error)) => self.fail(&error.to_string()),
+            Ok(Err(error)) => {
+                if matches!(error, EngineError::Io { doing: OVERWRITE_CHECK, .. }) {
+                    self.latch.lose("log");
+                }
+                self.fail(&error.to_string())
+            }
             Err(_) => self.fail("the storage engine panicked"),
         };
         for waiting in std::mem::take(&mut self.batch.waiting) {

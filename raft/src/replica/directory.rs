@@ -1,4 +1,5 @@
 use super::config::StartError;
+use super::disk_space::ballast;
 use super::quarantine::set_aside;
 use crate::damage::CHECK_DISK;
 use crate::types::ReplicaId;
@@ -65,6 +66,7 @@ impl DataDirectory {
             Err(TryLockError::WouldBlock) => return Err(StartError::Locked(path.to_path_buf())),
             Err(TryLockError::Error(error)) => return Err(failed("locking", error)),
         }
+        ballast::release_if_full(path);
         let aside = set_aside(path).map_err(|error| failed("quarantining the contents of", error))?;
         if let Some(aside) = aside {
             let aside = aside.display();

@@ -36,6 +36,13 @@ const BALLAST_AFTER: Duration = Duration::from_secs(30);
 /// The minimum interval between the snapshots that release pruned records.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How long the leader relies on a voter's last report, so that one late response does not let a small disk decide.
+const REPORT_KEPT: Duration = Duration::from_secs(10);
+/// How long a new leader waits for the first report of every voter.
+const FIRST_REPORT_MAX: Duration = Duration::from_secs(2);
+/// The headroom of a volume that cannot be measured. It keeps no reserve, and an alarm says so.
+const UNMEASURED: Headroom = Headroom { bytes: u64::MAX, reserve_bytes: 0 };
+
 /// What the tasks of this module share with the rest of the replica.
 #[derive(Debug, Default)]
 pub(crate) struct DiskMonitor {
@@ -56,6 +63,7 @@ fn interval(headroom: Option<Headroom>) -> Duration {
 }
 
 /// Measures this replica's volume for as long as it runs.
+#[allow(clippy::cast_precision_loss, reason = "gauges are floats")]
 pub(super) async fn watch_volume(core: Arc<ReplicaCore>, snapshots: SnapshotDirectory) {
     let (local, started) = (&core.local, Instant::now());
     let (mut forecast, mut has_failed) = (Forecast::default(), false);
@@ -76,13 +84,14 @@ pub(super) async fn watch_volume(core: Arc<ReplicaCore>, snapshots: SnapshotDire
         };
         let measured = local.peers.blocking().run(BlockingWork::Snapshot, work).await;
         let measured = measured.map_err(io::Error::other).flatten();
-        let headroom = measured.as_ref().ok().map(VolumeUse::headroom);
-        *core.disk.headroom.lock() = headroom;
+        let headroom = measured.as_ref().map_or(UNMEASURED, VolumeUse::headroom);
+        *core.disk.headroom.lock() = Some(headroom);
+        metrics::gauge!("mux_disk_reserve_bytes").set(headroom.reserve_bytes as f64);
         match &measured {
             Ok(used) => {
                 export(used, forecast.seconds_until_full(started.elapsed(), used.usable_bytes()));
                 if fits {
-                    limit_log(local, used.volume.log_bytes_max()).await;
+                    limit_log(local, used).await;
                 }
             }
             Err(error) if !has_failed && local.latch.reason().is_none() => {
@@ -97,20 +106,21 @@ pub(super) async fn watch_volume(core: Arc<ReplicaCore>, snapshots: SnapshotDire
             log_stage(current);
         }
         // The archive deletes pruned records only after a snapshot, and an idle cluster takes one in about an hour.
-        let is_short = headroom.is_some_and(|headroom| headroom.stage_after(current) != DiskStage::Normal);
-        if is_short && first_kept > released && Instant::now() >= release_at {
+        let is_short = headroom.stage_after(current) != DiskStage::Normal;
+        let has_space = measured.as_ref().is_ok_and(VolumeUse::has_space_for_snapshot);
+        if is_short && has_space && first_kept > released && Instant::now() >= release_at {
             (released, release_at) = (first_kept, Instant::now() + RELEASE_INTERVAL);
             // A trigger fails only after Raft has stopped, which another task reports.
             let _ = local.raft.trigger().snapshot().await;
         }
-        local.beat.next(interval(headroom)).await;
+        local.beat.next(interval(Some(headroom))).await;
     }
 }
 
-/// Measures the volume, after deleting the ballast file if it is full. Blocks.
+/// Measures the volume, after halving the ballast file if it is full. Blocks.
 fn measure(local: &LocalReplica, snapshots: &SnapshotDirectory) -> io::Result<VolumeUse> {
     let dir = &local.data_dir;
-    ballast::release_if_full(dir);
+    ballast::release_half_if_full(dir, Volume::of(dir)?);
     Ok(VolumeUse {
         archive: local.cell.archive().space(),
         volume: Volume::of(dir)?,
@@ -121,13 +131,16 @@ fn measure(local: &LocalReplica, snapshots: &SnapshotDirectory) -> io::Result<Vo
 }
 
 /// Snapshots and purges the Raft log earlier than configured, if it has outgrown its part of the volume.
-async fn limit_log(local: &LocalReplica, bytes_max: u64) {
+async fn limit_log(local: &LocalReplica, used: &VolumeUse) {
+    let bytes_max = used.volume.log_bytes_max();
     let Some(upto) = local.log.last_beyond(bytes_max).and_then(|_| local.log.last_beyond(bytes_max / 2))
     else {
         return;
     };
     // A trigger fails only after Raft has stopped, which another task reports.
-    if local.with_metrics(|metrics| metrics.snapshot.is_none_or(|last| last.index < upto)) {
+    if used.has_space_for_snapshot()
+        && local.with_metrics(|metrics| metrics.snapshot.is_none_or(|last| last.index < upto))
+    {
         let _ = local.raft.trigger().snapshot().await;
     }
     let _ = local.raft.trigger().purge_log(upto).await;
@@ -135,9 +148,7 @@ async fn limit_log(local: &LocalReplica, bytes_max: u64) {
 
 #[allow(clippy::cast_precision_loss, reason = "gauges are floats")]
 fn export(used: &VolumeUse, full_in_seconds: f64) {
-    let headroom = used.headroom();
-    metrics::gauge!("mux_disk_headroom_bytes").set(headroom.bytes as f64);
-    metrics::gauge!("mux_disk_reserve_bytes").set(headroom.reserve_bytes as f64);
+    metrics::gauge!("mux_disk_headroom_bytes").set(used.headroom().bytes as f64);
     metrics::gauge!("mux_disk_full_in_seconds").set(full_in_seconds);
 }
 
@@ -159,18 +170,24 @@ fn log_stage(stage: DiskStage) {
 /// On the leader, records the headroom of a quorum whenever it has changed enough.
 pub(super) async fn record_headroom(core: Arc<ReplicaCore>) {
     let (local, mut of_quorum) = (&core.local, None);
+    let (mut reports, mut leads_since) = (BTreeMap::<_, (Instant, Headroom)>::new(), Instant::now());
     loop {
         let own = core.disk.headroom();
         local.beat.next(interval(own).min(interval(of_quorum))).await;
         if local.leader() != Some(local.id) || local.feature_level() < level::DISK_SPACE {
-            of_quorum = None;
+            (of_quorum, leads_since) = (None, Instant::now());
             continue;
         }
         let others: BTreeMap<_, _> = local.other_voters().into_iter().collect();
         let statuses = peer_status::ask(local, others.iter()).await;
         let reported = statuses.iter().map(|(id, status)| (*id, reported_by(status)));
         let all = reported.chain([(local.id, core.disk.headroom())]);
-        let all = all.filter_map(|(id, headroom)| Some((id, headroom?))).collect();
+        reports.extend(all.filter_map(|(id, headroom)| Some((id, (Instant::now(), headroom?)))));
+        reports.retain(|_, (at, _)| at.elapsed() < REPORT_KEPT);
+        if leads_since.elapsed() < FIRST_REPORT_MAX && !others.keys().all(|id| reports.contains_key(id)) {
+            continue;
+        }
+        let all = reports.iter().map(|(id, (_, headroom))| (*id, *headroom)).collect();
         let voters =
             local.with_metrics(|metrics| metrics.membership_config.membership().get_joint_config().clone());
         of_quorum = volume::of_quorum(&voters, &all);

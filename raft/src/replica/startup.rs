@@ -1,7 +1,6 @@
 use super::config::{ReplicaConfig, ReplicaDependencies, StartError};
 use super::core::{LocalReplica, ReplicaCore, raft_config};
 use super::directory::DataDirectory;
-use super::disk_space::ballast;
 use super::gateway::LeaderGatewayService;
 use super::leadership::LogTimeKeeper;
 use super::peer_status::KnownPeers;
@@ -245,7 +244,6 @@ async fn open(
             None
         };
         let directory = DataDirectory::open(&config.data_dir)?;
-        ballast::release_if_full(&config.data_dir);
         let id = directory.given_id()?.filter(|_| config.comes_back).unwrap_or(config.id);
         let _opening = OpenPanicContext::begin(&config.data_dir);
         let wrong = |reason: String| StartError::WrongStore { path: config.data_dir.clone(), reason };

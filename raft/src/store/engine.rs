@@ -89,6 +89,9 @@ pub struct StoreContents {
     pub marks: Vec<(Mark, Vec<u8>)>,
 }
 
+/// The operation of the [`EngineError::Io`] for a file that another program has overwritten.
+pub(crate) const OVERWRITE_CHECK: &str = "checking that the Raft log was not overwritten";
+
 /// A fatal error of the storage engine.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {

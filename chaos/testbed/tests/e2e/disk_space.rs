@@ -8,7 +8,7 @@ use mux_proto::{
 use mux_raft::types::{PaymentHash, Preimage};
 use mux_testbed::{
     cluster::{CallError, ReplicaClient, SmallVolumes, metric, until},
-    ledger::{PaymentOutcome, PaymentRecord},
+    ledger::PaymentRecord,
     lndsim::payee::ForeignInvoice,
     payer::PaymentPlan,
 };
@@ -86,9 +86,14 @@ async fn hold(
     paying
 }
 
+/// Checks the invoice, because the simulated payer may have stopped waiting.
 async fn settle(client: &ReplicaClient, preimage: &Preimage, paying: JoinHandle<PaymentRecord>) {
     client.settle_with(preimage).await.unwrap();
-    assert_eq!(paying.await.unwrap().ends, [PaymentOutcome::Settled]);
+    paying.await.unwrap();
+    let is_settled = || async {
+        (client.invoice(preimage.payment_hash()).await.ok()??.state() == InvoiceState::Settled).then_some(())
+    };
+    wait_until("the hold invoice is settled", is_settled).await;
 }
 
 async fn send(mut client: ReplicaClient) -> PaymentStatus {
@@ -234,6 +239,16 @@ async fn a_cluster_refuses_new_work_in_stages_survives_full_disks_and_resumes() 
     assert_eq!(shop.invoice(hash_of(&first)).await.unwrap().unwrap().state(), InvoiceState::Open);
     assert!(doctor(&world).await.contains("refuses all new invoices, offers and payments"));
 
+    world.step("running replicas keep half of their ballast files from a program that takes all free space");
+    let ballast: Vec<_> =
+        world.cluster.replicas.iter().map(|replica| replica.dir.join("data/ballast")).collect();
+    let sizes = || ballast.iter().map(|file| file.metadata().unwrap().len());
+    fill_all(MB);
+    wait_until("the ballast files are halved", || async {
+        sizes().all(|bytes| bytes < 3 * MB).then_some(())
+    })
+    .await;
+
     world.step("replicas start on full disks, and finish what they have accepted");
     for replica in &mut world.cluster.replicas {
         replica.process.kill().await.unwrap();
@@ -249,12 +264,12 @@ async fn a_cluster_refuses_new_work_in_stages_survives_full_disks_and_resumes() 
     world.step("the Raft log keeps within what is left");
     let operator = &world.cluster.replicas[0].client;
     let write = async || {
-        for _ in 0..1_500 {
+        for _ in 0..400 {
             // A busy machine can cause an election.
-            drop(operator.set_mpp_timeout(60_000).await);
+            drop(operator.cancel(hash_of(&open), "").await);
         }
     };
-    futures::future::join_all((0..8).map(|_| write())).await;
+    futures::future::join_all((0..32).map(|_| write())).await;
     assert!(operator.status().await.unwrap().applied_index > 10_000);
     world.step(&format!("{} KB are free", volumes.free_bytes(1).unwrap() >> 10));
     assert!(world.cluster.replicas.iter_mut().all(|replica| replica.is_up()));
@@ -263,6 +278,5 @@ async fn a_cluster_refuses_new_work_in_stages_survives_full_disks_and_resumes() 
     (1..=3).for_each(|replica| volumes.resize(replica, 256).unwrap());
     wait_stage(&world, 0).await;
     world.settle_new("resumed", AMOUNT_MSAT, 2).await;
-    let ballast = world.cluster.replicas[0].dir.join("data/ballast");
-    wait_until("the ballast file is back", || async { ballast.exists().then_some(()) }).await;
+    wait_until("the ballast file is back", || async { ballast[0].exists().then_some(()) }).await;
 }

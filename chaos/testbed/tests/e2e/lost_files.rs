@@ -13,6 +13,10 @@ async fn wait_lost(world: &mut TestCluster, at: usize) {
     assert_eq!(metric(metrics, "mux_raft_is_leader").await, Some(0.0));
     assert!(fetch(metrics, "/livez").await.unwrap().starts_with(b"HTTP/1.1 200"));
     assert!(fetch(metrics, "/readyz").await.unwrap().starts_with(b"HTTP/1.1 503") && replica.is_up());
+    wait_until("the replica gets no calls that need no quorum", || async {
+        fetch(metrics, "/readyz/without-quorum").await.ok().filter(|page| page.starts_with(b"HTTP/1.1 503"))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -63,4 +67,18 @@ async fn replicas_that_lose_their_files_acknowledge_nothing_and_can_still_be_bac
     world.cluster.lose_replicas().await.unwrap();
     world.cluster.restore(&backup, &[]).await.unwrap();
     world.wait_state(paid, InvoiceState::Settled).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_notices_that_its_raft_log_was_overwritten_in_place() {
+    let mut world = TestCluster::start(|options| (options.replicas, options.lnds) = (1, 1)).await;
+    let log = world.cluster.replicas[0].dir.join("data/log");
+    let copies = ["db", "synced"].map(|name| (log.join(name), fs::read(log.join(name)).unwrap()));
+    world.invoice(50_000).await;
+    // Pause the replica, so that it does not write between the two files.
+    world.cluster.replicas[0].process.pause().unwrap();
+    copies.iter().for_each(|(file, bytes)| fs::write(file, bytes).unwrap());
+    world.cluster.replicas[0].process.resume().unwrap();
+    wait_lost(&mut world, 0).await;
+    world.cli(0, &["backup", "save", world.cluster.dir().join("backup").to_str().unwrap()]).await;
 }

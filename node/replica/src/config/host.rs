@@ -175,7 +175,13 @@ fn writable(dir: &Path) -> Result<(), String> {
     let written = File::options().write(true).create_new(true).open(&probe);
     // Removing the probe file is best effort.
     let _ = std::fs::remove_file(&probe);
-    written.map(drop).map_err(|error| format!("cannot write to {}: {error}", existing.display()))
+    match written {
+        // A full disk is no error of the configuration, and the replica may be able to start on it.
+        Err(error) if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+            Err(format!("cannot write to {}: {error}", existing.display()))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns the file system type if `dir` is on an in-memory file system.

@@ -387,6 +387,7 @@ async fn update_gauges_and_health(
         zone_gauge.record(&raft, cell.read(|state| zones.of_members(&raft, state)));
         let in_doubt = cell.read(|state| state.restored().map_or(0, |restored| restored.in_doubt.len()));
         readiness.set_in_doubt(u64::try_from(in_doubt).unwrap_or(u64::MAX));
+        readiness.set_lost_files(consensus.lost_files().is_some());
         let ready = readiness.is_ready_for(CallClass::Any);
         metrics::gauge!("mux_ready").set(f64::from(u8::from(ready)));
         api.set_ready(|work| readiness.is_ready_for(work)).await;

@@ -32,6 +32,7 @@ pub struct Readiness {
     raft: std::sync::OnceLock<watch::Receiver<RaftStatus>>,
     serving: AtomicBool,
     draining: AtomicBool,
+    has_lost_files: AtomicBool,
     in_doubt: AtomicU64,
 }
 
@@ -50,6 +51,11 @@ impl Readiness {
     /// Sets the number of HTLCs whose state LND has not yet confirmed after a restore.
     pub fn set_in_doubt(&self, htlcs: u64) {
         self.in_doubt.store(htlcs, Ordering::Relaxed);
+    }
+
+    /// Records whether the replica has lost its files. Its state then never catches up, so it must get no calls at all.
+    pub(crate) fn set_lost_files(&self, has_lost: bool) {
+        self.has_lost_files.store(has_lost, Ordering::Relaxed);
     }
 
     /// Records that the replica is shutting down.
@@ -101,7 +107,8 @@ impl Readiness {
         let removed = raft.removed.clone();
         checks.push(check("member", removed.is_none(), removed.unwrap_or_else(|| "not removed".into())));
         if let Some(waits) = raft.waits.clone() {
-            checks.push(check("admitted", false, waits));
+            let name = if self.has_lost_files.load(Ordering::Relaxed) { "files" } else { "admitted" };
+            checks.push(check(name, false, waits));
         }
         let leader = match (raft.leader, raft.quorum) {
             (None, _) => "no leader is known".into(),

@@ -37,7 +37,7 @@ impl Volume {
     }
 
     pub(super) fn ballast_bytes(self) -> u64 {
-        (self.size_bytes / 16).min(BALLAST_BYTES_MAX)
+        (self.size_bytes / 12).min(BALLAST_BYTES_MAX)
     }
 
     /// Returns the limit for the entries in the Raft log. sled needs about four times as much, and never shrinks.
@@ -74,12 +74,18 @@ impl VolumeUse {
         self.volume.free_bytes.saturating_add(self.archive.reusable_bytes).saturating_add(self.ballast_bytes)
     }
 
-    /// Returns whether the ballast file is missing, and can be created without making the cluster refuse anything.
+    /// Returns whether an additional snapshot is safe. One that does not fit stops the replica.
+    pub(super) fn has_space_for_snapshot(&self) -> bool {
+        self.volume.free_bytes
+            > self.snapshot_bytes.saturating_add(self.snapshot_bytes / 4).saturating_add(LOG_BYTES_MIN)
+    }
+
+    /// Returns whether the ballast file is missing or halved, and can be created without making the cluster refuse anything.
     pub(super) fn has_space_for_ballast(&self) -> bool {
         let wanted = self.volume.ballast_bytes();
-        let free_bytes = self.volume.free_bytes.saturating_sub(wanted);
+        let free_bytes = self.volume.free_bytes.saturating_add(self.ballast_bytes).saturating_sub(wanted);
         let after = Self { volume: Volume { free_bytes, ..self.volume }, ..*self }.headroom();
-        self.ballast_bytes == 0
+        self.ballast_bytes < wanted - wanted / 4
             && free_bytes >= wanted.saturating_mul(2)
             && after.stage_after(DiskStage::NoRecords) < DiskStage::NoRecords
     }
@@ -91,7 +97,7 @@ pub(super) fn of_quorum(
     reported: &BTreeMap<ReplicaId, Headroom>,
 ) -> Option<Headroom> {
     // Volumes can differ in size, so compare each with its own reserve.
-    let rank = |one: &Headroom| (u128::from(one.bytes) << 20).checked_div(one.reserve_bytes.into());
+    let rank = |one: &Headroom| (u128::from(one.bytes) << 20) / u128::from(one.reserve_bytes.max(1));
     let of_set = |voters: &BTreeSet<ReplicaId>| {
         let mut all: Vec<_> = voters.iter().filter_map(|id| reported.get(id).copied()).collect();
         all.sort_by_key(rank);
@@ -144,6 +150,14 @@ mod tests {
     fn the_ballast_file_never_causes_a_refusal() {
         assert!(volume(64, 20).has_space_for_ballast());
         assert!(!volume(64, 17).has_space_for_ballast());
+        let with = |ballast_bytes| VolumeUse { ballast_bytes, ..volume(96, 80) }.has_space_for_ballast();
+        assert_eq!([with(4 * MB), with(8 * MB)], [true, false]);
+    }
+
+    #[test]
+    fn a_snapshot_is_forced_only_if_it_fits() {
+        let fits = |snapshot_bytes| VolumeUse { snapshot_bytes, ..volume(64, 3) }.has_space_for_snapshot();
+        assert_eq!([fits(MB), fits(3 * MB)], [true, false]);
     }
 
     #[test]

@@ -8,7 +8,7 @@
 //! writes back within about 30 seconds), but never a higher one than the database has. Two slots in separate disk
 //! blocks are written alternately, so that one stays readable if the other is damaged.
 
-use super::super::engine::EngineError;
+use super::super::engine::{EngineError, OVERWRITE_CHECK};
 use super::{failed, sync_directories};
 use crate::codec;
 use std::fs::File;
@@ -42,7 +42,7 @@ impl SyncedBatchFile {
         let file = options.open(dir.join(UNFINISHED)).map_err(failed("creating the log's watermark"))?;
         let mut watermark = Self { file, number: 0, next_slot: 0 };
         for _ in 0..SLOTS {
-            watermark.raise(0)?;
+            watermark.write(0)?;
         }
         watermark.file.sync_all().map_err(failed("syncing the log's watermark"))?;
         let named = std::fs::rename(dir.join(UNFINISHED), dir.join(FILE_NAME));
@@ -68,8 +68,18 @@ impl SyncedBatchFile {
         Ok(Some(Self { file, number, next_slot: after(slot) }))
     }
 
-    /// Records that all batches up to `number` are durable.
+    /// Records that all batches up to `number` are durable. Fails if the file holds another number than the last one
+    /// written, because the log's files were then overwritten with a copy.
     pub(super) fn raise(&mut self, number: u64) -> Result<(), EngineError> {
+        match read(&self.file, after(self.next_slot)) {
+            Some(found) if found != self.number => {
+                Err(failed(OVERWRITE_CHECK)(format!("its last batch is {found} instead of {}", self.number)))
+            }
+            _ => self.write(number),
+        }
+    }
+
+    fn write(&mut self, number: u64) -> Result<(), EngineError> {
         let mut bytes = number.to_le_bytes().to_vec();
         codec::seal(&mut bytes);
         let at = self.next_slot.saturating_mul(SLOT_BYTES);

@@ -18,6 +18,11 @@ pub(super) fn of_replica(id: ReplicaId, now: &MetricValues) -> Option<Alarm> {
                       replace it with an empty disk. Otherwise run `muxcli backup save`, and restore that backup.";
         return Some(alarm("MuxDataLost", true, summary, remedy));
     }
+    if now.get("mux_disk_reserve_bytes", "") == Some(0.0) {
+        let summary = format!("Replica {id} cannot measure its free disk space, so it keeps no reserve.");
+        let remedy = "Its log output gives the reason. Use a file system that reports its size.";
+        return Some(alarm("MuxGuaranteeOff", false, summary, remedy));
+    }
     let (free, size) = disk(now)?;
     let bytes = |metric| now.get(metric, "").unwrap_or(0.0) as u64;
     let headroom =
