@@ -12,6 +12,9 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write as _};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 static QUEUE: OnceLock<Arc<LineQueue>> = OnceLock::new();
 
@@ -81,13 +84,20 @@ pub fn never_block() -> io::Result<FlushOnDrop> {
 /// Waits until the queued lines are written, for at most a second. Call it before an exit or an `exec`.
 pub fn flush() {
     if let Some(queue) = QUEUE.get() {
-        queue.flush();
+        queue.flush(FLUSH_TIMEOUT);
     }
 }
 
 /// Exits the process after a [`flush`].
 pub fn exit(code: i32) -> ! {
-    flush();
+    exit_within(FLUSH_TIMEOUT, code)
+}
+
+/// Like [`exit`], with another limit for the wait.
+pub fn exit_within(limit: Duration, code: i32) -> ! {
+    if let Some(queue) = QUEUE.get() {
+        queue.flush(limit);
+    }
     std::process::exit(code)
 }
 
@@ -111,7 +121,13 @@ pub(crate) fn priority_of(line: &tracing::Metadata<'_>) -> Priority {
 }
 
 fn report(dropped: DroppedLines) {
-    if dropped.log > 0 {
+    if dropped.log > 0 && !tracing::enabled!(tracing::Level::ERROR) {
+        // The plugin has no subscriber, and a daemon's filter may exclude this module.
+        note(format_args!(
+            "{} log lines were dropped, because standard error did not accept them",
+            dropped.log
+        ));
+    } else if dropped.log > 0 {
         tracing::error!(
             lines = dropped.log,
             "log lines were dropped, because standard error did not accept them: check the log collector"

@@ -33,7 +33,8 @@ pub fn arm_hard_limit(limit: Duration, exit_code: i32) {
     std::thread::spawn(move || {
         std::thread::sleep(limit);
         tracing::error!(limit_ms = limit.as_millis(), "graceful shutdown took too long: exiting immediately");
-        muxd_common::output::exit(exit_code);
+        // The service manager's SIGKILL follows shortly.
+        muxd_common::output::exit_within(Duration::from_millis(100), exit_code);
     });
 }
 

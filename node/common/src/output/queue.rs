@@ -6,9 +6,6 @@ use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The longest wait in [`LineQueue::flush`].
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The interval between reports of dropped lines while the reader is too slow to empty the queue.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -102,9 +99,9 @@ impl LineQueue {
 
     /// Waits until all lines are written. The time for which a write has already stalled counts towards the timeout,
     /// so that a stalled reader does not delay the takeover from a process that exits.
-    pub(super) fn flush(&self) {
+    pub(super) fn flush(&self, timeout: Duration) {
         let mut state = self.state.lock();
-        let deadline = state.writing_since.unwrap_or_else(Instant::now) + FLUSH_TIMEOUT;
+        let deadline = state.writing_since.unwrap_or_else(Instant::now) + timeout;
         let is_busy = |state: &mut State| state.writing_since.is_some() || !state.lines.is_empty();
         self.is_idle.wait_while_until(&mut state, is_busy, deadline);
     }

@@ -32,6 +32,20 @@ impl HangDetector {
         self.checked_at = now;
         now.duration_since(self.silent_since) >= HANG_TIMEOUT
     }
+
+    /// Like [`Self::check`], but starts again if the process with this entry in `/proc` waits for a disk. Even the
+    /// slot task does so for a page of the program or of swap.
+    pub(super) fn check_process(&mut self, process: &str, now: Instant, has_answered: bool) -> bool {
+        self.check(now, has_answered) && self.check(now, waits_for_disk(process))
+    }
+}
+
+/// Returns whether a thread is in uninterruptible sleep. Its state follows its name, which is in parentheses.
+fn waits_for_disk(process: &str) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    threads
+        .filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok())
+        .any(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('D')))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub(super) async fn until_exit(active: &UnixStream) {
     match ActiveProcess::open(active) {
         Ok(Some(process)) => {
-            if !hangs(active).await {
+            if !hangs(active, &process.pid.as_raw_nonzero().to_string()).await {
                 return;
             }
             process.kill();
@@ -33,7 +33,7 @@ pub(super) async fn until_exit(active: &UnixStream) {
 ///
 /// The first answer shows that its version answers probes. It also shows that the process was still running after its
 /// pidfd was opened, so that the pidfd does not refer to a later process with the same id.
-async fn hangs(active: &UnixStream) -> bool {
+async fn hangs(active: &UnixStream, pid: &str) -> bool {
     send_probe(active).await;
     let first = match timeout(HANG_TIMEOUT, next_byte(active)).await {
         Ok(first) => first,
@@ -59,7 +59,7 @@ async fn hangs(active: &UnixStream) -> bool {
             () = answers => return false,
             () = sleep(CHECK_INTERVAL) => {}
         }
-        if detector.check(Instant::now().into_std(), has_answered) {
+        if detector.check_process(pid, Instant::now().into_std(), has_answered) {
             return true;
         }
         if std::mem::take(&mut has_answered) {
@@ -140,7 +140,7 @@ mod tests {
         standby.set_nonblocking(true).unwrap();
         let standby = UnixStream::from_std(standby).unwrap();
         standby.writable().await.unwrap();
-        let result = timeout(Duration::from_secs(60), hangs(&standby)).await.ok();
+        let result = timeout(Duration::from_secs(60), hangs(&standby, "0")).await.ok();
         drop(standby);
         let mut probes = Vec::new();
         active.read_to_end(&mut probes).unwrap();

@@ -44,7 +44,7 @@ impl Watchdog {
             let (mut probe, mut detector) = (send_probe(), HangDetector::new(Instant::now()));
             while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let has_answered = probe.is_finished();
-                if detector.check(Instant::now(), has_answered) {
+                if detector.check_process("self", Instant::now(), has_answered) {
                     return on_hang();
                 }
                 if has_answered {

@@ -29,7 +29,7 @@ fn a_stalled_reader_costs_log_lines_first_and_audit_lines_last() {
         queue.push(b"dropped\n", Priority::Log);
         queue.push(b"last words\n", Priority::Essential);
         // This must return although nothing reads.
-        queue.flush();
+        queue.flush(Duration::from_millis(10));
         assert!(reports.try_recv().is_err());
 
         let lines = BufReader::new(reader).lines().map(|line| line.unwrap().trim().to_owned());
