@@ -63,7 +63,7 @@ fn replica(weather: SimulatedOutcome, lag_ms: u64) -> axum::Router {
 }
 
 async fn call(replica: &axum::Router, path: &str, id: u64) -> Code {
-    let request = http::Request::post(path).header(TIMEOUT_HEADER, "5S");
+    let request = http::Request::post(path).header("grpc-timeout", "5S");
     let request = request
         .extension(RevocableKey { id, application: None, style: ErrorStyle::Own })
         .body(Body::empty())
