@@ -225,7 +225,8 @@ fn a_gap_that_reaches_the_restore_is_recent_although_the_journals_are_from_the_f
     let mut old = MachineHarness::auto(2);
     let (mut state, archive) = (old.state.clone(), MemoryArchive::default());
     let mut books = RecoveredBooks::new(&state, None).unwrap();
-    old.silence(365 * 86_400_000);
+    old.time_ms += 365 * 86_400_000;
+    old.run(Command::Tick);
     books.add(JournalRecord::Cluster(old.state.cluster_record())).unwrap();
     let (alias, cause) = Default::default();
     let gap = mux_raft::machine::recovery::RestoreGap {
