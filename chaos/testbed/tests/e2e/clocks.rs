@@ -41,7 +41,10 @@ impl TestCluster {
     async fn recent_ledger(&self) -> String {
         let [from, to] = [unix_ms() - 1_800_000, unix_ms() + 1_800_000]
             .map(|time_ms| format_ms(time_ms).replace(' ', "T"));
-        self.cli(0, &["ledger", "export", "--from", &from, "--to", &to]).await
+        let said = self.try_cli(0, &["ledger", "export", "--from", &from, "--to", &to]).await;
+        // After a restore of records from the future, the export reports that as a gap.
+        assert!(said.done() || said.out.contains("may be dated in the future"), "{said:?}");
+        said.out
     }
 
     /// Pays a new invoice of this replica, and checks every date that a payer, an application or an accountant sees.
