@@ -129,6 +129,18 @@ async fn set_clocks_ahead(world: &mut TestCluster, days: i64) {
     wait_until("the time is confirmed", confirm).await;
 }
 
+/// Cancels an invoice again and again. Each call of an operator writes an entry.
+async fn write_many_entries(operator: &ReplicaClient, hash: PaymentHash) {
+    let write = async || {
+        for _ in 0..400 {
+            // A busy machine can cause an election.
+            drop(operator.cancel(hash, "").await);
+        }
+    };
+    futures::future::join_all((0..32).map(|_| write())).await;
+    assert!(operator.status().await.unwrap().applied_index > 10_000);
+}
+
 async fn doctor(world: &TestCluster) -> String {
     world.try_cli(0, &["doctor"]).await.out.split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -239,6 +251,10 @@ async fn a_cluster_refuses_new_work_in_stages_survives_full_disks_and_resumes() 
     assert_eq!(shop.invoice(hash_of(&first)).await.unwrap().unwrap().state(), InvoiceState::Open);
     assert!(doctor(&world).await.contains("refuses all new invoices, offers and payments"));
 
+    world.step("the Raft log stops growing");
+    write_many_entries(&world.cluster.replicas[0].client, hash_of(&first)).await;
+    assert!(world.cluster.replicas.iter_mut().all(|replica| replica.is_up()));
+
     world.step("running replicas keep half of their ballast files from a program that takes all free space");
     let ballast: Vec<_> =
         world.cluster.replicas.iter().map(|replica| replica.dir.join("data/ballast")).collect();
@@ -260,19 +276,6 @@ async fn a_cluster_refuses_new_work_in_stages_survives_full_disks_and_resumes() 
     shop.cancel(hash_of(&open), "").await.unwrap();
     world.cli(0, &["settings", "--keep-finished", "30"]).await;
     world.cli(0, &["backup", "save", world.cluster.dir().join("backup").to_str().unwrap()]).await;
-
-    world.step("the Raft log keeps within what is left");
-    let operator = &world.cluster.replicas[0].client;
-    let write = async || {
-        for _ in 0..400 {
-            // A busy machine can cause an election.
-            drop(operator.cancel(hash_of(&open), "").await);
-        }
-    };
-    futures::future::join_all((0..32).map(|_| write())).await;
-    assert!(operator.status().await.unwrap().applied_index > 10_000);
-    world.step(&format!("{} KB are free", volumes.free_bytes(1).unwrap() >> 10));
-    assert!(world.cluster.replicas.iter_mut().all(|replica| replica.is_up()));
 
     world.step("the cluster resumes when the volumes grow");
     (1..=3).for_each(|replica| volumes.resize(replica, 256).unwrap());
