@@ -91,7 +91,7 @@ pub trait Consensus: Send + Sync + 'static {
     fn reaches(&self, _node: NodePubkey, _reached: bool) {}
 
     /// Records what the front nodes' clocks show at this moment. A cluster with front nodes steps its log time only as
-    /// far as the leader's report allows.
+    /// far as the leader's report allows. A program that never calls this relies on the replicas' clocks alone.
     fn report_outside_time(&self, _time: OutsideTime) {}
 
     /// Notifies the replica that holds a front node's stream that this replica is waiting to take it over. Delivery is

@@ -74,6 +74,7 @@ struct NodeClock {
 impl FrontNodeClocks {
     /// Starts without readings.
     pub fn new(consensus: Arc<dyn Consensus>, clock: Arc<dyn Clock>) -> Arc<Self> {
+        consensus.report_outside_time(OutsideTime::UNKNOWN);
         Arc::new(Self { clock, consensus, known: Mutex::default() })
     }
 

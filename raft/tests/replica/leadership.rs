@@ -158,6 +158,7 @@ async fn with_front_nodes_log_time_steps_only_on_their_report_or_an_operators_co
     };
     let node = mux_raft::types::NodePubkey([2; 33]);
     leader.propose(Command::PutFrontNode { node, alias: "alice".into(), policy }, None).await.unwrap();
+    leader.report_outside_time(OutsideTime::UNKNOWN);
     let log_time = || leader.state().read(|state| state.time_ms());
     let before = log_time();
 

@@ -12,12 +12,15 @@ use std::time::Duration;
 /// confirmation normally takes a fraction of this time.
 const LINKS_WAIT: Duration = Duration::from_secs(4);
 
+/// A program that has made no report about the front nodes' clocks by then reads none, and trusts the replicas' clocks.
+const FIRST_REPORT_WITHIN: Duration = Duration::from_secs(20);
+
 /// Holds the log clock for the term in which this replica is the leader.
 pub(crate) struct LogTimeKeeper {
     clock: Arc<dyn Clock>,
     term: Mutex<Option<LeaderTermClock>>,
-    /// The last report of the front nodes' clocks, with its monotonic time.
-    outside: Mutex<(OutsideTime, Duration)>,
+    /// The last report of the front nodes' clocks with its monotonic time, or else the time of the start.
+    outside: Mutex<(Option<OutsideTime>, Duration)>,
 }
 
 /// What the log clock needs of the applied state.
@@ -80,7 +83,7 @@ impl LeaderTermClock {
 
 impl LogTimeKeeper {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, term: Mutex::new(None), outside: Mutex::new((OutsideTime::UNKNOWN, Duration::ZERO)) }
+        Self { outside: Mutex::new((None, clock.monotonic())), clock, term: Mutex::new(None) }
     }
 
     /// Returns this replica's wall-clock time, in milliseconds since the Unix epoch.
@@ -90,7 +93,7 @@ impl LogTimeKeeper {
 
     /// Records what the front nodes' clocks show at this moment.
     pub(crate) fn report_outside(&self, outside: OutsideTime) {
-        *self.outside.lock() = (outside, self.clock.monotonic());
+        *self.outside.lock() = (Some(outside), self.clock.monotonic());
     }
 
     /// Returns the timestamp for an entry of this term, or `None` if it must wait; see [`LogClock::stamp`].
@@ -127,8 +130,8 @@ impl LogTimeKeeper {
         let shifted = |wall_ms: u64| wall_ms.saturating_add(applied.offset_ms);
         let others = others.iter().map(|(id, wall_ms)| (*id, wall_ms.map(shifted))).collect();
         // A cluster that never had a front node has nobody to ask, and no payment that a step could harm.
-        let outside =
-            if applied.has_front_nodes { self.outside_at(now) } else { OutsideTime::exactly(wall_ms) };
+        let outside = self.outside_at(now).filter(|_| applied.has_front_nodes);
+        let outside = outside.unwrap_or_else(|| OutsideTime::exactly(wall_ms));
         let (wall_ms, outside) = (shifted(wall_ms), outside.after(applied.offset_ms));
         let mut guard = self.term.lock();
         let current = Self::of_term(&mut guard, term, applied.time_ms, now);
@@ -148,9 +151,11 @@ impl LogTimeKeeper {
         (judgement, current.outvoted)
     }
 
-    fn outside_at(&self, now: Duration) -> OutsideTime {
+    fn outside_at(&self, now: Duration) -> Option<OutsideTime> {
         let (outside, reported_at) = *self.outside.lock();
-        outside.after(u64::try_from(now.saturating_sub(reported_at).as_millis()).unwrap_or(u64::MAX))
+        let age = now.saturating_sub(reported_at);
+        let outside = outside.or_else(|| (age < FIRST_REPORT_WITHIN).then_some(OutsideTime::UNKNOWN))?;
+        Some(outside.after(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)))
     }
 
     /// Returns whether commands are waiting for the next comparison.
@@ -186,5 +191,20 @@ impl LogTimeKeeper {
             agreement: ClockAgreement::Unknown,
             step: PendingStep::None,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_program_that_never_reports_the_outside_time_trusts_the_replicas() {
+        let keeper = LogTimeKeeper::new(Arc::new(crate::clock::SystemClock::new()));
+        let now = keeper.clock.monotonic();
+        let outside = || [now, now + FIRST_REPORT_WITHIN * 2].map(|at| keeper.outside_at(at));
+        assert_eq!(outside(), [Some(OutsideTime::UNKNOWN), None]);
+        keeper.report_outside(OutsideTime::UNKNOWN);
+        assert_eq!(outside(), [Some(OutsideTime::UNKNOWN); 2]);
     }
 }
