@@ -76,7 +76,7 @@ impl Fault {
             // Slow replicas still form a quorum. A proxy works without its journal, and through a hot restart.
             (FaultKind::Delay | FaultKind::SlowDisk, _)
             | (FaultKind::FullDisk | FaultKind::Rolling, FaultScope::AllProxies) => None,
-            (kind, _) => kind.closes_for_ms().or(FaultKind::Outage.closes_for_ms()),
+            (kind, _) => kind.closes_for_ms().or_else(|| FaultKind::Outage.closes_for_ms()),
         }
     }
 }

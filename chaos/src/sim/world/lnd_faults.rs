@@ -173,6 +173,16 @@ impl LndFaults<'_> {
         }
     }
 
+    /// Starts a node that is down, or else its proxy.
+    fn start(&mut self, at: usize) {
+        if !self.env.lnds[at].is_up() {
+            self.env.start_lnd(at);
+        } else if self.env.lnds[at].is_proxy_down() {
+            self.env.log_lnd(at, format_args!("the proxy starts"));
+            self.env.lnds[at].start_proxy(self.env.now);
+        }
+    }
+
     pub(super) fn take_step(&mut self, end: &LndFaultStep) {
         match *end {
             // Retry later if the node is down, because it would restart with the fault still active.
@@ -187,14 +197,7 @@ impl LndFaults<'_> {
             {
                 self.faults.lnd_ends_in(self.env.now, RETRY_DELAY, *end)
             }
-            LndFaultStep::Start(at) => {
-                if !self.env.lnds[at].is_up() {
-                    self.env.start_lnd(at);
-                } else if self.env.lnds[at].is_proxy_down() {
-                    self.env.log_lnd(at, format_args!("the proxy starts"));
-                    self.env.lnds[at].start_proxy(self.env.now);
-                }
-            }
+            LndFaultStep::Start(at) => self.start(at),
             LndFaultStep::FreeJournalDisk(at) => self.env.lnds[at].receipts().set_failing(false),
             LndFaultStep::SettleForwards(at) => self.env.set_downstream(at, Behaviour::Settle),
             LndFaultStep::ReplayForward(at) => {

@@ -51,7 +51,7 @@ impl SmallVolumes {
             .env("TMPDIR", dir.path())
             .output()?;
         let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        println!("{}", text.concat());
+        show(&text.concat());
         if output.status.success() && text[0].contains(" 1 passed") {
             return Ok(None);
         }
@@ -93,6 +93,11 @@ impl SmallVolumes {
         let path = self.mounted.lock().get(&Host::Replica(replica)).cloned();
         path.ok_or_else(|| io::Error::other(format!("replica {replica} has no volume")))
     }
+}
+
+#[allow(clippy::print_stdout, reason = "the test harness captures only this macro's output")]
+fn show(output: &str) {
+    println!("{output}");
 }
 
 fn mount(arguments: &[&str], path: &Path) -> io::Result<()> {

@@ -27,7 +27,7 @@ impl ClockService for ClockApi {
             context.read_cluster(|state| (state.date_ms(), state.front_nodes().next().is_some()));
         let date_ms = context.wiring.clock.wall_ms();
         let clocks = context.clocks.get().filter(|_| has_front_nodes);
-        let outside = clocks.map_or(OutsideTime::exactly(date_ms), |clocks| clocks.outside());
+        let outside = clocks.map_or_else(|| OutsideTime::exactly(date_ms), |clocks| clocks.outside());
         check(request.get_ref(), former_ms, date_ms, outside).map_err(ApiError::Precondition)?;
         if former_ms.abs_diff(date_ms) <= SMALL_ERROR_MS {
             return Ok(Response::new(ConfirmTimeResponse { former_ms, now_ms: former_ms }));

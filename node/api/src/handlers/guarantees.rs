@@ -166,7 +166,8 @@ fn of_level(current: u16) -> Option<DisabledGuarantee> {
     } else if current < level::ON_CHAIN_PARTS {
         "a junk part can make a customer's payment fail"
     } else if current < level::SHARES {
-        "full disks or wrong clocks can harm the whole cluster, and one application can use up what the others need"
+        "full disks or wrong clocks can harm the whole cluster, one application can use up what the others need, and \
+         a fee estimate can send probes"
     } else {
         return None;
     };

@@ -140,10 +140,9 @@ impl Node {
             let view: LinkView = Arc::new(move || shown.status());
             let (streams, clock) = (CancellationToken::new(), Arc::clone(&wiring.clock));
             let revoked = RevokedCredentials { consensus: Arc::clone(&consensus), security };
+            let (bakery, revoked) = (Bakery::new(&keys), Arc::new(revoked));
             let admission = match config.auth {
-                ApiAuth::Macaroon => {
-                    Admission::by_macaroon(Bakery::new(&keys), Arc::new(revoked), Arc::clone(&clock))
-                }
+                ApiAuth::Macaroon => Admission::by_macaroon(bakery, revoked, Arc::clone(&clock)),
                 ApiAuth::None => Admission::of_everybody(),
             };
             let failures = webhook::LatestFailures::default();
@@ -164,10 +163,7 @@ impl Node {
                 Context::new(config.api, Arc::clone(&consensus), keys, view, wiring, streams.clone());
             let zones = context.zones.get_or_init(|| links.zones()).clone();
             context.running_links.get_or_init(|| links.clone());
-            let clocks = context
-                .clocks
-                .get_or_init(|| FrontNodeClocks::new(Arc::clone(&consensus), Arc::clone(&clock)));
-            let _clocks = AbortOnDropHandle::new(tokio::spawn(Arc::clone(clocks).run(links.clone())));
+            let _clocks = read_clocks(&context, &links, &clock);
             context.webhook_failures.get_or_init(|| failures);
             if !paying.is_empty() {
                 context.sender.enable(PayingNodes::new(links.clone(), net, paying));
@@ -359,6 +355,12 @@ fn paying_macaroons(links: &LinksConfig, security: &Security) -> BTreeMap<NodePu
         |alias: &str| links.front_nodes.iter().find(|front| front.alias == alias).map(|front| front.node);
     let nodes = security.paying_nodes.iter();
     nodes.filter_map(|paying| Some((node_of(&paying.alias)?, paying.macaroon.clone()))).collect()
+}
+
+/// Starts the task that reads the front nodes' clocks.
+fn read_clocks(context: &Context, links: &Links, clock: &Arc<dyn Clock>) -> AbortOnDropHandle<()> {
+    let clocks = context.clocks.get_or_init(|| FrontNodeClocks::new(context.consensus(), Arc::clone(clock)));
+    AbortOnDropHandle::new(tokio::spawn(Arc::clone(clocks).run(links.clone())))
 }
 
 /// Updates the gauges and the health status, and checks the outgoing payments and the offers, periodically. Never returns.

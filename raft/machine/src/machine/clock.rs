@@ -198,7 +198,8 @@ mod tests {
         for period in [50..130, 125..126, 505..515, 519..521] {
             let inside: Vec<_> =
                 (0..2_000).filter(|time_ms| period.contains(&calendar.date(*time_ms))).collect();
-            assert_eq!(calendar.span(&period), inside[0]..inside[inside.len() - 1] + 1, "{period:?}");
+            let hull = *inside.first().unwrap()..inside.last().unwrap().saturating_add(1);
+            assert_eq!(calendar.span(&period), hull, "{period:?}");
         }
     }
 }
