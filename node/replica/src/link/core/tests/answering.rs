@@ -368,7 +368,7 @@ fn without_disk_space_a_new_payment_is_failed_back_unrecorded_and_one_that_has_b
     let mut rig = CoreFixture::offered(AMOUNT / 2);
     rig.apply(measured(0));
     rig.offer(request(1, 1, AMOUNT / 2));
-    assert_eq!(rig.sent, [(htlc(0), "settle"), (htlc(1), "settle")]);
+    assert_eq!(rig.sent, [(htlc(1), "settle"), (htlc(0), "settle")]);
 
     let proposed = rig.offers_proposed();
     rig.offer(request(2, 2, AMOUNT));
