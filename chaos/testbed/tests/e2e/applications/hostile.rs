@@ -177,7 +177,9 @@ impl Flood {
             let all = loops.iter().zip(clients.iter().cycle()).map(async |((rpc, request), client)| {
                 let mut open = VecDeque::new();
                 loop {
-                    let mut call = client.start(rpc, &request()).await;
+                    // A call may wait without end, for example for a payment that the payee holds.
+                    let started = tokio::time::timeout(SOON / 2, client.start(rpc, &request())).await;
+                    let mut call = started.unwrap_or_default();
                     if *rpc == ADD_INVOICE {
                         call.finish().await;
                     }
