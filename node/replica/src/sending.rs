@@ -15,6 +15,7 @@
 mod attempt;
 mod blinded_hops;
 mod core;
+mod declined;
 mod draining;
 mod exclusive;
 mod guard;

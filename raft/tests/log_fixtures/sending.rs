@@ -66,6 +66,7 @@ pub(crate) fn commands_of_sending(state: &State) -> Vec<Command> {
         SendingCommand::Reconcile,
         SendingCommand::AdoptForeign { payment: payment(7, 1), node },
         SendingCommand::SetExclusive { node, is_exclusive: true },
+        SendingCommand::NoteDeclined { root_key: 77, hashes: [(&hash(8)).into()].into() },
     ];
     commands.into_iter().map(|command| Command::Sending(Box::new(command))).collect()
 }

@@ -302,3 +302,31 @@ fn a_node_is_exclusive_from_level_12_and_adoption_replaces_only_a_failure() {
     world.run(Command::RemoveFrontNode { node: node(1), force: true });
     assert!(!world.state.is_exclusive(&node(1)));
 }
+
+#[test]
+fn a_budget_remembers_its_declined_sends_and_matches_every_hash_for_a_day_after_too_many() {
+    let mut world = with_budget();
+    let note = |root_key, hashes: &[PaymentHash]| SendingCommand::NoteDeclined {
+        root_key,
+        hashes: hashes.iter().map(HashPrefix::from).collect(),
+    };
+    world.sending(note(SHOP, &[hash(1)]));
+    world.sending(note(SHOP + 2, &[hash(1)]));
+    assert!(world.state.may_have_declined(SHOP + 2, &hash(1)), "a macaroon can outlast its budget");
+    world.jump(100 * HOUR_MS);
+    assert!(
+        world.state.may_have_declined(SHOP, &hash(1)) && !world.state.needs_declined_note(SHOP, &hash(1))
+    );
+    for (root_key, invoice) in [(SHOP, 2), (SHOP + 1, 1)] {
+        assert!(!world.state.may_have_declined(root_key, &hash(invoice)));
+    }
+
+    let numbered = |number: usize| PaymentHash([number.to_le_bytes(); 4].concat().try_into().unwrap());
+    world.sending(note(SHOP, &(0..DECLINED_MAX).map(numbered).collect::<Vec<_>>()));
+    assert!(!world.state.needs_declined_note(SHOP, &hash(2)));
+    world.jump(23 * HOUR_MS);
+    assert!(world.state.may_have_declined(SHOP, &hash(2)) && world.state.needs_declined_note(SHOP, &hash(2)));
+    assert!(!world.state.may_have_declined(SHOP + 1, &hash(2)));
+    world.jump(HOUR_MS);
+    assert!(!world.state.may_have_declined(SHOP, &hash(2)));
+}

@@ -4,8 +4,8 @@ use super::Sender;
 use super::paths::BlindedPaths;
 use super::slots::{self, ChannelLoad, Demand, Grant, Turn};
 use mux_proto::lndapi::routerrpc::SendPaymentRequest;
-use mux_raft::machine::CHANNEL_SLOTS_MAX;
 use mux_raft::machine::sending::{AttemptRequest, IN_FLIGHT_MAX, OutgoingPayment};
+use mux_raft::machine::{CHANNEL_SLOTS_MAX, State};
 use mux_raft::types::NodePubkey;
 use muxd_common::input::foreign_invoice::ForeignInvoice;
 use prost::Message as _;
@@ -48,6 +48,12 @@ impl Sender {
         message: &mut SendPaymentRequest,
         tried: &[Grant],
     ) -> Result<Option<Grant>, &'static str> {
+        let has_others = |state: &State| {
+            state.budgets().keys().any(|key| *key != payment.root_key && state.active_budget(*key).is_some())
+        };
+        if !self.read(has_others) {
+            return Ok(None);
+        }
         let (started, amount_msat) = (Instant::now(), payment.amount_msat.0);
         let demand = Demand::of(message, amount_msat);
         let demand = Demand { extra: demand.extra.min(self.demand_of(payment).extra), ..demand };

@@ -1,9 +1,10 @@
 //! Bounds the work that one caller's payment calls cause without costing it money: failed payments in the Raft log,
 //! and calls to the front nodes. Each replica counts separately.
 
+use mux_raft::machine::sending::HashPrefix;
 use mux_raft::types::{ApplicationId, Scope};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -24,6 +25,9 @@ const FETCHES: Rate = Rate { per_second: 20, burst: 200 };
 
 /// The most concurrent route searches for `EstimateRouteFee`.
 const SEARCHES_MAX: usize = 4;
+
+/// The Raft entries that note declined sends.
+const NOTES: Rate = Rate { per_second: 1, burst: 1 };
 
 const WARNINGS: Rate = Rate { per_second: 1, burst: 10 };
 
@@ -64,11 +68,13 @@ impl Bucket {
 struct Pacer(tokio::sync::Mutex<Bucket>);
 
 impl Pacer {
-    async fn pace(&self, rate: Rate) {
+    /// Returns a guard that keeps the later callers waiting.
+    async fn pace(&self, rate: Rate) -> impl Send {
         let mut bucket = self.0.lock().await;
         while !bucket.take(rate) {
             sleep(bucket.wait(rate)).await;
         }
+        bucket
     }
 }
 
@@ -80,7 +86,10 @@ pub struct Quota {
     sends: Pacer,
     lookups: Pacer,
     fetches: Pacer,
+    notes: Pacer,
     searches: Arc<Semaphore>,
+    /// The declined sends that wait for the next note.
+    pub(super) declined: Mutex<BTreeSet<HashPrefix>>,
     /// Has a token for each stream that follows the HTLCs of one of the budget's payments.
     pub(super) streams: TaskTracker,
 }
@@ -94,7 +103,9 @@ impl Quota {
             sends: Pacer::default(),
             lookups: Pacer::default(),
             fetches: Pacer::default(),
+            notes: Pacer::default(),
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+            declined: Mutex::default(),
             streams: TaskTracker::new(),
         }
     }
@@ -137,6 +148,11 @@ impl Quota {
     /// lookup.
     pub(super) async fn pace_send(&self) {
         self.sends.pace(LOOKUPS).await;
+    }
+
+    /// Waits until declined sends may be noted. The next note waits until the result is dropped.
+    pub(super) async fn pace_note(&self) -> impl Send {
+        self.notes.pace(NOTES).await
     }
 
     /// Waits until the caller may ask the paying nodes about a hash.

@@ -164,6 +164,9 @@ impl Sender {
         scope: Scope,
         deadline: Instant,
     ) -> Result<Option<Failure>, SendError> {
+        if !self.may_decline() {
+            return Ok(None);
+        }
         let (quota, calls_max) = (self.quota(scope, Some(order.root_key)), self.calls_max(order.root_key));
         let why_declined =
             || self.why_declined(order, None, |is_refused| quota.has_record(is_refused, calls_max));
@@ -195,7 +198,7 @@ impl Sender {
             self.read(|state| state.payment_refusal(order.root_key, order.amount_msat, order.fee_limit_msat));
         let unpayable = || order.refusal.map(|why| failure(FailureReason::Refused, why));
         let refusal = by_state.or_else(|| refusal.cloned()).or_else(unpayable);
-        (!may_record(refusal.is_some())).then(|| refusal.unwrap_or_else(too_many))
+        (self.may_decline() && !may_record(refusal.is_some())).then(|| refusal.unwrap_or_else(too_many))
     }
 
     /// Returns the limit of calls per second of the application that has this budget.

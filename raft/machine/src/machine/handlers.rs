@@ -79,6 +79,7 @@ impl State {
             ownership: &mut self.ownership,
             sending: &mut self.sending,
             exclusive_nodes: &mut self.exclusive_nodes,
+            declined: &mut self.shares.declined,
             clients: &mut self.clients,
             archive: &mut self.extended.archive,
             step,

@@ -7,9 +7,11 @@
 //! * `model`: the records. `command`: the commands.
 //! * `payments`: the life of a payment. `budgets`: the limits. `restore`: the reconciliation after a restore.
 //! * `exclusive`: the nodes through which only the cluster pays. `isolation`: a hash that several applications send.
+//! * `declined`: the sends that have no record.
 
 mod budgets;
 mod command;
+mod declined;
 mod exclusive;
 mod isolation;
 mod model;
@@ -18,6 +20,8 @@ mod restore;
 
 pub use budgets::{BUDGET_NAME_BYTES_MAX, BUDGETS_MAX, Budget, BudgetLimits};
 pub use command::{DETAIL_BYTES_MAX, HTLCS_BYTES_MAX, NewPayment, ORDER_BYTES_MAX, SendingCommand};
+pub(super) use declined::DeclinedSends;
+pub use declined::{DECLINED_MAX, HashPrefix};
 pub use model::{
     Attempt, AttemptRequest, AttemptTag, Failure, FailureReason, Outcome, OutgoingPayment, PaymentEnd,
     PaymentOrder, SendingTotals, Success,
@@ -80,6 +84,7 @@ pub(super) struct SendingHandler<'a> {
     pub(super) ownership: &'a mut Ownership,
     pub(super) sending: &'a mut Sending,
     pub(super) exclusive_nodes: &'a mut BTreeSet<NodePubkey>,
+    pub(super) declined: &'a mut BTreeMap<u64, DeclinedSends>,
     pub(super) clients: &'a mut ApplicationData,
     pub(super) archive: &'a mut ArchiveTip,
     pub(super) step: &'a mut ApplyEffects,
@@ -101,6 +106,7 @@ impl SendingHandler<'_> {
             SendingCommand::Reconcile => self.reconcile_payments(),
             SendingCommand::AdoptForeign { payment, node } => self.adopt_foreign_payment(payment, *node),
             SendingCommand::SetExclusive { node, is_exclusive } => self.set_exclusive(*node, *is_exclusive),
+            SendingCommand::NoteDeclined { root_key, hashes } => self.note_declined(*root_key, hashes),
         }
     }
 }

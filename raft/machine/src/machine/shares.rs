@@ -12,6 +12,7 @@ use super::receiving::invoices::{cancel_without_effect, check_open_limit};
 use super::receiving::settle::settle_without_effect;
 use super::reply::{Rejection, Reply, SettleReply};
 use super::requests::RequestHolder;
+use super::sending::DeclinedSends;
 use super::state::State;
 use crate::types::{ApplicationId, LogTimeMs, PaymentHash};
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,8 @@ pub(super) struct Shares {
     deleted: BTreeMap<ApplicationId, u64>,
     /// When each owner last used an invoice or started a payment.
     active_at_ms: BTreeMap<Option<ApplicationId>, LogTimeMs>,
+    /// The sends that have no record, by the root key of their budget.
+    pub(super) declined: BTreeMap<u64, DeclinedSends>,
 }
 
 impl Shares {

@@ -43,8 +43,7 @@ async fn an_estimate_sends_no_htlc_and_reveals_no_balance_beyond_the_budget() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_payment_beyond_the_share_of_htlc_slots_waits_and_holds_up_no_other_budget() {
     let world = SendingCluster::start(|options| (options.replicas, options.lnds) = (1, 1)).await;
-    let desk = world.add_paying_app("desk").await;
-    let in_parts = async |invoice: &ForeignInvoice, max_shard_size_msat| {
+    let in_parts = async |client: &ReplicaClient, invoice: &ForeignInvoice, max_shard_size_msat| {
         let payment_request = invoice.encode();
         let request = SendPaymentRequest {
             payment_request,
@@ -53,15 +52,21 @@ async fn a_payment_beyond_the_share_of_htlc_slots_waits_and_holds_up_no_other_bu
             max_shard_size_msat,
             ..Default::default()
         };
-        desk.clone().router.send_payment_v2(request).await.unwrap().into_inner()
+        client.clone().router.send_payment_v2(request).await.unwrap().into_inner()
     };
-    let [oversized, first, second, other] = [(); 4].map(|()| ForeignInvoice::fresh(AMOUNT_MSAT));
-    let refused = final_state(in_parts(&oversized, AMOUNT_MSAT / 500).await).await.unwrap();
+    let [alone, oversized, first, second, other] = [(); 5].map(|()| ForeignInvoice::fresh(AMOUNT_MSAT));
+    let unshared = in_parts(&world.spender(0), &alone, AMOUNT_MSAT / 400).await;
+    assert_paid(&final_state(unshared).await.unwrap(), &alone);
+
+    world.step("a second budget makes the shares apply");
+    let desk = world.add_paying_app("desk").await;
+    let refused = final_state(in_parts(&desk, &oversized, AMOUNT_MSAT / 500).await).await.unwrap();
     assert_eq!(refused.failure_reason(), Reason::FailureReasonError);
 
     world.step("of two payments in 250 parts each, only one fits into the share of 483 slots");
     world.hold_htlcs(true).await;
-    let (first_updates, second_updates) = (in_parts(&first, 1_000).await, in_parts(&second, 1_000).await);
+    let (first_updates, second_updates) =
+        (in_parts(&desk, &first, 1_000).await, in_parts(&desk, &second, 1_000).await);
     let _other = applications::begin_held(world.spender(0), &other).await;
     let mut second_end = Box::pin(final_state(second_updates));
     assert!(timeout(Duration::from_millis(1_200), &mut second_end).await.is_err());
@@ -96,8 +101,8 @@ async fn refused_sends_beyond_the_limit_fail_without_a_record_but_never_for_a_li
             .get_ref()
             .failed
     };
-    let flood: Vec<_> = (0..40).map(|_| ForeignInvoice::fresh(1 << 30)).collect();
-    let flood = join_all(flood.iter().map(|invoice| send(desk.clone(), invoice)));
+    let refused: Vec<_> = (0..40).map(|_| ForeignInvoice::fresh(1 << 30)).collect();
+    let flood = join_all(refused.iter().map(|invoice| send(desk.clone(), invoice)));
     let live = async {
         wait_until("the records are used up", || async { (failed().await >= 2).then_some(()) }).await;
         let refused = [&paid, &held].map(too_large);
@@ -113,8 +118,7 @@ async fn refused_sends_beyond_the_limit_fail_without_a_record_but_never_for_a_li
         begin(desk.clone(), &late).await.unwrap();
         declined.await.unwrap_err()
     };
-    let (flood, live, overtaken, tracked) =
-        tokio::join!(flood, live, overtaken, track(desk.clone(), &unknown));
+    let (flood, live, overtaken) = tokio::join!(flood, live, overtaken);
     assert!(
         flood
             .iter()
@@ -122,7 +126,9 @@ async fn refused_sends_beyond_the_limit_fail_without_a_record_but_never_for_a_li
         "{flood:?}"
     );
     assert!(failed().await < 10, "{} of 40 refused sends were recorded", failed().await);
-    assert_eq!(tracked.unwrap_err().code(), Code::NotFound);
+    let mut tracked = join_all(refused.iter().chain([&unknown]).map(|one| track(desk.clone(), one))).await;
+    assert_eq!(tracked.pop().unwrap().unwrap_err().code(), Code::NotFound);
+    assert!(tracked.iter().all(|one| one.as_ref().unwrap().status() == PaymentStatus::Failed), "{tracked:?}");
     for refusal in live.into_iter().map(Result::unwrap_err).chain([overtaken]) {
         assert_eq!(refusal.code(), Code::AlreadyExists, "{refusal:?}");
     }

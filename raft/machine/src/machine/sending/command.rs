@@ -1,10 +1,12 @@
 //! The commands for outgoing payments. Each one is idempotent, so none needs a request id.
 
 use super::budgets::BudgetLimits;
+use super::declined::HashPrefix;
 use super::model::{AttemptRequest, AttemptTag, Failure, Outcome, PaymentOrder};
 use crate::machine::level;
 use crate::types::{ApplicationId, Msat, NodePubkey, PaymentHash};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The maximum size of a payment request and its options. Keeps an entry below the log store's 7 KB limit.
 pub const ORDER_BYTES_MAX: usize = 5_500;
@@ -119,6 +121,13 @@ pub enum SendingCommand {
         /// Whether lookups may skip the node.
         is_exclusive: bool,
     },
+    /// Notes sends that were declined without a record. Requires feature level 13.
+    NoteDeclined {
+        /// The root key of the caller's budget.
+        root_key: u64,
+        /// The payment hashes.
+        hashes: BTreeSet<HashPrefix>,
+    },
 }
 
 impl SendingCommand {
@@ -133,6 +142,7 @@ impl SendingCommand {
             | Self::EndAttempt { .. }
             | Self::Resolve { .. }
             | Self::SetExclusive { .. }
+            | Self::NoteDeclined { .. }
             | Self::Reconcile => None,
         }
     }
@@ -141,6 +151,7 @@ impl SendingCommand {
     pub(in crate::machine) const fn level(&self) -> u16 {
         match self {
             Self::AdoptForeign { .. } | Self::SetExclusive { .. } => level::EXCLUSIVE_NODES,
+            Self::NoteDeclined { .. } => level::SHARES,
             _ => level::SENDING,
         }
     }

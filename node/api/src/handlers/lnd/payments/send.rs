@@ -59,8 +59,9 @@ pub(super) async fn send(call: &Call, request: SendPaymentRequest) -> Result<Sen
 
 /// Fails a payment without a record, if the hash is neither paid nor in flight.
 async fn decline(call: &Call, hash: Option<PaymentHash>, why: Failure) -> Result<Sent, Status> {
-    // No entry in the Raft log excludes an earlier send of the caller, which another replica may still be starting.
-    if hash.is_some() && call.caller.spending_key.is_some() {
+    if let Some((root_key, hash)) = call.caller.spending_key.zip(hash) {
+        call.context.sender.note_declined(root_key, &hash);
+        // No record excludes an earlier send of the caller, which another replica may still be starting.
         sleep_until(call.caller.arrived + START_WITHIN).await;
     }
     require_unpaid(call, hash).await?;

@@ -80,11 +80,14 @@ pub(in crate::handlers::lnd) async fn track_payment(
         Some(payment) => Some(updates(Arc::clone(&call.context), payment, only_final)),
         None => Box::pin(confirm_unpaid(&call, hash, only_final)).await?,
     };
+    let is_unknown = |root_key| !call.context.read_cluster(|state| state.may_have_declined(root_key, &hash));
     match found {
         Some(updates) if call.caller.may_read => Ok(updates),
         Some(_) => Err(permission_denied()),
-        None if call.caller.spending_key.is_some() => Err(Status::not_found("payment isn't initiated")),
-        // The caller's payments are declined without a record, and LNbits keeps funds locked after NOT_FOUND.
+        None if call.caller.spending_key.is_some_and(is_unknown) => {
+            Err(Status::not_found("payment isn't initiated"))
+        }
+        // Such a payment is declined without a record, and LNbits keeps funds locked after NOT_FOUND.
         None => Ok(Updates::new(stream::iter([Ok(failed_payment(&call.context, hash.to_string()))]))),
     }
 }

@@ -1,0 +1,47 @@
+//! Notes the sends that are declined without a record, in at most one Raft entry per second and budget.
+
+use super::{RETRY_PAUSE, Sender};
+use mux_raft::machine::level;
+use mux_raft::machine::sending::{DECLINED_MAX, SendingCommand};
+use mux_raft::types::{ApplicationId, PaymentHash, Scope};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const COMMIT_WITHIN: Duration = Duration::from_secs(10);
+
+impl Sender {
+    /// Returns whether the feature level allows notes. Until it does, no share declines a send.
+    pub(super) fn may_decline(&self) -> bool {
+        self.read(|state| state.feature_level() >= level::SHARES)
+    }
+
+    /// Makes every replica track this hash as FAILED for this budget while it has no payment, even if the call ends now.
+    pub fn note_declined(self: &Arc<Self>, root_key: u64, hash: &PaymentHash) {
+        if !self.may_decline() || !self.read(|state| state.needs_declined_note(root_key, hash)) {
+            return;
+        }
+        let quota = self.quota(Scope::of(ApplicationId::of_budget_key(root_key)), Some(root_key));
+        let mut waiting = quota.declined.lock();
+        let has_task = !waiting.is_empty();
+        // One hash beyond the limit makes the state match all others.
+        if waiting.len() <= DECLINED_MAX {
+            waiting.insert(hash.into());
+        }
+        drop(waiting);
+        if has_task {
+            return;
+        }
+        let sender = Arc::clone(self);
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(async move {
+            let _turn = quota.pace_note().await;
+            let hashes = std::mem::take(&mut *quota.declined.lock());
+            let command = SendingCommand::NoteDeclined { root_key, hashes };
+            // Meanwhile, later sends wait for the next note.
+            while let Err(error) = sender.commit(command.clone(), Instant::now() + COMMIT_WITHIN).await {
+                tracing::debug!(root_key, %error, "could not note declined sends yet");
+                sleep(RETRY_PAUSE).await;
+            }
+        })));
+    }
+}
