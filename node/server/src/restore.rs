@@ -171,7 +171,7 @@ fn recover(
         };
         let time = std::thread::scope(|scope| scope.spawn(read).join())
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        let mut list = PaymentList::create(dir, state.calendar().clone()).map_err(failed)?;
+        let mut list = PaymentList::create(dir, books.calendar().clone()).map_err(failed)?;
         let now = (time.now_ms(state), &mut rand::rng());
         let report = books.apply((state, archive), now, plan.void_open, &mut |invoice| list.add(invoice))?;
         findings = list.finish(&report, &plan.data_dir).map_err(failed)?;

@@ -3,6 +3,7 @@
 use super::restore::RestoreError;
 use super::scratch::{Map, ScratchDatabase};
 use crate::machine::State;
+use crate::machine::clock::Calendar;
 use crate::machine::model::{Invoice, InvoiceState};
 use crate::machine::receipt::{ClusterRecord, JournalRecord, Receipt, RecordOrigin};
 use crate::machine::recovery::RestoreGap;
@@ -33,6 +34,9 @@ pub struct RecoveredBooks {
     pub(super) highest_settle_index: u64,
     /// Whether another restore with gaps has run since the backup.
     pub(super) follows_gaps: bool,
+    backup_calendar: Calendar,
+    /// The latest calendar that continues the backup's, with its origin.
+    calendar: (RecordOrigin, Calendar),
 }
 
 impl RecoveredBooks {
@@ -54,6 +58,8 @@ impl RecoveredBooks {
             highest_number: backup.last_numbers().into_iter().fold(last_sequence, u64::max),
             highest_settle_index: 0,
             follows_gaps: false,
+            backup_calendar: backup.calendar().clone(),
+            calendar: (origin, backup.calendar().clone()),
         })
     }
 
@@ -70,6 +76,12 @@ impl RecoveredBooks {
         cursor
             .first_chunk()
             .is_some_and(|generation| u64::from_be_bytes(*generation) > self.backup.generation)
+    }
+
+    /// Returns the corrections of the dates, including those that followed the backup.
+    #[must_use]
+    pub fn calendar(&self) -> &Calendar {
+        &self.calendar.1
     }
 
     /// Returns whether the backup or a later record names this front node.
@@ -100,7 +112,12 @@ impl RecoveredBooks {
                 self.front_nodes.extend(cluster.front_nodes);
                 self.follows_gaps |= cluster.has_gaps && origin.generation != self.backup.generation;
             }
-            JournalRecord::Receipt(_) | JournalRecord::Cluster(_) => {}
+            JournalRecord::Calendar(_, calendar)
+                if origin > self.calendar.0 && calendar.continues(&self.backup_calendar) =>
+            {
+                self.calendar = (origin, calendar);
+            }
+            JournalRecord::Receipt(_) | JournalRecord::Cluster(_) | JournalRecord::Calendar(..) => {}
         }
         Ok(())
     }

@@ -53,6 +53,13 @@ impl RecoveredBooks {
         void: bool,
         list: &mut dyn FnMut(&Invoice) -> std::io::Result<()>,
     ) -> Result<RecoveryReport, RestoreError> {
+        // The caller took the present and the gaps from clocks, without the corrections that followed the backup.
+        let calendar = self.calendar().clone();
+        let corrected_ms = calendar.offset_ms().saturating_sub(state.calendar().offset_ms());
+        let now_ms = now_ms.saturating_add(corrected_ms);
+        for gap in &mut self.gaps {
+            gap.to_ms = gap.to_ms.saturating_add(corrected_ms).min(now_ms).max(gap.to_ms);
+        }
         let base = self.base(now_ms, rng)?;
         let scratch = &self.scratch;
         let mut installer = Installer {
@@ -99,6 +106,7 @@ impl RecoveredBooks {
         }
         self.infer_gaps(settled_since.saturating_sub(known), now_ms);
         state.set_gaps(self.gaps, self.cursors);
+        state.repeat_corrections(&calendar);
         if void {
             state.refuse_earlier_invoices();
             report.voided = void_open(state, archive).map_err(failed)?;

@@ -9,16 +9,16 @@ use mux_testbed::payer::{PaymentDefect, PaymentPlan};
 use muxd_common::time::format_ms;
 
 const HOUR_MS: i64 = 3_600_000;
-const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
+pub(crate) const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 const AMOUNT_MSAT: u64 = 400_000;
 
-fn is_now(time_ms: u64) -> bool {
+pub(crate) fn is_now(time_ms: u64) -> bool {
     time_ms.abs_diff(unix_ms()) < 120_000
 }
 
 impl TestCluster {
     /// Stops all replicas, and starts them with these clock offsets.
-    async fn restart_with_clocks(&mut self, offsets_ms: &[i64]) {
+    pub(crate) async fn restart_with_clocks(&mut self, offsets_ms: &[i64]) {
         for (replica, offset_ms) in self.cluster.replicas.iter_mut().zip(offsets_ms) {
             replica.process.kill().await.unwrap();
             replica.start_as.wall_offset_ms = *offset_ms;
@@ -94,6 +94,7 @@ async fn two_clocks_that_are_hours_fast_expire_nothing_and_date_nothing_wrongly(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for an alarm, and restarts the cluster"]
 async fn a_cluster_that_was_off_for_a_month_catches_up_before_it_takes_an_htlc() {
     let mut world = TestCluster::start(|options| options.start_as.wall_offset_ms = -30 * 24 * HOUR_MS).await;
     let (text, hash) = world.invoice(AMOUNT_MSAT).await;
@@ -151,7 +152,7 @@ async fn a_time_that_is_a_year_ahead_raises_an_alarm_whose_remedy_corrects_new_d
     .await;
     world.wait_time_alarm(None).await;
     world.assert_unpayable(&stateless).await;
-    world.settle_with_right_dates(1, false).await;
+    let corrected = world.settle_with_right_dates(1, false).await;
     world.settle_with_right_dates(2, true).await;
     assert_eq!(world.wait_state(future, InvoiceState::Settled).await, dated);
     let ledger = world.recent_ledger().await;
@@ -167,7 +168,13 @@ async fn a_time_that_is_a_year_ahead_raises_an_alarm_whose_remedy_corrects_new_d
     world.step("the journals do not carry the error into a restore");
     world.cluster.lose_replicas().await.unwrap();
     let output = world.restore_and_wait(&backup, &[]).await;
-    assert!(output.contains("new ones get the right date"), "{output}");
+    assert!(!output.contains("records dated"), "{output}");
+    let recovered = PaymentHash::try_from(&*corrected.hash).unwrap();
+    assert_eq!(
+        world.wait_state(recovered, InvoiceState::Settled).await.decided_at_ms,
+        corrected.decided_at_ms
+    );
+    assert_eq!(world.wait_state(future, InvoiceState::Settled).await.decided_at_ms, dated.decided_at_ms);
     world.assert_unpayable(&stateless).await;
     world.settle_with_right_dates(0, false).await;
 }

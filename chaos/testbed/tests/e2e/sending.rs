@@ -1,6 +1,7 @@
 //! Outgoing payments through real processes, checked against the money that left the simulated LND nodes.
 
 mod applications;
+mod clocks;
 mod shares;
 
 use crate::restore::{kill_all, restore};

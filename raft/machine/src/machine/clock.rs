@@ -59,6 +59,13 @@ impl Calendar {
         self.corrections.last().map_or(0, |last| last.offset_ms)
     }
 
+    /// Returns whether this calendar has all corrections of an earlier one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn continues(&self, earlier: &Self) -> bool {
+        self.corrections.starts_with(&earlier.corrections)
+    }
+
     /// Returns the date of a log time. 0, which means "not set", stays 0.
     #[must_use]
     pub fn date(&self, time_ms: LogTimeMs) -> u64 {
@@ -149,6 +156,15 @@ impl State {
         self.execute_clock(&ClockCommand::Confirm { date_ms });
     }
 
+    /// Repeats on a restored state the corrections that followed its backup. `later` must continue its calendar.
+    #[doc(hidden)]
+    pub fn repeat_corrections(&mut self, later: &Calendar) {
+        for correction in later.corrections.iter().skip(self.clock.corrections.len()) {
+            self.raise_feature_level(&mut ApplyEffects::default(), level::CLOCK.max(self.feature_level()));
+            self.add_correction(*correction);
+        }
+    }
+
     pub(super) fn execute_clock(&mut self, command: &ClockCommand) -> Reply {
         let ClockCommand::Confirm { date_ms } = *command;
         if date_ms.abs_diff(self.date_ms()) <= SMALL_ERROR_MS {
@@ -162,13 +178,17 @@ impl State {
         if self.clock.corrections.len() >= CORRECTIONS_MAX {
             return invalid(format!("the dates were corrected {CORRECTIONS_MAX} times already"));
         }
-        self.offers.disable_expired(self.date_ms());
         // The records of the current millisecond keep their date.
         let from_ms = self.core.time_ms.saturating_add(1);
         let offset_ms = (from_ms.saturating_sub(date_ms) / 1_000).saturating_mul(1_000);
-        self.core.time_ms = from_ms;
-        self.clock.corrections.push(Correction { from_ms, offset_ms });
+        self.add_correction(Correction { from_ms, offset_ms });
         Reply::Done
+    }
+
+    fn add_correction(&mut self, correction: Correction) {
+        self.offers.disable_expired(self.clock.date(correction.from_ms.saturating_sub(1)));
+        self.core.time_ms = self.core.time_ms.max(correction.from_ms);
+        self.clock.corrections.push(correction);
     }
 }
 

@@ -3,6 +3,7 @@
 //! This is a stored format, encoded by position: only append new variants to [`JournalRecord`].
 
 use super::archive::ArchivedInvoice;
+use super::clock::Calendar;
 use super::model::{Event, EventKind, Htlc, Invoice};
 use super::parts::Part;
 use super::receiving::settle_index::{SettleModeChange, settle_mode_of};
@@ -18,6 +19,8 @@ pub enum JournalRecord {
     Receipt(Box<Receipt>),
     /// The cluster that writes the journal.
     Cluster(ClusterRecord),
+    /// The corrections of the cluster's dates. It is written only if there are any, which needs feature level 13.
+    Calendar(RecordOrigin, Calendar),
 }
 
 impl JournalRecord {
@@ -39,6 +42,7 @@ impl JournalRecord {
         match self {
             Self::Receipt(receipt) => receipt.origin,
             Self::Cluster(cluster) => cluster.origin,
+            Self::Calendar(origin, _) => *origin,
         }
     }
 }

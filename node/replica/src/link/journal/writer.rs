@@ -51,7 +51,14 @@ pub(in crate::link) async fn keep_journal(
                 if awaits_check {
                     restore_check::check(source, client).await?;
                 }
-                let mut writer = Writer { source, client, publish, cursor: Cursor::default(), cluster: None };
+                let mut writer = Writer {
+                    source,
+                    client,
+                    publish,
+                    cursor: Cursor::default(),
+                    cluster: None,
+                    offset_ms: 0,
+                };
                 writer.run().await
             };
             match Box::pin(round).await {
@@ -92,6 +99,8 @@ struct Writer<'a> {
     cursor: Cursor,
     /// The description of the cluster that was last written.
     cluster: Option<ClusterRecord>,
+    /// The error of log time in the calendar that was last written. Each correction increases it.
+    offset_ms: u64,
 }
 
 impl Writer<'_> {
@@ -177,6 +186,14 @@ impl Writer<'_> {
         if !self.cluster.as_ref().is_some_and(is_same) {
             batch.records.extend(source.seal_record(&JournalRecord::Cluster(cluster.clone())));
             self.cluster = Some(cluster);
+        }
+        let corrected = source.consensus.state().read(|state| {
+            (state.calendar().offset_ms() > self.offset_ms)
+                .then(|| (state.origin(), state.calendar().clone()))
+        });
+        if let Some((origin, calendar)) = corrected {
+            self.offset_ms = calendar.offset_ms();
+            batch.records.extend(source.seal_record(&JournalRecord::Calendar(origin, calendar)));
         }
         Ok(batch)
     }
