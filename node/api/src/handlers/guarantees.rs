@@ -66,7 +66,7 @@ const NODE_RULES: [NodeRule; 9] = [
         affects_hold_invoices: false,
         is_off: |node| node.lacks_clock,
         summary: "{nodes} cannot tell the time. Unless another front node does, wrong clocks on the \
-                  replicas can move the cluster's time by up to two hours.",
+                  replicas can move the cluster's time.",
         remedy: "Upgrade the proxy of Core Lightning to 0.9.0 or later, or run LND with macaroons.",
     },
     NodeRule {

@@ -4,6 +4,7 @@ use crate::link::old_block_age;
 use mux_proto::lnrpc::GetInfoResponse;
 use mux_raft::clock::{Clock, OutsideTime};
 use mux_raft::machine::clock::SMALL_ERROR_MS;
+use muxd_front_node::gate::lacks_block_time;
 use muxd_front_node::{LndClient, NodeKind};
 use std::ops::Range;
 use std::time::Duration;
@@ -58,7 +59,8 @@ pub(super) fn millis(duration: Duration) -> u64 {
 }
 
 /// Returns what a majority of the clocks show. In a tie, those that are behind the cluster's time lose, because that time
-/// has passed. Only if there is no clock do the blocks decide: they confirm a wall clock that is within their error.
+/// has passed. So do those that lag the wall clock by no more than a block can, if another clock confirms it. Only if
+/// there is no clock do the blocks decide: they confirm a wall clock that is within their error.
 pub(super) fn combine(readings: &[Reading], now: Duration, wall_ms: u64, cluster_ms: u64) -> OutsideTime {
     let mut clocks: Vec<_> = readings.iter().filter_map(|reading| reading.source_at(now)).collect();
     if clocks.is_empty() {
@@ -72,7 +74,11 @@ pub(super) fn combine(readings: &[Reading], now: Duration, wall_ms: u64, cluster
     if all.confirms(wall_ms) || all.contradicts(wall_ms) {
         return all;
     }
-    clocks.retain(|time| time.latest_ms.saturating_add(SMALL_ERROR_MS) >= cluster_ms);
+    let is_backed = clocks.iter().any(|time| time.confirms(wall_ms));
+    clocks.retain(|time| {
+        let is_slow = !time.has_reached(wall_ms) && time.distance_ms(wall_ms) <= BLOCK_ERROR_MS;
+        time.latest_ms.saturating_add(SMALL_ERROR_MS) >= cluster_ms && !(is_backed && is_slow)
+    });
     if clocks.is_empty() { all } else { OutsideTime::of_majority(&clocks) }
 }
 
@@ -124,6 +130,8 @@ pub(super) async fn read(client: &LndClient, clock: &dyn Clock, former: Option<R
     Some(match (time, info) {
         (Some(time), Some(info)) if !is_plausible(time, &info) => Reading::Implausible { time, at },
         (Some(time), _) => Reading::Clock { time, at },
+        // Such a node can never confirm a time. The replicas decide as before 0.9.0, and `muxcli doctor` names the node.
+        (None, Some(info)) if lacks_block_time(&info) => Reading::Block { time_ms: clock.wall_ms() },
         (None, info) => Reading::Block { time_ms: info.as_ref().and_then(block_time_ms).unwrap_or(0) },
     })
 }
@@ -185,14 +193,15 @@ mod tests {
     }
 
     #[test]
-    fn one_of_two_clocks_loses_only_if_it_is_behind_the_clusters_time() {
+    fn one_of_two_clocks_loses_only_if_it_is_behind_the_clusters_time_or_a_little_slow() {
         let clock = |time_ms| Reading::Clock { time: OutsideTime::exactly(time_ms), at: Duration::ZERO };
         let confirms = |other_ms, wall_ms| {
             combine(&[clock(NOW_MS), clock(other_ms)], Duration::ZERO, wall_ms, NOW_MS - 360_000)
                 .confirms(wall_ms)
         };
-        assert!(confirms(NOW_MS - HOUR_MS, NOW_MS));
-        assert!(!confirms(NOW_MS + HOUR_MS, NOW_MS + HOUR_MS));
+        assert!(confirms(NOW_MS - 3 * HOUR_MS, NOW_MS) && confirms(NOW_MS - 120_000, NOW_MS));
+        assert!(!confirms(NOW_MS + 3 * HOUR_MS, NOW_MS + 3 * HOUR_MS));
+        assert!(!confirms(NOW_MS + HOUR_MS, NOW_MS + 120_000));
     }
 
     #[test]
