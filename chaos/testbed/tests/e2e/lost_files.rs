@@ -70,6 +70,21 @@ async fn replicas_that_lose_their_files_acknowledge_nothing_and_can_still_be_bac
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for the archive's sync"]
+async fn a_replica_notices_that_its_archive_was_overwritten_in_place() {
+    let mut world = TestCluster::start(|options| (options.replicas, options.lnds) = (1, 1)).await;
+    let own = world.cluster.replicas[0].dir.join("data/archive/records.redb");
+    let copy = fs::read(&own).unwrap();
+    world.settle_new("archived", 50_000, 1).await;
+    wait_until("the archive is synced", || async {
+        (fs::read(&own).unwrap()[..320] != copy[..320]).then_some(())
+    })
+    .await;
+    fs::write(&own, copy).unwrap();
+    wait_lost(&mut world, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_notices_that_its_raft_log_was_overwritten_in_place() {
     let mut world = TestCluster::start(|options| (options.replicas, options.lnds) = (1, 1)).await;
     let log = world.cluster.replicas[0].dir.join("data/log");

@@ -1,6 +1,6 @@
 use redb::{Database, DatabaseError, StorageBackend, backends::FileBackend};
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 /// A storage backend that syncs a file's new size before any data that refers to that size is written.
@@ -60,6 +60,14 @@ pub(super) fn open(path: &Path, new: bool) -> Result<FileBackend, DatabaseError>
 
 pub(super) fn database(file: impl StorageBackend, cache_bytes: usize) -> Result<Database, DatabaseError> {
     Database::builder().set_cache_size(cache_bytes).create_with_backend(SizeSyncingBackend(file))
+}
+
+/// Returns the start of the file, which has redb's header. Errors are left to redb.
+pub(super) fn read_header(path: &Path) -> Option<Vec<u8>> {
+    const HEADER_BYTES: u64 = 320;
+    let mut header = Vec::new();
+    File::open(path).ok()?.take(HEADER_BYTES).read_to_end(&mut header).ok()?;
+    Some(header)
 }
 
 /// Writes a marker file that records the archive as damaged, so that the next start does not serve requests from it

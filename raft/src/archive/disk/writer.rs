@@ -1,4 +1,4 @@
-use super::backend::record_damage;
+use super::backend::{read_header, record_damage};
 use super::error::{StoreError, uncertain};
 use super::filter::PaymentHashFilters;
 use super::queue::WriteQueue;
@@ -18,6 +18,9 @@ const BATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// The maximum time between syncs of written data. Regular syncs keep shutdowns and snapshots fast.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The interval at which an idle writer checks that no other program has overwritten the file.
+const HEADER_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How much the writer lowers its priority. A batch needs about 100 ms of CPU time, which would otherwise delay payments.
 /// A higher value would delay them too, because the writer briefly holds the queue's lock.
@@ -55,6 +58,7 @@ const FAILED: &str = "the archive of finished invoices failed";
 enum WriterTask {
     Write(super::queue::WriteBatch),
     Delete { before: u64 },
+    Idle,
     Stop,
 }
 
@@ -157,16 +161,22 @@ impl SharedArchiveState {
     /// Writes queued records until the archive is closed or fails.
     fn run(&self) {
         let mut last_sync = Instant::now();
+        // Only this thread changes the file, and only a sync changes its header.
+        let mut header = read_header(&self.file);
         loop {
             let task = self.next(last_sync);
+            if header.as_ref().is_some_and(|own| read_header(&self.file).is_some_and(|found| found != *own)) {
+                self.latch.lose("the archive");
+            }
             let result = match task {
                 WriterTask::Stop => break,
+                WriterTask::Idle => continue,
                 WriterTask::Delete { before } => self.delete(before),
                 WriterTask::Write(batch) => {
                     let durable = batch.durable.is_some();
                     let result = self.write(batch);
                     if durable {
-                        last_sync = Instant::now();
+                        (last_sync, header) = (Instant::now(), read_header(&self.file));
                     }
                     result
                 }
@@ -208,7 +218,10 @@ impl SharedArchiveState {
             let sync = (!queue.is_durable()).then(|| last_sync + SYNC_INTERVAL);
             match gather.into_iter().chain(sync).min() {
                 Some(deadline) => drop(self.work.wait_until(&mut queue, deadline)),
-                None => self.work.wait(&mut queue),
+                None if self.work.wait_for(&mut queue, HEADER_INTERVAL).timed_out() => {
+                    return WriterTask::Idle;
+                }
+                None => {}
             }
         }
     }
