@@ -24,10 +24,15 @@ spec:
           ports:
             - {name: mux, containerPort: 10019}
             - {name: mux-metrics, containerPort: 9102}
+          # A standby cannot signal another container, so the kubelet ends a proxy that has been frozen for 10 s. That proxy
+          # ignores SIGTERM, and its standby takes over only after SIGKILL.
           livenessProbe:
             httpGet: {path: /livez, port: 9103}
-            # A frozen proxy ignores SIGTERM, and its standby takes over only after SIGKILL.
-            terminationGracePeriodSeconds: 5
+            initialDelaySeconds: 20
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 5
+            terminationGracePeriodSeconds: 2
           resources: &resources
             requests: {cpu: 50m, memory: 32Mi}
             limits: {memory: 256Mi}
@@ -55,7 +60,11 @@ spec:
           env: *env
           livenessProbe:
             httpGet: {path: /livez, port: 9104}
-            terminationGracePeriodSeconds: 5
+            initialDelaySeconds: 20
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 5
+            terminationGracePeriodSeconds: 2
           resources: *resources
           securityContext: *security
           volumeMounts: *mounts
