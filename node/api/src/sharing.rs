@@ -2,6 +2,7 @@
 //!
 //! Each application has a bounded number of open calls. While others use the cluster too, it also gets a bounded part
 //! of the replica's processing time, and its further calls wait. That bound spares an application that is alone.
+//! The calls that need no macaroon have one more share, because any application can make them without a name.
 
 mod account;
 mod calls;
@@ -13,7 +14,7 @@ use mux_raft::consensus::Consensus;
 use mux_raft::types::{ApplicationId, LogIndex};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -25,6 +26,9 @@ const ACTIVE_FOR: Duration = Duration::from_secs(60);
 /// Each of an application's two accounts earns one in this many seconds of each worker thread. Only a call's own code is
 /// timed, and TLS, HTTP/2 and Raft take several times as long.
 const TIME_SHARE: u32 = 16;
+
+/// Like [`TIME_SHARE`], for the calls that need no macaroon. They are cheap, and clients make few of them.
+const PUBLIC_TIME_SHARE: u32 = 128;
 
 /// The longest delay of work that must not be refused. A payment must start within three seconds of its call.
 const DELAY_MAX: Duration = Duration::from_millis(500);
@@ -53,7 +57,7 @@ fn is_essential() -> bool {
 /// The shares of all applications that have called this replica.
 pub(crate) struct ReplicaShares {
     common: Arc<CommonUsage>,
-    all: Mutex<BTreeMap<ApplicationId, Arc<ApplicationShare>>>,
+    all: Mutex<BTreeMap<Option<ApplicationId>, Arc<ApplicationShare>>>,
 }
 
 struct CommonUsage {
@@ -68,13 +72,16 @@ type OpenCalls = [AtomicU64; 3];
 
 /// What one application uses of this replica.
 pub(crate) struct ApplicationShare {
-    id: ApplicationId,
+    /// `None` for the calls that need no macaroon.
+    id: Option<ApplicationId>,
     common: Arc<CommonUsage>,
     workers: u32,
     /// The time of ordinary calls, and that of essential ones, so that neither kind delays the other.
     accounts: [Mutex<TimeAccount>; 2],
     /// Lets the waiting calls proceed in order.
     queue: tokio::sync::Mutex<()>,
+    /// The number of delays so far.
+    delays: AtomicU32,
     open: OpenCalls,
     running: Arc<Semaphore>,
     lists: Arc<Semaphore>,
@@ -106,6 +113,10 @@ impl ReplicaShares {
     }
 
     pub(crate) fn of(&self, id: ApplicationId) -> Arc<ApplicationShare> {
+        self.of_caller(Some(id))
+    }
+
+    fn of_caller(&self, id: Option<ApplicationId>) -> Arc<ApplicationShare> {
         let new = || {
             let workers = tokio::runtime::Handle::current().metrics().num_workers();
             Arc::new(ApplicationShare {
@@ -114,6 +125,7 @@ impl ReplicaShares {
                 workers: u32::try_from(workers).unwrap_or(u32::MAX).max(1),
                 accounts: [(); 2].map(|()| Mutex::new(TimeAccount::new(Instant::now()))),
                 queue: tokio::sync::Mutex::default(),
+                delays: AtomicU32::new(0),
                 open: OpenCalls::default(),
                 running: Arc::new(Semaphore::new(RUNNING_MAX)),
                 lists: Arc::new(Semaphore::new(READS_MAX)),
@@ -138,7 +150,7 @@ impl ApplicationShare {
 
     /// Returns the time in which the application earns `spent`.
     fn price(&self, spent: Duration) -> Duration {
-        spent.saturating_mul(TIME_SHARE) / self.workers
+        spent.saturating_mul(if self.id.is_some() { TIME_SHARE } else { PUBLIC_TIME_SHARE }) / self.workers
     }
 
     /// Waits for the application's turn to read the archive.
@@ -182,19 +194,21 @@ impl ApplicationShare {
     }
 
     fn note_call(&self) {
+        let Some(own) = self.id else { return };
         let mut callers = self.common.callers.lock();
-        if callers[0].is_some_and(|(latest, _)| latest != self.id) {
+        if callers[0].is_some_and(|(latest, _)| latest != own) {
             callers[1] = callers[0];
         }
-        callers[0] = Some((self.id, Instant::now()));
+        callers[0] = Some((own, Instant::now()));
     }
 
     /// Returns whether another application has recently called this replica, or any other client has received or paid.
     fn is_shared(&self) -> bool {
+        let Some(own) = self.id else { return true };
         let callers = *self.common.callers.lock();
         let period_ms = u64::try_from(ACTIVE_FOR.as_millis()).unwrap_or(u64::MAX);
-        callers.iter().flatten().any(|(id, at)| *id != self.id && at.elapsed() < ACTIVE_FOR)
-            || self.common.consensus.state().read(|state| state.is_used_by_others(self.id, period_ms))
+        callers.iter().flatten().any(|(id, at)| *id != own && at.elapsed() < ACTIVE_FOR)
+            || self.common.consensus.state().read(|state| state.is_used_by_others(own, period_ms))
     }
 
     /// Returns how long the application must wait until it is within its share of the time again.
@@ -220,7 +234,9 @@ impl ApplicationShare {
     /// Waits like a queued call, but at most [`DELAY_MAX`].
     async fn delay(&self) {
         if let Some(overdraft) = self.overdraft() {
-            sleep(overdraft.min(DELAY_MAX)).await;
+            // The delays differ by up to a quarter, so that calls that arrive together do not all continue together.
+            let (delay, step) = (overdraft.min(DELAY_MAX), self.delays.fetch_add(1, Relaxed) % 64);
+            sleep(delay.saturating_sub(delay * step / 256)).await;
         }
     }
 }

@@ -118,8 +118,8 @@ impl OpenCall {
     /// Keeps the call open until the body ends. Messages are encoded as the body is read, so that is timed too.
     fn holding(self, body: Body) -> Body {
         let frames = futures::stream::unfold((body, self), |(mut body, call)| async move {
-            if call.kind == CallKind::Subscription {
-                call.share.delay().await;
+            if matches!(call.kind, CallKind::Subscription | CallKind::Tracking) {
+                IS_ESSENTIAL.scope(call.kind.is_essential(), call.share.delay()).await;
             }
             Some((call.timed(body.frame()).await?, (body, call)))
         });
@@ -146,15 +146,24 @@ pub(crate) async fn share_replica(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let Some(caller) = request.extensions().get::<ApplicationCaller>() else {
-        return next.run(request).await;
+    let (path, arrived) = (request.uri().path(), Instant::now());
+    let (rpc, caller) =
+        (rpc::find(path), request.extensions().get::<ApplicationCaller>().map(|caller| caller.id));
+    let kind = match (caller, rpc) {
+        (Some(_), _) => CallKind::of(rpc),
+        // Every client makes these calls, and so do health checks. A flood of them must not get the others refused.
+        (None, Some(rpc)) if rpc.permissions.is_none() => CallKind::Essential,
+        (None, None) if path.starts_with("/grpc.") => CallKind::Essential,
+        (None, _) => return next.run(request).await,
     };
-    let (share, arrived, rpc) = (shares.of(caller.id), Instant::now(), rpc::find(request.uri().path()));
+    let share = shares.of_caller(caller);
     share.note_call();
-    if let Some(connection) = request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>() {
-        connection.get_ref().calls.assign_to(share.id.0);
+    if let Some((id, connection)) =
+        caller.zip(request.extensions().get::<TlsConnectInfo<InboundConnectionInfo>>())
+    {
+        connection.get_ref().calls.assign_to(id.0);
     }
-    let mut call = match OpenCall::begin(share, CallKind::of(rpc)) {
+    let mut call = match OpenCall::begin(share, kind) {
         Ok(call) => call,
         Err(refusal) => return refusal.into_http(),
     };
@@ -212,10 +221,35 @@ mod tests {
             "the account has recovered"
         );
         assert_eq!(wait_of(&busy, CallKind::Essential).await.unwrap(), DELAY_MAX);
+        let together = futures::future::try_join_all([(); 2].map(|()| wait_of(&busy, CallKind::Essential)));
+        let waits = together.await.unwrap();
+        assert!(waits[0] != waits[1] && waits.iter().all(|wait| *wait <= DELAY_MAX), "{waits:?}");
         assert_eq!(flood.last().unwrap().as_ref().unwrap_err().code(), tonic::Code::ResourceExhausted);
         sleep(ACTIVE_FOR).await;
         for _ in 0..100 {
             assert_eq!(wait_of(&busy, CallKind::Ordinary).await.unwrap(), Duration::ZERO);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_of_calls_without_a_macaroon_is_delayed_and_never_refused() {
+        use tower::ServiceExt as _;
+        let shares = Arc::new(ReplicaShares::new(Arc::new(LocalConsensus::new(1, 0))));
+        let layer = axum::middleware::from_fn_with_state(shares, share_replica);
+        let routes = axum::Router::new().fallback(async || ()).layer(layer);
+        let paths = [
+            ("/lnrpc.State/GetState", true),
+            ("/grpc.health.v1.Health/Check", true),
+            ("/lnrpc.Lightning/GetInfo", false),
+        ];
+        for (path, is_delayed) in paths {
+            let started = Instant::now();
+            for _ in 0..200 {
+                let request = Request::post(path).body(Body::empty()).unwrap();
+                let response = routes.clone().oneshot(request).await.unwrap();
+                assert!(!response.headers().contains_key(Status::GRPC_STATUS));
+            }
+            assert_eq!(!started.elapsed().is_zero(), is_delayed, "{path}");
         }
     }
 
