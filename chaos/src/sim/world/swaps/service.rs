@@ -89,9 +89,13 @@ pub(super) fn wait_for_final_state(
 ) -> Result<(), String> {
     let hash = preimage.payment_hash();
     let state = if is_whole { InvoiceState::Settled } else { InvoiceState::Partial };
-    call(driver, &format!("{hash} to be {state:?}"), move |client| async move {
-        (client.invoice(hash).await.ok()??.state() == state).then_some(())
-    })
+    let mut wait = || {
+        call(driver, &format!("{hash} to be {state:?}"), move |client| async move {
+            (client.invoice(hash).await.ok()??.state() == state).then_some(())
+        })
+    };
+    // On the worst networks a link moves every few seconds, and each new owner starts its lookups again.
+    wait().or_else(|_| wait())
 }
 
 async fn look_up(client: &mut ReplicaClient, hash: [u8; 32]) -> Option<lnrpc::Invoice> {

@@ -67,7 +67,11 @@ impl IncompleteSetChecker {
         coverage: &Coverage,
     ) -> Result<(), String> {
         let mut offers = Vec::new();
-        if let Some(Command::OfferHtlcs { node, offers: all, .. }) = command {
+        if let Some(
+            Command::OfferHtlcs { node, offers: all, .. }
+            | Command::OfferHtlcsWithRecords { node, offers: all, .. },
+        ) = command
+        {
             let key = |offer: &HtlcOffer| CircuitKey {
                 node: *node,
                 chan_id: offer.chan_id,
