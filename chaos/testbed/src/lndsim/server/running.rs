@@ -15,7 +15,8 @@ use tokio::{
     task::JoinSet,
     time::Instant,
 };
-use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::server::TcpIncoming;
 
 use super::{
     super::core::{Command, Rejected},
@@ -176,7 +177,7 @@ fn spawn(
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop());
     let controls = tonic::transport::Server::builder()
         .add_routes(hosted.control_routes())
-        .serve_with_incoming_shutdown(TcpListenerStream::new(control), stop());
+        .serve_with_incoming_shutdown(TcpIncoming::from(control).with_nodelay(Some(true)), stop());
     for (name, server) in [("LND", Box::pin(lnd) as ServerFuture), ("control", Box::pin(controls))] {
         tasks.spawn(async move {
             if let Err(error) = server.await {
