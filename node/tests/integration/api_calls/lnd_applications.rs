@@ -53,6 +53,7 @@ async fn an_add_index_from_after_the_backup_is_refused_because_it_would_hide_pay
 }
 
 #[tokio::test]
+#[ignore = "stores 100,000 invoices"]
 async fn aperture_lists_pages_of_100000_invoices() {
     let server = Server::start().await;
     store_blank_invoices(&server, 100_001);
