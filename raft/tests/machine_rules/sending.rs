@@ -304,7 +304,7 @@ fn a_node_is_exclusive_from_level_12_and_adoption_replaces_only_a_failure() {
 }
 
 #[test]
-fn a_budget_remembers_its_declined_sends_and_matches_every_hash_for_a_day_after_too_many() {
+fn a_budget_remembers_its_latest_declined_sends_and_no_other_hash() {
     let mut world = with_budget();
     let note = |root_key, hashes: &[PaymentHash]| SendingCommand::NoteDeclined {
         root_key,
@@ -312,21 +312,15 @@ fn a_budget_remembers_its_declined_sends_and_matches_every_hash_for_a_day_after_
     };
     world.sending(note(SHOP, &[hash(1)]));
     world.sending(note(SHOP + 2, &[hash(1)]));
-    assert!(world.state.may_have_declined(SHOP + 2, &hash(1)), "a macaroon can outlast its budget");
+    assert!(world.state.was_declined(SHOP + 2, &hash(1)), "a macaroon can outlast its budget");
     world.jump(100 * HOUR_MS);
-    assert!(
-        world.state.may_have_declined(SHOP, &hash(1)) && !world.state.needs_declined_note(SHOP, &hash(1))
-    );
-    for (root_key, invoice) in [(SHOP, 2), (SHOP + 1, 1)] {
-        assert!(!world.state.may_have_declined(root_key, &hash(invoice)));
-    }
+    assert!(!world.state.was_declined(SHOP + 1, &hash(1)));
 
     let numbered = |number: usize| PaymentHash([number.to_le_bytes(); 4].concat().try_into().unwrap());
-    world.sending(note(SHOP, &(0..DECLINED_MAX).map(numbered).collect::<Vec<_>>()));
-    assert!(!world.state.needs_declined_note(SHOP, &hash(2)));
-    world.jump(23 * HOUR_MS);
-    assert!(world.state.may_have_declined(SHOP, &hash(2)) && world.state.needs_declined_note(SHOP, &hash(2)));
-    assert!(!world.state.may_have_declined(SHOP + 1, &hash(2)));
-    world.jump(HOUR_MS);
-    assert!(!world.state.may_have_declined(SHOP, &hash(2)));
+    world.sending(note(SHOP, &(1..DECLINED_MAX).map(numbered).collect::<Vec<_>>()));
+    assert!(world.state.was_declined(SHOP, &hash(1)));
+    world.sending(note(SHOP, &[hash(2)]));
+    for (hash, expected) in [(hash(1), false), (numbered(1), true), (hash(2), true), (hash(3), false)] {
+        assert_eq!(world.state.was_declined(SHOP, &hash), expected, "{hash}");
+    }
 }

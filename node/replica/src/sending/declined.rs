@@ -10,6 +10,9 @@ use tokio::time::{Instant, sleep};
 
 const COMMIT_WITHIN: Duration = Duration::from_secs(10);
 
+/// The most hashes in one note, which must fit into an entry of 7 KB.
+const NOTE_MAX: usize = 1_500;
+
 impl Sender {
     /// Returns whether the feature level allows notes. Until it does, no share declines a send.
     pub(super) fn may_decline(&self) -> bool {
@@ -18,14 +21,13 @@ impl Sender {
 
     /// Makes every replica track this hash as FAILED for this budget while it has no payment, even if the call ends now.
     pub fn note_declined(self: &Arc<Self>, root_key: u64, hash: &PaymentHash) {
-        if !self.may_decline() || !self.read(|state| state.needs_declined_note(root_key, hash)) {
+        if !self.may_decline() || self.read(|state| state.was_declined(root_key, hash)) {
             return;
         }
         let quota = self.quota(Scope::of(ApplicationId::of_budget_key(root_key)), Some(root_key));
         let mut waiting = quota.declined.lock();
         let has_task = !waiting.is_empty();
-        // One hash beyond the limit makes the state match all others.
-        if waiting.len() <= DECLINED_MAX {
+        if waiting.len() < DECLINED_MAX {
             waiting.insert(hash.into());
         }
         drop(waiting);
@@ -34,13 +36,20 @@ impl Sender {
         }
         let sender = Arc::clone(self);
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(async move {
-            let _turn = quota.pace_note().await;
-            let hashes = std::mem::take(&mut *quota.declined.lock());
-            let command = SendingCommand::NoteDeclined { root_key, hashes };
-            // Meanwhile, later sends wait for the next note.
-            while let Err(error) = sender.commit(command.clone(), Instant::now() + COMMIT_WITHIN).await {
-                tracing::debug!(root_key, %error, "could not note declined sends yet");
-                sleep(RETRY_PAUSE).await;
+            let mut has_more = true;
+            while has_more {
+                let _turn = quota.pace_note().await;
+                let hashes = {
+                    let mut waiting = quota.declined.lock();
+                    has_more = waiting.len() > NOTE_MAX;
+                    std::iter::from_fn(|| waiting.pop_first()).take(NOTE_MAX).collect()
+                };
+                let command = SendingCommand::NoteDeclined { root_key, hashes };
+                // Meanwhile, later sends wait for the next note.
+                while let Err(error) = sender.commit(command.clone(), Instant::now() + COMMIT_WITHIN).await {
+                    tracing::debug!(root_key, %error, "could not note declined sends yet");
+                    sleep(RETRY_PAUSE).await;
+                }
             }
         })));
     }

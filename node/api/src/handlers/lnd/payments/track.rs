@@ -80,7 +80,7 @@ pub(in crate::handlers::lnd) async fn track_payment(
         Some(payment) => Some(updates(Arc::clone(&call.context), payment, only_final)),
         None => Box::pin(confirm_unpaid(&call, hash, only_final)).await?,
     };
-    let is_unknown = |root_key| !call.context.read_cluster(|state| state.may_have_declined(root_key, &hash));
+    let is_unknown = |root_key| !call.context.read_cluster(|state| state.was_declined(root_key, &hash));
     match found {
         Some(updates) if call.caller.may_read => Ok(updates),
         Some(_) => Err(permission_denied()),
