@@ -119,10 +119,13 @@ impl FrontNodeClocks {
         self.clocks().outside
     }
 
-    /// Returns the aliases of the nodes that tell only the time of their last block.
+    /// Returns the aliases of the nodes that tell at most the time of their last block.
     pub fn without_clock(&self) -> Vec<String> {
         let known = self.known.lock();
-        let nodes = known.nodes.values().filter(|node| matches!(node.reading, Some(Reading::Block { .. })));
+        let nodes = known
+            .nodes
+            .values()
+            .filter(|node| matches!(node.reading, Some(Reading::Block { .. } | Reading::Timeless)));
         nodes.map(|node| node.alias.clone()).collect()
     }
 
@@ -153,10 +156,12 @@ impl FrontNodeClocks {
         let has_quorum = self.consensus.status().borrow().quorum;
         let (now, wall_ms, origin_ms) = (self.clock.monotonic(), self.clock.wall_ms(), self.wall_origin_ms());
         let mut known = self.known.lock();
-        let readings: Vec<_> = known.nodes.values().filter_map(|node| node.reading).collect();
+        let nodes = front_nodes.max(known.nodes.len());
+        let readings = known.nodes.values().filter_map(|node| node.reading).collect();
+        let readings = reading::counted(readings, nodes, wall_ms);
         known.has_reading_since = known.has_reading_since.or(Some(now)).filter(|_| !readings.is_empty());
         let has_waited = known.has_reading_since.is_some_and(|since| now >= since + MAJORITY_WAIT);
-        let outside = if has_waited || 2 * readings.len() > front_nodes.max(known.nodes.len()) {
+        let outside = if has_waited || 2 * readings.len() > nodes {
             reading::combine(&readings, now, wall_ms, cluster_ms)
         } else {
             OutsideTime::UNKNOWN
@@ -183,6 +188,7 @@ impl FrontNodeClocks {
             Some(_) if last.wall_origin_ms.abs_diff(self.wall_origin_ms()) > JUMP_MS => return true,
             Some(reading) if reading.source_at(now).is_some_and(|time| time.confirms(wall_ms)) => READ_EVERY,
             Some(Reading::Block { time_ms }) if reading::is_recent_block(time_ms, wall_ms) => READ_EVERY,
+            Some(Reading::Timeless) => READ_EVERY,
             Some(_) => RECHECK_EVERY,
         };
         now >= last.at + interval

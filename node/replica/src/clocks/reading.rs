@@ -36,6 +36,8 @@ pub(super) enum Reading {
     /// The timestamp of its last block. An LND without macaroons and a Core Lightning proxy before 0.9.0 tell nothing
     /// else.
     Block { time_ms: u64 },
+    /// A Core Lightning proxy or plugin of 0.7.0 tells no time at all.
+    Timeless,
 }
 
 impl Reading {
@@ -44,7 +46,7 @@ impl Reading {
             Self::Clock { time, at } | Self::Implausible { time, at } => {
                 Some(time.after(millis(now.saturating_sub(at))))
             }
-            Self::Block { .. } => None,
+            Self::Block { .. } | Self::Timeless => None,
         }
     }
 
@@ -58,9 +60,21 @@ pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Returns the readings that count among those of `nodes` front nodes. If none of them can ever tell a time, the replicas
+/// decide as before 0.9.0.
+pub(super) fn counted(mut readings: Vec<Reading>, nodes: usize, wall_ms: u64) -> Vec<Reading> {
+    let answered = readings.len();
+    readings.retain(|reading| *reading != Reading::Timeless);
+    if readings.is_empty() && answered == nodes {
+        readings.resize(nodes, Reading::Block { time_ms: wall_ms });
+    }
+    readings
+}
+
 /// Returns what a majority of the clocks show. In a tie, those that are behind the cluster's time lose, because that time
-/// has passed. So do those that lag the wall clock by no more than a block can, if another clock confirms it. Only if
-/// there is no clock do the blocks decide: they confirm a wall clock that is within their error.
+/// has passed. So do those that lag the wall clock by no more than a block can, if another clock confirms it and they do
+/// not show the cluster's time. Only if there is no clock do the blocks decide: they confirm a wall clock that is within
+/// their error.
 pub(super) fn combine(readings: &[Reading], now: Duration, wall_ms: u64, cluster_ms: u64) -> OutsideTime {
     let mut clocks: Vec<_> = readings.iter().filter_map(|reading| reading.source_at(now)).collect();
     if clocks.is_empty() {
@@ -76,7 +90,9 @@ pub(super) fn combine(readings: &[Reading], now: Duration, wall_ms: u64, cluster
     }
     let is_backed = clocks.iter().any(|time| time.confirms(wall_ms));
     clocks.retain(|time| {
-        let is_slow = !time.has_reached(wall_ms) && time.distance_ms(wall_ms) <= BLOCK_ERROR_MS;
+        let is_slow = !time.has_reached(wall_ms)
+            && time.distance_ms(wall_ms) <= BLOCK_ERROR_MS
+            && !time.confirms(cluster_ms);
         time.latest_ms.saturating_add(SMALL_ERROR_MS) >= cluster_ms && !(is_backed && is_slow)
     });
     if clocks.is_empty() { all } else { OutsideTime::of_majority(&clocks) }
@@ -130,8 +146,7 @@ pub(super) async fn read(client: &LndClient, clock: &dyn Clock, former: Option<R
     Some(match (time, info) {
         (Some(time), Some(info)) if !is_plausible(time, &info) => Reading::Implausible { time, at },
         (Some(time), _) => Reading::Clock { time, at },
-        // Such a node can never confirm a time. The replicas decide as before 0.9.0, and `muxcli doctor` names the node.
-        (None, Some(info)) if lacks_block_time(&info) => Reading::Block { time_ms: clock.wall_ms() },
+        (None, Some(info)) if lacks_block_time(&info) => Reading::Timeless,
         (None, info) => Reading::Block { time_ms: info.as_ref().and_then(block_time_ms).unwrap_or(0) },
     })
 }
@@ -202,6 +217,18 @@ mod tests {
         assert!(confirms(NOW_MS - 3 * HOUR_MS, NOW_MS) && confirms(NOW_MS - 120_000, NOW_MS));
         assert!(!confirms(NOW_MS + 3 * HOUR_MS, NOW_MS + 3 * HOUR_MS));
         assert!(!confirms(NOW_MS + HOUR_MS, NOW_MS + 120_000));
+        let (fast_ms, both) = (NOW_MS + HOUR_MS, [clock(NOW_MS), clock(NOW_MS + HOUR_MS)]);
+        assert!(!combine(&both, Duration::ZERO, fast_ms, NOW_MS).confirms(fast_ms), "there was no outage");
+    }
+
+    #[test]
+    fn nodes_without_a_time_confirm_the_wall_clock_only_if_there_are_no_others() {
+        for (nodes, expected) in [(2, true), (3, false)] {
+            let readings = counted(vec![Reading::Timeless; 2], nodes, NOW_MS);
+            assert_eq!(combine(&readings, Duration::ZERO, NOW_MS, 0).confirms(NOW_MS), expected, "{nodes}");
+        }
+        let block = Reading::Block { time_ms: NOW_MS };
+        assert_eq!(counted(vec![Reading::Timeless, block], 2, 0), [block]);
     }
 
     #[test]
