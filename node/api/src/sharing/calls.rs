@@ -78,7 +78,7 @@ impl OpenCall {
         let share = &self.share;
         if self.kind.is_essential() {
             IS_ESSENTIAL.sync_scope(true, || share.charge(CALL_TIME));
-            IS_ESSENTIAL.scope(true, share.delay()).await;
+            _ = timeout(patience, IS_ESSENTIAL.scope(true, share.delay())).await;
             if is_large_list {
                 self.permit = Arc::clone(&share.lists).acquire_owned().await.ok();
             }
@@ -250,6 +250,10 @@ mod tests {
                 assert!(!response.headers().contains_key(Status::GRPC_STATUS));
             }
             assert_eq!(!started.elapsed().is_zero(), is_delayed, "{path}");
+        }
+        for _ in 0..200 {
+            let request = Request::post(paths[1].0).header("grpc-timeout", "2m").body(Body::empty()).unwrap();
+            timeout(Duration::from_millis(2), routes.clone().oneshot(request)).await.unwrap().unwrap();
         }
     }
 
