@@ -14,7 +14,7 @@ use mux_raft::backup::{
 };
 use mux_raft::clock::OffsetClock;
 use mux_raft::machine::State;
-use mux_raft::machine::level::{RECOVERY, version_of};
+use mux_raft::machine::level::version_of;
 use muxd_common::time::format_ms;
 use muxd_lightning::keys::ClusterKeys;
 use muxd_replica::NodeWiring;
@@ -174,9 +174,14 @@ fn recover(
         let mut list = PaymentList::create(dir, books.calendar().clone()).map_err(failed)?;
         let now = (time.now_ms(state), &mut rand::rng());
         let report = books.apply((state, archive), now, plan.void_open, &mut |invoice| list.add(invoice))?;
-        findings = list.finish(&report, &plan.data_dir).map_err(failed)?;
-        findings += &report::findings(&report, state, plan.void_open);
-        findings += &time.finish(state);
+        let payments = list.finish(&report, &plan.data_dir).map_err(failed)?;
+        let gaps = report::findings(&report, state, plan.void_open);
+        // A correction of the dates can raise the feature level.
+        let clocks = time.finish(state);
+        let version = version_of(state.feature_level());
+        findings = format!(
+            "Every replica of the new cluster must be muxd {version} or later.\n{payments}{gaps}{clocks}"
+        );
         Ok(report.voided)
     })?;
     Ok((summary, findings))
@@ -212,10 +217,8 @@ fn next_steps(config_path: &Path, config: &Config, restoration: &RestoreSummary,
         format!("Open invoices: {}. They stay payable, as do stateless invoices.", restoration.open)
     };
     format!(
-        "{steps}\n{open} Unpaid invoices that were stored after {} are not restored, and cannot be paid. Every replica of \
-         the new cluster must be muxd {} or later.\n",
-        format_ms(restoration.backup.state.calendar().date(header.log_time_ms)),
-        version_of(RECOVERY)
+        "{steps}\n{open} Unpaid invoices that were stored after {} are not restored, and cannot be paid.\n",
+        format_ms(restoration.backup.state.calendar().date(header.log_time_ms))
     )
 }
 

@@ -168,7 +168,7 @@ async fn a_time_that_is_a_year_ahead_raises_an_alarm_whose_remedy_corrects_new_d
     world.step("the journals do not carry the error into a restore");
     world.cluster.lose_replicas().await.unwrap();
     let output = world.restore_and_wait(&backup, &[]).await;
-    assert!(!output.contains("records dated"), "{output}");
+    assert!(!output.contains("records dated") && output.contains("must be muxd 0.9.0"), "{output}");
     let recovered = PaymentHash::try_from(&*corrected.hash).unwrap();
     assert_eq!(
         world.wait_state(recovered, InvoiceState::Settled).await.decided_at_ms,

@@ -6,7 +6,6 @@ use futures::future::join_all;
 use mux_raft::clock::{Clock, OutsideTime};
 use mux_raft::machine::State;
 use mux_raft::machine::clock::SMALL_ERROR_MS;
-use mux_raft::machine::level::{CLOCK, version_of};
 use muxd_common::time::format_ms;
 use muxd_front_node::{Dialer, VerifiedNodes};
 use muxd_replica::clocks::read_clock;
@@ -84,11 +83,8 @@ impl<'a> RestoreClock<'a> {
         // An earlier date needs both sources, because a wrong one would add payments to a closed period.
         if is_from_future && self.is_confirmed {
             state.correct_restored_dates(self.date_ms());
-            warnings.push(format!(
-                "{future} Those records keep their dates, and new ones get the right date. This needs muxd {} or later on \
-                 every replica.",
-                version_of(CLOCK)
-            ));
+            warnings
+                .push(format!("{future} Those records keep their dates, and new ones get the right date."));
         } else if is_from_future {
             warnings.push(format!("{future} Once the clocks are right, run `muxcli cluster confirm-time`."));
         }
