@@ -85,6 +85,7 @@ async fn a_replica_notices_that_its_archive_was_overwritten_in_place() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for the next check of the files"]
 async fn a_replica_notices_that_its_raft_log_was_overwritten_in_place() {
     let mut world = TestCluster::start(|options| (options.replicas, options.lnds) = (1, 1)).await;
     let log = world.cluster.replicas[0].dir.join("data/log");

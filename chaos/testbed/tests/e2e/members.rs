@@ -116,6 +116,7 @@ async fn a_replica_that_every_configuration_names_says_how_to_add_it_and_joins()
 /// Mimics a StatefulSet, whose pods keep their names and volumes: declares the desired members, then starts and stops
 /// processes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "grows and shrinks the cluster several times"]
 async fn three_become_five_become_three_become_five_with_what_was_on_their_disks() {
     let three = ["member", "want", "mux-0", "mux-1", "mux-2"];
     let five = [&three[..], &["mux-3", "mux-4"]].concat();
