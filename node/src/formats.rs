@@ -4,7 +4,7 @@ mod encryption;
 
 use muxd_cli::formats::{Formats, LimitRow, Recipients};
 use rusqlite::{Connection, OpenFlags};
-use std::io::Write;
+use std::io::Read;
 use std::path::Path;
 
 pub(crate) struct AllFormats;
@@ -14,8 +14,8 @@ impl Formats for AllFormats {
         Ok(Box::new(encryption::PublicKeys::parse(texts)?))
     }
 
-    fn decrypt(&self, file: &Path, identity: Option<&Path>, output: &mut dyn Write) -> Result<(), String> {
-        encryption::decrypt(file, identity, output)
+    fn decrypt(&self, file: &Path, identity: Option<&Path>) -> Result<Box<dyn Read>, String> {
+        encryption::decrypt(file, identity)
     }
 
     fn circuitbreaker_limits(&self, database: &Path, most: usize) -> Result<Vec<LimitRow>, String> {

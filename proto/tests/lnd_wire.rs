@@ -288,6 +288,7 @@ fn channel() -> Channel {
         local_balance: 400_000,
         remote_balance: 590_000,
         unsettled_balance: 250,
+        total_satoshis_received: 0,
         num_updates: 77,
         pending_htlcs: vec![Htlc {
             incoming: true,

@@ -12,11 +12,13 @@
 //! * `restore`: creates the data directory of a new cluster's first replica. `staging`: makes that directory appear
 //!   atomically.
 //! * `books`: merges the receipts from the proxies' journals, in `scratch`. `recover`: applies them to the backup.
+//! * `replay`: applies the proxies' copies of the Raft log, before the receipts.
 
 mod books;
 mod format;
 mod reader;
 mod recover;
+mod replay;
 mod restore;
 mod scratch;
 mod staging;
@@ -24,13 +26,17 @@ mod staging;
 mod tests;
 mod writer;
 
+pub use crate::log_chunk::LogChunk;
+#[doc(hidden)]
+pub use books::OVERLAP_MS;
 pub use books::RecoveredBooks;
 pub use format::{BackupHeader, BackupLabel};
-pub use reader::{BackupError, BackupSummary, inspect};
+pub use reader::{BackupError, BackupSource, BackupSummary, inspect, inspect_source};
 pub use recover::RecoveryReport;
+pub use replay::{LogReplay, ReplayLimit};
 pub use restore::{
-    RestoreError, RestorePlan, RestoreSummary, restore_new_cluster, restore_new_cluster_with,
-    restore_to_storage,
+    RestoreError, RestorePlan, RestoreSummary, RestoredMember, VerifiedBackup, restore_members,
+    restore_new_cluster, restore_new_cluster_with, restore_to_storage,
 };
 pub use writer::BackupFrames;
 

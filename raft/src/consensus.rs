@@ -8,6 +8,7 @@ pub use crate::propose_error::ProposeError;
 
 use crate::beat::Ticker;
 use crate::clock::OutsideTime;
+use crate::log_chunk::LogChunk;
 use crate::machine::{Command, LogPosition, Reply, RequestId};
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberView, Refusal, RefusalKind};
 use crate::types::{LogIndex, NodePubkey, ReplicaId};
@@ -125,6 +126,20 @@ pub trait Consensus: Send + Sync + 'static {
         None
     }
 
+    /// Returns the next applied entries from `first` on, or from the oldest that is not purged, for a proxy's copy of the
+    /// Raft log. Returns `None` if there are none.
+    fn applied_entries(&self, _first: LogIndex) -> Option<LogChunk> {
+        None
+    }
+
+    /// Makes this replica act as if it had no quorum, for this reason, or ends that. It keeps replicating.
+    fn set_suspension(&self, _reason: Option<String>) {}
+
+    /// Returns the reason of [`Consensus::set_suspension`].
+    fn suspension(&self) -> Option<String> {
+        None
+    }
+
     /// Announces that this replica is about to shut down. The replica keeps notifying the leader from now on, so that
     /// its links and leadership move to other replicas.
     fn leave(&self);
@@ -190,7 +205,7 @@ pub struct RaftStatus {
     pub silent: BTreeSet<ReplicaId>,
     /// The latest error of each member that rejects this replica's requests.
     pub refusals: BTreeMap<ReplicaId, String>,
-    /// The reason why this replica has not joined the cluster yet, or has lost its files, with advice for the operator.
+    /// The reason why this replica has not joined the cluster yet, has lost its files or is suspended, with advice for the operator.
     pub waits: Option<String>,
     /// Advice for the operator, set if this replica was removed from the cluster.
     pub removed: Option<String>,

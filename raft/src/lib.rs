@@ -31,6 +31,7 @@ mod latch;
 #[cfg(feature = "faults")]
 pub mod local;
 mod log;
+mod log_chunk;
 pub mod members;
 pub mod network;
 mod propose_error;

@@ -50,6 +50,7 @@ use crate::consensus::{
 };
 pub use crate::damage::blame;
 pub use crate::latch::FatalErrorLatch;
+use crate::log_chunk::LogChunk;
 use crate::machine::{Command, RequestId};
 use crate::members::{MemberChange, MemberChanged, MemberError, MemberView};
 use crate::network::{ParticipationLevel, TlsMaterial};
@@ -194,6 +195,10 @@ impl Replica {
     pub fn cell(&self) -> Arc<StateCell> {
         Arc::clone(&self.core.local.cell)
     }
+
+    fn require_unsuspended(&self) -> Result<(), ProposeError> {
+        self.suspension().map_or(Ok(()), |reason| Err(ProposeError::Unavailable(reason)))
+    }
 }
 
 impl Drop for Replica {
@@ -305,10 +310,12 @@ impl Consensus for Replica {
         command: Command,
         request_id: Option<RequestId>,
     ) -> Result<Committed, ProposeError> {
+        self.require_unsuspended()?;
         self.core.proposer.propose(command, request_id).await
     }
 
     async fn read_barrier(&self) -> Result<LogIndex, ProposeError> {
+        self.require_unsuspended()?;
         read_rounds::read_barrier(&self.core.reader).await
     }
 
@@ -374,6 +381,25 @@ impl Consensus for Replica {
 
     fn lost_files(&self) -> Option<String> {
         self.core.local.latch.loss()
+    }
+
+    fn applied_entries(&self, first: LogIndex) -> Option<LogChunk> {
+        let local = &self.core.local;
+        let applied = local.cell.read(|state| state.applied().index);
+        if first > applied {
+            return None;
+        }
+        let entries = local.log.first_of_range(first..=applied, LogChunk::BYTES_MAX);
+        let hash = local.cell.hashes().after(entries.last()?.log_id.index);
+        Some(local.cell.read(|state| LogChunk::new(state, &entries, hash)))
+    }
+
+    fn set_suspension(&self, reason: Option<String>) {
+        *self.core.local.suspension.lock() = reason;
+    }
+
+    fn suspension(&self) -> Option<String> {
+        self.core.local.suspension.lock().clone()
     }
 
     fn leave(&self) {

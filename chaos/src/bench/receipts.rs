@@ -26,7 +26,11 @@ const RATE_MAX: f64 = 3_000.0;
 pub struct ReceiptResults {
     /// Two runs for each round, one without and one with journals.
     pub runs: Vec<JournalRun>,
-    /// Number of restored payments. Each has two receipts.
+    /// Number of payments in the backup.
+    pub backed_up: u64,
+    /// Size of the backup, in bytes.
+    pub backup_bytes: u64,
+    /// Number of restored payments, including those in the backup.
     pub restored: u64,
     /// Size of the journals, in bytes.
     pub journal_bytes: u64,
@@ -64,8 +68,9 @@ impl ReceiptResults {
         ));
         let (journals, memory) = (self.journal_bytes >> 20, self.restore_resident_bytes >> 20);
         progress.print(&format!(
-            "\nRestored {} payments from {journals} MiB of journals in {:.0} s, with at most {memory} MiB of memory.",
-            self.restored, self.restore_s
+            "\nRestored {} payments in {:.0} s, with at most {memory} MiB of memory. The backup had {} of them, with {} bytes \
+             each. The journals took {journals} MiB.",
+            self.restored, self.restore_s, self.backed_up, self.backup_bytes / self.backed_up.max(1)
         ));
     }
 
@@ -81,10 +86,12 @@ impl ReceiptResults {
 pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> Result<ReceiptResults> {
     let runs = Box::pin(compare(options, progress)).await?;
     let mut cluster = start(options, "receipts-restore", true).await?;
-    let backup = cluster.save_covering_backup(setup::READY).await?;
     let mut bench = LoadedCluster::open(&cluster).await?;
-    history::fill(&mut bench, if options.quick { 200 } else { options.invoices }, 4 * WINDOW, progress)
-        .await?;
+    let invoices = if options.quick { 200 } else { options.invoices };
+    history::fill(&mut bench, invoices, 4 * WINDOW, progress).await?;
+    let (backed_up, backup) = (bench.settled, cluster.save_backup("backup").await?);
+    let backup_bytes = backup.metadata()?.len();
+    history::fill(&mut bench, invoices.div_ceil(10), 4 * WINDOW, progress).await?;
     let restored = bench.settled;
     setup::settled_everywhere(&cluster, restored).await?;
     cluster.lose_replicas().await?;
@@ -103,7 +110,15 @@ pub(super) async fn measure(options: &BenchOptions, progress: &ProgressLog) -> R
     ensure!(restore.ended(setup::READY).await?.success(), "{}", std::fs::read_to_string(restore.log())?);
     cluster.restart_replica(0)?;
     setup::settled_everywhere(&cluster, restored).await?;
-    Ok(ReceiptResults { runs, restored, journal_bytes, restore_s, restore_resident_bytes })
+    Ok(ReceiptResults {
+        runs,
+        backed_up,
+        backup_bytes,
+        restored,
+        journal_bytes,
+        restore_s,
+        restore_resident_bytes,
+    })
 }
 
 /// Measures two clusters in turn, in short rounds, so that changes in the machine's speed affect both alike.

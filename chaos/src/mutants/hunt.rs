@@ -37,8 +37,10 @@ fn can_act(mutant: Mutant, seed: u64) -> bool {
 /// Returns the check of [`crate::check::disaster`] that must detect a mutant, if the mutant needs a restore.
 fn disaster_check(mutant: Mutant) -> Option<&'static str> {
     match mutant {
-        Mutant::RestoreSkipsUnconfirmed => Some("books:"),
-        Mutant::RestoreVoidsNothing => Some("paid twice:"),
+        Mutant::RestoreSkipsUnconfirmed | Mutant::RestoreIgnoresLateJournal => Some("books:"),
+        Mutant::RestoreVoidsNothing | Mutant::RestoreTrustsGaps => Some("paid twice:"),
+        Mutant::RestoreSkipsLog => Some("replay:"),
+        Mutant::FenceAdmitsOlder | Mutant::FenceIgnoresQuorum => Some("fence:"),
         Mutant::RestoreForgetsHolds => Some("hold invoice:"),
         Mutant::RestoreReusesNumbers => Some("subscriber:"),
         _ => None,
@@ -165,7 +167,8 @@ impl MutantRunner {
             doctored: false,
         };
         let check = mutant.and_then(disaster_check).unwrap_or_default();
-        let counts = |violation: &String| violation.starts_with(check);
+        let counts =
+            |violation: &String| violation.starts_with(check) || violation.contains(&format!(": {check}"));
         problem_of(child.run().map(|report| report.outcome.violations.into_iter().filter(counts).collect()))
     }
 }

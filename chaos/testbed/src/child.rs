@@ -4,7 +4,7 @@
 use crate::{cluster::die_with_parent, lndsim};
 use muxd_cli::cli::TestOverrides;
 use muxd_cli::formats::{Formats, LimitRow, Recipients};
-use std::{ffi::OsString, io::Write, path::Path, process::ExitCode};
+use std::{ffi::OsString, path::Path, process::ExitCode};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -43,7 +43,7 @@ impl Formats for NoFormats {
         unsupported("encrypt backups")
     }
 
-    fn decrypt(&self, _: &Path, _: Option<&Path>, _: &mut dyn Write) -> Result<(), String> {
+    fn decrypt(&self, _: &Path, _: Option<&Path>) -> Result<Box<dyn std::io::Read>, String> {
         unsupported("decrypt backups")
     }
 

@@ -1,9 +1,9 @@
 //! Recognizes and opens backups that are encrypted in the format of `age`.
 
 use crate::formats::Formats;
-use rustix::fs::{MemfdFlags, memfd_create};
+use mux_raft::backup::BackupSource;
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{self, Read};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
@@ -18,19 +18,27 @@ pub(crate) fn is_encrypted(file: &Path) -> bool {
         && start == MAGIC
 }
 
-/// Decrypts `file` into an anonymous file in memory, for code that reads a backup more than once.
-pub(crate) fn decrypt_into_memory(
-    file: &Path,
-    identity: Option<&Path>,
-    formats: &dyn Formats,
-) -> Result<File, String> {
-    let memory = memfd_create("backup", MemfdFlags::CLOEXEC);
-    let mut memory = File::from(memory.map_err(|error| format!("cannot create a file in memory: {error}"))?);
-    formats.decrypt(file, identity, &mut memory)?;
-    Ok(memory)
+/// A backup file, which is decrypted while it is read if it is encrypted.
+pub(crate) struct BackupFile<'a> {
+    pub(crate) path: &'a Path,
+    pub(crate) identity: Option<&'a Path>,
+    pub(crate) formats: &'a dyn Formats,
 }
 
-/// Returns a path that opens this process's pipe or anonymous file again.
+impl BackupSource for BackupFile<'_> {
+    fn path(&self) -> &Path {
+        self.path
+    }
+
+    fn open(&self) -> io::Result<Box<dyn Read>> {
+        if is_encrypted(self.path) {
+            return self.formats.decrypt(self.path, self.identity).map_err(io::Error::other);
+        }
+        Ok(Box::new(File::open(self.path)?))
+    }
+}
+
+/// Returns a path that opens this process's pipe again.
 pub(crate) fn path_of(file: &impl AsRawFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }

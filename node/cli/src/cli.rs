@@ -3,15 +3,15 @@
 //! This is library code so that another executable can also run a replica. The demo starts its replicas from its own
 //! executable in this way.
 //!
-//! Exit codes: 0 success, 64 invalid configuration or command line, 70 fatal error at run time.
+//! Exit codes: 0 success, 3 a restore from a recovery file or a dry run has gaps, 64 invalid configuration or command line, 70 fatal error at run time.
 
 mod budget_admin;
 mod journal_copy;
 mod kubernetes;
 mod proxy;
+mod restore;
 mod setup;
 
-use crate::backup_encryption::{decrypt_into_memory, is_encrypted, path_of};
 use crate::formats::Formats;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use futures::FutureExt as _;
@@ -22,14 +22,13 @@ use muxd_common::input::switch::switch;
 use muxd_common::output::{self, note};
 use muxd_lightning::keys::Network;
 use muxd_replica::config::{
-    CheckedConfig, Cluster, Config, FEW_OR_EVEN_REMEDY, Problem, cluster_name, few_or_even, first_id,
+    Cluster, Config, FEW_OR_EVEN_REMEDY, Problem, cluster_name, few_or_even, first_id,
 };
 use muxd_replica::init::{
     API_PORT, AddReplica, ClusterPlan, FixedPorts, METRICS_PORT, ReplicaPlan, SecretName, add_replica,
     next_steps_of_added, next_steps_of_joined, plan_joins, write_joined_cluster,
 };
 use muxd_replica::telemetry;
-use muxd_server::restore::{JournalCopy, restore_with_overrides};
 use muxd_server::server::RunError;
 pub use muxd_server::server::TestOverrides;
 use std::ffi::OsString;
@@ -87,8 +86,14 @@ enum Command {
     /// Validate a configuration and report all errors, without starting the replica.
     #[command(alias = "check")]
     CheckConfig(CheckArgs),
-    /// Restore a backup into the data directory of a new cluster's first replica.
-    Restore(RestoreArgs),
+    /// Create a new cluster from a backup and the proxies' journals, and fence the old one.
+    ///
+    /// With --recovery-file or --dry-run, the exit code is 3 if the report ends with gaps.
+    Restore(Box<restore::RestoreArgs>),
+    /// Write the recovery file of an existing cluster, which `muxd restore` needs next to a backup.
+    ///
+    /// `muxd init` writes the first one. Run this command again after you change a configuration or a certificate.
+    RecoveryFile(restore::RecoveryFileArgs),
     /// Run the proxy that holds an LND node's interceptor stream and shares it with clients.
     Proxy(proxy::ProxyArgs),
 }
@@ -114,29 +119,6 @@ struct CheckArgs {
     /// deployed.
     #[arg(long, env = "MUXD_CHECK_BEFORE_DEPLOYMENT", value_parser = switch)]
     before_deployment: bool,
-}
-
-#[derive(Debug, Args)]
-struct RestoreArgs {
-    #[command(flatten)]
-    config: ConfigArgs,
-    /// Confirm that the restore creates a new cluster with a new name (required). The old cluster must never run again.
-    #[arg(long, required = true)]
-    new_cluster: bool,
-    /// Refuse new payments of all earlier invoices, so that an invoice paid during a gap in the journals cannot be paid
-    /// twice. Customers who have not paid yet will need new invoices.
-    #[arg(long)]
-    void_open: bool,
-    /// Read a front node's receipt journal from a directory, because the node or its proxy is down. Repeat the flag for
-    /// more nodes.
-    #[arg(long, value_name = "ALIAS=DIR")]
-    journal: Vec<journal_copy::JournalDirectory>,
-    /// The age identity file that decrypts an encrypted backup. The backup is decrypted in memory.
-    #[arg(long, env = "MUXD_BACKUP_IDENTITY", value_name = "FILE", hide_env_values = true)]
-    identity: Option<PathBuf>,
-    /// Backup file created by `muxcli backup save`.
-    #[arg(value_name = "BACKUP")]
-    backup: PathBuf,
 }
 
 /// Arguments of `muxd init`. Lists have one value per replica, starting with replica 1.
@@ -276,7 +258,8 @@ fn dispatch(cli: Result<Cli, clap::Error>, disguise: TestOverrides, formats: &dy
         Command::KubernetesSecret(args) => kubernetes::print_secret(&args),
         Command::BakeBudgetAdmin(args) => budget_admin::bake(&args),
         Command::CheckConfig(args) => check(&args.config, args.before_deployment),
-        Command::Restore(args) => restore(args, disguise, formats),
+        Command::Restore(args) => return restore::run(&args, disguise, formats),
+        Command::RecoveryFile(args) => restore::save_recovery_file(&args),
         Command::Run(args) if args.print_config => check(&args, false),
         Command::Run(args) => return as_daemon(|| run(&args, disguise)),
         Command::Setup(args) => setup::run(&args),
@@ -396,21 +379,6 @@ fn check(args: &ConfigArgs, before_deployment: bool) -> Result<(), String> {
     Ok(())
 }
 
-fn restore(args: RestoreArgs, disguise: TestOverrides, formats: &dyn Formats) -> Result<(), String> {
-    let ConfigArgs { config: path, overrides, .. } = args.config;
-    let loaded = Config::examine(&path, &overrides).and_then(CheckedConfig::into_parts);
-    let (config, security) = loaded.map_err(|error| error.to_string())?;
-    let decrypt = || decrypt_into_memory(&args.backup, args.identity.as_deref(), formats);
-    let decrypted = is_encrypted(&args.backup).then(decrypt).transpose()?;
-    let source = decrypted.as_ref().map_or_else(|| args.backup.clone(), path_of);
-    let named = |why: String| why.replace(&*source.to_string_lossy(), &args.backup.to_string_lossy());
-    let copies: Vec<Box<dyn JournalCopy>> =
-        args.journal.into_iter().map(|copy| Box::new(copy) as _).collect();
-    let report =
-        restore_with_overrides(&path, &config, &security, source.clone(), args.void_open, &copies, disguise);
-    print(&report.map_err(named)?.to_string())
-}
-
 fn init(args: &InitArgs) -> Result<(), String> {
     let mut plan = plan(args)?;
     if let Some(wrong) = few_or_even(plan.replicas.len()) {
@@ -469,13 +437,15 @@ fn plan(args: &InitArgs) -> Result<ClusterPlan, String> {
     Ok(plan)
 }
 
+fn raft_address(text: &str) -> Result<Address, String> {
+    let address = Address::parse(text, None).map_err(|error| error.to_string())?;
+    address.doubt().map_or(Ok(address), |(wrong, remedy)| Err(format!("{wrong}: {remedy}")))
+}
+
 /// Sets a replica's Raft address and listeners. Unless the address is a loopback address, the replica is assumed to
 /// have its own machine and uses the default API and metrics ports.
 fn set_addresses(replica: &mut ReplicaPlan, address: &str) -> Result<(), String> {
-    let address = Address::parse(address, None).map_err(|error| format!("--raft-address: {error}"))?;
-    if let Some((wrong, remedy)) = address.doubt() {
-        return Err(format!("--raft-address: {wrong}: {remedy}"));
-    }
+    let address = raft_address(address).map_err(|why| format!("--raft-address: {why}"))?;
     replica.raft_listen = address.listening();
     replica.raft_address = address.to_string();
     if !address.is_loopback() {

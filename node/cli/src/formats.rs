@@ -2,7 +2,7 @@
 //! `muxcli` do, and the demo does not.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::Path;
 
 /// A row of circuitbreaker's limits: the peer, the most pending HTLCs, the highest hourly rate and the mode.
@@ -13,8 +13,8 @@ pub trait Formats: Sync {
     /// Parses the values of `--recipient`, of which there is at least one.
     fn recipients(&self, texts: &[String]) -> Result<Box<dyn Recipients>, String>;
 
-    /// Decrypts `file` into `output` with a key from the identity file.
-    fn decrypt(&self, file: &Path, identity: Option<&Path>, output: &mut dyn Write) -> Result<(), String>;
+    /// Returns a reader that decrypts `file` with a key from the identity file.
+    fn decrypt(&self, file: &Path, identity: Option<&Path>) -> Result<Box<dyn Read>, String>;
 
     /// Reads at most `most` limits from circuitbreaker's database, ordered by peer. The file is not changed.
     fn circuitbreaker_limits(&self, database: &Path, most: usize) -> Result<Vec<LimitRow>, String>;

@@ -16,6 +16,7 @@ mod relayed_calls;
 
 pub(super) use channel_points::ChannelPoints;
 pub use clock_calls::check_time_caveat;
+pub use journal_calls::JournalReader;
 pub use payment_calls::{HOLDS_CALL, PROXY_STOPS, PaymentClient, TAG_RECORD, is_refusal};
 
 use super::error::{LndError, Refusal};
@@ -328,6 +329,14 @@ impl LndClient {
         let mut client = self.lightning.clone();
         let call = client.pending_channels(mux_proto::lnrpc::PendingChannelsRequest::default());
         Ok(!self.once("PendingChannels", call).await?.waiting_close_channels.is_empty())
+    }
+
+    /// Returns whether a channel has begun to close and is not fully resolved.
+    pub async fn has_closing_channel(&self) -> Result<bool, LndError> {
+        let mut client = self.lightning.clone();
+        let call = client.pending_channels(mux_proto::lnrpc::PendingChannelsRequest::default());
+        let pending = self.once("PendingChannels", call).await?;
+        Ok(!pending.waiting_close_channels.is_empty() || !pending.pending_force_closing_channels.is_empty())
     }
 
     /// Lists the channels that are closed and fully resolved.

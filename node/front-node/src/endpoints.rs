@@ -1,6 +1,7 @@
 use super::client::{ChannelPoints, LndClient, Macaroon};
 use super::config::FrontNodeConfig;
 use super::error::LndError;
+use super::generation::{GenerationSource, with_header};
 use super::net::{LndListener, LndNet};
 use super::verified_nodes::{VerifiedEndpoint, VerifiedNodes};
 use futures::future::join_all;
@@ -25,6 +26,7 @@ pub struct Dialer {
     listeners: Vec<(String, Arc<dyn LndListener>)>,
     cache: VerifiedNodes,
     points: ChannelPoints,
+    generation: Option<GenerationSource>,
 }
 
 impl Dialer {
@@ -35,7 +37,21 @@ impl Dialer {
         let endpoints = config.endpoints.iter();
         let listeners =
             endpoints.map(|endpoint| (endpoint.address.clone(), net.listener(endpoint))).collect();
-        Self { network: network.to_owned(), config, net, listeners, cache, points: ChannelPoints::default() }
+        Self {
+            network: network.to_owned(),
+            config,
+            net,
+            listeners,
+            cache,
+            points: ChannelPoints::default(),
+            generation: None,
+        }
+    }
+
+    /// Names the cluster in every call, which a proxy requires after a restore.
+    #[must_use]
+    pub fn with_generation(self, generation: Option<GenerationSource>) -> Self {
+        Self { generation, ..self }
     }
 
     /// Connects to the active endpoint and waits for the result of the preflight checks.
@@ -139,7 +155,10 @@ impl Dialer {
         address: &str,
         listener: &dyn LndListener,
     ) -> Result<EndpointConnection, LndError> {
-        let channel = listener.connect().await?;
+        let mut channel = listener.connect().await?;
+        if let Some(source) = &self.generation {
+            channel = with_header(channel, Arc::clone(source));
+        }
         let FrontNodeConfig { macaroon, node, .. } = &self.config;
         let macaroon = Macaroon::read(&*self.net, macaroon).await?;
         let client = LndClient::new(channel, address, macaroon)

@@ -252,6 +252,7 @@ pub(crate) fn is_unknown_method(status: &Status) -> bool {
     let errors_of_litd = [
         "unknown request",
         "UpdateJournal: unknown permissions required for method",
+        "CheckFence: unknown permissions required for method",
         "Exchange: unknown permissions required for method",
     ];
     status.code() == Code::Unimplemented

@@ -10,6 +10,7 @@
 //!   [`BackendProperties`] states how they differ.
 //! * [`LndNet`] abstracts the transport. [`TlsNet`] implements it with TCP, TLS and a pinned certificate.
 //! * [`LndClient`] makes the calls. Each call has a timeout, but open streams have none.
+//! * [`Generation`] names the cluster to a proxy's fence.
 //! * [`PaymentClient`] makes the calls for outgoing payments.
 //! * [`adapter`] converts between LND's interceptor messages and the backend-neutral HTLC types.
 //! * [`stream`] reads and writes one interceptor stream, to LND or to a proxy.
@@ -29,6 +30,7 @@ mod endpoint_tls;
 mod endpoints;
 mod error;
 pub mod gate;
+mod generation;
 pub mod join;
 mod kind;
 mod listing;
@@ -43,11 +45,11 @@ mod tls;
 mod tls_net;
 mod verified_nodes;
 
-pub use client::check_time_caveat;
 pub use client::{
     ALONE, EventSelection, FEWER_EVENTS, InterceptorStream, LndClient, NO_CLUSTER, OTHERS, PROXY, REFUSED,
 };
 pub use client::{HOLDS_CALL, PROXY_STOPS, PaymentClient, TAG_RECORD, is_refusal};
+pub use client::{JournalReader, check_time_caveat};
 pub use client_identity::ClientIdentity;
 pub use config::{CertificateSource, EndpointConfig, FrontNodeConfig};
 pub use endpoint_tls::EndpointTls;
@@ -56,6 +58,7 @@ pub use error::{
     LndError, NO_RECORDS, RENEW_JOIN_FILE, Refusal, are_macaroons_disabled, is_macaroon_missing, is_no_route,
 };
 pub use gate::NodeVersion;
+pub use generation::{Generation, GenerationSource, LOG_INDEX};
 pub use kind::{BackendProperties, DeliveryOrder, FRONT_NODE_KIND, ForwardRefusal, NodeKind, ReplayScope};
 pub use listing::{commitment, listing};
 pub use local_lnd::LocalLnd;

@@ -9,6 +9,7 @@ use futures::stream::{BoxStream, StreamExt as _, unfold};
 use http::HeaderMap;
 use mux_proto::mux::proxy::v1::{SitRequest, SitResponse, sit_request, sit_response};
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
+use muxd_front_node::Generation;
 use muxd_front_node::adapter::{request_to_lnd, resolution_from_lnd};
 use std::sync::Arc;
 use tokio_util::task::AbortOnDropHandle;
@@ -84,7 +85,11 @@ async fn attach(
     role: ClientRole,
     headers: HeaderMap,
 ) -> Result<ClientSession, Status> {
-    let lnd = slot.lnd()?;
+    let (lnd, caller) = (slot.lnd()?, Generation::of_caller(&headers));
+    if !matches!(role, ClientRole::Interceptor(_)) {
+        // The slot task decides. This only spares LND the checks for a fenced replica's retries.
+        slot.fence.admit(caller)?;
+    }
     let records = async {
         match role {
             ClientRole::Replica { .. } => access::require_records(&lnd).await,
@@ -92,7 +97,7 @@ async fn attach(
         }
     };
     tokio::try_join!(access::check(&lnd, &headers), records)?;
-    slot.attach(role).await
+    slot.attach(role, caller).await
 }
 
 /// Builds the response stream to a client. The stream ends when the `reading` future, which reads the client's

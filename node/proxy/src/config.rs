@@ -168,6 +168,13 @@ fn optional_milliseconds<'de, D: serde::Deserializer<'de>>(deserializer: D) -> R
 }
 
 impl ProxyConfig {
+    /// Returns the directory of the fence.
+    #[must_use]
+    pub fn fence_dir(&self) -> PathBuf {
+        let default = || self.lnd.firewall.state_dir.join("journal");
+        self.lnd.journal.as_ref().map_or_else(default, |journal| journal.dir.clone()).join("fence")
+    }
+
     /// Loads the configuration from `file`, the environment and `overrides` (`section.key=value`), and checks the files
     /// that it names. Also returns warnings about settings that work but are probably unintended.
     ///

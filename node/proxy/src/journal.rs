@@ -5,11 +5,13 @@
 //! * `segment` and `manifest` are the two file formats. `gaps` lists the periods that may lack receipts.
 //! * `disk` accesses the directory, `memory` simulates one, and `volatility` detects storage that does not last.
 //! * `config` reads `[journal]`, and `retention` applies its limits.
+//! * `log_copy` keeps the Raft log in a second journal. `verifier` looks for damage in the background.
 //! * `telemetry` records the metrics.
 
 mod config;
-mod disk;
+pub(crate) mod disk;
 mod gaps;
+mod log_copy;
 mod manifest;
 mod memory;
 mod queue;
@@ -22,14 +24,17 @@ mod task;
 mod telemetry;
 #[cfg(test)]
 mod tests;
+mod verifier;
 mod volatility;
 
 pub(super) use config::JournalConfig;
+pub(crate) use log_copy::LogCopy;
 pub use memory::MemoryJournalDisk;
-pub use reader::read_journal_directory;
+pub use reader::{read_journal_directory, read_log_directory};
 pub use segment::check_journal_parsers;
 
 use disk::{Directory, Disk};
+use mux_proto::mux::proxy::v1::journal_gap::Kind;
 use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord, UpdateJournalRequest};
 use parking_lot::Mutex;
 use queue::WriteQueue;
@@ -43,6 +48,37 @@ use tonic::Status;
 /// How long a graceful shutdown waits for the last write.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The receipts and the copy of the Raft log.
+#[derive(Clone)]
+pub(super) struct Journals {
+    pub(crate) receipts: Arc<Journal>,
+    pub(crate) log: Arc<LogCopy>,
+}
+
+impl Journals {
+    /// Starts the journals in their directory. Cancelling `stop` without [`Journal::close`] counts as a crash.
+    pub(super) fn in_directory(config: &JournalConfig, stop: &CancellationToken) -> Self {
+        let log = Arc::new(Directory::new(config.dir.join(log_copy::DIRECTORY)));
+        Self {
+            receipts: Journal::in_directory(config, stop.clone()),
+            log: LogCopy::new(Journal::start(log, config.log_limits, stop.clone())),
+        }
+    }
+
+    pub(super) fn in_memory(disk: MemoryJournalDisk, stop: &CancellationToken) -> Self {
+        let (log, limits) =
+            (Arc::new(disk.subdirectory(log_copy::DIRECTORY)), Limits::default().for_log(1 << 30));
+        Self {
+            receipts: Journal::in_memory(disk, stop.clone()),
+            log: LogCopy::new(Journal::start(log, limits, stop.clone())),
+        }
+    }
+
+    pub(super) fn both(&self) -> [&Journal; 2] {
+        [&self.receipts, &self.log.journal]
+    }
+}
+
 /// A running journal. No method blocks on the disk.
 pub(super) struct Journal {
     disk: Arc<dyn Disk>,
@@ -53,12 +89,11 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Starts the journal in its directory. Cancelling `stop` without [`Self::close`] counts as a crash.
-    pub(super) fn in_directory(config: &JournalConfig, stop: CancellationToken) -> Arc<Self> {
+    fn in_directory(config: &JournalConfig, stop: CancellationToken) -> Arc<Self> {
         Self::start(Arc::new(Directory::new(config.dir.clone())), config.limits, stop)
     }
 
-    pub(super) fn in_memory(disk: MemoryJournalDisk, stop: CancellationToken) -> Arc<Self> {
+    fn in_memory(disk: MemoryJournalDisk, stop: CancellationToken) -> Arc<Self> {
         Self::start(Arc::new(disk), Limits::default(), stop)
     }
 
@@ -81,6 +116,19 @@ impl Journal {
         self.settle(None, || {});
     }
 
+    /// Opens the gap that makes the current cluster read the receipts of a fenced one. Call it before [`Self::settle`].
+    pub(super) fn note_fenced_settle(&self) {
+        self.change(|queue| queue.extend_gap(Kind::FencedSettle));
+    }
+
+    pub(crate) fn status(&self) -> JournalStatus {
+        self.queue.lock().status()
+    }
+
+    pub(crate) fn backup_time_ms(&self) -> u64 {
+        self.queue.lock().backup_time_ms
+    }
+
     pub(super) fn set_slot_held(&self, is_held: bool) {
         self.change(|queue| queue.set_slot_held(is_held));
     }
@@ -101,7 +149,7 @@ impl Journal {
         let (done, is_done) = oneshot::channel();
         self.change(|queue| queue.update(request, Box::new(move || done.send(()).unwrap_or_default())));
         is_done.await.map_err(|_| Status::unavailable("the proxy is shutting down"))?;
-        Ok(self.queue.lock().status())
+        Ok(self.status())
     }
 
     fn change(&self, change: impl FnOnce(&mut WriteQueue)) {

@@ -1,77 +1,72 @@
-//! Serves `JournalService`.
+//! Serves `JournalService` and `RecoveryService`.
 
 use crate::access::MacaroonCache;
+use crate::fence::Caller;
 use crate::journal::segment::RECORD_BYTES_MAX;
-use crate::journal::{Journal, reader};
+use crate::journal::{Journal, Journals, reader};
 use crate::slot::InterceptorSlotHandle;
 use axum::Router;
-use mux_proto::mux::proxy::v1::journal_service_server::{JournalService, JournalServiceServer, SERVICE_NAME};
+use mux_proto::mux::proxy::v1::journal_service_server::{self, JournalService, JournalServiceServer};
+use mux_proto::mux::proxy::v1::recovery_service_server::{self, RecoveryService, RecoveryServiceServer};
 use mux_proto::mux::proxy::v1::{
-    JournalStatus, ReadJournalRequest, ReadJournalResponse, UpdateJournalRequest,
+    AppendLogRequest, AwaitLogRequest, AwaitLogResponse, CheckFenceRequest, CloseGaps, FenceStatus,
+    JournalStatus, ReadJournalRequest, ReadJournalResponse, SealedRecord, UpdateJournalRequest,
 };
+use muxd_front_node::Generation;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 const CURSOR_BYTES_MAX: usize = 64;
 
-/// The maximum number of concurrent `ReadJournal` calls. Each has a segment in memory.
+/// The maximum number of concurrent readers. Each has a segment in memory.
 const READERS_MAX: usize = 4;
 
-/// Returns the routes for one listener. Without a journal, they return UNIMPLEMENTED.
-pub(crate) fn routes(journal: Option<Arc<Journal>>, slot: InterceptorSlotHandle) -> Router {
+type RecordStream = ReceiverStream<Result<ReadJournalResponse, Status>>;
+
+/// Returns the routes for one listener. Without journals, the calls that need them return UNIMPLEMENTED.
+pub(crate) fn routes(journals: Option<Journals>, slot: InterceptorSlotHandle, has_fence: bool) -> Router {
     let readers = Arc::new(Semaphore::new(READERS_MAX));
-    let api = JournalApi { journal, slot, macaroons: MacaroonCache::default(), readers };
-    Router::new().route_service(&format!("/{SERVICE_NAME}/{{*method}}"), JournalServiceServer::new(api))
+    let api =
+        Arc::new(JournalApi { journals, slot, has_fence, macaroons: MacaroonCache::default(), readers });
+    let path = |service| format!("/{service}/{{*method}}");
+    Router::new()
+        .route_service(
+            &path(journal_service_server::SERVICE_NAME),
+            JournalServiceServer::from_arc(Arc::clone(&api)),
+        )
+        .route_service(&path(recovery_service_server::SERVICE_NAME), RecoveryServiceServer::from_arc(api))
 }
 
 struct JournalApi {
-    journal: Option<Arc<Journal>>,
+    journals: Option<Journals>,
     slot: InterceptorSlotHandle,
+    has_fence: bool,
     macaroons: MacaroonCache,
     readers: Arc<Semaphore>,
 }
 
 impl JournalApi {
-    async fn authorize(&self, metadata: MetadataMap) -> Result<Arc<Journal>, Status> {
-        let journal = self.journal.clone();
-        let journal = journal
-            .ok_or_else(|| Status::unimplemented("this listener of the proxy has no receipt journal"))?;
-        self.macaroons.check(&self.slot.lnd()?, &metadata.into_headers()).await?;
-        Ok(journal)
-    }
-}
-
-#[tonic::async_trait]
-impl JournalService for JournalApi {
-    type ReadJournalStream = ReceiverStream<Result<ReadJournalResponse, Status>>;
-
-    async fn update_journal(
-        &self,
-        request: Request<UpdateJournalRequest>,
-    ) -> Result<Response<JournalStatus>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let journal = self.authorize(metadata).await?;
-        if request.records.iter().any(|record| record.ciphertext.len() > RECORD_BYTES_MAX) {
-            return Err(Status::invalid_argument("a record is larger than 1 MiB"));
-        }
-        if request.cursor.len() > CURSOR_BYTES_MAX {
-            return Err(Status::invalid_argument("the cursor is longer than 64 bytes"));
-        }
-        if request.close_gaps.is_some_and(|close| close.time_ms == 0) {
-            return Err(Status::invalid_argument("close_gaps.time_ms must not be 0"));
-        }
-        journal.update(request).await.map(Response::new)
+    fn journals(&self) -> Result<&Journals, Status> {
+        self.journals
+            .as_ref()
+            .ok_or_else(|| Status::unimplemented("this listener of the proxy has no receipt journal"))
     }
 
-    async fn read_journal(
+    async fn authorize<T>(&self, request: Request<T>) -> Result<(Caller, T), Status> {
+        let (metadata, _, message) = request.into_parts();
+        let headers = metadata.into_headers();
+        self.macaroons.check(&self.slot.lnd()?, &headers).await?;
+        Ok((Generation::of_caller(&headers), message))
+    }
+
+    async fn read(
         &self,
+        journal: &Arc<Journal>,
         request: Request<ReadJournalRequest>,
-    ) -> Result<Response<Self::ReadJournalStream>, Status> {
-        let (metadata, _, ReadJournalRequest { since_ms }) = request.into_parts();
-        let journal = self.authorize(metadata).await?;
+    ) -> Result<RecordStream, Status> {
+        let (journal, since_ms) = (Arc::clone(journal), self.authorize(request).await?.1.since_ms);
         let permit = Arc::clone(&self.readers).acquire_owned().await;
         let (to, messages) = mpsc::channel(1);
         tokio::spawn(async move {
@@ -81,6 +76,91 @@ impl JournalService for JournalApi {
                 .send(status.map(|status| ReadJournalResponse { records: Vec::new(), status: Some(status) }))
                 .await;
         });
-        Ok(Response::new(ReceiverStream::new(messages)))
+        Ok(ReceiverStream::new(messages))
+    }
+}
+
+fn check_limits(
+    records: &[SealedRecord],
+    cursor: &[u8],
+    close_gaps: Option<CloseGaps>,
+) -> Result<(), Status> {
+    if records.iter().any(|record| record.ciphertext.len() > RECORD_BYTES_MAX) {
+        return Err(Status::invalid_argument("a record is larger than 1 MiB"));
+    }
+    if cursor.len() > CURSOR_BYTES_MAX {
+        return Err(Status::invalid_argument("the cursor is longer than 64 bytes"));
+    }
+    if close_gaps.is_some_and(|close| close.time_ms == 0) {
+        return Err(Status::invalid_argument("close_gaps.time_ms must not be 0"));
+    }
+    Ok(())
+}
+
+#[tonic::async_trait]
+impl JournalService for JournalApi {
+    type ReadJournalStream = RecordStream;
+
+    async fn update_journal(
+        &self,
+        request: Request<UpdateJournalRequest>,
+    ) -> Result<Response<JournalStatus>, Status> {
+        let (journals, (caller, request)) = (self.journals()?, self.authorize(request).await?);
+        check_limits(&request.records, &request.cursor, request.close_gaps)?;
+        if request != UpdateJournalRequest::default() {
+            self.slot.fence.admit(caller)?;
+        }
+        journals.receipts.update(request).await.map(Response::new)
+    }
+
+    async fn read_journal(
+        &self,
+        request: Request<ReadJournalRequest>,
+    ) -> Result<Response<RecordStream>, Status> {
+        self.read(&self.journals()?.receipts, request).await.map(Response::new)
+    }
+}
+
+#[tonic::async_trait]
+impl RecoveryService for JournalApi {
+    type ReadLogStream = RecordStream;
+
+    async fn check_fence(
+        &self,
+        request: Request<CheckFenceRequest>,
+    ) -> Result<Response<FenceStatus>, Status> {
+        if !self.has_fence {
+            return Err(Status::unimplemented("this listener of the proxy has no fence: use cluster.listen"));
+        }
+        let (caller, request) = self.authorize(request).await?;
+        let generation =
+            caller.ok_or_else(|| Status::invalid_argument("the header mux-generation is missing"))?;
+        let status = self.slot.fence.check(generation, request).await;
+        let log = self.journals.as_ref().map(|journals| journals.log.journal.status());
+        Ok(Response::new(FenceStatus { log, ..status }))
+    }
+
+    async fn append_log(
+        &self,
+        request: Request<AppendLogRequest>,
+    ) -> Result<Response<JournalStatus>, Status> {
+        let (journals, (caller, request)) = (self.journals()?, self.authorize(request).await?);
+        check_limits(request.entries.as_slice(), &request.cursor, request.close_gaps)?;
+        self.slot.fence.admit(caller)?;
+        journals.log.append(caller, request, journals.receipts.backup_time_ms()).await.map(Response::new)
+    }
+
+    async fn await_log(
+        &self,
+        request: Request<AwaitLogRequest>,
+    ) -> Result<Response<AwaitLogResponse>, Status> {
+        let (journals, (caller, request)) = (self.journals()?, self.authorize(request).await?);
+        self.slot.fence.admit(caller)?;
+        let is_stored = journals.log.await_entry(caller, Some(request.index)).await?;
+        Ok(Response::new(AwaitLogResponse { is_stored }))
+    }
+
+    async fn read_log(&self, request: Request<ReadJournalRequest>) -> Result<Response<RecordStream>, Status> {
+        self.read(&self.journals()?.log.journal, request).await.map(Response::new)
     }
 }

@@ -8,6 +8,7 @@
 //! * `firewall` connects the HTLC firewall to its API, its files and LND's channel acceptor.
 //! * `journal` makes a receipt durable before each of the cluster's settles reaches the node. `journal_api` serves the receipts.
 //!   `left_journal` notices a journal that was left behind in a move to systemd.
+//! * `fence` refuses the clusters that a restore has replaced.
 //! * `clients` serves the interceptor RPCs, and `access` authorizes callers.
 //! * `passthrough` relays all other RPCs to LND, on one `upstream` connection for each client. `event_filter` removes
 //!   the HTLC events that a client cannot use. `spending` caps the replicas' outgoing payments.
@@ -35,6 +36,7 @@ mod connection_check;
 mod console;
 mod error;
 mod event_filter;
+mod fence;
 mod firewall;
 mod handover_channel;
 mod held_calls;
@@ -62,10 +64,11 @@ mod upstream;
 pub use config::{FILES_OF_LND, Interceptor, ProxyConfig};
 pub use connection_check::check_connection;
 pub use error::ProxyError;
+pub use fence::reset_fence;
 pub use handover_channel::{HandoverChannel, own_command};
 pub use hot_restart::hand_over;
 pub use http_server::serve_liveness;
-pub use journal::{MemoryJournalDisk, check_journal_parsers, read_journal_directory};
+pub use journal::{MemoryJournalDisk, check_journal_parsers, read_journal_directory, read_log_directory};
 pub use listener::ListenerKind;
 pub use run::Proxy;
 pub use service::Service;

@@ -4,6 +4,7 @@ use crate::access::MacaroonCache;
 use crate::config::LndConfig;
 use crate::slot::InterceptorSlotHandle;
 use axum::Router;
+use futures::StreamExt as _;
 use mux_proto::mux::proxy::v1::onion_message_service_server::{
     OnionMessageService, OnionMessageServiceServer, SERVICE_NAME,
 };
@@ -12,7 +13,7 @@ use mux_proto::mux::proxy::v1::{
     SendMessageResponse,
 };
 use muxd_cln::backend::ClnNet;
-use muxd_front_node::{LocalLnd, NodeVersion};
+use muxd_front_node::{Generation, LocalLnd, NodeVersion};
 use muxd_messenger::node::{MessageNode, NodeProblem};
 use muxd_messenger::routes::{Graph, LndGraph, RouteFinder};
 use muxd_messenger::{ExchangeStream, LndNode, Messenger};
@@ -94,6 +95,7 @@ impl OnionMessageApi {
         let messages = self.messages.as_deref().ok_or_else(|| {
             Status::unimplemented("this listener of the proxy carries no onion messages: use cluster.listen")
         })?;
+        self.slot.fence.admit(Generation::of_caller(metadata.as_ref()))?;
         self.macaroons.check(&self.slot.lnd()?, &metadata.into_headers()).await?;
         Ok(messages)
     }
@@ -108,8 +110,9 @@ impl OnionMessageService for OnionMessageApi {
         request: Request<Streaming<ExchangeRequest>>,
     ) -> Result<Response<ExchangeStream>, Status> {
         let (metadata, _, requests) = request.into_parts();
+        let refused = Arc::clone(&self.slot.fence).refused(Generation::of_caller(metadata.as_ref()));
         let messages = self.authorize(metadata).await?;
-        messages.messenger.exchange(requests).await.map(Response::new)
+        Ok(Response::new(messages.messenger.exchange(requests).await?.take_until(refused).boxed()))
     }
 
     async fn find_message_route(

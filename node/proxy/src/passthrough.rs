@@ -6,7 +6,9 @@ use super::clients::{InterceptorHandler, ReplicaStreamHandler};
 use super::event_filter::{
     EventFilter, SUBSCRIBE_HTLC_EVENTS, is_cluster_settlement, is_intermediate, without_events,
 };
+use super::fence::Fence;
 use super::held_calls::{self, HeldCalls};
+use super::journal::LogCopy;
 use super::listener::ListenerKind;
 use super::routing::ClientRole;
 use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
@@ -17,11 +19,13 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::middleware::map_response;
 use axum::routing::post;
-use http::{HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use mux_proto::mux::proxy::v1::{SitRequest, SitResponse};
 use mux_proto::routerrpc::{ForwardHtlcInterceptRequest, ForwardHtlcInterceptResponse};
 use mux_raft_io::{ChannelError, InboundConnectionInfo};
-use muxd_front_node::{ALONE, FEWER_EVENTS, LndListener, NO_CLUSTER, OTHERS, PROXY, REFUSED, Refusal};
+use muxd_front_node::{
+    ALONE, FEWER_EVENTS, Generation, LOG_INDEX, LndListener, NO_CLUSTER, OTHERS, PROXY, REFUSED, Refusal,
+};
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
@@ -35,6 +39,9 @@ use tower::{Service as _, ServiceExt as _};
 const HTLC_INTERCEPTOR: &str = "/routerrpc.Router/HtlcInterceptor";
 
 const SUBSCRIBE_CHANNEL_EVENTS: &str = "/lnrpc.Lightning/SubscribeChannelEvents";
+
+/// The calls of a protective force-close.
+const FORCE_CLOSE_CALLS: [&str; 2] = ["/lnrpc.Lightning/AddInvoice", "/lnrpc.Lightning/CloseChannel"];
 
 /// The method through which replicas share the interceptor stream.
 const SIT: &str = "/mux.proxy.v1.SeatService/Sit";
@@ -51,7 +58,28 @@ pub(super) struct Passthrough {
     pub(super) hides_cluster_settlements: bool,
     pub(super) cap: Option<Arc<SpendingCap>>,
     /// Set on the cluster's listener.
-    pub(super) held_calls: Option<HeldCalls>,
+    pub(super) cluster: Option<ClusterCalls>,
+}
+
+/// What the calls of replicas pass through.
+#[derive(Clone)]
+pub(super) struct ClusterCalls {
+    pub(super) held: HeldCalls,
+    pub(super) fence: Arc<Fence>,
+    pub(super) log: Option<Arc<LogCopy>>,
+}
+
+impl ClusterCalls {
+    /// Holds a payment back until the copy of the Raft log has its entry or a gap, and refuses that of a fenced cluster.
+    async fn admit_payment(&self, headers: &HeaderMap) -> Result<(), Status> {
+        let caller = Generation::of_caller(headers);
+        self.fence.admit(caller)?;
+        if let Some(log) = &self.log {
+            let index = headers.get(LOG_INDEX).and_then(|index| index.to_str().ok()?.parse().ok());
+            log.await_entry(caller, index).await?;
+        }
+        self.fence.admit(caller)
+    }
 }
 
 /// A weak reference to a client's connection, and the matching connection to LND.
@@ -75,7 +103,7 @@ impl Passthrough {
             allows_remote_unlock: false,
             hides_cluster_settlements: false,
             cap: None,
-            held_calls: None,
+            cluster: None,
         }
     }
 
@@ -116,12 +144,19 @@ impl Passthrough {
             access::refuse_remote_unlock(request.uri().path(), connection.and_then(|info| info.address))?;
         }
         let client = connection.map(|info| info.calls.connection()).unwrap_or_default();
-        if let Some(held_calls) = self.held_calls.as_ref().filter(|_| request.uri().path() == SEND_PAYMENT)
+        if let (Some(cluster), Some(caller)) = (&self.cluster, Generation::of_caller(request.headers()))
+            && FORCE_CLOSE_CALLS.contains(&request.uri().path())
+        {
+            cluster.fence.admit(Some(caller))?;
+        }
+        if let Some(cluster) = self.cluster.as_ref().filter(|_| request.uri().path() == SEND_PAYMENT)
             && held_calls::is_of_cluster(&mut request).await?
         {
+            cluster.admit_payment(request.headers()).await?;
             let (this, upstream) = (self.clone(), self.upstream_for(&client).await?);
             let connection = upstream.clone();
-            return held_calls
+            return cluster
+                .held
                 .hold(async move { Box::pin(this.call(request, upstream)).await }, connection)
                 .await;
         }

@@ -140,6 +140,8 @@ pub(super) struct HtlcRouter {
     firewall: Firewall,
     /// The HTLCs that were withdrawn from a client before it answered. A late response to one is not an error.
     revoked: BTreeSet<(ClientId, HtlcId)>,
+    /// The replicas that a restore has replaced, each with the HTLCs that it was given and may still settle.
+    fenced: BTreeMap<ClientId, BTreeSet<HtlcId>>,
     height: u32,
     outputs: Vec<RouterOutput>,
 }
@@ -173,6 +175,7 @@ impl HtlcRouter {
         }
         std::mem::take(&mut self.htlcs).into_keys().for_each(|key| self.firewall.withdraw(key));
         self.revoked.clear();
+        self.fenced.clear();
         (self.tracker, self.list_query) =
             (NewHtlcTracker::new(self.backend.order), ChannelListQueryState::default());
     }
@@ -222,6 +225,7 @@ impl HtlcRouter {
         let served = self.served();
         let Some(role) = self.clients.remove(&client) else { return };
         self.revoked.retain(|(owner, _)| *owner != client);
+        self.fenced.remove(&client);
         match role {
             ClientRole::Replica { .. } | ClientRole::Exclusive => self.serve_from(served),
             ClientRole::Interceptor(_) => {
@@ -277,6 +281,7 @@ impl HtlcRouter {
 
     /// Applies the timeouts that have expired by `now`.
     pub(super) fn tick(&mut self, now: Duration) {
+        self.close_fenced_streams();
         let is_cluster_away = self.served().is_none();
         let (mut overdue, mut timed_out) = (Vec::new(), Vec::new());
         for (key, htlc) in &self.htlcs {
@@ -492,6 +497,9 @@ impl HtlcRouter {
         let Some(role) = self.clients.get(&client).copied() else { return Ok(()) };
         let answer = answer?;
         let key = answer.id;
+        if self.fenced.get(&client).is_some_and(|given| !given.contains(&key)) {
+            return Ok(());
+        }
         let was_revoked = self.revoked.remove(&(client, key));
         // A replica that is no longer active may have missed later decisions, so only its SETTLE responses count.
         let has_turn = !was_revoked && !self.is_replaced(client);

@@ -3,11 +3,12 @@
 use super::closing::until_closing;
 use super::config::{LndConfig, ProxyConfig};
 use super::error::ProxyError;
+use super::fence::Fence;
 use super::firewall::FirewallSetup;
 use super::handover_channel::HandoverChannel;
 use super::held_calls::HOLD_MAX;
 use super::http_server;
-use super::journal::Journal;
+use super::journal::Journals;
 use super::lingering::{LINGER_MAX, Lingering};
 use super::listener::{ListenerKind, listen};
 use super::listener_tls::ListenerTls;
@@ -101,9 +102,10 @@ impl Proxy {
         let stop = CancellationToken::new();
         let has_cluster = config.cluster.is_some();
         let firewall = FirewallSetup::load(&config.lnd.firewall, has_cluster);
-        let journal = config.lnd.journal.as_ref().map(|journal| Journal::in_directory(journal, stop.clone()));
+        let journals = config.lnd.journal.as_ref().map(|journal| Journals::in_directory(journal, &stop));
+        let stored = (journals, Fence::in_directory(config.fence_dir(), config.lnd.journal.is_some()));
         let dialer = lnd.0.clone();
-        let service = Service::start(lnd, &config.interceptors, has_cluster, firewall, journal, stop.clone())
+        let service = Service::start(lnd, &config.interceptors, has_cluster, firewall, stored, stop.clone())
             .with_remote_unlock(config.lnd.allow_remote_unlock)
             .with_onion_messages(&config.lnd, dialer, &stop)
             .with_sending(config.lnd.sending.clone());

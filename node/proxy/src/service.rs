@@ -2,13 +2,14 @@
 
 use super::config::{Interceptor, LndConfig};
 use super::console::with_console;
+use super::fence::Fence;
 use super::firewall::{FirewallHandle, FirewallSetup};
 use super::held_calls::HeldCalls;
-use super::journal::{Journal, MemoryJournalDisk};
+use super::journal::{Journals, MemoryJournalDisk};
 use super::journal_api;
 use super::listener::ListenerKind;
 use super::onion_messages::{self, OnionMessages};
-use super::passthrough::{self, Passthrough};
+use super::passthrough::{self, ClusterCalls, Passthrough};
 use super::routing::WaitPolicy;
 use super::slot::{InterceptorSlotHandle, InterceptorSlotStatus};
 use super::spending::{SendingConfig, SpendingCap};
@@ -25,7 +26,7 @@ pub struct Service {
     pub(super) slot: InterceptorSlotHandle,
     passthrough: Passthrough,
     firewall: FirewallHandle,
-    journal: Option<Arc<Journal>>,
+    journals: Option<Journals>,
     onion_messages: Option<Arc<OnionMessages>>,
     pub(super) held_calls: HeldCalls,
     has_cluster: bool,
@@ -47,7 +48,7 @@ impl Service {
             interceptors,
             true,
             FirewallSetup::default(),
-            None,
+            (None, Fence::load(Arc::new(MemoryJournalDisk::default()))),
             stop,
         )
     }
@@ -63,8 +64,10 @@ impl Service {
         disk: MemoryJournalDisk,
         stop: CancellationToken,
     ) -> Self {
-        let (lnd, journal) = (LocalLnd::new(net, endpoint, macaroon), Journal::in_memory(disk, stop.clone()));
-        Self::start((lnd, None), interceptors, true, FirewallSetup::default(), Some(journal), stop)
+        let fence = Fence::load(Arc::new(disk.subdirectory("fence")));
+        let (lnd, stored) =
+            (LocalLnd::new(net, endpoint, macaroon), (Some(Journals::in_memory(disk, &stop)), fence));
+        Self::start((lnd, None), interceptors, true, FirewallSetup::default(), stored, stop)
     }
 
     pub(super) fn start(
@@ -72,7 +75,7 @@ impl Service {
         interceptors: &[Interceptor],
         has_cluster: bool,
         firewall: FirewallSetup,
-        journal: Option<Arc<Journal>>,
+        (journals, fence): (Option<Journals>, Arc<Fence>),
         stop: CancellationToken,
     ) -> Self {
         let named = interceptors.iter().map(|interceptor| {
@@ -84,13 +87,16 @@ impl Service {
         });
         let listener = lnd.listener();
         let rules = (firewall.rules.clone(), firewall.epoch);
+        if has_cluster {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(Arc::clone(&fence).maintain()));
+        }
         let slot = InterceptorSlotHandle::start(
             lnd,
             named.collect(),
             has_cluster,
             client,
             rules,
-            journal.clone(),
+            (journals.clone(), fence),
             stop.clone(),
         );
         let firewall = FirewallHandle::start(slot.clone(), firewall, has_cluster, stop);
@@ -99,7 +105,7 @@ impl Service {
             slot,
             passthrough,
             firewall,
-            journal,
+            journals,
             onion_messages: None,
             held_calls: HeldCalls::default(),
             has_cluster,
@@ -141,10 +147,15 @@ impl Service {
         let mut passthrough = self.passthrough.clone();
         passthrough.hides_cluster_settlements = self.has_cluster && side != ListenerKind::Cluster;
         passthrough.cap = passthrough.cap.filter(|_| side == ListenerKind::Cluster);
-        passthrough.held_calls = (side == ListenerKind::Cluster).then(|| self.held_calls.clone());
+        let journals = self.journals.clone().filter(|_| side == ListenerKind::Cluster);
+        passthrough.cluster = (side == ListenerKind::Cluster).then(|| ClusterCalls {
+            held: self.held_calls.clone(),
+            fence: Arc::clone(&self.slot.fence),
+            log: journals.as_ref().map(|journals| Arc::clone(&journals.log)),
+        });
         let routes = passthrough::router(self.slot.clone(), (side, self.serves_others), passthrough);
-        let journal = self.journal.clone().filter(|_| side == ListenerKind::Cluster);
-        let routes = routes.merge(journal_api::routes(journal, self.slot.clone()));
+        let routes =
+            routes.merge(journal_api::routes(journals, self.slot.clone(), side == ListenerKind::Cluster));
         let messages = self.onion_messages.clone().filter(|_| side == ListenerKind::Cluster);
         let routes = routes.merge(onion_messages::routes(messages, self.slot.clone()));
         routes.merge(self.firewall.routes(side == ListenerKind::Cluster)).into()
@@ -161,11 +172,12 @@ impl Service {
         self.slot.resign().await;
     }
 
-    /// Closes the journal gracefully. The cluster's settles no longer reach the node.
+    /// Closes the journals gracefully. The cluster's settles no longer reach the node.
     pub(super) async fn close_journal(&self) {
-        if let Some(journal) = &self.journal {
-            journal.close().await;
-        }
+        futures::future::join_all(
+            self.journals.iter().flat_map(Journals::both).map(|journal| journal.close()),
+        )
+        .await;
     }
 
     pub(super) fn slot_status(&self) -> watch::Receiver<InterceptorSlotStatus> {

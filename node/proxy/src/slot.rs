@@ -9,7 +9,8 @@ mod retries;
 mod task;
 
 use super::channel_feed::ChannelFeed;
-use super::journal::Journal;
+use super::fence::{Caller, Fence};
+use super::journal::Journals;
 use super::routing::{ClientId, ClientRole, HtlcRouter, SharedRequest, WaitPolicy};
 use super::telemetry::ProxyMetrics;
 use mux_machine::types::LogIndex;
@@ -56,6 +57,7 @@ pub(super) enum ClientMessage {
 enum SlotTaskEvent {
     Attach {
         role: ClientRole,
+        caller: Caller,
         reply: oneshot::Sender<Result<ClientSession, Status>>,
     },
     /// A client's response, its receipt, and the time at which it arrived.
@@ -95,6 +97,7 @@ pub(super) struct InterceptorSlotHandle {
     lnd: Arc<RwLock<Option<LndClient>>>,
     slot_status: watch::Receiver<InterceptorSlotStatus>,
     pub(super) channel_feed: ChannelFeed,
+    pub(super) fence: Arc<Fence>,
 }
 
 /// An attached client's stream. Dropping it detaches the client.
@@ -117,7 +120,7 @@ impl InterceptorSlotHandle {
         has_cluster: bool,
         client: Option<LndClient>,
         (rules, epoch): (Rules, Duration),
-        journal: Option<Arc<Journal>>,
+        (journals, fence): (Option<Journals>, Arc<Fence>),
         stop: CancellationToken,
     ) -> Self {
         let (events, input) = mpsc::channel(EVENTS_MAX);
@@ -141,12 +144,14 @@ impl InterceptorSlotHandle {
             logged_errors: LoggedErrors::default(),
             settles_since: None,
             metrics: ProxyMetrics::new(names),
-            journal,
+            journals,
+            fence: Arc::clone(&fence),
+            callers: BTreeMap::new(),
             attached_replicas: 0,
         };
         let task = Box::pin(task.run(lnd, client, input));
         tokio::spawn(async move { stop.run_until_cancelled(task).await });
-        Self { events, lnd: connection, slot_status, channel_feed }
+        Self { events, lnd: connection, slot_status, channel_feed, fence }
     }
 
     pub(super) fn slot_status(&self) -> watch::Receiver<InterceptorSlotStatus> {
@@ -160,9 +165,12 @@ impl InterceptorSlotHandle {
 
     /// Attaches a client's stream. Fails with LND's error for a second interceptor, or with `UNAVAILABLE` if the proxy
     /// does not hold the slot.
-    pub(super) async fn attach(&self, role: ClientRole) -> Result<ClientSession, Status> {
+    pub(super) async fn attach(&self, role: ClientRole, caller: Caller) -> Result<ClientSession, Status> {
         let (reply, session) = oneshot::channel();
-        self.events.send(SlotTaskEvent::Attach { role, reply }).await.map_err(|_| lnd_unavailable())?;
+        self.events
+            .send(SlotTaskEvent::Attach { role, caller, reply })
+            .await
+            .map_err(|_| lnd_unavailable())?;
         session.await.map_err(|_| lnd_unavailable())?
     }
 

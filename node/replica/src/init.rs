@@ -12,15 +12,20 @@ mod kubernetes;
 mod pki;
 mod plan;
 mod ports;
+mod recovery_file;
 mod render;
+mod restored_files;
 
 pub use add_replica::{AddReplica, AddedReplica, add_replica, next_steps_of_added};
 #[doc(hidden)]
 pub use join::plan_joins;
-pub use kubernetes::{SecretName, secret_of, secret_of_new_cluster};
+pub use kubernetes::{SecretName, secret_of, secret_of_new_cluster, secret_of_recovery_file};
 pub use plan::{API_PORT, ClusterPlan, METRICS_PORT, ReplicaPlan};
 #[doc(hidden)]
 pub use ports::FixedPorts;
+pub use recovery_file::{RECOVERY_FILE, RecoveryFile};
+#[doc(hidden)]
+pub use restored_files::{RestoredChanges, RestoredFiles};
 
 use crate::macaroon::Standard;
 use muxd_front_node::join::JoinFile;
@@ -121,6 +126,7 @@ pub fn write_joined_cluster(plan: &ClusterPlan, joins: &[JoinFile]) -> Result<Cl
     for file in contents::contents(plan, joins)? {
         files::write_new(dir, &file.name, &file.content, file.secrecy)?;
     }
+    RecoveryFile::collect(Some(dir), &[])?.0.write_new(&dir.join(RECOVERY_FILE))?;
     for dir in replicas.iter().map(|replica| &replica.dir).chain([dir]) {
         files::sync_dir(dir)?;
     }
@@ -141,14 +147,14 @@ pub fn write_joined_cluster(plan: &ClusterPlan, joins: &[JoinFile]) -> Result<Cl
 pub fn next_steps(plan: &ClusterPlan, written: &ClusterFiles) -> String {
     let mut text = format!(
         "Cluster {:?} ({} replicas, {}) is in {}\n\n\
-         1. Back up {} somewhere safe: the node key and every preimage are derived from it.\n\
+         1. Store {} offline: a restore needs it, and it has the seed, from which every preimage is derived.\n\
          2. Keep {} off the replicas' machines; it is only needed to add replicas.\n\
          3. Add your LND nodes ([[front_nodes]]) to each configuration, then start the replicas within a day:\n",
         plan.name,
         plan.replicas.len(),
         plan.network.name(),
         written.dir.display(),
-        written.seed.display(),
+        written.dir.join(RECOVERY_FILE).display(),
         written.ca_key.display(),
     );
     for replica in &written.replicas {
@@ -198,9 +204,9 @@ pub fn next_steps_of_joined(plan: &ClusterPlan, written: &ClusterFiles, joins: &
         text.push_str(&format!("     muxcli --config {} {command}\n", first.config.display()));
     }
     text.push_str(&format!(
-        "3. Back up {}: the node key and every preimage are derived from it.\n\
+        "3. Store {} offline: a restore needs it, and it has the seed, from which every preimage is derived.\n\
          4. Keep {} off the replicas' machines; it is only needed to add replicas.\n\n",
-        written.seed.display(),
+        written.dir.join(RECOVERY_FILE).display(),
         written.ca_key.display(),
     ));
     for replica in &plan.replicas {

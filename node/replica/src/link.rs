@@ -37,7 +37,10 @@ mod targets;
 mod view;
 
 pub use config::{AssignConfig, LinkTiming, LinksConfig, RescueConfig};
-pub use journal::{JournalView, LOST_CLUSTER_REMEDY, gap_cause, gap_matters, is_late_bootstrap};
+pub use journal::{
+    FenceView, JournalView, KnownHtlcs, LOST_CLUSTER_REMEDY, gap_cause, gap_matters, is_late_bootstrap,
+    is_provable, log_position,
+};
 pub use links::Links;
 pub(crate) use lnd_calls::tips::old_block_age;
 pub use reach::{ListedChannel, Reach};

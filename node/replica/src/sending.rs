@@ -41,10 +41,11 @@ pub use quotes::Destination;
 pub use start::{Order, START_WITHIN, Started};
 
 use crate::NodeWiring;
+use mux_proto::lndapi::lnrpc::Payment;
 use mux_raft::blocking::BlockingWork;
 use mux_raft::consensus::{Consensus, ProposeError, StateCell};
-use mux_raft::machine::sending::{OutgoingPayment, SendingCommand};
-use mux_raft::machine::{ArchiveUnreadable, Command, Reply, State};
+use mux_raft::machine::sending::{AttemptTag, OutgoingPayment, SendingCommand};
+use mux_raft::machine::{ArchiveUnreadable, Command, Reply, State, level};
 use mux_raft::types::{PaymentHash, Scope};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -84,6 +85,8 @@ pub struct Sender {
     demands: Mutex<BTreeMap<u64, slots::Demand>>,
     /// The budgets whose gauges the last tick has set.
     exported_budgets: Mutex<Vec<u64>>,
+    /// Held while a reconciliation that this replica started by itself is running.
+    reconciling: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Sender {
@@ -99,6 +102,7 @@ impl Sender {
             quotas: Default::default(),
             demands: Mutex::default(),
             exported_budgets: Mutex::default(),
+            reconciling: Arc::default(),
         })
     }
 
@@ -125,6 +129,17 @@ impl Sender {
     /// Returns whether a restore may have lost payments that the original cluster sent.
     pub fn needs_reconciliation(&self) -> bool {
         self.read(State::needs_payment_reconciliation) && self.is_in_use()
+    }
+
+    /// Returns the tag in a node's record, unless the record has none or a cluster with another seed sent the payment.
+    pub fn own_tag(&self, record: &Payment) -> Option<AttemptTag> {
+        records::tag_of(record).filter(|tag| !self.nodes().is_some_and(|nodes| nodes.key.is_foreign_tag(tag)))
+    }
+
+    /// Replicas before 0.9.0 would give the webhooks of a payment with a signed tag other ids.
+    fn new_tag(&self) -> AttemptTag {
+        let nodes = self.nodes().filter(|_| self.read(State::feature_level) >= level::LINEAGE);
+        nodes.map_or_else(|| AttemptTag(rand::random()), |nodes| nodes.key.sign_tag(rand::random()))
     }
 
     /// Returns the latest payment with this hash in the applied state, whichever application sent it.
@@ -180,7 +195,8 @@ impl Sender {
 /// The error for every answer that a restore makes uncertain.
 pub fn not_reconciled() -> SendError {
     SendError::Unavailable(
-        "the cluster was restored from a backup, which may lack payments: run `muxcli payment reconcile`"
+        "the cluster was restored from a backup, which may lack payments: wait two minutes for the reconciliation, and \
+         then run `muxcli payment reconcile`"
             .into(),
     )
 }

@@ -18,6 +18,7 @@ mod failures;
 mod feed;
 mod key;
 mod message;
+mod outage;
 mod sender;
 mod target;
 

@@ -1,17 +1,22 @@
 //! Encrypts and decrypts backups in the format of `age` (age-encryption.org), with X25519 keys.
 
-use age::stream::StreamWriter;
+use age::stream::{StreamReader, StreamWriter};
 use age::x25519::{Identity, Recipient};
 use age::{DecryptError, Decryptor, Encryptor};
 use muxd_cli::formats::{EncryptedFile, Recipients};
 use muxd_common::input::mask;
+use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, BufReader, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
+use std::sync::OnceLock;
 use zeroize::Zeroizing;
 
 /// The start of an identity, which is a private key.
 const IDENTITY_PREFIX: &str = "AGE-SECRET-KEY-";
+
+/// A restore opens its backup more than once, but a pipe can be read only once.
+static PIPED_IDENTITY: OnceLock<Result<Zeroizing<String>, String>> = OnceLock::new();
 
 pub(super) struct PublicKeys(Vec<Recipient>);
 
@@ -56,8 +61,21 @@ impl EncryptedFile for AgeFile {
     }
 }
 
-/// Decrypts `file` into `output` with a key from the identity file.
-pub(super) fn decrypt(file: &Path, identity: Option<&Path>, output: &mut dyn Write) -> Result<(), String> {
+/// A file that is decrypted while it is read, with its name.
+struct DecryptedFile(StreamReader<BufReader<File>>, String);
+
+impl Read for DecryptedFile {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).map_err(|error| io::Error::other(cannot_decrypt(&self.1, &error)))
+    }
+}
+
+fn cannot_decrypt(name: &dyn Display, why: &dyn Display) -> String {
+    format!("cannot decrypt {name}: {why}; use another copy if it is damaged")
+}
+
+/// Returns a reader that decrypts `file` with a key from the identity file.
+pub(super) fn decrypt(file: &Path, identity: Option<&Path>) -> Result<Box<dyn Read>, String> {
     let name = file.display();
     let identity = identity.ok_or_else(|| {
         format!("{name} is encrypted: pass --identity with the age identity file of one of its recipients")
@@ -66,25 +84,23 @@ pub(super) fn decrypt(file: &Path, identity: Option<&Path>, output: &mut dyn Wri
     let input = File::open(file).map_err(|error| format!("{name}: {error}"))?;
     let plain = Decryptor::new_buffered(BufReader::new(input))
         .and_then(|decryptor| decryptor.decrypt(keys.iter().map(|key| key as &dyn age::Identity)));
-    let failed = |why: &dyn std::fmt::Display| {
-        format!("cannot decrypt {name}: {why}; use another copy if it is damaged")
-    };
-    let mut plain = plain.map_err(|error| match error {
+    let plain = plain.map_err(|error| match error {
         DecryptError::NoMatchingKeys => format!(
             "{name} is not encrypted to a key in {}: pass the identity file of one of its recipients",
             identity.display()
         ),
-        error => failed(&error),
+        error => cannot_decrypt(&name, &error),
     })?;
-    io::copy(&mut plain, output).map(drop).map_err(|error| failed(&error))
+    Ok(Box::new(DecryptedFile(plain, name.to_string())))
 }
 
 fn read_identities(path: &Path) -> Result<Vec<Identity>, String> {
     if path.to_string_lossy().contains(IDENTITY_PREFIX) {
         return Err("--identity: pass the path of the identity file, not the key itself".into());
     }
-    let wrong = |why: &dyn std::fmt::Display| format!("--identity {}: {why}", mask::path(path));
-    let text = Zeroizing::new(std::fs::read_to_string(path).map_err(|error| wrong(&error))?);
+    let wrong = |why: &dyn Display| format!("--identity {}: {why}", mask::path(path));
+    let read = || std::fs::read_to_string(path).map(Zeroizing::new).map_err(|error| wrong(&error));
+    let text = if path.is_file() { read() } else { PIPED_IDENTITY.get_or_init(read).clone() }?;
     let keys: Vec<Identity> = text.lines().filter_map(|line| line.trim().parse().ok()).collect();
     if keys.is_empty() {
         return Err(wrong(&format!(

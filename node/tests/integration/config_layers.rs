@@ -15,7 +15,7 @@ fn cluster(dir: &Path) -> PathBuf {
     assert!(output.status.success(), "{}", stderr(&output));
     let said = String::from_utf8(output.stdout).unwrap();
     assert!(
-        said.contains("Back up") && said.contains("muxd run --config"),
+        said.contains("recovery.toml offline") && said.contains("muxd run --config"),
         "init prints the next steps: {said}"
     );
     (1..=3).for_each(|id| listen_anywhere(&target.join(format!("replica-{id}/muxd.toml"))));

@@ -123,6 +123,8 @@ pub struct Channel {
     pub remote_balance: i64,
     #[prost(int64, tag = "11")]
     pub unsettled_balance: i64,
+    #[prost(int64, tag = "13")]
+    pub total_satoshis_received: i64,
     /// The height of LND's own commitment, which increases with each commitment that the peer signs.
     #[prost(uint64, tag = "14")]
     pub num_updates: u64,

@@ -147,6 +147,10 @@ pub mod journal_gap {
         SlotNotHeld = 7,
         /// No proxy used this journal for longer than a restart takes. A proxy without it may have served replicas.
         Unused = 8,
+        /// A fenced cluster settled an HTLC. Nothing is missing, but the current cluster must read the receipt.
+        FencedSettle = 9,
+        /// Only in the copy of the Raft log: the replicas no longer had the entries that the copy needed next.
+        Skipped = 10,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -164,6 +168,8 @@ pub mod journal_gap {
                 Self::Crashed => "KIND_CRASHED",
                 Self::SlotNotHeld => "KIND_SLOT_NOT_HELD",
                 Self::Unused => "KIND_UNUSED",
+                Self::FencedSettle => "KIND_FENCED_SETTLE",
+                Self::Skipped => "KIND_SKIPPED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -178,6 +184,8 @@ pub mod journal_gap {
                 "KIND_CRASHED" => Some(Self::Crashed),
                 "KIND_SLOT_NOT_HELD" => Some(Self::SlotNotHeld),
                 "KIND_UNUSED" => Some(Self::Unused),
+                "KIND_FENCED_SETTLE" => Some(Self::FencedSettle),
+                "KIND_SKIPPED" => Some(Self::Skipped),
                 _ => None,
             }
         }
@@ -223,6 +231,116 @@ pub struct ReadJournalResponse {
     /// Set in the last message only. It includes the damage and pruning that this call encountered.
     #[prost(message, optional, tag = "2")]
     pub status: ::core::option::Option<JournalStatus>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckFenceRequest {
+    /// The caller's log time, or 0. It advances only with a quorum.
+    #[prost(uint64, tag = "1")]
+    pub log_time_ms: u64,
+    /// Whether to fence all earlier generations if the verdict would be READY.
+    #[prost(bool, tag = "2")]
+    pub take_over: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FenceStatus {
+    #[prost(enumeration = "fence_status::Verdict", tag = "1")]
+    pub verdict: i32,
+    /// The counter of the newest generation of the caller's seed.
+    #[prost(uint64, tag = "2")]
+    pub newest_counter: u64,
+    /// Why the fence would not survive a restart of the proxy. Empty if it would.
+    #[prost(string, tag = "3")]
+    pub save_error: ::prost::alloc::string::String,
+    /// The status of the copy of the Raft log. Unset if the proxy has no journal.
+    #[prost(message, optional, tag = "4")]
+    pub log: ::core::option::Option<JournalStatus>,
+}
+/// Nested message and enum types in `FenceStatus`.
+pub mod fence_status {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Verdict {
+        Unspecified = 0,
+        /// The proxy serves the caller.
+        Current = 1,
+        /// A later restore has taken over.
+        Superseded = 2,
+        /// Another restore with the same counter has taken over.
+        Conflicting = 3,
+        /// The caller is newer, and the proxy is watching whether the current cluster has a quorum.
+        Waiting = 4,
+        /// The caller is newer, but the current cluster has a quorum.
+        Contested = 5,
+        /// The caller may take over.
+        Ready = 6,
+    }
+    impl Verdict {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "VERDICT_UNSPECIFIED",
+                Self::Current => "VERDICT_CURRENT",
+                Self::Superseded => "VERDICT_SUPERSEDED",
+                Self::Conflicting => "VERDICT_CONFLICTING",
+                Self::Waiting => "VERDICT_WAITING",
+                Self::Contested => "VERDICT_CONTESTED",
+                Self::Ready => "VERDICT_READY",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "VERDICT_UNSPECIFIED" => Some(Self::Unspecified),
+                "VERDICT_CURRENT" => Some(Self::Current),
+                "VERDICT_SUPERSEDED" => Some(Self::Superseded),
+                "VERDICT_CONFLICTING" => Some(Self::Conflicting),
+                "VERDICT_WAITING" => Some(Self::Waiting),
+                "VERDICT_CONTESTED" => Some(Self::Contested),
+                "VERDICT_READY" => Some(Self::Ready),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendLogRequest {
+    /// Consecutive committed entries. Unset to read the status, or only to close gaps.
+    #[prost(message, optional, tag = "1")]
+    pub entries: ::core::option::Option<SealedRecord>,
+    /// The writer's position after the entries, as in `UpdateJournalRequest`.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cursor: ::prost::bytes::Bytes,
+    /// The index of the last entry.
+    #[prost(uint64, tag = "3")]
+    pub last_index: u64,
+    /// If the entries do not follow the stored cursor: the log time of the first one.
+    #[prost(uint64, tag = "4")]
+    pub skipped_until_ms: u64,
+    #[prost(message, optional, tag = "5")]
+    pub close_gaps: ::core::option::Option<CloseGaps>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitLogRequest {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitLogResponse {
+    #[prost(bool, tag = "1")]
+    pub is_stored: bool,
 }
 /// Generated client implementations.
 pub mod seat_service_client {
@@ -1220,6 +1338,541 @@ pub mod journal_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "mux.proxy.v1.JournalService";
     impl<T> tonic::server::NamedService for JournalServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod recovery_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The fence, and the proxy's copy of the Raft log. Every call requires the same macaroon as `Sit`.
+    ///
+    /// A replica names its cluster in the header `mux-generation` of every call to a proxy. The proxy refuses the calls that
+    /// act on the node if it knows a later generation of that seed. A call without the header is from before every restore.
+    #[derive(Debug, Clone)]
+    pub struct RecoveryServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl RecoveryServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> RecoveryServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RecoveryServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RecoveryServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns whether the proxy serves the caller's generation. Every replica calls this once per second.
+        pub async fn check_fence(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckFenceRequest>,
+        ) -> std::result::Result<tonic::Response<super::FenceStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.proxy.v1.RecoveryService/CheckFence",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.proxy.v1.RecoveryService", "CheckFence"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Appends to the copy of the Raft log, and syncs it. The cursor advances only if that succeeds.
+        pub async fn append_log(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppendLogRequest>,
+        ) -> std::result::Result<tonic::Response<super::JournalStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.proxy.v1.RecoveryService/AppendLog",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.proxy.v1.RecoveryService", "AppendLog"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Waits briefly until the copy has an entry, and records a gap if it does not.
+        pub async fn await_log(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AwaitLogRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitLogResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.proxy.v1.RecoveryService/AwaitLog",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.proxy.v1.RecoveryService", "AwaitLog"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Streams the copy, like `ReadJournal`.
+        pub async fn read_log(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadJournalRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ReadJournalResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mux.proxy.v1.RecoveryService/ReadLog",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mux.proxy.v1.RecoveryService", "ReadLog"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod recovery_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with RecoveryServiceServer.
+    #[async_trait]
+    pub trait RecoveryService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns whether the proxy serves the caller's generation. Every replica calls this once per second.
+        async fn check_fence(
+            &self,
+            request: tonic::Request<super::CheckFenceRequest>,
+        ) -> std::result::Result<tonic::Response<super::FenceStatus>, tonic::Status>;
+        /// Appends to the copy of the Raft log, and syncs it. The cursor advances only if that succeeds.
+        async fn append_log(
+            &self,
+            request: tonic::Request<super::AppendLogRequest>,
+        ) -> std::result::Result<tonic::Response<super::JournalStatus>, tonic::Status>;
+        /// Waits briefly until the copy has an entry, and records a gap if it does not.
+        async fn await_log(
+            &self,
+            request: tonic::Request<super::AwaitLogRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitLogResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the ReadLog method.
+        type ReadLogStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ReadJournalResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the copy, like `ReadJournal`.
+        async fn read_log(
+            &self,
+            request: tonic::Request<super::ReadJournalRequest>,
+        ) -> std::result::Result<tonic::Response<Self::ReadLogStream>, tonic::Status>;
+    }
+    /// The fence, and the proxy's copy of the Raft log. Every call requires the same macaroon as `Sit`.
+    ///
+    /// A replica names its cluster in the header `mux-generation` of every call to a proxy. The proxy refuses the calls that
+    /// act on the node if it knows a later generation of that seed. A call without the header is from before every restore.
+    #[derive(Debug)]
+    pub struct RecoveryServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> RecoveryServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for RecoveryServiceServer<T>
+    where
+        T: RecoveryService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/mux.proxy.v1.RecoveryService/CheckFence" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckFenceSvc<T: RecoveryService>(pub Arc<T>);
+                    impl<
+                        T: RecoveryService,
+                    > tonic::server::UnaryService<super::CheckFenceRequest>
+                    for CheckFenceSvc<T> {
+                        type Response = super::FenceStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckFenceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RecoveryService>::check_fence(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckFenceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.proxy.v1.RecoveryService/AppendLog" => {
+                    #[allow(non_camel_case_types)]
+                    struct AppendLogSvc<T: RecoveryService>(pub Arc<T>);
+                    impl<
+                        T: RecoveryService,
+                    > tonic::server::UnaryService<super::AppendLogRequest>
+                    for AppendLogSvc<T> {
+                        type Response = super::JournalStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AppendLogRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RecoveryService>::append_log(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AppendLogSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.proxy.v1.RecoveryService/AwaitLog" => {
+                    #[allow(non_camel_case_types)]
+                    struct AwaitLogSvc<T: RecoveryService>(pub Arc<T>);
+                    impl<
+                        T: RecoveryService,
+                    > tonic::server::UnaryService<super::AwaitLogRequest>
+                    for AwaitLogSvc<T> {
+                        type Response = super::AwaitLogResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AwaitLogRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RecoveryService>::await_log(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AwaitLogSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mux.proxy.v1.RecoveryService/ReadLog" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadLogSvc<T: RecoveryService>(pub Arc<T>);
+                    impl<
+                        T: RecoveryService,
+                    > tonic::server::ServerStreamingService<super::ReadJournalRequest>
+                    for ReadLogSvc<T> {
+                        type Response = super::ReadJournalResponse;
+                        type ResponseStream = T::ReadLogStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadJournalRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RecoveryService>::read_log(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadLogSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for RecoveryServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "mux.proxy.v1.RecoveryService";
+    impl<T> tonic::server::NamedService for RecoveryServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

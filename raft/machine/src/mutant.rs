@@ -119,6 +119,11 @@ mutants! {
     RestoreVoidsNothing "restore-voids-nothing" "A restored cluster accepts stateless invoices that may have been paid in a gap.",
     RestoreForgetsHolds "restore-forgets-holds" "A restore ignores that a hold invoice was accepted after the backup.",
     RestoreReusesNumbers "restore-reuses-numbers" "A restored cluster continues with the backup's settle index.",
+    RestoreTrustsGaps "restore-trusts-gaps" "A restored cluster accepts earlier invoices while a journal is missing.",
+    RestoreSkipsLog "restore-skips-log" "A restore ends its replay before the last entry of the copied Raft log.",
+    RestoreIgnoresLateJournal "restore-ignores-late-journal" "A journal that turns up after the restore closes its gap, but its receipts are not read.",
+    FenceAdmitsOlder "fence-admits-older" "A proxy serves a cluster that a restore has replaced.",
+    FenceIgnoresQuorum "fence-ignores-quorum" "A proxy lets a restore take over from a cluster that has a quorum.",
 }
 
 impl Mutant {

@@ -41,12 +41,17 @@ impl RecentHashes {
         self.inner.lock().hashes.back().copied()
     }
 
+    /// Returns the hash after entry `index`, if it is still stored.
+    pub(crate) fn after(&self, index: LogIndex) -> Option<StateHash> {
+        let recent = self.inner.lock();
+        let at = recent.hashes.binary_search_by_key(&index, |(index, _)| *index).ok()?;
+        recent.hashes.get(at).map(|(_, hash)| *hash)
+    }
+
     /// Returns the hash after entry `index`, if it is still stored, and retains it for the leader's follow-up request.
     pub(crate) fn report(&self, index: LogIndex) -> Option<StateHash> {
-        let mut recent = self.inner.lock();
-        let at = recent.hashes.binary_search_by_key(&index, |(index, _)| *index).ok()?;
-        let (index, hash) = *recent.hashes.get(at)?;
-        push(&mut recent.reported, (index, hash), REPORTED_MAX);
+        let hash = self.after(index)?;
+        push(&mut self.inner.lock().reported, (index, hash), REPORTED_MAX);
         Some(hash)
     }
 

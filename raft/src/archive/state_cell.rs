@@ -15,6 +15,7 @@ pub struct StateCell {
     archive: Arc<dyn Archive>,
     applied: watch::Sender<LogIndex>,
     hashes: RecentHashes,
+    awaited: watch::Sender<LogIndex>,
 }
 
 impl Default for StateCell {
@@ -28,7 +29,13 @@ impl StateCell {
     #[must_use]
     pub fn new(state: State, archive: Arc<dyn Archive>) -> Self {
         let (applied, _) = watch::channel(state.applied().index);
-        Self { state: RwLock::new(state), archive, applied, hashes: RecentHashes::default() }
+        Self {
+            state: RwLock::new(state),
+            archive,
+            applied,
+            hashes: RecentHashes::default(),
+            awaited: watch::Sender::new(0),
+        }
     }
 
     /// Reads the applied state. Keep `reader` short, because it blocks the application of entries.
@@ -53,6 +60,17 @@ impl StateCell {
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<LogIndex> {
         self.applied.subscribe()
+    }
+
+    /// Subscribes to the index of the last applied entry that must reach the proxies' copies of the Raft log at once,
+    /// because a revocation or an outgoing payment waits for that.
+    #[must_use]
+    pub fn watch_awaited(&self) -> watch::Receiver<LogIndex> {
+        self.awaited.subscribe()
+    }
+
+    pub(crate) fn note_awaited(&self, index: LogIndex) {
+        self.awaited.send_replace(index);
     }
 
     /// Modifies the state and notifies the watchers. Only the owner of the state machine may call this.

@@ -1,12 +1,13 @@
 //! Merges the records of all journals into the latest version of each invoice.
 
+use super::replay::{LogReplay, ReplayLimit};
 use super::restore::RestoreError;
 use super::scratch::{Map, ScratchDatabase};
 use crate::machine::State;
 use crate::machine::clock::Calendar;
 use crate::machine::model::{Invoice, InvoiceState};
 use crate::machine::receipt::{ClusterRecord, JournalRecord, Receipt, RecordOrigin};
-use crate::machine::recovery::RestoreGap;
+use crate::machine::recovery::{RestoreGap, Takeover};
 use crate::types::{LogTimeMs, NodePubkey, PaymentHash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,7 +16,7 @@ use std::path::Path;
 pub(super) const RECEIPTS: Map = Map::new("receipts");
 
 /// How far before the backup the journals are read. A link journals the HTLC of a hold invoice before it proposes it.
-const OVERLAP_MS: LogTimeMs = 600_000;
+pub const OVERLAP_MS: LogTimeMs = 600_000;
 
 /// What the journals add to a backup. Records can be added in any order, and more than once.
 pub struct RecoveredBooks {
@@ -34,6 +35,12 @@ pub struct RecoveredBooks {
     pub(super) highest_settle_index: u64,
     /// Whether another restore with gaps has run since the backup.
     pub(super) follows_gaps: bool,
+    /// What the restore found at the proxies. Without it, the new cluster has no fence token.
+    #[doc(hidden)]
+    pub takeover: Option<Takeover>,
+    /// Whether the cluster still writes to the journals, so that one may be ahead of another.
+    #[doc(hidden)]
+    pub is_cluster_running: bool,
     backup_calendar: Calendar,
     /// The latest calendar that continues the backup's, with its origin.
     calendar: (RecordOrigin, Calendar),
@@ -45,10 +52,18 @@ impl RecoveredBooks {
     /// # Errors
     /// The file cannot be created.
     pub fn new(backup: &State, dir: Option<&Path>) -> Result<Self, RestoreError> {
+        Ok(Self::after(LogReplay::new(backup, dir, ReplayLimit::NONE)?, backup))
+    }
+
+    /// Starts with the state that a replay has reached, which then takes the place of the backup.
+    #[must_use]
+    pub fn after(replay: LogReplay, backup: &State) -> Self {
         let ClusterRecord { origin, front_nodes, .. } = backup.cluster_record();
         let last_sequence = backup.event_sequence().max(backup.payment_sequence());
-        Ok(Self {
-            scratch: ScratchDatabase::create(dir)?,
+        Self {
+            scratch: replay.scratch,
+            takeover: None,
+            is_cluster_running: false,
             backup: origin,
             front_nodes,
             cursors: BTreeMap::new(),
@@ -60,7 +75,7 @@ impl RecoveredBooks {
             follows_gaps: false,
             backup_calendar: backup.calendar().clone(),
             calendar: (origin, backup.calendar().clone()),
-        })
+        }
     }
 
     /// Returns the log time from which the journals must be read.
@@ -133,7 +148,7 @@ impl RecoveredBooks {
             if precedence(&other) > precedence(&receipt) {
                 std::mem::swap(&mut other, &mut receipt);
             }
-            if other.invoice.state.is_decided() && !is_same_payment(&other.invoice, &receipt.invoice) {
+            if other.invoice.state.is_decided() && !other.invoice.is_same_payment(&receipt.invoice) {
                 self.conflicts.insert(hash);
             }
             receipt.events.extend(other.events);
@@ -147,9 +162,4 @@ impl RecoveredBooks {
 fn precedence(receipt: &Receipt) -> (bool, bool, RecordOrigin) {
     let state = receipt.invoice.state;
     (state.is_decided(), matches!(state, InvoiceState::Settled | InvoiceState::Partial), receipt.origin)
-}
-
-/// Returns whether two versions of an invoice have a part in common.
-pub(super) fn is_same_payment(one: &Invoice, other: &Invoice) -> bool {
-    one.set.as_ref().zip(other.set.as_ref()).is_some_and(|(one, other)| !one.parts.is_disjoint(&other.parts))
 }

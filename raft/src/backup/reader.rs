@@ -51,29 +51,59 @@ pub struct BackupSummary {
     pub bytes: u64,
 }
 
+/// A backup that can be read more than once, such as a file that is decrypted while it is read.
+pub trait BackupSource: Sync {
+    /// Returns the path that messages show.
+    fn path(&self) -> &Path;
+
+    /// Starts reading at the first byte.
+    ///
+    /// # Errors
+    /// The backup cannot be opened.
+    fn open(&self) -> io::Result<Box<dyn Read>>;
+}
+
+impl BackupSource for PathBuf {
+    fn path(&self) -> &Path {
+        self
+    }
+
+    fn open(&self) -> io::Result<Box<dyn Read>> {
+        Ok(Box::new(File::open(self)?))
+    }
+}
+
 /// Reads and verifies a whole backup. Blocks.
 ///
 /// # Errors
 /// See [`BackupError`].
 pub fn inspect(path: &Path) -> Result<BackupSummary, BackupError> {
-    read(path, |_| Ok(()))
+    inspect_source(&path.to_owned())
+}
+
+/// Like [`inspect`], for any source.
+///
+/// # Errors
+/// See [`BackupError`].
+pub fn inspect_source(source: &dyn BackupSource) -> Result<BackupSummary, BackupError> {
+    read(source, |_| Ok(()))
 }
 
 /// Reads and verifies a whole backup, and passes its archive records to `take` in order. Blocks.
 pub(super) fn read(
-    path: &Path,
+    source: &dyn BackupSource,
     take: impl FnMut(Vec<NewRecord>) -> Result<(), String>,
 ) -> Result<BackupSummary, BackupError> {
+    let path = source.path();
     let failed = |source| BackupError::Io { path: path.to_path_buf(), source };
-    let file = File::open(path).map_err(failed)?;
-    let bytes = file.metadata().map_err(failed)?.len();
-    let mut reader = BackupReader { path, file: BufReader::with_capacity(1 << 20, file) };
-    reader.read_all(bytes, take)
+    let file = BufReader::with_capacity(1 << 20, source.open().map_err(failed)?);
+    let bytes = std::fs::metadata(path).map_err(failed)?.len();
+    BackupReader { path, file }.read_all(bytes, take)
 }
 
 struct BackupReader<'path> {
     path: &'path Path,
-    file: BufReader<File>,
+    file: BufReader<Box<dyn Read>>,
 }
 
 impl BackupReader<'_> {

@@ -1,6 +1,7 @@
 //! Applies the merged receipts to a backup's state and archive, and starts a new generation.
 
-use super::books::{RECEIPTS, RecoveredBooks, is_same_payment};
+use super::books::{RECEIPTS, RecoveredBooks};
+use super::replay::REPLAYED;
 use super::restore::{RestoreError, failed, void_open};
 use super::scratch::{Map, ScratchDatabase};
 use crate::archive::Archive;
@@ -20,6 +21,8 @@ const ORDER: Map = Map::new("order");
 const NUMBERS: Map = Map::new("numbers");
 /// The recovered events with their owners, by sequence number.
 const EVENTS: Map = Map::new("events");
+/// The payments in the report.
+const LISTED: Map = Map::new("listed");
 
 /// The highest start of a generation. It leaves as many numbers again below 2^53.
 const BASE_MAX: u64 = 1 << 52;
@@ -61,6 +64,7 @@ impl RecoveredBooks {
             gap.to_ms = gap.to_ms.saturating_add(corrected_ms).min(now_ms).max(gap.to_ms);
         }
         let base = self.base(now_ms, rng)?;
+        let awaits_journal = self.begin_lineage(state);
         let scratch = &self.scratch;
         let mut installer = Installer {
             backup: self.backup,
@@ -85,6 +89,8 @@ impl RecoveredBooks {
         scratch.for_each(ORDER, |hash: PaymentHash| {
             scratch.get(RECEIPTS, &hash.0)?.map_or(Ok(()), |receipt| installer.install(receipt, list))
         })?;
+        let from_receipts = installer.report.payments;
+        scratch.for_each(REPLAYED, |hash| installer.list_replayed(&hash, list))?;
         let Installer { backup_numbers, backup_event, last_numbers, unannounced, mut report, .. } = installer;
         scratch.for_each(EVENTS, |(event, owner)| append(archive, state.install_event(event, owner)))?;
         let key_epoch = NonZeroU8::new(rng.random::<u8>() & !InvoiceTerms::OWNED).unwrap_or(NonZeroU8::MIN);
@@ -98,20 +104,34 @@ impl RecoveredBooks {
         report.announced_again.extend(settling.map(|invoice| invoice.hash));
         let settled_since =
             self.highest_settle_index.saturating_sub(state.unraised_settle_index(backup_numbers[2]));
-        let known = report.payments.saturating_add(report.announced_again.len() as u64);
+        let known = from_receipts.saturating_add(report.announced_again.len() as u64);
         // The gaps end by the clock. Records from the future must not make them look old to the rules for recent gaps.
         let ahead_ms = self.latest_ms.saturating_sub(now_ms);
         for gap in &mut self.gaps {
             gap.to_ms = gap.to_ms.saturating_add(ahead_ms).min(self.latest_ms).max(gap.to_ms);
         }
-        self.infer_gaps(settled_since.saturating_sub(known), now_ms);
+        let missing = settled_since.saturating_sub(known);
+        state.expect_late_payments(if awaits_journal { missing } else { 0 });
+        self.infer_gaps(missing, awaits_journal, now_ms);
         state.set_gaps(self.gaps, self.cursors);
         state.repeat_corrections(&calendar);
         if void {
             state.refuse_earlier_invoices();
+        }
+        // A journal that turns up may show that an open invoice was paid, and its application may know that.
+        if void && !awaits_journal {
             report.voided = void_open(state, archive).map_err(failed)?;
         }
         Ok(report)
+    }
+
+    /// Records the takeover, and returns whether a journal could not be read.
+    fn begin_lineage(&mut self, state: &mut State) -> bool {
+        let Some(mut takeover) = self.takeover.take() else { return false };
+        takeover.unread.extend(self.front_nodes.keys().filter(|node| !self.cursors.contains_key(node)));
+        let awaits_journal = !takeover.unread.is_empty();
+        state.begin_lineage(takeover);
+        awaits_journal
     }
 
     /// Returns the new cluster's first log time, which should follow that of every backup of the lost cluster: a restore
@@ -138,7 +158,7 @@ impl RecoveredBooks {
     }
 
     /// Adds the gaps that no journal reported. `missing` is the number of settle indexes without a receipt.
-    fn infer_gaps(&mut self, missing: u64, now_ms: LogTimeMs) {
+    fn infer_gaps(&mut self, missing: u64, awaits_journal: bool, now_ms: LogTimeMs) {
         let (from_ms, to_ms) = (self.backup.time_ms, now_ms.max(self.latest_ms));
         let gap = |node, alias: &str, cause: &str| RestoreGap {
             node,
@@ -150,10 +170,11 @@ impl RecoveredBooks {
         for (node, alias) in self.front_nodes.iter().filter(|(node, _)| !self.cursors.contains_key(node)) {
             self.gaps.push(gap(Some(*node), alias, "the configuration does not list this front node"));
         }
-        if missing > 0 && self.gaps.is_empty() {
+        if missing > 0 && self.gaps.is_empty() && !self.is_cluster_running {
             self.gaps.push(gap(None, "", &format!("at least {missing} settle indexes have no receipt")));
         }
-        if self.follows_gaps && self.gaps.is_empty() {
+        // The gap of an unread journal can end.
+        if self.follows_gaps && (awaits_journal || self.gaps.is_empty()) {
             let cause = "an earlier restore had gaps, so applications may have skipped payments that are recovered now";
             self.gaps.push(gap(None, "", cause));
         }
@@ -186,14 +207,9 @@ impl Installer<'_> {
         {
             return Ok(());
         }
-        let former = match self.state.invoice(&hash) {
-            Some(invoice) => Some(invoice.clone()),
-            None => {
-                self.archive.invoice(self.state.archive_tip(), &hash).map_err(failed)?.map(|one| one.invoice)
-            }
-        };
+        let former = self.find(&hash)?;
         if let Some(former) = former.as_ref().filter(|former| !may_replace(former, &receipt.invoice)) {
-            if state.is_decided() && !is_same_payment(former, &receipt.invoice) {
+            if state.is_decided() && !former.is_same_payment(&receipt.invoice) {
                 self.report.conflicts.insert(hash);
             }
             return Ok(());
@@ -212,14 +228,40 @@ impl Installer<'_> {
             receipt.events.clear();
         }
         self.keep_events(&receipt)?;
-        if let Some(set) = receipt.invoice.set.as_ref().filter(|_| state.is_decided()) {
-            let amount =
-                if state == InvoiceState::Settling { set.sum_msat } else { receipt.invoice.received_msat };
-            self.report.payments += 1;
-            self.report.amount_msat.0 = self.report.amount_msat.0.saturating_add(amount.0);
-            list(&receipt.invoice).map_err(failed)?;
-        }
+        self.count(&receipt.invoice, list)?;
         append(self.archive, self.state.install_receipt(receipt, former))
+    }
+
+    fn find(&self, hash: &PaymentHash) -> Result<Option<Invoice>, RestoreError> {
+        if let Some(invoice) = self.state.invoice(hash) {
+            return Ok(Some(invoice.clone()));
+        }
+        Ok(self.archive.invoice(self.state.archive_tip(), hash).map_err(failed)?.map(|one| one.invoice))
+    }
+
+    fn list_replayed(
+        &mut self,
+        hash: &PaymentHash,
+        list: &mut dyn FnMut(&Invoice) -> std::io::Result<()>,
+    ) -> Result<(), RestoreError> {
+        self.find(hash)?.map_or(Ok(()), |invoice| self.count(&invoice, list))
+    }
+
+    /// Adds a payment to the report, once.
+    fn count(
+        &mut self,
+        invoice: &Invoice,
+        list: &mut dyn FnMut(&Invoice) -> std::io::Result<()>,
+    ) -> Result<(), RestoreError> {
+        let Some(set) = invoice.set.as_ref().filter(|_| invoice.state.is_decided()) else { return Ok(()) };
+        if !self.scratch.put_new(LISTED, &invoice.hash.0, &())? {
+            return Ok(());
+        }
+        let amount =
+            if invoice.state == InvoiceState::Settling { set.sum_msat } else { invoice.received_msat };
+        self.report.payments += 1;
+        self.report.amount_msat.0 = self.report.amount_msat.0.saturating_add(amount.0);
+        list(invoice).map_err(failed)
     }
 
     /// Replaces the numbers that belong to another invoice, and returns whether there were any. Replicas that lost their
@@ -269,14 +311,14 @@ impl Installer<'_> {
 fn may_replace(former: &Invoice, later: &Invoice) -> bool {
     match former.state {
         InvoiceState::Open | InvoiceState::Accepted => true,
-        InvoiceState::Settling => later.state.is_decided() && is_same_payment(former, later),
+        InvoiceState::Settling => later.state.is_decided() && former.is_same_payment(later),
         InvoiceState::Settled | InvoiceState::Partial | InvoiceState::Canceled | InvoiceState::Expired => {
             false
         }
     }
 }
 
-fn append(archive: &dyn Archive, records: Vec<NewRecord>) -> Result<(), RestoreError> {
+pub(super) fn append(archive: &dyn Archive, records: Vec<NewRecord>) -> Result<(), RestoreError> {
     if records.is_empty() {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-use super::reader::{self, BackupError, BackupSummary};
+use super::reader::{self, BackupError, BackupSource, BackupSummary};
 use super::staging::StagingDirectory;
 use crate::archive::{Archive, DiskArchives, OpenArchive};
 use crate::codec::marks;
@@ -6,15 +6,16 @@ use crate::latch::FatalErrorLatch;
 use crate::machine::State;
 use crate::machine::archive::ArchiveUnreadable;
 use crate::machine::model::InvoiceState;
-use crate::raft_types::{SnapshotMeta, StoredMembership, log_id, vote};
+use crate::raft_types::{LogId, SnapshotMeta, StoredMembership, log_id, vote};
 use crate::replica::directory::DataDirectory;
 use crate::snapshot::{SnapshotDirectory, SnapshotFile};
 use crate::store::{Change, Mark, OpenEngine, SledEngine, StoreOwner};
-use crate::types::ReplicaId;
+use crate::types::{LogIndex, ReplicaId};
 use openraft::{BasicNode, Membership};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
 
 /// The parameters of a restore.
 #[derive(Clone, Debug)]
@@ -59,6 +60,14 @@ pub enum RestoreError {
     /// A storage operation failed.
     #[error("{0}")]
     Storage(String),
+    /// The copied Raft log does not lead to the state that the cluster had. A replay that stops earlier can succeed.
+    #[error("the copy of the Raft log cannot be replayed beyond entry {verified}: {why}")]
+    Diverged {
+        /// The last entry after which the state hash was right.
+        verified: LogIndex,
+        /// The cause.
+        why: String,
+    },
 }
 
 /// Creates the data directory of a new cluster's first replica from a backup. The directory appears only once it is
@@ -101,79 +110,164 @@ pub fn restore_to_storage(
     storage: Storage<'_>,
     convert: &mut Conversion<'_>,
 ) -> Result<RestoreSummary, RestoreError> {
-    // Verify the whole backup before writing anything.
-    let backup = reader::inspect(&plan.backup)?;
-    if backup.header.cluster_id == plan.cluster_id {
+    let backup = VerifiedBackup::new(&plan.backup)?;
+    restore_members((plan, &[]), &backup, storage, &mut |state, archive, dir| convert(state, &**archive, dir))
+}
+
+/// A backup that has been read to its end once.
+#[doc(hidden)]
+pub struct VerifiedBackup<'a> {
+    source: &'a dyn BackupSource,
+    pub summary: BackupSummary,
+}
+
+impl<'a> VerifiedBackup<'a> {
+    pub fn new(source: &'a dyn BackupSource) -> Result<Self, BackupError> {
+        Ok(Self { source, summary: reader::inspect_source(source)? })
+    }
+}
+
+/// A replica that starts with the restored state, like the one in the [`RestorePlan`].
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct RestoredMember {
+    pub replica: ReplicaId,
+    pub address: String,
+    pub data_dir: PathBuf,
+}
+
+type SharedConversion<'a> = dyn FnMut(&mut State, &Arc<dyn Archive>, &Path) -> Result<u64, RestoreError> + 'a;
+
+/// Restores like [`restore_to_storage`], into the plan's replica and the `others`, which all become voters.
+#[doc(hidden)]
+pub fn restore_members(
+    (plan, others): (&RestorePlan, &[RestoredMember]),
+    backup: &VerifiedBackup<'_>,
+    storage: Storage<'_>,
+    convert: &mut SharedConversion<'_>,
+) -> Result<RestoreSummary, RestoreError> {
+    let header = &backup.summary.header;
+    if header.cluster_id == plan.cluster_id {
         return Err(RestoreError::Refused(format!(
             "the new cluster must not be named {:?} like the backed-up cluster: choose another name, \
              because old replicas must never be mistaken for members of the new cluster",
-            backup.header.label.cluster_name
+            header.label.cluster_name
         )));
     }
-    let staging = StagingDirectory::prepare(&plan.data_dir)?;
-    let mut state = backup.state.clone();
-    let voided = match fill(plan, staging.path(), storage, &mut state, convert) {
+    let first = RestoredMember {
+        replica: plan.replica,
+        address: plan.address.clone(),
+        data_dir: plan.data_dir.clone(),
+    };
+    let members = [&[first], others].concat();
+    let (mut staged, mut state) = (Vec::new(), backup.summary.state.clone());
+    let mut build = || {
+        for member in &members {
+            staged.push(StagingDirectory::prepare(&member.data_dir)?);
+        }
+        let dirs: Vec<_> = staged.iter().map(StagingDirectory::path).collect();
+        let voided = fill_archive((plan.cluster_id, dirs[0]), backup.source, storage.1, &mut state, convert)?;
+        members.iter().for_each(|member| state.reinstate_replica(member.replica));
+        write_members(plan.cluster_id, (&members, &dirs), storage.0, &state).map(|()| voided)
+    };
+    let voided = match build() {
         Ok(voided) => voided,
         Err(error) => {
-            staging.discard();
+            staged.into_iter().for_each(StagingDirectory::discard);
             return Err(error);
         }
     };
-    staging.finish()?;
+    staged.into_iter().try_for_each(StagingDirectory::finish)?;
     let open = open_count(&state);
     let in_doubt = state.restored().map_or(0, |restored| restored.asked);
-    Ok(RestoreSummary { backup, in_doubt, open, voided })
+    Ok(RestoreSummary { backup: backup.summary.clone(), in_doubt, open, voided })
 }
 
-/// Writes the archive, snapshot and Raft log into `dir`. Returns the number of canceled invoices.
-fn fill(
-    plan: &RestorePlan,
-    dir: &Path,
-    (engines, archives): Storage<'_>,
+/// Writes the backup's records to a new archive in `dir`, and converts the state. Returns the number of canceled invoices.
+fn fill_archive(
+    (cluster_id, dir): ([u8; 32], &Path),
+    backup: &dyn BackupSource,
+    archives: &dyn OpenArchive,
     state: &mut State,
-    convert: &mut Conversion<'_>,
+    convert: &mut SharedConversion<'_>,
 ) -> Result<u64, RestoreError> {
     let directory = DataDirectory::open(dir).map_err(failed)?;
-    let archive =
-        archives.open(&directory.archive(), &plan.cluster_id, FatalErrorLatch::new()).map_err(failed)?;
-    fill_archive(plan, &*archive, state)?;
-    let voided = convert(state, &*archive, dir)?;
-    let tip = state.archive_tip();
-    archive.sync(tip.next).and_then(|()| archive.check(tip)).map_err(failed)?;
+    let archive = archives.open(&directory.archive(), &cluster_id, FatalErrorLatch::new()).map_err(failed)?;
+    let mut fill = || {
+        let begins = *state.archive_tip();
+        archive.start_at(begins.first, begins.first_hash).map_err(failed)?;
+        let append = |records| archive.wait_for_room().and_then(|()| archive.append(records));
+        reader::read(backup, |records| append(records).map_err(|error| error.to_string()))?;
+        let voided = convert(state, &archive, dir)?;
+        let tip = state.archive_tip();
+        archive.sync(tip.next).and_then(|()| archive.check(tip)).map_err(failed)?;
+        Ok(voided)
+    };
+    let filled = fill();
     archive.close();
-    let at = state.applied();
-    let last = log_id(at.term, at.index);
-    let node = BasicNode::new(&plan.address);
-    let members =
-        Membership::new(vec![BTreeSet::from([plan.replica])], BTreeMap::from([(plan.replica, node)]));
-    let members = members.map_err(failed)?;
+    filled
+}
+
+/// Gives each member the first one's archive, a snapshot and a Raft log.
+fn write_members(
+    cluster_id: [u8; 32],
+    (members, dirs): (&[RestoredMember], &[&Path]),
+    engines: &dyn OpenEngine,
+    state: &State,
+) -> Result<(), RestoreError> {
+    let last = log_id(state.applied().term, state.applied().index);
+    let nodes: BTreeMap<_, _> =
+        members.iter().map(|one| (one.replica, BasicNode::new(&one.address))).collect();
+    let voters =
+        Membership::new(vec![nodes.keys().copied().collect::<BTreeSet<_>>()], nodes).map_err(failed)?;
     let meta =
-        SnapshotMeta { last_log_id: Some(last), last_membership: StoredMembership::new(Some(last), members) };
-    let snapshots = SnapshotDirectory::open(&directory.snapshots(), plan.cluster_id).map_err(failed)?;
-    let (file, _) =
-        SnapshotFile::write(&snapshots.unfinished_path(), plan.cluster_id, &meta, state).map_err(failed)?;
-    snapshots.keep(&file, &meta).map_err(failed)?;
-    let identity = StoreOwner { cluster_id: plan.cluster_id, replica: plan.replica };
-    let (mut engine, _) = engines.open(&directory.log(), identity).map_err(failed)?;
+        SnapshotMeta { last_log_id: Some(last), last_membership: StoredMembership::new(Some(last), voters) };
+    let mut first_archive: Option<PathBuf> = None;
+    for (member, dir) in members.iter().zip(dirs) {
+        let directory = DataDirectory::open(dir).map_err(failed)?;
+        match &first_archive {
+            Some(first) => copy_tree(first, &directory.archive()).map_err(storage(dir))?,
+            None => first_archive = Some(directory.archive()),
+        }
+        let snapshots = SnapshotDirectory::open(&directory.snapshots(), cluster_id).map_err(failed)?;
+        let (file, _) =
+            SnapshotFile::write(&snapshots.unfinished_path(), cluster_id, &meta, state).map_err(failed)?;
+        snapshots.keep(&file, &meta).map_err(failed)?;
+        write_log(engines, &directory, StoreOwner { cluster_id, replica: member.replica }, last)?;
+    }
+    Ok(())
+}
+
+fn write_log(
+    engines: &dyn OpenEngine,
+    directory: &DataDirectory,
+    owner: StoreOwner,
+    last: LogId,
+) -> Result<(), RestoreError> {
+    let (mut engine, _) = engines.open(&directory.log(), owner).map_err(failed)?;
     let mark = marks::encode_log_id(Some(last));
     // Store a vote, so that the replica's next term is higher than that of its last entry.
-    let vote = marks::encode_vote(&vote(at.term, plan.replica, false));
+    let vote = marks::encode_vote(&vote(last.leader_id.term, owner.replica, false));
     let changes = [
         Change::Mark(Mark::Vote, vote),
         Change::Mark(Mark::Purged, mark.clone()),
         Change::Mark(Mark::Committed, mark),
     ];
-    engine.write(&changes).and_then(|()| engine.sync()).map_err(failed)?;
-    Ok(voided)
+    engine.write(&changes).and_then(|()| engine.sync()).map_err(failed)
 }
 
-/// Writes the backup's records to a new archive.
-fn fill_archive(plan: &RestorePlan, archive: &dyn Archive, state: &State) -> Result<(), RestoreError> {
-    let begins = *state.archive_tip();
-    archive.start_at(begins.first, begins.first_hash).map_err(failed)?;
-    let append = |records| archive.wait_for_room().and_then(|()| archive.append(records));
-    reader::read(&plan.backup, |records| append(records).map_err(|error| error.to_string()))?;
-    Ok(())
+/// Copies a file or a directory, and syncs the copy.
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    if from.is_dir() {
+        fs::create_dir_all(to)?;
+        for entry in fs::read_dir(from)? {
+            let name = entry?.file_name();
+            copy_tree(&from.join(&name), &to.join(&name))?;
+        }
+    } else {
+        fs::copy(from, to)?;
+    }
+    fs::File::open(to)?.sync_all()
 }
 
 /// Cancels the open invoices, and returns their number.

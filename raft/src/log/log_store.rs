@@ -90,6 +90,11 @@ impl LogStore {
         self.memory.read().last_beyond(bytes_max)
     }
 
+    /// Returns the first entries of a range that are not purged, up to a total size, but at least one.
+    pub(crate) fn first_of_range(&self, range: impl RangeBounds<LogIndex>, bytes_max: usize) -> Vec<Entry> {
+        self.memory.read().first_of_range(range, bytes_max)
+    }
+
     /// Makes the log continue from a durable snapshot. If the log lacks the snapshot's last entry, all its entries are
     /// obsolete and are discarded. This happens after a crash between saving a snapshot and purging the log.
     pub(crate) async fn continue_from(&self, snapshot: LogId) -> io::Result<()> {

@@ -110,6 +110,8 @@ pub(crate) struct LocalReplica {
     pub(crate) status: watch::Sender<RaftStatus>,
     /// The message for the operator, set once this replica learns that it was removed.
     pub(crate) removed: OnceLock<String>,
+    /// Why this replica acts as if it had no quorum.
+    pub(crate) suspension: parking_lot::Mutex<Option<String>>,
 }
 
 impl LocalReplica {

@@ -129,6 +129,7 @@ pub(super) async fn start(
         known_peers: KnownPeers::new(id, wiring.feature_level_max),
         status: watch::Sender::new(RaftStatus { id, ..RaftStatus::default() }),
         removed: OnceLock::new(),
+        suspension: Default::default(),
     };
     let core = Arc::new(ReplicaCore::new(Arc::new(local), config.founding));
     let guard = PeerAuthorizer::new(id, config.cluster_id, callers, partitions, stores);

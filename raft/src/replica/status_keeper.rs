@@ -140,7 +140,9 @@ impl StatusInputs {
 
 /// Returns whether this replica appears to be in contact with a quorum.
 fn has_quorum(local: &LocalReplica, metrics: &RaftMetrics<TypeConfig>) -> bool {
-    if metrics.state == ServerState::Leader {
+    if local.suspension.lock().is_some() {
+        false
+    } else if metrics.state == ServerState::Leader {
         let acked =
             metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() <= local.timing.election_max);
         acked || metrics.membership_config.voter_ids().eq([local.id])
@@ -226,7 +228,7 @@ fn status_of(core: &ReplicaCore, metrics: &RaftMetrics<TypeConfig>) -> RaftStatu
         leaving: core.leaving.known(core.local.id),
         silent,
         refusals: refusals(&core.local, metrics),
-        waits: loss.or_else(|| core.founding.waits()),
+        waits: loss.or_else(|| core.founding.waits()).or_else(|| core.local.suspension.lock().clone()),
         removed: core.local.removed.get().cloned(),
         fatal: core.local.latch.exit_reason(),
     }

@@ -6,7 +6,7 @@ use crate::blocking::{BlockingRunner, BlockingWork};
 use crate::consensus::StateCell;
 use crate::fault;
 use crate::latch::FatalErrorLatch;
-use crate::machine::{ApplyOutcome, ArchiveTip, ArchiveUnreadable, Envelope, FatalApply, State};
+use crate::machine::{ApplyOutcome, ArchiveTip, ArchiveUnreadable, Command, Envelope, FatalApply, State};
 use crate::mutant::{Mutant, planted};
 use crate::raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, position};
 use crate::snapshot::Snapshot;
@@ -119,6 +119,9 @@ impl StateMachineAdapter {
                 match applied.and_then(|applied| keep_archived(archive.as_ref(), applied)) {
                     Ok(applied) => {
                         self.cell.hashes().note(at.index, state.chain_hash());
+                        if entry.envelope.as_ref().is_some_and(|envelope| is_awaited(&envelope.command)) {
+                            self.cell.note_awaited(at.index);
+                        }
                         let decided = journal::decided(state, &applied.changes);
                         results.push((applied, decided));
                     }
@@ -174,6 +177,10 @@ impl StateMachineAdapter {
         }
         result
     }
+}
+
+fn is_awaited(command: &Command) -> bool {
+    matches!(command, Command::Sending(_)) || command.is_revocation()
 }
 
 /// Checks that the archive contains the records that a snapshot references. The state is unusable without its archive.
@@ -283,6 +290,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         self.cell.write(|current| {
             *current = state;
             self.cell.hashes().reset(current.applied().index, current.chain_hash());
+            self.cell.note_awaited(current.applied().index);
         });
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership;

@@ -116,6 +116,20 @@ fn an_operator_does_not_have_to_wait_for_a_node_that_never_comes_back() {
 }
 
 #[test]
+fn a_second_restore_finishes_a_proved_payment_that_the_first_was_waiting_for() {
+    let mut world = raised(1);
+    world.hold(1, part(1, 1, 400, 1000));
+    restore(&mut world);
+    connect(&mut world, 1);
+    world.end(1, 1, FinalOutcome::Settled);
+    assert_eq!(world.state_of(1), InvoiceState::Settling);
+    restore(&mut world);
+    connect(&mut world, 1);
+    world.pass(11_000);
+    assert_eq!(world.find(1).state, InvoiceState::Partial);
+}
+
+#[test]
 fn no_deadline_fails_a_set_in_doubt_and_a_late_proof_still_settles_it() {
     let mut world = raised(2);
     world.hold(1, part(1, 1, 400, 1000));

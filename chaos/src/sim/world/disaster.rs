@@ -4,11 +4,12 @@
 //!
 //! * `shop`, `subscriber`: the applications and their payers.
 //! * `faults`: the faults around the disaster, and the gaps that they may cause.
-//! * `operator`: backups and restores.
+//! * `operator`: backups and restores. `old_cluster`: what the lost cluster had, and the return of its majority.
 //! * `audit`: the end of a run, which collects the records for [`crate::check::disaster`].
 
 mod audit;
 mod faults;
+mod old_cluster;
 mod operator;
 mod shop;
 mod subscriber;
@@ -29,6 +30,7 @@ use faults::FaultPlan;
 use futures::FutureExt as _;
 use mux_raft::machine::recovery::RestoreGap;
 use mux_raft::types::ReplicaId;
+use old_cluster::OldCluster;
 use operator::Backup;
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -45,6 +47,11 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One in this many seeds restores the oldest backup, and then the newest.
 const WRONG_BACKUP_EVERY: u64 = 8;
+
+/// One in this many seeds keeps fewer than [`LONG_LOG`] entries, and one in the next also restores a running cluster.
+const SHORT_LOG_EVERY: u64 = 5;
+const LONG_LOG: u64 = 10_000;
+const MISTAKE_EVERY: u64 = 7;
 
 /// The time without payments before that newest backup.
 const QUIET_PERIOD: Duration = Duration::from_secs(4);
@@ -70,8 +77,9 @@ pub struct Disaster {
     shop: MerchantWorkload,
     faults: FaultPlan,
     backups: Vec<Backup>,
-    /// The gaps that were reported by the restores from which the cluster descends.
+    /// The gaps that have been logged.
     gaps: Vec<RestoreGap>,
+    old: OldCluster,
 }
 
 /// Returns the configuration of an ordinary run, without its faults and background load, and with proxies.
@@ -80,6 +88,10 @@ fn configuration(seed: u64) -> RunConfig {
     let mut config = RunConfig { faults: Vec::new(), pace: 3, ..RunConfig::draw_with(seed, |_| Vec::new()) };
     config.network = NetConditions { delay_ms: 10..=20, ..NetConditions::default() };
     config.load.clients = 0;
+    // The other seeds purge the Raft log so early that its copies have holes.
+    if !seed.is_multiple_of(SHORT_LOG_EVERY) {
+        config.keep_logs = LONG_LOG;
+    }
     (config.lnds.proxies, config.lnds.standbys) = (true, false);
     config
 }
@@ -91,12 +103,14 @@ impl Disaster {
         let (config, mut rng) = (configuration(seed), random::stream(seed, "disaster"));
         let mut columns = FIRST_MEMBERS.map(|id| format!("replica {id}")).to_vec();
         columns.extend(front_nodes::aliases(&config).chain(["payers"]).map(str::to_owned));
-        let (clients, trace) = (HostId(columns.len()), Trace::new(columns, keep));
+        let clients = HostId(columns.len());
+        columns.extend(FIRST_MEMBERS[..old_cluster::MAJORITY].iter().map(|id| format!("old replica {id}")));
+        let (first_proxy, trace) = (columns.len() + 1, Trace::new(columns, keep));
         let network = Network::new(seed, front_nodes::of_lnds(&config), trace.clone());
         let chain = SimChain::at(front_nodes::HEIGHT);
         let mut lnds = front_nodes::nodes(&config, FIRST_MEMBERS.len() + 1, &chain, &network);
         let faults = FaultPlan::draw(&mut lnds, &mut rng);
-        for (lnd, proxy) in lnds.iter_mut().zip(clients.0 + 1..) {
+        for (lnd, proxy) in lnds.iter_mut().zip(first_proxy..) {
             lnd.separate_proxy(HostId(proxy), &network, &front_nodes::of_sidecars(&config));
         }
         let fronts = Arc::new(FrontNodeConfig::new(&config, &lnds));
@@ -134,6 +148,7 @@ impl Disaster {
             faults,
             backups: Vec::new(),
             gaps: Vec::new(),
+            old: OldCluster::default(),
         }
     }
 
@@ -160,6 +175,9 @@ impl Disaster {
         self.heal()?;
         self.call("the first payment", self.shop.clone().open())?;
         self.take_backup()?;
+        if self.config.seed.is_multiple_of(MISTAKE_EVERY) {
+            self.restore_by_mistake()?;
+        }
         if self.config.seed.is_multiple_of(WRONG_BACKUP_EVERY) {
             self.restore_wrong_backup_first(time)?;
         } else {
@@ -195,7 +213,7 @@ impl Disaster {
             // Short times matter most, because the restored cluster is then still reconciling.
             share = self.rng.random::<f64>().powi(2) / 2.0;
         }
-        self.run_with_faults(time.mul_f64(share))
+        self.run_with_faults(time.mul_f64(share).max(self.old_majority_stays()))
     }
 
     fn tick(&mut self) -> Result<(), String> {
@@ -210,7 +228,9 @@ impl Disaster {
                 return Err(format!("replica {} stopped unexpectedly: {reason}", host.id()));
             }
         }
+        self.step_old_majority(now, until)?;
         self.now = until;
+        self.note_states();
         if until.is_multiple_of(CHECK_INTERVAL) {
             self.track_health();
             self.note_gaps()?;

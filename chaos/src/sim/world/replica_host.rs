@@ -292,6 +292,18 @@ impl ReplicaHost {
         self.initial_members = cluster.members.clone();
     }
 
+    /// Moves the replica with its data to another host, and leaves this one with an empty disk. The process must be down.
+    pub(super) fn move_away(&mut self, host: HostId, swarm: &RunConfig) -> Self {
+        let mut moved = Self::new(self.id, &self.cluster, &self.network, swarm);
+        self.cluster.running.lock().remove(&self.host.id());
+        self.network.name(&api_of(ReplicaId::try_from(host.0).unwrap_or_default()), host);
+        moved.host = Host::new(host, self.network.clone());
+        moved.set_id(self.id);
+        std::mem::swap(&mut moved.disk, &mut self.disk);
+        self.seat = 0;
+        moved
+    }
+
     pub(super) fn data_dir(&self) -> PathBuf {
         self.cluster.data_dir(self.seat)
     }

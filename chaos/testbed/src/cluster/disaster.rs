@@ -1,6 +1,6 @@
 //! Loses every replica, and restores a backup as the manual describes.
 
-use super::{Cluster, ClusterError, until};
+use super::{Cluster, ClusterError, CommandOutput, Replica, ports, until};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -40,6 +40,68 @@ impl Cluster {
         });
         let Some(since) = since else { return false };
         self.muxcli(0, &["books", "check", "--from", &since]).await.is_ok_and(|check| check.done())
+    }
+
+    /// Runs `muxd restore` with a current recovery file, and with `--dir` unless it is a dry run. If an old replica is
+    /// still running, the new ones get other ports.
+    ///
+    /// # Errors
+    /// The recovery file cannot be written.
+    pub async fn restore_from_file(
+        &mut self,
+        backup: &Path,
+        flags: &[&str],
+    ) -> Result<CommandOutput, ClusterError> {
+        let (file, dir) = (self.dir().join("recovery.toml"), self.dir().join("restored"));
+        let [file_text, dir_text, backup, source] =
+            [file.as_path(), &dir, backup, &self.macaroon.with_file_name("")]
+                .map(|path| path.to_string_lossy().into_owned());
+        if !file.exists() {
+            let saved = self.muxd(&["recovery-file", "--dir", &source, "--save-to", &file_text]).await?;
+            if !saved.done() {
+                return Err(ClusterError::Refused(saved.err));
+            }
+        }
+        let mut arguments = vec!["restore".into(), backup, "--recovery-file".into(), file_text];
+        arguments.extend(flags.iter().map(ToString::to_string));
+        if !flags.contains(&"--dry-run") {
+            arguments.push(format!("--dir={dir_text}"));
+        }
+        if self.has_running_replica() {
+            arguments.extend(
+                ports::free(self.replicas.len())?.iter().map(|address| format!("--raft-address={address}")),
+            );
+        }
+        self.muxd(&arguments).await
+    }
+
+    /// Starts the replicas that [`Self::restore_from_file`] has created, and returns the old ones.
+    ///
+    /// # Errors
+    /// A replica cannot be started.
+    pub fn start_restored(&mut self) -> Result<Vec<Replica>, ClusterError> {
+        let moves = self.has_running_replica();
+        let start = |old: &Replica| {
+            let dir = self.dir().join("restored").join(&old.name);
+            if moves {
+                let file = dir.join("muxd.toml");
+                let moved = |config: String, (former, new): (&_, _)| {
+                    config.replace(&format!("\"{former}\""), &format!("\"{new}\""))
+                };
+                let config = [old.grpc, old.metrics]
+                    .iter()
+                    .zip(ports::free(2)?)
+                    .fold(std::fs::read_to_string(&file)?, moved);
+                std::fs::write(file, config)?;
+            }
+            old.start_restored(&self.options.executable, dir)
+        };
+        let restored = self.replicas.iter().map(start).collect::<Result<_, _>>()?;
+        Ok(std::mem::replace(&mut self.replicas, restored))
+    }
+
+    fn has_running_replica(&mut self) -> bool {
+        self.replicas.iter_mut().any(|replica| replica.process.is_running())
     }
 
     /// Kills all replicas. The first one is left as the only initial member of a new cluster, without data.

@@ -4,6 +4,7 @@ use super::{
     ClusterError, Executable, Host, Process, ProcessEnvironment, ProcessError, ProcessPlacement,
     ReplicaClient,
 };
+use muxd_replica::config::Config;
 use muxd_replica::init::{ReplicaFiles, ReplicaPlan};
 use std::{
     ffi::OsString,
@@ -95,6 +96,29 @@ impl Replica {
             logs,
             spot,
             site,
+        })
+    }
+
+    /// Starts the replica that a restore has put in this one's place. Its client keeps the old credentials.
+    pub(super) fn start_restored(&self, executable: &Executable, dir: PathBuf) -> Result<Self, ClusterError> {
+        let (config, logs, start_as) =
+            (dir.join("muxd.toml"), self.logs.join("restored"), StartOptions::default());
+        let parsed = Config::parse(&config, &[]).map_err(|error| ClusterError::Refused(error.to_string()))?;
+        Ok(Self {
+            id: self.id,
+            name: self.name.clone(),
+            grpc: parsed.api.listen,
+            raft: parsed.raft.listen,
+            metrics: parsed.metrics.listen,
+            client: ReplicaClient::new(parsed.api.listen, &self.dir)?,
+            process: launch(&self.name, executable, &start_as, &config, (&self.spot, &logs))?,
+            dir,
+            start_as,
+            was_old: false,
+            config,
+            logs,
+            spot: self.spot.clone(),
+            site: Arc::clone(&self.site),
         })
     }
 

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use std::sync::Mutex;
 use std::time::Duration;
 
+const NO_JOURNAL: &str = "[journal]\nenabled = false\n";
 const CHECK: [&str; 3] = ["books", "check", "--json"];
 const DOCTOR: [&str; 2] = ["doctor", "--json"];
 
@@ -121,12 +122,16 @@ async fn a_restore_without_the_journals_shows_its_gaps_and_the_check_finds_the_l
     let lost = receive(&mut world).await;
     kill_all(&mut world).await;
     for lnd in [ALICE, BOB] {
-        proxy(&mut world, lnd).kill_all().await.unwrap();
+        let proxy = proxy(&mut world, lnd);
+        std::fs::write(&proxy.config, std::fs::read_to_string(&proxy.config).unwrap() + NO_JOURNAL).unwrap();
+        proxy.restart().await.unwrap();
+        proxy.wait_for_standby(SOON).await.unwrap();
     }
     restore(&mut world, &backup, 0, &[]).await;
 
     world.step("only --gaps accepts the gaps");
-    wait_for(&world, &["restore", "accept", "--json"], 0, |_| true).await;
+    wait_alarms(&world, &["MuxRestoreIncomplete"]).await;
+    world.try_cli(0, &["restore", "accept"]).await;
     let status = wait_alarms(&world, &["MuxRestoreIncomplete"]).await;
     assert_eq!(status["restoration"]["gaps_accepted"], false);
     let text = world.cli(0, &["status"]).await;
@@ -136,8 +141,10 @@ async fn a_restore_without_the_journals_shows_its_gaps_and_the_check_finds_the_l
     assert_eq!(world.json(0, &["restore", "accept", "--gaps"]).await["gaps"], status["restoration"]["gaps"]);
     assert_eq!(wait_alarms(&world, &[]).await["restoration"]["gaps_accepted"], true);
 
-    world.step("the proxies are back, and each journal names the lost payment");
+    world.step("the journals are back, and each names the lost payment");
     for lnd in [ALICE, BOB] {
+        let config = &proxy(&mut world, lnd).config;
+        std::fs::write(config, std::fs::read_to_string(config).unwrap().replace(NO_JOURNAL, "")).unwrap();
         world.cluster.restart_proxy(lnd).await.unwrap();
     }
     let new = receive(&mut world).await;

@@ -54,7 +54,7 @@ async fn an_applications_offer_is_paid_and_survives_a_restore() {
 
     shop.world.step("a restore recovers the payment, and `offer enable` the offer");
     shop.world.cluster.lose_replicas().await.unwrap();
-    Box::pin(shop.world.restore_and_wait(&backup, &[])).await;
+    Box::pin(shop.world.restore_and_wait(&backup, &["--no-replay"])).await;
     let recovered = shop.world.wait_state(hash, InvoiceState::Settled).await;
     assert_eq!((recovered.offer, recovered.application), (paid.offer, paid.application));
     assert_eq!(shop.world.json(0, &["offer", "list"]).await["offers"], json!([]));

@@ -1,5 +1,7 @@
 //! Loses every replica, and recovers the payments after the backup from the proxies' journals.
 
+mod takeover;
+
 use crate::support::{ALICE, BOB, SOON, TestCluster, wait_until};
 use mux_proto::lndapi::lnrpc::{Invoice, InvoiceSubscription};
 use mux_proto::lndsim::v1::Stage;
@@ -28,7 +30,7 @@ impl TestCluster {
         self.wait_state(*hash, InvoiceState::Settled).await
     }
 
-    async fn assert_refused(&self, text: &str) {
+    pub(crate) async fn assert_refused(&self, text: &str) {
         let plan =
             PaymentPlan { deviation: PaymentDefect::AlreadyPaid, ..PaymentPlan::new("refused", text, 1) };
         let record = self.pay(plan).await;
@@ -270,7 +272,12 @@ async fn a_period_with_the_journal_disabled_is_a_gap() {
     std::fs::write(&proxy.config, format!("{config}[journal]\nenabled = false\n")).unwrap();
     proxy.process.terminate(SOON).await.unwrap();
     proxy.restart().await.unwrap();
+    world.cluster.wait_ready(SOON).await.unwrap();
+    let (text, _) = world.stateless().await;
+    world.pay_settled(PaymentPlan::new("without a receipt at alice", text, 2)).await;
     world.cluster.lose_replicas().await.unwrap();
+    // Bob's journal would explain alice's part.
+    world.cluster.lnds[BOB].proxy.as_mut().unwrap().kill_all().await.unwrap();
 
     let proxy = world.cluster.lnds[ALICE].proxy.as_mut().unwrap();
     std::fs::write(&proxy.config, config).unwrap();
@@ -294,16 +301,21 @@ async fn a_restore_that_starts_after_another_one_has_run_keeps_its_hold_invoices
     let holding = world.accept_hold(&held).await;
     world.covering_backup().await;
 
-    world.step("the first restore starts, and a subscriber resumes before it has checked the journals");
+    world.step("the first restore starts after a reset of the fences, and a subscriber resumes before it has checked the journals");
     world.cluster.replicas[0].process.kill().await.unwrap();
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&unused, &data).unwrap();
+    world.reset_fences().await;
     world.cluster.lnds.iter_mut().for_each(|lnd| lnd.process.pause().unwrap());
     world.cluster.restart_replica(0).unwrap();
     let mut stream = wait_until("the replica serves", || async { world.resume(seen).await.ok() }).await;
     world.cluster.lnds.iter_mut().for_each(|lnd| lnd.process.resume().unwrap());
     let ended = tokio::time::timeout(SOON, stream.message()).await.unwrap();
-    assert_eq!(ended.unwrap_err().code(), Code::OutOfRange);
+    // The wait for the takeover ends the stream like a lost quorum.
+    assert!(matches!(ended.unwrap_err().code(), Code::OutOfRange | Code::Unavailable));
+    let is_told =
+        || async { world.resume(seen).await.err().filter(|status| status.code() == Code::OutOfRange) };
+    wait_until("the subscriber is told of the gap", is_told).await;
     world.settle_hold(&held, holding).await;
 }
 

@@ -29,7 +29,6 @@ async fn what_lnd_settled_after_the_backup_is_settled_in_full_by_the_restored_cl
     let (text, paid) = world.invoice(AMOUNT_MSAT).await;
     world.pay_settled(PaymentPlan::new("paid before the backup", text, 2)).await;
     world.wait_state(paid, InvoiceState::Settled).await;
-    let (later, _) = world.invoice(AMOUNT_MSAT).await;
 
     world.step("a backup is saved while both parts of a payment are held");
     world.cli(0, &["settings", "--auto-settle", "false"]).await;
@@ -74,7 +73,8 @@ async fn what_lnd_settled_after_the_backup_is_settled_in_full_by_the_restored_cl
 
     world.step("the new cluster receives a payment");
     world.cli(0, &["settings", "--auto-settle", "true"]).await;
-    world.pay_settled(PaymentPlan::new("after the restoration", later, 2)).await;
+    world.reload().await;
+    world.settle_new("after the restoration", AMOUNT_MSAT, 2).await;
     world.check_ledger().await;
 }
 
@@ -205,7 +205,7 @@ const NOT_IN_BOOKS: [&str; 6] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_that_is_saved_while_payments_run_costs_no_money_and_nothing_acknowledged_before() {
     let mut world = TestCluster::start(|_| {}).await;
-    let (later, open) = world.invoice(AMOUNT_MSAT).await;
+    let (earlier, open) = world.invoice(AMOUNT_MSAT).await;
 
     world.step("a backup is saved while payments run, which continue until the cluster is lost");
     let loads: Vec<_> = (0..4).map(|_| BackgroundPayments::with_pause(&world, Duration::ZERO)).collect();
@@ -247,9 +247,9 @@ async fn a_backup_that_is_saved_while_payments_run_costs_no_money_and_nothing_ac
     }
     world.wait_state(open, InvoiceState::Open).await;
 
-    world.step("the new cluster receives payments, and no money paid after the backup is lost");
+    world.step("the new cluster takes only new invoices, and no money paid after the backup is lost");
     world.reload().await;
-    world.pay_settled(PaymentPlan::new("after the restoration", later, 2)).await;
+    world.assert_refused(&earlier).await;
     let load = BackgroundPayments::start(&world);
     load.wait_for_more(3).await;
     load.stop().await;
@@ -275,7 +275,9 @@ async fn a_backup_that_is_saved_while_payments_run_costs_no_money_and_nothing_ac
     world
         .check_ledger_except(|violation| {
             let Violation { rule, evidence } = violation;
-            *rule == "sums_differ" || (NOT_IN_BOOKS.contains(rule) && of_later(evidence))
+            *rule == "sums_differ"
+                || evidence.contains(&open.to_string())
+                || (NOT_IN_BOOKS.contains(rule) && of_later(evidence))
         })
         .await;
 }
@@ -323,7 +325,7 @@ pub(crate) async fn restore(world: &mut TestCluster, backup: &Path, in_doubt: us
     std::fs::remove_dir_all(&data).unwrap();
     let done = world.cluster.muxd(&command).await.unwrap();
     assert!(done.done() && done.out.contains(&format!("HTLCs in doubt: {in_doubt};")), "{done:?}");
-    assert!(done.out.contains("revoked after the backup are valid again"), "{done:?}");
+    assert!(done.out.contains("revoked later are valid again"), "{done:?}");
     world.cluster.restart_replica(0).unwrap();
 }
 

@@ -2,6 +2,7 @@
 
 mod applications;
 mod clocks;
+mod restores;
 mod shares;
 
 use crate::restore::{kill_all, restore};

@@ -1,5 +1,7 @@
 //! Every replica is lost, and the cluster is restored from a backup that lacks its latest payments.
 
+use super::payouts::{PayingSetup, Payouts, payments, succeeded};
+use super::rpc::EmptyMessage;
 use super::{AMOUNT_MSAT, Backend, HoldInvoice, Network, PERMISSIONS, Payee, SendPayment, TIMEOUT, invoice};
 use crate::holds::assert_collected;
 use mux_proto::lndapi::lnrpc::{self, InvoiceSubscription};
@@ -60,6 +62,132 @@ async fn payments_after_the_backup_are_in_the_books_and_cannot_be_paid_again(bac
         unheard.retain(|hash| *hash != PaymentHash::try_from(&*heard.r_hash).unwrap());
     }
     network.end().await;
+}
+
+scenario!(all: the_old_majority_returns_after_a_restore_and_is_fenced);
+async fn the_old_majority_returns_after_a_restore_and_is_fenced(backend: Backend) {
+    let mut network = Network::start(backend, &["payer", "thief"], &["alice"], true).await;
+    let (channel, backup) =
+        (network.channel_to(0).await, network.cluster.save_covering_backup(TIMEOUT).await.unwrap());
+    let (paid, unpaid) = (invoice(&network.clients()).await, invoice(&network.clients()).await);
+    network.pay_over(channel, &paid).await;
+    network.cluster.replicas[0].process.kill().await.unwrap();
+    network.cluster.replicas[1..].iter_mut().for_each(|replica| replica.process.pause().unwrap());
+    let restored = network.cluster.restore_from_file(&backup, &[]).await.unwrap();
+    assert!(restored.done() && !restored.out.contains("WARNING"), "{restored:?}");
+    let mut old = network.cluster.start_restored().unwrap();
+    network.wait_ready().await;
+    // Core Lightning carries no hold invoices.
+    let held = if backend.is_cln() {
+        None
+    } else {
+        Some(HoldInvoice::accepted(&network, Payee::Cluster, 0, 2).await)
+    };
+    network.pay_over(channel, &unpaid).await;
+
+    network.step("the two old replicas return, and the proxy restarts");
+    old[1..].iter_mut().for_each(|replica| replica.process.resume().unwrap());
+    network.proxies[0].restart().await.unwrap();
+    for replica in &old[1..] {
+        let request = AddInvoiceRequest { amount_msat: AMOUNT_MSAT, ..Default::default() };
+        let is_fenced = || async {
+            replica
+                .client
+                .add_invoice(request.clone())
+                .await
+                .err()?
+                .to_string()
+                .contains("fenced")
+                .then_some(())
+        };
+        until("the old replica reports the fence", TIMEOUT, is_fenced).await.unwrap();
+    }
+    network.wait_ready().await;
+    for invoice in [&paid, &unpaid] {
+        let payment = network.payers[1].client.pay(SendPayment::to(invoice)).await.unwrap();
+        assert!(!payment.succeeded() && !payment.attempts.is_empty(), "{payment:?}");
+    }
+    let new = network.pay_over(channel, &invoice(&network.clients()).await).await.hash();
+    network.wait_state(new, InvoiceState::Settled).await;
+    if let Some(held) = held {
+        held.settle(&network).await;
+        assert_collected(&network, &[(0, &held)]).await;
+    }
+    network.end().await;
+}
+
+scenario!(all: a_journal_is_read_when_its_proxy_is_back_after_dying_with_the_replicas);
+async fn a_journal_is_read_when_its_proxy_is_back_after_dying_with_the_replicas(backend: Backend) {
+    let mut network = Network::start(backend, &["payer", "thief"], &["alice"], true).await;
+    for front in &network.fronts {
+        network.bake(front, &[PERMISSIONS, &["/lnrpc.Lightning/PendingChannels"]].concat()).await;
+    }
+    let (paid, unpaid) = (invoice(&network.clients()).await, invoice(&network.clients()).await);
+    let backup = network.cluster.save_covering_backup(TIMEOUT).await.unwrap();
+    let hash = network.pay_over(network.channel_to(0).await, &paid).await.hash();
+    network.wait_state(hash, InvoiceState::Settled).await;
+    network.proxies[0].kill_all().await.unwrap();
+    for replica in &mut network.cluster.replicas {
+        replica.process.kill().await.unwrap();
+    }
+    let restored = network.cluster.restore_from_file(&backup, &[]).await.unwrap();
+    assert!(restored.code == Some(3) && restored.out.contains("GAP alice"), "{restored:?}");
+    network.proxies[0].restart().await.unwrap();
+    network.cluster.start_restored().unwrap();
+    network.wait_state(hash, InvoiceState::Settled).await;
+    network.wait_ready().await;
+    assert!(!network.payers[1].client.pay(SendPayment::to(&paid)).await.unwrap().succeeded());
+    // Only LND numbers its HTLCs so that the cluster can prove that none is missing.
+    if !backend.is_cln() {
+        let has_no_gap = || async {
+            (!network.cluster.muxcli(0, &["status"]).await.ok()?.out.contains("MuxRestoreIncomplete"))
+                .then_some(())
+        };
+        until("the gap is closed", TIMEOUT, has_no_gap).await.unwrap();
+        network.pay_over(network.channel_to(0).await, &unpaid).await;
+    }
+    network.end().await;
+}
+
+scenario!(lnd: a_restore_has_the_payouts_that_lnd_has_deleted);
+async fn a_restore_has_the_payouts_that_lnd_has_deleted(backend: Backend) {
+    let proxied =
+        PayingSetup { cap_sat: Some((100_000, 1_000_000)), is_bob_proxied: true, ..PayingSetup::default() };
+    let mut setup = Box::pin(Payouts::start_with(backend, proxied)).await;
+    let backup = setup.network.cluster.save_covering_backup(TIMEOUT).await.unwrap();
+    let order = setup.order(4_000).await;
+    let paid = order.send(&setup.clients[0]).await.unwrap();
+    assert!(succeeded(&paid), "{paid:?}");
+    setup.network.cluster.save_covering_backup(TIMEOUT).await.unwrap();
+    for front in &setup.network.fronts {
+        let deleted = front
+            .client
+            .call("/lnrpc.Lightning/DeleteAllPayments", DeleteAllPayments { all_payments: true })
+            .await;
+        let EmptyMessage {} = deleted.unwrap();
+        assert_eq!(payments(&front.client).await, []);
+    }
+    for replica in &mut setup.network.cluster.replicas {
+        replica.process.kill().await.unwrap();
+    }
+    let restored = setup.network.cluster.restore_from_file(&backup, &[]).await.unwrap();
+    assert!(restored.done() && restored.out.contains("Sending resumes by itself"), "{restored:?}");
+    setup.network.cluster.start_restored().unwrap();
+    setup.network.wait_ready().await;
+    let tracked =
+        until("the payout is tracked", TIMEOUT, || async { order.track(&setup.clients[1]).await.ok() });
+    assert_eq!(tracked.await.unwrap(), paid);
+    let next = setup.order(5_000).await;
+    let sent = until("sending resumes", 5 * TIMEOUT, || async { next.send(&setup.clients[2]).await.ok() });
+    assert!(succeeded(&sent.await.unwrap()));
+    assert_eq!(order.send(&setup.clients[0]).await.unwrap_err().message(), "invoice is already paid");
+    setup.network.end().await;
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct DeleteAllPayments {
+    #[prost(bool, tag = "3")]
+    all_payments: bool,
 }
 
 scenario!(lnd: hold_invoices_accepted_after_the_backup_are_collected_with_and_without_a_journal);

@@ -154,6 +154,10 @@ impl Context {
     ) -> Result<CreatedInvoice, ApiError> {
         check_key(params)?;
         if params.origin == PreimageSource::Stateless {
+            // Such an invoice needs no quorum.
+            self.consensus
+                .suspension()
+                .map_or(Ok(()), |why| Err(mux_raft::consensus::ProposeError::Unavailable(why)))?;
             self.require_disk_space(NewWork::IncomingPayment, self.scope().application())?;
         }
         let (mut spec, entry_hops, mut warnings) = match self.spec(params) {

@@ -461,7 +461,12 @@ impl Context {
         loop {
             let outcome = tokio::time::timeout_at(deadline, self.consensus.propose(command.clone(), request));
             let why = match outcome.await {
-                Ok(Ok(committed)) => return accepted(committed),
+                Ok(Ok(committed)) => {
+                    if let Some(links) = self.running_links.get().filter(|_| command.is_revocation()) {
+                        Box::pin(links.await_log_copy(committed.at.index)).await;
+                    }
+                    return accepted(committed);
+                }
                 Ok(Err(ProposeError::Unknown(why))) => why,
                 // Only a failure of the first attempt proves that the command had no effect. After an unknown outcome,
                 // the earlier attempt may still be committed.

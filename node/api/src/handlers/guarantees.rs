@@ -7,7 +7,7 @@ use mux_proto::mux::v1::Alarm;
 use mux_raft::machine::level;
 use mux_raft::types::ReplicaId;
 use muxd_front_node::NodeKind;
-use muxd_replica::link::{JournalView, Links, ProtectionGaps};
+use muxd_replica::link::{FenceView, JournalView, Links, ProtectionGaps};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
@@ -16,16 +16,18 @@ enum Cause {
     ForceCloseOff,
     NoProxy,
     NoJournal,
+    NoFence,
     NodeVersion,
 }
 
 /// Each cause with its metric label.
-const CAUSES: [(Cause, &str); 6] = [
+const CAUSES: [(Cause, &str); 7] = [
     (Cause::FeatureLevel, "feature_level"),
     (Cause::Permission, "permission"),
     (Cause::ForceCloseOff, "force_close_off"),
     (Cause::NoProxy, "no_proxy"),
     (Cause::NoJournal, "no_journal"),
+    (Cause::NoFence, "no_fence"),
     (Cause::NodeVersion, "node_version"),
 ];
 
@@ -45,6 +47,8 @@ struct NodeSetup {
     lacks_proxy: bool,
     /// Whether there is a proxy without a journal. A set-up without proxies is supported, and must not fire the alert.
     lacks_journal: bool,
+    /// Whether there is a proxy whose fence is missing or not stored.
+    lacks_fence: bool,
     is_cln: bool,
     lacks_clock: bool,
     protection: ProtectionGaps,
@@ -60,7 +64,7 @@ struct NodeRule {
     remedy: &'static str,
 }
 
-const NODE_RULES: [NodeRule; 9] = [
+const NODE_RULES: [NodeRule; 10] = [
     NodeRule {
         cause: Cause::NodeVersion,
         affects_hold_invoices: false,
@@ -126,8 +130,8 @@ const NODE_RULES: [NodeRule; 9] = [
         affects_hold_invoices: true,
         is_off: |node| node.lacks_proxy,
         summary: "The loss of a replica can fail payments at {nodes}, because a replica connects to LND without a proxy. \
-                  There is also no receipt journal, so a restore loses the payments that were received or held there \
-                  after the backup, and their invoices can be paid again.",
+                  There is also no receipt journal and no fence, so a restore loses the payments that were received or held \
+                  there after the backup, and cannot keep the old cluster away.",
         remedy: "Run `muxd proxy` next to LND, and list it first in the front node's endpoints.",
     },
     NodeRule {
@@ -135,8 +139,16 @@ const NODE_RULES: [NodeRule; 9] = [
         affects_hold_invoices: true,
         is_off: |node| node.lacks_journal,
         summary: "There is no receipt journal at {nodes}, so a restore loses the payments that were received or held \
-                  there after the backup, and their invoices can be paid again.",
+                  there after the backup.",
         remedy: "Upgrade the proxy to 0.8.0 or later, and set journal.enabled = true in its configuration.",
+    },
+    NodeRule {
+        cause: Cause::NoFence,
+        affects_hold_invoices: false,
+        is_off: |node| node.lacks_fence,
+        summary: "The proxy at {nodes} has no durable fence, so the old cluster could use the node again after a restore. A \
+                  proxy before 0.9.0 also keeps no copy of the Raft log.",
+        remedy: "Upgrade the proxy to 0.9.0 or later, and give it a writable state directory.",
     },
 ];
 
@@ -192,7 +204,20 @@ impl Context {
             let protection = if is_cln { of_cln } else { view.protection };
             let lacks_journal = !lacks_proxy && matches!(view.journal, JournalView::Absent);
             let lacks_clock = without_clock.contains(&view.alias);
-            Some(NodeSetup { alias: view.alias, lacks_proxy, lacks_journal, is_cln, lacks_clock, protection })
+            let lacks_fence = match &view.fence {
+                FenceView::Unknown => false,
+                FenceView::Absent => !lacks_proxy,
+                FenceView::Present(status) => !status.save_error.is_empty(),
+            };
+            Some(NodeSetup {
+                alias: view.alias,
+                lacks_proxy,
+                lacks_journal,
+                lacks_fence,
+                is_cln,
+                lacks_clock,
+                protection,
+            })
         });
         let mut nodes: Vec<_> = setups.collect();
         nodes.sort_by(|one, other| one.alias.cmp(&other.alias));

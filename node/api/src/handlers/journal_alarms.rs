@@ -1,11 +1,12 @@
-//! The alarms about the proxies' receipt journals.
+//! The alarms about the proxies' receipt journals, fences and copies of the Raft log.
 
 use super::context::Context;
 use mux_proto::mux::proxy::v1::JournalGap;
+use mux_proto::mux::proxy::v1::fence_status::Verdict;
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
 use mux_proto::mux::v1::Alarm;
 use mux_raft::types::LogTimeMs;
-use muxd_replica::link::{JournalView, LOST_CLUSTER_REMEDY, gap_cause, gap_matters};
+use muxd_replica::link::{FenceView, JournalView, LOST_CLUSTER_REMEDY, gap_cause, gap_matters};
 use std::collections::BTreeSet;
 
 /// A gap that ends before the cluster's first event is closed with log time 1, and hides nothing from this time on.
@@ -20,13 +21,56 @@ impl Context {
         links
             .views()
             .iter()
-            .flat_map(|view| of_journal(&view.alias, &view.journal, can_bypass(view.node)))
+            .flat_map(|view| {
+                [
+                    of_fence(&view.alias, &view.fence),
+                    of_journal(&view.alias, &view.journal, can_bypass(view.node)),
+                ]
+                .concat()
+            })
             .collect()
     }
 }
 
 fn alarm(name: &str, summary: String, remedy: &str) -> Alarm {
     Alarm { name: name.into(), critical: false, summary, remedy: remedy.into() }
+}
+
+fn of_fence(alias: &str, fence: &FenceView) -> Vec<Alarm> {
+    let FenceView::Present(status) = fence else { return Vec::new() };
+    let fenced =
+        |summary, remedy| vec![Alarm { critical: true, ..alarm("MuxClusterFenced", summary, remedy) }];
+    match status.verdict() {
+        Verdict::Current => {}
+        Verdict::Waiting | Verdict::Ready => return Vec::new(),
+        Verdict::Contested => {
+            let summary = format!(
+                "This restored cluster cannot use {alias}, because another cluster with a quorum does."
+            );
+            return fenced(
+                summary,
+                "Stop the cluster that you do not want. The takeover follows a minute later.",
+            );
+        }
+        Verdict::Superseded | Verdict::Conflicting | Verdict::Unspecified => {
+            let remedy = "Stop this cluster. To use it instead, stop the other one, and run `muxd proxy --reset-fence` on the proxy's machine.";
+            return fenced(
+                format!("This cluster is fenced: another restored cluster has taken over {alias}."),
+                remedy,
+            );
+        }
+    }
+    let problem = match &status.log {
+        Some(log) if !log.write_error.is_empty() => format!("cannot be written ({})", log.write_error),
+        Some(log) if log.needs_backup => {
+            "has a hole, or is reaching its limit, since the last verified backup".into()
+        }
+        _ => return Vec::new(),
+    };
+    let summary = format!(
+        "The copy of the Raft log at {alias} {problem}, so a restore may recover only received payments."
+    );
+    vec![alarm("MuxJournalNeedsBackup", summary, "Take a backup with `muxcli backup save FILE`.")]
 }
 
 fn of_journal(alias: &str, journal: &JournalView, can_bypass: bool) -> Vec<Alarm> {

@@ -8,6 +8,7 @@ use mux_proto::mux::v1::{AcceptRestorationRequest, AcceptRestorationResponse, Al
 use mux_raft::machine::recovery::{RecoveryCommand, RestoreGap};
 use mux_raft::machine::{Command, State};
 use muxd_common::time::format_ms;
+use muxd_replica::link::Links;
 use tonic::{Request, Response};
 
 /// Describes a gap in one line.
@@ -54,14 +55,20 @@ impl Context {
         Some(Alarm {
             name: "MuxRestoreIncomplete".into(),
             critical: true,
-            summary: format!("The restore may lack payments, so subscribers cannot resume ({first})."),
-            remedy: "Reconcile your applications for each gap in `muxcli status`, and then run `muxcli restore accept --gaps`.".into(),
+            summary: format!("The restore may lack payments, so subscribers cannot resume and earlier invoices are refused ({first})."),
+            remedy: "Start the proxies that are down. For each gap that stays in `muxcli status`, reconcile your applications, and then run `muxcli restore accept --gaps`.".into(),
         })
     }
 
     /// Refuses to resume a subscription across a gap, because the subscriber would miss payments without noticing.
     pub(super) fn check_resumable(&self, name: &str, after: u64) -> Result<(), ApiError> {
         self.read_cluster(|state| match state.unaccepted_gaps().first() {
+            // The payments in a journal that turns up keep their numbers, so the subscriber must not skip them.
+            Some(gap) if state.awaits_any_journal() && (1..=state.generation()).contains(&after) => Err(ApiError::OutOfRange(format!(
+                "payments after {name} {after} may be missing, because the cluster was restored with a gap ({}): retry when \
+                 the proxy is back, or after an operator has run `muxcli restore accept --gaps`",
+                describe_gap(&state.calendar().dated_gap(gap))
+            ))),
             Some(gap) if (1..state.generation()).contains(&after) => Err(ApiError::OutOfRange(format!(
                 "payments after {name} {after} may be missing, because the cluster was restored with a gap ({}): \
                  reconcile the application, then run `muxcli restore accept --gaps`, or list the invoices and \
@@ -87,10 +94,13 @@ impl Context {
         }
     }
 
-    /// Updates the gauge of the gaps that no operator has accepted.
+    /// Updates the gauges of the gaps that no operator has accepted, and of the fenced nodes.
     #[doc(hidden)]
     pub fn record_restore_gaps(&self) {
         metrics::gauge!("mux_restore_gaps")
             .set(self.read_cluster(|state| state.unaccepted_gaps().len()) as f64);
+        let views = self.running_links.get().map(Links::views).unwrap_or_default();
+        metrics::gauge!("mux_fenced_nodes")
+            .set(views.iter().filter(|view| view.fence.refuses()).count() as f64);
     }
 }

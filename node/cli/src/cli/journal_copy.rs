@@ -40,4 +40,12 @@ impl JournalCopy for JournalDirectory {
     ) -> io::Result<JournalStatus> {
         muxd_proxy::read_journal_directory(&self.dir, since_ms, take)
     }
+
+    fn read_log(
+        &self,
+        since_ms: u64,
+        take: &mut dyn FnMut(Vec<SealedRecord>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        muxd_proxy::read_log_directory(&self.dir, since_ms, take).map(drop)
+    }
 }

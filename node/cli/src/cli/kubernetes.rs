@@ -3,14 +3,20 @@
 
 use clap::Args;
 use muxd_common::output;
-use muxd_replica::init::{ClusterPlan, SecretName, secret_of, secret_of_new_cluster, write_cluster};
+use muxd_replica::init::{
+    ClusterPlan, RecoveryFile, SecretName, secret_of, secret_of_new_cluster, secret_of_recovery_file,
+    write_cluster,
+};
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
 pub(super) struct SecretArgs {
     /// Cluster directory created by `muxd init`.
-    #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
+    #[arg(long, value_name = "DIR", required_unless_present = "recovery_file")]
+    dir: Option<PathBuf>,
+    /// The cluster's recovery file, instead of DIR. The Secret can then restore the cluster, but not bootstrap one.
+    #[arg(long, value_name = "FILE", conflicts_with = "dir")]
+    recovery_file: Option<PathBuf>,
     /// Name of the Secret. Must match `cluster.existingSecret` in the chart's values.
     #[arg(long, value_name = "NAME", default_value = "mux-cluster")]
     secret_name: String,
@@ -31,7 +37,11 @@ pub(super) fn parse_namespace(text: &str) -> Result<String, String> {
 
 pub(super) fn print_secret(args: &SecretArgs) -> Result<(), String> {
     let name = SecretName { name: args.secret_name.clone(), namespace: args.namespace.clone() };
-    super::print(&secret_of(&args.dir, &name).map_err(|error| error.to_string())?)
+    let secret = match &args.recovery_file {
+        Some(path) => RecoveryFile::read(path).and_then(|file| secret_of_recovery_file(&file, &name)),
+        None => secret_of(&args.dir.clone().unwrap_or_default(), &name),
+    };
+    super::print(&secret.map_err(|error| error.to_string())?)
 }
 
 /// Creates a cluster for the Helm chart and prints its Secret. If `writes_files` is set, also writes the files to `plan.dir`.
@@ -61,8 +71,8 @@ pub(super) fn init(mut plan: ClusterPlan, writes_files: bool, name: &SecretName)
 fn advice(dir: Option<&Path>, secret: &str) -> String {
     let backup = match dir {
         Some(dir) => format!(
-            "The cluster's files are in {dir}. Keep {dir}/seed offline, because the node key and all preimages are \
-             derived from it. Store {dir}/ca.key outside the cluster.",
+            "The cluster's files are in {dir}. Keep {dir}/recovery.toml offline: it has the seed, from which the node key and all \
+             preimages are derived. Store {dir}/ca.key outside the cluster.",
             dir = dir.display()
         ),
         None => "No files were written. This Secret is the only copy of the seed, from which the node key and all preimages are \

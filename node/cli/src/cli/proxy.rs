@@ -43,6 +43,10 @@ pub(super) struct ProxyArgs {
     /// unaffected.
     #[arg(long, requires = "check")]
     connect: bool,
+    /// Make the proxy with this configuration forget all restores, so that an earlier cluster can use it again. Stop the
+    /// restored cluster first.
+    #[arg(long, conflicts_with = "check")]
+    reset_fence: bool,
     /// How to run the standby process that takes over when the active proxy dies.
     #[arg(long, value_enum, value_name = "MODE", default_value = "spawn")]
     standby: StandbyMode,
@@ -52,8 +56,9 @@ pub(super) struct ProxyArgs {
 }
 
 pub(super) fn run(args: &ProxyArgs) -> ExitCode {
-    if args.check {
-        return check(args).map_or_else(|why| usage_error(&why), |()| ExitCode::SUCCESS);
+    if args.check || args.reset_fence {
+        let outcome = if args.check { check(args) } else { reset(args) };
+        return outcome.map_or_else(|why| usage_error(&why), |()| ExitCode::SUCCESS);
     }
     as_daemon(|| run_daemon(args))
 }
@@ -75,6 +80,17 @@ fn run_daemon(args: &ProxyArgs) -> ExitCode {
         Err(StartError::Config(error)) => usage_error(&error),
         Err(StartError::Start(error)) => fatal_error(&error.to_string()),
     }
+}
+
+fn reset(args: &ProxyArgs) -> Result<(), String> {
+    let (config, _) = ProxyConfig::load(&args.config, &args.overrides).map_err(|error| error.to_string())?;
+    let is_done = muxd_proxy::reset_fence(&config.fence_dir())
+        .map_err(|error| format!("cannot reset the fence: {error}"))?;
+    print(if is_done {
+        "The fence is reset.\n"
+    } else {
+        "The proxy is not running. It resets its fence when it starts.\n"
+    })
 }
 
 fn check(args: &ProxyArgs) -> Result<(), String> {

@@ -8,7 +8,7 @@ use super::connect::Client;
 use super::failure::Failure;
 use super::gaps;
 use super::output::{json, pairs, render};
-use crate::backup_encryption::is_encrypted;
+use crate::backup_encryption::{BackupFile, is_encrypted};
 use crate::formats::{Formats, Recipients};
 use mux_proto::mux::v1::{
     AcceptRestorationRequest, ConfirmBackupRequest, GetStatusRequest, SaveBackupRequest,
@@ -151,12 +151,8 @@ fn inspect_plain(file: &Path) -> Result<BackupSummary, Failure> {
 }
 
 fn inspect(file: &Path, identity: Option<&Path>, formats: &dyn Formats) -> Result<BackupSummary, Failure> {
-    if !is_encrypted(file) {
-        return inspect_plain(file);
-    }
-    let mut verifier = StreamVerifier::start().map_err(|error| local(file, &error))?;
-    formats.decrypt(file, identity, &mut verifier).map_err(Failure::Refused)?;
-    verifier.finish(file)
+    backup::inspect_source(&BackupFile { path: file, identity, formats })
+        .map_err(|error| Failure::Refused(error.to_string()))
 }
 
 fn unfinished_path(file: &Path) -> PathBuf {

@@ -1,10 +1,12 @@
-//! The calls from a replica or a restore to a proxy's receipt journal.
+//! The calls from a replica or a restore to a proxy's receipt journal, fence and copy of the Raft log.
 
 use super::{ANSWER_BYTES_MAX, LndClient, LndError};
 use crate::error::is_unknown_method;
 use mux_proto::mux::proxy::v1::journal_service_client::JournalServiceClient;
+use mux_proto::mux::proxy::v1::recovery_service_client::RecoveryServiceClient;
 use mux_proto::mux::proxy::v1::{
-    JournalStatus, ReadJournalRequest, ReadJournalResponse, UpdateJournalRequest,
+    AppendLogRequest, AwaitLogRequest, CheckFenceRequest, FenceStatus, JournalStatus, ReadJournalRequest,
+    ReadJournalResponse, UpdateJournalRequest,
 };
 use std::time::Duration;
 use tonic::{Response, Status, Streaming};
@@ -39,9 +41,44 @@ impl LndClient {
             self.subscribe("ReadJournal", client.read_journal(ReadJournalRequest { since_ms })).await?;
         Ok(JournalReader { client: self.clone(), stream })
     }
+
+    /// Returns the fence's verdict on this client's generation, or `None` if the endpoint has no fence.
+    pub async fn check_fence(&self, request: CheckFenceRequest) -> Result<Option<FenceStatus>, LndError> {
+        if !self.is_shared() {
+            return Ok(None);
+        }
+        let mut client = RecoveryServiceClient::new(self.authorized());
+        let call = async {
+            match client.check_fence(request).await {
+                Err(status) if is_unknown_method(&status) => Ok(Response::new(None)),
+                answer => answer.map(|response| response.map(Some)),
+            }
+        };
+        self.once("CheckFence", Box::pin(call)).await
+    }
+
+    /// Appends to the copy of the Raft log, and returns its status.
+    pub async fn append_log(&self, request: AppendLogRequest) -> Result<JournalStatus, LndError> {
+        self.once("AppendLog", Box::pin(RecoveryServiceClient::new(self.authorized()).append_log(request)))
+            .await
+    }
+
+    /// Waits briefly for the copy of the Raft log, and returns whether it has an entry.
+    pub async fn await_log(&self, index: u64) -> Result<bool, LndError> {
+        let mut client = RecoveryServiceClient::new(self.authorized());
+        Ok(self.once("AwaitLog", Box::pin(client.await_log(AwaitLogRequest { index }))).await?.is_stored)
+    }
+
+    /// Starts reading the copy of the Raft log from a log time on.
+    pub async fn read_log(&self, since_ms: u64) -> Result<JournalReader, LndError> {
+        let mut client =
+            RecoveryServiceClient::new(self.authorized()).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let stream = self.subscribe("ReadLog", client.read_log(ReadJournalRequest { since_ms })).await?;
+        Ok(JournalReader { client: self.clone(), stream })
+    }
 }
 
-/// A running `ReadJournal` call.
+/// A running `ReadJournal` or `ReadLog` call.
 pub struct JournalReader {
     client: LndClient,
     stream: Streaming<ReadJournalResponse>,

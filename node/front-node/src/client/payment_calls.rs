@@ -1,6 +1,7 @@
 //! LND's calls for outgoing payments. Each takes its own macaroon, because the link's macaroon cannot pay.
 
 use super::{ANSWER_BYTES_MAX, LndClient};
+use crate::LOG_INDEX;
 use crate::tls_net::causes;
 use futures::stream;
 use mux_machine::types::PaymentHash;
@@ -34,6 +35,7 @@ pub const PROXY_STOPS: &str = "this proxy process is stopping";
 pub struct PaymentClient {
     channel: PeerChannel,
     macaroon: Macaroon,
+    log_index: Option<u64>,
 }
 
 impl LndClient {
@@ -48,13 +50,19 @@ impl PaymentClient {
     /// Creates a client on a connection to LND.
     #[must_use]
     pub fn new(channel: PeerChannel, macaroon: Macaroon) -> Self {
-        Self { channel, macaroon }
+        Self { channel, macaroon, log_index: None }
     }
 
     /// Returns a client whose macaroon has one more caveat.
     #[must_use]
     pub fn with_caveat(&self, condition: &str) -> Self {
-        Self::new(self.channel.clone(), self.macaroon.clone().with_caveat(condition))
+        Self { macaroon: self.macaroon.clone().with_caveat(condition), ..self.clone() }
+    }
+
+    /// Returns a client whose payments a proxy holds back until its copy of the Raft log has this entry.
+    #[must_use]
+    pub fn after_entry(self, index: u64) -> Self {
+        Self { log_index: Some(index), ..self }
     }
 
     /// Calls `SendPaymentV2` with a gRPC deadline.
@@ -78,6 +86,9 @@ impl PaymentClient {
         let source = Arc::clone(&unsent);
         let mut request = self.authorized(stream::poll_fn(move |_| Poll::Ready(source.lock().take())))?;
         request.set_timeout(deadline);
+        if let Some(index) = self.log_index {
+            request.metadata_mut().insert(LOG_INDEX, index.into());
+        }
         let path = http::uri::PathAndQuery::from_static("/routerrpc.Router/SendPaymentV2");
         let call = async { self.grpc().await?.streaming(request, path, ProstCodec::default()).await };
         match call.await {

@@ -1,17 +1,22 @@
 //! Encrypts and authenticates the records of the proxies' journals.
 //!
 //! The ciphertext is `version: u8 ‖ salt: 16 ‖ ChaCha20-Poly1305 of the record`. Each record has its own key, which is
-//! derived from the version, the salt, the front node and the record's time.
+//! derived from the version, the salt, the front node and the record's time. The version also tells the kinds of record
+//! apart.
 
 use crate::mac::hmac;
 use mux_machine::machine::receipt::JournalRecord;
+use mux_machine::machine::sending::AttemptTag;
 use mux_machine::types::NodePubkey;
 use mux_proto::mux::proxy::v1::SealedRecord;
 use rand::CryptoRng;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use zeroize::Zeroizing;
 
-const VERSION: u8 = 1;
+/// The versions of a [`JournalRecord`] and of a chunk of the Raft log.
+const RECORD: u8 = 1;
+const LOG_CHUNK: u8 = 2;
+
 const HEADER_BYTES: usize = 17;
 
 /// The key of the receipt journals.
@@ -21,8 +26,53 @@ pub struct JournalKey(pub(super) Zeroizing<[u8; 32]>);
 impl JournalKey {
     /// Encrypts a record for the journal of a front node.
     pub fn seal(&self, node: &NodePubkey, record: &JournalRecord, rng: &mut impl CryptoRng) -> SealedRecord {
-        let (time_ms, mut header, mut body) =
-            (record.origin().time_ms, [VERSION; HEADER_BYTES], record.encode());
+        self.seal_bytes((RECORD, node, record.origin().time_ms), record.encode(), rng)
+    }
+
+    /// Decrypts a record. Returns `None` if it was changed, or is from another seed, front node or format.
+    #[must_use]
+    pub fn open(&self, node: &NodePubkey, sealed: &SealedRecord) -> Option<JournalRecord> {
+        JournalRecord::decode(&self.open_bytes(RECORD, node, sealed)?)
+    }
+
+    /// Encrypts a chunk of the Raft log. `time_ms` must not be earlier than any of its entries.
+    pub fn seal_log(
+        &self,
+        node: &NodePubkey,
+        time_ms: u64,
+        chunk: Vec<u8>,
+        rng: &mut impl CryptoRng,
+    ) -> SealedRecord {
+        self.seal_bytes((LOG_CHUNK, node, time_ms), chunk, rng)
+    }
+
+    /// Decrypts a chunk of the Raft log, like [`Self::open`].
+    #[must_use]
+    pub fn open_log(&self, node: &NodePubkey, sealed: &SealedRecord) -> Option<Vec<u8>> {
+        self.open_bytes(LOG_CHUNK, node, sealed)
+    }
+
+    /// Returns a tag by which every cluster with this seed recognizes its payment in a node's records.
+    #[must_use]
+    pub fn sign_tag(&self, nonce: [u8; 8]) -> AttemptTag {
+        let mac = hmac(self.0.as_slice(), &[b"payment tag", &nonce]);
+        let bytes = [&nonce, &mac[..4], &AttemptTag::SIGNED_SUFFIX].concat();
+        AttemptTag(std::array::from_fn(|at| bytes[at]))
+    }
+
+    /// Returns whether a cluster with another seed signed the tag.
+    #[must_use]
+    pub fn is_foreign_tag(&self, tag: &AttemptTag) -> bool {
+        tag.is_signed() && self.sign_tag(std::array::from_fn(|at| tag.0[at])) != *tag
+    }
+
+    fn seal_bytes(
+        &self,
+        (version, node, time_ms): (u8, &NodePubkey, u64),
+        mut body: Vec<u8>,
+        rng: &mut impl CryptoRng,
+    ) -> SealedRecord {
+        let mut header = [version; HEADER_BYTES];
         rng.fill_bytes(&mut header[1..]);
         let (key, nonce) = self.record_key(&header, node, time_ms);
         key.seal_in_place_append_tag(nonce, Aad::empty(), &mut body)
@@ -30,13 +80,13 @@ impl JournalKey {
         SealedRecord { time_ms, ciphertext: [header.as_slice(), &body].concat().into() }
     }
 
-    /// Decrypts a record. Returns `None` if it was changed, or is from another seed, front node or format.
-    #[must_use]
-    pub fn open(&self, node: &NodePubkey, sealed: &SealedRecord) -> Option<JournalRecord> {
+    fn open_bytes(&self, version: u8, node: &NodePubkey, sealed: &SealedRecord) -> Option<Vec<u8>> {
         let (header, body) =
-            sealed.ciphertext.split_first_chunk().filter(|(header, _)| header[0] == VERSION)?;
-        let (key, nonce) = self.record_key(header, node, sealed.time_ms);
-        JournalRecord::decode(key.open_in_place(nonce, Aad::empty(), &mut body.to_vec()).ok()?)
+            sealed.ciphertext.split_first_chunk().filter(|(header, _)| header[0] == version)?;
+        let ((key, nonce), mut body) = (self.record_key(header, node, sealed.time_ms), body.to_vec());
+        let length = key.open_in_place(nonce, Aad::empty(), &mut body).ok()?.len();
+        body.truncate(length);
+        Some(body)
     }
 
     /// Returns a public value that differs between seeds.
@@ -69,6 +119,16 @@ mod tests {
 
     fn key(seed: u8) -> JournalKey {
         ClusterKeys::derive(&ClusterSeed::from_bytes([seed; 32])).journal().clone()
+    }
+
+    #[test]
+    fn log_chunks_and_tags_belong_to_one_seed() {
+        let sealed = key(1).seal_log(&NODE, 5, b"entries".to_vec(), &mut rand::rng());
+        assert_eq!(key(1).open_log(&NODE, &sealed).unwrap(), b"entries");
+        assert_eq!((key(2).open_log(&NODE, &sealed), key(1).open(&NODE, &sealed)), (None, None));
+        let (signed, unsigned) = (key(1).sign_tag([7; 8]), AttemptTag([7; 16]));
+        assert!(signed.is_signed() && !key(1).is_foreign_tag(&signed) && key(2).is_foreign_tag(&signed));
+        assert!(!key(2).is_foreign_tag(&unsigned));
     }
 
     #[test]

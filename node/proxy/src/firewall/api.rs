@@ -10,6 +10,7 @@ use mux_proto::mux::v1 as proto;
 use mux_proto::mux::v1::firewall_service_server::{FirewallService, FirewallServiceServer};
 use muxd_firewall::peer_list;
 use muxd_firewall::rules::Rules;
+use muxd_front_node::Generation;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
@@ -39,7 +40,11 @@ impl FirewallHandle {
 #[tonic::async_trait]
 impl RulesService for FirewallHandle {
     async fn set_rules(&self, request: Request<ClusterRules>) -> Result<Response<SetRulesResponse>, Status> {
+        let caller = Generation::of_caller(request.metadata().as_ref());
         let (new, this) = (self.admit(request).await?, self.clone());
+        self.0.slot.fence.admit(caller)?;
+        // This is how replicas before 0.9.0 show a quorum.
+        self.0.slot.fence.note_replica(caller, if caller.is_none() { new.read_at_ms } else { 0 });
         // In its own task, so that a caller that disconnects cannot interrupt the update.
         let is_current = tokio::spawn(async move { this.update(new).await }).await;
         let is_current = is_current.map_err(|error| Status::internal(error.to_string()))??;

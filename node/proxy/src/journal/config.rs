@@ -15,6 +15,7 @@ pub struct JournalConfig {
     /// The directory of the journal's files.
     pub dir: PathBuf,
     pub(super) limits: Limits,
+    pub(super) log_limits: Limits,
 }
 
 #[derive(Deserialize)]
@@ -25,12 +26,19 @@ struct Section {
     #[serde(deserialize_with = "seconds_of")]
     max_age_secs: u64,
     max_size_mib: u64,
+    max_log_size_mib: u64,
 }
 
 impl Default for Section {
     fn default() -> Self {
-        let Limits { age_ms, bytes } = Limits::default();
-        Self { enabled: None, dir: None, max_age_secs: age_ms / 1_000, max_size_mib: bytes >> 20 }
+        let Limits { age_ms, bytes, .. } = Limits::default();
+        Self {
+            enabled: None,
+            dir: None,
+            max_age_secs: age_ms / 1_000,
+            max_size_mib: bytes >> 20,
+            max_log_size_mib: bytes >> 20,
+        }
     }
 }
 
@@ -43,7 +51,8 @@ impl JournalConfig {
         has_cluster: bool,
         problems: &mut Vec<Problem>,
     ) -> Option<Self> {
-        let Section { enabled, dir, max_age_secs, max_size_mib } = reader.section(given, "journal");
+        let Section { enabled, dir, max_age_secs, max_size_mib, max_log_size_mib } =
+            reader.section(given, "journal");
         if enabled == Some(true) && !has_cluster {
             let remedy = "add [cluster], or remove [journal]";
             problems.push(Problem::new("journal.enabled", "only replicas write receipts", remedy));
@@ -62,15 +71,21 @@ impl JournalConfig {
             let remedy = "use several times the interval between your backups, such as \"30d\"";
             problems.push(Problem::new("journal.max_age_secs", "0 would keep no receipts", remedy));
         }
-        if !(1..=SIZE_MIB_MAX).contains(&max_size_mib) {
-            let wrong = format!("{max_size_mib} MiB is out of range");
-            problems.push(Problem::new("journal.max_size_mib", wrong, format!("use 1 to {SIZE_MIB_MAX}")));
+        for (key, size_mib) in
+            [("journal.max_size_mib", max_size_mib), ("journal.max_log_size_mib", max_log_size_mib)]
+        {
+            if !(1..=SIZE_MIB_MAX).contains(&size_mib) {
+                let wrong = format!("{size_mib} MiB is out of range");
+                problems.push(Problem::new(key, wrong, format!("use 1 to {SIZE_MIB_MAX}")));
+            }
         }
         let limits = Limits {
             age_ms: max_age_secs.saturating_mul(1_000),
             bytes: max_size_mib.saturating_mul(1 << 20),
+            is_log: false,
         };
+        let log_limits = limits.for_log(max_log_size_mib.saturating_mul(1 << 20));
         let dir = dir.map_or_else(|| state_dir.join("journal"), |dir| base.join(dir));
-        enabled.unwrap_or(has_cluster).then_some(Self { dir, limits })
+        enabled.unwrap_or(has_cluster).then_some(Self { dir, limits, log_limits })
     }
 }

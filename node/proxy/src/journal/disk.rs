@@ -18,7 +18,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const LOCK_RETRY: Duration = Duration::from_millis(2);
 
 /// A flat directory. Each change is durable when its method returns, except for `append`.
-pub(super) trait Disk: Send + Sync {
+pub(crate) trait Disk: Send + Sync {
     /// Creates and locks the directory if necessary. Fails with `WouldBlock` if another process has the lock.
     fn lock(&self) -> io::Result<()>;
     fn unlock(&self);
@@ -36,6 +36,8 @@ pub(super) trait Disk: Send + Sync {
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Returns why the files will not last, if that is known.
     fn volatile_reason(&self) -> Option<String>;
+    /// Returns the free space and the size of the volume, if they are known.
+    fn free_and_total_bytes(&self) -> Option<(u64, u64)>;
     /// Returns the Unix time.
     fn now_ms(&self) -> u64;
     /// Returns the duration of a sync if the disk is simulated. Its methods then do not block.
@@ -43,7 +45,7 @@ pub(super) trait Disk: Send + Sync {
 }
 
 /// Runs `work`, which uses the disk, without blocking the runtime.
-pub(super) async fn run_blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     disk: &dyn Disk,
     syncs: bool,
     work: impl FnOnce() -> T + Send + 'static,
@@ -55,13 +57,13 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     Ok(work())
 }
 
-pub(super) struct Directory {
+pub(crate) struct Directory {
     path: PathBuf,
     lock: Mutex<Option<File>>,
 }
 
 impl Directory {
-    pub(super) fn new(path: PathBuf) -> Self {
+    pub(crate) fn new(path: PathBuf) -> Self {
         Self { path, lock: Mutex::default() }
     }
 
@@ -176,6 +178,14 @@ impl Disk for Directory {
     fn volatile_reason(&self) -> Option<String> {
         let mounts = fs::read("/proc/self/mountinfo").ok()?;
         volatility::reason(&self.path.canonicalize().ok()?, &String::from_utf8_lossy(&mounts))
+    }
+
+    fn free_and_total_bytes(&self) -> Option<(u64, u64)> {
+        let volume = rustix::fs::statvfs(&self.path).ok()?;
+        Some((
+            volume.f_bavail.saturating_mul(volume.f_frsize),
+            volume.f_blocks.saturating_mul(volume.f_frsize),
+        ))
     }
 
     fn now_ms(&self) -> u64 {

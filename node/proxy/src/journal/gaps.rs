@@ -68,7 +68,7 @@ impl Gaps {
                 self.open.remove(&kind);
                 kinds.push(kind);
                 let is_repairable = matches!(kind, Kind::Crashed | Kind::Unused | Kind::SlotNotHeld);
-                if !(request.is_caught_up && is_repairable) {
+                if !(request.is_caught_up && is_repairable) && kind != Kind::FencedSettle {
                     self.add_closed(JournalGap { covered_after_ms: request.time_ms, ..gap });
                 }
             }

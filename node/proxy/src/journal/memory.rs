@@ -20,6 +20,9 @@ pub(super) struct MemoryState {
     /// The time that a sync takes in addition to the usual millisecond.
     pub(super) stall: Duration,
     is_failing: bool,
+    /// The size of the volume, which holds only these files.
+    pub(super) total_bytes: Option<u64>,
+    subdirectories: BTreeMap<&'static str, MemoryJournalDisk>,
 }
 
 #[derive(Debug, Default)]
@@ -31,7 +34,9 @@ pub(super) struct MemoryFile {
 impl MemoryJournalDisk {
     /// Tears off the second half of each file's unsynced data. Stop the proxy first.
     pub fn power_cut(&self) {
-        for file in self.0.lock().files.values_mut() {
+        let mut state = self.0.lock();
+        state.subdirectories.values().for_each(Self::power_cut);
+        for file in state.files.values_mut() {
             file.synced = file.synced.midpoint(file.bytes.len());
             file.bytes.truncate(file.synced);
         }
@@ -39,7 +44,13 @@ impl MemoryJournalDisk {
 
     /// Makes the disk behave as if it were full: files can only be read and removed.
     pub fn set_failing(&self, is_failing: bool) {
-        self.0.lock().is_failing = is_failing;
+        let mut state = self.0.lock();
+        state.is_failing = is_failing;
+        state.subdirectories.values().for_each(|disk| disk.set_failing(is_failing));
+    }
+
+    pub(crate) fn subdirectory(&self, name: &'static str) -> Self {
+        self.0.lock().subdirectories.entry(name).or_default().clone()
     }
 
     fn write(&self, name: &str, sync: bool, change: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
@@ -93,6 +104,12 @@ impl Disk for MemoryJournalDisk {
 
     fn volatile_reason(&self) -> Option<String> {
         None
+    }
+
+    fn free_and_total_bytes(&self) -> Option<(u64, u64)> {
+        let state = self.0.lock();
+        let used = state.files.values().map(|file| file.bytes.len() as u64).sum();
+        state.total_bytes.map(|total| (total.saturating_sub(used), total))
     }
 
     fn now_ms(&self) -> u64 {

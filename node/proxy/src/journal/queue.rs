@@ -11,7 +11,7 @@ use super::segment::{RECORD_BYTES_MAX, put_record};
 use super::store::{Batch, BatchOutcome};
 use bytes::Bytes;
 use mux_proto::mux::proxy::v1::journal_gap::Kind;
-use mux_proto::mux::proxy::v1::{CloseGaps, JournalStatus, SealedRecord, UpdateJournalRequest};
+use mux_proto::mux::proxy::v1::{CloseGaps, JournalGap, JournalStatus, SealedRecord, UpdateJournalRequest};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -55,7 +55,7 @@ pub(super) struct WriteQueue {
     in_flight: Option<BatchInFlight>,
     gaps: Gaps,
     index: Option<SegmentIndex>,
-    backup_time_ms: u64,
+    pub(super) backup_time_ms: u64,
     attached_replicas: u32,
     write_error: Option<String>,
     volatile_reason: Option<String>,
@@ -169,9 +169,23 @@ impl WriteQueue {
 
     /// Records that a reader found a segment damaged, unless it was pruned meanwhile.
     pub(super) fn add_damage(&mut self, segment: &Segment) {
-        if self.index.iter().flat_map(SegmentIndex::segments).any(|kept| kept.number == segment.number) {
-            self.next.save |= self.gaps.add(segment.gap(Kind::Damaged));
+        let Some(index) = &self.index else { return };
+        if let Some(kept) = index.segments().find(|kept| kept.number == segment.number) {
+            // Later records must not share a file with the damage, or no backup would ever cover it.
+            self.next.rotate |= kept == index.current;
+            self.next.save |= self.gaps.add(kept.gap(Kind::Damaged)) || self.next.rotate;
         }
+    }
+
+    /// Replaces a manifest that was deleted or damaged.
+    pub(super) const fn save_again(&mut self) {
+        self.next.save = true;
+    }
+
+    /// Records that entries before this log time are missing from a copy of the Raft log.
+    pub(super) fn add_skipped(&mut self, until_ms: u64) {
+        let gap = open_gap(Kind::Skipped, 0, self.disk.now_ms());
+        self.next.save |= self.gaps.add(JournalGap { covered_after_ms: until_ms, ..gap });
     }
 
     /// Refuses all further work. The next batch is the last.
@@ -261,7 +275,7 @@ impl WriteQueue {
     }
 
     /// Opens a gap, or extends the open one to the present.
-    fn extend_gap(&mut self, kind: Kind) {
+    pub(super) fn extend_gap(&mut self, kind: Kind) {
         let now_ms = self.disk.now_ms();
         self.next.save |= self.gaps.add(open_gap(kind, now_ms, now_ms));
     }

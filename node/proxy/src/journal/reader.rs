@@ -52,6 +52,21 @@ pub fn read_journal_directory(
     })
 }
 
+/// Reads the copy of the Raft log in a journal's directory, like [`read_journal_directory`]. Returns `None` if there is none.
+///
+/// # Errors
+/// A file cannot be read, or `take` failed.
+pub fn read_log_directory(
+    dir: &Path,
+    since_ms: u64,
+    take: &mut dyn FnMut(Vec<SealedRecord>) -> io::Result<()>,
+) -> io::Result<Option<JournalStatus>> {
+    match read_journal_directory(&dir.join(super::log_copy::DIRECTORY), since_ms, take) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some),
+    }
+}
+
 /// Sends the records of a running journal, and returns the status that follows them.
 pub(crate) async fn send_records(
     journal: &Journal,
@@ -100,7 +115,7 @@ fn segments_since(index: &SegmentIndex, since_ms: u64) -> Vec<Segment> {
 }
 
 /// Returns a segment's records, grouped into messages, and whether it is damaged.
-fn read_segment(
+pub(super) fn read_segment(
     disk: &dyn Disk,
     segment: &Segment,
     since_ms: u64,

@@ -20,6 +20,8 @@ pub(super) struct Batch {
     pub(super) highest_time_ms: u64,
     pub(super) cursor: Option<Bytes>,
     pub(super) sync: bool,
+    /// Whether to finish the current segment first.
+    pub(super) rotate: bool,
     /// Whether the following fields have changed, so that the manifest must be saved.
     pub(super) save: bool,
     pub(super) gaps: Gaps,
@@ -93,8 +95,9 @@ impl Store {
             self.open(outcome)?;
         }
         let now_ms = self.disk.now_ms();
-        let is_full = self.limits.is_full(&self.index.current, now_ms);
-        let excess = self.limits.excess(&self.index, now_ms, batch.is_idle);
+        let is_full = batch.rotate || self.limits.is_full(&self.index.current, now_ms);
+        let shortage = self.limits.shortage(&*self.disk);
+        let excess = self.limits.reduced(&self.index, shortage).excess(&self.index, now_ms, batch.is_idle);
         if !self.is_open || is_full || excess > 0 {
             self.append(&mut Batch { sync: true, ..Batch::default() })?;
             if is_full {
@@ -103,6 +106,10 @@ impl Store {
             }
             self.prune_and_save(excess, &batch, outcome)?;
             batch.save &= !batch.frames.is_empty();
+        }
+        if shortage > 0 && self.limits.shortage(&*self.disk) > 0 {
+            let why = "the volume is nearly full, and the node and the receipts need the rest";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
         }
         batch.save |= batch.is_idle && now_ms.abs_diff(self.saved_ms) >= IDLE_SAVE_INTERVAL_MS;
         batch.sync |= batch.save;

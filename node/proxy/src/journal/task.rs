@@ -18,14 +18,15 @@ pub(super) async fn run(journal: Arc<Journal>, limits: Limits, stop: Cancellatio
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
-        () = write_batches(&journal, Store::new(Arc::clone(&journal.disk), limits)) => {}
+        () = write_batches(&journal, Store::new(Arc::clone(&journal.disk), limits), limits.is_log) => {}
+        () = super::verifier::verify(&journal) => {}
     }
     journal.queue.lock().abandon();
     journal.exited.cancel();
 }
 
-async fn write_batches(journal: &Journal, mut store: Store) {
-    let (mut tick, mut telemetry) = (Instant::now(), JournalTelemetry::default());
+async fn write_batches(journal: &Journal, mut store: Store, is_log: bool) {
+    let (mut tick, mut telemetry) = (Instant::now(), JournalTelemetry::new(is_log));
     loop {
         let started = Instant::now();
         let is_tick = started >= tick;
@@ -50,7 +51,7 @@ async fn write_batches(journal: &Journal, mut store: Store) {
         store = returned;
         let is_written = outcome.error.is_none();
         journal.queue.lock().finish_batch(outcome);
-        if syncs && has_records {
+        if syncs && has_records && !is_log {
             JournalTelemetry::record_sync(started.elapsed());
         }
         let is_failing = journal.queue.lock().is_failing();

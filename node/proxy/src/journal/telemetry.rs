@@ -18,19 +18,26 @@ const KINDS: [(Kind, &str); 8] = [
     (Kind::SlotNotHeld, "slot_not_held"),
 ];
 
-#[derive(Default)]
 pub(super) struct JournalTelemetry {
+    is_log: bool,
     last: JournalStatus,
 }
 
 impl JournalTelemetry {
+    pub(super) fn new(is_log: bool) -> Self {
+        Self { is_log, last: JournalStatus::default() }
+    }
+
     pub(super) fn record_sync(took: Duration) {
         histogram!("mux_proxy_journal_sync_seconds").record(took.as_secs_f64());
     }
 
     /// Updates the gauges, and logs what has changed.
     pub(super) fn publish(&mut self, journal: &Journal) {
-        let status = journal.queue.lock().status();
+        let status = journal.status();
+        if self.is_log {
+            return self.publish_log(status);
+        }
         gauge!("mux_proxy_journal_bytes").set(status.size_bytes as f64);
         gauge!("mux_proxy_journal_failing").set(u8::from(!status.write_error.is_empty()));
         gauge!("mux_proxy_journal_volatile").set(u8::from(!status.volatile_reason.is_empty()));
@@ -48,6 +55,19 @@ impl JournalTelemetry {
             }
         }
         self.log_changes(&status);
+        self.last = status;
+    }
+
+    fn publish_log(&mut self, status: JournalStatus) {
+        let needs_backup = |status: &JournalStatus| status.needs_backup || !status.write_error.is_empty();
+        gauge!("mux_proxy_log_copy_bytes").set(status.size_bytes as f64);
+        gauge!("mux_proxy_log_copy_needs_backup").set(u8::from(needs_backup(&status)));
+        if needs_backup(&status) && !needs_backup(&self.last) {
+            tracing::warn!(
+                error = status.write_error,
+                "the copy of the Raft log is filling up, has a hole or cannot be written: take a backup"
+            );
+        }
         self.last = status;
     }
 

@@ -4,6 +4,7 @@ use super::{ClientId, ClientRole, HtlcId, HtlcRouter, HtlcStage, RouterOutput};
 use mux_machine::mutant::{Mutant, planted};
 use std::cmp::Reverse;
 use std::sync::Arc;
+use tonic::Status;
 
 impl HtlcRouter {
     /// Records the Raft log index at which a replica became the link owner. 0 means that it is not the owner.
@@ -15,10 +16,48 @@ impl HtlcRouter {
         }
     }
 
+    /// Stops serving a replica that a restore has replaced. It is not told, because it would close the stream on which it
+    /// may still settle. After a reset of the fence, it must connect again.
+    pub(in super::super) fn set_fenced(&mut self, client: ClientId, is_fenced: bool) {
+        match self.fenced.get_mut(&client) {
+            Some(given) if !is_fenced => given.clear(),
+            None if is_fenced && self.clients.contains_key(&client) => {
+                let was_served = self.served() == Some(client);
+                let given = self
+                    .htlcs
+                    .iter()
+                    .filter(|(_, htlc)| was_served && matches!(htlc.stage, HtlcStage::Cluster { .. }));
+                self.fenced.insert(client, given.map(|(key, _)| *key).collect());
+                if was_served {
+                    self.serve_from(None);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Closes the streams of the fenced replicas that have nothing left to settle.
+    pub(super) fn close_fenced_streams(&mut self) {
+        let is_done = |_: &ClientId, given: &mut std::collections::BTreeSet<HtlcId>| {
+            given.retain(|key| self.htlcs.contains_key(key));
+            given.is_empty()
+        };
+        for (client, _) in self.fenced.extract_if(.., is_done) {
+            self.clients.remove(&client);
+            self.revoked.retain(|(owner, _)| *owner != client);
+            self.outputs
+                .push(RouterOutput::End(client, Status::unavailable("the proxy's fence has changed")));
+        }
+    }
+
+    fn unfenced_clients(&self) -> impl Iterator<Item = (&ClientId, &ClientRole)> {
+        self.clients.iter().filter(|(client, _)| !self.fenced.contains_key(client))
+    }
+
     /// Returns the active replica. In order of preference, that is the replica that most recently became the link
     /// owner, a [`ClientRole::Exclusive`] client, or the replica that connected first. The last rule keeps a newly
     /// connected replica from taking over work in progress.
-    pub(super) fn served(&self) -> Option<ClientId> {
+    pub(in super::super) fn served(&self) -> Option<ClientId> {
         let rank = |(client, role): (&ClientId, &ClientRole)| match role {
             ClientRole::Replica { .. } if planted(Mutant::ProxyServesFirst) => {
                 Some(((0, false, 0, Reverse(*client)), *client))
@@ -29,7 +68,7 @@ impl HtlcRouter {
             ClientRole::Replica { claim } => Some(((*claim, false, client.0, Reverse(*client)), *client)),
             ClientRole::Interceptor(_) => None,
         };
-        self.clients.iter().filter_map(rank).max().map(|(_, client)| client)
+        self.unfenced_clients().filter_map(rank).max().map(|(_, client)| client)
     }
 
     /// Returns whether the link owner is connected: a replica that reports that it owns the link, or a
@@ -38,7 +77,7 @@ impl HtlcRouter {
         let claims = |role: &ClientRole| {
             !matches!(role, ClientRole::Interceptor(_) | ClientRole::Replica { claim: 0 })
         };
-        self.clients.values().any(claims)
+        self.unfenced_clients().map(|(_, role)| role).any(claims)
     }
 
     /// Returns whether this client is a replica other than the active one.

@@ -285,6 +285,25 @@ fn the_latest_claim_counts_and_who_was_replaced_may_only_settle() {
 }
 
 #[test]
+fn a_fenced_replica_may_only_settle_the_htlcs_that_it_was_given() {
+    let mut rig = RouterFixture::up();
+    let old = rig.connect(ClientRole::Replica { claim: 500 });
+    for id in 1..=2 {
+        rig.offer(ours(id));
+    }
+    rig.router.set_fenced(old, true);
+    assert_eq!(rig.offer(ours(3)), []);
+    for answer in [fail(1), resume(1), settle(3)] {
+        assert_eq!(rig.answer(old, answer), []);
+    }
+    assert_eq!(rig.answer(old, settle(1)), [Lnd(1, Settle)]);
+    let restored = rig.connect(ClientRole::Replica { claim: 5 });
+    assert_eq!(rig.sent(), [2, 3].map(|id| Offer(restored, id)));
+    assert_eq!(rig.answer(restored, fail(2)), [Lnd(2, Fail)]);
+    assert_eq!(rig.pass(Duration::ZERO), [End(old, "the proxy's fence has changed".into())]);
+}
+
+#[test]
 fn whoever_has_no_claim_is_served_only_while_nobody_has_one() {
     let mut rig = RouterFixture::up();
     let standby = ClientRole::Replica { claim: 0 };

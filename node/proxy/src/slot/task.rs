@@ -10,7 +10,8 @@ use super::{
     SlotTaskEvent, lnd_unavailable,
 };
 use crate::channel_feed::ChannelFeed;
-use crate::journal::Journal;
+use crate::fence::{Caller, Fence};
+use crate::journal::Journals;
 use crate::routing::{ClientId, ClientRole, HtlcRouter, RouterOutput, SharedRequest};
 use crate::telemetry::ProxyMetrics;
 use bytes::Bytes;
@@ -49,7 +50,10 @@ pub(super) struct SlotTask {
     pub(super) settles_since: Option<Instant>,
     pub(super) channel_feed: ChannelFeed,
     pub(super) metrics: ProxyMetrics,
-    pub(super) journal: Option<Arc<Journal>>,
+    pub(super) journals: Option<Journals>,
+    pub(super) fence: Arc<Fence>,
+    /// The generation of each of the cluster's clients.
+    pub(super) callers: BTreeMap<ClientId, Caller>,
     /// The number of the cluster's clients that was last reported to the journal.
     pub(super) attached_replicas: usize,
 }
@@ -91,7 +95,7 @@ impl SlotTask {
         };
         let mut retries = InterceptorSlotBackoff::new();
         let mut up: Option<LndConnection> = None;
-        let mut tick = interval(TICK);
+        let (mut tick, mut fence_changed) = (interval(TICK), self.fence.subscribe());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -140,6 +144,7 @@ impl SlotTask {
                     }
                     None => return,
                 },
+                Ok(()) = fence_changed.changed() => self.apply_fence(),
                 _ = tick.tick() => {
                     let now = self.now();
                     self.router.tick(now);
@@ -193,15 +198,41 @@ impl SlotTask {
         }
     }
 
+    fn apply_fence(&mut self) {
+        // The active replica comes last, so that its HTLCs do not move to another fenced one.
+        let mut callers: Vec<_> = self.callers.iter().collect();
+        callers.sort_by_key(|(client, _)| self.router.served() == Some(**client));
+        for (client, caller) in callers {
+            self.router.set_fenced(*client, self.fence.admit(*caller).is_err());
+        }
+    }
+
+    /// Adds a client to the router, unless the fence refuses it.
+    fn connect(&mut self, id: ClientId, role: ClientRole, caller: Caller) -> Result<(), Status> {
+        if matches!(role, ClientRole::Interceptor(_)) {
+            return self.router.connect(self.now(), id, role);
+        }
+        // A takeover may have happened since the last turn.
+        self.apply_fence();
+        self.fence.admit(caller)?;
+        self.fence.note_replica(caller, 0);
+        self.router.connect(self.now(), id, role)?;
+        self.callers.insert(id, caller);
+        Ok(())
+    }
+
     fn report_slot(&mut self, is_held: bool) {
         self.metrics.slot_held(is_held);
-        self.journal.iter().for_each(|journal| journal.set_slot_held(is_held));
+        self.journals.iter().for_each(|journals| journals.receipts.set_slot_held(is_held));
     }
 
     fn report_replicas(&mut self) {
         let count = self.router.clients_as(ClientRole::Exclusive);
         if std::mem::replace(&mut self.attached_replicas, count) != count {
-            self.journal.iter().for_each(|journal| journal.set_attached_replicas(count));
+            self.journals
+                .iter()
+                .flat_map(Journals::both)
+                .for_each(|journal| journal.set_attached_replicas(count));
         }
     }
 
@@ -280,11 +311,10 @@ impl SlotTask {
     fn event(&mut self, event: SlotTaskEvent, is_held: bool, answers: Option<&AnswerSender>) {
         let now = self.now();
         match event {
-            SlotTaskEvent::Attach { role, reply } => {
+            SlotTaskEvent::Attach { role, caller, reply } => {
                 self.last_client = self.last_client.saturating_add(1);
                 let id = ClientId(self.last_client);
-                let attached =
-                    if is_held { self.router.connect(now, id, role) } else { Err(lnd_unavailable()) };
+                let attached = if is_held { self.connect(id, role, caller) } else { Err(lnd_unavailable()) };
                 let session = attached.map(|()| {
                     let (send_to_client, messages) = mpsc::channel(OFFERS_MAX);
                     let end = CloseReason::default();
@@ -295,14 +325,22 @@ impl SlotTask {
                 let _ = reply.send(session);
             }
             SlotTaskEvent::Answered(client, answer, receipt, came) => {
+                let is_fenced =
+                    self.callers.get(&client).is_some_and(|caller| self.fence.admit(*caller).is_err());
+                if is_fenced {
+                    self.apply_fence();
+                }
                 self.router.answered(now, client, answer);
                 // The router has finished with the HTLC, so the settle no longer depends on its client. It is bound to
                 // the current stream, because LND replays the HTLC on the next one.
-                if let (Some(journal), Some(answers)) = (&self.journal, answers)
+                if let (Some(Journals { receipts: journal, .. }), Some(answers)) = (&self.journals, answers)
                     && self.router.is_of_cluster(client)
                     && let Some(settle) = self.router.take_settle()
                 {
                     let answers = answers.clone();
+                    if is_fenced {
+                        journal.note_fenced_settle();
+                    }
                     journal.settle(receipt, move || {
                         ProxyMetrics::answered(&settle.action);
                         answers.send(settle);
@@ -314,8 +352,8 @@ impl SlotTask {
                 self.router.claimed(client, at);
                 self.channel_feed.note_takeover();
                 // Such an owner can accept a hold invoice long before its first settle would open the gap.
-                if let Some(journal) = self.journal.as_ref().filter(|_| at > 0 && !writes_receipts) {
-                    journal.note_missing_receipts();
+                if let Some(journals) = self.journals.as_ref().filter(|_| at > 0 && !writes_receipts) {
+                    journals.receipts.note_missing_receipts();
                 }
             }
             SlotTaskEvent::Left(client) => self.left(client),
@@ -327,6 +365,7 @@ impl SlotTask {
     fn left(&mut self, client: ClientId) {
         self.channel_feed.note_takeover();
         self.clients.remove(&client);
+        self.callers.remove(&client);
         self.router.disconnect(self.now(), client);
     }
 
@@ -428,7 +467,9 @@ mod tests {
             logged_errors: LoggedErrors::default(),
             settles_since: None,
             metrics: ProxyMetrics::new(Vec::new()),
-            journal: None,
+            journals: None,
+            fence: Fence::load(Arc::new(crate::MemoryJournalDisk::default())),
+            callers: BTreeMap::new(),
             attached_replicas: 0,
         }
     }
@@ -453,7 +494,11 @@ mod tests {
         let mut task = task(events);
         let mut attach = |index| {
             let (reply, mut attached) = oneshot::channel();
-            task.event(SlotTaskEvent::Attach { role: ClientRole::Interceptor(index), reply }, true, None);
+            task.event(
+                SlotTaskEvent::Attach { role: ClientRole::Interceptor(index), caller: None, reply },
+                true,
+                None,
+            );
             attached.try_recv().unwrap().unwrap()
         };
         let (slow, mut quick) = (attach(0), attach(1));

@@ -20,12 +20,25 @@ pub(super) struct NewFile {
     pub(super) secrecy: FileVisibility,
 }
 
+/// Returns the macaroons in a cluster directory, starting with the admin token.
+pub(super) fn client_files(keys: &ClusterKeys) -> Vec<NewFile> {
+    let file = |name: &str, content: &[u8]| NewFile {
+        name: name.into(),
+        content: Zeroizing::new(content.to_vec()),
+        secrecy: FileVisibility::Secret,
+    };
+    let bakery = Bakery::new(keys);
+    let standard = Standard::ALL
+        .map(|which| file(which.file_name(), &bakery.bake_standard(which, &rand::random()).to_bytes()));
+    [file("admin.macaroon", &AdminToken::derive(keys).to_file_bytes())].into_iter().chain(standard).collect()
+}
+
 /// Generates the seed, keys, certificates and configurations of a new cluster.
 pub(super) fn contents(plan: &ClusterPlan, joins: &[JoinFile]) -> Result<Vec<NewFile>, InitError> {
     use FileVisibility::{Public, Secret};
     let seed = ClusterSeed::generate(&mut rand::rngs::OsRng.unwrap_err());
     let keys = ClusterKeys::derive(&seed);
-    let (macaroon, bakery) = (AdminToken::derive(&keys).to_file_bytes(), Bakery::new(&keys));
+    let macaroon = AdminToken::derive(&keys).to_file_bytes();
     let seed = seed.to_file_text();
     let authority = CertificateAuthority::new(&plan.name)?;
     let ca_key = Zeroizing::new(authority.key_pem());
@@ -34,7 +47,7 @@ pub(super) fn contents(plan: &ClusterPlan, joins: &[JoinFile]) -> Result<Vec<New
     rand::rngs::OsRng.unwrap_err().fill_bytes(&mut order);
     let order = new_order(order, SystemTime::now());
 
-    let mut files = Vec::new();
+    let mut files = client_files(&keys);
     let mut add = |dir: &str, name: &str, content: &[u8], secrecy| {
         let content = Zeroizing::new(content.to_vec());
         files.push(NewFile { name: format!("{dir}{name}"), content, secrecy });
@@ -42,11 +55,6 @@ pub(super) fn contents(plan: &ClusterPlan, joins: &[JoinFile]) -> Result<Vec<New
     add("", "ca.pem", authority.cert_pem().as_bytes(), Public);
     add("", "ca.key", ca_key.as_bytes(), Secret);
     add("", "api.pem", api.cert.as_bytes(), Public);
-    add("", "admin.macaroon", &macaroon, Secret);
-    for which in Standard::ALL {
-        let macaroon = bakery.bake_standard(which, &rand::random());
-        add("", which.file_name(), &macaroon.to_bytes(), Secret);
-    }
     add("", "seed", seed.as_bytes(), Secret);
     add("", ORDER_FILE, order.as_bytes(), Public);
     for replica in &plan.replicas {

@@ -1,7 +1,7 @@
 //! Renders a cluster's files as the Kubernetes Secret that the chart in `deploy/helm/mux` mounts.
 
 use super::contents::contents;
-use super::{ClusterPlan, InitError, file_error};
+use super::{ClusterPlan, InitError, RecoveryFile, RestoredChanges, file_error};
 use crate::founding_order::FILE as ORDER_FILE;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -57,6 +57,18 @@ pub fn secret_of(dir: &Path, name: &SecretName) -> Result<Zeroizing<String>, Ini
         }
     }
     manifest(files, name)
+}
+
+/// Returns the Secret manifest for the cluster in a recovery file, with a bootstrap marker that has expired.
+///
+/// # Errors
+/// [`InitError`] if the file is damaged.
+pub fn secret_of_recovery_file(
+    file: &RecoveryFile,
+    name: &SecretName,
+) -> Result<Zeroizing<String>, InitError> {
+    let files = file.contents(&RestoredChanges::default(), &mut Vec::new())?;
+    manifest(files.into_iter().map(|file| (file.name, file.content)).collect(), name)
 }
 
 /// File contents, keyed by path relative to the cluster directory.

@@ -44,6 +44,14 @@ impl CertificateAuthority {
         Ok(Self { issuer, cert: cert.to_owned() })
     }
 
+    /// Loads a CA like [`Self::load`], if the key belongs to the certificate.
+    pub(super) fn load_matching(cert: &str, key: &str) -> Option<Self> {
+        let (_, pem) = x509_parser::pem::parse_x509_pem(cert.as_bytes()).ok()?;
+        let is_own = pem.parse_x509().ok()?.public_key().subject_public_key.data
+            == KeyPair::from_pem(key).ok()?.public_key_raw();
+        Self::load(cert, key).ok().filter(|_| is_own)
+    }
+
     pub(super) fn cert_pem(&self) -> &str {
         &self.cert
     }
@@ -83,21 +91,22 @@ pub(super) fn api_certificate(cluster: &str, hosts: Vec<String>) -> Result<PemKe
 
 /// Returns whether a certificate lists all `hosts` as subject alternative names.
 pub(super) fn covers(cert: &str, hosts: &[String]) -> bool {
-    use x509_parser::extensions::GeneralName;
-    let Ok((_, pem)) = x509_parser::pem::parse_x509_pem(cert.as_bytes()) else { return false };
-    let Ok(parsed) = pem.parse_x509() else { return false };
-    let Ok(Some(names)) = parsed.subject_alternative_name() else { return false };
-    let names: Vec<String> = names
-        .value
-        .general_names
-        .iter()
-        .filter_map(|name| match name {
-            GeneralName::DNSName(name) => Some((*name).to_owned()),
-            GeneralName::IPAddress(bytes) => ip(bytes).map(|ip| ip.to_string()),
-            _ => None,
-        })
-        .collect();
+    let names = hosts_of(cert);
     hosts.iter().all(|host| names.contains(host))
+}
+
+/// Returns the subject alternative names of a certificate.
+pub(super) fn hosts_of(cert: &str) -> Vec<String> {
+    use x509_parser::extensions::GeneralName;
+    let Ok((_, pem)) = x509_parser::pem::parse_x509_pem(cert.as_bytes()) else { return Vec::new() };
+    let Ok(parsed) = pem.parse_x509() else { return Vec::new() };
+    let Ok(Some(names)) = parsed.subject_alternative_name() else { return Vec::new() };
+    let host = |name: &GeneralName<'_>| match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        GeneralName::IPAddress(bytes) => ip(bytes).map(|ip| ip.to_string()),
+        _ => None,
+    };
+    names.value.general_names.iter().filter_map(host).collect()
 }
 
 fn ip(bytes: &[u8]) -> Option<IpAddr> {

@@ -5,13 +5,24 @@
 //!   is in a journal.
 //! * `writer` adds the later changes, and `restore_check` checks the node once after a restore.
 //! * `cursor` is the writer's position, by which a cluster also notices that it has lost its data.
+//! * `log_copy` copies the Raft log to the proxy, and `fence` shows it the cluster's generation.
+//! * `late_receipts` reads what a restore could not, and `proof` shows that a journal's downtime hides nothing.
 
 mod cursor;
+mod fence;
 mod gaps;
+mod late_receipts;
+mod log_copy;
+mod proof;
 mod restore_check;
 mod writer;
 
+pub use fence::FenceView;
+pub(super) use fence::{FenceVerdicts, follow_fence, generation_source};
 pub use gaps::{gap_cause, gap_matters, is_late_bootstrap};
+pub(super) use log_copy::copy_log;
+pub use log_copy::log_position;
+pub use proof::{KnownHtlcs, is_provable};
 pub(super) use writer::keep_journal;
 
 use mux_proto::mux::proxy::v1::{JournalStatus, SealedRecord, UpdateJournalRequest};
@@ -75,6 +86,9 @@ pub(super) struct ReceiptSource {
     pub(super) blocking: BlockingRunner,
     /// Whether the last [`Self::check_cursor`] passed. Standbys check in advance, so that a takeover does not wait.
     pub(super) is_checked: Arc<AtomicBool>,
+    /// Whether the node has several endpoints, so that replicas may have bypassed a proxy.
+    pub(super) can_bypass: bool,
+    pub(super) verdicts: FenceVerdicts,
 }
 
 impl ReceiptSource {

@@ -1,4 +1,5 @@
 use super::assign;
+use super::journal::{FenceVerdicts, FenceView};
 use super::node_locks::NodeLocks;
 use super::refusals::{RecentRefusals, RefusedHtlc};
 use super::status::LinkPhase;
@@ -8,8 +9,9 @@ use super::view::{CurrentConnection, FrontNodeView};
 use super::{LinkStatus, LinksConfig};
 use crate::NodeWiring;
 use crate::zones::Zones;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use mux_raft::consensus::Consensus;
-use mux_raft::types::{NodePubkey, PaymentHash};
+use mux_raft::types::{LogIndex, NodePubkey, PaymentHash};
 use muxd_front_node::FrontNodeConfig;
 use muxd_front_node::adapter::compat::{Screener, ScreenerAdapter};
 use muxd_lightning::screen::HtlcScreener;
@@ -18,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -33,6 +35,9 @@ const STOP_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Minimum interval between checks of the state for added, changed or removed front nodes.
 const TARGETS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Longer than a proxy waits for an entry and then for its disk.
+const LOG_COPY_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A handle to all running links of this replica. Clones refer to the same links.
 #[derive(Clone)]
@@ -58,6 +63,7 @@ struct LinkDependencies {
     consensus: Arc<dyn Consensus>,
     screener: Arc<dyn HtlcScreener>,
     wiring: NodeWiring,
+    verdicts: FenceVerdicts,
 }
 
 impl Links {
@@ -95,7 +101,13 @@ impl Links {
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
         };
-        let shared = LinkDependencies { config: Arc::new(config), consensus, screener, wiring };
+        let shared = LinkDependencies {
+            config: Arc::new(config),
+            consensus,
+            screener,
+            wiring,
+            verdicts: FenceVerdicts::default(),
+        };
         let (draining, stop) = (links.draining.subscribe(), links.stop.clone());
         let (config, consensus) = (Arc::clone(&shared.config), Arc::clone(&shared.consensus));
         let running = Arc::clone(&links.running);
@@ -167,6 +179,7 @@ impl Links {
         let refusals = RecentRefusals::default();
         let parts = SupervisorContext {
             refusals: refusals.clone(),
+            verdicts: shared.verdicts.clone(),
             front: front.clone(),
             config: Arc::clone(&shared.config),
             consensus: Arc::clone(&shared.consensus),
@@ -195,6 +208,36 @@ impl Links {
     #[doc(hidden)]
     pub fn views(&self) -> Vec<FrontNodeView> {
         self.running.read().values().map(|link| link.connection.view(&link.front)).collect()
+    }
+
+    /// Returns whether a front node has a fence, or has not been asked yet.
+    #[doc(hidden)]
+    pub fn may_have_fence(&self) -> bool {
+        self.views().iter().any(|view| !matches!(view.fence, FenceView::Absent))
+    }
+
+    /// Waits until one proxy's copy of the Raft log has this entry, or until every proxy has recorded a gap or is overdue.
+    #[doc(hidden)]
+    pub async fn await_log_copy(&self, index: LogIndex) {
+        let has_copy =
+            |view: &FrontNodeView| matches!(&view.fence, FenceView::Present(status) if status.log.is_some());
+        let clients: Vec<_> =
+            self.views().into_iter().filter(has_copy).filter_map(|view| view.client).collect();
+        let mut calls: FuturesUnordered<_> = clients.iter().map(|client| client.await_log(index)).collect();
+        let is_stored = async {
+            while let Some(response) = calls.next().await {
+                if response.is_ok_and(|is_stored| is_stored) {
+                    return true;
+                }
+            }
+            false
+        };
+        if !clients.is_empty() && timeout(LOG_COPY_TIMEOUT, is_stored).await != Ok(true) {
+            tracing::warn!(
+                index,
+                "no proxy has stored a revocation yet, so a restore could undo it: take a backup"
+            );
+        }
     }
 
     /// Returns the HTLCs with this hash that the links recently failed back, each with its front node's alias.
@@ -251,7 +294,7 @@ impl Links {
     /// Closes the streams and stops all tasks.
     pub async fn stop(&self) {
         self.stop.cancel();
-        if tokio::time::timeout(STOP_DEADLINE, self.tasks.wait()).await.is_err() {
+        if timeout(STOP_DEADLINE, self.tasks.wait()).await.is_err() {
             tracing::warn!("timed out waiting for the links to stop");
         }
     }

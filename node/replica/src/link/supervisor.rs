@@ -25,7 +25,7 @@ use super::LinksConfig;
 use super::backoff::{Backoff, jitter};
 use super::channel_verifier::ChannelVerifier;
 use super::core::{CoreConfig, LinkCore, MonotonicMs, StreamMode};
-use super::journal::ReceiptSource;
+use super::journal::{FenceVerdicts, ReceiptSource, generation_source};
 use super::lnd_calls::finals::{self, HtlcUpdate};
 use super::lnd_calls::rescue;
 use super::lnd_calls::watch::{self, FrontNodeUpdate, InboundLiquidity};
@@ -109,6 +109,7 @@ pub(super) struct SupervisorContext {
     pub(super) status: Arc<RwLock<LinkStatus>>,
     pub(super) connection: CurrentConnection,
     pub(super) refusals: RecentRefusals,
+    pub(super) verdicts: FenceVerdicts,
     pub(super) draining: state_watch::Receiver<bool>,
     pub(super) stop: CancellationToken,
 }
@@ -187,6 +188,8 @@ impl Supervisor {
                 consensus: Arc::clone(&parts.consensus),
                 blocking: parts.wiring.blocking.clone(),
                 is_checked: Arc::default(),
+                can_bypass: parts.front.endpoints.len() > 1,
+                verdicts: parts.verdicts.clone(),
             },
         };
         let mut supervisor = Self {
@@ -225,18 +228,23 @@ impl Supervisor {
             started: now,
         };
         supervisor.work(events).await;
-        supervisor.parts.connection.lost();
-        supervisor.reaches(false);
-        supervisor.close_stream();
-        supervisor.metrics.room(InboundLiquidity::default());
-        supervisor.set_status(LinkPhase::Stopped);
+        supervisor.stop();
+    }
+
+    fn stop(mut self) {
+        self.parts.connection.lost();
+        self.reaches(false);
+        self.close_stream();
+        self.metrics.room(InboundLiquidity::default());
+        self.set_status(LinkPhase::Stopped);
     }
 
     async fn work(&mut self, mut events: mpsc::Receiver<JobResult>) {
         let (updates_to, mut updates) = mpsc::channel(EVENTS_QUEUED_MAX);
         let config = Arc::clone(&self.parts.config);
         let NodeWiring { lnd, met, .. } = &self.parts.wiring;
-        let dialer = Dialer::new(self.parts.front.clone(), &config.network, Arc::clone(lnd), met.clone());
+        let dialer = Dialer::new(self.parts.front.clone(), &config.network, Arc::clone(lnd), met.clone())
+            .with_generation(generation_source(&self.jobs.receipts));
         let clock = Arc::clone(&self.parts.wiring.clock);
         let _watcher = AbortOnDropHandle::new(tokio::spawn(async move {
             watch::watch(dialer, &config.timing, (&config.network, clock), updates_to).await;

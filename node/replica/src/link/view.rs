@@ -1,6 +1,6 @@
 //! What the API needs from the links beyond their status.
 
-use super::journal::{JournalView, ReceiptSource, keep_journal};
+use super::journal::{FenceView, JournalView, ReceiptSource, copy_log, follow_fence, keep_journal};
 use super::lnd_calls::{firewall, graph};
 use super::reach::{ChannelList, ListedChannel, Reach};
 use mux_proto::lnrpc::GetInfoResponse;
@@ -35,6 +35,7 @@ pub struct FrontNodeView {
     pub reach: Option<Reach>,
     pub protection: ProtectionGaps,
     pub journal: JournalView,
+    pub fence: FenceView,
     /// Whether the node is known to fail every blinded HTLC.
     pub refuses_blinded: bool,
     pub(crate) channels: Arc<[ListedChannel]>,
@@ -76,19 +77,20 @@ struct Connection {
     lists: watch::Sender<ChannelList>,
     reach: SharedReach,
     journal: Arc<RwLock<JournalView>>,
+    fence: Arc<RwLock<FenceView>>,
     /// The time of the last response to `GetInfo`, or of the connection.
     info_at: Instant,
     _task: AbortOnDropHandle<()>,
 }
 
 impl CurrentConnection {
-    /// Starts following the node's reach and, behind a proxy, sending it the firewall rules and the receipts.
+    /// Starts following the node's reach and, behind a proxy, sending it the firewall rules, the receipts and the Raft log.
     pub(super) fn connected(&self, client: LndClient, front: &FrontNodeConfig, receipts: ReceiptSource) {
         let ((lists, listed), reach) = (watch::channel(ChannelList::default()), SharedReach::default());
         let (lnd, published, node, alias) =
             (client.clone(), Arc::clone(&reach), front.node, front.alias.clone());
-        let journal = Arc::<RwLock<JournalView>>::default();
-        let shown = Arc::clone(&journal);
+        let (journal, fence) = (Arc::<RwLock<JournalView>>::default(), Arc::<RwLock<FenceView>>::default());
+        let (shown, verdict) = (Arc::clone(&journal), Arc::clone(&fence));
         let task = tokio::spawn(Box::pin(async move {
             let show = |view| *shown.write() = view;
             let rules = async {
@@ -98,7 +100,9 @@ impl CurrentConnection {
             };
             tokio::join!(
                 rules,
-                keep_journal(&receipts, &lnd, &alias, &show),
+                follow_fence(&receipts, &lnd, &alias, &verdict),
+                keep_journal(&receipts, &lnd, (&alias, &verdict), &show),
+                copy_log(&receipts, &lnd, &verdict),
                 graph::follow_reach(&lnd, node, listed, |reach| *published.write() = Some(reach))
             );
         }));
@@ -108,6 +112,7 @@ impl CurrentConnection {
             lists,
             reach,
             journal,
+            fence,
             info_at: Instant::now(),
             _task: AbortOnDropHandle::new(task),
         });
@@ -163,6 +168,7 @@ impl CurrentConnection {
             is_chain_stalled: connection
                 .as_ref()
                 .is_some_and(|one| one.info_at.elapsed() > CHAIN_STALLED_AFTER),
+            fence: connection.as_ref().map(|connection| connection.fence.read().clone()).unwrap_or_default(),
             journal: connection
                 .as_ref()
                 .map(|connection| connection.journal.read().clone())

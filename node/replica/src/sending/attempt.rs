@@ -1,6 +1,6 @@
 //! Sends and tracks one attempt, commits its end, and continues with the next attempt.
 
-use super::core::{self, RequestDelivery, Verdict};
+use super::core::{self, PaymentRecord, RequestDelivery, Verdict};
 use super::draining::SendPermit;
 use super::nodes::describe;
 use super::queue::{RESTRICTED, TriedGrants};
@@ -113,7 +113,7 @@ impl Sender {
         payment.attempts.last_mut()?.failure = Some(failure.clone());
         let survey = self.survey(hash, &destination, &payment.attempts).await;
         let node = destination.paths.choose(&survey.candidates, &payment.attempts)?;
-        Some(core::plan(node, AttemptTag(rand::random()), self.now_ms(), left_ms))
+        Some(core::plan(node, self.new_tag(), self.now_ms(), left_ms))
     }
 
     /// Proposes the end of an attempt until the applied state shows that it has ended.
@@ -210,7 +210,8 @@ impl AttemptTracker<'_> {
             let message =
                 records::send_request(&payment, &self.request).map_err(|error| error.to_string())?;
             let caveat = expiry_caveat(self.request.expires_at_ms).ok_or("the clock is out of range")?;
-            let client = self.sender.client(&self.request.node).await?;
+            let index = *self.sender.consensus.state().watch_awaited().borrow();
+            let client = self.sender.client(&self.request.node).await?.after_entry(index);
             let client = if planted(Mutant::SendNeverExpires) { client } else { client.with_caveat(&caveat) };
             Ok::<_, String>((client, message))
         };
@@ -289,7 +290,8 @@ impl AttemptTracker<'_> {
         if let Some(record) = record.as_ref().filter(|record| record.status() == PaymentStatus::InFlight) {
             self.sender.watches.lock().note_htlcs(tag, &record.htlcs);
         }
-        let record = record.map(records::record);
+        let record = record
+            .map(|record| PaymentRecord { tag: self.sender.own_tag(&record), ..records::record(record) });
         let is_logged = self.sender.read(|state| {
             state
                 .payment_in_flight(&self.hash)

@@ -42,7 +42,7 @@ impl Sender {
 
     /// Records a payment that has not failed, unless the cluster knows it. Returns whether it did.
     async fn adopt_foreign(&self, node: NodePubkey, listed: Payment) -> Result<bool, SendError> {
-        let (own_tag, tag) = (records::tag_of(&listed), AttemptTag(rand::random()));
+        let (own_tag, tag) = (self.own_tag(&listed), AttemptTag(rand::random()));
         let invalid = || self.unreadable(&node, "it listed an invalid payment");
         let payment = new_payment(&listed, tag).ok_or_else(invalid)?;
         let hash = payment.hash;

@@ -1,7 +1,7 @@
 //! The front nodes that may pay. Their calls use the links' connections, with the paying macaroons.
 
 use super::quotes::{Destination, Quotes};
-use crate::link::{FrontNodeView, Links, ListedChannel};
+use crate::link::{FenceView, FrontNodeView, Links, ListedChannel};
 use futures::future::{join, join_all};
 use mux_proto::lndapi::lnrpc::Payment;
 use mux_proto::mux::v1::PayingNode;
@@ -12,6 +12,7 @@ use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_common::input::encoded;
 use muxd_common::macaroon::Macaroon;
 use muxd_front_node::{LndClient, LndNet, PaymentClient};
+use muxd_lightning::keys::JournalKey;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -34,12 +35,19 @@ pub struct PayingNodes {
     macaroons: BTreeMap<NodePubkey, PathBuf>,
     errors: Mutex<BTreeMap<NodePubkey, String>>,
     pub(super) quotes: Quotes,
+    /// Signs the tags of attempts.
+    pub(super) key: JournalKey,
 }
 
 impl PayingNodes {
     /// `macaroons` has the file of each paying node.
-    pub fn new(links: Links, net: Arc<dyn LndNet>, macaroons: BTreeMap<NodePubkey, PathBuf>) -> Self {
-        Self { links, net, macaroons, errors: Mutex::default(), quotes: Quotes::default() }
+    pub fn new(
+        links: Links,
+        net: Arc<dyn LndNet>,
+        macaroons: BTreeMap<NodePubkey, PathBuf>,
+        key: JournalKey,
+    ) -> Self {
+        Self { links, net, macaroons, errors: Mutex::default(), quotes: Quotes::default(), key }
     }
 
     /// Returns the paying nodes that were not removed from the cluster.
@@ -62,6 +70,15 @@ impl PayingNodes {
     /// Returns a client with the link's macaroon, if the node is connected.
     pub(super) fn link_client(&self, node: &NodePubkey) -> Option<LndClient> {
         self.links.views().into_iter().find(|view| view.node == *node)?.client
+    }
+
+    /// Returns whether this replica can reach the node only through a proxy that serves this cluster and has a fence.
+    pub(super) fn is_behind_fence(&self, node: &NodePubkey) -> bool {
+        let has_one_endpoint =
+            self.links.front_nodes().iter().any(|front| front.node == *node && front.endpoints.len() == 1);
+        let is_served =
+            |view: &FrontNodeView| matches!(view.fence, FenceView::Present(_)) && !view.fence.refuses();
+        has_one_endpoint && self.links.views().iter().any(|view| view.node == *node && is_served(view))
     }
 
     /// Returns a node's channels as they were last listed.

@@ -2,7 +2,7 @@
 
 use super::attempt::has_clock_reached;
 use super::core::{FENCE_MS_MAX, PaymentRecord, RecordStatus};
-use super::nodes::describe;
+use super::nodes::{PayingNodes, describe};
 use super::{SendError, Sender, records};
 use mux_proto::lndapi::lnrpc::{ListPaymentsRequest, Payment};
 use mux_raft::machine::State;
@@ -12,12 +12,15 @@ use mux_raft::machine::sending::{
 use mux_raft::types::{Msat, NodePubkey, PaymentHash};
 use muxd_common::time::format_ms;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 const PAGE_SIZE: u64 = 1_000;
 
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+const RETRY: Duration = Duration::from_secs(10);
 
 /// How far a front node's clock may be behind this replica's.
 const CLOCK_LAG_MAX: Duration = Duration::from_secs(120);
@@ -41,6 +44,42 @@ impl FoundAttempt {
 }
 
 impl Sender {
+    /// Starts the reconciliation on the leader if no earlier cluster can pay, and the restore had all its payments.
+    pub(super) fn reconcile_if_safe(self: &Arc<Self>) {
+        let is_due = self.read(State::needs_payment_reconciliation) && self.consensus.status().borrow().leads;
+        let is_safe = |paying: &PayingNodes| {
+            let is_complete =
+                |node| self.read(|state| state.has_all_payments_of(node)) && paying.is_behind_fence(node);
+            self.nodes_to_read(paying).iter().all(is_complete)
+        };
+        if is_due
+            && self.nodes().is_some_and(is_safe)
+            && let Ok(running) = Arc::clone(&self.reconciling).try_lock_owned()
+        {
+            let this = Arc::clone(self);
+            tokio::spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(async move {
+                match this.reconcile().await {
+                    Ok(adopted) => {
+                        tracing::info!(adopted, "the outgoing payments are reconciled, and sending is on")
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot reconcile the outgoing payments; retrying");
+                        sleep(RETRY).await;
+                    }
+                }
+                drop(running);
+            })));
+        }
+    }
+
+    /// Only an operator who can edit the configuration can give up a lost node.
+    fn nodes_to_read(&self, paying: &PayingNodes) -> BTreeSet<NodePubkey> {
+        self.read(|state| {
+            let used = state.nodes_used_for_sending().iter().filter(|node| state.front_node(node).is_some());
+            used.copied().chain(paying.configured()).collect()
+        })
+    }
+
     /// Adopts the missing payments, allows sending again, and returns their number. The replicas of the original
     /// cluster must be stopped. The call is safe to repeat.
     pub async fn reconcile(&self) -> Result<u64, SendError> {
@@ -50,11 +89,7 @@ impl Sender {
         let Some(paying) = self.nodes() else {
             return Err(SendError::Refused("add every node that has paid to [[paying_nodes]] first".into()));
         };
-        // Only an operator who can edit the configuration can give up a lost node.
-        let nodes: BTreeSet<NodePubkey> = self.read(|state| {
-            let used = state.nodes_used_for_sending().iter().filter(|node| state.front_node(node).is_some());
-            used.copied().chain(paying.configured()).collect()
-        });
+        let nodes = self.nodes_to_read(paying);
         let failed = |node, why: String| self.unreadable(node, &why);
         // Fail before the long wait if a node is unusable.
         for node in &nodes {
@@ -120,7 +155,7 @@ impl Sender {
         Ok(page.map_err(|_| "the front node did not answer")?.map_err(|status| describe(&status))?.payments)
     }
 
-    /// Adds a node's records that have a tag, unless the hash is known as paid or another node's record weighs more.
+    /// Adds a node's records that have a tag of this seed, unless the hash is known as paid or another node's record weighs more.
     /// Reads the whole history, because the backup may be of a cluster that was itself restored and not reconciled.
     async fn collect(
         &self,
@@ -133,7 +168,9 @@ impl Sender {
             let Some(last) = page.iter().map(|payment| payment.payment_index).max() else { return Ok(()) };
             offset = last;
             for payment in page {
-                let Some(id) = records::tag_of(&payment) else { continue };
+                let is_missable =
+                    |tag: &AttemptTag| tag.is_signed() || !self.read(State::lacks_only_signed_payments);
+                let Some(id) = self.own_tag(&payment).filter(is_missable) else { continue };
                 let new = new_payment(&payment, id).ok_or("it listed an invalid payment")?;
                 if self
                     .find(new.hash)

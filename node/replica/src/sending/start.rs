@@ -133,7 +133,7 @@ impl Sender {
         if self.read(|state| state.needs_payment_reconciliation()) {
             return Err(not_reconciled());
         }
-        let id = AttemptTag(rand::random());
+        let id = self.new_tag();
         let node = order.destination.paths.choose(&candidates, &[]);
         let attempt = match (order.refusal.or_else(|| is_taken.then_some(TAKEN)), node) {
             (Some(why), _) => Err(failure(FailureReason::Refused, why)),

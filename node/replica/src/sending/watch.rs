@@ -150,6 +150,7 @@ impl Sender {
         }
         drop(watches);
         self.export_metrics();
+        self.reconcile_if_safe();
     }
 
     fn check(&self, watch: &mut TrackedAttempt, request: &AttemptRequest, is_seen: bool) {

@@ -9,21 +9,22 @@ use super::deliveries::{Failure, Progress, Schedule};
 use super::failures::LatestFailures;
 use super::feed::{Feed, FeedReader, Notification, Topic};
 use super::key::SigningKey;
+use super::outage::OutageWatch;
 use super::sender::ConnectionPool;
 use super::target::Target;
 use crate::lnurl::AddressDirectory;
 use mux_raft::blocking::BlockingRunner;
 use mux_raft::clock::Clock;
-use mux_raft::consensus::Consensus;
+use mux_raft::consensus::{Consensus, RaftStatus};
 use mux_raft::machine::{Command, DeadLetter, DeliveryCursor, WEBHOOK_TEXT_BYTES_MAX, Webhook};
-use mux_raft::types::{ApplicationId, Scope};
+use mux_raft::types::{ApplicationId, LogIndex, Scope};
 use muxd_lightning::keys::ClusterKeys;
 use rand::Rng as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// The interval at which an idle dispatcher checks for webhooks.
@@ -45,22 +46,29 @@ pub struct Dispatcher {
     pub clock: Arc<dyn Clock>,
     pub blocking: BlockingRunner,
     pub failures: LatestFailures,
+    /// Returns whether a front node may have a fence.
+    pub has_fence: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// Runs the dispatcher until `stop` is cancelled. It is idle unless this replica is the leader.
 #[doc(hidden)]
 pub async fn run(dispatcher: Dispatcher, stop: CancellationToken) {
     let mut status = dispatcher.consensus.status();
+    // A fenced cluster's events would contradict those of the restored one.
+    let may_deliver = |status: &RaftStatus| status.leads && status.waits.is_none();
+    let mut outage = OutageWatch::new();
     loop {
+        outage.hold(dispatcher.applied_index());
         tokio::select! {
             () = stop.cancelled() => return,
-            led = status.wait_for(|status| status.leads) => if led.is_err() { return },
+            () = sleep(IDLE_INTERVAL) => continue,
+            led = status.wait_for(may_deliver) => if led.is_err() { return },
         }
         tokio::select! {
             () = stop.cancelled() => return,
             // Losing leadership aborts the deliveries in flight. The next leader sends them again.
-            _ = status.wait_for(|status| !status.leads) => {}
-            () = dispatcher.lead() => {}
+            _ = status.wait_for(|status| !may_deliver(status)) => {}
+            () = dispatcher.lead(&mut outage) => {}
         }
         set_gauges(Duration::ZERO, 0);
         dispatcher.failures.clear();
@@ -87,7 +95,11 @@ struct AttemptResult {
 }
 
 impl Dispatcher {
-    async fn lead(&self) {
+    fn applied_index(&self) -> LogIndex {
+        self.consensus.state().read(|state| state.applied().index)
+    }
+
+    async fn lead(&self, outage: &mut OutageWatch) {
         // Wait until the previous leader's checkpoints are applied. If the barrier fails, some events are delivered
         // twice.
         let _ = self.consensus.read_barrier().await;
@@ -95,6 +107,10 @@ impl Dispatcher {
         let mut routes: BTreeMap<Feed, FeedState> = BTreeMap::new();
         let mut sent: JoinSet<AttemptResult> = JoinSet::new();
         loop {
+            if let Some(until) = outage.hold(self.applied_index()).filter(|_| (self.has_fence)()) {
+                sleep_until(until).await;
+                continue;
+            }
             // Mark the state as seen before reading it, so that no change is missed.
             applied.mark_unchanged();
             while let Some(ended) = sent.try_join_next() {

@@ -102,8 +102,15 @@ impl FeedReader<'_> {
         let addresses =
             self.addresses.current().of_events(page.events.iter(), self.consensus, self.blocking).await?;
         let offers = paid_offers::of_events(&page.events, self.scope, self.consensus, self.blocking).await?;
-        let notification = |change: Change| {
+        let notification = |mut change: Change| {
             let Change { sequence, time_ms, hash, .. } = change;
+            // A payment from a late journal keeps the id with which an earlier cluster may have delivered it.
+            (change.sequence, change.time_ms) = self.consensus.state().read(|state| {
+                let original = state.original_event(sequence);
+                original.map_or((sequence, time_ms), |(sequence, time_ms)| {
+                    (sequence, state.calendar().date(time_ms))
+                })
+            });
             Notification { sequence, time_ms, hash, message: Message::with_offer(&change, offers.get(&hash)) }
         };
         let calendar = self.consensus.state().read(|state| state.calendar().clone());

@@ -147,8 +147,14 @@ impl Message {
             failure,
         };
         let time_ms = payment_event_time(sequence, payment);
-        let id = format!("pay_{sequence}_{time_ms}");
-        Self::new(id, format!("payment.{}", state.to_ascii_lowercase()), time_ms, data)
+        let state_name = state.to_ascii_lowercase();
+        // A restore may give an event a new sequence number. A hash succeeds at most once, and a tag is random.
+        let id = match (payment.id.is_signed(), fee_msat) {
+            (false, _) => format!("pay_{sequence}_{time_ms}"),
+            (true, Some(_)) => format!("pay_{}_{state_name}", payment.hash),
+            (true, None) => format!("pay_{}_{state_name}", hex::encode(&payment.id.0[..8])),
+        };
+        Self::new(id, format!("payment.{state_name}"), time_ms, data)
     }
 
     /// Builds a test message, which receivers should ignore.

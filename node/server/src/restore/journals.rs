@@ -1,14 +1,20 @@
 //! Reads the journals of all front nodes, and finds the periods that they do not cover.
 
 use super::generations::GenerationsSeen;
+use super::takeover::Endpoint;
 use mux_proto::mux::proxy::v1::{JournalGap, JournalStatus, SealedRecord, UpdateJournalRequest};
+use mux_raft::archive::Archive;
 use mux_raft::backup::{RecoveredBooks, RestoreError};
-use mux_raft::machine::State;
+use mux_raft::machine::receipt::JournalRecord;
 use mux_raft::machine::recovery::RestoreGap;
-use mux_raft::types::LogTimeMs;
+use mux_raft::machine::{ArchiveTip, State};
+use mux_raft::types::{LogTimeMs, NodePubkey};
 use muxd_front_node::{Dialer, EndpointConfig, FrontNodeConfig, LndError, LndNet, VerifiedNodes};
 use muxd_lightning::keys::ClusterKeys;
-use muxd_replica::link::{LinksConfig, gap_cause, gap_matters, is_late_bootstrap, wanted};
+use muxd_replica::link::{
+    KnownHtlcs, LinksConfig, gap_cause, gap_matters, is_late_bootstrap, is_provable, wanted,
+};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +42,18 @@ pub trait JournalCopy: Send + Sync {
         since_ms: u64,
         take: &mut dyn FnMut(Vec<SealedRecord>) -> io::Result<()>,
     ) -> io::Result<JournalStatus>;
+
+    /// Passes the records of the copied Raft log from a log time on to `take`, if there are any.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    fn read_log(
+        &self,
+        _since_ms: u64,
+        _take: &mut dyn FnMut(Vec<SealedRecord>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Where a restore finds the journals.
@@ -57,43 +75,60 @@ enum ReadError {
 }
 
 impl JournalSources<'_> {
-    /// Adds the records and gaps of every front node in the configuration or the backup to `books`.
-    pub async fn read(
+    pub(super) fn dialer(&self, front: &FrontNodeConfig, endpoint: &EndpointConfig) -> Dialer {
+        let front = FrontNodeConfig { endpoints: vec![endpoint.clone()], ..front.clone() };
+        Dialer::new(front, &self.links.network, Arc::clone(&self.net), VerifiedNodes::default())
+    }
+
+    /// Fails if a copy belongs to no front node.
+    pub(super) fn check_copies(&self, backup: &State) -> Result<(), RestoreError> {
+        let fronts = wanted(self.links, backup);
+        let is_known =
+            |alias: &str| fronts.values().chain(&self.links.front_nodes).any(|front| front.alias == alias);
+        let Some(copy) = self.copies.iter().find(|copy| !is_known(copy.alias())) else { return Ok(()) };
+        let aliases: Vec<_> = fronts.values().map(|front| front.alias.as_str()).collect();
+        Err(RestoreError::Refused(format!(
+            "--journal: there is no front node {:?}: use one of {}, or add the node to the configuration",
+            copy.alias(),
+            aliases.join(", ")
+        )))
+    }
+
+    /// Adds the records and gaps of every front node in the configuration or the backup to `books`. Returns the nodes with
+    /// an endpoint that could not be read.
+    pub(super) async fn read(
         &self,
-        backup: &State,
+        (backup, archive): (&State, &dyn Archive),
         books: &mut RecoveredBooks,
+        fenced: &BTreeSet<Endpoint>,
         now_ms: LogTimeMs,
-    ) -> Result<(), RestoreError> {
-        let mut fronts = wanted(self.links, backup);
+    ) -> Result<BTreeSet<NodePubkey>, RestoreError> {
+        let (mut fronts, mut unread) = (wanted(self.links, backup), BTreeSet::new());
         let mut removed: Vec<_> =
             self.links.front_nodes.iter().filter(|front| !fronts.contains_key(&front.node)).collect();
-        let is_known = |alias: &str| fronts.values().chain(removed.clone()).any(|front| front.alias == alias);
-        if let Some(copy) = self.copies.iter().find(|copy| !is_known(copy.alias())) {
-            let aliases: Vec<_> = fronts.values().map(|front| front.alias.as_str()).collect();
-            return Err(RestoreError::Refused(format!(
-                "--journal: there is no front node {:?}: use one of {}, or add the node to the configuration",
-                copy.alias(),
-                aliases.join(", ")
-            )));
-        }
         while let Some((_, front)) = fronts.pop_first() {
             let period = (backup.time_ms(), now_ms.max(backup.time_ms()));
             let reader = NodeReader {
                 sources: self,
                 front: &front,
                 books,
+                fenced,
+                archive: (archive, backup.archive_tip()),
+                known: KnownHtlcs::in_memory(backup, front.node),
                 period,
                 offset_ms: backup.calendar().offset_ms(),
                 gaps: Vec::new(),
                 unreadable: None,
                 generations: GenerationsSeen::new(backup.origin()),
             };
-            Box::pin(reader.read()).await?;
+            if !Box::pin(reader.read()).await? {
+                unread.insert(front.node);
+            }
             // The backup marks these nodes as removed, but a journal shows that they were added again.
             let added = removed.extract_if(.., |front| books.has_front_node(&front.node));
             fronts.extend(added.map(|front| (front.node, front.clone())));
         }
-        Ok(())
+        Ok(unread)
     }
 }
 
@@ -101,6 +136,9 @@ struct NodeReader<'a> {
     sources: &'a JournalSources<'a>,
     front: &'a FrontNodeConfig,
     books: &'a mut RecoveredBooks,
+    fenced: &'a BTreeSet<Endpoint>,
+    archive: (&'a dyn Archive, &'a ArchiveTip),
+    known: KnownHtlcs,
     /// The time of the backup and of the restore.
     period: (LogTimeMs, LogTimeMs),
     /// How far log time is ahead of the proxies' clocks.
@@ -112,7 +150,8 @@ struct NodeReader<'a> {
 }
 
 impl NodeReader<'_> {
-    async fn read(mut self) -> Result<(), RestoreError> {
+    /// Returns whether the node has been read as far as it ever can be.
+    async fn read(mut self) -> Result<bool, RestoreError> {
         let (front, mut journals, mut errors) = (self.front, Vec::new(), Vec::new());
         for copy in self.sources.copies.iter().filter(|copy| copy.alias() == front.alias) {
             let mut status = self.read_copy(copy.as_ref(), self.books.since_ms())?;
@@ -141,6 +180,7 @@ impl NodeReader<'_> {
         let can_bypass = lacks_journal
             || journals.len() < front.endpoints.len()
             || (has_copy && front.endpoints.len() > 1);
+        let is_proved = !can_bypass && errors.is_empty() && self.is_nothing_missing(&journals).await?;
         for status in &journals {
             let (generations, is_later) =
                 (self.generations, self.books.is_of_later_generation(&status.cursor));
@@ -149,7 +189,7 @@ impl NodeReader<'_> {
                 gap_matters(gap, generations.covered_until_ms(gap, is_later), can_bypass)
                     || is_late_bootstrap(gap, backup_date_ms, can_bypass)
             };
-            for gap in status.gaps.iter().filter(matters) {
+            for gap in status.gaps.iter().filter(matters).filter(|gap| !(is_proved && is_provable(gap))) {
                 let dates = [gap.from_ms, if gap.to_ms == 0 { u64::MAX } else { gap.to_ms }];
                 self.add_gap(
                     dates.map(|date_ms| date_ms.saturating_add(self.offset_ms)).into(),
@@ -168,7 +208,26 @@ impl NodeReader<'_> {
         }
         let cursors = journals.iter().map(|status| status.cursor.to_vec());
         self.books.finish_node(front.node, cursors.collect(), self.gaps);
-        Ok(())
+        Ok(errors.is_empty() || !journals.is_empty() && front.endpoints.len() > 1)
+    }
+
+    /// Returns whether the node's own records show that nothing happened while its only proxy was down.
+    async fn is_nothing_missing(&mut self, journals: &[JournalStatus]) -> Result<bool, RestoreError> {
+        let is_needed = |gap: &JournalGap| is_provable(gap) && gap_matters(gap, self.period.0, false);
+        let [endpoint] = &self.front.endpoints[..] else { return Ok(false) };
+        if !self.is_fenced(endpoint) || !journals.iter().flat_map(|status| &status.gaps).any(is_needed) {
+            return Ok(false);
+        }
+        let (archive, tip) = self.archive;
+        self.known
+            .add_archived(archive, tip, self.period.0)
+            .map_err(|error| RestoreError::Storage(error.to_string()))?;
+        let Ok(attached) = self.sources.dialer(self.front, endpoint).attach().await else { return Ok(false) };
+        Ok(self.known.explain_node(&attached.client).await)
+    }
+
+    fn is_fenced(&self, endpoint: &EndpointConfig) -> bool {
+        self.fenced.contains(&(self.front.node, endpoint.address.clone()))
     }
 
     fn read_copy(
@@ -195,14 +254,15 @@ impl NodeReader<'_> {
 
     /// Returns `None` if the endpoint has no journal.
     async fn read_endpoint(&mut self, endpoint: &EndpointConfig) -> Result<Option<JournalStatus>, ReadError> {
-        let JournalSources { links, net, .. } = self.sources;
-        let front = FrontNodeConfig { endpoints: vec![endpoint.clone()], ..self.front.clone() };
-        let dialer = Dialer::new(front, &links.network, Arc::clone(net), VerifiedNodes::default());
-        let (client, started) = (dialer.attach().await?.client, Instant::now());
+        let (client, started) =
+            (self.sources.dialer(self.front, endpoint).attach().await?.client, Instant::now());
+        // A fenced replica gets no new HTLC, and the new cluster reads the receipts of its last settles.
+        let is_fenced = self.is_fenced(endpoint);
+        let attached = |status: &JournalStatus| if is_fenced { 0 } else { status.attached_replicas };
         let first = loop {
             match client.update_journal(UpdateJournalRequest::default()).await? {
                 None => return Ok(None),
-                Some(status) if status.attached_replicas > 0 && started.elapsed() < DETACH_WAIT => {
+                Some(status) if attached(&status) > 0 && started.elapsed() < DETACH_WAIT => {
                     sleep(RETRY).await;
                 }
                 Some(status) => break status,
@@ -216,7 +276,7 @@ impl NodeReader<'_> {
             self.add(&message.records)?;
             if let Some(status) = message.status {
                 return Ok(Some(JournalStatus {
-                    attached_replicas: first.attached_replicas.max(status.attached_replicas),
+                    attached_replicas: attached(&first).max(attached(&status)),
                     ..status
                 }));
             }
@@ -227,6 +287,9 @@ impl NodeReader<'_> {
         for sealed in records {
             if let Some(record) = self.sources.keys.journal().open(&self.front.node, sealed) {
                 self.generations.add(record.origin());
+                if let JournalRecord::Receipt(receipt) = &record {
+                    self.known.add_receipt(receipt);
+                }
                 self.books.add(record)?;
             } else if sealed.time_ms >= self.period.0 {
                 let (from_ms, to_ms) = self.unreadable.unwrap_or((u64::MAX, 0));

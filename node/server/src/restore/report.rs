@@ -1,70 +1,184 @@
 //! Tells the operator what a restore recovered, and what it could not know.
 
-use mux_raft::backup::RecoveryReport;
+use super::{Recovered, RestoreRequest};
+use mux_raft::backup::{RecoveryReport, RestoreSummary};
 use mux_raft::machine::State;
-use mux_raft::machine::clock::Calendar;
-use mux_raft::machine::model::{Invoice, InvoiceState};
+use mux_raft::machine::level::version_of;
 use mux_raft::types::PaymentHash;
 use muxd_common::time::format_ms;
-use std::fs::File;
-use std::io::{self, BufWriter, Write as _};
-use std::path::Path;
 
-/// The file in the data directory that lists every recovered payment.
-const LIST_FILE: &str = "recovered-payments.csv";
-
-/// The number of recovered payments that are also printed.
-const PRINTED_MAX: usize = 50;
-
-/// The list of recovered payments.
-pub(super) struct PaymentList {
-    file: BufWriter<File>,
-    printed: Vec<String>,
-    calendar: Calendar,
+pub(super) struct Report<'a> {
+    pub(super) request: &'a RestoreRequest<'a>,
+    pub(super) summary: &'a RestoreSummary,
+    pub(super) recovered: &'a Recovered,
+    /// The new cluster's state.
+    pub(super) state: &'a State,
+    /// Why the replay had to stop early.
+    pub(super) divergence: Option<&'a str>,
 }
 
-impl PaymentList {
-    pub(super) fn create(dir: &Path, calendar: Calendar) -> io::Result<Self> {
-        let mut file = BufWriter::new(File::create(dir.join(LIST_FILE))?);
-        writeln!(file, "payment_hash,state,amount_msat,decided_at_utc,add_index,settle_index")?;
-        Ok(Self { file, printed: Vec::new(), calendar })
+impl Report<'_> {
+    /// The gaps come last, so that they stay on the screen.
+    pub(super) fn text(&self, payments: &str) -> String {
+        let is_dry_run = self.request.options.is_dry_run;
+        [
+            self.heading(),
+            self.replay(),
+            payments.to_owned(),
+            findings(&self.recovered.payments, self.state),
+            self.recovered.clocks.clone(),
+            self.fences(),
+            if is_dry_run { String::new() } else { self.next_steps() },
+            gaps(self.state),
+        ]
+        .concat()
     }
 
-    pub(super) fn add(&mut self, invoice: &Invoice) -> io::Result<()> {
-        let Invoice { hash, add_index, settle_index, .. } = invoice;
-        let unconfirmed = invoice.set.as_ref().filter(|_| invoice.state == InvoiceState::Settling);
-        let amount_msat = unconfirmed.map_or(invoice.received_msat, |set| set.sum_msat).0;
-        let (state, time) = (
-            format!("{:?}", invoice.state).to_uppercase(),
-            format_ms(self.calendar.date(invoice.decided_at_ms)),
+    fn heading(&self) -> String {
+        let (header, config) = (&self.summary.backup.header, self.request.config());
+        let source = format!("entry {} of cluster {:?}", header.at.index, header.label.cluster_name);
+        let target = match self.request.replicas {
+            _ if self.request.options.is_dry_run => {
+                format!("Dry run: nothing was changed. The backup has {source}")
+            }
+            [_] => format!(
+                "restored {source} into {} as replica {} of the new cluster {:?}",
+                config.raft.data_dir.display(),
+                config.cluster.replica_id,
+                config.cluster.name
+            ),
+            all => format!(
+                "restored {source} into {} replicas of the new cluster {:?}",
+                all.len(),
+                config.cluster.name
+            ),
+        };
+        let open = match (self.request.options.void_open, self.state.restore_gaps()) {
+            (true, _) => format!(
+                "Cancelled invoices that were open: {}, each with a cancel event. No earlier invoice accepts a new payment, \
+                 including stateless and Lightning address invoices.",
+                self.summary.voided
+            ),
+            (false, []) => {
+                format!("Open invoices: {}. They stay payable, as do stateless invoices.", self.summary.open)
+            }
+            (false, _) => format!("Open invoices: {}.", self.summary.open),
+        };
+        format!("{target}\n{open}\n")
+    }
+
+    fn replay(&self) -> String {
+        let Recovered { replayed: (end, _), last_copied, incomplete, has_later_generation, .. } =
+            self.recovered;
+        let entries = end.index.saturating_sub(self.summary.backup.header.at.index);
+        let date = format_ms(self.state.calendar().date(end.time_ms));
+        let mut text =
+            format!("Replayed {entries} entries of the Raft log. Everything until {date} is restored.\n");
+        let is_running = self.recovered.used_by_running_cluster.is_some();
+        let cause = match self.divergence {
+            Some(divergence) => divergence.to_owned(),
+            None if *has_later_generation => {
+                "another restore has followed this backup, so prefer a backup of that cluster".into()
+            }
+            // A running cluster writes on while the copies are read.
+            None if is_running && entries > 0 && *last_copied <= end.index => return text,
+            None if *last_copied > end.index => {
+                format!("the replay stopped at entry {}, but the copies go on to {last_copied}", end.index)
+            }
+            None if !incomplete.is_empty() => {
+                format!("the Raft log at {} is missing or may be incomplete", incomplete.join(", "))
+            }
+            None => return text,
+        };
+        let revoked = self.state.root_keys().iter().filter(|(_, key)| key.revoked);
+        let revoked: Vec<String> = revoked.map(|(id, _)| id.to_string()).collect();
+        text += &format!(
+            "\nWARNING: later changes may be missing, except for received payments: {cause}. Invoices that were stored later \
+             cannot be paid, and macaroons that were revoked later are valid again. Before clients can reach the new \
+             cluster, repeat `muxcli macaroon revoke ID` for each of them. Root keys that stay revoked: {}.\n",
+            if revoked.is_empty() { "none".to_owned() } else { revoked.join(", ") }
         );
-        if self.printed.len() < PRINTED_MAX {
-            self.printed.push(format!("  {hash}  {state:8}  {time}  {amount_msat} msat\n"));
+        text
+    }
+
+    fn fences(&self) -> String {
+        match (&self.recovered.used_by_running_cluster, &self.recovered.unfenced[..]) {
+            (Some(_), []) if self.request.options.is_dry_run => {
+                "\nThe cluster is running, so a real restore would be refused.\n".into()
+            }
+            (Some(alias), _) if !self.request.options.is_dry_run => format!(
+                "\nWARNING: the old cluster is still running: it shows a quorum to the proxy of {alias}. No proxy was fenced, \
+                 and the new cluster gets no work while that lasts.\n"
+            ),
+            (_, []) if self.request.options.is_dry_run => String::new(),
+            (_, []) => "\nEvery proxy is fenced: the old cluster can no longer use a front node.\n".into(),
+            (_, unfenced) => format!(
+                "\nWARNING: the old cluster is not fenced at {}. The new cluster fences a proxy of version 0.9.0 or later \
+                 when it reaches it. At any other node, make sure that no old replica runs again.\n",
+                unfenced.join(", ")
+            ),
         }
-        writeln!(
-            self.file,
-            "{hash},{state},{amount_msat},{},{add_index},{settle_index}",
-            time.trim_end_matches('Z')
+    }
+
+    fn next_steps(&self) -> String {
+        let (replicas, version) = (self.request.replicas, version_of(self.state.feature_level()));
+        let first = replicas[0].0.display();
+        let runs: Vec<_> =
+            replicas.iter().map(|(path, _)| format!("     muxd run --config {}\n", path.display())).collect();
+        let mut steps = vec![
+            format!(
+                "{}Start {} with muxd {version} or later:\n{}",
+                if self.state.restore_gaps().is_empty() { "" } else { "Read the gaps below. " },
+                if replicas.len() == 1 { "the replica" } else { "each replica on its machine" },
+                runs.concat()
+            ),
+            format!(
+                "Check the cluster. HTLCs in doubt: {}; their payments wait until the front nodes have reported on them.\n     \
+                 muxcli --config {first} status\n",
+                self.summary.in_doubt
+            ),
+            format!(
+                "Take a backup, because earlier ones do not lead to this cluster:\n     muxcli --config {first} backup save FILE\n"
+            ),
+        ];
+        if replicas.len() == 1 {
+            steps.push(format!("On the machine that has ca.key, add more replicas:\n     muxd add-replica --dir DIR --id ID --like {first}\n"));
+        }
+        if self.state.has_used_sending() || !self.request.security.paying_nodes.is_empty() {
+            steps.push(self.reconciliation());
+        }
+        let numbered: Vec<_> =
+            steps.iter().zip(1..).map(|(step, number)| format!("{number}. {step}")).collect();
+        format!("\n{}", numbered.concat())
+    }
+
+    fn reconciliation(&self) -> String {
+        let (path, config) = &self.request.replicas[0];
+        let is_paying =
+            |alias: &str| self.request.security.paying_nodes.iter().any(|paying| paying.alias == alias);
+        let paying: Vec<_> = config.front_nodes.iter().filter(|front| is_paying(&front.alias)).collect();
+        let used =
+            self.state.nodes_used_for_sending().iter().filter(|node| self.state.front_node(node).is_some());
+        let is_automatic = !paying.is_empty()
+            && paying.iter().all(|front| front.endpoints.len() == 1)
+            && used
+                .chain(paying.iter().map(|front| &front.pubkey))
+                .all(|node| self.state.has_all_payments_of(node));
+        if is_automatic {
+            return "Sending resumes by itself about two minutes after the start.\n".into();
+        }
+        let config = path.display();
+        format!(
+            "Sending is off until you reconcile the outgoing payments, because the restore may lack some. List every node \
+             that has paid in [[paying_nodes]], and run:\n     \
+             muxd bake-budget-admin --config {config} --save-to FILE --valid-for 1h\n     \
+             muxcli --config {config} --macaroon FILE payment reconcile --former-replicas-stopped\n"
         )
     }
-
-    /// Completes the file, and returns the text about the recovered payments.
-    pub(super) fn finish(self, report: &RecoveryReport, data_dir: &Path) -> io::Result<String> {
-        self.file.into_inner()?.sync_all()?;
-        let mut text = format!("\nRecovered payments: {} ({} msat)\n", report.payments, report.amount_msat.0);
-        if report.payments > 0 {
-            text += &format!(
-                "{}  The full list is in {}.\n",
-                self.printed.concat(),
-                data_dir.join(LIST_FILE).display()
-            );
-        }
-        Ok(text)
-    }
 }
 
-/// Describes the invoices that need the operator's attention, and the gaps.
-pub(super) fn findings(report: &RecoveryReport, state: &State, void_open: bool) -> String {
+/// Describes the invoices that need the operator's attention.
+fn findings(report: &RecoveryReport, state: &State) -> String {
     let holds = state.accepted_sets().filter(|invoice| invoice.needs_preimage()).map(|invoice| &invoice.hash);
     [
         section(
@@ -89,7 +203,6 @@ pub(super) fn findings(report: &RecoveryReport, state: &State, void_open: bool) 
             "The journals have a payment that contradicts the invoice's other outcome. Record it by hand.",
             report.conflicts.iter(),
         ),
-        gaps(state, void_open),
     ]
     .concat()
 }
@@ -103,7 +216,7 @@ fn section<'a>(title: &str, advice: &str, hashes: impl Iterator<Item = &'a Payme
     }
 }
 
-fn gaps(state: &State, void_open: bool) -> String {
+fn gaps(state: &State) -> String {
     if state.restore_gaps().is_empty() {
         return "\nThe journals have no gaps: every payment since the backup is back, and cannot be paid again.\n".into();
     }
@@ -112,17 +225,11 @@ fn gaps(state: &State, void_open: bool) -> String {
         .iter()
         .map(|gap| format!("  GAP {}\n", muxd_api::handlers::describe_gap(&state.calendar().dated_gap(gap))))
         .collect();
-    let unsafe_invoices = if void_open {
-        ""
-    } else {
-        " Their invoices could be paid again, unless you restore with --void-open."
-    };
     format!(
-        "\nWARNING: payments in these periods may be missing, and hold invoices may be announced as ACCEPTED again.\
-         {unsafe_invoices}\n{}\
-         If you can fix the cause, or pass a copy of the journal with --journal ALIAS=DIR, empty the data directory and \
-         restore again. Otherwise, reconcile your applications and run `muxcli restore accept --gaps`. Until then, a \
-         subscriber that resumes from before the restore gets an error.\n",
+        "\nWARNING: payments in the following periods may be missing, and hold invoices may be announced as ACCEPTED again. \
+         While a gap lasts, the new cluster refuses every earlier invoice, and a subscriber that resumes from before the \
+         restore gets an error. It reads the journal of a proxy that was down as soon as it is back. For any other gap, \
+         reconcile your applications, and run `muxcli restore accept --gaps`.\n{}",
         lines.concat()
     )
 }

@@ -131,7 +131,8 @@ impl Node {
             readiness.watch_raft(raft.clone());
             let screener = Arc::new(ClusterScreener::new(Arc::clone(&keys)));
             let paying = paying_macaroons(&config.links, &security);
-            let (net, bakery) = (Arc::clone(&wiring.lnd), Bakery::new(&keys));
+            let (net, bakery, tag_key) =
+                (Arc::clone(&wiring.lnd), Bakery::new(&keys), keys.journal().clone());
             let guarded =
                 GuardedNet { net: Arc::clone(&net), paying: paying.values().cloned().collect(), bakery };
             let wiring = NodeWiring { lnd: Arc::new(guarded), ..wiring };
@@ -140,25 +141,14 @@ impl Node {
             let view: LinkView = Arc::new(move || shown.status());
             let (streams, clock) = (CancellationToken::new(), Arc::clone(&wiring.clock));
             let revoked = RevokedCredentials { consensus: Arc::clone(&consensus), security };
-            let (bakery, revoked) = (Bakery::new(&keys), Arc::new(revoked));
             let admission = match config.auth {
-                ApiAuth::Macaroon => Admission::by_macaroon(bakery, revoked, Arc::clone(&clock)),
+                ApiAuth::Macaroon => {
+                    Admission::by_macaroon(Bakery::new(&keys), Arc::new(revoked), clock.clone())
+                }
                 ApiAuth::None => Admission::of_everybody(),
             };
-            let failures = webhook::LatestFailures::default();
-            let dispatcher = Dispatcher {
-                failures: failures.clone(),
-                setup: wiring.webhooks.clone(),
-                keys: Arc::clone(&keys),
-                addresses: AddressDirectory::new(
-                    config.api.payees.clone(),
-                    Arc::clone(&keys),
-                    Arc::clone(&consensus),
-                ),
-                consensus: Arc::clone(&consensus),
-                clock: Arc::clone(&clock),
-                blocking: wiring.blocking.clone(),
-            };
+            let dispatcher = dispatcher(&config.api, &keys, &consensus, &wiring, links.clone());
+            let failures = dispatcher.failures.clone();
             let context =
                 Context::new(config.api, Arc::clone(&consensus), keys, view, wiring, streams.clone());
             let zones = context.zones.get_or_init(|| links.zones()).clone();
@@ -166,7 +156,7 @@ impl Node {
             let _clocks = read_clocks(&context, &links, &clock);
             context.webhook_failures.get_or_init(|| failures);
             if !paying.is_empty() {
-                context.sender.enable(PayingNodes::new(links.clone(), net, paying));
+                context.sender.enable(PayingNodes::new(links.clone(), net, paying, tag_key));
             }
             consensus.set_relay_handler(Arc::<Context>::downgrade(&context));
             let drains = context.drain_orders();
@@ -346,6 +336,25 @@ impl Node {
     pub async fn stop(&self) {
         self.end_streams();
         self.links.stop().await;
+    }
+}
+
+fn dispatcher(
+    api: &ApiConfig,
+    keys: &Arc<ClusterKeys>,
+    consensus: &Arc<dyn Consensus>,
+    wiring: &NodeWiring,
+    links: Links,
+) -> Dispatcher {
+    Dispatcher {
+        failures: webhook::LatestFailures::default(),
+        setup: wiring.webhooks.clone(),
+        keys: Arc::clone(keys),
+        addresses: AddressDirectory::new(api.payees.clone(), Arc::clone(keys), Arc::clone(consensus)),
+        consensus: Arc::clone(consensus),
+        clock: Arc::clone(&wiring.clock),
+        blocking: wiring.blocking.clone(),
+        has_fence: Box::new(move || links.may_have_fence()),
     }
 }
 

@@ -60,6 +60,11 @@ fn an_encrypted_backup_is_inspected_and_restored_with_a_recipients_identity() {
     replica.run(&format!("{restore} b")).is(64, "b is encrypted: pass --identity");
     replica.run(&format!("{restore} foreign --identity first.key")).is(64, "foreign is not a complete");
     replica.run(&format!("MUXD_BACKUP_IDENTITY=second.key {restore} b")).is(0, "restored entry");
+
+    let (pipe, key) = (replica.path("pipe"), std::fs::read(replica.path("first.key")).unwrap());
+    assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    std::thread::spawn(|| std::fs::write(pipe, key));
+    replica.run(&format!("muxd restore b --dry-run --config {CONFIG} --identity pipe")).is(0, "Dry run");
 }
 
 #[test]

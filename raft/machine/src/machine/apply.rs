@@ -285,7 +285,7 @@ impl State {
                 self.firewall.change_firewall(self.core.applied.index, changes)
             }
             Command::Sending(command) => self.sending(step).execute_sending(command),
-            Command::Recovery(command) => self.recovery.execute_recovery(&self.core, &self.extended, command),
+            Command::Recovery(command) => self.execute_recovery(step, command),
             Command::Application(command) => self.application_handler().execute(command),
             Command::DiskSpace(command) => self.execute_disk_space(command),
             Command::Clock(command) => self.execute_clock(command),

@@ -8,6 +8,7 @@ use super::archive::{ArchiveLookup, ArchiveTip, ArchiveUnreadable, ArchivedInvoi
 use super::command::{Command, Envelope};
 use super::level;
 use super::model::{Htlc, Invoice, InvoiceState};
+use super::recovery::RecoveryCommand;
 use super::sending::{NewPayment, OutgoingPayment};
 use super::state::{StateSinceLevel1, StateSinceLevel2};
 use crate::mutant::{Mutant, planted};
@@ -83,6 +84,9 @@ pub(super) fn recall(
             if let Some(new) = command.new_payment() {
                 recall.payment(new)?;
             }
+        }
+        Command::Recovery(RecoveryCommand::AddReceipt { receipt, .. }) => {
+            recall.invoice(&receipt.invoice.hash)?
         }
         Command::Tick
         | Command::Configure(_)

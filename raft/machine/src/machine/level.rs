@@ -18,9 +18,11 @@
 //! | 10 | 0.7.0 | a part that goes on chain leaves an incomplete set, instead of failing it |
 //! | 11 | 0.7.0 | outgoing payments and budgets; the arrival and custom records of each HTLC, and the HTLCs that were failed back |
 //! | 12 | 0.8.0 | a restored cluster continues above all earlier numbers, and has rules for earlier invoices; applications; BOLT 12 offers |
-//! | 13 | 0.9.0 | a reserve of disk space; each application gets a share of what they all use; retention skips the records that it must keep; corrections of the time |
+//! | 13 | 0.9.0 | a reserve of disk space; each application gets a share of what they all use; retention skips the records that it must keep; corrections of the time; a restore fences earlier clusters, refuses earlier invoices while it has gaps, and takes late receipts |
 
+use super::applications::ApplicationCommand;
 use super::command::{COMMAND_FORMAT, Command};
+use super::sending::SendingCommand;
 
 /// The initial feature level of a cluster.
 pub const FIRST: u16 = 1;
@@ -101,6 +103,10 @@ pub const SHARES: u16 = 13;
 /// The feature level from which retention skips the records that it must keep: see `pruning`.
 pub const RETENTION_SKIPS: u16 = 13;
 
+/// The feature level from which a restored cluster has a fence token and takes late receipts, and from which the tags of
+/// outgoing payments are signed: see [`super::recovery`].
+pub const LINEAGE: u16 = 13;
+
 /// Returns the first version of `muxd` that supports a feature level. Older versions print it in their error message.
 #[must_use]
 pub fn version_of(level: u16) -> &'static str {
@@ -160,7 +166,7 @@ impl Command {
             Self::SetChannelSlots { .. } | Self::ChangeFirewall { .. } => JAMMING,
             Self::Sending(command) => command.level(),
             Self::OfferHtlcsWithRecords { .. } => PARTS,
-            Self::Recovery(_) => RECOVERY,
+            Self::Recovery(command) => command.level(),
             Self::Application(_) => APPLICATIONS,
             Self::DiskSpace(_) => DISK_SPACE,
             Self::Clock(_) => CLOCK,
@@ -174,6 +180,24 @@ impl Command {
         match self {
             Self::RaiseFeatureLevel { .. } => FIRST,
             other => other.level(),
+        }
+    }
+
+    /// Returns whether this command takes a permission away, so that its caller waits for a proxy's copy of the Raft log.
+    #[must_use]
+    pub fn is_revocation(&self) -> bool {
+        match self {
+            Self::SetRootKey { revoked, .. } => *revoked,
+            Self::Application(command) => matches!(
+                **command,
+                ApplicationCommand::Configure { .. }
+                    | ApplicationCommand::Remove { .. }
+                    | ApplicationCommand::SetBudget { .. }
+                    | ApplicationCommand::PutRootKey(_)
+                    | ApplicationCommand::SetOfferDisabled { .. }
+            ),
+            Self::Sending(command) => matches!(**command, SendingCommand::SetBudget { .. }),
+            _ => false,
         }
     }
 

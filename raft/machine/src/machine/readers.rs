@@ -228,6 +228,7 @@ impl State {
     /// another entry.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
-        self.resting.has_backlog(self.core.time_ms) || self.is_pruning_due()
+        self.resting.has_backlog(self.core.time_ms, self.recovery.last_undecidable_invoice())
+            || self.is_pruning_due()
     }
 }

@@ -5,16 +5,25 @@
 //!
 //! * `install` puts the invoices from the journals into a backup's state, before the new cluster starts.
 //! * `earlier_invoices` has the rules for HTLCs that pay an invoice of an earlier generation.
+//! * `lineage` has what the proxies' fences and journals need. `late_receipts` adds receipts to a running cluster.
 
 mod earlier_invoices;
 mod install;
+mod late_receipts;
+mod lineage;
 
 pub(super) use earlier_invoices::Admission;
 #[doc(hidden)]
 pub use install::InvoiceNumbers;
+pub use lineage::FenceToken;
+#[doc(hidden)]
+pub use lineage::Takeover;
 
+use super::apply::ApplyEffects;
 use super::front_nodes::FrontNodeView;
+use super::level;
 use super::model::InvoiceTerms;
+use super::receipt::Receipt;
 use super::reply::{Reply, invalid};
 use super::state::{State, StateSinceLevel1, StateSinceLevel2};
 use crate::types::{BlockHeight, CircuitKey, LogTimeMs, NodePubkey, PaymentHash, PaymentSecret};
@@ -54,6 +63,9 @@ pub(super) struct Recovery {
     last_pruned_event: u64,
     /// The time until which LND may replay HTLCs of a channel that was closing at a node with a gap.
     closes_until_ms: LogTimeMs,
+    /// Snapshots store this in a section of its own.
+    #[serde(skip)]
+    pub(super) lineage: lineage::Lineage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,6 +149,30 @@ pub enum RecoveryCommand {
         /// The front node.
         node: NodePubkey,
     },
+    /// Records a payment or a cancellation of an earlier generation. Requires feature level 13.
+    AddReceipt {
+        /// The receipt.
+        receipt: Box<Receipt>,
+        /// Whether no other invoice has the receipt's indexes.
+        are_numbers_free: bool,
+    },
+    /// Records that a journal was read after the restore. Requires feature level 13.
+    FinishJournal {
+        /// The front node.
+        node: NodePubkey,
+        /// The gaps that remain at that node.
+        gaps: Vec<RestoreGap>,
+    },
+}
+
+impl RecoveryCommand {
+    /// Returns the feature level that introduced the command.
+    pub(super) const fn level(&self) -> u16 {
+        match self {
+            Self::AddReceipt { .. } | Self::FinishJournal { .. } => level::LINEAGE,
+            _ => level::RECOVERY,
+        }
+    }
 }
 
 impl Recovery {
@@ -147,6 +183,8 @@ impl Recovery {
     pub(super) fn note_pruned_event(&mut self, sequence: u64) {
         if !self.is_empty() {
             self.last_pruned_event = sequence;
+            let originals = &mut self.lineage.original_events;
+            *originals = originals.split_off(&sequence.saturating_add(1));
         }
     }
 
@@ -160,37 +198,6 @@ impl Recovery {
 
     fn awaits_check(&self, node: &NodePubkey) -> bool {
         self.unchecked.contains_key(node)
-    }
-
-    pub(super) fn execute_recovery(
-        &mut self,
-        core: &StateSinceLevel1,
-        extended: &StateSinceLevel2,
-        command: &RecoveryCommand,
-    ) -> Reply {
-        match command {
-            RecoveryCommand::NotePending { htlcs, .. } if htlcs.len() > PENDING_PER_ENTRY_MAX => {
-                return invalid(format!("more than {PENDING_PER_ENTRY_MAX} in one entry"));
-            }
-            RecoveryCommand::NotePending { node, htlcs } if self.awaits_check(node) => {
-                for htlc in htlcs {
-                    let key = CircuitKey { node: *node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
-                    self.expect_replay(core, htlc.hash, key, htlc.expiry);
-                }
-            }
-            RecoveryCommand::NoteClosing { node } if self.awaits_check(node) => {
-                self.await_closes(core.time_ms)
-            }
-            RecoveryCommand::NotePending { .. } | RecoveryCommand::NoteClosing { .. } => {}
-            RecoveryCommand::FinishCheck { node, cursor } => {
-                self.finish_check(core, extended, *node, cursor.as_ref())
-            }
-            RecoveryCommand::AcceptGaps if self.gaps.is_empty() => {
-                return invalid("this cluster does not come from a restore with gaps");
-            }
-            RecoveryCommand::AcceptGaps => self.are_gaps_accepted = true,
-        }
-        Reply::Done
     }
 
     fn has_journal_changed(&self, node: &NodePubkey, cursor: Option<&Vec<u8>>) -> bool {
@@ -229,10 +236,54 @@ impl Recovery {
 }
 
 impl State {
+    pub(super) fn execute_recovery(&mut self, step: &mut ApplyEffects, command: &RecoveryCommand) -> Reply {
+        let Self { recovery, core, extended, .. } = self;
+        match command {
+            RecoveryCommand::NotePending { htlcs, .. } if htlcs.len() > PENDING_PER_ENTRY_MAX => {
+                return invalid(format!("more than {PENDING_PER_ENTRY_MAX} in one entry"));
+            }
+            RecoveryCommand::NotePending { node, htlcs } if recovery.awaits_check(node) => {
+                for htlc in htlcs {
+                    let key = CircuitKey { node: *node, chan_id: htlc.chan_id, htlc_id: htlc.htlc_id };
+                    recovery.expect_replay(core, htlc.hash, key, htlc.expiry);
+                }
+            }
+            RecoveryCommand::NoteClosing { node } if recovery.awaits_check(node) => {
+                recovery.await_closes(core.time_ms)
+            }
+            RecoveryCommand::NotePending { .. } | RecoveryCommand::NoteClosing { .. } => {}
+            RecoveryCommand::FinishCheck { node, cursor } => {
+                recovery.finish_check(core, extended, *node, cursor.as_ref())
+            }
+            RecoveryCommand::AcceptGaps if recovery.gaps.is_empty() => {
+                return invalid("this cluster does not come from a restore with gaps");
+            }
+            RecoveryCommand::AcceptGaps => {
+                recovery.are_gaps_accepted = true;
+                if recovery.has_doubts() {
+                    recovery.refuse_earlier_invoices();
+                }
+            }
+            RecoveryCommand::AddReceipt { receipt, are_numbers_free } => {
+                return self.add_late_receipt(step, receipt, *are_numbers_free);
+            }
+            RecoveryCommand::FinishJournal { node, gaps } => {
+                recovery.finish_journal(node, gaps, core.time_ms)
+            }
+        }
+        Reply::Done
+    }
+
     /// Returns the number above which the latest restore continued all indexes and sequence numbers, or 0.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.recovery.generation()
+    }
+
+    /// Returns the lowest block height in the state that the latest restore started from.
+    #[doc(hidden)]
+    pub fn backup_height(&self) -> BlockHeight {
+        self.recovery.backup_height
     }
 
     /// Returns the mark that new stateless invoices must carry.

@@ -19,7 +19,7 @@
 use super::apply::ApplyEffects;
 use super::archive::{ArchiveLookup, ArchiveUnreadable, NewRecord};
 use super::level;
-use super::model::{EventKind, Htlc, InvoiceState, Verdict};
+use super::model::{EventKind, Htlc, Invoice, InvoiceState, Verdict};
 use super::state::{LogPosition, State};
 use super::stores::ReplicaStoreRegistry;
 use crate::types::{CircuitKey, LogTimeMs, NodePubkey, PaymentHash};
@@ -122,8 +122,17 @@ impl State {
         let unheard = self.front_nodes().map(|front| front.node).collect();
         let asked = u64::try_from(in_doubt.len()).unwrap_or(u64::MAX);
         let (at, time_ms) = (self.core.applied, self.core.time_ms);
+        // An earlier restore may have inferred a decision, and still have been waiting for the other parts.
+        let lacks_parts = |invoice: &&Invoice| {
+            invoice.state == InvoiceState::Settling
+                && invoice.set.as_ref().is_some_and(|set| set.sum_msat < set.total_msat)
+        };
+        let waiting =
+            self.extended.restored.take().filter(|former| !former.closed).map(|former| former.proved);
+        let incomplete = self.decided_from(1).filter(lacks_parts).map(|invoice| invoice.hash);
+        let proved = incomplete.chain(waiting.into_iter().flatten()).collect();
         self.extended.restored =
-            Some(RestoreStatus { at, time_ms, asked, in_doubt, unheard, ..RestoreStatus::default() });
+            Some(RestoreStatus { at, time_ms, asked, in_doubt, proved, unheard, ..RestoreStatus::default() });
         // Change the hash so that this state is never mistaken for that of the original cluster.
         let mut hasher = Sha256::new_with_prefix(b"restored");
         hasher.update(self.core.chain_hash);
@@ -148,7 +157,7 @@ impl State {
     /// # Errors
     /// Fails if the invoices cannot be read from the archive.
     pub fn void_resting(&mut self, archive: &dyn ArchiveLookup) -> Result<Vec<NewRecord>, ArchiveUnreadable> {
-        let resting = self.resting.first_resting(LogTimeMs::MAX, archive)?;
+        let resting = self.resting.first_resting((LogTimeMs::MAX, 0), archive)?;
         if resting.is_empty() {
             return Ok(Vec::new());
         }

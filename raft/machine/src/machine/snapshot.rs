@@ -109,6 +109,7 @@ impl State {
             (self.clock.is_empty(), encode(&self.clock)),
             (self.shares.is_empty(), encode(&self.shares)),
             (self.pruning.is_empty(), encode(&self.pruning)),
+            (self.recovery.lineage.is_empty(), encode(&self.recovery.lineage)),
         ];
         let empty = sections.iter().rev().take_while(|(is_empty, _)| *is_empty).count();
         for (_, section) in sections.iter().rev().skip(empty).rev() {
@@ -225,6 +226,7 @@ impl State {
             index: StateIndexes::default(),
             recalled: LoadedRecords::default(),
         };
+        state.recovery.lineage = later.decode(level::LINEAGE)?;
         if !later.rest.is_empty() {
             return Err(SnapshotError::Malformed(format!("{} unexpected trailing bytes", later.rest.len())));
         }

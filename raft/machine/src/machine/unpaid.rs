@@ -78,19 +78,24 @@ impl UnpaidIndex {
         piece.is_some_and(|(_, piece)| piece.binary_search_by_key(&key, ArchiveLocation::key).is_ok())
     }
 
-    pub(super) fn has_backlog(&self, time_ms: LogTimeMs) -> bool {
-        let first = self.places.iter().next();
-        self.sweep.is_some() || first.is_some_and(|place| place.expires_at_ms <= time_ms)
+    /// Returns the invoices above an `add_index` that expire at or before `until_ms`.
+    fn due(&self, until_ms: LogTimeMs, above: u64) -> impl Iterator<Item = &ArchiveLocation> {
+        let due = self.places.iter().take_while(move |place| place.expires_at_ms <= until_ms);
+        due.filter(move |place| above == 0 || place.add_index > above)
     }
 
-    /// Loads the first batch of archived unpaid invoices that expire at or before `until_ms`.
+    pub(super) fn has_backlog(&self, time_ms: LogTimeMs, above: u64) -> bool {
+        self.sweep.is_some() || self.due(time_ms, above).next().is_some()
+    }
+
+    /// Loads the first batch of archived unpaid invoices above an `add_index` that expire at or before `until_ms`.
     pub(super) fn first_resting(
         &self,
-        until_ms: LogTimeMs,
+        (until_ms, above): (LogTimeMs, u64),
         archive: &dyn ArchiveLookup,
     ) -> Result<Vec<Invoice>, ArchiveUnreadable> {
-        let due = self.places.iter().take_while(|place| place.expires_at_ms <= until_ms);
-        due.take(RESTING_AT_ONCE_MAX)
+        self.due(until_ms, above)
+            .take(RESTING_AT_ONCE_MAX)
             .map(|place| match archive.record(place.record)?.0 {
                 ArchiveRecord::Invoice(archived) => Ok(archived.invoice),
                 _ => Err(ArchiveUnreadable(format!("record {} is not an invoice record", place.record))),
@@ -228,7 +233,8 @@ impl ArchiveHandler<'_> {
         if entry.command != Command::Tick || planted(Mutant::RestsForEver) {
             return Ok(Vec::new());
         }
-        self.resting.first_resting(self.records.core.time_ms.max(entry.time_ms), archive)
+        let until_ms = self.records.core.time_ms.max(entry.time_ms);
+        self.resting.first_resting((until_ms, self.recovery.last_undecidable_invoice()), archive)
     }
 
     /// Moves the archived unpaid invoices that the entry refers to into memory, if the entry may change them or they

@@ -75,7 +75,8 @@ async fn tick(proposer: &Proposer) {
     let (mut is_behind, mut last) = (false, Instant::now());
     loop {
         proposer.local.beat.next(if is_behind { BACKLOG_STEP } else { STEP }).await;
-        let Some(term) = leads(&proposer.local) else {
+        // A suspended cluster keeps its data, so nothing may expire.
+        let Some(term) = leads(&proposer.local).filter(|_| proposer.local.suspension.lock().is_none()) else {
             is_behind = false;
             continue;
         };

@@ -35,7 +35,12 @@ impl Disaster {
         self.clients.spawn(self.shop.clone().pay_all_again());
         self.finish_payments()?;
         let books = self.read_books()?;
-        let records = FinalRecords { received: self.read_ledgers(&books), books, gaps: self.gaps.clone() };
+        // A gap that a late journal has closed excuses nothing.
+        let gaps =
+            self.leader().map(|leader| leader.read(|state| state.all_restore_gaps().cloned().collect()));
+        let records =
+            FinalRecords { received: self.read_ledgers(&books), books, gaps: gaps.unwrap_or_default() };
+        self.coverage.met_if(Condition::JournalReadLate, records.gaps.is_empty() && !self.gaps.is_empty());
         let is_missing = |hash| !records.books.contains_key(hash);
         self.coverage.met_if(Condition::PaymentLostInGap, records.received.keys().any(is_missing));
         let deadline = self.now + DELIVERY;

@@ -119,6 +119,11 @@ impl Disaster {
         Ok(())
     }
 
+    /// Returns whether every front node has a proxy that can store its fence.
+    pub(super) fn has_fences(&self) -> bool {
+        !matches!(self.faults.journal, Some(JournalFault::NoProxy | JournalFault::FailingDisk))
+    }
+
     fn crash_kind(&mut self) -> CrashKind {
         if self.rng.random_bool(0.25) { CrashKind::PowerCut } else { CrashKind::Killed }
     }
@@ -222,10 +227,18 @@ impl Disaster {
         let delay = random::time_in(&mut self.rng, &(0..=150));
         self.run_for(delay)?;
         self.read_books()?;
+        self.stop_old_majority();
+        let is_first = self.shop.history().restores == 0;
+        let is_healthy = self.now.since(self.faults.disturbed_at) > CATCH_UP && self.faults.journal.is_none();
+        let has_copies = is_first && is_healthy && self.config.keep_logs >= super::LONG_LOG;
+        self.old.copied = self.entry_due_in_copies().filter(|_| has_copies);
         let how = self.crash_kind();
         self.log(format_args!("all replicas are lost ({how:?})"));
         for host in &mut self.hosts {
             host.end(how);
+        }
+        if is_first && self.has_fences() && self.rng.random() {
+            self.keep_old_majority();
         }
         (self.members, self.faults.has_cursors, self.faults.disturbed_at) = (0, false, self.now);
         self.faults.damaged.append(&mut self.faults.crashed);

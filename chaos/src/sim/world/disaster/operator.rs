@@ -4,24 +4,25 @@ use super::{Disaster, SharedReplicaConfig};
 use crate::sim::coverage::Condition;
 use crate::sim::host::HostClock;
 use crate::sim::lnd::SimLndConnector;
+use mux_raft::archive::{Archive, MemoryArchive};
 use mux_raft::backup::{
-    BackupFrames, BackupLabel, RecoveredBooks, RestoreError, RestorePlan, inspect, restore_to_storage,
+    BackupFrames, BackupLabel, ReplayLimit, RestoreError, RestorePlan, VerifiedBackup, inspect,
+    restore_members,
 };
 use mux_raft::consensus::Consensus as _;
 use mux_raft::machine::recovery::{RecoveryCommand, RestoreGap};
 use mux_raft::machine::{Command, State};
 use mux_raft::types::ReplicaId;
-use muxd::restore::JournalSources;
-use rand::Rng as _;
+use muxd::restore::{JournalSources, Recovered, RecoveryOptions};
+use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 #[derive(Clone, Debug)]
 pub(super) struct Backup {
     path: PathBuf,
-    /// The gaps that had been reported for the cluster at that time.
-    gaps: Vec<RestoreGap>,
     is_of_restored_cluster: bool,
     was_restored: bool,
 }
@@ -41,12 +42,7 @@ impl Disaster {
         std::fs::write(&path, frames.concat()).map_err(|error| format!("cannot save a backup: {error}"))?;
         self.log(format_args!("backup {} is taken", self.backups.len()));
         let is_of_restored_cluster = running.read(State::generation) > 0;
-        self.backups.push(Backup {
-            path,
-            gaps: self.gaps.clone(),
-            is_of_restored_cluster,
-            was_restored: false,
-        });
+        self.backups.push(Backup { path, is_of_restored_cluster, was_restored: false });
         Ok(())
     }
 
@@ -74,15 +70,19 @@ impl Disaster {
         for (host, id) in self.hosts[..self.members].iter_mut().zip(first..) {
             host.move_to(&cluster, id);
         }
-        let void_open = self.rng.random_bool(0.3);
-        let mut gaps = self.restore_disk(&backup.path, void_open)?;
+        let (void_open, now_ms) = (self.rng.random_bool(0.3), HostClock::wall_at(self.now));
+        let replay = match self.rng.random_range(0..10) {
+            0..3 => ReplayLimit { index: 0, ..ReplayLimit::NONE },
+            3 => ReplayLimit { date_ms: now_ms - self.rng.random_range(0..20_000), ..ReplayLimit::NONE },
+            _ => ReplayLimit::NONE,
+        };
+        let options = RecoveryOptions { void_open, replay, is_dry_run: false, refuses_running_cluster: true };
+        let (recovered, gaps) = self.restore_disk(&backup.path, options)?;
+        self.check_replay(&recovered, replay == ReplayLimit::NONE)?;
+        self.expect_old_majority(&recovered);
         self.coverage.met_if(Condition::RestoredWithoutGap, gaps.is_empty() && !void_open);
         self.coverage.met_if(Condition::VoidedWithoutGap, gaps.is_empty() && void_open);
-        if !gaps.is_empty() && !void_open {
-            // The restore advises this when it reports a gap.
-            gaps = self.restore_disk(&backup.path, true)?;
-        }
-        self.gaps = backup.gaps;
+        self.gaps.clear();
         self.add_gaps(gaps)?;
         self.shop.note_restore();
         (0..self.members).for_each(|at| self.start_replica(at));
@@ -91,43 +91,78 @@ impl Disaster {
         Ok(())
     }
 
-    /// Does what `muxd restore` does, on the first host's disk. Returns the gaps.
-    fn restore_disk(&mut self, backup: &Path, void_open: bool) -> Result<Vec<RestoreGap>, String> {
+    /// Tries to restore the first backup while the cluster runs.
+    pub(super) fn restore_by_mistake(&mut self) -> Result<(), String> {
+        let mut state = inspect(&self.backups[0].path).map_err(|error| error.to_string())?.state;
+        let replay = ReplayLimit { index: 0, ..ReplayLimit::NONE };
+        let options =
+            RecoveryOptions { void_open: false, replay, is_dry_run: false, refuses_running_cluster: true };
+        // The only front node may have no proxy.
+        if !self.has_fences() {
+            return Ok(());
+        }
+        match self.recover_state(&mut state, Arc::new(MemoryArchive::default()), options) {
+            Err(RestoreError::Refused(why)) if why.contains("still running") => {
+                self.coverage.met(Condition::MistakenRestoreRefused);
+                Ok(())
+            }
+            other => Err(format!("fence: a restore of a running cluster was not refused: {other:?}")),
+        }
+    }
+
+    /// Does what `muxd restore` does, on the first host's disk. Also returns the gaps.
+    fn restore_disk(
+        &mut self,
+        backup: &Path,
+        options: RecoveryOptions,
+    ) -> Result<(Recovered, Vec<RestoreGap>), String> {
         let failed = |error: RestoreError| format!("the restore failed: {error}");
-        let state = inspect(backup).map_err(|error| failed(error.into()))?.state;
-        let (fronts, now_ms) = (Arc::clone(&self.fronts), HostClock::wall_at(self.now));
-        let net = Arc::new(SimLndConnector::new(self.port.clone(), Arc::clone(&fronts.macaroons)));
-        let read = async move {
-            let mut books = RecoveredBooks::new(&state, None)?;
-            let sources =
-                JournalSources { links: &fronts.config.links, net, keys: &fronts.keys, copies: &[] };
-            sources.read(&state, &mut books, now_ms).await.map(|()| books)
-        };
-        let mut books = Some(self.call("the journals", read)?.map_err(failed)?);
-        let host = &mut self.hosts[0];
-        host.wipe();
+        let host = &self.hosts[0];
         let plan = RestorePlan {
             backup: backup.to_owned(),
             data_dir: host.data_dir(),
             cluster_id: self.fronts.config.api.cluster_id,
             replica: host.id(),
             address: host.address(),
-            void_open,
+            void_open: options.void_open,
         };
-        let (engine, archive, mut gaps) = (host.disk().engine(), host.disk().archive(), Vec::new());
-        restore_to_storage(&plan, (&*engine, &*archive), &mut |state, archive, _| {
-            let books = books.take().expect("a restore converts the state once");
-            let now = (HostClock::wall_at(self.now), &mut self.rng);
-            let report = books.apply((state, archive), now, void_open, &mut |_| Ok(()))?;
-            self.log(format_args!("void_open: {void_open}, {report:?}"));
+        let (engine, archive, mut found) = (host.disk().engine(), host.disk().archive(), None);
+        let verified = VerifiedBackup::new(&plan.backup).map_err(|error| failed(error.into()))?;
+        restore_members((&plan, &[]), &verified, (&*engine, &*archive), &mut |state, archive, _| {
+            let recovered = self.recover_state(state, Arc::clone(archive), options)?;
+            let report = &recovered.payments;
+            self.log(format_args!("{options:?}, {recovered:?}"));
             self.coverage.met_times(Condition::PaymentRecovered, report.payments);
             self.coverage.met_if(Condition::AnnouncedAgain, !report.announced_again.is_empty());
-            self.shop.history().announced_again.extend(report.announced_again);
-            gaps = state.restore_gaps().to_vec();
-            Ok(report.voided)
+            self.shop.history().announced_again.extend(report.announced_again.iter().copied());
+            Ok(found.insert((recovered, state.restore_gaps().to_vec())).0.payments.voided)
         })
         .map_err(failed)?;
-        Ok(gaps)
+        Ok(found.expect("a restore that succeeds has converted the state"))
+    }
+
+    /// Runs the steps that call the proxies on the clients' host.
+    fn recover_state(
+        &mut self,
+        state: &mut State,
+        archive: Arc<dyn Archive>,
+        options: RecoveryOptions,
+    ) -> Result<Recovered, RestoreError> {
+        let (fronts, mut own, mut rng) =
+            (Arc::clone(&self.fronts), state.clone(), StdRng::from_rng(&mut self.rng));
+        let net = Arc::new(SimLndConnector::new(self.port.clone(), Arc::clone(&fronts.macaroons)));
+        let clock = self.clients.clock().expect("the clients' host never crashes").clone();
+        let recover = async move {
+            let sources =
+                JournalSources { links: &fronts.config.links, net, keys: &fronts.keys, copies: &[] };
+            let recovered = sources
+                .recover((&mut own, &*archive, None), options, (&clock, &mut rng), &mut |_, _| Ok(()))
+                .await;
+            (own, recovered)
+        };
+        let (own, recovered) = self.call("the restore", Box::pin(recover)).map_err(RestoreError::Storage)?;
+        *state = own;
+        recovered
     }
 
     /// Records the gaps that the cluster finds after its start.

@@ -73,7 +73,7 @@ async fn restore(world: &mut TestCluster, operator: &JsonClient, shop: &mut Appl
     // This waits until the journal has the last payment's final state.
     world.covering_backup().await;
     world.cluster.lose_replicas().await.unwrap();
-    let output = world.restore_and_wait(&backup, &[]).await;
+    let output = world.restore_and_wait(&backup, &["--no-replay"]).await;
     assert!(output.contains("Recovered payments: 4 ") && !output.contains("GAP"), "{output}");
     assert_eq!(invoices(shop).await, of_shop);
 

@@ -74,7 +74,8 @@ impl DocCommandRunner {
     }
 
     pub fn replica_dir(&self, id: u64) -> PathBuf {
-        self.base().join(format!("mux-cluster/replica-{id}"))
+        let cluster = if self.base().join("restored").exists() { "restored" } else { "mux-cluster" };
+        self.base().join(format!("{cluster}/replica-{id}"))
     }
 
     /// Returns the ids of the replicas that were started and not stopped since.

@@ -5,7 +5,7 @@ use crate::applications::json_client::{JsonClient, text};
 use crate::support::{ALICE, BOB, SOON, TestCluster, payments::BackgroundPayments, wait_until};
 use mux_raft::machine::command::COMMAND_FORMAT;
 use mux_raft::types::Preimage;
-use mux_testbed::cluster::{Executable, StartOptions};
+use mux_testbed::cluster::{Executable, Replica, StartOptions};
 use mux_testbed::lndsim::payee::ForeignInvoice;
 use mux_testbed::payer::PaymentPlan;
 use serde_json::{Value, json};
@@ -93,4 +93,32 @@ async fn receive_and_pay(world: &TestCluster, shop: &JsonClient, order: &Value, 
     let request = json!({ "payment_request": payout, "fee_limit_sat": 5, "no_inflight_updates": true });
     let paid = shop.call("routerrpc.Router/SendPaymentV2", request).await;
     assert_eq!(paid["status"], "SUCCEEDED", "{paid}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a directory with the muxd and demo of version 0.8.0 in MUX_TEST_PROGRAMS_0_8"]
+async fn replicas_of_the_previous_release_are_fenced() {
+    let old = PathBuf::from(std::env::var_os("MUX_TEST_PROGRAMS_0_8").expect("set MUX_TEST_PROGRAMS_0_8"));
+    let mut world = Box::pin(TestCluster::start(|options| {
+        options.start_as = StartOptions { binary: Some(old.join("muxd")), ..StartOptions::default() };
+        options.lnd_proxies = true;
+    }))
+    .await;
+    rises_to(&world, 12).await;
+    let backup = world.covering_backup().await;
+    let refused = world.cluster.restore_from_file(&backup, &[]).await.unwrap();
+    assert!(refused.code == Some(64) && refused.err.contains("still running"), "{refused:?}");
+    let (_, mut former) = world.replace_unreachable_majority(&backup).await;
+    let held = Preimage([1; 32]);
+    let holding = world.accept_hold(&held).await;
+    for replica in &mut former[1..] {
+        replica.process.resume().unwrap();
+    }
+    let is_told = |replica: &Replica| {
+        std::fs::read_to_string(replica.process.log()).unwrap().contains("this cluster is fenced")
+    };
+    let is_refused = || async { former[1..].iter().all(is_told).then_some(()) };
+    wait_until("the proxies refuse the old replicas", is_refused).await;
+    world.settle_hold(&held, holding).await;
+    world.check_ledger().await;
 }

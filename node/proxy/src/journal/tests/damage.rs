@@ -4,7 +4,7 @@ use super::*;
 use crate::journal::segment::file_name;
 
 /// Each segment gets two of the test's records.
-pub(super) const SMALL: Limits = Limits { age_ms: 16_000, bytes: 16 * 80 };
+pub(super) const SMALL: Limits = Limits { age_ms: 16_000, bytes: 16 * 80, is_log: false };
 
 /// Returns a journal with the records 10 to 14 in three segments.
 async fn filled() -> (TestJournal, MemoryJournalDisk) {
@@ -27,6 +27,30 @@ async fn a_torn_tail_is_no_damage_and_hides_no_later_record() {
     let proxy = proxy.after_power_cut(&disk).await;
     assert_eq!(proxy.read(0).await, [10, 12]);
     assert_eq!(proxy.gaps().await, [(Kind::Crashed, 0), (Kind::SlotNotHeld, 0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_journal_finds_a_changed_or_deleted_segment() {
+    for is_deleted in [false, true] {
+        let (proxy, disk) = filled().await;
+        let round = Duration::from_secs(20);
+        sleep(round).await;
+        assert_eq!(proxy.gaps().await, []);
+        let name = disk
+            .list()
+            .unwrap()
+            .into_iter()
+            .find(|(name, size)| name.ends_with("segment") && *size > 60)
+            .unwrap()
+            .0;
+        if is_deleted {
+            disk.remove(&name).unwrap();
+        } else {
+            disk.0.lock().files.get_mut(&name).unwrap().bytes[50] ^= 1;
+        }
+        sleep(round).await;
+        assert!(matches!(proxy.gaps().await[..], [(Kind::Damaged, _)]), "{:?}", proxy.gaps().await);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -32,6 +32,20 @@ async fn a_backup_is_requested_before_the_size_limit_removes_records() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_the_copy_of_the_raft_log_leaves_room_on_its_volume() {
+    for (limits, gives_way) in [(SMALL, false), (SMALL.for_log(SMALL.bytes), true)] {
+        let (proxy, disk) = TestJournal::in_use(limits).await;
+        let total = disk.list().unwrap().values().sum::<u64>() + SMALL.bytes / 2;
+        disk.0.lock().total_bytes = Some(total);
+        for time_ms in 1..=15 {
+            proxy.settle(Some(record(time_ms))).await;
+        }
+        let (status, kept) = (proxy.status().await, proxy.read(0).await);
+        assert_eq!((kept.len() < 15, status.needs_backup), (gives_way, gives_way), "{kept:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn records_expire_only_while_a_replica_is_attached() {
     let (proxy, disk) = TestJournal::in_use(SMALL).await;
     assert!(!proxy.write(10).await.needs_backup);
@@ -72,10 +86,12 @@ fn the_journal_is_on_by_default_with_a_cluster() {
     assert!(load("journal.enabled = true").unwrap_err().contains("add [cluster]"));
 
     let load = |keys: &str| load(&format!("cluster.listen = '127.0.0.1:0'\n[journal]\n{keys}"));
-    let config = |name, limits| Ok(Some(JournalConfig { dir: dir.path().join(name), limits }));
+    let config = |name, limits: Limits| {
+        Ok(Some(JournalConfig { dir: dir.path().join(name), limits, log_limits: limits.for_log(1 << 30) }))
+    };
     assert_eq!(load(""), config("state/journal", Limits::default()));
     assert_eq!(load("enabled = false"), Ok(None));
-    let limits = Limits { age_ms: 7_200_000, bytes: 5 << 20 };
+    let limits = Limits { age_ms: 7_200_000, bytes: 5 << 20, is_log: false };
     assert_eq!(load("dir = 'own'\nmax_age_secs = '2h'\nmax_size_mib = 5"), config("own", limits));
     for (key, value) in [
         ("dir", "'~/a'"),

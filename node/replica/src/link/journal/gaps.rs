@@ -13,6 +13,7 @@ pub(super) const BEFORE_FIRST_EVENT_MS: LogTimeMs = 1;
 pub fn gap_matters(gap: &JournalGap, since_ms: LogTimeMs, can_bypass: bool) -> bool {
     (gap.covered_after_ms == 0 || gap.covered_after_ms >= since_ms)
         && (can_bypass || gap.kind() != Kind::SlotNotHeld)
+        && gap.kind() != Kind::FencedSettle
 }
 
 /// Returns whether a cluster without events closed the gap after `since_ms`, by the proxy's clock. Such a cluster may
@@ -35,6 +36,8 @@ pub fn gap_cause(gap: &JournalGap) -> &'static str {
         }
         Kind::Unused => "no proxy used this journal; nothing is missing if no replica ran in this period",
         Kind::SlotNotHeld => "the proxy was not intercepting, and replicas may have used another endpoint",
+        Kind::FencedSettle => "a fenced cluster settled an HTLC",
+        Kind::Skipped => "the replicas had purged the entries",
         Kind::Unspecified => "the proxy reports a gap that this version does not know",
     }
 }

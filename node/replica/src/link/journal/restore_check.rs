@@ -1,8 +1,9 @@
 //! Checks a front node once after a restore, before it may receive a payment of an earlier invoice.
 
+use super::late_receipts::LateReader;
 use super::{JournalError, ReceiptSource};
 use mux_proto::lnrpc::Channel;
-use mux_proto::mux::proxy::v1::UpdateJournalRequest;
+use mux_proto::mux::proxy::v1::{UpdateJournalRequest, journal_gap::Kind};
 use mux_raft::machine::Command;
 use mux_raft::machine::recovery::{PENDING_PER_ENTRY_MAX, PendingHtlc, RecoveryCommand};
 use mux_raft::types::PaymentHash;
@@ -11,12 +12,29 @@ use muxd_front_node::LndClient;
 /// The proxy's limit for a cursor.
 const CURSOR_BYTES_MAX: usize = 64;
 
-/// Reports the journal's cursor, and the pending HTLCs of a node whose journal may not name them all.
+/// Reads the journal if the restore could not, or if another cluster has written to it since.
+///
+/// Then reports the journal's cursor, and the pending HTLCs of a node whose journal may not name them all.
 pub(super) async fn check(source: &ReceiptSource, client: &LndClient) -> Result<(), JournalError> {
     let (node, consensus) = (source.node, &source.consensus);
     let propose = |command| consensus.propose(Command::Recovery(command), None);
     let status = client.update_journal(UpdateJournalRequest::default()).await?;
-    let cursor = status.map(|status| status.cursor.into_iter().take(CURSOR_BYTES_MAX).collect());
+    let cursor = status.as_ref().map(|status| status.cursor.iter().copied().take(CURSOR_BYTES_MAX).collect());
+    let has_fenced_settle =
+        status.iter().flat_map(|status| &status.gaps).any(|gap| gap.kind() == Kind::FencedSettle);
+    let is_unread = has_fenced_settle
+        || consensus
+            .state()
+            .read(|state| state.awaits_journal(&node) || state.has_journal_changed(&node, cursor.as_ref()));
+    match (LateReader::new(source, client).filter(|_| is_unread), &status) {
+        (Some(reader), Some(status)) => reader.read(status).await?,
+        // Another endpoint may have the journal.
+        (Some(reader), None) if !source.can_bypass => reader.give_up().await?,
+        _ => {}
+    }
+    if !consensus.state().read(|state| state.awaits_check(&node)) {
+        return Ok(());
+    }
     if consensus
         .state()
         .read(|state| state.has_gap_at(&node) || state.has_journal_changed(&node, cursor.as_ref()))

@@ -5,9 +5,12 @@
 //! the next owner continues where this one stopped.
 
 use super::cursor::Cursor;
+use super::fence::FenceView;
 use super::gaps::BEFORE_FIRST_EVENT_MS;
+use super::late_receipts::LateReader;
 use super::{JournalError, JournalView, LOST_CLUSTER_REMEDY, ReceiptSource, restore_check, take_batch};
 use bytes::Bytes;
+use mux_proto::mux::proxy::v1::journal_gap::Kind;
 use mux_proto::mux::proxy::v1::{CloseGaps, JournalStatus, SealedRecord, UpdateJournalRequest};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::model::{Event, EventKind, Invoice, InvoiceKind, InvoiceState};
@@ -15,6 +18,7 @@ use mux_raft::machine::receipt::{ClusterRecord, JournalRecord, Receipt};
 use mux_raft::machine::{ArchiveUnreadable, State};
 use mux_raft::types::{NodePubkey, PaymentHash, SessionId};
 use muxd_front_node::{LndClient, LoggedErrors};
+use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -37,18 +41,26 @@ const BATCH: usize = 1_024;
 pub(in crate::link) async fn keep_journal(
     source: &ReceiptSource,
     client: &LndClient,
-    alias: &str,
+    (alias, fence): (&str, &RwLock<FenceView>),
     publish: &(dyn Fn(JournalView) + Sync),
 ) {
     let (mut logged_errors, mut due) = (LoggedErrors::default(), Instant::now());
     let mut tried_session = None;
     loop {
-        let (session, awaits_check) =
-            (own_session(source), source.consensus.state().read(|state| state.awaits_check(&source.node)));
-        if Instant::now() >= due || awaits_check || session != tried_session {
+        let session = own_session(source);
+        let (awaits_check, awaits_journal) = source
+            .consensus
+            .state()
+            .read(|state| (state.awaits_check(&source.node), state.awaits_journal(&source.node)));
+        // An earlier cluster can write until the fence has stopped it.
+        let is_undecided = (awaits_check || awaits_journal)
+            && source.key.is_some()
+            && matches!(*fence.read(), FenceView::Unknown);
+        let is_due = Instant::now() >= due || awaits_check || session != tried_session;
+        if is_due && !is_undecided && !fence.read().refuses() {
             tried_session = session;
             let round = async {
-                if awaits_check {
+                if awaits_check || awaits_journal {
                     restore_check::check(source, client).await?;
                 }
                 let mut writer = Writer {
@@ -117,6 +129,12 @@ impl Writer<'_> {
         let Some(first) = status.filter(|status| session.is_some() && status.write_error.is_empty()) else {
             return Ok(());
         };
+        // Closing the gap says that this has been done.
+        if first.gaps.iter().any(|gap| gap.kind() == Kind::FencedSettle)
+            && let Some(reader) = LateReader::new(self.source, self.client)
+        {
+            Box::pin(reader.read(&first)).await?;
+        }
         let Some(mut status) = self.catch_up(&first).await? else { return Ok(()) };
         let (started, mut applied) = (Instant::now(), self.source.consensus.state().watch());
         let mut due = started + STATUS_INTERVAL;

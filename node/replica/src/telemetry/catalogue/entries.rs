@@ -392,12 +392,17 @@ pub const CATALOGUE: &[Metric] = &[
         &[],
         "Gaps of a restore that the operator has not accepted with `muxcli restore accept --gaps`",
     ),
+    gauge(
+        "mux_fenced_nodes",
+        &[],
+        "Front nodes whose proxy serves another generation of the cluster instead of this one",
+    ),
     // The process.
     gauge(
         "mux_guarantee_off",
         &["cause"],
         "1 while a guarantee does not hold on this replica, by cause: `feature_level`, `permission`, `force_close_off`, \
-         `no_proxy`, `no_journal` or `node_version`. `muxcli status` gives the remedy",
+         `no_proxy`, `no_journal`, `no_fence` or `node_version`. `muxcli status` gives the remedy",
     ),
     gauge("mux_ready", &[], "1 if /readyz reports ready"),
     gauge(
@@ -574,6 +579,13 @@ pub const CATALOGUE: &[Metric] = &[
         "mux_proxy_journal_volatile",
         &[],
         "`muxd proxy`: 1 if the receipt journal is not on persistent storage",
+    ),
+    gauge("mux_proxy_log_copy_bytes", &[], "`muxd proxy`: the size of the copy of the Raft log"),
+    gauge(
+        "mux_proxy_log_copy_needs_backup",
+        &[],
+        "`muxd proxy`: 1 if the copy of the Raft log cannot be written, or since the last verified backup has a hole or has \
+         reached half of a limit",
     ),
     gauge(
         "mux_proxy_journal_needs_backup",

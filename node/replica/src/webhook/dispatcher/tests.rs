@@ -101,6 +101,7 @@ fn lead_giving_up_after(consensus: &Arc<LocalConsensus>, give_up_after: Duration
         ..DeliveryPolicy::default()
     };
     let dispatcher = Dispatcher {
+        has_fence: Box::new(|| false),
         failures: LatestFailures::default(),
         setup: WebhookConfig { sender: Arc::new(sender), rules },
         keys: keys(),

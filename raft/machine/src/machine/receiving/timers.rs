@@ -89,7 +89,10 @@ impl ReceivingHandler<'_> {
                 continue;
             }
             self.fail_set(hash, SetFailure::Details(DetailsCause::Expired));
-            self.expire(hash);
+            let undecidable = 1..=self.recovery.last_undecidable_invoice();
+            if !self.core.invoice(&hash).is_some_and(|invoice| undecidable.contains(&invoice.add_index)) {
+                self.expire(hash);
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! The rules for HTLCs that pay an invoice from before a restore.
 //!
 //! * A stateless invoice of a generation that is not an ancestor of this one is refused, because it may be paid.
-//! * After `--void-open`, every earlier invoice is refused.
+//! * After `--void-open`, and while the restore has a gap, every earlier invoice is refused.
 //! * Neither applies to a *pending* HTLC of a hold invoice: one that a journal names, or that was already on a channel
 //!   of a node with a gap. The application may have paid out, so the invoice is accepted again, even if it is unknown
 //!   or has expired since.
@@ -120,7 +120,10 @@ impl ReceivingHandler<'_> {
         match generation {
             _ if planted(Mutant::RestoreVoidsNothing) => Admission::Regular,
             None => Admission::Refused(DetailsCause::UnknownInvoice),
-            Some(base) if base >= self.recovery.voided_before || completes_earlier_set => Admission::Regular,
+            Some(_) if completes_earlier_set => Admission::Regular,
+            Some(base) if base >= self.recovery.voided_before && !self.recovery.has_doubts() => {
+                Admission::Regular
+            }
             Some(_) => Admission::Refused(DetailsCause::Canceled),
         }
     }

@@ -30,20 +30,34 @@ impl State {
     /// to append to the archive.
     #[doc(hidden)]
     pub fn install_receipt(&mut self, receipt: Receipt, former: Option<Invoice>) -> Vec<NewRecord> {
+        let is_open = |invoice: &Invoice| invoice.state == InvoiceState::Open;
+        if is_open(&receipt.invoice) && former.as_ref().is_some_and(is_open) {
+            return Vec::new();
+        }
+        let mut step = ApplyEffects::default();
+        self.replace_invoice(&mut step, receipt, former);
+        self.archiving(&mut step).archive_finished();
+        step.archived
+    }
+
+    pub(super) fn replace_invoice(
+        &mut self,
+        step: &mut ApplyEffects,
+        receipt: Receipt,
+        former: Option<Invoice>,
+    ) {
         let Receipt { mut invoice, mut htlcs, mut parts, settle_mode, .. } = receipt;
-        let (hash, mut step) = (invoice.hash, ApplyEffects::default());
+        let hash = invoice.hash;
         if invoice.state == InvoiceState::Open {
-            match &former {
-                Some(former) if former.state == InvoiceState::Open => return Vec::new(),
-                Some(_) => {}
-                None => self.recovery.note_revived(hash),
+            if former.is_none() {
+                self.recovery.note_revived(hash);
             }
             // The parts of an incomplete set join again when LND replays them.
             (invoice.set, htlcs) = (None, Vec::new());
             parts.retain(|part| part.failed_at_ms.is_some());
         }
-        former.into_iter().for_each(|former| self.archiving(&mut step).wake(former));
-        self.remove_superseded(&mut step, &invoice);
+        former.into_iter().for_each(|former| self.archiving(step).wake(former));
+        self.remove_superseded(step, &invoice);
         for htlc in htlcs {
             self.install_htlc(htlc, &invoice);
         }
@@ -55,8 +69,6 @@ impl State {
             self.offers.last_event = Some(self.core.last_event);
         }
         self.records().insert_invoice(invoice);
-        self.archiving(&mut step).archive_finished();
-        step.archived
     }
 
     /// Removes the backup's version of an invoice, and fails those of its HTLCs that are not in the later version's set.
@@ -69,6 +81,7 @@ impl State {
             set.parts.retain(|key| later.set.as_ref().is_none_or(|kept| !kept.parts.contains(key)));
             self.receiving(step).fail_parts(&set, failure);
             self.competing.sets.remove(&(later.hash, set.total_msat));
+            self.index.competing.remove(&(set.started_at_ms, (later.hash, set.total_msat)));
         }
         self.records().take_invoice(&later.hash);
         self.parts.remove(&later.hash);

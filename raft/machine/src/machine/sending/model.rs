@@ -8,6 +8,17 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AttemptTag(pub [u8; 16]);
 
+impl AttemptTag {
+    /// The last bytes of a tag whose other bytes are 8 random ones and their MAC.
+    pub const SIGNED_SUFFIX: [u8; 4] = *b"mux1";
+
+    /// Returns whether a cluster at feature level 13 or later created the tag, with any seed.
+    #[must_use]
+    pub fn is_signed(&self) -> bool {
+        self.0.ends_with(&Self::SIGNED_SUFFIX)
+    }
+}
+
 /// What the application asked for. `Debug` omits it, because a payment request contains a payment secret.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PaymentOrder {

@@ -16,6 +16,15 @@ impl Sending {
     pub(super) fn needs_payment_reconciliation(&self, restored: Option<&RestoreStatus>) -> bool {
         restored.is_some_and(|restored| self.reconciled != Some(restored.at))
     }
+
+    /// Keeps a missing record from failing an open attempt. It may have succeeded, and been deleted since.
+    pub(in crate::machine) fn distrust_missing_records(&mut self) {
+        for payment in self.in_flight.values_mut() {
+            if let Some(attempt) = payment.make_mut().attempts.last_mut() {
+                attempt.is_seen = true;
+            }
+        }
+    }
 }
 
 impl SendingHandler<'_> {

@@ -14,7 +14,7 @@ use mux_raft::machine::State;
 use mux_raft::machine::sending::OutgoingPayment;
 use mux_raft::mutant::{Mutant, planted};
 use mux_raft::types::{NodePubkey, PaymentHash};
-use muxd_replica::sending::records::{lnd_payment, tag_of};
+use muxd_replica::sending::records::lnd_payment;
 use muxd_replica::sending::{HashView, NodeRecord, START_WITHIN, not_reconciled};
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,7 +113,7 @@ async fn confirm_unpaid(
         matches!(record, Ok(Some((record, _))) if payment.has_failed() && match record.status() {
             PaymentStatus::Succeeded => true,
             PaymentStatus::Failed => false,
-            _ => tag_of(record).is_none(),
+            _ => context.sender.own_tag(record).is_none(),
         })
     });
     let elsewhere = at_front_nodes(context, records, only_final)?;

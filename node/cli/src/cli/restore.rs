@@ -1,0 +1,254 @@
+//! The subcommands `muxd restore` and `muxd recovery-file`.
+
+use super::journal_copy::JournalDirectory;
+use super::{TestOverrides, print, raft_address, usage_error, warn};
+use crate::backup_encryption::BackupFile;
+use crate::formats::Formats;
+use clap::Args;
+use mux_raft::backup::ReplayLimit;
+use muxd_common::config::{TILDE_REMEDY, is_in_tilde};
+use muxd_common::input::address::Address;
+use muxd_front_node::join::JoinFile;
+use muxd_lightning::keys::ClusterKeys;
+use muxd_replica::config::{CheckedConfig, Config, Security};
+use muxd_replica::init::{InitError, RecoveryFile, RestoredChanges};
+use muxd_server::restore::{JournalCopy, RecoveryOptions, RestoreReport, RestoreRequest};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+/// Exit code of a restore from a recovery file, or of a dry run, that has gaps.
+const EXIT_GAPS: u8 = 3;
+
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub(super) struct RestoreArgs {
+    /// The recovery file from `muxd init` or `muxd recovery-file`. The restore then creates the files of all replicas.
+    #[arg(long, value_name = "FILE", conflicts_with = "overrides")]
+    recovery_file: Option<PathBuf>,
+    /// Directory for the new cluster's files. It must be empty or not exist yet.
+    #[arg(long, value_name = "DIR", requires = "recovery_file")]
+    dir: Option<PathBuf>,
+    /// A newer join file than the one in the recovery file, or that of a node that was added since. Can be repeated.
+    #[arg(long, value_name = "FILE", requires = "recovery_file")]
+    join: Vec<PathBuf>,
+    /// A replica's new Raft address, once per replica. Default: the addresses in the recovery file.
+    #[arg(long, value_name = "HOST:PORT", requires = "recovery_file", value_parser = raft_address)]
+    raft_address: Vec<Address>,
+    /// Report what a restore would recover, and change nothing. It is safe while the cluster runs, and needs the space of
+    /// one replica in TMPDIR.
+    #[arg(long)]
+    dry_run: bool,
+    /// Replay the Raft log only until this time, such as 2026-03-31T12:00:00Z. Later received payments are still recovered.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    replay_until: Option<u64>,
+    /// Do not replay the Raft log. Received payments are still recovered.
+    #[arg(long, conflicts_with = "replay_until")]
+    no_replay: bool,
+    /// Refuse new payments of all earlier invoices even if there is no gap, and cancel the open ones.
+    #[arg(long)]
+    void_open: bool,
+    /// Read a front node's journal from a directory, because the node or its proxy is down. Repeat the flag for more
+    /// nodes.
+    #[arg(long, value_name = "ALIAS=DIR")]
+    journal: Vec<JournalDirectory>,
+    /// The age identity file that decrypts an encrypted backup.
+    #[arg(long, env = "MUXD_BACKUP_IDENTITY", value_name = "FILE", hide_env_values = true)]
+    identity: Option<PathBuf>,
+    /// Instead of --recovery-file: the configuration of the new cluster's only replica, or of any replica for --dry-run.
+    #[arg(long, env = "MUXD_CONFIG", value_name = "FILE", required_unless_present = "recovery_file")]
+    config: Option<PathBuf>,
+    /// Override a key of --config. Can be repeated.
+    #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
+    overrides: Vec<String>,
+    /// With --config: confirm that the restore creates a new cluster with a new name.
+    #[arg(long, required_unless_present_any = ["recovery_file", "dry_run"])]
+    new_cluster: bool,
+    /// With --config: fail if the old cluster is still running, as a restore from a recovery file does.
+    #[arg(long)]
+    unless_running: bool,
+    #[arg(long, hide = true)]
+    print_config: bool,
+    /// Backup file created by `muxcli backup save`.
+    #[arg(value_name = "BACKUP")]
+    backup: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RecoveryFileArgs {
+    /// Cluster directory created by `muxd init` or `muxd restore`.
+    #[arg(long, value_name = "DIR", required_unless_present = "config")]
+    dir: Option<PathBuf>,
+    /// A replica's current configuration, to use instead of those in DIR. Can be repeated. An initial member that is not
+    /// named is restored with a copy of the first.
+    #[arg(long, value_name = "FILE")]
+    config: Vec<PathBuf>,
+    /// The file to create.
+    #[arg(long, value_name = "FILE")]
+    save_to: PathBuf,
+}
+
+fn parse_time(text: &str) -> Result<u64, String> {
+    let time = OffsetDateTime::parse(text.trim(), &Rfc3339).ok();
+    time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok())
+        .ok_or_else(|| "expected a time with its offset from UTC, such as 2026-03-31T12:00:00Z".into())
+}
+
+pub(super) fn save_recovery_file(args: &RecoveryFileArgs) -> Result<(), String> {
+    let (file, warnings) =
+        RecoveryFile::collect(args.dir.as_deref(), &args.config).map_err(|error| error.to_string())?;
+    warnings.iter().for_each(warn);
+    // A configuration may depend on files and variables that the recovery file lacks.
+    let trial = WorkDirectory::temporary()?;
+    let unpacked =
+        file.unpack(&trial.path, &RestoredChanges::default()).map_err(|error| error.to_string())?;
+    load_all(&unpacked.configs, &[])
+        .map_err(|why| format!("a restore could not use this recovery file: {why}"))?;
+    file.write_new(&args.save_to).map_err(|error| error.to_string())?;
+    print(&format!(
+        "The recovery file of {} replicas is in {}. Store it offline: it has the seed, the TLS keys and the macaroons.\n",
+        unpacked.configs.len(),
+        args.save_to.display()
+    ))
+}
+
+pub(super) fn run(args: &RestoreArgs, overrides: TestOverrides, formats: &dyn Formats) -> ExitCode {
+    let printed =
+        restore(args, overrides, formats).and_then(|report| print(&report.text).map(|()| report.has_gaps));
+    match printed {
+        Ok(true) if args.dry_run || args.recovery_file.is_some() => ExitCode::from(EXIT_GAPS),
+        Ok(_) => ExitCode::SUCCESS,
+        Err(why) => usage_error(&why),
+    }
+}
+
+fn restore(
+    args: &RestoreArgs,
+    overrides: TestOverrides,
+    formats: &dyn Formats,
+) -> Result<RestoreReport, String> {
+    let mut work = match (&args.dir, &args.recovery_file) {
+        _ if args.dry_run => Some(WorkDirectory::temporary()?),
+        (Some(dir), _) => Some(WorkDirectory::at(dir)?),
+        (None, Some(_)) => {
+            return Err("pass --dir with an empty directory for the new cluster's files, or --dry-run".into());
+        }
+        (None, None) => None,
+    };
+    let (configs, seed) = match args.recovery_file.as_ref().zip(work.as_ref()) {
+        Some((path, work)) => {
+            let joins = args.join.iter().map(|path| JoinFile::read(path)).collect::<Result<_, _>>()?;
+            let changes = RestoredChanges { joins, raft_addresses: args.raft_address.clone() };
+            let unpack = || {
+                let file = RecoveryFile::read(path)?;
+                Ok::<_, InitError>((file.unpack(&work.path, &changes)?, file.seed()?))
+            };
+            let (unpacked, seed) = unpack().map_err(|error| error.to_string())?;
+            unpacked.warnings.iter().for_each(warn);
+            (unpacked.configs, Some((seed, format!("in {}", path.display()))))
+        }
+        None => (args.config.iter().cloned().collect(), None),
+    };
+    let (mut replicas, security) = load_all(&configs, &args.overrides)?;
+    if let Some(work) = work.as_ref().filter(|_| args.dry_run) {
+        replicas.truncate(1);
+        replicas[0].1.raft.data_dir = work.path.join("dry-run");
+    }
+    let (seed, seed_source) = match seed {
+        Some(seed) => seed,
+        None => (security.seed(&replicas[0].1)?, security.seed_source(&replicas[0].1)),
+    };
+    let copies: Vec<Box<dyn JournalCopy>> =
+        args.journal.iter().map(|copy| Box::new(copy.clone()) as _).collect();
+    let replay = ReplayLimit {
+        index: if args.no_replay { 0 } else { u64::MAX },
+        date_ms: args.replay_until.unwrap_or(u64::MAX),
+    };
+    let request = RestoreRequest {
+        replicas: &replicas,
+        security: &security,
+        keys: &ClusterKeys::derive(&seed),
+        seed_source: &seed_source,
+        backup: &BackupFile { path: &args.backup, identity: args.identity.as_deref(), formats },
+        copies: &copies,
+        options: RecoveryOptions {
+            void_open: args.void_open,
+            replay,
+            is_dry_run: args.dry_run,
+            refuses_running_cluster: (args.unless_running || args.recovery_file.is_some()) && !args.dry_run,
+        },
+        overrides,
+    };
+    let report = request.run()?;
+    work.iter_mut().for_each(|work| work.is_kept = !args.dry_run);
+    Ok(report)
+}
+
+/// Returns each configuration with its path, and the first one's `[security]`.
+fn load_all(paths: &[PathBuf], overrides: &[String]) -> Result<(Vec<(PathBuf, Config)>, Security), String> {
+    let (mut replicas, mut first) = (Vec::new(), None);
+    for path in paths {
+        let loaded = Config::examine(path, overrides).and_then(CheckedConfig::into_parts);
+        let (config, security) = loaded.map_err(|error| error.to_string())?;
+        replicas.push((path.clone(), config));
+        first.get_or_insert(security);
+    }
+    Ok((replicas, first.ok_or("pass --config or --recovery-file")?))
+}
+
+/// A directory that was empty, and is emptied again unless the command succeeds. It gets secrets.
+struct WorkDirectory {
+    path: PathBuf,
+    existed: bool,
+    is_kept: bool,
+}
+
+impl WorkDirectory {
+    fn temporary() -> Result<Self, String> {
+        let path = std::env::temp_dir().join(format!("muxd-{:016x}", rand::random::<u64>()));
+        let created = std::fs::DirBuilder::new().mode(0o700).create(&path);
+        created.map_err(|error| {
+            format!("cannot create {}: {error}; set TMPDIR to a writable directory", path.display())
+        })?;
+        Ok(Self { path, existed: false, is_kept: false })
+    }
+
+    fn at(path: &Path) -> Result<Self, String> {
+        if is_in_tilde(path) {
+            return Err(format!("--dir {}: {TILDE_REMEDY}", path.display()));
+        }
+        if path.exists() && !contents(path).is_ok_and(|contents| contents.is_empty()) {
+            return Err(format!(
+                "--dir {} is not an empty directory: a restore never overwrites files",
+                path.display()
+            ));
+        }
+        Ok(Self { path: path.to_owned(), existed: path.exists(), is_kept: false })
+    }
+}
+
+/// Lists a directory, except for what `mkfs` creates.
+fn contents(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let paths = std::fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path()));
+    paths.filter(|path| !path.as_ref().is_ok_and(|path| path.ends_with("lost+found"))).collect()
+}
+
+impl Drop for WorkDirectory {
+    fn drop(&mut self) {
+        if self.is_kept || !self.path.exists() {
+            return;
+        }
+        let remove = |path: &PathBuf| {
+            if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }
+        };
+        let created = if self.existed { contents(&self.path) } else { Ok(vec![self.path.clone()]) };
+        if let Err(error) = created.and_then(|created| created.iter().try_for_each(remove)) {
+            warn(format_args!(
+                "cannot remove the files in {}, which include the seed: {error}",
+                self.path.display()
+            ));
+        }
+    }
+}

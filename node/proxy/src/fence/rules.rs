@@ -1,0 +1,207 @@
+//! The fence's decisions, without I/O. All times are durations since the proxy's start.
+
+use mux_machine::machine::recovery::FenceToken;
+use mux_machine::mutant::{Mutant, planted};
+use mux_proto::mux::proxy::v1::fence_status::Verdict;
+use muxd_front_node::Generation;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long a newer generation must ask while the current cluster shows no quorum. The time counts only while the newer
+/// one asks, so a restart of the proxy or the node gives it no head start.
+const WAIT: Duration = Duration::from_secs(5);
+
+/// The same while replicas before 0.9.0 are connected, which show their log time only every 10 seconds.
+const WAIT_FOR_OLD_REPLICAS: Duration = Duration::from_secs(25);
+const OLD_REPLICAS_REMEMBERED: Duration = Duration::from_secs(15);
+
+/// The same after both clusters were seen running, so that a restore by mistake cannot use a short outage.
+const WAIT_WHEN_CONTESTED: Duration = Duration::from_secs(60);
+
+/// How long the current cluster must keep showing a quorum to count as running. A survivor may report its last entries late.
+const CONTEST_MIN: Duration = Duration::from_secs(2);
+
+/// The least advance of log time that shows a quorum.
+const PROGRESS_MIN_MS: u64 = 500;
+
+/// The longest pause between two questions of a newer generation.
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+
+/// The number of callers that are remembered.
+const CALLERS_MAX: usize = 16;
+
+/// A caller's generation, if it named one.
+pub(crate) type Caller = Option<Generation>;
+
+#[derive(Debug, Default)]
+pub(super) struct FenceRules {
+    /// The newest generation of each seed that was restored.
+    pub(super) newest: BTreeMap<[u8; 8], FenceToken>,
+    log_times_ms: BTreeMap<Caller, u64>,
+    old_replica_at: Option<Duration>,
+    challenges: BTreeMap<Generation, Challenge>,
+}
+
+/// A newer generation's wait for the takeover.
+#[derive(Clone, Copy, Debug)]
+struct Challenge {
+    since: Duration,
+    asked_at: Duration,
+    /// The first and the last time since then at which the current cluster showed a quorum.
+    quorum: Option<(Duration, Duration)>,
+}
+
+impl FenceRules {
+    pub(super) fn newest_of(&self, generation: &Generation) -> FenceToken {
+        self.newest.get(&generation.seed).copied().unwrap_or_default()
+    }
+
+    /// Adds the generations in the fence's file that are newer than the known ones. Returns whether the file is intact.
+    pub(super) fn merge(&mut self, file: &[u8]) -> bool {
+        let stored: Vec<_> = String::from_utf8_lossy(file).lines().map(Generation::parse).collect();
+        for one in stored.iter().flatten() {
+            if one.token.counter > self.newest_of(one).counter {
+                self.newest.insert(one.seed, one.token);
+            }
+        }
+        stored.iter().all(Option::is_some)
+    }
+
+    /// Returns `Current`, `Superseded`, `Conflicting`, or `Waiting` for a newer generation.
+    pub(super) fn standing(&self, caller: Caller) -> Verdict {
+        let Some(generation) = caller else {
+            return if self.newest.is_empty() { Verdict::Current } else { Verdict::Superseded };
+        };
+        let (own, newest) = (generation.token, self.newest_of(&generation));
+        match own.counter.cmp(&newest.counter) {
+            _ if own == newest => Verdict::Current,
+            std::cmp::Ordering::Less if planted(Mutant::FenceAdmitsOlder) => Verdict::Current,
+            std::cmp::Ordering::Less => Verdict::Superseded,
+            std::cmp::Ordering::Equal => Verdict::Conflicting,
+            std::cmp::Ordering::Greater => Verdict::Waiting,
+        }
+    }
+
+    /// Notes that a replica is connected, with its log time if it gave one.
+    pub(super) fn note_replica(&mut self, now: Duration, caller: Caller, log_time_ms: u64) {
+        if self.standing(caller) != Verdict::Current {
+            return;
+        }
+        self.old_replica_at = caller.map_or(Some(now), |_| self.old_replica_at);
+        if log_time_ms == 0 || planted(Mutant::FenceIgnoresQuorum) {
+            return;
+        }
+        if self.log_times_ms.len() > CALLERS_MAX {
+            self.log_times_ms.clear();
+        }
+        let known_ms = self.log_times_ms.entry(caller).or_insert(log_time_ms);
+        if log_time_ms >= known_ms.saturating_add(PROGRESS_MIN_MS) {
+            *known_ms = log_time_ms;
+            for challenge in self.challenges.values_mut() {
+                challenge.quorum = Some((challenge.quorum.map_or(now, |(first, _)| first), now));
+            }
+        }
+    }
+
+    /// Returns the verdict on a generation, and starts or continues its wait if it is newer.
+    pub(super) fn ask(&mut self, now: Duration, generation: Generation) -> Verdict {
+        let standing = self.standing(Some(generation));
+        self.challenges.retain(|_, challenge| now.saturating_sub(challenge.asked_at) <= WAIT_WHEN_CONTESTED);
+        if standing != Verdict::Waiting
+            || (self.challenges.len() >= CALLERS_MAX && !self.challenges.contains_key(&generation))
+        {
+            return standing;
+        }
+        let challenge = self.challenges.entry(generation).or_insert(Challenge {
+            since: now,
+            asked_at: now,
+            quorum: None,
+        });
+        if now.saturating_sub(std::mem::replace(&mut challenge.asked_at, now)) > PAUSE_MAX {
+            challenge.since = now;
+        }
+        let is_contested =
+            challenge.quorum.is_some_and(|(first, last)| last.saturating_sub(first) >= CONTEST_MIN);
+        let has_old_replica =
+            self.old_replica_at.is_some_and(|at| now.saturating_sub(at) <= OLD_REPLICAS_REMEMBERED);
+        let (wait, verdict) = match (is_contested, has_old_replica) {
+            (true, _) => (WAIT_WHEN_CONTESTED, Verdict::Contested),
+            (false, true) => (WAIT_FOR_OLD_REPLICAS, Verdict::Waiting),
+            (false, false) => (WAIT, Verdict::Waiting),
+        };
+        let quiet_since = challenge.quorum.map_or(challenge.since, |(_, last)| last.max(challenge.since));
+        if now.saturating_sub(quiet_since) >= wait { Verdict::Ready } else { verdict }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Verdict::{Conflicting, Contested, Current, Ready, Superseded, Waiting};
+
+    const fn generation(seed: u8, counter: u64, id: u64) -> Generation {
+        Generation { seed: [seed; 8], token: FenceToken { counter, id } }
+    }
+
+    const FIRST: Generation = generation(1, 0, 0);
+    const RESTORED: Generation = generation(1, 1, 7);
+
+    /// Asks once per second, and returns the first second of each verdict. `log_time_s` is what the other cluster shows.
+    fn verdicts(current: Caller, log_time_s: impl Fn(u64) -> Option<u64>) -> Vec<(u64, Verdict)> {
+        let (mut rules, mut seen) = (FenceRules::default(), Vec::new());
+        for second in 0..200 {
+            let now = Duration::from_secs(second);
+            log_time_s(second)
+                .into_iter()
+                .for_each(|time_s| rules.note_replica(now, current, 1_000 * time_s + 1));
+            seen.push((second, rules.ask(now, RESTORED)));
+        }
+        seen.dedup_by_key(|(_, verdict)| *verdict);
+        seen
+    }
+
+    #[test]
+    fn only_the_newest_generation_of_each_seed_is_served() {
+        let mut rules = FenceRules::default();
+        assert_eq!(
+            [None, Some(FIRST), Some(RESTORED)].map(|caller| rules.standing(caller)),
+            [Current, Current, Waiting]
+        );
+        rules.newest.insert(RESTORED.seed, RESTORED.token);
+        let callers = [RESTORED, FIRST, generation(1, 1, 8), generation(1, 2, 1), generation(2, 0, 0)];
+        assert_eq!(
+            callers.map(|caller| rules.standing(Some(caller))),
+            [Current, Superseded, Conflicting, Waiting, Current]
+        );
+        assert_eq!(rules.standing(None), Superseded);
+    }
+
+    #[test]
+    fn a_quorum_blocks_the_takeover_and_a_minority_does_not() {
+        assert_eq!(verdicts(Some(FIRST), |_| None), [(0, Waiting), (5, Ready)]);
+        assert_eq!(verdicts(Some(FIRST), |second| Some(second.min(1))), [(0, Waiting), (6, Ready)]);
+        assert_eq!(verdicts(Some(FIRST), Some), [(0, Waiting), (3, Contested)]);
+        assert_eq!(verdicts(Some(generation(2, 0, 0)), Some), [(0, Waiting), (3, Contested)]);
+        assert_eq!(
+            verdicts(Some(FIRST), |second| Some(second.min(30))),
+            [(0, Waiting), (3, Contested), (90, Ready)]
+        );
+    }
+
+    #[test]
+    fn replicas_of_0_8_show_their_quorum_every_ten_seconds() {
+        let every_ten = |last: u64| move |second: u64| second.is_multiple_of(10).then_some(second.min(last));
+        assert_eq!(verdicts(None, every_ten(u64::MAX)), [(0, Waiting), (20, Contested)]);
+        assert_eq!(verdicts(None, every_ten(3)), [(0, Waiting), (35, Ready)]);
+    }
+
+    #[test]
+    fn the_wait_starts_again_after_a_pause() {
+        let mut rules = FenceRules::default();
+        assert_eq!(
+            [0, 2, 4, 30, 32, 34, 35].map(|at| rules.ask(Duration::from_secs(at), RESTORED)).last(),
+            Some(&Ready)
+        );
+        assert_eq!(rules.ask(Duration::from_secs(40), RESTORED), Waiting);
+    }
+}

@@ -1,0 +1,282 @@
+//! The recovery file: everything but the data that a restore needs to create a cluster's files again.
+//!
+//! It is a TOML document with the seed, the CA's key, and each replica's configuration with the files that it names.
+
+use super::files::{FileVisibility, write_new};
+use super::{InitError, file_error, pki};
+use crate::config::{Config, first_id};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use mux_raft::text_file;
+use mux_raft::types::ReplicaId;
+use muxd_common::input::address::listener;
+use muxd_lightning::keys::ClusterSeed;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use toml::{Table, Value};
+use zeroize::Zeroizing;
+
+/// The file's name in a cluster directory.
+pub const RECOVERY_FILE: &str = "recovery.toml";
+
+const VERSION: u32 = 1;
+
+const HEADING: &str = "# The recovery file of a cluster, for `muxd restore --recovery-file`. Keep it offline: it has the seed, the TLS keys and\n\
+                       # the front nodes' macaroons. Write it again with `muxd recovery-file` after you change a configuration or a certificate.\n";
+
+const BYTES_MAX: u64 = 16 << 20;
+
+/// The configuration keys that name a file. In `[[join_files]]`, `path` does too.
+const FILE_KEYS: [&str; 5] = ["tls_ca", "tls_cert", "tls_key", "macaroon", "client_ca"];
+
+/// The names in a replica's directory that a restore writes by itself.
+const RESERVED_NAMES: [&str; 5] =
+    ["muxd.toml", "seed", "data", "admin.macaroon", crate::founding_order::FILE];
+
+/// The contents of a recovery file. It has no `Debug`, because everything in it is secret.
+#[derive(Serialize, Deserialize)]
+pub struct RecoveryFile {
+    version: u32,
+    pub(super) seed: String,
+    pub(super) ca_key: Option<String>,
+    /// The Raft address of each member. One without a configuration of its own gets a copy of the first.
+    pub(super) members: BTreeMap<String, String>,
+    pub(super) replicas: Vec<StoredReplica>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct StoredReplica {
+    pub(super) id: ReplicaId,
+    /// Its paths are the names in `files`, except those that could not be read.
+    pub(super) config: Table,
+    /// The contents of the files in Base64, by name.
+    pub(super) files: BTreeMap<String, String>,
+}
+
+impl RecoveryFile {
+    /// Collects the files of a cluster, and returns a warning for each thing that a restore would lack. `dir` is a
+    /// directory from `muxd init`. Its replicas are used unless `configs` names any.
+    ///
+    /// # Errors
+    /// A configuration is invalid, or the seed cannot be read.
+    pub fn collect(dir: Option<&Path>, configs: &[PathBuf]) -> Result<(Self, Vec<String>), InitError> {
+        let configs = match dir {
+            Some(dir) if configs.is_empty() => configs_in(dir)?,
+            _ => configs.to_vec(),
+        };
+        let mut warnings = Vec::new();
+        let mut replicas = Vec::new();
+        for path in &configs {
+            replicas.push(StoredReplica::collect(path, &mut warnings)?);
+        }
+        let Some((first, first_path)) = replicas.first().zip(configs.first()) else {
+            return Err(InitError::Plan(
+                "no replica-<number>/muxd.toml was found: name each configuration with --config".into(),
+            ));
+        };
+        let named = first.text("cluster", "seed_file").map(|name| first_path.with_file_name(name));
+        let seed = match named.into_iter().chain(dir.map(|dir| dir.join("seed"))).find(|path| path.exists()) {
+            Some(path) => ClusterSeed::load(&path)?,
+            None => {
+                let (config, security) = Config::parse_parts(first_path, &[])
+                    .map_err(|error| InitError::Plan(error.to_string()))?;
+                security.seed(&config).map_err(InitError::Plan)?
+            }
+        };
+        let mut file = Self {
+            version: VERSION,
+            seed: seed.to_file_text().trim().to_owned(),
+            ca_key: dir.and_then(|dir| std::fs::read_to_string(dir.join("ca.key")).ok()),
+            members: first.initial_members().map(|(id, address)| (id.to_string(), address)).collect(),
+            replicas: Vec::new(),
+        };
+        for (path, replica) in configs.iter().map(|path| path.display()).zip(&replicas) {
+            let id = replica.id;
+            if replica.text("cluster", "name") != first.text("cluster", "name")
+                || file.replicas.iter().any(|other| other.id == id)
+            {
+                return Err(InitError::Plan(format!(
+                    "{path} is of another cluster, or repeats replica {id}: name each configuration with --config"
+                )));
+            }
+            let Some(address) = replica.address() else {
+                warnings.push(format!(
+                    "{path}: the Raft address of replica {id} is unknown, so a restore leaves it out"
+                ));
+                continue;
+            };
+            file.members.insert(id.to_string(), address);
+            file.replicas.push(replica.clone());
+        }
+        if file.replicas.is_empty() {
+            return Err(InitError::Plan(
+                "no replica's Raft address is known: add the configuration of an initial member".into(),
+            ));
+        }
+        if file.ca_key.is_none() {
+            warnings.push(
+                "ca.key is not included: pass the cluster's directory with --dir if you still have it".into(),
+            );
+        }
+        Ok((file, warnings))
+    }
+
+    /// Reads a recovery file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is not a recovery file. The message never quotes it.
+    pub fn read(path: &Path) -> Result<Self, InitError> {
+        let mut bytes = Zeroizing::new(Vec::new());
+        std::fs::File::open(path)
+            .and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes))
+            .map_err(file_error(path))?;
+        let table = text_file::text(&bytes).ok().and_then(|text| text.parse::<Table>().ok());
+        let is_newer = |table: &Table| {
+            table.get("version").and_then(Value::as_integer).is_some_and(|found| found > VERSION.into())
+        };
+        let why = match table {
+            Some(table) if is_newer(&table) => "a newer version of muxd wrote it: upgrade muxd",
+            table => match table.and_then(|table| table.try_into::<Self>().ok()) {
+                Some(file) if !file.replicas.is_empty() && file.seed.parse::<ClusterSeed>().is_ok() => {
+                    return Ok(file);
+                }
+                _ => "it is damaged, or is not the recovery.toml from `muxd init` or `muxd recovery-file`",
+            },
+        };
+        Err(InitError::Plan(format!("cannot use the recovery file {}: {why}", path.display())))
+    }
+
+    /// Writes the file with mode 0600.
+    ///
+    /// # Errors
+    /// The file exists, or cannot be written.
+    pub fn write_new(&self, path: &Path) -> Result<(), InitError> {
+        let text = toml::to_string(self).map_err(|error| InitError::Plan(error.to_string()))?;
+        let text = Zeroizing::new([HEADING, &Zeroizing::new(text)].concat());
+        write_new(Path::new(""), &path.to_string_lossy(), text.as_bytes(), FileVisibility::Secret).map(drop)
+    }
+
+    /// Returns the cluster's seed.
+    ///
+    /// # Errors
+    /// The seed is invalid.
+    pub fn seed(&self) -> Result<ClusterSeed, InitError> {
+        Ok(self.seed.parse()?)
+    }
+}
+
+impl StoredReplica {
+    fn collect(path: &Path, warnings: &mut Vec<String>) -> Result<Self, InitError> {
+        let bytes = std::fs::read(path).map_err(file_error(path))?;
+        let config = text_file::text(&bytes).ok().and_then(|text| text.parse::<Table>().ok());
+        let mut config =
+            config.ok_or_else(|| InitError::Plan(format!("{} is not valid TOML", path.display())))?;
+        let mut files = BTreeMap::new();
+        visit_paths(&mut config, "", &mut |named| {
+            let source = path.with_file_name(&*named);
+            match std::fs::read(&source) {
+                Ok(content) => *named = add_file(&mut files, &source, &content),
+                Err(error) => warnings.push(format!(
+                    "{}: {error}; a restore needs this file at the same path",
+                    source.display()
+                )),
+            }
+        });
+        let cluster = |key: &str| config.get("cluster")?.get(key);
+        let id = cluster("replica_name").and_then(|name| first_id(name.as_str()?).ok());
+        let id =
+            id.or_else(|| cluster("replica_id").and_then(|id| id.to_string().trim_matches('"').parse().ok()));
+        let unnamed = || {
+            InitError::Plan(format!(
+                "{}: set cluster.replica_id or cluster.replica_name in the file",
+                path.display()
+            ))
+        };
+        Ok(Self { id: id.ok_or_else(unnamed)?, config, files })
+    }
+
+    pub(super) fn text(&self, section: &str, key: &str) -> Option<&str> {
+        self.config.get(section)?.get(key)?.as_str()
+    }
+
+    pub(super) fn listener(&self, section: &str) -> Option<SocketAddr> {
+        listener(self.text(section, "listen")?).ok()
+    }
+
+    fn initial_members(&self) -> impl Iterator<Item = (ReplicaId, String)> {
+        let members =
+            self.config.get("cluster").and_then(|cluster| cluster.get("initial_members")?.as_table());
+        let id = |key: &str| key.parse().ok().or_else(|| first_id(key).ok());
+        members
+            .into_iter()
+            .flatten()
+            .filter_map(move |(key, address)| Some((id(key)?, address.as_str()?.to_owned())))
+    }
+
+    /// The configuration of a replica that was added later lacks its address, but `muxd add-replica` put its host into its
+    /// certificate.
+    fn address(&self) -> Option<String> {
+        self.initial_members().find(|(id, _)| *id == self.id).map(|(_, address)| address).or_else(|| {
+            let mut hosts = pki::hosts_of(&String::from_utf8_lossy(&self.file_at("raft", "tls_cert")?));
+            hosts.retain(|host| !host.starts_with(&format!("replica-{}", self.id)));
+            let [host] = &hosts[..] else { return None };
+            let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+            Some(format!("{host}:{}", self.listener("raft")?.port()))
+        })
+    }
+
+    pub(super) fn file(&self, name: &str) -> Option<Zeroizing<Vec<u8>>> {
+        BASE64_STANDARD.decode(self.files.get(name)?).ok().map(Zeroizing::new)
+    }
+
+    /// Returns the file that a configuration key names.
+    pub(super) fn file_at(&self, section: &str, key: &str) -> Option<Zeroizing<Vec<u8>>> {
+        self.file(self.text(section, key)?)
+    }
+}
+
+/// Stores a file under its own name, or a similar one if that is taken, and returns the name.
+pub(super) fn add_file(files: &mut BTreeMap<String, String>, source: &Path, content: &[u8]) -> String {
+    let (own, content) =
+        (source.file_name().unwrap_or_default().to_string_lossy(), BASE64_STANDARD.encode(content));
+    let is_usable = |name: &String| {
+        !RESERVED_NAMES.contains(&name.as_str()) && files.get(name).is_none_or(|other| *other == content)
+    };
+    let name = std::iter::once(own.to_string())
+        .chain((2..u32::MAX).map(|number| format!("{number}-{own}")))
+        .find(is_usable);
+    let name = name.unwrap_or_default();
+    files.insert(name.clone(), content);
+    name
+}
+
+pub(super) fn visit_paths(table: &mut Table, parent: &str, visit: &mut dyn FnMut(&mut String)) {
+    for (key, value) in table {
+        match value {
+            Value::String(path)
+                if FILE_KEYS.contains(&key.as_str()) || (parent, key.as_str()) == ("join_files", "path") =>
+            {
+                visit(path)
+            }
+            Value::Table(inner) => visit_paths(inner, key, visit),
+            Value::Array(blocks) => blocks
+                .iter_mut()
+                .filter_map(Value::as_table_mut)
+                .for_each(|inner| visit_paths(inner, key, visit)),
+            _ => {}
+        }
+    }
+}
+
+fn configs_in(dir: &Path) -> Result<Vec<PathBuf>, InitError> {
+    let numbered = |entry: std::fs::DirEntry| {
+        let number: u64 = entry.file_name().to_str()?.strip_prefix("replica-")?.parse().ok()?;
+        Some((number, entry.path().join("muxd.toml"))).filter(|(_, path)| path.exists())
+    };
+    let found: BTreeMap<_, _> =
+        std::fs::read_dir(dir).map_err(file_error(dir))?.flatten().filter_map(numbered).collect();
+    Ok(found.into_values().collect())
+}

@@ -1,0 +1,170 @@
+//! Shows the cluster's generation to a proxy's fence, and suspends a replica whose cluster must not act.
+
+use super::ReceiptSource;
+use mux_proto::mux::proxy::v1::fence_status::Verdict;
+use mux_proto::mux::proxy::v1::{CheckFenceRequest, FenceStatus};
+use mux_raft::consensus::Consensus;
+use mux_raft::machine::State;
+use mux_raft::types::NodePubkey;
+use muxd_front_node::{Generation, GenerationSource, LndClient};
+use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval for an endpoint without a fence, whose proxy may be upgraded without closing the connection.
+const ABSENT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long a verdict that the proxy has not repeated keeps a restored cluster waiting.
+const WAITING_REMEMBERED: Duration = Duration::from_secs(60);
+
+/// What a replica last learned about a front node's fence.
+#[derive(Clone, Debug, Default)]
+#[doc(hidden)]
+pub enum FenceView {
+    /// The replica is not connected, or the proxy has not responded yet.
+    #[default]
+    Unknown,
+    /// There is no proxy, or it is older than 0.9.0.
+    Absent,
+    Present(Box<FenceStatus>),
+}
+
+impl FenceView {
+    /// Returns whether the node's proxy does not serve this cluster.
+    pub fn refuses(&self) -> bool {
+        matches!(self, Self::Present(status) if status.verdict() != Verdict::Current)
+    }
+}
+
+/// A front node's verdict, with the node's alias and the verdict's time.
+type HeardVerdict = (Verdict, String, Instant);
+
+/// The last verdict of each front node. Clones share them.
+#[derive(Clone, Default)]
+pub(in crate::link) struct FenceVerdicts(Arc<Mutex<BTreeMap<NodePubkey, HeardVerdict>>>);
+
+impl FenceVerdicts {
+    /// Returns the alias of a node with one of these verdicts.
+    fn find(&self, verdicts: &[Verdict]) -> Option<String> {
+        let mut all = self.0.lock();
+        all.retain(|_, (verdict, _, at)| {
+            matches!(verdict, Verdict::Current | Verdict::Superseded) || at.elapsed() < WAITING_REMEMBERED
+        });
+        all.values().find(|(verdict, ..)| verdicts.contains(verdict)).map(|(_, alias, _)| alias.clone())
+    }
+
+    fn holds_a_node(&self) -> bool {
+        self.find(&[Verdict::Current]).is_some()
+    }
+
+    /// A cluster that has a node may have accepted payments, so it goes on. Otherwise a quorum at one proxy stops it at all.
+    fn may_take_over(&self) -> bool {
+        self.find(&[Verdict::Superseded]).is_none()
+            && (self.holds_a_node() || self.find(&[Verdict::Contested]).is_none())
+    }
+
+    fn suspension(&self) -> Option<String> {
+        if let Some(alias) = self.find(&[Verdict::Superseded]) {
+            return Some(format!(
+                "this cluster is fenced: a restored cluster has taken over {alias}, so use that cluster"
+            ));
+        }
+        let waiting = [Verdict::Waiting, Verdict::Ready, Verdict::Contested, Verdict::Conflicting];
+        let alias = self.find(&waiting).filter(|_| !self.holds_a_node())?;
+        Some(format!("this restored cluster waits until no other cluster with a quorum uses {alias}"))
+    }
+}
+
+/// Returns the source of this replica's generation, unless the links were started without the cluster's keys.
+pub(in crate::link) fn generation_source(source: &ReceiptSource) -> Option<GenerationSource> {
+    let (seed, consensus, known) =
+        (source.key.as_ref()?.fingerprint(), Arc::clone(&source.consensus), OnceLock::new());
+    Some(Arc::new(move || {
+        // The token never changes once the replica has a state.
+        let token = known.get().copied().or_else(|| {
+            let token = consensus.state().read(|state| has_state(state).then(|| state.fence_token()))?;
+            Some(*known.get_or_init(|| token))
+        });
+        Generation { seed, token: token.unwrap_or_default() }
+    }))
+}
+
+fn has_state(state: &State) -> bool {
+    state.applied().index > 0
+}
+
+/// Asks the proxy once per second, takes the node over when it may, and publishes the verdict. Never returns.
+pub(in crate::link) async fn follow_fence(
+    source: &ReceiptSource,
+    client: &LndClient,
+    alias: &str,
+    view: &RwLock<FenceView>,
+) {
+    let (consensus, verdicts) = (&*source.consensus, &source.verdicts);
+    let mut applied = consensus.state().watch();
+    while source.key.is_none() || !consensus.state().read(has_state) {
+        if applied.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+    loop {
+        let log_time_ms =
+            if consensus.suspension().is_some() { 0 } else { consensus.state().read(State::time_ms) };
+        let request = CheckFenceRequest { log_time_ms, take_over: verdicts.may_take_over() };
+        match client.check_fence(request).await {
+            Ok(Some(status)) => {
+                verdicts.0.lock().insert(source.node, (status.verdict(), alias.to_owned(), Instant::now()));
+                *view.write() = FenceView::Present(Box::new(status));
+            }
+            Ok(None) => *view.write() = FenceView::Absent,
+            // The link reports a proxy that does not respond.
+            Err(_) => {}
+        }
+        suspend(consensus, verdicts.suspension());
+        let is_absent = matches!(*view.read(), FenceView::Absent);
+        sleep(if is_absent { ABSENT_INTERVAL } else { INTERVAL }).await;
+    }
+}
+
+fn suspend(consensus: &dyn Consensus, reason: Option<String>) {
+    if consensus.suspension() != reason {
+        match &reason {
+            Some(reason) => tracing::warn!("taking no work, because {reason}"),
+            None => tracing::info!("the proxies serve this cluster"),
+        }
+        consensus.set_suspension(reason);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Verdict::{Conflicting, Contested, Current, Superseded, Waiting};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cluster_stops_if_it_is_superseded_or_has_no_node_yet() {
+        for (given, is_suspended, may_take_over) in [
+            (vec![], false, true),
+            (vec![Current, Superseded], true, false),
+            (vec![Waiting], true, true),
+            (vec![Waiting, Contested], true, false),
+            (vec![Current, Contested, Conflicting], false, true),
+        ] {
+            let verdicts = FenceVerdicts::default();
+            for (verdict, node) in given.iter().zip(0..) {
+                verdicts.0.lock().insert(NodePubkey([node; 33]), (*verdict, "alice".into(), Instant::now()));
+            }
+            assert_eq!(
+                (verdicts.suspension().is_some(), verdicts.may_take_over()),
+                (is_suspended, may_take_over),
+                "{given:?}"
+            );
+            sleep(WAITING_REMEMBERED).await;
+            assert_eq!(verdicts.suspension().is_some(), given.contains(&Superseded), "{given:?}");
+        }
+    }
+}

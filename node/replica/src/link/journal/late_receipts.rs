@@ -1,0 +1,239 @@
+//! Reads the receipts of earlier generations into a running cluster.
+
+use super::gaps::{gap_cause, gap_matters, is_late_bootstrap};
+use super::proof::{KnownHtlcs, is_provable};
+use super::{JournalError, ReceiptSource};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use mux_proto::mux::proxy::v1::{JournalGap, JournalStatus, journal_gap::Kind};
+use mux_raft::archive::{InvoiceOrder, InvoicePage};
+use mux_raft::backup::OVERLAP_MS;
+use mux_raft::consensus::StateCell;
+use mux_raft::machine::model::{Invoice, InvoiceState};
+use mux_raft::machine::receipt::{JournalRecord, Receipt, RecordOrigin};
+use mux_raft::machine::recovery::{PENDING_PER_ENTRY_MAX, PendingHtlc, RecoveryCommand, RestoreGap};
+use mux_raft::machine::{ArchiveUnreadable, Command, State};
+use mux_raft::mutant::{Mutant, planted};
+use mux_raft::types::NodePubkey;
+use muxd_front_node::LndClient;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The number of receipts that are proposed at the same time.
+const CONCURRENT_MAX: usize = 64;
+
+/// The size above which a receipt loses the details of its parts, so that it fits into an entry.
+const RECEIPT_BYTES_MAX: usize = 64 << 10;
+
+pub(super) struct LateReader<'a> {
+    source: &'a ReceiptSource,
+    client: &'a LndClient,
+    /// The last entry that the restore had.
+    parent: RecordOrigin,
+    generation: u64,
+    /// The HTLCs of hold invoices that an earlier generation may have accepted at this node.
+    held: BTreeMap<(u64, u64), PendingHtlc>,
+    /// The causes of the gaps that the records show.
+    causes: BTreeSet<&'static str>,
+}
+
+impl<'a> LateReader<'a> {
+    /// Returns `None` unless version 0.9.0 or later has restored the cluster.
+    pub(super) fn new(source: &'a ReceiptSource, client: &'a LndClient) -> Option<Self> {
+        let (parent, generation) =
+            source.consensus.state().read(|state| Some((state.parent_origin()?, state.generation())))?;
+        Some(Self { source, client, parent, generation, held: BTreeMap::new(), causes: BTreeSet::new() })
+    }
+
+    /// Adds the payments and cancellations that the cluster lacks. Replaces the gap of a journal that the restore could
+    /// not read with the gaps that it really has. `status` is a recent one.
+    pub(super) async fn read(mut self, status: &JournalStatus) -> Result<(), JournalError> {
+        let (node, consensus) = (self.source.node, &self.source.consensus);
+        consensus.read_barrier().await?;
+        let writer = status.cursor.first_chunk().map(|generation| u64::from_be_bytes(*generation));
+        // Another restore may have run with a clock that was behind.
+        let has_other_writer =
+            writer.is_some_and(|writer| writer > self.parent.generation && writer != self.generation);
+        let since_ms = if has_other_writer { 0 } else { self.parent.time_ms };
+        // Finished payments come first, because the cluster would finish the others again under new numbers.
+        self.pass(since_ms, |state| state != InvoiceState::Settling).await?;
+        let status = self.pass(since_ms, |state| state == InvoiceState::Settling).await?;
+        let held: Vec<_> = self.held.values().copied().collect();
+        for htlcs in held.chunks(PENDING_PER_ENTRY_MAX) {
+            self.propose(RecoveryCommand::NotePending { node, htlcs: htlcs.to_vec() }).await?;
+        }
+        if !consensus.state().read(|state| state.awaits_journal(&node)) {
+            return self.check_fenced_settles(&status).await;
+        }
+        let can_bypass = self.source.can_bypass;
+        let date_ms = consensus.state().read(|state| state.calendar().date(self.parent.time_ms));
+        let matters = |gap: &&JournalGap| {
+            gap_matters(gap, since_ms, can_bypass) || is_late_bootstrap(gap, date_ms, can_bypass)
+        };
+        let gaps: Vec<_> = status.gaps.iter().filter(matters).collect();
+        if !(gaps.is_empty() || gaps.iter().all(|gap| is_provable(gap)) && self.is_complete().await?) {
+            self.causes.extend(gaps.into_iter().map(gap_cause));
+        }
+        self.finish().await
+    }
+
+    /// Adds a gap if the receipt of a fenced cluster's settle may not have been written.
+    async fn check_fenced_settles(mut self, status: &JournalStatus) -> Result<(), JournalError> {
+        let is_open = |kind| status.gaps.iter().any(|gap| gap.kind() == kind && gap.covered_after_ms == 0);
+        if !is_open(Kind::FencedSettle) || !(is_open(Kind::WriteFailed) || is_open(Kind::NoReceipt)) {
+            return Ok(());
+        }
+        self.causes = ["a fenced cluster settled an HTLC, and its receipt may be missing"].into();
+        self.finish().await
+    }
+
+    /// Ends the wait for a journal that the node does not have.
+    pub(super) async fn give_up(mut self) -> Result<(), JournalError> {
+        self.causes.insert("the node has no proxy with a journal");
+        self.finish().await
+    }
+
+    async fn finish(self) -> Result<(), JournalError> {
+        let node = self.source.node;
+        let (alias, to_ms) = self.source.consensus.state().read(|state| {
+            let former = state
+                .restore_gaps()
+                .iter()
+                .rfind(|gap| gap.node == Some(node) && state.awaits_journal(&node));
+            let alias = state.front_node(&node).map(|front| front.alias.clone()).unwrap_or_default();
+            (alias, former.map_or_else(|| state.time_ms(), |former| former.to_ms))
+        });
+        let from_ms = self.parent.time_ms;
+        let gap = |cause: &&str| RestoreGap {
+            node: Some(node),
+            alias: alias.clone(),
+            from_ms,
+            to_ms,
+            cause: (*cause).into(),
+        };
+        self.propose(RecoveryCommand::FinishJournal { node, gaps: self.causes.iter().map(gap).collect() })
+            .await
+    }
+
+    async fn is_complete(&self) -> Result<bool, JournalError> {
+        let (node, since_ms) = (self.source.node, self.parent.time_ms);
+        let read = move |cell: &StateCell| {
+            let mut known = cell.read(|state| KnownHtlcs::in_memory(state, node));
+            known
+                .add_archived(&**cell.archive(), &cell.read(|state| *state.archive_tip()), since_ms)
+                .map(|()| known)
+        };
+        let mut known = self.source.look_up(read).await?;
+        known.offered.extend(self.held.keys());
+        known.height = self.source.consensus.state().read(State::backup_height);
+        Ok(known.explain_node(self.client).await)
+    }
+
+    /// Reads the journal, and adds the receipts whose state is wanted.
+    async fn pass(
+        &mut self,
+        since_ms: u64,
+        is_wanted: fn(InvoiceState) -> bool,
+    ) -> Result<JournalStatus, JournalError> {
+        let mut reader = self.client.read_journal(since_ms.saturating_sub(OVERLAP_MS)).await?;
+        loop {
+            let (message, mut receipts) = (reader.message().await?, Vec::<Receipt>::new());
+            for sealed in &message.records {
+                match self.source.key.as_ref().and_then(|key| key.open(&self.source.node, sealed)) {
+                    Some(record) if record.origin().generation == self.generation => {}
+                    Some(record) => receipts.extend(self.examine(record)),
+                    None if sealed.time_ms < since_ms => {}
+                    None => drop(
+                        self.causes
+                            .insert("some receipts were altered, or are from another node, seed or version"),
+                    ),
+                }
+            }
+            receipts.retain(|receipt| {
+                is_wanted(receipt.invoice.state) && !planted(Mutant::RestoreIgnoresLateJournal)
+            });
+            let additions = stream::iter(receipts).map(|receipt| Box::pin(self.add(receipt)));
+            additions.buffer_unordered(CONCURRENT_MAX).try_collect::<()>().await?;
+            if let Some(status) = message.status {
+                return Ok(status);
+            }
+        }
+    }
+
+    /// Returns the receipt of a payment or a cancellation that followed the restored state.
+    fn examine(&mut self, record: JournalRecord) -> Option<Receipt> {
+        let is_later = record.origin().follows(self.parent);
+        let receipt = match record {
+            JournalRecord::Receipt(receipt) => *receipt,
+            JournalRecord::Cluster(cluster) if is_later => {
+                let is_known = |state: &State, node: &NodePubkey| {
+                    state.all_front_nodes().any(|front| front.node == *node)
+                };
+                if !self
+                    .source
+                    .consensus
+                    .state()
+                    .read(|state| cluster.front_nodes.keys().all(|node| is_known(state, node)))
+                {
+                    self.causes.insert("the journal names a front node that this cluster lacks");
+                }
+                if cluster.has_gaps && cluster.origin.generation != self.parent.generation {
+                    self.causes.insert("an earlier restore had gaps");
+                }
+                return None;
+            }
+            JournalRecord::Cluster(_) | JournalRecord::Calendar(..) => return None,
+        };
+        let Invoice { hash, state, .. } = receipt.invoice;
+        if state.is_decided() || state == InvoiceState::Canceled {
+            self.held.retain(|_, htlc| htlc.hash != hash);
+            return is_later.then_some(receipt);
+        }
+        let accepted = receipt.htlcs.iter().filter(|_| is_later).map(|htlc| (htlc.key, htlc.incoming_expiry));
+        for (key, expiry) in accepted.chain(receipt.offered).filter(|(key, _)| key.node == self.source.node) {
+            let (chan_id, htlc_id) = (key.chan_id, key.htlc_id);
+            self.held.insert((chan_id, htlc_id), PendingHtlc { chan_id, htlc_id, hash, expiry });
+        }
+        None
+    }
+
+    async fn add(&self, mut receipt: Receipt) -> Result<(), JournalError> {
+        let invoice = receipt.invoice.clone();
+        let Some(are_numbers_free) = self.source.look_up(move |cell| judge(cell, &invoice)).await? else {
+            return Ok(());
+        };
+        if JournalRecord::Receipt(Box::new(receipt.clone())).encode().len() > RECEIPT_BYTES_MAX {
+            receipt.parts.clear();
+        }
+        self.propose(RecoveryCommand::AddReceipt { receipt: Box::new(receipt), are_numbers_free }).await
+    }
+
+    async fn propose(&self, command: RecoveryCommand) -> Result<(), JournalError> {
+        self.source.consensus.propose(Command::Recovery(command), None).await?;
+        Ok(())
+    }
+}
+
+/// Returns whether no other invoice has this one's indexes, or `None` if the cluster does not need its receipt.
+fn judge(cell: &StateCell, invoice: &Invoice) -> Result<Option<bool>, ArchiveUnreadable> {
+    let is_past_retention = cell.read(|state| {
+        let changed_ms = invoice.finalized_at_ms.max(invoice.decided_at_ms);
+        state.keep_finished_ms().is_some_and(|keep_ms| changed_ms.saturating_add(keep_ms) < state.time_ms())
+    });
+    let is_recorded = |known: &Invoice| known.state.is_decided() && known.is_same_payment(invoice);
+    match cell.find_invoice(&invoice.hash)? {
+        Some(known) if is_recorded(&known.invoice) => return Ok(None),
+        None if is_past_retention => return Ok(None),
+        _ => {}
+    }
+    let numbers = [
+        (InvoiceOrder::Added, invoice.add_index),
+        (InvoiceOrder::Decided, invoice.decision_index),
+        (InvoiceOrder::Settled, invoice.settle_index),
+    ];
+    for (order, number) in numbers.into_iter().filter(|(_, number)| *number != 0) {
+        let page = InvoicePage { order, first: number, last: number, newest_first: false, limit: 1 };
+        if cell.list_invoices(page)?.iter().any(|other| other.invoice.hash != invoice.hash) {
+            return Ok(Some(false));
+        }
+    }
+    Ok(Some(true))
+}

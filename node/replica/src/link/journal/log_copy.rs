@@ -1,0 +1,112 @@
+//! Copies the committed Raft log to a proxy, on the link owner. The proxy stores the writer's position, so the next
+//! owner continues there.
+
+use super::cursor::Cursor;
+use super::fence::FenceView;
+use super::{JournalError, ReceiptSource};
+use mux_proto::mux::proxy::v1::{AppendLogRequest, CloseGaps, JournalStatus};
+use mux_raft::backup::LogChunk;
+use mux_raft::machine::State;
+use mux_raft::types::LogIndex;
+use muxd_front_node::LndClient;
+use muxd_lightning::keys::JournalKey;
+use parking_lot::RwLock;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// The longest time between two writes while there are new entries.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// The pause after a failure.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// Never returns.
+pub(in crate::link) async fn copy_log(source: &ReceiptSource, client: &LndClient, fence: &RwLock<FenceView>) {
+    loop {
+        let has_copy = matches!(&*fence.read(), FenceView::Present(status) if status.log.is_some());
+        if let Some(key) = source.key.as_ref().filter(|_| has_copy && owns_link(source)) {
+            // The proxy's status shows a copy that cannot be written, and the link reports a proxy that is unreachable.
+            if let Err(error) = Box::pin(LogWriter { source, client, key }.run()).await {
+                tracing::debug!(%error, "cannot copy the Raft log to a proxy; retrying");
+                sleep(RETRY).await;
+            }
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+fn owns_link(source: &ReceiptSource) -> bool {
+    let me = source.consensus.status().borrow().id;
+    source.consensus.state().read(|state| {
+        state
+            .front_node(&source.node)
+            .and_then(|front| front.session.as_ref())
+            .is_some_and(|session| session.owner == me)
+    })
+}
+
+/// Returns the generation and the last entry of a copy, if a cluster with this seed wrote it.
+#[doc(hidden)]
+pub fn log_position(status: &JournalStatus, key: &JournalKey) -> Option<(u64, LogIndex)> {
+    Cursor::decode(&status.cursor, key).map(|cursor| (cursor.generation, cursor.after))
+}
+
+struct LogWriter<'a> {
+    source: &'a ReceiptSource,
+    client: &'a LndClient,
+    key: &'a JournalKey,
+}
+
+impl LogWriter<'_> {
+    /// Writes until the session ends, a write is lost or a gap opens.
+    async fn run(self) -> Result<(), JournalError> {
+        let consensus = &self.source.consensus;
+        let first = self.client.append_log(AppendLogRequest::default()).await?;
+        if !first.write_error.is_empty() {
+            return Ok(());
+        }
+        consensus.read_barrier().await?;
+        let (generation, applied, time_ms) =
+            consensus.state().read(|state| (state.generation(), state.applied().index, state.time_ms()));
+        let stored =
+            log_position(&first, self.key).filter(|(own, last)| *own == generation && *last <= applied);
+        let mut last = stored.map_or(0, |(_, last)| last);
+        // The open gaps end once the copy has every entry that was committed after they were seen.
+        let mut close =
+            Some(CloseGaps { revision: first.gap_revision, time_ms: time_ms.max(1), is_caught_up: true });
+        let mut awaited = consensus.state().watch_awaited();
+        while owns_link(self.source) {
+            awaited.mark_unchanged();
+            let Some(chunk) = consensus.applied_entries(last + 1) else {
+                let _ = timeout(INTERVAL, awaited.changed()).await;
+                continue;
+            };
+            let request = self.request(&chunk, last);
+            last = request.last_index;
+            let (cursor, close_gaps) = (request.cursor.clone(), close.take_if(|_| last >= applied));
+            let status = self.client.append_log(AppendLogRequest { close_gaps, ..request }).await?;
+            let has_new_gap = close.is_none() && status.gaps.iter().any(|gap| gap.covered_after_ms == 0);
+            if status.cursor != cursor || has_new_gap {
+                break;
+            }
+            if !chunk.is_full() {
+                let _ = timeout(INTERVAL, awaited.changed()).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// `stored` is the last entry of this generation that the copy has, or 0.
+    fn request(&self, chunk: &LogChunk, stored: LogIndex) -> AppendLogRequest {
+        let (first_index, last_index) = chunk.indexes();
+        let time_ms = self.source.consensus.state().read(State::time_ms);
+        let is_skipping = first_index > stored + 1;
+        AppendLogRequest {
+            entries: Some(self.key.seal_log(&self.source.node, time_ms, chunk.encode(), &mut rand::rng())),
+            cursor: Cursor { generation: chunk.generation, after: last_index, time_ms }.encode(self.key),
+            last_index,
+            skipped_until_ms: if is_skipping { chunk.first_time_ms().unwrap_or(time_ms) } else { 0 },
+            close_gaps: None,
+        }
+    }
+}

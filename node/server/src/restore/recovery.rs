@@ -1,0 +1,119 @@
+//! Turns a backup's state into that of a new cluster: replays the Raft log, fences the proxies, and adds the receipts.
+
+use super::JournalSources;
+use super::time::RestoreClock;
+use mux_raft::archive::Archive;
+use mux_raft::backup::{LogReplay, RecoveredBooks, RecoveryReport, ReplayLimit, RestoreError};
+use mux_raft::clock::Clock;
+use mux_raft::machine::State;
+use mux_raft::machine::clock::Calendar;
+use mux_raft::machine::model::Invoice;
+use mux_raft::machine::receipt::RecordOrigin;
+use mux_raft::machine::recovery::Takeover;
+use mux_raft::types::LogIndex;
+use muxd_replica::link::wanted;
+use rand::Rng as _;
+use rand::rngs::StdRng;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+/// What the operator asked a restore to do.
+#[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
+pub struct RecoveryOptions {
+    /// See [`mux_raft::backup::RestorePlan::void_open`].
+    pub void_open: bool,
+    pub replay: ReplayLimit,
+    /// Whether to leave the proxies as they are.
+    pub is_dry_run: bool,
+    /// Whether a cluster that is still running is an error, and not only a gap.
+    pub refuses_running_cluster: bool,
+}
+
+/// What a restore did and found.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Recovered {
+    pub payments: RecoveryReport,
+    /// The last entry that the state has, and its state hash.
+    pub replayed: (RecordOrigin, [u8; 32]),
+    /// The last entry in any copy of the Raft log.
+    pub last_copied: LogIndex,
+    /// The aliases of the front nodes that may have seen later entries than the state has.
+    pub incomplete: Vec<String>,
+    /// The aliases of the front nodes through which an earlier cluster can still act.
+    pub unfenced: Vec<String>,
+    /// The alias of a front node that a cluster with a quorum uses.
+    pub used_by_running_cluster: Option<String>,
+    pub has_later_generation: bool,
+    /// The warnings about clocks.
+    pub clocks: String,
+}
+
+/// Receives each recovered payment.
+pub type PaymentSink<'a> = dyn FnMut(&Invoice, &Calendar) -> io::Result<()> + Send + 'a;
+
+impl JournalSources<'_> {
+    /// Changes the state and its archive. Temporary data is kept in `dir`, or else in memory. Blocks between its calls.
+    pub async fn recover(
+        &self,
+        (state, archive, dir): (&mut State, &dyn Archive, Option<&Path>),
+        options: RecoveryOptions,
+        (clock, rng): (&dyn Clock, &mut StdRng),
+        list: &mut PaymentSink<'_>,
+    ) -> Result<Recovered, RestoreError> {
+        self.check_copies(state)?;
+        let mut replay = LogReplay::new(state, dir, options.replay)?;
+        // The first round finds the front nodes that were added after the backup, and fails before anything is fenced.
+        if options.replay.index > state.applied().index {
+            self.read_logs(state, &mut replay).await?;
+            replay.apply(state, archive)?;
+        }
+        let fences = Box::pin(self.take_over(state, rng.random(), options.is_dry_run)).await;
+        if let Some(alias) =
+            fences.used_by_running_cluster.as_ref().filter(|_| options.refuses_running_cluster)
+        {
+            return Err(RestoreError::Refused(format!(
+                "the cluster is still running: it shows a quorum to the proxy of {alias}. Nothing was changed. Replace \
+                 lost replicas instead, or stop the cluster first. For a drill, add --dry-run"
+            )));
+        }
+        let logs = self.read_logs(state, &mut replay).await?;
+        replay.apply(state, archive)?;
+
+        let (replayed, last_copied) = ((state.origin(), state.chain_hash()), replay.last_copied());
+        let (mut unfenced, mut incomplete, mut complete_payers) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for front in wanted(self.links, state).into_values() {
+            let mut endpoints = front.endpoints.iter().map(|endpoint| (front.node, endpoint.address.clone()));
+            let is_fenced = endpoints.clone().all(|endpoint| fences.fenced.contains(&endpoint));
+            if is_fenced
+                && endpoints.all(|one| logs.get(&one).is_some_and(|copy| self.has_all_of(state, copy)))
+            {
+                complete_payers.insert(front.node);
+            } else {
+                incomplete.push(front.alias.clone());
+            }
+            unfenced.extend((!is_fenced).then_some(front.alias));
+        }
+
+        let time = RestoreClock::read(self, state, clock).await;
+        let mut books = RecoveredBooks::after(replay, state);
+        let unread = self.read((state, archive), &mut books, &fences.fenced, time.now_ms(state)).await?;
+        books.takeover = Some(Takeover { token: fences.token, unread, complete_payers });
+        books.is_cluster_running = fences.used_by_running_cluster.is_some();
+        let (calendar, now_ms) = (books.calendar().clone(), time.now_ms(state));
+        let payments = books
+            .apply((state, archive), (now_ms, rng), options.void_open, &mut |one| list(one, &calendar))?;
+        Ok(Recovered {
+            payments,
+            replayed,
+            last_copied,
+            incomplete,
+            unfenced,
+            used_by_running_cluster: fences.used_by_running_cluster,
+            has_later_generation: fences.has_later_generation,
+            clocks: time.finish(state),
+        })
+    }
+}

@@ -1,0 +1,115 @@
+//! Fences the earlier clusters at the proxies, so that the journals do not change after the restore has read them.
+
+use super::JournalSources;
+use futures::future::join_all;
+use mux_proto::mux::proxy::v1::CheckFenceRequest;
+use mux_proto::mux::proxy::v1::fence_status::Verdict;
+use mux_raft::machine::State;
+use mux_raft::machine::recovery::FenceToken;
+use mux_raft::types::NodePubkey;
+use muxd_front_node::{Generation, LndClient};
+use muxd_replica::link::wanted;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Shorter than the pause after which a proxy starts its wait again.
+const CALL_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// Longer than any proxy waits while the current cluster shows no quorum.
+const WAIT_MAX: Duration = Duration::from_secs(45);
+
+/// A front node and the address of one of its endpoints.
+pub(super) type Endpoint = (NodePubkey, String);
+
+/// The result of the takeover.
+pub(super) struct Fences {
+    pub(super) token: FenceToken,
+    /// The endpoints through which no earlier cluster can act. In a dry run, those for which that would be so.
+    pub(super) fenced: BTreeSet<Endpoint>,
+    /// The alias of a front node that a cluster with a quorum uses. Nothing is fenced then.
+    pub(super) used_by_running_cluster: Option<String>,
+    /// Whether another restore has followed the backup.
+    pub(super) has_later_generation: bool,
+}
+
+struct Proxy {
+    endpoint: Endpoint,
+    alias: String,
+    client: LndClient,
+}
+
+impl Proxy {
+    async fn ask(&self, take_over: bool) -> Option<(Verdict, u64)> {
+        let call = self.client.check_fence(CheckFenceRequest { log_time_ms: 0, take_over });
+        let status =
+            timeout(if take_over { 2 * CALL_TIMEOUT } else { CALL_TIMEOUT }, call).await.ok()?.ok()??;
+        // A fence that is not stored would not survive a restart of the proxy.
+        (!take_over || status.save_error.is_empty()).then(|| (status.verdict(), status.newest_counter))
+    }
+}
+
+async fn ask_all(proxies: &[Proxy], take_over: bool) -> Vec<Option<(Verdict, u64)>> {
+    join_all(proxies.iter().map(|proxy| Box::pin(proxy.ask(take_over)))).await
+}
+
+impl JournalSources<'_> {
+    /// Chooses the new generation, with the random `id`. Fences all reachable proxies, or none if any sees a quorum.
+    pub(super) async fn take_over(&self, state: &State, id: u64, is_dry_run: bool) -> Fences {
+        let seed = self.keys.journal().fingerprint();
+        let generation = Arc::new(Mutex::new(Generation { seed, token: state.fence_token() }));
+        let fronts = wanted(self.links, state);
+        let endpoints = fronts.values().flat_map(|front| front.endpoints.iter().map(move |one| (front, one)));
+        let connections = endpoints.map(|(front, endpoint)| {
+            let generation = Arc::clone(&generation);
+            Box::pin(async move {
+                let dialer =
+                    self.dialer(front, endpoint).with_generation(Some(Arc::new(move || *generation.lock())));
+                let client = dialer.attach().await.ok()?.client;
+                let proxy = Proxy {
+                    endpoint: (front.node, endpoint.address.clone()),
+                    alias: front.alias.clone(),
+                    client,
+                };
+                proxy.ask(false).await.map(|(_, counter)| (proxy, counter))
+            })
+        });
+        let (proxies, counters): (Vec<_>, Vec<_>) = join_all(connections).await.into_iter().flatten().unzip();
+        let (own, newest) = (state.fence_token().counter, counters.into_iter().max().unwrap_or(0));
+        let token = FenceToken { counter: own.max(newest).saturating_add(1), id };
+        generation.lock().token = token;
+
+        let deadline = Instant::now() + WAIT_MAX;
+        let having = |verdicts: &[Option<(Verdict, u64)>], wanted: Verdict| -> Vec<&Proxy> {
+            let all = proxies.iter().zip(verdicts);
+            all.filter(|(_, one)| one.is_some_and(|(verdict, _)| verdict == wanted))
+                .map(|(proxy, _)| proxy)
+                .collect()
+        };
+        let running = loop {
+            let verdicts = ask_all(&proxies, false).await;
+            let waiting = having(&verdicts, Verdict::Waiting);
+            let running = having(&verdicts, Verdict::Contested).pop();
+            let is_decided = waiting.is_empty() && !verdicts.contains(&None);
+            if running.is_some() || is_decided || Instant::now() >= deadline {
+                break running.or_else(|| waiting.first().copied());
+            }
+            sleep(INTERVAL).await;
+        };
+        let fenced = match running {
+            _ if is_dry_run => proxies.iter().collect(),
+            Some(_) => Vec::new(),
+            None => having(&ask_all(&proxies, true).await, Verdict::Current),
+        };
+        Fences {
+            token,
+            fenced: fenced.into_iter().map(|proxy| proxy.endpoint.clone()).collect(),
+            used_by_running_cluster: running.map(|proxy| proxy.alias.clone()),
+            has_later_generation: newest > own,
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The place of a restored cluster among the clusters of its seed, from feature level 13 on.
+
+use super::Recovery;
+use crate::machine::apply::ApplyEffects;
+use crate::machine::level;
+use crate::machine::receipt::RecordOrigin;
+use crate::machine::state::State;
+use crate::mutant::{Mutant, planted};
+use crate::types::{LogTimeMs, NodePubkey, ReplicaId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What a proxy's fence compares. A cluster that no version from 0.9.0 on has restored has the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FenceToken {
+    /// Higher than that of every generation that the restore knew.
+    pub counter: u64,
+    /// A random number, which tells two restores with the same counter apart.
+    pub id: u64,
+}
+
+/// The snapshot section of the latest restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::machine) struct Lineage {
+    token: FenceToken,
+    /// The last entry that the restore had, from the backup or from a copy of the Raft log.
+    pub(super) parent: Option<RecordOrigin>,
+    /// The front nodes whose journals the restore could not read.
+    pub(super) unread: BTreeSet<NodePubkey>,
+    /// The number of settle indexes for which no receipt has been read yet.
+    pub(super) missing_payments: u64,
+    /// The front nodes that were fenced, and paid nothing that the restore lacks.
+    complete_payers: BTreeSet<NodePubkey>,
+    /// Whether every payment that the restore may lack has a signed tag.
+    has_signed_tags: bool,
+    /// The sequence number and time that an earlier generation gave to each event that was recovered late.
+    pub(super) original_events: BTreeMap<u64, (u64, LogTimeMs)>,
+}
+
+/// What a restore found out at the proxies.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Takeover {
+    pub token: FenceToken,
+    /// The front nodes whose journals could not be read.
+    pub unread: BTreeSet<NodePubkey>,
+    /// The front nodes that were fenced, and paid nothing that the restored state lacks.
+    pub complete_payers: BTreeSet<NodePubkey>,
+}
+
+impl Lineage {
+    pub(in crate::machine) const fn is_empty(&self) -> bool {
+        self.parent.is_none()
+    }
+}
+
+impl Recovery {
+    /// Returns whether an invoice of an earlier generation may have been paid in a gap.
+    pub(super) fn has_doubts(&self) -> bool {
+        !self.lineage.is_empty() && !self.gaps.is_empty() && !planted(Mutant::RestoreTrustsGaps)
+    }
+
+    /// Returns the highest `add_index` whose invoice must not expire, because a journal may still show that it was paid.
+    pub(in crate::machine) fn last_undecidable_invoice(&self) -> u64 {
+        if self.lineage.unread.is_empty() || self.are_gaps_accepted { 0 } else { self.generation() }
+    }
+}
+
+impl State {
+    /// Returns what this cluster shows to the proxies' fences.
+    #[must_use]
+    pub fn fence_token(&self) -> FenceToken {
+        self.recovery.lineage.token
+    }
+
+    /// Returns the last entry of the earlier generation that the latest restore had.
+    #[must_use]
+    pub fn parent_origin(&self) -> Option<RecordOrigin> {
+        self.recovery.lineage.parent
+    }
+
+    /// Returns whether the restore could not read this front node's journal, and no replica has done so since.
+    #[must_use]
+    pub fn awaits_journal(&self, node: &NodePubkey) -> bool {
+        self.recovery.lineage.unread.contains(node)
+    }
+
+    /// Returns whether [`Self::awaits_journal`] holds for any front node.
+    #[must_use]
+    pub fn awaits_any_journal(&self) -> bool {
+        !self.recovery.lineage.unread.is_empty()
+    }
+
+    /// Records how many payments the unread journals must supply.
+    #[doc(hidden)]
+    pub const fn expect_late_payments(&mut self, count: u64) {
+        self.recovery.lineage.missing_payments = count;
+    }
+
+    /// Returns whether the restore fenced this front node, and has every payment that the node was asked to send.
+    #[must_use]
+    pub fn has_all_payments_of(&self, node: &NodePubkey) -> bool {
+        self.recovery.lineage.complete_payers.contains(node)
+    }
+
+    /// Returns whether every outgoing payment that the restore may lack has a signed tag.
+    #[must_use]
+    pub fn lacks_only_signed_payments(&self) -> bool {
+        self.recovery.lineage.has_signed_tags
+    }
+
+    /// Returns the sequence number and time under which an earlier generation announced this event.
+    #[must_use]
+    pub fn original_event(&self, sequence: u64) -> Option<(u64, LogTimeMs)> {
+        self.recovery.lineage.original_events.get(&sequence).copied()
+    }
+
+    /// Records a restore of this state. Call it before anything else changes the state.
+    #[doc(hidden)]
+    pub fn begin_lineage(&mut self, Takeover { token, unread, mut complete_payers }: Takeover) {
+        let origin = self.origin();
+        let is_reconciled = !self.needs_payment_reconciliation();
+        let has_signed_tags = self.feature_level() >= level::LINEAGE
+            && (is_reconciled || self.recovery.lineage.has_signed_tags);
+        let former = std::mem::take(&mut self.recovery.lineage);
+        if !is_reconciled {
+            complete_payers.retain(|node| former.complete_payers.contains(node));
+        }
+        self.recovery.lineage = Lineage {
+            token,
+            parent: Some(origin),
+            unread,
+            missing_payments: 0,
+            complete_payers,
+            has_signed_tags,
+            original_events: former.original_events,
+        };
+        self.sending.distrust_missing_records();
+        self.raise_feature_level(&mut ApplyEffects::default(), level::LINEAGE.max(self.feature_level()));
+    }
+
+    /// Lets a member of a restored cluster use an id that the earlier cluster had retired.
+    #[doc(hidden)]
+    pub fn reinstate_replica(&mut self, replica: ReplicaId) {
+        self.extended.retired_replicas.remove(&replica);
+    }
+}

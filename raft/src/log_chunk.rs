@@ -1,0 +1,91 @@
+//! The record in which a proxy keeps committed Raft log entries.
+//!
+//! This is a stored format, encoded by position.
+
+use crate::machine::{Envelope, LogPosition, State};
+use crate::raft_types::{Entry, LoggedCommand, position};
+use crate::types::{LogIndex, LogTimeMs};
+use openraft::EntryPayload;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Consecutive committed entries of one generation.
+#[derive(Clone, derive_more::Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogChunk {
+    /// The cluster's [`State::generation`].
+    pub generation: u64,
+    /// The generation from which the cluster was restored, and the last entry that the restore had.
+    pub(crate) parent: Option<(u64, LogIndex)>,
+    #[debug(skip)]
+    pub(crate) entries: Vec<CopiedEntry>,
+    /// The state hash after the last entry, if the replica still had it.
+    pub(crate) state_hash: Option<[u8; 32]>,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CopiedEntry {
+    pub(crate) at: LogPosition,
+    /// The encoded command. A blank entry and a membership change have none.
+    pub(crate) command: Option<Vec<u8>>,
+}
+
+impl CopiedEntry {
+    pub(crate) fn envelope(&self) -> Result<Option<Arc<Envelope>>, String> {
+        let command = self.command.clone().map(|bytes| LoggedCommand::from_bytes(bytes.into()));
+        command.map(|command| command.decode()).transpose().map_err(|error| error.to_string())
+    }
+}
+
+impl LogChunk {
+    /// The maximum size of the entries. A proxy takes records of 1 MiB.
+    pub(crate) const BYTES_MAX: usize = 512 << 10;
+
+    /// `entries` must be applied in `state`.
+    pub(crate) fn new(state: &State, entries: &[Entry], state_hash: Option<[u8; 32]>) -> Self {
+        let copy = |entry: &Entry| CopiedEntry {
+            at: position(entry.log_id),
+            command: match &entry.payload {
+                EntryPayload::Normal(command) => Some(command.bytes().to_vec()),
+                EntryPayload::Blank | EntryPayload::Membership(_) => None,
+            },
+        };
+        Self {
+            generation: state.generation(),
+            parent: state.parent_origin().map(|parent| (parent.generation, parent.index)),
+            entries: entries.iter().map(copy).collect(),
+            state_hash,
+        }
+    }
+
+    /// Returns the indexes of the first and the last entry.
+    #[must_use]
+    pub fn indexes(&self) -> (LogIndex, LogIndex) {
+        let index = |entry: Option<&CopiedEntry>| entry.map_or(0, |entry| entry.at.index);
+        (index(self.entries.first()), index(self.entries.last()))
+    }
+
+    /// Returns whether more entries may have been left for the next chunk.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        let bytes = |entry: &CopiedEntry| entry.command.as_ref().map_or(0, Vec::len);
+        self.entries.iter().map(bytes).sum::<usize>() >= Self::BYTES_MAX / 4
+    }
+
+    /// Returns the log time of the first command.
+    #[must_use]
+    pub fn first_time_ms(&self) -> Option<LogTimeMs> {
+        self.entries.iter().find_map(|entry| Some(entry.envelope().ok()??.time_ms))
+    }
+
+    /// Encodes the chunk.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_stdvec(self).expect("serializing log entries should not fail")
+    }
+
+    /// Decodes a chunk. Returns `None` if a newer version wrote it.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        postcard::take_from_bytes(bytes).ok().filter(|(_, rest)| rest.is_empty()).map(|(chunk, _)| chunk)
+    }
+}
