@@ -680,6 +680,8 @@ tests:
       - {series: 'mux_proxy_journal_failing{instance="bob"}', values: '0x69 1 0x50'}
       - {series: 'mux_proxy_journal_volatile{instance="alice"}', values: '1x80 0x40'}
       - {series: 'mux_proxy_journal_needs_backup{instance="alice"}', values: '1x80 0x40'}
+      - {series: 'mux_proxy_log_copy_needs_backup{instance="bob"}', values: '1x80 0x40'}
+      - {series: 'mux_fenced_nodes{job="mux",instance="mux-0"}', values: '2x80 0x40'}
       - {series: 'mux_proxy_journal_gaps{instance="alice",kind="damaged"}', values: '1x80 0x40'}
       - {series: 'mux_proxy_journal_gaps{instance="alice",kind="crashed"}', values: '0x70 1x3 0x40'}
       - {series: 'mux_proxy_journal_gaps{instance="alice",kind="slot_not_held"}', values: '1x120'}
@@ -707,7 +709,11 @@ tests:
         exp_alerts:
           - exp_labels: {instance: alice, severity: warning}
             exp_annotations:
-              summary: "alice: take a backup before the journal removes receipts that no backup covers"
+              summary: "alice: take a backup, because the journal will soon lack data that a restore needs"
+              runbook_url: deploy/runbooks/MuxJournalNeedsBackup.md
+          - exp_labels: {instance: bob, severity: warning}
+            exp_annotations:
+              summary: "bob: take a backup, because the journal will soon lack data that a restore needs"
               runbook_url: deploy/runbooks/MuxJournalNeedsBackup.md
       - {eval_time: 25m, alertname: MuxJournalNeedsBackup}
       - eval_time: 18m
@@ -726,6 +732,14 @@ tests:
               summary: "mux: the restore may have missed payments; reconcile them and accept the gaps"
               runbook_url: deploy/runbooks/MuxRestoreIncomplete.md
       - {eval_time: 25m, alertname: MuxRestoreIncomplete}
+      - eval_time: 18m
+        alertname: MuxClusterFenced
+        exp_alerts:
+          - exp_labels: {job: mux, severity: critical}
+            exp_annotations:
+              summary: "mux: a proxy serves another generation of this cluster"
+              runbook_url: deploy/runbooks/MuxClusterFenced.md
+      - {eval_time: 25m, alertname: MuxClusterFenced}
 
   - name: the paths of offers count as the best replica with a quorum sees them
     interval: 1m

@@ -260,6 +260,8 @@ backup:
 restore:
   # Whether to restore a backup into the first replica's volume. No replica runs while this is true. See the chart's README.
   enabled: false
+  # Whether to add a suspended CronJob, whose Jobs report what a restore would recover. They change nothing.
+  dryRun: false
   # Id of the restic snapshot to restore, or "latest".
   snapshot: latest
   # Name of a surviving replica's PersistentVolumeClaim, to restore from instead of the restic repository. First run `muxcli
@@ -267,9 +269,11 @@ restore:
   fromClaim: ""
   # Name of a Secret whose key identity.txt is the age identity for a backup that was encrypted to backup.recipients.
   identitySecret: ""
-  # Whether to refuse new payments of the invoices from before the restore. Otherwise an invoice that was paid during a gap in
-  # the receipt journals could be paid a second time.
-  voidOpen: true
+  # Time, such as "2026-03-31T12:00:00Z", at which the replay of the Raft log stops, or "backup" for no replay. Later received
+  # payments are still recovered.
+  replayUntil: ""
+  # Whether to cancel the open invoices, and refuse all earlier ones even if the journals have no gap.
+  voidOpen: false
   # Copies of the receipt journals of front nodes that are down, as directories by alias, such as {alice: /mnt/alice/journal}.
   # Mount them with extraVolumes and extraVolumeMounts.
   journals: {}

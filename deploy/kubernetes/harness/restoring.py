@@ -2,17 +2,33 @@
 
 from collections.abc import Sequence
 
-from harness.commands import until
+from harness.commands import run, until
 from harness.release import Release
 
 
-def restore(
-    old: Release, invoices: set[str], *overrides: str, source: Sequence[str] = (), recovered: int | None = None
-) -> Release:
-    """Replaces a release with `mux-b`, which has one replica, and checks that it has the same invoices.
+def restore_from_recovery_file(old: Release, *overrides: str) -> Release:
+    """Replaces a release whose nodes have proxies, and its Secret, with `mux-b`, which has as many replicas."""
+    namespace = old.namespace
+    old.helm("uninstall", old.name)
+    until("the old replicas have stopped", lambda: not old.pods())
+    old.kubectl("delete", "secret", "mux-cluster")
+    recovery_file = f"--recovery-file={namespace.files}/recovery.toml"
+    old.kubectl("create", "-f", "-", stdin=run(namespace.settings.muxd, "kubernetes-secret", recovery_file))
 
-    `recovered` is the number of payments that the journals must supply, or None if the nodes have no proxies.
-    """
+    new = Release(namespace, "mux-b")
+    new.values = old.values
+    new.overrides = ["cluster.name=mux-b", *overrides]
+    new.helm("install", *new.chart_arguments("restore.enabled=true"))
+    assert namespace.wait_job("mux-b-restore")
+    output = new.kubectl("logs", "job/mux-b-restore", "--container=restore")
+    assert "Every proxy is fenced" in output and "WARNING" not in output, output
+    new.upgrade("replicas=1")
+    new.upgrade("replicas=3")
+    return new
+
+
+def restore(old: Release, invoices: set[str], *overrides: str, source: Sequence[str] = ()) -> Release:
+    """Replaces a release without proxies with `mux-b`, which has one replica with a new id, and compares the invoices."""
     namespace = old.namespace
     old.helm("uninstall", old.name)
     until("the old replicas have stopped", lambda: not old.pods())
@@ -26,11 +42,9 @@ def restore(
     new.helm("install", *new.chart_arguments("restore.enabled=true", *source))
     assert namespace.wait_job("mux-b-restore")
     output = new.kubectl("logs", "job/mux-b-restore", "--container=restore")
-    assert (" GAP " in output) == (recovered is None), output
-    assert recovered is None or f"Recovered payments: {recovered} " in output, output
+    assert " GAP " in output, output
     new.upgrade("replicas=1")
-    if recovered is None:
-        new.muxcli("restore", "accept", "--gaps")
+    new.muxcli("restore", "accept", "--gaps")
     assert new.invoice_hashes() == invoices
     new.pay_invoice()
     return new

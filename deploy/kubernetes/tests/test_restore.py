@@ -5,7 +5,7 @@ import pytest
 from harness.commands import CommandError, until
 from harness.kubectl import is_ready
 from harness.payments import payments
-from harness.restoring import restore
+from harness.restoring import restore, restore_from_recovery_file
 from harness.sidecars import expose_sidecars, install_with_sidecars
 
 INCORRECT_OR_UNKNOWN_PAYMENT_DETAILS = 0x400F
@@ -54,7 +54,7 @@ def test_restore_recovers_the_payments_since_the_backup_from_the_sidecars(new_re
     install_with_sidecars(release)
     expose_sidecars(release)
     paid = [release.muxcli("invoice", "add", "2500sat")]
-    release.upgrade("backup.enabled=true")
+    release.upgrade("backup.enabled=true", once=["restore.dryRun=true"])
     # A scheduled backup could include the payments.
     release.kubectl("patch", "cronjob", "mux-backup", "--patch", '{"spec": {"suspend": true}}')
     assert release.run_backup()
@@ -66,12 +66,18 @@ def test_restore_recovers_the_payments_since_the_backup_from_the_sidecars(new_re
         return [cluster.muxcli("invoice", "show", invoice["hash"])["settle_index"] for invoice in paid]
 
     until("the invoices are settled", lambda: all(settle_indexes(release)))
+    unpaid = release.muxcli("invoice", "add", "2500sat")
+    release.kubectl("create", "job", "drill", "--from=cronjob/mux-dry-run")
+    assert namespace.wait_job("drill")
+    assert "Dry run: nothing was changed" in release.kubectl("logs", "job/drill", "--container=restore")
     invoices, indexes = release.invoice_hashes(), settle_indexes(release)
     release.scale_pods(0)
     wipe(release, 0, 1, 2)
 
-    # Without voidOpen, only the receipts keep the invoices from being paid again.
-    restored = restore(release, invoices, "backup.persistence.existingClaim=mux-backups", "restore.voidOpen=false", recovered=3)
+    restored = restore_from_recovery_file(release, "backup.persistence.existingClaim=mux-backups")
+    assert restored.invoice_hashes() == invoices
+    namespace.pay(unpaid["payment_request"])
+    restored.pay_invoice()
     for invoice in paid:
         with pytest.raises(CommandError, match=f'"code": {INCORRECT_OR_UNKNOWN_PAYMENT_DETAILS}'):
             namespace.pay(invoice["payment_request"])

@@ -192,11 +192,11 @@ groups:
           runbook_url: deploy/runbooks/MuxJournalVolatile.md
 
       - alert: MuxJournalNeedsBackup
-        expr: mux_proxy_journal_needs_backup == 1
+        expr: mux_proxy_journal_needs_backup == 1 or mux_proxy_log_copy_needs_backup == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: take a backup before the journal removes receipts that no backup covers"
+          summary: "{{ $labels.instance }}: take a backup, because the journal will soon lack data that a restore needs"
           runbook_url: deploy/runbooks/MuxJournalNeedsBackup.md
 
       - alert: MuxJournalGap
@@ -207,6 +207,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the receipt journal has a gap ({{ $labels.kind }}); take a backup"
           runbook_url: deploy/runbooks/MuxJournalGap.md
+
+      - alert: MuxClusterFenced
+        expr: max by (job, namespace) (mux_fenced_nodes) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: a proxy serves another generation of this cluster"
+          runbook_url: deploy/runbooks/MuxClusterFenced.md
 
       - alert: MuxRestoreIncomplete
         expr: max by (job, namespace) (mux_restore_gaps) > 0
