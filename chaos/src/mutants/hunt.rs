@@ -1,6 +1,7 @@
 use super::report::MutantResult;
 use crate::sim::command::SeedProcess;
 use crate::sim::swarm::{FaultKind, RunConfig};
+use crate::sim::world::Disaster;
 use mux_raft::mutant::Mutant;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ fn can_act(mutant: Mutant, seed: u64) -> bool {
         Mutant::GivesAllAtOnce => run.has(FaultKind::Leaves) && run.lnds.nodes > 1,
         Mutant::InfoIsLife => run.has(FaultKind::BackendStops),
         Mutant::ProxyResumesReplay => run.has(FaultKind::HostilePeer) && run.lnds.proxies,
+        Mutant::RestoreTrustsGaps => Disaster::loses_payments(seed),
         _ => !mutant.name().starts_with("send-") || run.sends(),
     }
 }

@@ -111,7 +111,7 @@ impl Fence {
     pub(crate) async fn check(
         self: &Arc<Self>,
         generation: Generation,
-        request: CheckFenceRequest,
+        request: &CheckFenceRequest,
     ) -> FenceStatus {
         self.note_replica(Some(generation), request.log_time_ms);
         let (mut verdict, newest, takes_over) = {
@@ -129,7 +129,12 @@ impl Fence {
             verdict = Verdict::Current;
         }
         let save_error = self.volatile_reason.clone().unwrap_or_else(|| self.save_error.lock().clone());
-        FenceStatus { verdict: verdict.into(), newest_counter: newest.counter, save_error, log: None }
+        FenceStatus {
+            verdict: verdict.into(),
+            newest_counter: newest.counter,
+            save_error,
+            ..FenceStatus::default()
+        }
     }
 
     async fn save(self: &Arc<Self>) {
@@ -210,7 +215,7 @@ mod tests {
     const NEW: Generation = Generation { token: FenceToken { counter: 1, id: 7 }, ..OLD };
 
     async fn take_over(fence: &Arc<Fence>) {
-        while fence.check(NEW, CheckFenceRequest { log_time_ms: 0, take_over: true }).await.verdict()
+        while fence.check(NEW, &CheckFenceRequest { take_over: true, ..Default::default() }).await.verdict()
             != Verdict::Current
         {
             sleep(CHECK_INTERVAL).await;
@@ -238,7 +243,7 @@ mod tests {
         disk.replace(GENERATIONS, b"damaged\n").unwrap();
         let fence = Fence::load(disk);
         fence.save().await;
-        let error = async || fence.check(OLD, CheckFenceRequest::default()).await.save_error;
+        let error = async || fence.check(OLD, &CheckFenceRequest::default()).await.save_error;
         assert!(error().await.contains("damaged"));
         take_over(&fence).await;
         assert_eq!(error().await, "");

@@ -6,6 +6,7 @@ use crate::journal::segment::RECORD_BYTES_MAX;
 use crate::journal::{Journal, Journals, reader};
 use crate::slot::InterceptorSlotHandle;
 use axum::Router;
+use mux_proto::mux::proxy::v1::fence_status::Verdict;
 use mux_proto::mux::proxy::v1::journal_service_server::{self, JournalService, JournalServiceServer};
 use mux_proto::mux::proxy::v1::recovery_service_server::{self, RecoveryService, RecoveryServiceServer};
 use mux_proto::mux::proxy::v1::{
@@ -135,9 +136,15 @@ impl RecoveryService for JournalApi {
         let (caller, request) = self.authorize(request).await?;
         let generation =
             caller.ok_or_else(|| Status::invalid_argument("the header mux-generation is missing"))?;
-        let status = self.slot.fence.check(generation, request).await;
+        let status = self.slot.fence.check(generation, &request).await;
         let log = self.journals.as_ref().map(|journals| journals.log.journal.status());
-        Ok(Response::new(FenceStatus { log, ..status }))
+        let is_asked = request.list_unresolved || !request.withdrawn_hashes.is_empty();
+        let unresolved_hashes = if is_asked && status.verdict() == Verdict::Current {
+            self.slot.withdraw_from_fenced(request.withdrawn_hashes.into_iter().collect()).await?
+        } else {
+            Vec::new()
+        };
+        Ok(Response::new(FenceStatus { log, unresolved_hashes, ..status }))
     }
 
     async fn append_log(

@@ -13,6 +13,7 @@ use super::fence::{Caller, Fence};
 use super::journal::Journals;
 use super::routing::{ClientId, ClientRole, HtlcRouter, SharedRequest, WaitPolicy};
 use super::telemetry::ProxyMetrics;
+use bytes::Bytes;
 use mux_machine::types::LogIndex;
 use mux_proto::mux::proxy::v1::SealedRecord;
 use muxd_firewall::Firewall;
@@ -20,7 +21,7 @@ use muxd_firewall::rules::Rules;
 use muxd_front_node::{LndClient, LocalLnd, LoggedErrors, Refusal};
 use muxd_lightning::htlc::Resolution;
 use parking_lot::RwLock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use task::SlotTask;
@@ -69,6 +70,7 @@ enum SlotTaskEvent {
     },
     Left(ClientId),
     Firewall(FirewallCall),
+    WithdrawFromFenced(BTreeSet<Bytes>, oneshot::Sender<Vec<Bytes>>),
     /// A request to release LND's interceptor slot. The task replies once the slot is free.
     Resign(oneshot::Sender<()>),
 }
@@ -184,6 +186,16 @@ impl InterceptorSlotHandle {
         // Sending fails only after the task has exited, which also drops `reply`.
         let _ = self.events.send(SlotTaskEvent::Firewall(call)).await;
         result.await.map_err(|_| Status::unavailable("the proxy is shutting down"))
+    }
+
+    /// Calls [`HtlcRouter::withdraw_from_fenced`].
+    pub(super) async fn withdraw_from_fenced(
+        &self,
+        withdrawn: BTreeSet<Bytes>,
+    ) -> Result<Vec<Bytes>, Status> {
+        let (reply, hashes) = oneshot::channel();
+        let _ = self.events.send(SlotTaskEvent::WithdrawFromFenced(withdrawn, reply)).await;
+        hashes.await.map_err(|_| Status::unavailable("the proxy is shutting down"))
     }
 
     /// Returns once the task has handled an event, or has stopped taking events.

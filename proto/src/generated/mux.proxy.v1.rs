@@ -232,7 +232,7 @@ pub struct ReadJournalResponse {
     #[prost(message, optional, tag = "2")]
     pub status: ::core::option::Option<JournalStatus>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckFenceRequest {
     /// The caller's log time, or 0. It advances only with a quorum.
     #[prost(uint64, tag = "1")]
@@ -240,6 +240,12 @@ pub struct CheckFenceRequest {
     /// Whether to fence all earlier generations if the verdict would be READY.
     #[prost(bool, tag = "2")]
     pub take_over: bool,
+    /// Whether to fill `unresolved_hashes`.
+    #[prost(bool, tag = "3")]
+    pub list_unresolved: bool,
+    /// The payment hashes whose HTLCs no fenced replica may settle any more. Ignored unless the verdict is CURRENT.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub withdrawn_hashes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FenceStatus {
@@ -254,6 +260,9 @@ pub struct FenceStatus {
     /// The status of the copy of the Raft log. Unset if the proxy has no journal.
     #[prost(message, optional, tag = "4")]
     pub log: ::core::option::Option<JournalStatus>,
+    /// The payment hashes of the HTLCs that a fenced replica may still settle.
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub unresolved_hashes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Nested message and enum types in `FenceStatus`.
 pub mod fence_status {

@@ -1,5 +1,6 @@
 //! A restore with receipts: what is recovered, the new numbers, and the rules for earlier invoices.
 
+mod fenced_settles;
 mod owners;
 
 use super::*;
@@ -7,7 +8,7 @@ use mux_raft::archive::{Archive as _, MemoryArchive};
 use mux_raft::backup::{RecoveredBooks, RecoveryReport};
 use mux_raft::consensus::StateCell;
 use mux_raft::machine::receipt::JournalRecord;
-use mux_raft::machine::recovery::{PendingHtlc, RecoveryCommand};
+use mux_raft::machine::recovery::{PendingHtlc, RecoveryCommand, Takeover};
 use rand::{SeedableRng as _, rngs::StdRng};
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ struct Restore {
     read: Vec<u8>,
     void: bool,
     now_ms: u64,
+    takeover: Option<Takeover>,
 }
 
 impl Restore {
@@ -33,6 +35,7 @@ impl Restore {
             read: vec![1, 2],
             void: false,
             now_ms: NOW + 60_000,
+            takeover: None,
         }
     }
 
@@ -44,11 +47,18 @@ impl Restore {
 
     /// Restores the backup, and connects both front nodes without checking them.
     fn start(&self) -> (MachineHarness, RecoveryReport) {
+        let (mut world, report) = self.start_unconnected();
+        (1..=2).for_each(|number| connect(&mut world, number));
+        (world, report)
+    }
+
+    fn start_unconnected(&self) -> (MachineHarness, RecoveryReport) {
         let (mut state, archive) = (State::default(), Arc::new(MemoryArchive::default()));
         for (at, entry) in &self.backup.log {
             archive.append(state.apply(*at, entry.as_ref(), &*archive).unwrap().archived).unwrap();
         }
         let mut books = RecoveredBooks::new(&state, None).unwrap();
+        books.takeover.clone_from(&self.takeover);
         self.records.iter().for_each(|record| books.add(record.clone()).unwrap());
         self.read.iter().for_each(|number| books.finish_node(node(*number), vec![vec![1]], Vec::new()));
         let now = (self.now_ms, &mut StdRng::seed_from_u64(self.now_ms));
@@ -57,7 +67,6 @@ impl Restore {
         let mut world = MachineHarness { state, archive, time_ms: self.now_ms, ..self.backup.clone() };
         world.next_term();
         world.run(Command::Tick);
-        (1..=2).for_each(|number| connect(&mut world, number));
         (world, report)
     }
 

@@ -53,6 +53,9 @@ const SHORT_LOG_EVERY: u64 = 5;
 const LONG_LOG: u64 = 10_000;
 const MISTAKE_EVERY: u64 = 7;
 
+/// One in this many seeds loses the first node's journal, and restores without a replay and without `--void-open`.
+const LOST_PAYMENTS_EVERY: u64 = 11;
+
 /// The time without payments before that newest backup.
 const QUIET_PERIOD: Duration = Duration::from_secs(4);
 
@@ -109,7 +112,7 @@ impl Disaster {
         let network = Network::new(seed, front_nodes::of_lnds(&config), trace.clone());
         let chain = SimChain::at(front_nodes::HEIGHT);
         let mut lnds = front_nodes::nodes(&config, FIRST_MEMBERS.len() + 1, &chain, &network);
-        let faults = FaultPlan::draw(&mut lnds, &mut rng);
+        let faults = FaultPlan::draw(&mut lnds, Self::loses_payments(seed), &mut rng);
         for (lnd, proxy) in lnds.iter_mut().zip(first_proxy..) {
             lnd.separate_proxy(HostId(proxy), &network, &front_nodes::of_sidecars(&config));
         }
@@ -150,6 +153,11 @@ impl Disaster {
             gaps: Vec::new(),
             old: OldCluster::default(),
         }
+    }
+
+    /// Returns whether the restores of this seed lack payments, and only their gaps protect those invoices.
+    pub(crate) const fn loses_payments(seed: u64) -> bool {
+        seed.is_multiple_of(LOST_PAYMENTS_EVERY)
     }
 
     /// Loses all replicas once or twice, each time after at most `time` with payments and faults.

@@ -112,6 +112,28 @@ async fn a_joined_macaroon_reaches_every_replica_but_no_log_or_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for the fence in real time; the stage `long-tests` runs it"]
+async fn restores_take_the_join_file_of_a_node_that_the_recovery_file_lacks() {
+    let mut world = start(1).await;
+    let (bob, file) =
+        (world.cluster.lnds[BOB].node, write_join_file(&world, BOB, &world.cluster.lnds[BOB].macaroon));
+    world.cli(0, &["front-node", "join", &file]).await;
+    wait_healthy(&world, 2).await;
+    let (backup, (text, hash)) = (world.covering_backup().await, world.invoice(400_000).await);
+    world.pay_settled(PaymentPlan::new("over bob", text, 1).only_through(bob)).await;
+    world.wait_state(hash, InvoiceState::Settled).await;
+    world.cluster.replicas[0].process.kill().await.unwrap();
+    let without = world.cluster.restore_from_file(&backup, &["--dry-run"]).await.unwrap();
+    assert!(without.code == Some(3) && without.out.contains("GAP bob"), "{without:?}");
+    world.start_from_file(&backup, &["--join", &file]).await;
+    wait_healthy(&world, 2).await;
+    world.wait_state(hash, InvoiceState::Settled).await;
+    world
+        .pay_settled(PaymentPlan::new("over bob", world.invoice(400_000).await.0, 1).only_through(bob))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_join_renews_the_macaroon_of_a_configured_node() {
     const UNPROTECTED: &str = "Hold invoices are unprotected at alice";
     const MISSING: &str = "Replica 1 lacks the macaroon of alice";

@@ -1,13 +1,17 @@
 //! Every replica is lost, and the cluster is restored from a backup that lacks its latest payments.
 
-use super::payouts::{PayingSetup, Payouts, payments, succeeded};
+use super::payouts::{PayingSetup, Payouts, append, payments, succeeded};
 use super::rpc::EmptyMessage;
 use super::{AMOUNT_MSAT, Backend, HoldInvoice, Network, PERMISSIONS, Payee, SendPayment, TIMEOUT, invoice};
 use crate::holds::assert_collected;
+use crate::payout_shares::{add_application, with_macaroon};
 use mux_proto::lndapi::lnrpc::{self, InvoiceSubscription};
 use mux_proto::mux::v1::{AddInvoiceRequest, AddInvoiceResponse, InvoiceState};
+use mux_raft::machine::sending::AttemptTag;
 use mux_raft::types::PaymentHash;
 use mux_testbed::cluster::{fetch, ports, until};
+use mux_testbed::receiver::{DeliveryFault, Receiver};
+use muxd_front_node::TAG_RECORD;
 
 impl Network {
     /// Receives an invoice from before a backup, a later one and a stateless one through a channel, and checks that a
@@ -182,6 +186,91 @@ async fn a_restore_has_the_payouts_that_lnd_has_deleted(backend: Backend) {
     assert!(succeeded(&sent.await.unwrap()));
     assert_eq!(order.send(&setup.clients[0]).await.unwrap_err().message(), "invoice is already paid");
     setup.network.end().await;
+}
+
+scenario!(lnd: a_restore_keeps_macaroons_budgets_keys_and_webhook_ids_and_adopts_no_foreign_payout);
+async fn a_restore_keeps_macaroons_budgets_keys_and_webhook_ids_and_adopts_no_foreign_payout(
+    backend: Backend,
+) {
+    let proxied =
+        PayingSetup { cap_sat: Some((100_000, 1_000_000)), is_bob_proxied: true, ..PayingSetup::default() };
+    let mut setup = Box::pin(Payouts::start_with(backend, proxied)).await;
+    for at in 0..setup.clients.len() {
+        let replica = &mut setup.network.cluster.replicas[at];
+        append(&replica.dir.join("muxd.toml"), "\n[webhooks]\nallow = ['127.0.0.1']\n");
+        replica.process.kill().await.unwrap();
+        setup.network.cluster.restart_replica(at).unwrap();
+    }
+    setup.network.wait_ready().await;
+    let limits = ["--per-payment", "9000sat", "--per-day", "10000sat"];
+    let leaked = add_application(&setup, "desk", &limits).await.remove(0);
+    let backup = setup.network.cluster.save_covering_backup(TIMEOUT).await.unwrap();
+
+    setup.network.step("after the backup: a webhook, an invoice, two payouts, and a new macaroon");
+    let receiver =
+        Receiver::start([127, 0, 0, 1].into(), Box::new(|_, _| DeliveryFault::None)).await.unwrap();
+    let added = setup
+        .network
+        .cluster
+        .muxcli(0, &["--json", "webhook", "add", &receiver.url("/"), "--payments"])
+        .await;
+    let added: serde_json::Value = serde_json::from_str(&added.unwrap().out).unwrap();
+    receiver.expect("/", added["secret"].as_str().unwrap()).unwrap();
+    let keyed =
+        AddInvoiceRequest { amount_msat: AMOUNT_MSAT, idempotency_key: "order".into(), ..Default::default() };
+    let unpaid = setup.network.clients()[0].add_invoice(keyed.clone()).await.unwrap();
+    let (first, mut foreign) = (setup.order(6_000).await, setup.order(1_000).await);
+    assert!(succeeded(&first.send(&leaked).await.unwrap()));
+    let tag = [&[7; 12][..], &AttemptTag::SIGNED_SUFFIX].concat();
+    foreign.request.first_hop_custom_records.insert(TAG_RECORD, tag.into());
+    foreign.request.timeout_seconds = 60;
+    assert!(succeeded(&foreign.send(&setup.network.fronts[0].client).await.unwrap()));
+    let dir = setup.network.cluster.dir().join("rotated");
+    std::fs::create_dir(&dir).unwrap();
+    let rotated = setup.muxcli(false, &["app", "rotate", "desk", "--dir", dir.to_str().unwrap()]).await;
+    assert!(rotated.done(), "{rotated:?}");
+    let desk = with_macaroon(leaked.clone(), &dir.join("desk.macaroon"));
+    for replica in &mut setup.network.cluster.replicas {
+        replica.process.kill().await.unwrap();
+    }
+
+    let restored = setup.network.cluster.restore_from_file(&backup, &[]).await.unwrap();
+    assert!(restored.done(), "{restored:?}");
+    setup.network.cluster.start_restored().unwrap();
+    setup.network.wait_ready().await;
+    assert_eq!(
+        setup.network.clients()[0].add_invoice(keyed).await.unwrap().payment_request,
+        unpaid.payment_request
+    );
+    let next = setup.order(3_000).await;
+    assert!(succeeded(
+        &until("sending resumes", 5 * TIMEOUT, || async { next.send(&desk).await.ok() }).await.unwrap()
+    ));
+    assert!(first.track(&leaked).await.is_err() && succeeded(&first.track(&desk).await.unwrap()));
+    assert!(!setup.order(2_000).await.send(&desk).await.is_ok_and(|over_budget| succeeded(&over_budget)));
+    let sent = setup.network.cluster.muxcli(0, &["--json", "payment", "list"]).await.unwrap().out;
+    assert!(sent.contains(&first.hash) && !sent.contains(&foreign.hash), "{sent}");
+    let successes = || receiver.notes().told.into_iter().filter(|change| change.state == "SUCCEEDED");
+    let has_last = || async { successes().find(|change| change.payment_hash == next.hash) };
+    until("the last payout is announced", TIMEOUT, has_last).await.unwrap();
+    assert_eq!((successes().count(), receiver.notes().wrong), (2, vec![]));
+    setup.network.end().await;
+}
+
+scenario!(all: a_deleted_segment_of_a_running_journal_raises_an_alarm);
+async fn a_deleted_segment_of_a_running_journal_raises_an_alarm(backend: Backend) {
+    let network = Network::start(backend, &["payer"], &["alice"], true).await;
+    network.cluster.save_covering_backup(TIMEOUT).await.unwrap();
+    network.pay_over(network.channel_to(0).await, &invoice(&network.clients()).await).await;
+    let status = || async { network.cluster.muxcli(0, &["status"]).await.unwrap().out };
+    assert!(!status().await.contains("MuxJournalGap"));
+    let journal = format!("{}-firewall/journal", network.proxies[0].config.with_extension("").display());
+    let files = std::fs::read_dir(journal).unwrap().map(|file| file.unwrap().path());
+    let segments = files.filter(|path| path.extension().is_some_and(|extension| extension == "segment"));
+    std::fs::remove_file(segments.max().unwrap()).unwrap();
+    let has_alarm = || async { status().await.contains("MuxJournalGap").then_some(()) };
+    until("the damage is reported", TIMEOUT, has_alarm).await.unwrap();
+    network.end().await;
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

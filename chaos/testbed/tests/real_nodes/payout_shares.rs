@@ -14,13 +14,13 @@ use tonic::Code;
 
 const ESTIMATE: &str = "/routerrpc.Router/EstimateRouteFee";
 
-fn with_macaroon(mut client: RpcClient, file: &Path) -> RpcClient {
+pub(super) fn with_macaroon(mut client: RpcClient, file: &Path) -> RpcClient {
     client.macaroon = Some(hex::encode(std::fs::read(file).unwrap()).parse().unwrap());
     client
 }
 
 /// Adds an application, and returns its client of each replica.
-async fn add_application(setup: &Payouts, name: &str, flags: &[&str]) -> Vec<RpcClient> {
+pub(super) async fn add_application(setup: &Payouts, name: &str, flags: &[&str]) -> Vec<RpcClient> {
     let dir = setup.network.cluster.dir();
     let arguments = [&["app", "add", name, "--dir", dir.to_str().unwrap()], flags].concat();
     let added = match flags {

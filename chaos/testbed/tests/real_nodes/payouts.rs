@@ -210,7 +210,7 @@ pub(super) async fn bake_paying(network: &Network, front: &Lnd) -> PathBuf {
     network.bake_to("paying.macaroon", front, &[&TRACKING[..], &[SEND]].concat()).await
 }
 
-fn append(file: &Path, text: &str) {
+pub(super) fn append(file: &Path, text: &str) {
     std::fs::write(file, std::fs::read_to_string(file).unwrap() + text).unwrap();
 }
 

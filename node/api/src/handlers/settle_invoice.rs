@@ -5,12 +5,15 @@ use super::cancel_invoice::{optional_set_id, payment_hash};
 use super::context::{Context, deadline};
 use super::error::ApiError;
 use super::{RpcResult, view};
+use futures::future::join_all;
 use mux_proto::mux::v1 as proto;
+use mux_raft::consensus::ProposeError;
 use mux_raft::machine::State;
 use mux_raft::machine::command::Command;
 use mux_raft::machine::model::{FailReason, Invoice, InvoiceState, TemporaryCause, Verdict};
 use mux_raft::machine::reply::{Reply, SettleReply};
 use mux_raft::types::{LogIndex, PaymentHash, Preimage, SetId};
+use std::collections::BTreeSet;
 use tokio::time::Instant;
 use tonic::{Request, Response};
 
@@ -43,12 +46,48 @@ enum SettleIntentStatus {
 }
 
 impl Context {
+    /// Settles an invoice like [`Self::decide`], and waits until the decision is known to take effect. A cluster that a
+    /// restore has replaced can commit it before it learns of the fence, but cannot collect the payment.
+    pub(super) async fn settle(
+        &self,
+        hash: PaymentHash,
+        set_id: Option<SetId>,
+        preimage: Option<Preimage>,
+        deadline: Instant,
+    ) -> Result<u64, ApiError> {
+        let decision_index = Box::pin(self.decide(hash, set_id, preimage, deadline)).await?;
+        let Some(links) = self.running_links.get() else { return Ok(decision_index) };
+        let mut applied = self.consensus.state().watch();
+        let unresolved_at = || {
+            self.read(|state| {
+                let invoice =
+                    state.invoice(&hash).filter(|invoice| invoice.state == InvoiceState::Settling)?;
+                Some(invoice.set.as_ref()?.parts.iter().map(|part| part.node).collect::<BTreeSet<_>>())
+            })
+        };
+        let time_ms = self.read_cluster(State::time_ms);
+        let confirmed =
+            join_all(unresolved_at().into_iter().flatten().map(|node| links.await_unfenced(node, time_ms)));
+        // This replica may be the only one that does not reach a front node.
+        let finished = async { while unresolved_at().is_some() && applied.changed().await.is_ok() {} };
+        let why = tokio::select! {
+            biased;
+            () = finished => return Ok(decision_index),
+            _ = confirmed => return Ok(decision_index),
+            () = self.stop.cancelled() => "this replica is shutting down".into(),
+            () = tokio::time::sleep_until(deadline) => {
+                self.consensus.suspension().unwrap_or_else(|| "a front node of the payment does not respond".into())
+            }
+        };
+        Err(ProposeError::Unknown(format!("the settle is decided, but not confirmed: {why}")).into())
+    }
+
     /// Settles an invoice, and waits for the decision if the settlement preconditions are not met yet.
     ///
     /// # Errors
     /// Returns [`ApiError::Unavailable`] with "not decided" at the deadline; the intent stays recorded. Returns
     /// [`ApiError::Precondition`] if the HTLC set is cancelled or failed first.
-    pub(super) async fn settle(
+    async fn decide(
         &self,
         hash: PaymentHash,
         set_id: Option<SetId>,

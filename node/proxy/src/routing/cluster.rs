@@ -1,8 +1,10 @@
 //! Selects the active replica, which receives the cluster's HTLCs.
 
 use super::{ClientId, ClientRole, HtlcId, HtlcRouter, HtlcStage, RouterOutput};
+use bytes::Bytes;
 use mux_machine::mutant::{Mutant, planted};
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tonic::Status;
 
@@ -38,7 +40,7 @@ impl HtlcRouter {
 
     /// Closes the streams of the fenced replicas that have nothing left to settle.
     pub(super) fn close_fenced_streams(&mut self) {
-        let is_done = |_: &ClientId, given: &mut std::collections::BTreeSet<HtlcId>| {
+        let is_done = |_: &ClientId, given: &mut BTreeSet<HtlcId>| {
             given.retain(|key| self.htlcs.contains_key(key));
             given.is_empty()
         };
@@ -48,6 +50,15 @@ impl HtlcRouter {
             self.outputs
                 .push(RouterOutput::End(client, Status::unavailable("the proxy's fence has changed")));
         }
+    }
+
+    /// Takes the HTLCs with these payment hashes away from the fenced replicas. Returns the hashes that they may still settle.
+    pub(in super::super) fn withdraw_from_fenced(&mut self, hashes: &BTreeSet<Bytes>) -> Vec<Bytes> {
+        let hash_of = |key: &HtlcId| self.htlcs.get(key).map(|htlc| &htlc.offer.payment_hash);
+        for given in self.fenced.values_mut() {
+            given.retain(|key| hash_of(key).is_some_and(|hash| !hashes.contains(hash)));
+        }
+        self.fenced.values().flatten().filter_map(hash_of).cloned().collect()
     }
 
     fn unfenced_clients(&self) -> impl Iterator<Item = (&ClientId, &ClientRole)> {

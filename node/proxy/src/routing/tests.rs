@@ -297,6 +297,10 @@ fn a_fenced_replica_may_only_settle_the_htlcs_that_it_was_given() {
         assert_eq!(rig.answer(old, answer), []);
     }
     assert_eq!(rig.answer(old, settle(1)), [Lnd(1, Settle)]);
+    let hashes = rig.router.withdraw_from_fenced(&BTreeSet::new());
+    assert_eq!(hashes, [ours(2).payment_hash]);
+    assert!(rig.router.withdraw_from_fenced(&hashes.into_iter().collect()).is_empty());
+    assert_eq!(rig.answer(old, settle(2)), []);
     let restored = rig.connect(ClientRole::Replica { claim: 5 });
     assert_eq!(rig.sent(), [2, 3].map(|id| Offer(restored, id)));
     assert_eq!(rig.answer(restored, fail(2)), [Lnd(2, Fail)]);

@@ -358,6 +358,10 @@ impl SlotTask {
             }
             SlotTaskEvent::Left(client) => self.left(client),
             SlotTaskEvent::Firewall(call) => self.router.with_firewall(now, |firewall| call(firewall, now)),
+            SlotTaskEvent::WithdrawFromFenced(hashes, reply) => {
+                self.apply_fence();
+                let _ = reply.send(self.router.withdraw_from_fenced(&hashes));
+            }
             SlotTaskEvent::Resign(_) => unreachable!("`SlotTask::run` handles this case itself"),
         }
     }

@@ -10,8 +10,9 @@ use super::{LinkStatus, LinksConfig};
 use crate::NodeWiring;
 use crate::zones::Zones;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use mux_proto::mux::proxy::v1::{CheckFenceRequest, fence_status::Verdict};
 use mux_raft::consensus::Consensus;
-use mux_raft::types::{LogIndex, NodePubkey, PaymentHash};
+use mux_raft::types::{LogIndex, LogTimeMs, NodePubkey, PaymentHash};
 use muxd_front_node::FrontNodeConfig;
 use muxd_front_node::adapter::compat::{Screener, ScreenerAdapter};
 use muxd_lightning::screen::HtlcScreener;
@@ -38,6 +39,16 @@ const TARGETS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Longer than a proxy waits for an entry and then for its disk.
 const LOG_COPY_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The interval between attempts to reach a fence.
+const FENCE_RETRY: Duration = Duration::from_millis(500);
+
+/// Finishes a call even if its result is dropped. Many reset streams make HTTP/2 close the connection, which also carries the HTLCs.
+fn run_to_end<T: Send + 'static>(
+    call: impl Future<Output = T> + Send + 'static,
+) -> tokio::task::JoinHandle<T> {
+    tokio::spawn(Box::pin(call))
+}
 
 /// A handle to all running links of this replica. Clones refer to the same links.
 #[derive(Clone)]
@@ -216,6 +227,26 @@ impl Links {
         self.views().iter().any(|view| !matches!(view.fence, FenceView::Absent))
     }
 
+    /// Returns once a front node has confirmed that it serves this cluster. A node without a fence serves every cluster.
+    ///
+    /// The log time shows a quorum to the proxy, which then refuses a takeover for some seconds.
+    #[doc(hidden)]
+    pub async fn await_unfenced(&self, node: NodePubkey, log_time_ms: LogTimeMs) {
+        loop {
+            let client =
+                self.running.read().get(&node).and_then(|link| link.connection.view(&link.front).client);
+            if let Some(client) = client {
+                let request = CheckFenceRequest { log_time_ms, ..Default::default() };
+                if let Ok(Ok(status)) = run_to_end(async move { client.check_fence(request).await }).await
+                    && status.is_none_or(|status| status.verdict() == Verdict::Current)
+                {
+                    return;
+                }
+            }
+            sleep(FENCE_RETRY).await;
+        }
+    }
+
     /// Waits until one proxy's copy of the Raft log has this entry, or until every proxy has recorded a gap or is overdue.
     #[doc(hidden)]
     pub async fn await_log_copy(&self, index: LogIndex) {
@@ -223,10 +254,14 @@ impl Links {
             |view: &FrontNodeView| matches!(&view.fence, FenceView::Present(status) if status.log.is_some());
         let clients: Vec<_> =
             self.views().into_iter().filter(has_copy).filter_map(|view| view.client).collect();
-        let mut calls: FuturesUnordered<_> = clients.iter().map(|client| client.await_log(index)).collect();
+        let mut calls: FuturesUnordered<_> = clients
+            .iter()
+            .cloned()
+            .map(|client| run_to_end(async move { client.await_log(index).await }))
+            .collect();
         let is_stored = async {
             while let Some(response) = calls.next().await {
-                if response.is_ok_and(|is_stored| is_stored) {
+                if matches!(response, Ok(Ok(true))) {
                     return true;
                 }
             }

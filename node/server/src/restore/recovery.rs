@@ -100,7 +100,8 @@ impl JournalSources<'_> {
         let time = RestoreClock::read(self, state, clock).await;
         let mut books = RecoveredBooks::after(replay, state);
         let unread = self.read((state, archive), &mut books, &fences.fenced, time.now_ms(state)).await?;
-        books.takeover = Some(Takeover { token: fences.token, unread, complete_payers });
+        books.takeover =
+            Some(Takeover { token: fences.token, unread, unresolved: fences.unresolved, complete_payers });
         books.is_cluster_running = fences.used_by_running_cluster.is_some();
         let (calendar, now_ms) = (books.calendar().clone(), time.now_ms(state));
         let payments = books

@@ -2,11 +2,11 @@
 
 use super::JournalSources;
 use futures::future::join_all;
-use mux_proto::mux::proxy::v1::CheckFenceRequest;
 use mux_proto::mux::proxy::v1::fence_status::Verdict;
+use mux_proto::mux::proxy::v1::{CheckFenceRequest, FenceStatus};
 use mux_raft::machine::State;
 use mux_raft::machine::recovery::FenceToken;
-use mux_raft::types::NodePubkey;
+use mux_raft::types::{NodePubkey, PaymentHash};
 use muxd_front_node::{Generation, LndClient};
 use muxd_replica::link::wanted;
 use parking_lot::Mutex;
@@ -31,6 +31,8 @@ pub(super) struct Fences {
     pub(super) token: FenceToken,
     /// The endpoints through which no earlier cluster can act. In a dry run, those for which that would be so.
     pub(super) fenced: BTreeSet<Endpoint>,
+    /// The payments that a fenced replica may still settle, each with its front node.
+    pub(super) unresolved: BTreeSet<(PaymentHash, NodePubkey)>,
     /// The alias of a front node that a cluster with a quorum uses. Nothing is fenced then.
     pub(super) used_by_running_cluster: Option<String>,
     /// Whether another restore has followed the backup.
@@ -44,16 +46,17 @@ struct Proxy {
 }
 
 impl Proxy {
-    async fn ask(&self, take_over: bool) -> Option<(Verdict, u64)> {
-        let call = self.client.check_fence(CheckFenceRequest { log_time_ms: 0, take_over });
+    async fn ask(&self, take_over: bool) -> Option<FenceStatus> {
+        let request = CheckFenceRequest { take_over, list_unresolved: take_over, ..Default::default() };
+        let call = self.client.check_fence(request);
         let status =
             timeout(if take_over { 2 * CALL_TIMEOUT } else { CALL_TIMEOUT }, call).await.ok()?.ok()??;
         // A fence that is not stored would not survive a restart of the proxy.
-        (!take_over || status.save_error.is_empty()).then(|| (status.verdict(), status.newest_counter))
+        (!take_over || status.save_error.is_empty()).then_some(status)
     }
 }
 
-async fn ask_all(proxies: &[Proxy], take_over: bool) -> Vec<Option<(Verdict, u64)>> {
+async fn ask_all(proxies: &[Proxy], take_over: bool) -> Vec<Option<FenceStatus>> {
     join_all(proxies.iter().map(|proxy| Box::pin(proxy.ask(take_over)))).await
 }
 
@@ -75,7 +78,7 @@ impl JournalSources<'_> {
                     alias: front.alias.clone(),
                     client,
                 };
-                proxy.ask(false).await.map(|(_, counter)| (proxy, counter))
+                proxy.ask(false).await.map(|status| (proxy, status.newest_counter))
             })
         });
         let (proxies, counters): (Vec<_>, Vec<_>) = join_all(connections).await.into_iter().flatten().unzip();
@@ -84,9 +87,9 @@ impl JournalSources<'_> {
         generation.lock().token = token;
 
         let deadline = Instant::now() + WAIT_MAX;
-        let having = |verdicts: &[Option<(Verdict, u64)>], wanted: Verdict| -> Vec<&Proxy> {
+        let having = |verdicts: &[Option<FenceStatus>], wanted: Verdict| -> Vec<&Proxy> {
             let all = proxies.iter().zip(verdicts);
-            all.filter(|(_, one)| one.is_some_and(|(verdict, _)| verdict == wanted))
+            all.filter(|(_, one)| one.as_ref().is_some_and(|status| status.verdict() == wanted))
                 .map(|(proxy, _)| proxy)
                 .collect()
         };
@@ -100,14 +103,16 @@ impl JournalSources<'_> {
             }
             sleep(INTERVAL).await;
         };
-        let fenced = match running {
-            _ if is_dry_run => proxies.iter().collect(),
-            Some(_) => Vec::new(),
-            None => having(&ask_all(&proxies, true).await, Verdict::Current),
-        };
+        let taken = if is_dry_run || running.is_some() { Vec::new() } else { ask_all(&proxies, true).await };
+        let fenced = if is_dry_run { proxies.iter().collect() } else { having(&taken, Verdict::Current) };
+        let unresolved = proxies.iter().zip(&taken).flat_map(|(proxy, status)| {
+            let hashes = status.iter().flat_map(|status| &status.unresolved_hashes);
+            hashes.filter_map(|hash| Some((PaymentHash::try_from(&**hash).ok()?, proxy.endpoint.0)))
+        });
         Fences {
             token,
             fenced: fenced.into_iter().map(|proxy| proxy.endpoint.clone()).collect(),
+            unresolved: unresolved.collect(),
             used_by_running_cluster: running.map(|proxy| proxy.alias.clone()),
             has_later_generation: newest > own,
         }

@@ -216,6 +216,7 @@ impl Recovery {
     ) {
         let has_changed = self.has_journal_changed(&node, cursor);
         self.unchecked.remove(&node);
+        self.lineage.unresolved.retain(|(_, at)| *at != node);
         if !has_changed {
             return;
         }

@@ -177,7 +177,8 @@ impl State {
         self.extended.level = self.extended.level.max(level::VOIDED);
         let time_ms = self.core.time_ms;
         for hash in open {
-            if self.recovery.may_have_been_accepted(&self.core, hash) {
+            let may_be_settled = self.recovery.unresolved_at(*hash).next().is_some();
+            if may_be_settled || self.recovery.may_have_been_accepted(&self.core, hash) {
                 continue;
             }
             self.records().change_invoice(hash, |invoice| {

@@ -64,13 +64,14 @@ pub(super) struct FaultPlan {
 }
 
 impl FaultPlan {
-    pub(super) fn draw(lnds: &mut [LndHost], rng: &mut StdRng) -> Self {
+    pub(super) fn draw(lnds: &mut [LndHost], loses_journal: bool, rng: &mut StdRng) -> Self {
         use JournalFault::{FailingDisk, Lost, NoProxy, Unreachable};
         let all =
             [Fault::CrashReplica, Fault::CrashProxy, Fault::CrashLnd, Fault::RestartLnd, Fault::ForceClose];
         let enabled = all.into_iter().filter(|_| rng.random_bool(0.35)).collect();
         let journal =
             [NoProxy, FailingDisk, Lost, Unreachable].choose(rng).copied().filter(|_| rng.random_bool(0.35));
+        let journal = if loses_journal { Some(Lost) } else { journal };
         if journal == Some(NoProxy) {
             lnds[0].remove_proxy();
         }

@@ -70,8 +70,10 @@ impl Disaster {
         for (host, id) in self.hosts[..self.members].iter_mut().zip(first..) {
             host.move_to(&cluster, id);
         }
-        let (void_open, now_ms) = (self.rng.random_bool(0.3), HostClock::wall_at(self.now));
-        let replay = match self.rng.random_range(0..10) {
+        let loses_payments = Self::loses_payments(self.config.seed);
+        let (void_open, now_ms) =
+            (self.rng.random_bool(0.3) && !loses_payments, HostClock::wall_at(self.now));
+        let replay = match self.rng.random_range(0..if loses_payments { 3 } else { 10 }) {
             0..3 => ReplayLimit { index: 0, ..ReplayLimit::NONE },
             3 => ReplayLimit { date_ms: now_ms - self.rng.random_range(0..20_000), ..ReplayLimit::NONE },
             _ => ReplayLimit::NONE,

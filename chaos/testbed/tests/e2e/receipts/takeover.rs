@@ -216,6 +216,77 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "waits for the fence in real time"]
+    async fn an_invoice_that_a_fenced_replica_can_settle_waits_for_its_front_node() {
+        let mut world =
+            TestCluster::start(|options| (options.replicas, options.lnd_proxies) = (1, true)).await;
+        let (given, other) = (world.invoice(AMOUNT_MSAT).await, world.invoice(AMOUNT_MSAT).await);
+        let (backup, [alice, bob]) =
+            (world.covering_backup().await, [ALICE, BOB].map(|at| world.cluster.lnds[at].node));
+        world.cluster.replicas[0].process.pause().unwrap();
+        let first = world.begin(PaymentPlan::new("given", &given.0, 1).only_through(alice));
+        world.wait_htlc(ALICE, given.1, |_| true).await;
+        let restored = world.cluster.restore_from_file(&backup, &[]).await.unwrap();
+        assert!(restored.done(), "{restored:?}");
+
+        world.step(
+            "the new cluster starts while that proxy is down, and the invoice is paid at the other node",
+        );
+        world.cluster.lnds[ALICE].proxy.as_mut().unwrap().kill_all().await.unwrap();
+        let _old = world.cluster.start_restored().unwrap();
+        let again = PaymentPlan::new("again", &given.0, 1).only_through(bob);
+        let second = world.begin(PaymentPlan { deviation: PaymentDefect::AlreadyPaid, ..again });
+        world.wait_htlc(BOB, given.1, |_| true).await;
+        world.pay_settled(PaymentPlan::new("other", &other.0, 1).only_through(bob)).await;
+        world.wait_state(other.1, InvoiceState::Settled).await;
+        world.wait_state(given.1, InvoiceState::Open).await;
+
+        world.cluster.restart_proxy(ALICE).await.unwrap();
+        assert_eq!(first.await.unwrap().settled_msat() + second.await.unwrap().settled_msat(), AMOUNT_MSAT);
+        world.wait_state(given.1, InvoiceState::Settled).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "waits for the fence in real time"]
+    async fn a_settle_call_that_a_returning_cluster_confirms_is_collected() {
+        let mut world =
+            TestCluster::start(|options| (options.replicas, options.lnd_proxies) = (1, true)).await;
+        let (backup, held) = (world.covering_backup().await, Preimage([1; 32]));
+        let holding = world.accept_hold(&held).await;
+        world.cluster.replicas[0].process.pause().unwrap();
+        let (_, mut old) = world.start_from_file(&backup, &[]).await;
+        let client = old[0].client.clone();
+        let returning = async { old[0].process.resume().unwrap() };
+        if tokio::join!(client.settle_with(&held), returning).0.is_ok() {
+            world.wait_state(held.payment_hash(), InvoiceState::Settled).await;
+        }
+        // The old cluster's SETTLE may have passed for some parts.
+        world.cluster.replicas[0].client.settle_with(&held).await.unwrap();
+        assert_eq!(holding.await.unwrap().ends, [PaymentOutcome::Settled]);
+        let invoice = world.wait_state(held.payment_hash(), InvoiceState::Settled).await;
+        assert_eq!(invoice.amount_received_msat, AMOUNT_MSAT);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "waits for the call's deadline in real time"]
+    async fn a_settle_call_succeeds_only_once_the_front_nodes_of_its_parts_serve_the_cluster() {
+        let mut world =
+            TestCluster::start(|options| (options.replicas, options.lnd_proxies) = (1, true)).await;
+        let (client, held) = (world.cluster.replicas[0].client.clone(), Preimage([1; 32]));
+        let holding = world.accept_hold(&held).await;
+        for lnd in [ALICE, BOB] {
+            world.limit(lnd, Stage::Mailbox).await;
+        }
+        client.settle_with(&held).await.unwrap();
+        world.cluster.lnds[BOB].proxy.as_mut().unwrap().kill_all().await.unwrap();
+        client.settle_with(&held).await.unwrap_err();
+        world.cluster.restart_proxy(BOB).await.unwrap();
+        wait_until("the call succeeds", || async { client.settle_with(&held).await.ok() }).await;
+        world.wait_state(held.payment_hash(), InvoiceState::Settling).await;
+        holding.abort();
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "waits for the proxies' check in real time"]
     async fn damage_to_a_running_journal_raises_an_alarm_that_a_backup_ends() {
         let mut world =

@@ -114,7 +114,8 @@ pub(in crate::link) async fn follow_fence(
     loop {
         let log_time_ms =
             if consensus.suspension().is_some() { 0 } else { consensus.state().read(State::time_ms) };
-        let request = CheckFenceRequest { log_time_ms, take_over: verdicts.may_take_over() };
+        let request =
+            CheckFenceRequest { log_time_ms, take_over: verdicts.may_take_over(), ..Default::default() };
         match client.check_fence(request).await {
             Ok(Some(status)) => {
                 verdicts.0.lock().insert(source.node, (status.verdict(), alias.to_owned(), Instant::now()));

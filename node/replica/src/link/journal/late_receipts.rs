@@ -218,7 +218,10 @@ fn judge(cell: &StateCell, invoice: &Invoice) -> Result<Option<bool>, ArchiveUnr
         let changed_ms = invoice.finalized_at_ms.max(invoice.decided_at_ms);
         state.keep_finished_ms().is_some_and(|keep_ms| changed_ms.saturating_add(keep_ms) < state.time_ms())
     });
-    let is_recorded = |known: &Invoice| known.state.is_decided() && known.is_same_payment(invoice);
+    let is_recorded = |known: &Invoice| {
+        let awaits_preimage = known.state == InvoiceState::Settling && known.needs_preimage();
+        known.state.is_decided() && known.is_same_payment(invoice) && !awaits_preimage
+    };
     match cell.find_invoice(&invoice.hash)? {
         Some(known) if is_recorded(&known.invoice) => return Ok(None),
         None if is_past_retention => return Ok(None),

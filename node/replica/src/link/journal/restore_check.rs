@@ -3,7 +3,9 @@
 use super::late_receipts::LateReader;
 use super::{JournalError, ReceiptSource};
 use mux_proto::lnrpc::Channel;
-use mux_proto::mux::proxy::v1::{UpdateJournalRequest, journal_gap::Kind};
+use mux_proto::mux::proxy::v1::{
+    CheckFenceRequest, UpdateJournalRequest, fence_status::Verdict, journal_gap::Kind,
+};
 use mux_raft::machine::Command;
 use mux_raft::machine::recovery::{PENDING_PER_ENTRY_MAX, PendingHtlc, RecoveryCommand};
 use mux_raft::types::PaymentHash;
@@ -18,6 +20,16 @@ const CURSOR_BYTES_MAX: usize = 64;
 pub(super) async fn check(source: &ReceiptSource, client: &LndClient) -> Result<(), JournalError> {
     let (node, consensus) = (source.node, &source.consensus);
     let propose = |command| consensus.propose(Command::Recovery(command), None);
+    // From here on, this cluster could accept another payment of these invoices.
+    let withdrawn_hashes: Vec<_> = consensus
+        .state()
+        .read(|state| state.unaccepted_fenced_payments(node).map(|hash| hash.0.to_vec().into()).collect());
+    if !withdrawn_hashes.is_empty() {
+        let fence = client.check_fence(CheckFenceRequest { withdrawn_hashes, ..Default::default() }).await?;
+        if fence.is_some_and(|fence| fence.verdict() != Verdict::Current) {
+            return Ok(());
+        }
+    }
     let status = client.update_journal(UpdateJournalRequest::default()).await?;
     let cursor = status.as_ref().map(|status| status.cursor.iter().copied().take(CURSOR_BYTES_MAX).collect());
     let has_fenced_settle =

@@ -56,7 +56,7 @@ impl ReceivingHandler<'_> {
     fn final_of_committed(&mut self, key: CircuitKey, outcome: FinalOutcome) {
         let was_open = self.core.htlcs.get(&key).is_some_and(|htlc| !htlc.final_state.is_final());
         if was_open && outcome == FinalOutcome::Settled {
-            self.step.alarms.push(Alarm::SettledWithoutDecision(key));
+            self.report_undecided_settle(key);
         }
         self.final_of_decided(key, outcome);
         self.repeat_lost_cancel(key);
@@ -123,14 +123,20 @@ impl ReceivingHandler<'_> {
             changed.then_some(htlc.hash)
         });
         if let Some(hash) = changed.flatten() {
-            self.step.alarms.push(Alarm::SettledWithoutDecision(key));
+            self.report_undecided_settle(key);
             self.emit(hash, EventKind::HtlcFinal { key, state: FinalState::Settled });
+        }
+    }
+
+    fn report_undecided_settle(&mut self, key: CircuitKey) {
+        if !self.core.htlcs.get(&key).is_some_and(|htlc| self.recovery.was_left_to_fenced(&htlc.hash)) {
+            self.step.alarms.push(Alarm::SettledWithoutDecision(key));
         }
     }
 
     /// Records that a decided HTLC is final or that its outcome cannot be determined. The first final outcome is never
     /// overwritten.
-    fn finish_htlc(&mut self, key: CircuitKey, state: FinalState) {
+    pub(in crate::machine) fn finish_htlc(&mut self, key: CircuitKey, state: FinalState) {
         let change = self.records().change_htlc(&key, |htlc| {
             let former = htlc.final_state;
             if former == state || former.is_final() {

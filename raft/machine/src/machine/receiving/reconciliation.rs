@@ -275,6 +275,7 @@ impl ReceivingHandler<'_> {
         restored.given_up = std::mem::take(&mut restored.in_doubt);
         restored.unheard.clear();
         restored.ended = true;
+        self.recovery.end_wait_for_fenced_settles();
         self.end_reconciliation();
         Reply::Done
     }

@@ -48,7 +48,7 @@ impl ReceivingHandler<'_> {
 
     /// Stores a hold invoice's preimage if it is missing because the settle decision was inferred from LND (see
     /// `restoring`).
-    fn learn_preimage(&mut self, hash: PaymentHash, preimage: Option<&Preimage>) {
+    pub(in crate::machine) fn learn_preimage(&mut self, hash: PaymentHash, preimage: Option<&Preimage>) {
         let parts = self.records().change_invoice(&hash, |invoice| {
             let missing = invoice.terms.kind == InvoiceKind::Hold && invoice.preimage.is_none();
             if !missing {

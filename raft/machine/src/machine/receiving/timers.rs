@@ -85,7 +85,7 @@ impl ReceivingHandler<'_> {
 
     fn run_expiries(&mut self) {
         for hash in due(&self.index.expiries, self.core.time_ms) {
-            if self.is_protected(&hash) || self.awaits_hold_parts(&hash) {
+            if self.is_protected(&hash) || self.awaits_hold_parts(&hash) || self.awaits_fenced_settle(hash) {
                 continue;
             }
             self.fail_set(hash, SetFailure::Details(DetailsCause::Expired));

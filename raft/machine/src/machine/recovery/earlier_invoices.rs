@@ -5,6 +5,7 @@
 //! * Neither applies to a *pending* HTLC of a hold invoice: one that a journal names, or that was already on a channel
 //!   of a node with a gap. The application may have paid out, so the invoice is accepted again, even if it is unknown
 //!   or has expired since.
+//! * An invoice that a fenced cluster could still settle at a front node waits for the check of that node.
 
 use super::Recovery;
 use crate::machine::command::HtlcOffer;
@@ -25,7 +26,7 @@ pub(in crate::machine) enum Admission {
     Regular,
     /// An earlier generation may have accepted the HTLC, at this height or later.
     PendingHold(BlockHeight),
-    /// The front node has not been checked since the restore.
+    /// A front node that may have received the payment has not been checked since the restore.
     Wait,
     Refused(DetailsCause),
 }
@@ -105,7 +106,7 @@ impl ReceivingHandler<'_> {
         {
             return Admission::Regular;
         }
-        if self.recovery.awaits_check(&key.node) {
+        if self.recovery.awaits_check(&key.node) || self.awaits_fenced_settle(*hash) {
             return Admission::Wait;
         }
         let has_gap = self.recovery.has_gap_at(&key.node);
@@ -120,12 +121,22 @@ impl ReceivingHandler<'_> {
         match generation {
             _ if planted(Mutant::RestoreVoidsNothing) => Admission::Regular,
             None => Admission::Refused(DetailsCause::UnknownInvoice),
+            // That front node was removed or given up without a check.
+            Some(_) if self.recovery.unresolved_at(*hash).next().is_some() => {
+                Admission::Refused(DetailsCause::Canceled)
+            }
             Some(_) if completes_earlier_set => Admission::Regular,
             Some(base) if base >= self.recovery.voided_before && !self.recovery.has_doubts() => {
                 Admission::Regular
             }
             Some(_) => Admission::Refused(DetailsCause::Canceled),
         }
+    }
+
+    /// Returns whether the check of a front node can still show that a fenced cluster has settled this invoice.
+    pub(in crate::machine) fn awaits_fenced_settle(&self, hash: PaymentHash) -> bool {
+        !self.recovery.lineage.is_wait_ended
+            && self.recovery.unresolved_at(hash).any(|node| self.nodes().front_node(node).is_some())
     }
 
     /// Forgets the pending HTLCs that LND has replayed, or that are too close to their expiry to be accepted.

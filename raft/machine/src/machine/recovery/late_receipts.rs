@@ -87,9 +87,10 @@ impl State {
                 _ => false,
             };
             if !may_replace {
-                if state.is_decided()
-                    && !(former.state.is_decided() && former.is_same_payment(&receipt.invoice))
-                {
+                if former.state.is_decided() && former.is_same_payment(&receipt.invoice) {
+                    // A decision that was inferred from LND has no preimage for the other parts.
+                    self.receiving(step).learn_preimage(hash, receipt.invoice.preimage.as_ref());
+                } else if state.is_decided() {
                     self.recovery.add_conflict(&receipt.invoice);
                 }
                 return Reply::Done;
@@ -103,11 +104,16 @@ impl State {
             receipt.events.values().find(|one| (one.state, one.time_ms) == (state, finalized_at_ms));
         let original = original.map(|event| (event.sequence, event.time_ms));
         step.nodes.extend(receipt.htlcs.iter().map(|htlc| htlc.key.node));
+        // LND may have reported the resolutions that followed the receipt.
+        let parts = set.iter().filter(|_| state == InvoiceState::Settling).flat_map(|set| &set.parts);
+        let known = parts.filter_map(|key| Some((*key, self.core.htlcs.get(key)?.final_state)));
+        let finals: Vec<_> = known.filter(|(_, resolution)| resolution.is_final()).collect();
         self.replace_invoice(step, receipt, former);
         let missing = &mut self.recovery.lineage.missing_payments;
         *missing = missing.saturating_sub(state.is_decided().into());
         self.receiving(step).emit(hash, kind);
         self.recovery.lineage.original_events.extend(original.map(|one| (self.core.last_event, one)));
+        finals.into_iter().for_each(|(key, resolution)| self.receiving(step).finish_htlc(key, resolution));
         Reply::Done
     }
 

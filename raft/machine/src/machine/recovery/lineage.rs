@@ -3,10 +3,11 @@
 use super::Recovery;
 use crate::machine::apply::ApplyEffects;
 use crate::machine::level;
+use crate::machine::model::InvoiceState;
 use crate::machine::receipt::RecordOrigin;
 use crate::machine::state::State;
 use crate::mutant::{Mutant, planted};
-use crate::types::{LogTimeMs, NodePubkey, ReplicaId};
+use crate::types::{LogTimeMs, NodePubkey, PaymentHash, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,6 +28,12 @@ pub(in crate::machine) struct Lineage {
     pub(super) parent: Option<RecordOrigin>,
     /// The front nodes whose journals the restore could not read.
     pub(super) unread: BTreeSet<NodePubkey>,
+    /// The payments that a fenced replica could still settle, each with a front node that has not been checked since.
+    pub(super) unresolved: BTreeSet<(PaymentHash, NodePubkey)>,
+    /// The hashes of all those payments, which remain after the check.
+    left_to_fenced: BTreeSet<PaymentHash>,
+    /// Whether an operator has ended the wait for those front nodes.
+    pub(super) is_wait_ended: bool,
     /// The number of settle indexes for which no receipt has been read yet.
     pub(super) missing_payments: u64,
     /// The front nodes that were fenced, and paid nothing that the restore lacks.
@@ -44,6 +51,8 @@ pub struct Takeover {
     pub token: FenceToken,
     /// The front nodes whose journals could not be read.
     pub unread: BTreeSet<NodePubkey>,
+    /// The payments that a fenced replica can still settle, each with its front node.
+    pub unresolved: BTreeSet<(PaymentHash, NodePubkey)>,
     /// The front nodes that were fenced, and paid nothing that the restored state lacks.
     pub complete_payers: BTreeSet<NodePubkey>,
 }
@@ -58,6 +67,21 @@ impl Recovery {
     /// Returns whether an invoice of an earlier generation may have been paid in a gap.
     pub(super) fn has_doubts(&self) -> bool {
         !self.lineage.is_empty() && !self.gaps.is_empty() && !planted(Mutant::RestoreTrustsGaps)
+    }
+
+    /// Returns the front nodes at which a fenced cluster may have settled this payment without this cluster's knowledge.
+    pub(in crate::machine) fn unresolved_at(&self, hash: PaymentHash) -> impl Iterator<Item = &NodePubkey> {
+        let nodes = (hash, NodePubkey([0; 33]))..=(hash, NodePubkey([u8::MAX; 33]));
+        self.lineage.unresolved.range(nodes).map(|(_, node)| node)
+    }
+
+    /// Returns whether a fenced replica had an HTLC of this payment. LND may then report a settle before its receipt is read.
+    pub(in crate::machine) fn was_left_to_fenced(&self, hash: &PaymentHash) -> bool {
+        self.lineage.left_to_fenced.contains(hash)
+    }
+
+    pub(in crate::machine) fn end_wait_for_fenced_settles(&mut self) {
+        self.lineage.is_wait_ended = !self.lineage.unresolved.is_empty();
     }
 
     /// Returns the highest `add_index` whose invoice must not expire, because a journal may still show that it was paid.
@@ -91,6 +115,14 @@ impl State {
         !self.recovery.lineage.unread.is_empty()
     }
 
+    /// Returns the payments that a fenced replica could settle at this unchecked node, and that this cluster has not accepted.
+    pub fn unaccepted_fenced_payments(&self, node: NodePubkey) -> impl Iterator<Item = &PaymentHash> {
+        let hashes = self.recovery.lineage.unresolved.iter().filter(move |(_, at)| *at == node);
+        let is_accepted =
+            |hash| self.invoice(hash).is_some_and(|invoice| invoice.state == InvoiceState::Accepted);
+        hashes.map(|(hash, _)| hash).filter(move |hash| !is_accepted(*hash))
+    }
+
     /// Records how many payments the unread journals must supply.
     #[doc(hidden)]
     pub const fn expect_late_payments(&mut self, count: u64) {
@@ -117,7 +149,7 @@ impl State {
 
     /// Records a restore of this state. Call it before anything else changes the state.
     #[doc(hidden)]
-    pub fn begin_lineage(&mut self, Takeover { token, unread, mut complete_payers }: Takeover) {
+    pub fn begin_lineage(&mut self, Takeover { token, unread, unresolved, mut complete_payers }: Takeover) {
         let origin = self.origin();
         let is_reconciled = !self.needs_payment_reconciliation();
         let has_signed_tags = self.feature_level() >= level::LINEAGE
@@ -130,6 +162,9 @@ impl State {
             token,
             parent: Some(origin),
             unread,
+            left_to_fenced: unresolved.iter().map(|(hash, _)| *hash).collect(),
+            unresolved,
+            is_wait_ended: false,
             missing_payments: 0,
             complete_payers,
             has_signed_tags,

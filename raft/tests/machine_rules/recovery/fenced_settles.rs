@@ -1,0 +1,77 @@
+//! The invoices that a fenced replica can still settle.
+
+use super::*;
+
+/// Restores invoices 1 and 2, while a fenced replica holds an HTLC of the first at node 1. Only node 2 is up.
+fn restored(void: bool, now_ms: u64) -> MachineHarness {
+    let mut old = raised(2);
+    for invoice in 1..=2 {
+        old.add(invoice, InvoiceKind::Stored, 1000);
+    }
+    let takeover = Some(Takeover { unresolved: [(hash(1), node(1))].into(), ..Takeover::default() });
+    let (mut new, _) = Restore { void, now_ms, takeover, ..Restore::backup_of(&old) }.start_unconnected();
+    connect(&mut new, 2);
+    check(&mut new, 2, 1);
+    new
+}
+
+fn stored(invoice: u8, htlc_id: u64) -> HtlcOffer {
+    of_kind(InvoiceKind::Stored, offer(invoice, htlc_id))
+}
+
+#[test]
+fn another_payment_waits_for_the_check_of_that_node() {
+    let mut new = restored(false, NOW + 60_000);
+    new.offer(2, stored(1, 1));
+    assert_eq!((new.state_of(1), new.state.htlcs_of(&node(2)).count()), (InvoiceState::Open, 0));
+    assert_eq!(new.judge(2, stored(2, 2)), Verdict::Settle);
+    assert!(new.state.unaccepted_fenced_payments(node(1)).eq([&hash(1)]));
+    check(&mut new, 1, 1);
+    assert_eq!(new.judge(2, stored(1, 1)), Verdict::Settle);
+}
+
+#[test]
+fn another_payment_is_refused_once_the_operator_gives_that_node_up() {
+    let mut new = restored(false, NOW + 60_000);
+    assert_eq!(new.run(Command::AcceptRestoration), Reply::Done);
+    assert_eq!(details(new.judge(2, stored(1, 1))), DetailsCause::Canceled);
+}
+
+#[test]
+fn the_invoice_is_neither_voided_nor_expired_before_the_check() {
+    let voided = restored(true, NOW + 60_000);
+    assert_eq!([1, 2].map(|invoice| voided.state_of(invoice)), [InvoiceState::Open, InvoiceState::Canceled]);
+    let mut late = restored(false, LATE_MS);
+    late.pass(20_000);
+    assert_eq!([1, 2].map(|invoice| late.state_of(invoice)), [InvoiceState::Open, InvoiceState::Expired]);
+    check(&mut late, 1, 1);
+    late.pass(2_000);
+    assert_eq!(late.state_of(1), InvoiceState::Expired);
+}
+
+#[test]
+fn a_fenced_settle_that_lnd_reports_before_its_receipt_raises_no_alarm_and_is_finished() {
+    for is_accepted_in_backup in [false, true] {
+        let mut old = raised(2);
+        old.add(1, InvoiceKind::Hold, 1000);
+        let mut restore = Restore::backup_of(&old);
+        old.time_ms += 1_000;
+        (1..=2).for_each(|number| old.hold(number, hold_part(1, 1, 500)));
+        if is_accepted_in_backup {
+            restore = Restore::backup_of(&old);
+        }
+        restore.journal(&old, 1, &[]);
+        restore.takeover = Some(Takeover { unresolved: [(hash(1), node(1))].into(), ..Takeover::default() });
+        let (mut new, _) = restore.run();
+        (1..=2).for_each(|number| new.hold(number, hold_part(1, 1, 500)));
+
+        old.settle_with(1, None, Some(preimage(1)), false);
+        new.end(1, 1, FinalOutcome::Settled);
+        let receipt = Box::new(cell(&old).find_receipt(&hash(1)).unwrap().unwrap());
+        new.run(Command::Recovery(RecoveryCommand::AddReceipt { receipt, are_numbers_free: true }));
+        assert_eq!((new.verdict(2, 1), new.find(1).preimage), (Some(Verdict::Settle), Some(preimage(1))));
+        new.end(2, 1, FinalOutcome::Settled);
+        assert_eq!((new.state_of(1), new.find(1).received_msat), (InvoiceState::Settled, Msat(1000)));
+        assert!(new.alarms.is_empty() && new.state.restore_gaps().is_empty(), "{:?}", new.alarms);
+    }
+}
