@@ -251,7 +251,10 @@ backup:
   # Retention policy, as flags for `restic forget`.
   keep: [--keep-hourly=48, --keep-daily=30, --keep-monthly=12]
   persistence:
-    size: 20Gi
+    # The number of invoices for which a new volume holds all retained backups, even if they cannot be compressed.
+    invoices: 250000
+    # Empty: computed from `keep` and `invoices`. An existing volume then keeps its size.
+    size: ""
     storageClass: ""
     # Name of an existing PersistentVolumeClaim to use, such as the backup volume of the release that you restore from.
     existingClaim: ""

@@ -32,6 +32,17 @@ spec:
         claimName: {{ include "mux.fullname" . }}-backups
 {{- end }}
 
+{{- /* Holds the retained backups, a new one, and one that restic repacks, at 900 bytes per invoice. */}}
+{{- define "mux.backup.size" -}}
+{{- $existing := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (print (include "mux.fullname" .) "-backups") }}
+{{- $count := 2 }}
+{{- range .Values.backup.keep }}
+{{- $count = add $count (regexFind "=[0-9]+$" . | trimPrefix "=" | atoi) }}
+{{- end }}
+{{- $bytes := mul $count (int64 .Values.backup.persistence.invoices) 900 }}
+{{- dig "spec" "resources" "requests" "storage" (printf "%dGi" (max 20 (add1 (div $bytes 1073741824)))) $existing }}
+{{- end }}
+
 {{- if .Values.backup.enabled }}
 apiVersion: batch/v1
 kind: CronJob
@@ -94,7 +105,8 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
 spec:
-  {{- include "mux.claim" .Values.backup.persistence | nindent 2 }}
+  {{- $size := .Values.backup.persistence.size | default (include "mux.backup.size" .) }}
+  {{- include "mux.claim" (dict "size" $size "storageClass" .Values.backup.persistence.storageClass) | nindent 2 }}
 ---
 # Mounts the claim once. With a WaitForFirstConsumer storage class, the claim would otherwise stay Pending until the first backup,
 # and `helm install --wait` would time out. A Job is immutable, so its name changes with its pod.
