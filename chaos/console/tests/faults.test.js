@@ -105,6 +105,12 @@ describe("the Overview under each of the demo's faults", () => {
     assert.deepEqual(actions.sort(), [...Object.keys(FAULTS), ...HARMLESS].sort());
   });
 
+  test("a new cluster has no alarm", async () => {
+    const page = await demo.page("overview");
+    // A nearly full disk raises one, for example. The message names it, which the other cases cannot.
+    await sees(page, "No alarm is active.").catch(async () => assert.fail(await region(page, "Alarms").innerText()));
+  });
+
   test("what the replica could not check is shown neither as healthy nor as zero", async () => {
     const page = await demo.page("overview");
     await alter(page, "overview", ({ front_nodes: nodes }) => ({
