@@ -31,7 +31,8 @@ fn can_act(mutant: Mutant, seed: u64) -> bool {
         Mutant::GivesAllAtOnce => run.has(FaultKind::Leaves) && run.lnds.nodes > 1,
         Mutant::InfoIsLife => run.has(FaultKind::BackendStops),
         Mutant::ProxyResumesReplay => run.has(FaultKind::HostilePeer) && run.lnds.proxies,
-        Mutant::RestoreTrustsGaps => Disaster::loses_payments(seed),
+        Mutant::RestoreTrustsGaps => Disaster::loses_journal(seed),
+        Mutant::RestoreIgnoresLateJournal => Disaster::delays_journal(seed),
         _ => !mutant.name().starts_with("send-") || run.sends(),
     }
 }

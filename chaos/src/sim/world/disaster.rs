@@ -53,8 +53,10 @@ const SHORT_LOG_EVERY: u64 = 5;
 const LONG_LOG: u64 = 10_000;
 const MISTAKE_EVERY: u64 = 7;
 
-/// One in this many seeds loses the first node's journal, and restores without a replay and without `--void-open`.
-const LOST_PAYMENTS_EVERY: u64 = 11;
+/// One in this many seeds loses the first node's journal, and one in the next has its proxy down during the restore. Both
+/// restore without a replay and without `--void-open`.
+const LOST_JOURNAL_EVERY: u64 = 11;
+const LATE_JOURNAL_EVERY: u64 = 13;
 
 /// The time without payments before that newest backup.
 const QUIET_PERIOD: Duration = Duration::from_secs(4);
@@ -112,7 +114,7 @@ impl Disaster {
         let network = Network::new(seed, front_nodes::of_lnds(&config), trace.clone());
         let chain = SimChain::at(front_nodes::HEIGHT);
         let mut lnds = front_nodes::nodes(&config, FIRST_MEMBERS.len() + 1, &chain, &network);
-        let faults = FaultPlan::draw(&mut lnds, Self::loses_payments(seed), &mut rng);
+        let faults = FaultPlan::draw(&mut lnds, seed, &mut rng);
         for (lnd, proxy) in lnds.iter_mut().zip(first_proxy..) {
             lnd.separate_proxy(HostId(proxy), &network, &front_nodes::of_sidecars(&config));
         }
@@ -156,8 +158,13 @@ impl Disaster {
     }
 
     /// Returns whether the restores of this seed lack payments, and only their gaps protect those invoices.
-    pub(crate) const fn loses_payments(seed: u64) -> bool {
-        seed.is_multiple_of(LOST_PAYMENTS_EVERY)
+    pub(crate) const fn loses_journal(seed: u64) -> bool {
+        seed.is_multiple_of(LOST_JOURNAL_EVERY)
+    }
+
+    /// Returns whether the first restore of this seed lacks payments until a journal turns up.
+    pub(crate) const fn delays_journal(seed: u64) -> bool {
+        seed.is_multiple_of(LATE_JOURNAL_EVERY)
     }
 
     /// Loses all replicas once or twice, each time after at most `time` with payments and faults.

@@ -64,14 +64,19 @@ pub(super) struct FaultPlan {
 }
 
 impl FaultPlan {
-    pub(super) fn draw(lnds: &mut [LndHost], loses_journal: bool, rng: &mut StdRng) -> Self {
+    pub(super) fn draw(lnds: &mut [LndHost], seed: u64, rng: &mut StdRng) -> Self {
         use JournalFault::{FailingDisk, Lost, NoProxy, Unreachable};
         let all =
             [Fault::CrashReplica, Fault::CrashProxy, Fault::CrashLnd, Fault::RestartLnd, Fault::ForceClose];
-        let enabled = all.into_iter().filter(|_| rng.random_bool(0.35)).collect();
+        // Only a journal without another gap can prove that it is complete.
+        let enabled =
+            all.into_iter().filter(|_| rng.random_bool(0.35) && !Disaster::delays_journal(seed)).collect();
         let journal =
             [NoProxy, FailingDisk, Lost, Unreachable].choose(rng).copied().filter(|_| rng.random_bool(0.35));
-        let journal = if loses_journal { Some(Lost) } else { journal };
+        let journal = Disaster::loses_journal(seed)
+            .then_some(Lost)
+            .or(Disaster::delays_journal(seed).then_some(Unreachable))
+            .or(journal);
         if journal == Some(NoProxy) {
             lnds[0].remove_proxy();
         }

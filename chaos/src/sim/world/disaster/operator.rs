@@ -70,7 +70,7 @@ impl Disaster {
         for (host, id) in self.hosts[..self.members].iter_mut().zip(first..) {
             host.move_to(&cluster, id);
         }
-        let loses_payments = Self::loses_payments(self.config.seed);
+        let loses_payments = Self::loses_journal(self.config.seed) || Self::delays_journal(self.config.seed);
         let (void_open, now_ms) =
             (self.rng.random_bool(0.3) && !loses_payments, HostClock::wall_at(self.now));
         let replay = match self.rng.random_range(0..if loses_payments { 3 } else { 10 }) {
